@@ -1,6 +1,7 @@
 """Tests state replication to a standby (ADR 0013) with real workers, a real broker and scripted coordinators."""
 import json
 import pathlib
+import shutil
 import threading
 import uuid
 
@@ -601,8 +602,12 @@ def test_full_disk_is_logged_and_does_not_stop_the_pipeline(rig, tmp_path):
     log_line = one.process.wait_line(" journal_failed ")
     assert "No space left on device" in log_line and "free disk space" in log_line
     traffic.check()
-    # The journal is removed because it would restore outdated state.
-    assert list((inside / "state").glob("*.journal")) == []
+    # The journal remains as a last resort, but it must not pass for complete.
+    shutil.copytree(inside / "state", tmp_path / "state")
+    one.process.kill()
+    workers.append(one := ManagedWorker(tmp_path, "w-3", ["--state-dir", tmp_path / "state"]))
+    one.assign(pipeline, 2, broker, origin={"epoch": 1, "has_state": True})
+    assert "the journal could not be written" in one.process.wait_line(" state_lost ")
 
 
 def test_standby_with_disk_off_removes_the_previous_journal(rig, tmp_path):

@@ -57,6 +57,7 @@ int host_open(struct host **out, uv_loop_t *control_loop, const struct host_opti
     host->workdir = mem_strdup(options->workdir == NULL ? "." : options->workdir);
     host->secrets_dir = mem_strdup(options->secrets_dir == NULL ? "" : options->secrets_dir);
     host->state_dir = options->state_dir == NULL ? NULL : mem_strdup(options->state_dir);
+    if (host->state_dir != NULL) journal_remove_unfinished(host->state_dir);
     host->is_state_synced = options->is_state_synced;
     host->is_local = options->is_local;
     host->files = options->files;

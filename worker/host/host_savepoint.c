@@ -275,11 +275,22 @@ static bool accept_state_loss(struct pipeline_slot *slot, const char *why)
     slot_record_state_lost(slot, why);
     return true;
 }
+/* A standby's journal must match the origin's epoch exactly, which shows that the coordinators promoted that standby.
+ */
+static int read_journal(struct state_job *job)
+{
+    OWNED(journal_info) info = {0};
+    const char *state_dir = job->slot->host->state_dir;
+    if (!journal_stat(state_dir, job->instance->pipeline_id, &info)) return ERR_NOT_FOUND;
+    uint64_t held = info.status.held_epoch, origin = job->slot->origin.epoch;
+    if (held != 0 && held != origin && (held < origin || info.status.version.epoch != held)) return ERR_NOT_FOUND;
+    return journal_read(job->instance, state_dir, &job->reset_streams);
+}
 static void on_read(uv_work_t *work)
 {
     struct state_job *job = container_of(work, struct state_job, work);
     if (job->is_journal)
-        job->rc = journal_read(job->instance, job->slot->host->state_dir, job->slot->origin.epoch, &job->reset_streams);
+        job->rc = read_journal(job);
     else
         job->rc =
             instance_read_state(job->instance, bytes_buffer_view(&job->slot->savepoint.bytes), &job->reset_streams);
@@ -528,7 +539,11 @@ static int check_state_request(const struct pipeline_slot *slot, const struct ho
 static void note_handed_over(struct pipeline_slot *slot, uint64_t to_epoch)
 {
     slot->savepoint.transferred_to = to_epoch;
-    if (slot->host->state_dir != NULL) journal_mark_handed_over(slot->host->state_dir, slot->pipeline_id, to_epoch);
+    OWNED(journal_info) info = {0};
+    const char *state_dir = slot->host->state_dir;
+    if (state_dir == NULL || !journal_stat(state_dir, slot->pipeline_id, &info)) return;
+    if (info.status.held_epoch < to_epoch && !journal_mark(state_dir, slot->pipeline_id, JOURNAL_HANDED_OVER))
+        journal_remove(state_dir, slot->pipeline_id);
 }
 int host_read_savepoint(struct host *host, const char *pipeline_id, const struct host_state_request *request,
                         struct host_state_chunk *out)

@@ -11,7 +11,7 @@ struct fork_snapshot {
     struct forked_child process;
     struct bytes_buffer bytes;
     int rc;
-    bool is_canceled;
+    bool is_forked, is_canceled;
 };
 
 static int write_snapshot(void *self, struct bytes_buffer *out)
@@ -22,7 +22,7 @@ static int write_snapshot(void *self, struct bytes_buffer *out)
 static void on_read(uv_work_t *work)
 {
     struct fork_snapshot *snapshot = container_of(work, struct fork_snapshot, work);
-    snapshot->rc = forked_child_finish(&snapshot->process, &snapshot->bytes);
+    if (snapshot->is_forked) snapshot->rc = forked_child_finish(&snapshot->process, &snapshot->bytes);
     if (snapshot->rc == 0 && snapshot->events.store != NULL)
         snapshot->events.store(snapshot->events.target, bytes_buffer_view(&snapshot->bytes));
 }
@@ -37,12 +37,13 @@ static void on_done(uv_work_t *work, int status UNUSED)
 }
 struct fork_snapshot *fork_snapshot_begin(struct instance *instance, const struct fork_snapshot_events *events)
 {
-    struct forked_child process;
-    if (pipeline_memory_bytes(instance->pipeline) < SNAPSHOT_INLINE_BYTES ||
-        forked_child_start(&process, write_snapshot, instance) != 0)
-        return NULL;
+    struct forked_child process = {0};
+    bool is_forked = pipeline_memory_bytes(instance->pipeline) >= SNAPSHOT_INLINE_BYTES &&
+                     forked_child_start(&process, write_snapshot, instance) == 0;
+    if (!is_forked && events->store == NULL) return NULL;
     struct fork_snapshot *snapshot = mem_zalloc(sizeof *snapshot);
-    *snapshot = (struct fork_snapshot){.process = process, .events = *events};
+    *snapshot = (struct fork_snapshot){.process = process, .events = *events, .is_forked = is_forked};
+    if (!is_forked) snapshot->rc = write_snapshot(instance, &snapshot->bytes);
     INVARIANT(uv_queue_work(&instance->thread->loop, &snapshot->work, on_read, on_done) == 0);
     return snapshot;
 }

@@ -18,8 +18,8 @@ struct fork_snapshot_events {
     void *target;
 };
 
-/* Starts a snapshot. Returns NULL if the state is small or the fork fails. The caller then still owns `target` and
- * should write the snapshot inline. */
+/* Starts a snapshot. If the state is small or the fork fails, it is serialized inline for `store`. Without `store`, the
+ * result is then NULL, and the caller should write the snapshot itself. */
 struct fork_snapshot *fork_snapshot_begin(struct instance *instance, const struct fork_snapshot_events *events);
 void fork_snapshot_cancel(struct fork_snapshot *snapshot); /* Suppresses the `done` callback. Accepts NULL. */
 /* Frees a buffer, using the thread pool if it is large. Unmapping 100 MB takes several milliseconds. */

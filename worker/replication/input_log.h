@@ -1,6 +1,6 @@
 /* The record format for replication and journals (docs/internals/adr/0013). The log contains, in order, everything that
- * changes the engine's state. A standby acknowledges with the 8-byte count of the records that it has applied. The
- * format uses native byte order, so both ends must have the same architecture. This module does no I/O. */
+ * changes the engine's state. A standby acknowledges with the 8-byte count of the records that it has applied. All
+ * numbers are little-endian. This module does no I/O. */
 #pragma once
 
 #include <stdbool.h>
@@ -8,6 +8,8 @@
 
 #include "common/base/bytes.h"
 #include "common/base/text.h"
+
+_Static_assert(__BYTE_ORDER__ == __ORDER_LITTLE_ENDIAN__, "records, snapshots and journals are little-endian");
 
 enum input_kind {
     INPUT_STATE, /* `payload` is a snapshot that replaces the state. Every log starts with this record. */
@@ -22,6 +24,7 @@ enum input_kind {
     INPUT_ACKS_CONFIRMED, /* Only the channel's newest `number` messages can still be redelivered. */
     INPUT_HASH, /* `number` is the hash of all outputs since the first snapshot. Sent only to standbys. */
     INPUT_PING, /* Requests an acknowledgement. Sent only to standbys. */
+    INPUT_VERSION, /* `topic` is the new struct state_version. INPUT_STATE carries the version in the same way. */
     INPUT_FENCE, /* `number` is the new value of fence.unchecked. */
 };
 #define INPUT_DIVERGED UINT64_MAX /* A standby sends this instead of a count if its output hash differs. */
@@ -39,3 +42,24 @@ void input_record_write(struct bytes_buffer *out, const struct input_record *rec
 enum input_found { INPUT_FOUND, INPUT_INCOMPLETE, INPUT_CORRUPT };
 /* Decodes the record at the front of *in. Advances *in only if the result is INPUT_FOUND. */
 enum input_found input_record_read(struct bytes *in, struct input_record *out);
+
+/* Orders the copies of a pipeline's state. */
+struct state_version {
+    uint64_t epoch; /* Epoch of the primary that wrote the state. Never a standby's own epoch. */
+    uint64_t index; /* Number of logged inputs. */
+};
+struct state_copy { /* Describes this worker's copy of the state. The journal stores all of it. */
+    uint64_t generation;
+    struct state_version version;
+    struct bytes_buffer program; /* Set by the host, which needs it to rebuild the pipeline that wrote a journal. */
+};
+static inline struct text state_version_encode(const struct state_version *version) /* Borrows *version. */
+{
+    return text_slice((const char *)version, sizeof *version);
+}
+static inline void state_version_apply(struct state_version *version, const struct input_record *record)
+{
+    version->index += record->kind == INPUT_MESSAGE || record->kind == INPUT_CLOCK || record->kind == INPUT_EVENT;
+    if ((record->kind == INPUT_STATE || record->kind == INPUT_VERSION) && record->topic.length == sizeof *version)
+        memmove(version, record->topic.data, sizeof *version);
+}

@@ -1,412 +1,370 @@
-/* Writes, compacts and replays journals. A journal file is a header followed by checksummed blocks of records. */
+/* Appends to a running pipeline's journal, compacts it, and replays it after a restart. */
 #include "worker/replication/journal.h"
 
 #include <errno.h>
 #include <fcntl.h>
-#include <stdio.h>
 #include <unistd.h>
 
 #include "common/base/file.h"
-#include "common/base/limits.h"
 #include "common/base/log.h"
 #include "common/base/mem.h"
-#include "worker/replication/standby.h"
 #include "worker/replication/fork_snapshot.h"
+#include "worker/replication/standby.h"
 
-#define JOURNAL_MAGIC UINT64_C(0x324c4e4a4e555250) /* "PRUNJNL2" */
-/* The journal is compacted at this size, provided that it is at least four times as large as its snapshot. */
-#define COMPACT_BYTES (64u << 20)
-#define SYNC_MS 1000u
+#define TICK_MS 1000u /* Delay from a write to the next sync and size check. */
 #define RETRY_MS 60000u /* Retry interval after a write error, such as a full disk. */
+/* A journal is compacted once it is COMPACT_FACTOR times as large as its snapshot and has a minimum size. The minimum
+ * is higher between ticks, which limits how often a busy pipeline compacts. */
+#define COMPACT_FACTOR 4u
+#define COMPACT_AT_TICK_BYTES (256u << 10)
+#define COMPACT_AT_ONCE_BYTES (8u << 20)
 
-#define BOOT_BYTES 40u
-struct head {
-    uint64_t magic, epoch;
-    char boot[BOOT_BYTES]; /* The kernel's boot id. Unsynced writes may be lost if it has changed. */
-    uint64_t flags;
-};
-enum {
-    WRITTEN_BY_STANDBY = 1, /* Written by a standby that has not taken over. */
-    SYNCED = 2, /* Every block was synced when it was written. */
-    HANDED_OVER = 4, /* Another worker fetched this state and may have processed more inputs. */
-};
-struct block { /* Header of the records that one flush wrote. */
-    uint32_t length, crc;
-};
-struct journal_file { /* A snapshot file that is written on the thread pool. */
-    struct head head;
-    int fd; /* An unnamed file, or -1 after a failure or once the journal has adopted the file. */
-    uint64_t bytes;
-    char directory[];
-};
-static const struct block end_marker = {.crc = 0x21444e45}; /* Marks a cleanly closed journal. */
 struct journal {
     struct instance *instance;
-    struct fork_snapshot *snapshot; /* The forked snapshot for a compaction in progress, or NULL. */
-    struct journal_file *new_file; /* The file being written. Owned by `snapshot`. */
-    bool is_after_fork; /* The current block is newer than the forked snapshot. */
-    struct bytes_buffer tail; /* Blocks written since the fork, which must also be appended to the new file. */
-    bool has_fork_failed; /* The last forked snapshot failed, so the next snapshot is written inline. */
-    int fd; /* -1 after a write error. */
-    struct bytes_buffer out; /* The block being assembled. */
-    uint64_t bytes, state_bytes; /* Size of all blocks, and of the snapshot block alone. */
-    bool is_dirty; /* Data was written since the last sync. */
-    uv_timer_t timer;
+    struct journal_file *file; /* NULL after a write error. */
+    struct bytes_buffer block; /* The block being assembled. */
+    uv_timer_t timer; /* The next tick, or the next retry after a write error. */
+    struct sync_job *sync; /* The periodic sync in progress, or NULL. */
+    bool is_rename_unsynced; /* The directory has not been synced since the last compaction. */
+    struct compaction *compaction; /* The compaction in progress, or NULL. */
+};
+struct compaction { /* Freed by its fork_snapshot. */
+    struct fork_snapshot *snapshot;
+    struct journal_file *file;
+    uint64_t tail_offset; /* Size of the old file when the snapshot was taken. */
+};
+struct sync_job {
+    uv_work_t work;
+    struct journal *journal; /* NULL once the result is irrelevant. */
+    int fd; /* A duplicate descriptor, because compaction may close the original. */
+    char *renamed_path; /* If not NULL, its directory is synced too. */
+    int error;
 };
 
-static void path_of(struct text_builder *path, const char *state_dir, const char *pipeline_id, const char *end)
+static void on_timer(uv_timer_t *timer);
+
+/* ---- Snapshot files ---- */
+static bool needs_journal(const struct instance *instance)
 {
-    text_append_format(path, "%s/%s.journal%s", state_dir, pipeline_id, end);
+    return instance->state_dir != NULL && instance->is_stateful;
+}
+static struct journal_file *new_file(const struct instance *instance, bool is_synced)
+{
+    struct journal_status status = {.generation = instance->copy.generation,
+                                    .held_epoch = instance->epoch,
+                                    .version = instance->copy.version,
+                                    .is_synced = is_synced};
+    return journal_file_new(instance->state_dir, instance->pipeline_id, &status,
+                            bytes_buffer_view(&instance->copy.program));
+}
+static struct journal_file *store_snapshot(const struct instance *instance, bool is_synced)
+{
+    OWNED(bytes_buffer) snapshot = {0};
+    struct journal_file *file = new_file(instance, is_synced);
+    instance_write_snapshot(instance, &snapshot);
+    journal_file_store(file, bytes_buffer_view(&snapshot));
+    return file;
+}
+static void log_failure(const struct instance *instance, const char *consequence)
+{
+    const char *cause = strerror(errno);
+    log_event(EVENT_JOURNAL_FAILED, "pipeline=%s directory=%s cause=%s fix=\"free disk space or repair the disk; %s\"",
+              log_quote(instance->label), log_quote(instance->state_dir), log_quote(cause), consequence);
+}
+struct journal_file *journal_prepare(const struct instance *instance)
+{
+    return needs_journal(instance) ? store_snapshot(instance, instance->is_state_synced) : NULL;
+}
+int journal_write(const struct instance *instance)
+{
+    if (!needs_journal(instance)) return 0;
+    struct journal_file *file = store_snapshot(instance, true);
+    bool is_installed = journal_file_install(file, true);
+    if (!is_installed) log_failure(instance, "the snapshot was not stored");
+    journal_file_free(file);
+    return is_installed ? 0 : ERR_IO;
 }
 
-static void read_boot(char boot[BOOT_BYTES])
+/* ---- Write errors ---- */
+static void cancel_background_work(struct journal *j)
 {
-    FILE *file = fopen("/proc/sys/kernel/random/boot_id", "re");
-    memset(boot, 0, BOOT_BYTES);
-    if (file == NULL) return;
-    (void)!fread(boot, 1, BOOT_BYTES - 1, file);
-    (void)fclose(file);
+    if (j->compaction != NULL) fork_snapshot_cancel(j->compaction->snapshot);
+    if (j->sync != NULL) j->sync->journal = NULL;
+    j->compaction = NULL;
+    j->sync = NULL;
+    (void)uv_timer_stop(&j->timer);
 }
-
-/* ---- Writing ---- */
-static uint64_t flags_of(const struct instance *instance)
+static void set_file(struct journal *j, struct journal_file *file)
 {
-    return (instance->standby != NULL ? WRITTEN_BY_STANDBY : 0) | (instance->is_state_synced ? SYNCED : 0);
+    journal_file_free(j->file);
+    j->file = file;
 }
-static struct head head_of(const struct instance *instance)
-{
-    struct head head = {.magic = JOURNAL_MAGIC, .epoch = instance->epoch, .flags = flags_of(instance)};
-    read_boot(head.boot);
-    return head;
-}
-static void begin_block(struct journal *j)
-{
-    if (j->out.length == 0) bytes_buffer_append(&j->out, &(struct block){0}, sizeof(struct block));
-}
-static void on_sync_timer(uv_timer_t *timer);
-
-/* Syncs immediately or schedules a sync within 1 s, depending on the configuration. */
-static bool sync_written(struct journal *j, int fd)
-{
-    if (j->instance->is_state_synced) return fdatasync(fd) == 0;
-    if (!j->is_dirty) (void)uv_timer_start(&j->timer, on_sync_timer, SYNC_MS, 0);
-    j->is_dirty = true;
-    return true;
-}
-static bool write_block(struct journal *j, int fd)
-{
-    struct block block = {.length = (uint32_t)(j->out.length - sizeof block)};
-    block.crc = bytes_crc32c(0, j->out.data + sizeof block, block.length);
-    memcpy(j->out.data, &block, sizeof block);
-    if (j->is_after_fork) bytes_buffer_append(&j->tail, j->out.data, j->out.length);
-    bool is_written = file_write(fd, j->out.data, j->out.length) && sync_written(j, fd);
-    j->bytes += j->out.length;
-    j->out.length = 0;
-    return is_written;
-}
-static void on_retry_timer(uv_timer_t *timer);
-
-static void drop_snapshot(struct journal *j)
-{
-    fork_snapshot_cancel(j->snapshot); /* The unnamed file is deleted automatically. */
-    j->snapshot = NULL;
-    j->is_after_fork = false;
-    bytes_buffer_free(&j->tail);
-}
-/* Handles a write error. Removes the journal, which would become stale, and schedules a retry. */
-static void on_write_error(struct journal *j)
-{
-    drop_snapshot(j);
-    log_event(EVENT_JOURNAL_FAILED, "pipeline=%s directory=%s cause=%s fix=%s", log_quote(j->instance->label),
-              log_quote(j->instance->state_dir), log_quote(strerror(errno)),
-              log_quote("free disk space or repair the disk; the write is retried every minute"));
-    journal_remove(j->instance->state_dir, j->instance->pipeline_id);
-    if (j->fd >= 0) (void)close(j->fd);
-    j->fd = -1;
-    j->is_dirty = false;
-    bytes_buffer_free(&j->out);
-    (void)uv_timer_start(&j->timer, on_retry_timer, RETRY_MS, 0);
-}
-/* Atomically replaces the journal with a complete new file. */
-static bool replace_with(const struct instance *instance, const struct text_builder *new_file)
-{
-    OWNED(text_builder) path = {0};
-    path_of(&path, instance->state_dir, instance->pipeline_id, "");
-    return rename(text_builder_cstr(new_file), text_builder_cstr(&path)) == 0 &&
-           (!instance->is_state_synced || file_sync_parent_directory(text_builder_cstr(&path)));
-}
-static bool rewrite(struct journal *j)
+/* Marks the file on disk as incomplete before the caller can send another output or acknowledgement. */
+static void abandon(struct journal *j)
 {
     const struct instance *instance = j->instance;
-    OWNED(text_builder) new_file = {0};
-    struct head head = head_of(instance);
-    path_of(&new_file, instance->state_dir, instance->pipeline_id, ".new");
-    int fd = open(text_builder_cstr(&new_file), O_WRONLY | O_CREAT | O_TRUNC | O_CLOEXEC, 0600);
-    if (fd < 0) return false;
-    j->bytes = j->out.length = 0;
-    begin_block(j);
-    instance_write_snapshot(instance, &j->out);
-    bool is_written = file_write(fd, &head, sizeof head) && write_block(j, fd) && replace_with(instance, &new_file);
-    if (j->fd >= 0) (void)close(j->fd);
-    j->fd = fd;
-    j->state_bytes = j->bytes;
-    j->has_fork_failed = false;
-    return is_written;
+    log_failure(instance, "the write is retried every minute");
+    cancel_background_work(j);
+    if (j->file != NULL) j->file->status.verdict = JOURNAL_ABANDONED;
+    bool is_marked = j->file != NULL ? journal_file_sync(j->file)
+                                     : journal_mark(instance->state_dir, instance->pipeline_id, JOURNAL_ABANDONED);
+    if (!is_marked) {
+        log_failure(instance, "the worker exits because it cannot mark the journal as incomplete");
+        _exit(EXIT_FAILURE);
+    }
+    set_file(j, NULL);
+    bytes_buffer_free(&j->block);
+    (void)uv_timer_start(&j->timer, on_timer, RETRY_MS, 0);
 }
-/* ---- Background compaction. Inputs are appended to the old file until the new one is ready. ---- */
-static void store(void *target, struct bytes bytes)
+/* Replaces the journal with a snapshot, and blocks until that is durable. */
+static void rewrite(struct journal *j)
 {
-    struct journal_file *new_file = target;
-    struct block block = {.length = (uint32_t)bytes.length, .crc = bytes_crc32c(0, bytes.data, bytes.length)};
-    new_file->fd = open(new_file->directory, O_TMPFILE | O_WRONLY | O_CLOEXEC, 0600);
-    new_file->bytes = sizeof block + bytes.length;
-    bool is_written = new_file->fd >= 0 && file_write(new_file->fd, &new_file->head, sizeof new_file->head) &&
-                      file_write(new_file->fd, &block, sizeof block) &&
-                      file_write(new_file->fd, bytes.data, bytes.length) && fdatasync(new_file->fd) == 0;
-    if (new_file->fd >= 0 && !is_written) (void)close(new_file->fd);
-    if (!is_written) new_file->fd = -1;
+    struct journal_file *file = journal_prepare(j->instance);
+    j->block.length = 0;
+    if (!journal_file_install(file, false)) {
+        journal_file_free(file);
+        abandon(j);
+        return;
+    }
+    set_file(j, file);
+    if (!file_sync_parent_directory(file->path.data)) abandon(j);
 }
-static struct journal_file *file_new(const struct instance *instance)
+
+/* ---- Compaction. Inputs are appended to the old file until the new one is ready. ---- */
+static void schedule_tick(struct journal *j)
 {
-    size_t length = strlen(instance->state_dir);
-    struct journal_file *file = mem_zalloc(sizeof *file + length + 1);
-    *file = (struct journal_file){.fd = -1, .head = head_of(instance)};
-    memcpy(file->directory, instance->state_dir, length + 1);
-    return file;
+    if (!uv_is_active((uv_handle_t *)&j->timer)) (void)uv_timer_start(&j->timer, on_timer, TICK_MS, 0);
 }
-struct journal_file *journal_file_write(const struct instance *instance)
+static void compaction_store(void *target, struct bytes snapshot)
 {
-    if (instance->state_dir == NULL) return NULL;
-    OWNED(bytes_buffer) state = {0};
-    struct journal_file *file = file_new(instance);
-    instance_write_snapshot(instance, &state);
-    store(file, bytes_buffer_view(&state));
-    return file;
+    const struct compaction *compaction = target;
+    journal_file_store(compaction->file, snapshot);
 }
-void journal_file_free(struct journal_file *file)
+static void compaction_free(void *target)
 {
-    if (file != NULL && file->fd >= 0) (void)close(file->fd);
-    free(file);
+    struct compaction *compaction = target;
+    journal_file_free(compaction->file);
+    free(compaction);
 }
-static void drop_new_file(void *target)
-{
-    journal_file_free(target);
-}
-static bool replace_with_unnamed(const struct journal *j, int fd)
-{
-    OWNED(text_builder) new_file = {0};
-    char from[32];
-    path_of(&new_file, j->instance->state_dir, j->instance->pipeline_id, ".new");
-    (void)snprintf(from, sizeof from, "/proc/self/fd/%d", fd);
-    (void)unlink(text_builder_cstr(&new_file));
-    return linkat(AT_FDCWD, from, AT_FDCWD, text_builder_cstr(&new_file), AT_SYMLINK_FOLLOW) == 0 &&
-           replace_with(j->instance, &new_file);
-}
-/* Appends the blocks written since the snapshot and makes the new file the journal. */
-static bool adopt(struct journal *j, struct journal_file *new_file)
-{
-    if (new_file->fd < 0 || !file_write(new_file->fd, j->tail.data, j->tail.length) || !sync_written(j, new_file->fd) ||
-        !replace_with_unnamed(j, new_file->fd))
-        return false;
-    if (j->fd >= 0) (void)close(j->fd);
-    j->fd = new_file->fd;
-    new_file->fd = -1;
-    j->state_bytes = new_file->bytes;
-    j->bytes = new_file->bytes + j->tail.length;
-    return true;
-}
-static void on_stored(void *self, struct bytes_buffer *bytes)
+static void on_compacted(void *self, struct bytes_buffer *snapshot)
 {
     struct journal *j = self;
-    j->snapshot = NULL;
-    j->has_fork_failed = bytes == NULL || !adopt(j, j->new_file);
-    bytes_buffer_free(&j->tail);
+    struct compaction *compaction = j->compaction;
+    struct journal_file *file = compaction->file;
+    j->compaction = NULL;
+    if (snapshot == NULL || !journal_file_copy_tail(file, j->file, compaction->tail_offset) ||
+        !journal_file_install(file, false)) {
+        rewrite(j);
+        return;
+    }
+    compaction->file = NULL;
+    set_file(j, file);
+    schedule_tick(j);
+    j->is_rename_unsynced = !file->status.is_synced;
+    if (file->status.is_synced && !file_sync_parent_directory(file->path.data)) abandon(j);
 }
-/* Starts a background compaction unless one is running. Returns false if the caller must compact inline. */
-static bool rewrite_in_background(struct journal *j)
+static void compact_if_larger(struct journal *j, uint64_t bytes_min)
 {
-    if (j->snapshot != NULL || j->has_fork_failed) return j->snapshot != NULL;
-    struct journal_file *new_file = file_new(j->instance);
-    j->snapshot = fork_snapshot_begin(
-        j->instance, &(struct fork_snapshot_events){
-                         .self = j, .done = on_stored, .store = store, .drop = drop_new_file, .target = new_file});
-    j->new_file = new_file;
-    if (j->snapshot == NULL) free(new_file);
-    return j->snapshot != NULL;
-}
-static void on_retry_timer(uv_timer_t *timer)
-{
-    struct journal *j = container_of(timer, struct journal, timer);
-    if (!rewrite(j)) on_write_error(j);
+    uint64_t bytes = j->file->status.committed_bytes;
+    if (bytes < bytes_min || bytes / COMPACT_FACTOR < j->file->snapshot_bytes) return;
+    if (j->compaction != NULL || j->block.length > 0) return; /* Buffered records would be applied twice. */
+    struct compaction *compaction = j->compaction = mem_zalloc(sizeof *compaction);
+    struct fork_snapshot_events events = {
+        .self = j, .done = on_compacted, .store = compaction_store, .drop = compaction_free, .target = compaction};
+    compaction->file = new_file(j->instance, j->instance->is_state_synced);
+    compaction->tail_offset = bytes;
+    compaction->snapshot = fork_snapshot_begin(j->instance, &events);
 }
 
 /* ---- Periodic sync ---- */
-struct sync {
-    uv_fs_t request;
-    int fd; /* A duplicate descriptor, because compaction may close the original. */
-};
-static void on_synced(uv_fs_t *request)
+static void on_sync(uv_work_t *work)
 {
-    struct sync *sync = container_of(request, struct sync, request);
-    (void)close(sync->fd);
-    uv_fs_req_cleanup(request);
-    free(sync);
+    struct sync_job *job = container_of(work, struct sync_job, work);
+    if (fdatasync(job->fd) != 0 || (job->renamed_path != NULL && !file_sync_parent_directory(job->renamed_path)))
+        job->error = errno;
+    (void)close(job->fd);
 }
-static void on_sync_timer(uv_timer_t *timer)
+static void on_synced(uv_work_t *work, int status UNUSED)
+{
+    struct sync_job *job = container_of(work, struct sync_job, work);
+    if (job->journal != NULL) {
+        job->journal->sync = NULL;
+        errno = job->error;
+        if (job->error != 0) abandon(job->journal);
+    }
+    free(job->renamed_path);
+    free(job);
+}
+/* In sync mode, only the status of the last block remains to be synced. */
+static void start_sync(struct journal *j)
+{
+    int fd = j->sync != NULL ? -1 : fcntl(j->file->fd, F_DUPFD_CLOEXEC, 0);
+    if (fd < 0) {
+        schedule_tick(j);
+        return;
+    }
+    j->sync = mem_zalloc(sizeof *j->sync);
+    *j->sync = (struct sync_job){.journal = j, .fd = fd};
+    if (j->is_rename_unsynced) mem_replace(&j->sync->renamed_path, j->file->path.data);
+    j->is_rename_unsynced = false;
+    INVARIANT(uv_queue_work(j->timer.loop, &j->sync->work, on_sync, on_synced) == 0);
+}
+static void on_timer(uv_timer_t *timer)
 {
     struct journal *j = container_of(timer, struct journal, timer);
-    struct sync *sync = mem_zalloc(sizeof *sync);
-    j->is_dirty = false;
-    sync->fd = dup(j->fd);
-    if (sync->fd < 0 || uv_fs_fdatasync(timer->loop, &sync->request, sync->fd, on_synced) != 0) free(sync);
+    if (j->file == NULL) {
+        rewrite(j);
+        return;
+    }
+    start_sync(j);
+    compact_if_larger(j, COMPACT_AT_TICK_BYTES);
 }
 
-/* ---- Data path ---- */
-static void update_flags(struct journal *j)
+/* ---- Appending ---- */
+static struct bytes_buffer *open_block(struct journal *j)
 {
-    uint64_t flags = flags_of(j->instance); /* Clear the standby flag after a takeover. */
-    if (j->fd >= 0 && pwrite(j->fd, &flags, sizeof flags, offsetof(struct head, flags)) != sizeof flags)
-        on_write_error(j);
-}
-void journal_open(struct instance *instance)
-{
-    journal_open_with(instance, NULL);
-}
-void journal_open_with(struct instance *instance, struct journal_file *file)
-{
-    if (instance->journal != NULL) update_flags(instance->journal);
-    if (instance->journal != NULL || instance->state_dir == NULL || !instance->is_stateful) return;
-    struct journal *j = instance->journal = mem_zalloc(sizeof *j);
-    j->instance = instance;
-    j->fd = -1;
-    (void)uv_timer_init(&instance->thread->loop, &j->timer);
-    if ((file == NULL || !adopt(j, file)) && !rewrite(j)) on_write_error(j);
+    static const uint8_t head[JOURNAL_BLOCK_HEAD_BYTES];
+    if (j->block.length == 0) bytes_buffer_append(&j->block, head, sizeof head);
+    return &j->block;
 }
 void journal_append(struct instance *instance, const struct input_record *record)
 {
-    struct journal *j = instance->journal;
-    if (j->fd < 0) return;
-    begin_block(j);
-    input_record_write(&j->out, record);
+    if (instance->journal->file != NULL) input_record_write(open_block(instance->journal), record);
 }
 void journal_flush(struct instance *instance)
 {
     struct journal *j = instance->journal;
-    if (j->out.length == 0) return;
-    bool is_long = j->bytes >= COMPACT_BYTES && j->bytes / 4 >= j->state_bytes;
-    j->is_after_fork = j->snapshot != NULL;
-    bool should_rewrite = is_long && !rewrite_in_background(j);
-    if (!(should_rewrite ? rewrite(j) : write_block(j, j->fd))) on_write_error(j);
+    if (j->block.length == 0) return;
+    j->file->status.generation = instance->copy.generation;
+    j->file->status.version = instance->copy.version;
+    if (!journal_file_append(j->file, &j->block)) {
+        abandon(j);
+        return;
+    }
+    j->block.length = 0;
+    schedule_tick(j);
+    compact_if_larger(j, COMPACT_AT_ONCE_BYTES);
 }
 void journal_append_replicated(struct instance *instance, struct bytes records)
 {
-    struct journal *j = instance->journal;
-    if (j == NULL) {
-        journal_open(instance);
-        return;
-    }
-    if (j->fd < 0) return;
-    begin_block(j);
-    bytes_buffer_append(&j->out, records.data, records.length);
+    if (instance->journal == NULL || instance->journal->file == NULL) return;
+    bytes_buffer_append(open_block(instance->journal), records.data, records.length);
     journal_flush(instance);
+}
+
+/* ---- Opening and closing ---- */
+static struct journal *attach(struct instance *instance)
+{
+    struct journal *j = instance->journal = mem_zalloc(sizeof *j);
+    j->instance = instance;
+    (void)uv_timer_init(&instance->thread->loop, &j->timer);
+    return j;
+}
+void journal_open(struct instance *instance)
+{
+    if (instance->journal == NULL && needs_journal(instance)) rewrite(attach(instance));
+}
+int journal_open_standby(struct instance *instance, struct journal_file *file, struct text_builder *why)
+{
+    if (file == NULL) return 0;
+    if (journal_file_install(file, true)) {
+        set_file(attach(instance), file);
+        return 0;
+    }
+    log_failure(instance, "this worker cannot be the standby until then");
+    text_append_cstr(why, "the snapshot cannot be written to disk");
+    journal_file_free(file);
+    return ERR_IO;
 }
 static void on_closed(uv_handle_t *handle)
 {
-    struct journal *j = container_of((uv_timer_t *)(void *)handle, struct journal, timer);
-    bytes_buffer_free(&j->out);
-    free(j);
+    free(container_of((uv_timer_t *)(void *)handle, struct journal, timer));
+}
+/* Frees the journal and returns its file, which may be NULL. */
+static struct journal_file *detach(struct instance *instance)
+{
+    struct journal *j = instance->journal;
+    journal_flush(instance);
+    cancel_background_work(j);
+    bytes_buffer_free(&j->block);
+    uv_close((uv_handle_t *)&j->timer, on_closed);
+    instance->journal = NULL;
+    return j->file;
+}
+/* A sealed file is never appended to. If the seal reaches the disk without all blocks, their checksums reveal it. */
+static void seal(const struct instance *instance, struct journal_file *file)
+{
+    if (file == NULL) return;
+    file->status.is_synced = true;
+    if (!journal_file_sync(file) || !file_sync_parent_directory(file->path.data))
+        log_failure(instance, "the journal may be incomplete after a reboot");
 }
 void journal_close(struct instance *instance)
 {
-    struct journal *j = instance->journal;
-    if (j == NULL) return;
-    instance->journal = NULL;
-    drop_snapshot(j);
-    if (j->fd >= 0) (void)!file_write(j->fd, &end_marker, sizeof end_marker);
-    if (j->fd >= 0) (void)close(j->fd);
-    uv_close((uv_handle_t *)&j->timer, on_closed);
+    if (instance->journal == NULL) return;
+    struct journal_file *file = detach(instance);
+    seal(instance, file);
+    journal_file_free(file);
+}
+struct finish_job {
+    uv_work_t work;
+    const struct instance *instance;
+    struct journal_file *file;
+    void (*done)(void *arg);
+    void *arg;
+};
+static void on_finish(uv_work_t *work)
+{
+    const struct finish_job *job = container_of(work, struct finish_job, work);
+    if (journal_write(job->instance) != 0) seal(job->instance, job->file);
+    journal_file_free(job->file);
+}
+static void on_finished(uv_work_t *work, int status UNUSED)
+{
+    struct finish_job *job = container_of(work, struct finish_job, work);
+    job->done(job->arg);
+    free(job);
+}
+void journal_finish(struct instance *instance, void (*done)(void *arg), void *arg)
+{
+    if (instance->journal == NULL) {
+        done(arg);
+        return;
+    }
+    struct finish_job *job = mem_zalloc(sizeof *job);
+    *job = (struct finish_job){.instance = instance, .file = detach(instance), .done = done, .arg = arg};
+    INVARIANT(uv_queue_work(&instance->thread->loop, &job->work, on_finish, on_finished) == 0);
 }
 
-/* ---- Reading ---- */
-void journal_remove(const char *state_dir, const char *pipeline_id)
+/* ---- Replay ---- */
+struct replay {
+    struct instance *instance;
+    struct text_builder *why;
+    bool has_snapshot;
+    int rc;
+};
+static bool replay_block(void *arg, struct bytes records)
 {
-    OWNED(text_builder) path = {0};
-    path_of(&path, state_dir, pipeline_id, "");
-    (void)unlink(text_builder_cstr(&path));
+    struct replay *replay = arg;
+    uint64_t applied;
+    if (!replay->has_snapshot) standby_start(replay->instance);
+    replay->rc = standby_apply(replay->instance, records, &applied, replay->why);
+    bool is_applied = replay->rc == 0 && applied > 0 && !standby_has_partial_record(replay->instance);
+    replay->has_snapshot |= is_applied;
+    return is_applied;
 }
-void journal_mark_handed_over(const char *state_dir, const char *pipeline_id, uint64_t to_epoch)
+int journal_read(struct instance *instance, const char *state_dir, struct text_builder *why)
 {
-    struct head head;
-    OWNED(text_builder) path = {0};
-    path_of(&path, state_dir, pipeline_id, "");
-    int fd = open(text_builder_cstr(&path), O_RDWR | O_CLOEXEC);
-    bool is_ok = fd >= 0 && pread(fd, &head, sizeof head, 0) == sizeof head;
-    if (is_ok && head.epoch < to_epoch) {
-        head.flags |= HANDED_OVER;
-        is_ok = pwrite(fd, &head, sizeof head, 0) == sizeof head;
+    struct replay replay = {.instance = instance, .why = why};
+    struct journal_status status;
+    if (!journal_scan(state_dir, instance->pipeline_id, replay_block, &replay, &status)) return ERR_NOT_FOUND;
+    if (replay.has_snapshot && status.verdict == JOURNAL_INTACT) return 0;
+    /* A journal of another format or another program is not damaged. */
+    if (status.held_epoch != 0 && replay.rc != ERR_CONFLICT) {
+        status.version = replay.has_snapshot ? instance->copy.version : (struct state_version){0};
+        if (!replay.has_snapshot) status.verdict = JOURNAL_UNREADABLE;
+        (void)journal_set_status(state_dir, instance->pipeline_id, &status);
     }
-    if (fd >= 0) (void)close(fd);
-    if (!is_ok) journal_remove(state_dir, pipeline_id);
-}
-enum ending { ENDING_CLOSED, ENDING_TRUNCATED, ENDING_DAMAGED };
-
-/* Reads one block, or returns false and sets *ending. A truncated block results from a crash during the write. It can
- * be ignored, because none of its outputs were sent. */
-static bool read_block(FILE *file, struct bytes_buffer *content, enum ending *ending)
-{
-    struct block block;
-    content->length = 0;
-    *ending = ENDING_TRUNCATED;
-    if (fread(&block, sizeof block, 1, file) != 1) return false;
-    /* A power failure can leave zeros at the end of the file. */
-    bool is_zeroed = block.length == 0 && block.crc == 0;
-    *ending = memcmp(&block, &end_marker, sizeof block) == 0 ? ENDING_CLOSED
-              : is_zeroed                                    ? ENDING_TRUNCATED
-                                                             : ENDING_DAMAGED;
-    if (block.length == 0 || block.length > LIMIT_STATE_SERIALIZED_BYTES_MAX + COMPACT_BYTES) return false;
-    content->length = fread(bytes_buffer_reserve(content, block.length), 1, block.length, file);
-    if (content->length != block.length) *ending = ENDING_TRUNCATED;
-    return content->length == block.length && bytes_crc32c(0, content->data, block.length) == block.crc;
-}
-static int read_blocks(FILE *file, struct instance *instance, enum ending *ending, struct text_builder *why)
-{
-    OWNED(bytes_buffer) content = {0};
-    uint64_t applied = 0;
-    int rc = 0;
-    while (rc == 0 && read_block(file, &content, ending))
-        rc = standby_apply(instance, bytes_buffer_view(&content), &applied, why);
-    if (applied > 0) return 0;
-    if (rc == 0) text_append_cstr(why, "the journal is damaged");
-    return ERR_CORRUPT;
-}
-int journal_read(struct instance *instance, const char *state_dir, uint64_t epoch, struct text_builder *why)
-{
-    struct head head;
-    char boot[BOOT_BYTES];
-    enum ending ending = ENDING_TRUNCATED;
-    OWNED(text_builder) path = {0};
-    path_of(&path, state_dir, instance->pipeline_id, "");
-    FILE *file = fopen(text_builder_cstr(&path), "rbe");
-    if (file == NULL) return ERR_NOT_FOUND;
-    int rc = fread(&head, sizeof head, 1, file) != 1 || head.magic != JOURNAL_MAGIC || head.epoch < epoch
-                 ? ERR_NOT_FOUND
-                 : 0;
-    if (rc == 0 && (head.flags & WRITTEN_BY_STANDBY) != 0 && head.epoch != epoch) rc = ERR_NOT_FOUND;
-    if (rc == 0) {
-        standby_start(instance);
-        rc = read_blocks(file, instance, &ending, why);
-    }
-    (void)fclose(file);
-    read_boot(boot);
-    if (rc == 0 && why->length == 0 && (head.flags & HANDED_OVER) != 0)
-        text_append_cstr(
-            why,
-            "resumed from the state before an interrupted migration; any inputs that the target processed are missing");
-    if (rc != 0 || why->length > 0 || ending == ENDING_CLOSED) return rc;
-    bool is_complete = (head.flags & SYNCED) != 0 && ending == ENDING_TRUNCATED;
-    if (memcmp(boot, head.boot, sizeof boot) != 0 && !is_complete)
-        text_append_cstr(why, "the machine restarted; up to 1 s of inputs may be missing");
-    else if (ending == ENDING_DAMAGED)
-        text_append_cstr(why, "the journal is damaged; the inputs after the damaged block are missing");
-    return rc;
+    if (why->length == 0) text_append_cstr(why, journal_verdict_text(status.verdict));
+    return replay.has_snapshot ? 0 : ERR_CORRUPT;
 }

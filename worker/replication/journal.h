@@ -1,39 +1,42 @@
 /* The journal stores a pipeline's state on disk as a snapshot followed by the later inputs. An input is written before
  * its outputs are sent, so a process crash loses nothing. A power failure loses up to 1 s of inputs, or none with
- * --state-sync.
+ * --state-sync. A new file replaces the previous journal only after its snapshot is synced.
+ *
+ * After a failed write or sync, the journal is marked as abandoned and the pipeline continues in memory. If that mark
+ * cannot be written either, the process exits, because the outdated journal would later pass for intact.
  *
  * Recovery replays the records like a standby (see standby.h). A standby journals records before it acknowledges them,
  * so the state survives a simultaneous crash of both workers. */
 #pragma once
 
-#include "worker/replication/input_log.h"
+#include "worker/replication/journal_file.h"
 #include "worker/runtime/instance.h"
 
-struct journal_file;
-
 /* ---- Data thread ---- */
-/* Starts a new journal that replaces any existing file. A standby that has taken over continues its current journal.
- * Does nothing for a stateless pipeline or without instance->state_dir. */
+/* Starts a primary's journal in a new file. A standby that has taken over continues its current journal. Does nothing
+ * for a stateless pipeline or without a state directory. */
 void journal_open(struct instance *instance);
-/* Like journal_open, but adopts a snapshot from journal_file_write if `file` is not NULL. */
-void journal_open_with(struct instance *instance, struct journal_file *file);
-/* Appends records that a standby has already applied. The first call opens the journal with a snapshot instead. */
+/* Starts a standby's journal, and takes ownership of the result of journal_prepare. On failure, the standby must not
+ * acknowledge the snapshot. */
+MUST_CHECK int journal_open_standby(struct instance *instance, struct journal_file *file, struct text_builder *why);
+/* Appends records that a standby has already applied. Does nothing if no journal is open. */
 void journal_append_replicated(struct instance *instance, struct bytes records);
-/* Buffers a record. journal_append and journal_flush require instance->journal to be set. */
+/* Buffers a record. journal_append and journal_flush require an open journal. */
 void journal_append(struct instance *instance, const struct input_record *record);
 void journal_flush(struct instance *instance); /* Writes all buffered records as one block. */
-void journal_close(struct instance *instance); /* Leaves the file on disk. Does nothing if no journal is open. */
+/* Seals the file, so that it stays intact after a reboot. Does nothing if no journal is open. */
+void journal_close(struct instance *instance);
+/* Closes the journal and replaces it with a sealed snapshot on the thread pool. The state must not change until `done`
+ * is called, which happens immediately if no journal is open. */
+void journal_finish(struct instance *instance, void (*done)(void *arg), void *arg);
 
-/* ---- Any thread ---- */
-/* Writes a snapshot to an unnamed file, which the caller owns. Requires exclusive access to the instance. Returns NULL
- * if there is no state directory. */
-struct journal_file *journal_file_write(const struct instance *instance);
-void journal_file_free(struct journal_file *file); /* Accepts NULL. */
-/* Replays a journal of `epoch` or later into an unopened instance. A standby's journal must match `epoch` exactly,
- * which shows that the coordinators promoted that standby. Returns ERR_NOT_FOUND if no journal matches and ERR_CORRUPT
- * if it is unusable. On success, *why describes any inputs that may be missing. */
-MUST_CHECK int journal_read(struct instance *instance, const char *state_dir, uint64_t epoch, struct text_builder *why);
-void journal_remove(const char *state_dir, const char *pipeline_id);
-/* Records that another worker fetched the state for `to_epoch`. journal_read then reports that inputs may be missing.
- * A journal that cannot be marked is removed. */
-void journal_mark_handed_over(const char *state_dir, const char *pipeline_id, uint64_t to_epoch);
+/* ---- Any thread, with exclusive access to a pipeline that has no open journal ---- */
+/* Writes and syncs a snapshot in a temporary file. Returns NULL if the pipeline needs no journal. */
+struct journal_file *journal_prepare(const struct instance *instance);
+/* Durably replaces the journal with a sealed snapshot. Does nothing if the pipeline needs no journal. Logs a failure
+ * and returns ERR_IO. */
+MUST_CHECK int journal_write(const struct instance *instance);
+/* Replays the journal, which must belong to the same program, and restores the state's version. Returns ERR_NOT_FOUND
+ * if there is no journal and ERR_CORRUPT if it is unusable. On success, *why stays empty only if the journal is intact.
+ * Any damage is recorded in the file, so that journal_stat reports it from then on. */
+MUST_CHECK int journal_read(struct instance *instance, const char *state_dir, struct text_builder *why);

@@ -136,6 +136,7 @@ static int apply_record(struct instance *instance, const struct input_record *re
     switch (record->kind) {
     case INPUT_SETTLED: apply_settled(instance, record); return 0;
     case INPUT_ACKS_CONFIRMED: dedup_window_trim(&channel->dedup, record->number); return 0;
+    case INPUT_VERSION:
     case INPUT_PING: return 0;
     case INPUT_FENCE: return fence_restore(&instance->fence, record->number) ? 0 : ERR_PROTOCOL;
     case INPUT_HASH: return apply_hash(instance, record, why);
@@ -169,6 +170,7 @@ int standby_apply(struct instance *instance, struct bytes bytes, uint64_t *appli
     struct bytes all = has_partial ? bytes_buffer_view(&standby->in) : bytes, rest = all;
     while (rc == 0 && (found = input_record_read(&rest, &record)) == INPUT_FOUND) {
         rc = apply_record(instance, &record, why);
+        if (rc == 0) state_version_apply(&instance->copy.version, &record);
         standby->applied += record.kind != INPUT_PENDING;
     }
     pipeline_batch_end(instance->pipeline);
@@ -204,8 +206,10 @@ static void write_state(const struct instance *instance, void (*take)(void *arg,
 {
     OWNED(bytes_buffer) state = {0};
     instance_write_state(instance, &state);
-    take(arg, &(struct input_record){
-                  .kind = INPUT_STATE, .number = program_id(instance), .payload = bytes_buffer_view(&state)});
+    take(arg, &(struct input_record){.kind = INPUT_STATE,
+                                     .number = program_id(instance),
+                                     .topic = state_version_encode(&instance->copy.version),
+                                     .payload = bytes_buffer_view(&state)});
 }
 static void replicate(void *arg, const struct input_record *record)
 {
@@ -213,7 +217,14 @@ static void replicate(void *arg, const struct input_record *record)
 }
 void instance_replicate_state(struct instance *instance)
 {
+    instance->copy.version.index++;
     write_state(instance, replicate, instance);
+}
+void instance_claim_state(struct instance *instance)
+{
+    struct state_version version = {instance->epoch, instance->copy.version.index};
+    instance_replicate(instance,
+                       &(struct input_record){.kind = INPUT_VERSION, .topic = state_version_encode(&version)});
 }
 static void append(void *arg, const struct input_record *record)
 {

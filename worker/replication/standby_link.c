@@ -61,7 +61,7 @@ static void on_read(uv_work_t *work)
     struct standby_link *link = container_of(work, struct standby_link, work);
     link->rc = standby_apply(link->instance, bytes_buffer_view(&link->snapshot), &link->applied, &link->why);
     bytes_buffer_free(&link->snapshot);
-    if (link->rc == 0) link->journal = journal_file_write(link->instance);
+    if (link->rc == 0) link->journal = journal_prepare(link->instance);
 }
 static void link_free(struct standby_link *link)
 {
@@ -78,8 +78,10 @@ static void on_read_done(uv_work_t *work, int status UNUSED)
 {
     struct standby_link *link = container_of(work, struct standby_link, work);
     link->is_reading = false;
-    if (link->tcp != NULL && link->rc == 0) journal_open_with(link->instance, link->journal);
-    journal_file_free(link->journal);
+    if (link->tcp != NULL && link->rc == 0)
+        link->rc = journal_open_standby(link->instance, link->journal, &link->why);
+    else
+        journal_file_free(link->journal);
     link->journal = NULL;
     if (link->on_closed != NULL)
         finish(link);
@@ -103,6 +105,7 @@ static void receive_snapshot(struct standby_link *link, struct bytes bytes)
     }
     standby_enable_journal(link->instance);
     link->rc = standby_apply(link->instance, all, &link->applied, &link->why);
+    if (link->rc == 0) link->rc = journal_open_standby(link->instance, journal_prepare(link->instance), &link->why);
     bytes_buffer_free(&link->snapshot);
     send_ack(link);
 }

@@ -127,6 +127,7 @@ static void record_unchecked(struct instance *instance, uint32_t unchecked)
 }
 static void resume_processing(struct instance *instance)
 {
+    instance_claim_state(instance);
     record_unchecked(instance, 0);
     standby_link_drop_lingering(instance);
     for (uint32_t i = 0; i < instance->channels_count; i++) channel_unmute(&instance->channels[i]);

@@ -552,14 +552,19 @@ void instance_open(struct instance *instance)
         channel_release(channel, first > 0 ? first - 1 : channel->last_output_number);
     }
     pipeline_finish_import(instance->pipeline);
+    if (!fence_needs_check(&instance->fence)) instance_claim_state(instance);
     journal_open(instance);
     fence_open(instance);
     instance_batch_end(instance); /* Publish the counters of the restored state. */
 }
+static void on_journal_finished(void *instance)
+{
+    instance_report_kind(instance, REPORT_CLOSED); /* The control loop may free the instance after this line. */
+}
 static void on_timer_closed(uv_handle_t *handle)
 {
     struct instance *instance = container_of((uv_timer_t *)handle, struct instance, timer);
-    instance_report_kind(instance, REPORT_CLOSED); /* The control loop may free the instance after this line. */
+    journal_finish(instance, on_journal_finished, instance);
 }
 static void on_due_closed(uv_handle_t *handle)
 {
@@ -608,7 +613,6 @@ static void instance_end(struct instance *instance)
     standby_link_drop_lingering(instance);
     instance_log_undelivered(instance);
     instance_batch_end(instance);
-    journal_close(instance);
     uv_close((uv_handle_t *)&instance->due, on_due_closed);
 }
 /* Closes the sources before the sinks, because a closing source may still deliver inputs. */

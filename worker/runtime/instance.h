@@ -12,6 +12,7 @@
 #include "worker/connector/data_thread.h"
 #include "worker/engine/pipeline.h"
 #include "worker/engine/gap_watch.h"
+#include "worker/replication/input_log.h"
 #include "worker/runtime/circuit_breaker.h"
 #include "worker/runtime/rescale.h"
 #include "worker/runtime/fence.h"
@@ -20,7 +21,6 @@
 
 struct standby_link;
 struct standby_state;
-struct input_record;
 struct instance;
 struct journal;
 struct mqtt_options;
@@ -243,6 +243,7 @@ struct instance {
     struct fence fence;
     struct rescale rescale;
     uint64_t outputs_hash; /* Hash of all outputs since the standby's snapshot was taken. */
+    struct state_copy copy;
     struct journal *journal; /* NULL if the state is not stored on disk. */
     const char *state_dir; /* Directory of the journal, or NULL. */
     bool is_state_synced; /* Sync the journal after every write. */
@@ -315,6 +316,8 @@ void channel_on_lookahead(void *self, struct bytes payload);
 /* Passes a record to the standby and the journal, if present. Call before the engine processes the record. */
 void instance_replicate(struct instance *instance, const struct input_record *record);
 void instance_replicate_state(struct instance *instance); /* Replicates a snapshot after the state was replaced. */
+/* Gives the state's version this instance's epoch. Call once the state is known not to be fenced. */
+void instance_claim_state(struct instance *instance);
 /* Runs a message through the engine. Returns false if it was skipped as a duplicate. */
 bool channel_process(struct channel *channel, const struct connection_message *message, uint64_t now_ms);
 void channel_on_batch_end(void *self);

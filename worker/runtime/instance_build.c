@@ -642,6 +642,7 @@ void instance_free(struct instance *instance)
     if (instance->dead_letters != NULL)
         for (uint32_t i = 0; i < instance->program->connectors_count; i++) free(instance->dead_letters[i].topic);
     free(instance->dead_letters);
+    bytes_buffer_free(&instance->copy.program);
     standby_free(instance->standby, instance->channels_count);
     for (uint32_t i = 0; i < instance->channels_count; i++) channel_free(&instance->channels[i]);
     free(instance->channels);

@@ -281,6 +281,7 @@ static bool instance_is_replicating(const struct instance *instance)
 }
 void instance_replicate(struct instance *instance, const struct input_record *record)
 {
+    state_version_apply(&instance->copy.version, record);
     if (instance->primary != NULL) primary_replicate(instance, record);
     if (instance->journal != NULL) journal_append(instance, record);
 }
@@ -582,7 +583,8 @@ void channel_on_undelivered(void *self, const struct connection_publication *pub
 {
     const struct channel *channel = self;
     struct bytes_buffer *pending_outputs = &channel->instance->pending_outputs;
-    if (!channel->instance->is_handed_over || channel->is_retired) {
+    bool is_saved = channel->instance->is_handed_over || channel->instance->journal != NULL;
+    if (!is_saved || channel->is_retired) {
         instance_count_undelivered(channel->instance);
         return;
     }

@@ -1,0 +1,81 @@
+/* The journal's file format, and blocking access to journal files from any thread.
+ *
+ * A file starts with a 64-byte preamble, which holds the format version and the kernel's boot id. The rest is a series
+ * of blocks, each with a length and a CRC-32C: the status, the program, a snapshot, and then one block per batch of
+ * records. Only the status is ever overwritten. It lies within the first sector, so that write is atomic. All numbers
+ * are little-endian. */
+#pragma once
+
+#include "common/base/err.h"
+#include "worker/replication/input_log.h"
+
+/* A journal is intact only if it proves that it has every acknowledged input. The values are stored on disk. */
+enum journal_verdict {
+    JOURNAL_INTACT,
+    JOURNAL_UNSYNCED, /* The machine restarted, and the journal was neither sealed nor in sync mode. */
+    JOURNAL_ABANDONED, /* The pipeline continued after a failed write or sync. */
+    JOURNAL_DAMAGED, /* A block is missing or invalid. */
+    JOURNAL_UNREADABLE, /* Not even the snapshot is usable. */
+    JOURNAL_OTHER_FORMAT,
+    JOURNAL_HANDED_OVER, /* Another worker fetched this state and may have processed more inputs. */
+};
+const char *journal_verdict_text(enum journal_verdict verdict); /* Describes what may be missing. */
+
+struct journal_status {
+    uint64_t generation;
+    uint64_t held_epoch; /* The assignment under which this worker wrote the file. */
+    struct state_version version; /* Zero if the file is unreadable. */
+    /* File size after the last completed append. Only a block beyond it may be torn by a crash. */
+    uint64_t committed_bytes;
+    uint32_t is_synced; /* Every acknowledged block is on disk, because of sync mode or a seal. */
+    uint32_t verdict; /* enum journal_verdict */
+};
+
+/* ---- Inspecting ---- */
+struct journal_info {
+    struct journal_status status;
+    struct bytes_buffer program; /* The bytes of state_copy.program. */
+};
+void journal_info_free(struct journal_info *info);
+/* Reads only the status and the program, so damage inside a later block shows only after a replay has found it. Returns
+ * false if there is no journal. The caller must free *out. */
+bool journal_stat(const char *state_dir, const char *pipeline_id, struct journal_info *out);
+/* Calls `fn` with the result of journal_stat for each journal. Returns false if the directory cannot be read. */
+bool journal_list(const char *state_dir,
+                  void (*fn)(void *arg, const char *pipeline_id, const struct journal_info *info), void *arg);
+/* Passes the snapshot and each later block to `apply` until that returns false. Returns false if there is no journal.
+ */
+bool journal_scan(const char *state_dir, const char *pipeline_id, bool (*apply)(void *arg, struct bytes records),
+                  void *arg, struct journal_status *out);
+
+/* ---- Changing a journal that is not open ---- */
+/* Durably replaces the status. Returns false and sets errno on failure. */
+bool journal_set_status(const char *state_dir, const char *pipeline_id, const struct journal_status *status);
+/* Durably ends a journal's claim to be intact. Succeeds if there is no journal. */
+MUST_CHECK bool journal_mark(const char *state_dir, const char *pipeline_id, enum journal_verdict verdict);
+void journal_remove(const char *state_dir, const char *pipeline_id);
+void journal_remove_unfinished(const char *state_dir); /* Removes the temporary files that a crash left behind. */
+
+/* ---- Writing. The functions return false and set errno on failure. ---- */
+struct journal_file {
+    struct journal_status status; /* The owner may change it. It is written with the next block. */
+    int fd;
+    int error; /* The errno of a failed journal_file_store, or 0. */
+    uint64_t snapshot_bytes; /* File size up to the end of the snapshot. */
+    struct bytes_buffer program;
+    struct text_builder path, temp_path; /* temp_path is empty unless the temporary file exists. */
+};
+#define JOURNAL_BLOCK_HEAD_BYTES 8u
+/* Prepares a new file without any I/O. Copies its arguments. */
+struct journal_file *journal_file_new(const char *state_dir, const char *pipeline_id,
+                                      const struct journal_status *status, struct bytes program);
+/* Writes and syncs the snapshot under a temporary name. journal_file_install reports a failure. */
+void journal_file_store(struct journal_file *file, struct bytes snapshot);
+/* Copies the blocks of `from` that start at `offset` or later. */
+MUST_CHECK bool journal_file_copy_tail(struct journal_file *file, const struct journal_file *from, uint64_t offset);
+/* Atomically replaces the previous journal. */
+MUST_CHECK bool journal_file_install(struct journal_file *file, bool should_sync_directory);
+/* Appends a block. Its first JOURNAL_BLOCK_HEAD_BYTES bytes are reserved for this function. */
+MUST_CHECK bool journal_file_append(struct journal_file *file, struct bytes_buffer *block);
+MUST_CHECK bool journal_file_sync(const struct journal_file *file); /* Writes the status and syncs the whole file. */
+void journal_file_free(struct journal_file *file); /* Deletes a file that was never installed. Accepts NULL. */
