@@ -120,8 +120,8 @@ static void record_text(struct simulation *s, struct text text)
 
 static void record_output(struct simulation *s, const struct pipeline_output *output)
 {
-    int64_t numbers[] = {output->kind, output->level,  output->connector,  output->time_ms,
-                         output->qos,  output->retain, output->is_original};
+    int64_t numbers[] = {output->kind,     output->level,  output->connector,  output->time_ms,
+                         output->delivery, output->retain, output->is_original};
     bytes_buffer_append(&s->recorded, numbers, sizeof numbers);
     record_text(s, output->stream);
     record_text(s, output->topic);

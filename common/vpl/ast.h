@@ -316,7 +316,7 @@ struct sink { /* The checked arguments of .to. */
     uint32_t connector; /* index into ast.uses */
     LIST_OF(struct topic_piece) pieces;
     struct expr *payload; /* NULL if the whole event is published. */
-    uint8_t qos;
+    uint8_t delivery;
     bool is_retained;
 };
 

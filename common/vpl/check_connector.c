@@ -531,7 +531,7 @@ static void check_from_param(struct checker *c, struct stream_decl *stream, cons
     if (text_is(arg->name.text, "topic")) {
         if (check_param_text(c, arg, &from->topic)) check_filter(c, from->topic, arg->value->at);
     } else if (text_is(arg->name.text, "qos")) {
-        (void)check_param_qos(c, arg, &from->qos);
+        (void)check_param_qos(c, arg, &from->delivery);
     } else if (text_is(arg->name.text, "share")) {
         check_share(c, arg, &from->share);
     } else if (text_is(arg->name.text, "dead_letter")) {
@@ -602,7 +602,7 @@ static void check_source_client(struct checker *c, const struct program_from *fr
     struct connector_use *use = &c->ast->uses.items[from->connector];
     struct text client;
     bool is_paho = check_use_param(c, from->connector, "client", &client) && text_is(client, "paho");
-    if (!is_paho || from->qos == 0 || use->has_loss_warning) return;
+    if (!is_paho || from->delivery == 0 || use->has_loss_warning) return;
     use->has_loss_warning = true;
     report(c->front, W036, at, NULL,
            "connector `%.*s`: `client: \"paho\"` acknowledges inputs on receipt, so a worker failure can lose events",
@@ -616,7 +616,7 @@ void check_from(struct checker *c, struct stream_decl *stream)
     stream->from.connector = check_connector_use(c, connector, true, &has_topics);
     bool is_found = stream->from.connector != PROGRAM_NONE;
     stream->from.ahead_ms_max = LIMIT_TIME_AHEAD_MS;
-    stream->from.qos = is_found ? check_default_qos(c, stream->from.connector) : 1;
+    stream->from.delivery = is_found ? check_default_qos(c, stream->from.connector) : 1;
     for (uint32_t i = 1; i < stream->args.count; i++) {
         const struct arg *arg = &stream->args.items[i];
         if (is_repeated(&stream->args, i))
@@ -666,7 +666,7 @@ static void check_to_param(struct checker *c, struct stream_state *state, struct
     if (text_is(arg->name.text, "topic")) {
         if (check_param_template(c, arg, &topic)) check_to_topic(c, state, op, topic, arg->value->at);
     } else if (text_is(arg->name.text, "qos")) {
-        (void)check_param_qos(c, arg, &op->sink.qos);
+        (void)check_param_qos(c, arg, &op->sink.delivery);
     } else if (text_is(arg->name.text, "retain")) {
         (void)check_param_bool(c, arg, &op->sink.is_retained);
     } else if (text_is(arg->name.text, "payload")) {
@@ -687,7 +687,7 @@ void check_to(struct checker *c, struct stream_state *state, struct op *op)
     }
     op->sink.connector = check_connector_use(c, op->args.items[0].value, false, &has_topics);
     bool is_found = op->sink.connector != PROGRAM_NONE;
-    op->sink.qos = is_found ? check_default_qos(c, op->sink.connector) : 1;
+    op->sink.delivery = is_found ? check_default_qos(c, op->sink.connector) : 1;
     bool has_unnamed = false;
     for (uint32_t i = 1; i < op->args.count; i++) {
         const struct arg *arg = &op->args.items[i];

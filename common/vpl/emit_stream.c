@@ -292,7 +292,7 @@ static void emit_sink(struct emitter *e, const struct sink *sink, struct program
     *out = (struct program_sink){.connector = sink->connector,
                                  .pieces = pieces,
                                  .pieces_count = sink->pieces.count,
-                                 .qos = sink->qos,
+                                 .delivery = sink->delivery,
                                  .is_retained = sink->is_retained};
     if (sink->payload != NULL) out->payload = emit_argument(e, sink->payload);
 }

@@ -146,7 +146,7 @@ const struct program_stream *program_stream_find(const struct program *program, 
 static struct program_subscription subscription_of(const struct program_from *from)
 {
     return (struct program_subscription){
-        .connector = from->connector, .filter = from->topic, .share = from->share, .qos = from->qos};
+        .connector = from->connector, .filter = from->topic, .share = from->share, .delivery = from->delivery};
 }
 
 /* True if `wide` makes `narrow` redundant. Shared subscriptions need identical filters, because the broker distributes
@@ -169,7 +169,7 @@ static uint32_t add_subscription(struct program_subscription *all, uint32_t coun
 {
     uint32_t at = 0;
     while (at < count && !(covers(&all[at], &added) && text_equal(all[at].filter, added.filter))) at++;
-    if (at == count || all[at].qos < added.qos) all[at] = added;
+    if (at == count || all[at].delivery < added.delivery) all[at] = added;
     return count + (at == count);
 }
 
@@ -177,7 +177,7 @@ static bool remove_if_covered(struct program_subscription *all, uint32_t count, 
 {
     for (uint32_t i = 0; i < count; i++) {
         if (i == index || !covers(&all[i], &all[index])) continue;
-        if (all[i].qos < all[index].qos) all[i].qos = all[index].qos;
+        if (all[i].delivery < all[index].delivery) all[i].delivery = all[index].delivery;
         memmove(&all[index], &all[index + 1], (count - index - 1) * sizeof *all);
         return true;
     }

@@ -211,7 +211,7 @@ struct program_sink { /* The settings of a .to, with the connector's defaults ap
     const struct program_piece *pieces;
     uint32_t pieces_count; /* 0 if the connector type has no topics. */
     struct program_argument payload; /* If the code is empty, the whole event is published. */
-    uint8_t qos;
+    uint8_t delivery; /* The `qos` argument. */
     bool is_retained;
     uint32_t line; /* Source line of the .to operator. */
     uint32_t column;
@@ -495,7 +495,7 @@ enum program_typing { /* How a source determines the event type of a message. */
 struct program_from { /* The settings of a .from, with the connector's defaults applied. */
     uint32_t connector; /* index into connectors */
     struct text topic; /* The topic filter. Empty if the connector type has no topics. */
-    uint8_t qos;
+    uint8_t delivery; /* The `qos` argument. */
     struct text share; /* The shared subscription group, or empty. */
     struct text dead_letter; /* The dead letter topic, or empty. */
     struct text sequence; /* The top-level field that holds a per-topic sequence number, or empty. */
@@ -666,7 +666,7 @@ struct program_subscription { /* A broker subscription. Its strings are borrowed
     /* The topic filter without the "$share/<share>/" prefix, which the subscriber adds if `share` is set. */
     struct text filter;
     struct text share;
-    uint8_t qos; /* The highest QoS of the sources that the subscription covers. */
+    uint8_t delivery; /* The highest QoS of the sources that the subscription covers. */
 };
 /* Returns the subscriptions that the program needs. Filters covered by a wider one are omitted, because a broker may
  * deliver a message once per matching subscription. The caller frees the array. */

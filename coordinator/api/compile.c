@@ -209,7 +209,7 @@ static struct session session_of(const struct program *program)
     if (is_one_connection(program, all, count)) {
         session.connector = &program->connectors[all[0].connector];
         session.is_ordered = has_persistent_session(session.connector);
-        for (uint32_t i = 0; i < count; i++) session.is_ordered &= all[i].qos > 0 && all[i].share.length == 0;
+        for (uint32_t i = 0; i < count; i++) session.is_ordered &= all[i].delivery > 0 && all[i].share.length == 0;
     }
     free(all);
     return session;

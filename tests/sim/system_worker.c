@@ -8,6 +8,7 @@
 #include "tests/sim/system.h"
 #include "worker/host/host_internal.h"
 #include "worker/node_internal.h"
+#include "worker/runtime/runtime.h"
 
 /* ---- Link-time replacements for threads and the clock ---- */
 int __wrap_data_thread_start(struct data_thread **out);
@@ -171,6 +172,6 @@ bool system_worker_results(const void *worker, const char *pipeline_id, uint64_t
                                       : entry->instance != NULL && entry->instance->epoch == epoch ? entry->instance
                                                                                                    : entry->next;
     if (instance == NULL || instance->epoch != epoch) return false;
-    *count = instance->channels[0].last_output_number;
+    *count = instance->channels[0].data->last_output_number;
     return true;
 }

@@ -60,10 +60,9 @@ void worker_api_pipeline_standby(struct call *call)
         call_fail(call, 400, "invalid_parameter", "the query parameters `epoch` and `for` must be numbers");
     } else if (!has_ticket(call, &request)) {
         call_fail(call, 401, "invalid_api_key", "this request requires a valid ticket from a coordinator");
-    } else if (!http_tunnel_is_requested(call->http, HOST_REPLICATION_PROTOCOL)) {
+    } else if (!http_tunnel_is_requested(call->http, REPLICATION_PROTOCOL)) {
         call_fail(call, 426, "upgrade_required",
-                  "the workers run different versions; this worker requires the protocol %s",
-                  HOST_REPLICATION_PROTOCOL);
+                  "the workers run different versions; this worker requires the protocol %s", REPLICATION_PROTOCOL);
     } else {
         int rc = host_accept_replication(call->api->backend.host, call->id, request.for_epoch, call->http);
         if (rc == 0)

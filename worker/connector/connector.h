@@ -12,6 +12,10 @@
 #include "common/base/err.h"
 #include "common/base/text.h"
 #include "worker/connector/data_thread.h"
+#include "worker/connector/fence.h"
+#include "worker/connector/probe.h"
+#include "worker/connector/sink.h"
+#include "worker/connector/source.h"
 
 /* ---- Connector parameters ---- */
 struct connector_param {
@@ -65,28 +69,6 @@ static inline bool connection_end_was_up(enum connection_end end)
     return end >= CONNECTION_CLOSED;
 }
 
-struct connection_message { /* Valid only during the callback. */
-    struct text topic;
-    struct bytes payload;
-    uint64_t received_ns; /* Monotonic time. Messages from one read share the same value. */
-    uint64_t ack; /* Token to pass to connection_class.ack. */
-    uint8_t qos;
-    bool is_duplicate; /* The broker is redelivering this message. */
-    bool has_new_id; /* A redelivery may have a different packet id than the original. */
-    /* The subscription identifier at the time of publication, or the current one if the broker does not support
-     * identifiers. */
-    uint32_t subscription;
-    bool is_retained;
-};
-
-struct connection_publication { /* Valid only during the call. */
-    struct text topic;
-    struct bytes payload;
-    uint8_t qos;
-    bool retain;
-    /* Increasing output number, or 0 if unnumbered. After a takeover, the same output gets the same number. */
-    uint64_t number;
-};
 /* Callbacks to the connection's owner. The struct must stay valid until on_closed. Unless noted otherwise, callbacks
  * never run inside a call to the connection class. */
 struct connection_events {
@@ -95,7 +77,7 @@ struct connection_events {
     void (*on_ended)(void *self, enum connection_end end, const char *reason);
     /* `result` is 0 if the broker accepted every filter. */
     void (*on_subscribed)(void *self, int result, const char *reason);
-    /* Called before each on_message. Returning false pauses delivery until connection_class.resume. */
+    /* Called before each on_message. Returning false pauses delivery until source_ops.resume. */
     bool (*can_take)(void *self);
     void (*on_message)(void *self, const struct connection_message *message);
     void (*on_lookahead)(void *self, struct bytes payload); /* See connection.lookahead. */
@@ -111,10 +93,8 @@ struct connection_events {
     /* The broker does not support `feature` (a static string). This output and later ones are sent without it. */
     void (*on_downgraded)(void *self, struct text topic, const char *feature);
     void (*on_capacity)(void *self); /* is_full changed from true to false. */
-    /* Completes connection_class.mark. `refusal` is a static error message, or NULL on success. Bit i of `found` is set
-     * if the session contained removed[i]. */
-    void (*on_marked)(void *self, const char *refusal, uint32_t found);
-    void (*on_drained)(void *self); /* Completes connection_class.drain. */
+    void (*on_fence)(void *self, struct fence_failure failure); /* Completes fence_ops.request. */
+    void (*on_drained)(void *self); /* Completes source_ops.drain. */
     /* Called just before on_closed for each unacknowledged publication, oldest first. May be NULL. */
     void (*on_undelivered)(void *self, const struct connection_publication *publication);
     void (*on_closed)(void *self); /* The connection has been freed. */
@@ -132,34 +112,17 @@ struct connection_stats { /* Written by the connection. Any thread may read. */
 struct connection_options { /* All pointers must stay valid until on_closed. */
     struct data_thread *thread;
     const struct connector_params *params;
-    const char *client_id;
+    const char *session_id;
     const char *workdir;
     bool has_dead_letters; /* Discarded outputs become dead letters. */
     bool is_stateful; /* The pipeline skips redelivered inputs, so the connection must resend their outputs. */
     /* The program publishes on several connections. While one is down, its inputs stay unacknowledged and other inputs
      * overtake them. */
     bool has_several_sinks;
-    uint32_t qos_2_sinks; /* Number of QoS 2 `.to` operators that publish on this connection. */
+    uint32_t exactly_once_sinks; /* Number of exactly-once `.to` operators that publish on this connection. */
     struct connection_stats *stats;
     const struct connection_events *events;
     void *self; /* First argument of every callback. */
-};
-struct connection_filter {
-    char *filter; /* Includes the $share/<share>/ prefix for a shared subscription. */
-    uint8_t qos;
-};
-struct connection_filters {
-    uint32_t subscription; /* MQTT 5 subscription identifier, or 0 for none. */
-    const struct connection_filter *items;
-    size_t count;
-    char *const *previous;
-    size_t previous_count;
-};
-/* Marks are subscriptions to unused topics. They store flags in the broker session for its next owner. */
-struct connection_marks {
-    const char *const *added;
-    const char *const *removed; /* Removed after the additions. */
-    uint32_t added_count, removed_count; /* At most 32 each. At least one must be nonzero. */
 };
 enum connection_close {
     CONNECTION_KEEP_SESSION, /* If connected, finish the accepted inputs and send their outputs first. */
@@ -170,45 +133,27 @@ enum connection_close {
  * timeout. */
 #define CONNECTION_CLOSE_TICKS 8u
 
+/* The metrics that the host exports for each connector of a class. */
+struct connection_metrics {
+    struct connection_metric {
+        const char *name, *help;
+    } connected, inflight, reconnects, takeovers, sessions_lost, window_exceeded;
+};
+
 struct connection_class {
     const char *type; /* Connector type. */
     const char *client; /* Value of the `client` parameter. The first class of a type is the default. */
-    bool is_source; /* Supports subscribe. */
-    /* Inputs are acknowledged on arrival, so unprocessed inputs are lost when the connection is freed. */
-    bool acks_early;
+    const struct sink_ops *sink;
+    const struct source_ops *source; /* NULL if the connector delivers no inputs. */
+    const struct fence_ops *fence; /* If NULL, a primary that loses its standby waits for the coordinators. */
+    const struct probe_ops *probe; /* NULL if there is no remote peer. */
+    const struct connection_metrics *metrics; /* May be NULL. */
     bool is_local_only; /* Available only in local runs. */
     /* Creates an unconnected connection. Returns ERR_INVALID with a message in *why if a parameter is invalid. Never
      * frees anything in `options`. */
     int (*open)(struct connection **out, const struct connection_options *options, struct text_builder *why);
     /* Starts one attempt, which completes with on_connected or on_ended. */
     void (*connect)(struct connection *connection);
-    /* Subscribes to filters->items, then unsubscribes from filters->previous, which earlier versions of the pipeline
-     * may have left in the session. This order ensures that no message matching both lists is missed. At least one list
-     * must be non-empty, and the connection must be up.
-     *
-     * Completes with on_subscribed unless the connection ends, and borrows the filters until then. NULL unless
-     * is_source. */
-    void (*subscribe)(struct connection *connection, const struct connection_filters *filters);
-    /* Calls on_drained when the broker session is empty and every input is acknowledged, unless the connection ends
-     * first. The connection must be up and have no subscriptions. NULL unless is_source. */
-    void (*drain)(struct connection *connection);
-    /* Adds and removes session marks. The connection must be up, and only one request may be pending. Completes with
-     * on_marked unless the connection ends. Returns false, without a callback, if this connection cannot detect which
-     * marks existed. May be NULL. A class that implements this operation must honor connection.is_muted. */
-    bool (*mark)(struct connection *connection, const struct connection_marks *marks);
-    /* Queues a copy of the publication, even while disconnected. Unacknowledged publications are sent in order after
-     * the next connect. Returns ERR_TOO_BIG for an oversized payload and ERR_INVALID for an invalid topic. Both errors
-     * are permanent. */
-    int (*publish)(struct connection *connection, const struct connection_publication *publication);
-    /* True if the owner must apply backpressure to its inputs. */
-    bool (*is_full)(const struct connection *connection);
-    void (*flush)(struct connection *connection); /* Writes the queued publications at the end of a batch. */
-    /* Acknowledges a fully processed input. NULL unless is_source. */
-    void (*ack)(struct connection *connection, uint64_t ack);
-    /* Lets the broker forward the QoS 2 outputs up to `number`. Call this only after their delivery has been
-     * replicated. NULL if the class does not defer the release. */
-    void (*release)(struct connection *connection, uint64_t number);
-    void (*resume)(struct connection *connection); /* Call when can_take is true again. NULL unless is_source. */
     /* Disconnects without calling on_ended. The owner may connect again. */
     void (*disconnect)(struct connection *connection);
     /* Called when other connections to the same address have timed out. If the peer does not respond promptly, on_ended
@@ -226,21 +171,16 @@ struct connection { /* The first member of each implementation's struct. */
     /* Unsettled publications, owned by the class. NULL if publications settle immediately. */
     const struct outbox *outbox;
     uint64_t settled; /* Number of publications settled so far, up to the first unsettled one. Valid in on_settled. */
-    /* Lower bound on the numbers of the outputs that await PUBREL in the broker session, or 0 if unknown. The class
-     * maintains this field. Before the first connect, the owner may set it to the value from the previous owner's
-     * connection. */
-    uint64_t unreleased_from;
+    /* An opaque value that shortens the recovery of uncommitted outputs, or 0 if unknown. The class maintains it.
+     * Before the first connect, the owner may set it to the value from the previous owner's connection. */
+    uint64_t recovery_hint;
     /* Set by the owner. Buffered messages may be passed to on_lookahead this many messages early. 0 disables
      * lookahead. */
     uint32_t lookahead;
-    uint8_t qos_max; /* Highest QoS that the broker grants. Valid in on_subscribed. */
+    uint8_t delivery_max; /* Highest enum delivery that the peer grants. Valid in on_subscribed. */
     bool is_muted; /* Set by the owner to stop sending and releasing publications. Call `resume` after clearing it. */
     bool was_reached; /* Valid in on_ended. The peer is reachable but failing, so a failover would not help. */
 };
-
-extern const struct connection_class http_class;
-extern const struct connection_class console_class;
-extern const struct connection_class file_class;
 
 /* False if an output is plain text, such as the result of `payload: "ON"`. Scans the whole payload. */
 bool connector_payload_is_json(struct bytes payload);

@@ -56,7 +56,7 @@ int outbox_add(struct outbox *outbox, const struct connection_publication *publi
     *record = (struct record){.length = (uint32_t)length,
                               .payload_bytes = (uint32_t)payload_length,
                               .topic_bytes = (uint16_t)topic_length,
-                              .qos = publication->qos,
+                              .qos = publication->delivery,
                               .retain = publication->retain,
                               .input = input,
                               .id = id,

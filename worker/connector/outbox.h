@@ -50,7 +50,7 @@ static inline struct connection_publication outbox_publication(const struct outb
 {
     return (struct connection_publication){.topic = text_of(item->topic),
                                            .payload = item->payload,
-                                           .qos = item->qos,
+                                           .delivery = item->qos,
                                            .retain = item->retain,
                                            .number = item->number};
 }

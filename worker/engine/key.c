@@ -176,22 +176,5 @@ bool key_is_valid(struct key key)
 
 uint64_t key_hash_bytes(struct text bytes, uint64_t left_seed, uint64_t right_seed)
 {
-    const char *at = bytes.data;
-    uint64_t hash = right_seed ^ KEY_ODD_0, secret = left_seed ^ KEY_ODD_1, a = 0, b = 0;
-    size_t left = bytes.length;
-    for (; left > 16; at += 16, left -= 16) {
-        memcpy(&a, at, 8);
-        memcpy(&b, at + 8, 8);
-        hash = key_fold(a ^ secret, b ^ hash);
-    }
-    if (left >= 8) { /* The two words may overlap. Mixing in the length below prevents collisions from that. */
-        memcpy(&a, at, 8);
-        memcpy(&b, at + left - 8, 8);
-    } else if (left >= 4) {
-        memcpy(&a, at, 4);
-        memcpy(&b, at + left - 4, 4);
-    } else if (left > 0) {
-        a = (uint64_t)(uint8_t)at[0] << 16 | (uint64_t)(uint8_t)at[left / 2] << 8 | (uint8_t)at[left - 1];
-    }
-    return key_fold(KEY_ODD_2 ^ bytes.length, key_fold(a ^ secret, b ^ hash));
+    return fold_hash(bytes, left_seed, right_seed);
 }

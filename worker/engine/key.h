@@ -3,6 +3,7 @@
 #pragma once
 
 #include "common/base/bytes.h"
+#include "common/base/fold_hash.h"
 #include "worker/engine/value.h"
 
 struct key {
@@ -34,17 +35,7 @@ struct value key_value(struct work *work, struct key key);
 bool key_read_component(struct bytes *in, struct value *out);
 bool key_is_valid(struct key key); /* Returns true if a key from a snapshot can safely be passed to key_value(). */
 
-/* The hash multiplies two words to 128 bits and XORs the halves, as in Wang Yi's wyhash. */
-#define KEY_ODD_0 UINT64_C(0x9e3779b97f4a7c15) /* Arbitrary odd constants with well-mixed bits. */
-#define KEY_ODD_1 UINT64_C(0xd1b54a32d192ed03)
-#define KEY_ODD_2 UINT64_C(0x8cb92ba72f3d8dd7)
-static inline uint64_t key_fold(uint64_t a, uint64_t b)
-{
-    uint128 product = (uint128)a * b;
-    return (uint64_t)product ^ (uint64_t)(product >> 64);
-}
-/* Hashes bytes with one seed per factor of the multiplication. Journals store these hashes for deduplication, so the
- * result must not change between versions. */
+/* An out-of-line fold_hash(), which keeps key_hash() small. */
 uint64_t key_hash_bytes(struct text bytes, uint64_t left_seed, uint64_t right_seed);
 /* Hashes a key. Keys are untrusted, so a secret seed prevents crafted collisions. The seed is mixed into both factors,
  * because a key could otherwise zero one factor and cancel the other. The tag byte is read separately for the reason
@@ -56,7 +47,7 @@ static inline uint64_t key_hash(struct key key, uint64_t seed)
     uint64_t tagged = seed ^ (uint8_t)key.data[0];
     if (key.length != KEY_NUMBER_BYTES) return key_hash_bytes(text_slice(key.data + 1, key.length - 1), seed, tagged);
     memcpy(&number, key.data + 1, sizeof number);
-    return key_fold(KEY_ODD_2, key_fold(number ^ seed ^ KEY_ODD_1, number ^ tagged ^ KEY_ODD_0));
+    return fold_words(FOLD_ODD_2, fold_words(number ^ seed ^ FOLD_ODD_1, number ^ tagged ^ FOLD_ODD_0));
 }
 
 static inline bool key_is_set(struct key key)

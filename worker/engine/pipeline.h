@@ -23,7 +23,7 @@ struct program;
 
 /* ---- Outputs ---- */
 enum pipeline_output_kind {
-    PIPELINE_OUTPUT_PUBLISH, /* Produced by `.to`. Sets `connector`, `topic`, `qos` and `retain`. */
+    PIPELINE_OUTPUT_PUBLISH, /* Produced by `.to`. Sets `connector`, `topic`, `delivery` and `retain`. */
     PIPELINE_OUTPUT_TERMINAL, /* The event reached the end of a stream that has no consumer. */
     /* A log line from `.print`, `.log` or print(). Sets `payload` and `level`, but has no event. */
     PIPELINE_OUTPUT_LINE,
@@ -40,7 +40,7 @@ struct pipeline_output { /* Valid only during the callback. */
     struct bytes payload;
     struct text event_type;
     int64_t time_ms; /* The event time. */
-    uint8_t qos;
+    uint8_t delivery; /* The `qos` argument. */
     bool retain;
     bool is_original; /* The event is an unmodified input. */
     const void *event; /* Opaque handle for pipeline_output_fields(). */

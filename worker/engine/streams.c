@@ -19,7 +19,7 @@ static inline void begin_output(struct pipeline_output *output, enum pipeline_ou
     output->level = PIPELINE_DEBUG;
     output->connector = connector;
     output->topic = text_slice(NULL, 0);
-    output->qos = 0;
+    output->delivery = 0;
     output->retain = false;
 }
 
@@ -143,7 +143,7 @@ __attribute__((noinline)) static void run_to(struct pipeline *p, const struct ev
 {
     struct pipeline_output output;
     begin_output(&output, PIPELINE_OUTPUT_PUBLISH, sink->connector);
-    output.qos = sink->qos;
+    output.delivery = sink->delivery;
     output.retain = sink->is_retained;
     if (!write_topic(p, event, sink, &output.topic)) {
         p->counters.outputs_dropped_topic++;

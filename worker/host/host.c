@@ -1,5 +1,5 @@
 /* The lifecycle of the host and its pipeline slots. A slot has at most one open instance. Its successor waits until the
- * old connections are closed, because both instances use the same MQTT client id. */
+ * old connections are closed, because both instances use the same session ids. */
 
 #include "common/base/clock.h"
 #include "common/base/limits.h"
@@ -80,32 +80,13 @@ int host_open(struct host **out, uv_loop_t *control_loop, const struct host_opti
 }
 
 /* ---- Tasks for data threads ---- */
-struct instance_task {
-    struct thread_task task;
-    struct instance *instance;
-    void (*fn)(struct instance *instance);
-};
-static void on_instance_task(struct thread_task *task)
-{
-    struct instance_task *instance_task = container_of(task, struct instance_task, task);
-    instance_task->fn(instance_task->instance);
-    free(instance_task);
-}
-void instance_post(struct instance *instance, void (*fn)(struct instance *instance))
-{
-    struct instance_task *task = mem_zalloc(sizeof *task);
-    task->task.run = on_instance_task;
-    task->instance = instance;
-    task->fn = fn;
-    data_thread_post(instance->thread, &task->task);
-}
 static void close_and_keep_session(struct instance *instance)
 {
     instance_close(instance, CONNECTION_KEEP_SESSION);
 }
 static void close_and_hand_over(struct instance *instance)
 {
-    instance->is_handed_over = true;
+    instance->handoff.is_handed_over = true;
     instance_close(instance, CONNECTION_KEEP_SESSION);
 }
 static void close_and_delete_session(struct instance *instance)
@@ -171,7 +152,7 @@ static void slot_list_stopped(struct pipeline_slot *slot)
 static void slot_check_journal(const struct pipeline_slot *slot, const struct instance *instance)
 {
     if (instance->is_state_dir_missing) log_event(EVENT_STATE_DIR_MISSING, "pipeline=%s", log_quote(instance->label));
-    if (instance->state_dir == NULL && slot->host->state_dir != NULL)
+    if (instance->replication->state_dir == NULL && slot->host->state_dir != NULL)
         journal_remove(slot->host->state_dir, slot->pipeline_id);
 }
 static void slot_open_next(struct pipeline_slot *slot)
@@ -187,10 +168,9 @@ static void slot_open_next(struct pipeline_slot *slot)
     slot->instance = instance;
     slot->is_instance_closing = false;
     slot->started_wall_ms = clock_wall_ms();
-    instance->thread = host->threads[slot->thread_index];
-    instance->control = host->mailbox;
+    instance_attach(instance, host->threads[slot->thread_index], host->mailbox);
     instance->on_report = host_on_report;
-    instance->owner = slot;
+    instance->status.owner = slot;
     host->instances++;
     slot_metrics_create(slot, instance);
     slot_taps_attach(slot, instance);
@@ -246,7 +226,7 @@ static void slot_close_instance(struct pipeline_slot *slot, bool delete_session)
 {
     if (slot->instance == NULL || slot->is_instance_closing) return;
     slot->is_instance_closing = true;
-    bool is_state_preserved = !slot->host->is_closing || slot->instance->state_dir != NULL;
+    bool is_state_preserved = !slot->host->is_closing || slot->instance->replication->state_dir != NULL;
     bool has_successor = !delete_session && is_state_preserved && pipeline_is_stateful(slot->instance->pipeline);
     bool is_rescale = slot->next != NULL && slot->next->rescale.phase == RUN_BARRIER_REACHED &&
                       slot->instance->rescale.phase == RUN_BARRIER_PENDING;

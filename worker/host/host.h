@@ -16,6 +16,8 @@
 #include "common/base/run_assignment.h"
 #include "common/base/text.h"
 #include "worker/engine/pipeline.h"
+#include "worker/replication/input_log.h"
+#include "worker/runtime/results.h"
 
 struct host;
 struct http_request;
@@ -120,71 +122,14 @@ MUST_CHECK int host_read_savepoint(struct host *host, const char *pipeline_id, c
 /* ---- Standbys (docs/internals/adr/0013) ---- */
 /* Sets or removes the standby of a pipeline that runs here at this epoch. */
 void host_set_standby(struct host *host, const char *pipeline_id, uint64_t epoch, const struct run_standby *standby);
-/* The HTTP Upgrade token. Increment the number when the record format changes. */
-#define HOST_REPLICATION_PROTOCOL "perun-standby-3"
 /* Accepts a primary's replication connection for the local standby at `epoch`. On success, the request becomes a tunnel
  * and must not be used again. Returns ERR_NOT_FOUND if there is no such standby and ERR_BUSY if it is not ready. */
 MUST_CHECK int host_accept_replication(struct host *host, const char *pipeline_id, uint64_t epoch,
                                        struct http_request *request);
 
 /* ---- Status and counters ---- */
-enum host_dead_letter { /* In the same order as pipeline_reject_reasons. */
-                        HOST_MALFORMED_JSON,
-                        HOST_NOT_AN_OBJECT,
-                        HOST_INVALID_UTF8,
-                        HOST_TOO_DEEP,
-                        HOST_TOO_LARGE,
-                        HOST_NO_TIME,
-                        HOST_TIME_AHEAD,
-                        HOST_DEAD_LETTERS
-};
 
-/* Counters of one epoch. Between two inputs, this equation always holds:
- * events_in == events_matched + events_filtered + events_dead_lettered + events_failed + events_in_flight */
-struct host_counts {
-    uint64_t events_in; /* Inputs received from sources or injected. */
-    uint64_t events_matched; /* Inputs that produced an output or were added to the state. */
-    uint64_t events_filtered; /* Inputs that produced no output and were not added to the state. */
-    uint64_t events_dead_lettered; /* Inputs that could not be decoded. The sum of dead_letters. */
-    uint64_t events_failed; /* Inputs that ended in an evaluation error without an output. */
-    uint64_t events_in_flight; /* Inputs received but not yet processed. */
-    uint64_t events_out; /* Outputs passed to sinks. */
-    uint64_t outputs_refused; /* Outputs that their sinks refused. Included in events_out. */
-    uint64_t lost; /* Dropped inputs, plus outputs and dead letters that were not delivered anywhere. */
-    uint64_t dead_letters[HOST_DEAD_LETTERS];
-    uint64_t errors_eval; /* One input can cause several errors. */
-    uint64_t errors_publish;
-    uint64_t errors_state;
-    uint64_t events_late; /* Filtered inputs that arrived after the watermark. */
-    uint64_t events_unrouted; /* Filtered inputs whose type no stream reads. */
-    uint64_t events_buffered; /* Matched inputs that produced no immediate output. */
-    uint64_t events_of_others; /* Filtered inputs that belong to another replica. */
-    uint64_t input_gaps; /* Missing sequence numbers in streams with a `sequence` option. */
-    uint64_t input_repeats; /* Inputs that were redelivered or repeated a sequence number. */
-    uint64_t input_restarts;
-    uint64_t input_unnumbered;
-    uint64_t last_event_wall_ms; /* 0 before the first event. */
-};
-/* Returns the difference between events_in and the sum of all outcomes. A nonzero result indicates a bug. */
-static inline uint64_t host_unaccounted(const struct host_counts *c)
-{
-    uint64_t known =
-        c->events_matched + c->events_filtered + c->events_dead_lettered + c->events_failed + c->events_in_flight;
-    return known > c->events_in ? known - c->events_in : c->events_in - known;
-}
-
-/* Returns the number of outputs that are delivered or awaiting delivery. */
-static inline uint64_t host_outputs(const struct host_counts *c)
-{
-    return c->events_out > c->outputs_refused ? c->events_out - c->outputs_refused : 0;
-}
-
-static inline uint64_t host_errors(const struct host_counts *c)
-{
-    return c->errors_eval + c->errors_publish + c->errors_state;
-}
-
-struct host_connection_view { /* The source of connector health and of the perun_pipeline_mqtt_* metrics. */
+struct host_connection_view { /* The source of connector health and of the connection metrics. */
     const char *connector_name;
     const char *connector_type;
     bool is_connected;
@@ -228,25 +173,6 @@ struct host_counts host_totals(struct host *host);
 void host_collect_metrics(struct host *host);
 
 /* ---- Injection, taps and tracing ---- */
-struct host_event { /* Borrowed only during host_inject. */
-    struct text type;
-    struct text fields; /* A JSON object. An empty string means {}. */
-};
-struct host_output { /* Valid only during the callback. */
-    struct text type;
-    struct text fields; /* A JSON object with all fields except event_type and timestamp. */
-    int64_t timestamp_ms; /* Event timestamp in Unix milliseconds. */
-};
-struct host_injection { /* Valid only during the callback. */
-    int result; /* 0, ERR_BUSY if the pipeline is not running, or ERR_CANCELED if it was stopped. */
-    uint64_t accepted;
-    uint64_t failed;
-    uint64_t unrouted; /* Events whose type no stream reads. */
-    const struct host_output *outputs; /* The outputs of all events, in order. They are also sent to the sinks. */
-    size_t outputs_count;
-    uint64_t processing_us;
-};
-typedef void (*host_injected_fn)(void *arg, const struct host_injection *injection);
 
 /* Injects events and later calls `done` once. Returns ERR_NOT_FOUND for an unknown pipeline and ERR_BUSY if it is not
  * running. `done` is not called in either case. */

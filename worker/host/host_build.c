@@ -5,6 +5,7 @@
  * limit. */
 
 #include "common/base/mem.h"
+#include "worker/connectors/registry.h"
 #include "worker/host/host_internal.h"
 
 #define FIRST_START_BURST 16u
@@ -198,9 +199,9 @@ void slot_build(struct pipeline_slot *slot, const struct run_assignment *spec)
 static void on_warm_up(uv_work_t *work)
 {
     static const struct named_text params[] = {{"host", "localhost"}};
-    static const struct connector_def connector = {
-        .name = "mq", .type = "mqtt", .params = params, .params_count = ARRAY_COUNT(params)};
-    static const struct run_assignment filter = {
+    const struct connector_def connector = {
+        .name = "mq", .type = connector_class_default()->type, .params = params, .params_count = ARRAY_COUNT(params)};
+    const struct run_assignment filter = {
         .pipeline_id = "-",
         .group = "",
         .name = "-",

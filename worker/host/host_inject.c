@@ -3,7 +3,6 @@
 
 #include "common/base/mem.h"
 #include "worker/host/host_internal.h"
-#include "worker/replication/primary.h"
 
 /* ---- Injection ---- */
 static void injection_free(struct injection *injection)
@@ -37,13 +36,7 @@ static void on_injected(struct thread_task *task)
 static void on_inject(struct thread_task *task) /* Runs on the data thread. */
 {
     struct injection *injection = container_of(task, struct injection, task);
-    struct instance *instance = injection->instance;
-    instance_inject(instance, injection);
-    injection->task.run = injection->on_done;
-    if (primary_is_deferring(instance))
-        primary_defer_response(instance, &injection->task);
-    else
-        mailbox_post(instance->control, &injection->task.item);
+    instance_inject(injection->instance, injection);
 }
 static void injection_copy_events(struct injection *injection, const struct host_event *events, size_t count)
 {
@@ -113,11 +106,8 @@ static void on_take_checkpoint(struct thread_task *task) /* Runs on the data thr
 {
     struct checkpoint_task *checkpoint = container_of(task, struct checkpoint_task, task);
     struct instance *instance = checkpoint->instance;
-    if (checkpoint->is_given) {
-        checkpoint->result = pipeline_replace_state(instance->pipeline, bytes_buffer_view(&checkpoint->state));
-        instance_replicate_state(instance);
-        instance_batch_end(instance); /* Reschedule the timer for the restored state. */
-    }
+    if (checkpoint->is_given)
+        checkpoint->result = instance_restore_checkpoint(instance, bytes_buffer_view(&checkpoint->state));
     checkpoint->state.length = 0;
     pipeline_write_state(instance->pipeline, &checkpoint->state);
     checkpoint->events = pipeline_counters(instance->pipeline)->events_in;
@@ -142,7 +132,7 @@ int host_take_checkpoint(struct host *host, const char *pipeline_id, const struc
 static void slot_count_taps(struct pipeline_slot *slot, int change)
 {
     if (slot->instance != NULL)
-        atomic_fetch_add_explicit(&slot->instance->taps, (uint32_t)change, memory_order_relaxed);
+        atomic_fetch_add_explicit(&slot->instance->shared.taps, (uint32_t)change, memory_order_relaxed);
 }
 int host_tap_open(struct host_tap **out, struct host *host, const char *pipeline_id,
                   const struct host_tap_events *events)
@@ -168,7 +158,7 @@ void slot_taps_attach(struct pipeline_slot *slot, struct instance *instance)
 {
     uint32_t count = 0;
     LIST_EACH (node, &slot->taps) count++;
-    atomic_store_explicit(&instance->taps, count, memory_order_relaxed);
+    atomic_store_explicit(&instance->shared.taps, count, memory_order_relaxed);
 }
 void slot_taps_end(struct pipeline_slot *slot, const char *reason)
 {
@@ -186,7 +176,7 @@ void slot_on_output(struct pipeline_slot *slot, struct instance_report *report)
                                  .fields =
                                      text_slice(text + report->type_bytes, report->text.length - report->type_bytes),
                                  .timestamp_ms = report->timestamp_ms};
-    atomic_fetch_sub_explicit(&report->instance->taps_waiting, 1, memory_order_relaxed);
+    atomic_fetch_sub_explicit(&report->instance->shared.taps_waiting, 1, memory_order_relaxed);
     LIST_EACH (node, &slot->taps) {
         struct host_tap *tap = container_of(node, struct host_tap, node);
         struct host_tap_events events = tap->events;

@@ -146,8 +146,6 @@ void slot_try_open(struct pipeline_slot *slot); /* Opens `next` if nothing block
 void slot_drained(struct pipeline_slot *slot); /* Stops a drained pipeline and deletes its broker sessions. */
 void slot_resume(struct pipeline_slot *slot); /* Lets a paused assignment connect. */
 void host_finish_if_closed(struct host *host);
-/* Runs `fn` with the instance on its data thread. */
-void instance_post(struct instance *instance, void (*fn)(struct instance *instance));
 
 /* host_build.c */
 /* Builds an instance asynchronously and calls slot_on_built, unless slot->job changes in the meantime. */

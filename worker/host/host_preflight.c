@@ -4,23 +4,20 @@
  * brokers that it adds. The old instance keeps running in the meantime, so a mistyped address or an unavailable broker
  * causes no outage. The reason for the wait is reported, and the coordinator may roll back.
  *
- * The check uses a probe with a separate client id (worker/connectors/mqtt/probe.h). The new address may lead to the
+ * The check uses a probe with its own session id (worker/connector/probe.h). The new address may lead to the
  * same broker, where the pipeline's own id would disconnect the running instance. */
 #include <stdlib.h>
 
 #include "common/base/mem.h"
-#include "common/base/url.h"
 #include "worker/host/host_internal.h"
-#include "worker/connectors/mqtt/probe.h"
 
 #define MIGRATION_TIMEOUT_MS 1000u /* Short, because another worker may be able to accept the migration. */
 #define RETRY_MS 1000u /* Delay between attempts. */
-#define HTTP_RESPONSE_MS 5000u /* Timeout for updates. Matches the default of the HTTP sink. */
 
 struct preflight {
     struct pipeline_slot *slot; /* NULL after cancellation. */
     uv_timer_t retry_timer;
-    struct mqtt_probe *probe; /* The probe in progress, or NULL. */
+    struct probe *probe; /* The probe in progress, or NULL. */
     uint32_t channel; /* Index of the channel of slot->next that is being checked. */
     char *why; /* The error of the last probe, or NULL. */
 };
@@ -37,7 +34,7 @@ void slot_stop_preflight(struct pipeline_slot *slot)
     if (check == NULL) return;
     slot->preflight = NULL;
     check->slot = NULL;
-    mqtt_probe_drop(check->probe);
+    probe_drop(check->probe);
     uv_close((uv_handle_t *)&check->retry_timer, on_timer_closed);
 }
 static void try_next(struct preflight *check);
@@ -50,7 +47,7 @@ static void on_probe_result(void *self, const char *error)
 {
     struct preflight *check = self;
     mem_replace(&check->why, error);
-    mqtt_probe_drop(check->probe);
+    probe_drop(check->probe);
     check->probe = NULL;
     if (error == NULL) {
         check->channel++;
@@ -65,41 +62,25 @@ void slot_report_waiting(struct pipeline_slot *slot)
     const struct preflight *check = slot->preflight;
     bool needs_confirm = false;
     for (uint32_t i = 0; slot->instance != NULL && i < slot->instance->channels_count; i++)
-        needs_confirm |= slot->instance->channels[i].is_waiting;
+        needs_confirm |= slot->instance->channels[i].status.is_waiting;
     slot_set_state(slot, RUN_STARTING, check->why,
                    check->why == NULL ? NULL : slot->next->channels[check->channel].name,
                    needs_confirm && slot->host->link == HOST_LINK_UP);
 }
 
 /* ---- Choosing the servers to probe ---- */
-static bool is_http(const struct channel *channel)
+/* Appends the address of the channel's server. Returns false if there is none to check. */
+static bool channel_server(struct text_builder *out, const struct channel *channel)
 {
-    return strcmp(channel->class->type, "http") == 0;
-}
-/* Gets the channel's server, or returns false if it has none. The caller owns *out. For HTTP, only the address, timeout
- * and TLS fields are set. */
-static bool channel_server(struct mqtt_options *out, const struct channel *channel)
-{
-    struct url url;
-    struct text_builder address = {0};
-    if (!is_http(channel)) return channel_broker(out, channel);
-    if (url_parse(&url, connector_param(&channel->params, "url", ""), URL_HTTP, NULL) != 0) return false;
-    text_append_format(&address, "%s://%s", url.is_tls ? "https" : "http", url.authority);
-    *out = (struct mqtt_options){.host = mem_strdup(url.host),
-                                 .port = url.port,
-                                 .address = text_builder_take(&address),
-                                 .is_tls = url.is_tls,
-                                 .ca_file = connector_param(&channel->params, "ca_file", NULL),
-                                 .response_timeout_ms = HTTP_RESPONSE_MS};
-    return true;
+    return !channel->is_retired && channel->class->probe != NULL &&
+           channel->class->probe->address(&channel->params, out);
 }
 static bool is_connected_to(const struct instance *instance, const char *address)
 {
     bool is_found = false;
     for (uint32_t i = 0; instance != NULL && i < instance->channels_count && !is_found; i++) {
-        OWNED(mqtt_options) options = {0};
-        if (instance->channels[i].is_retired || !channel_server(&options, &instance->channels[i])) continue;
-        is_found = strcmp(options.address, address) == 0;
+        OWNED(text_builder) other = {0};
+        is_found = channel_server(&other, &instance->channels[i]) && strcmp(text_builder_cstr(&other), address) == 0;
     }
     return is_found;
 }
@@ -119,20 +100,16 @@ static void try_next(struct preflight *check)
 {
     struct pipeline_slot *slot = check->slot;
     for (; check->channel < slot->next->channels_count; check->channel++) {
-        struct mqtt_options options = {0};
-        if (slot->next->channels[check->channel].is_retired ||
-            !channel_server(&options, &slot->next->channels[check->channel]))
+        const struct channel *channel = &slot->next->channels[check->channel];
+        OWNED(text_builder) address = {0};
+        if (!channel_server(&address, channel) || is_connected_to(slot->instance, text_builder_cstr(&address)))
             continue;
-        if (!is_connected_to(slot->instance, options.address)) {
-            struct mqtt_probe_target target = {.broker = options,
-                                               .is_http = is_http(&slot->next->channels[check->channel]),
-                                               .client_id = slot->next->channels[check->channel].client_id,
-                                               .timeout_ms = slot->is_paused ? MIGRATION_TIMEOUT_MS
-                                                                             : options.response_timeout_ms};
-            check->probe = mqtt_probe_open(slot->host->control_loop, &target, on_probe_result, check);
-            return;
-        }
-        mqtt_options_free(&options);
+        check->probe =
+            channel_open_probe(channel, (struct probe_request){.loop = slot->host->control_loop,
+                                                               .timeout_ms = slot->is_paused ? MIGRATION_TIMEOUT_MS : 0,
+                                                               .on_result = on_probe_result,
+                                                               .self = check});
+        return;
     }
     finish_preflight(slot);
 }
@@ -165,7 +142,7 @@ void slot_prepare(struct pipeline_slot *slot)
 static bool is_fully_connected(const struct instance *instance)
 {
     for (uint32_t i = 0; i < instance->channels_count; i++)
-        if (!instance->channels[i].is_connected && !instance->channels[i].is_retired) return false;
+        if (!instance->channels[i].status.is_connected && !instance->channels[i].is_retired) return false;
     return true;
 }
 void slot_replace(struct pipeline_slot *slot)

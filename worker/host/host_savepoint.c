@@ -16,9 +16,6 @@
 
 #define RETENTION_MS 60000u /* The next owner normally fetches the savepoint immediately. */
 #define EXPIRY_CHECK_MS 10000u
-#define FENCE_NAME "$fence" /* Pseudo client id that stores fence.unchecked. Readers skip unknown ids. */
-#define MARKER_NAME "$marker" /* Pseudo client id that stores rescale.last_input if the marker was reached. */
-#define RESCALE_NAME "$cut" /* Pseudo client id that stores rescale.completed_to. */
 
 struct state_job { /* Runs on the thread pool, because a large state would block the loop for too long. */
     uv_work_t work;
@@ -142,84 +139,6 @@ static void store_savepoint(struct pipeline_slot *slot, uint64_t epoch, struct b
 }
 
 /* ---- Serialization ---- */
-/* Writes the client id, last output number and dedup window of one broker session. */
-static void write_session(const char *name, uint64_t number, const struct dedup_window *dedup, struct bytes_buffer *out)
-{
-    uint32_t length = (uint32_t)strlen(name);
-    if (dedup->inputs == NULL && number == 0) return;
-    bytes_buffer_append(out, &length, sizeof length);
-    bytes_buffer_append(out, name, length);
-    bytes_buffer_append(out, &number, sizeof number);
-    dedup_window_write(dedup, out);
-}
-static void write_sessions(const struct instance *instance, struct bytes_buffer *out)
-{
-    for (uint32_t i = 0; i < instance->channels_count; i++)
-        write_session(instance->channels[i].client_id, instance->channels[i].last_output_number,
-                      &instance->channels[i].dedup, out);
-    write_session(FENCE_NAME, instance->fence.unchecked, &(struct dedup_window){0}, out);
-    write_session(MARKER_NAME, instance->rescale.is_reached ? instance->rescale.last_input : 0,
-                  &(struct dedup_window){0}, out);
-    write_session(RESCALE_NAME, instance->rescale.completed_to, &(struct dedup_window){0}, out);
-    bytes_buffer_append(out, &(uint32_t){0}, sizeof(uint32_t));
-}
-/* Reads the per-session records. For another replica's state, `instance` is NULL and only *last_input is set. */
-static bool read_sessions(struct instance *instance, struct bytes *in, uint64_t *last_input)
-{
-    uint32_t length;
-    struct bytes id;
-    while (bytes_take(in, &length, sizeof length)) {
-        struct channel placeholder = {0}, *channel = &placeholder;
-        if (length == 0) return true;
-        if (!bytes_cut(in, length, &id)) return false;
-        struct text client_id = text_slice((const char *)id.data, length);
-        for (uint32_t i = 0; instance != NULL && i < instance->channels_count; i++)
-            if (text_is(client_id, instance->channels[i].client_id)) channel = &instance->channels[i];
-        bool is_read = bytes_take(in, &channel->last_output_number, sizeof channel->last_output_number) &&
-                       dedup_window_read(&channel->dedup, in);
-        dedup_window_free(&placeholder.dedup);
-        if (!is_read) return false;
-        if (text_is(client_id, MARKER_NAME)) *last_input = placeholder.last_output_number;
-        if (instance == NULL) continue;
-        if (text_is(client_id, RESCALE_NAME) && placeholder.last_output_number == instance->partition_replicas)
-            instance->rescale.completed_to = placeholder.last_output_number;
-        if (text_is(client_id, FENCE_NAME) && !fence_restore(&instance->fence, placeholder.last_output_number))
-            return false;
-    }
-    return false;
-}
-void instance_write_state(const struct instance *instance, struct bytes_buffer *out)
-{
-    uint64_t length = instance->pending_outputs.length;
-    bytes_buffer_append(out, &length, sizeof length);
-    bytes_buffer_append(out, instance->pending_outputs.data, instance->pending_outputs.length);
-    write_sessions(instance, out);
-    pipeline_write_state(instance->pipeline, out);
-}
-/* Reads the pending outputs and session records that precede the engine's state. `instance` is NULL for another
- * replica's state. */
-static bool read_deliveries(struct instance *instance, struct bytes *in, uint64_t *last_input)
-{
-    struct bytes pending_outputs;
-    uint64_t length;
-    *last_input = 0;
-    if (!bytes_take(in, &length, sizeof length) || !bytes_cut(in, length, &pending_outputs)) return false;
-    return (instance == NULL || instance_load_pending_outputs(instance, pending_outputs)) &&
-           read_sessions(instance, in, last_input);
-}
-/* On error, the partially loaded state is discarded. */
-int instance_read_state(struct instance *instance, struct bytes in, struct text_builder *reset_streams)
-{
-    uint64_t last_input;
-    bool is_read = read_deliveries(instance, &in, &last_input);
-    int rc = !is_read                                 ? ERR_CORRUPT
-             : pipeline_has_state(instance->pipeline) ? pipeline_replace_state(instance->pipeline, in)
-                                                      : pipeline_read_state(instance->pipeline, in, reset_streams);
-    if (rc == 0) return 0;
-    bytes_buffer_free(&instance->pending_outputs);
-    for (uint32_t i = 0; i < instance->channels_count; i++) dedup_window_free(&instance->channels[i].dedup);
-    return rc;
-}
 static void on_write(uv_work_t *work)
 {
     struct state_job *job = container_of(work, struct state_job, work);
@@ -241,8 +160,9 @@ static void on_written(uv_work_t *work, int status UNUSED)
 void slot_save_state(struct pipeline_slot *slot)
 {
     struct instance *instance = slot->instance;
-    bool should_save = instance->is_handed_over && !slot->host->is_closing;
-    bool is_lost = slot->host->is_closing && instance->state_dir == NULL && instance->how == CONNECTION_KEEP_SESSION;
+    bool should_save = instance->handoff.is_handed_over && !slot->host->is_closing;
+    bool is_lost = slot->host->is_closing && instance->replication->state_dir == NULL &&
+                   instance->handoff.how == CONNECTION_KEEP_SESSION;
     if (is_lost && pipeline_has_state(instance->pipeline))
         log_event(EVENT_STATE_LOST, "pipeline=%s epoch=%" PRIu64 " cause=%s", log_quote(instance->label),
                   instance->epoch, log_quote("the worker is shutting down"));
@@ -266,12 +186,12 @@ void slot_record_state_lost(struct pipeline_slot *slot, const char *why)
 static bool accept_state_loss(struct pipeline_slot *slot, const char *why)
 {
     if (slot->origin.has_synced_standby) {
-        slot->next->is_state_settled = false;
+        slot->next->status.is_state_settled = false;
         slot->is_paused = true;
         slot_set_state(slot, RUN_PREPARED, why, NULL, false);
         return false;
     }
-    slot->next->is_state_settled = true;
+    slot->next->status.is_state_settled = true;
     slot_record_state_lost(slot, why);
     return true;
 }
@@ -284,7 +204,7 @@ static int read_journal(struct state_job *job)
     if (!journal_stat(state_dir, job->instance->pipeline_id, &info)) return ERR_NOT_FOUND;
     uint64_t held = info.status.held_epoch, origin = job->slot->origin.epoch;
     if (held != 0 && held != origin && (held < origin || info.status.version.epoch != held)) return ERR_NOT_FOUND;
-    return journal_read(job->instance, state_dir, &job->reset_streams);
+    return journal_read(job->instance->replication, state_dir, &job->reset_streams);
 }
 static void on_read(uv_work_t *work)
 {
@@ -305,18 +225,18 @@ static void on_read_done(uv_work_t *work, int status UNUSED)
         instance_free(job->instance);
     } else {
         slot->next = job->instance;
-        slot->next->has_no_journal = job->is_journal && job->rc == ERR_NOT_FOUND;
-        slot->next->is_state_settled = !slot->next->has_no_journal;
+        slot->next->status.has_no_journal = job->is_journal && job->rc == ERR_NOT_FOUND;
+        slot->next->status.is_state_settled = !slot->next->status.has_no_journal;
         if (job->reset_streams.length > 0 && slot->next->rescale.skip_reason != NULL)
             text_append_format(&job->reset_streams, "; %s", slot->next->rescale.skip_reason);
-        if (slot->next->has_no_journal)
+        if (slot->next->status.has_no_journal)
             job->reset_streams.length = 0;
         else if (job->rc != 0)
             (void)accept_state_loss(slot, job->reset_streams.length > 0 ? text_builder_cstr(&job->reset_streams)
                                                                         : err_text(job->rc));
         else if (job->reset_streams.length > 0)
             (void)accept_state_loss(slot, text_builder_cstr(&job->reset_streams));
-        slot->has_state = slot->next->has_reported_state = pipeline_has_state(slot->next->pipeline);
+        slot->has_state = slot->next->handoff.has_reported_state = pipeline_has_state(slot->next->pipeline);
         slot->needs_report = true;
     }
     job_end(job);
@@ -359,29 +279,11 @@ static void skip_share(struct rescale *rescale, const char *why)
                            rescale->gathered, why);
     rescale->gathered++;
 }
-/* Merges this replica's partitions from one state. Returns NULL on success, or the reason for the failure. Comparing
- * the last inputs usually detects a broker that ordered the sessions differently. */
-static const char *merge_share(struct instance *instance, struct bytes in)
-{
-    struct rescale *rescale = &instance->rescale;
-    uint64_t last_input;
-    if (!read_deliveries(rescale->gathered == instance->replica ? instance : NULL, &in, &last_input))
-        return "the state cannot be read";
-    if (rescale->failure.length > 0) return "";
-    if (last_input == 0) return "the replica did not stop at the rescale marker";
-    if (rescale->last_input == RESCALE_NO_INPUT) rescale->last_input = last_input;
-    if (last_input != RESCALE_NO_INPUT && last_input != rescale->last_input)
-        return "the broker delivered inputs to the replicas in different orders";
-    int rc = pipeline_import_share(instance->pipeline, in, (struct pipeline_share){rescale->gathered, rescale->from},
-                                   &rescale->reset_streams);
-    if (rc == ERR_CONFLICT) return "the state contains keys of another replica, possibly from injected events";
-    return rc == 0 ? NULL : "the state cannot be read, or there are too many partitions for one replica";
-}
 static void on_gather(uv_work_t *work)
 {
     struct state_job *job = container_of(work, struct state_job, work);
     struct rescale *rescale = &job->instance->rescale;
-    const char *why = merge_share(
+    const char *why = instance_merge_share(
         job->instance,
         bytes_buffer_view(rescale->gathered == job->instance->replica ? &job->slot->savepoint.bytes : &job->bytes));
     bytes_buffer_free(&job->bytes);
@@ -440,8 +342,8 @@ static bool gather(struct pipeline_slot *slot)
     if (rescale->failure.length > 0) pipeline_clear_state(next->pipeline);
     rescale->completed_to = rescale->failure.length > 0 ? 0 : rescale->to;
     if (lost->length > 0) slot_record_state_lost(slot, text_builder_cstr(lost));
-    next->is_state_settled = slot->needs_report = true;
-    slot->has_state = next->has_reported_state = pipeline_has_state(next->pipeline);
+    next->status.is_state_settled = slot->needs_report = true;
+    slot->has_state = next->handoff.has_reported_state = pipeline_has_state(next->pipeline);
     return false;
 }
 static void take_fetched_share(struct pipeline_slot *slot, struct bytes_buffer *state, const char *error)
@@ -455,7 +357,7 @@ static void take_fetched_share(struct pipeline_slot *slot, struct bytes_buffer *
 /* ---- Choosing the source of the state ---- */
 static bool may_have_journal(const struct pipeline_slot *slot)
 {
-    return slot->host->state_dir != NULL && !slot->next->has_no_journal && slot->origin.epoch > 0;
+    return slot->host->state_dir != NULL && !slot->next->status.has_no_journal && slot->origin.epoch > 0;
 }
 /* No other worker supplied the state. Returns false if the pipeline starts empty. */
 static bool fall_back(struct pipeline_slot *slot, const char *why)
@@ -467,7 +369,7 @@ static bool fall_back(struct pipeline_slot *slot, const char *why)
         return true;
     }
     if (slot->origin.has_state) return !accept_state_loss(slot, why);
-    slot->next->is_state_settled = true;
+    slot->next->status.is_state_settled = true;
     return false;
 }
 /* The newest local savepoint is preferred, even if its epoch is newer than the one that the coordinators recorded. */
@@ -476,7 +378,7 @@ bool slot_awaits_state(struct pipeline_slot *slot)
     const struct savepoint *savepoint = &slot->savepoint;
     const struct run_origin *origin = &slot->origin;
     if (slot->fetching_for != 0 || slot->load_job != NULL) return true;
-    if (slot->next->is_state_settled || !pipeline_is_stateful(slot->next->pipeline)) return false;
+    if (slot->next->status.is_state_settled || !pipeline_is_stateful(slot->next->pipeline)) return false;
     const struct rescale *rescale = &slot->next->rescale;
     bool is_local = savepoint->epoch > 0 && savepoint->epoch >= origin->epoch && savepoint->transferred_to == 0;
     if (rescale->phase == RUN_BARRIER_REACHED &&

@@ -140,9 +140,9 @@ static void on_stopped(struct thread_task *task)
         /* The standby may have created a journal since the stop. */
         if (slot->is_stopped) slot_retire_journal(slot);
     } else {
-        const char *reason = standby_unusable_reason(session->instance);
+        const char *reason = standby_unusable_reason(session->instance->replication);
         slot->standby_session = NULL;
-        session->instance->is_state_settled = true;
+        session->instance->status.is_state_settled = true;
         if (reason != NULL) slot_record_state_lost(slot, reason);
         slot_try_open(slot);
     }
@@ -187,7 +187,7 @@ static void on_tunnel_task(struct thread_task *task) /* Runs on the data thread.
     struct tunnel_task *request = container_of(task, struct tunnel_task, task);
     /* If this standby writes no journal, remove the previous standby's journal. That standby ran on this thread and has
      * finished writing. */
-    if (request->instance->state_dir == NULL && request->state_dir != NULL)
+    if (request->instance->replication->state_dir == NULL && request->state_dir != NULL)
         journal_remove(request->state_dir, request->instance->pipeline_id);
     standby_link_accept(request->link, request->tunnel);
     free(request);
@@ -212,9 +212,9 @@ static void on_tunnel(void *self, struct http_tunnel tunnel)
 static struct standby_session *standby_session_new(struct pipeline_slot *slot)
 {
     struct standby_session *session = mem_zalloc(sizeof *session);
-    *session = (struct standby_session){.slot = slot, .instance = slot->next, .link = standby_link_new(slot->next)};
-    session->instance->thread = slot->host->threads[slot->thread_index];
-    session->instance->control = slot->host->mailbox;
+    *session = (struct standby_session){
+        .slot = slot, .instance = slot->next, .link = standby_link_new(slot->next->replication)};
+    instance_attach(session->instance, slot->host->threads[slot->thread_index], slot->host->mailbox);
     slot->tasks++;
     slot->host->jobs++;
     return session;

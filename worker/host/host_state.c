@@ -68,25 +68,25 @@ void slot_set_state(struct pipeline_slot *slot, enum run_state state, const char
 /* True if another worker may have taken the channel's session and no coordinator is available to confirm ownership. */
 static bool channel_may_be_taken_over(const struct host *host, const struct channel *channel)
 {
-    return channel->is_waiting && host->link == HOST_LINK_DOWN && channel->broker_status != REPORT_UNREACHABLE &&
-           channel->broker_status != REPORT_RECOVERED;
+    return channel->status.is_waiting && host->link == HOST_LINK_DOWN &&
+           channel->status.broker_status != REPORT_UNREACHABLE && channel->status.broker_status != REPORT_RECOVERED;
 }
 static enum run_state channel_state(const struct channel *channel)
 {
-    if (channel->is_connected) return RUN_RUNNING;
-    if (channel->last_error == NULL) return RUN_STARTING;
-    if (channel->end == CONNECTION_REFUSED) return RUN_FAILED;
-    if (channel->end == CONNECTION_TAKEN_OVER && channel->is_waiting) return RUN_FENCED;
+    if (channel->status.is_connected) return RUN_RUNNING;
+    if (channel->status.last_error == NULL) return RUN_STARTING;
+    if (channel->status.end == CONNECTION_REFUSED) return RUN_FAILED;
+    if (channel->status.end == CONNECTION_TAKEN_OVER && channel->status.is_waiting) return RUN_FENCED;
     return RUN_STARTING;
 }
 /* Returns the channel's error message, which is borrowed from the channel or from `scratch`. */
 static const char *channel_error(const struct host *host, const struct channel *channel, struct text_builder *scratch)
 {
-    if (!channel_may_be_taken_over(host, channel) || channel->broker_status != REPORT_TAKEN_OVER)
-        return channel->last_error;
+    if (!channel_may_be_taken_over(host, channel) || channel->status.broker_status != REPORT_TAKEN_OVER)
+        return channel->status.last_error;
     text_builder_clear(scratch);
     text_append_format(scratch, "%s; another worker may own the pipeline, so it waits for a coordinator with a leader",
-                       channel->last_error);
+                       channel->status.last_error);
     return text_builder_cstr(scratch);
 }
 /* The worst channel determines the run state, in the order fenced, failed, starting, running. A retired channel counts
@@ -104,18 +104,18 @@ void slot_refresh_state(struct pipeline_slot *slot)
         return;
     }
     if (instance == NULL || slot->is_instance_closing || slot->is_stopped || instance->epoch != slot->epoch) return;
-    if (instance->is_stale) {
+    if (instance->status.is_stale) {
         slot_set_state(slot, RUN_STALE, NULL, NULL, false);
         return;
     }
     for (uint32_t i = 0; i < instance->channels_count; i++) {
         const struct channel *channel = &instance->channels[i];
         enum run_state candidate = channel_state(channel);
-        is_waiting |= channel->is_waiting;
-        if (ranks[candidate] <= ranks[state] || (channel->is_retired && channel->last_error != NULL)) continue;
+        is_waiting |= channel->status.is_waiting;
+        if (ranks[candidate] <= ranks[state] || (channel->is_retired && channel->status.last_error != NULL)) continue;
         state = candidate;
         error = channel_error(slot->host, channel, &why);
-        connector = channel->last_error == NULL || channel->is_worker_independent ? NULL : channel->name;
+        connector = channel->status.last_error == NULL || channel->status.is_worker_independent ? NULL : channel->name;
     }
     slot_set_state(slot, state, error, connector, is_waiting && slot->host->link == HOST_LINK_UP);
 }
@@ -123,7 +123,7 @@ void slot_refresh_state(struct pipeline_slot *slot)
 /* ---- Reconnecting ---- */
 static void slot_allow_reconnect(struct pipeline_slot *slot)
 {
-    for (uint32_t i = 0; i < slot->instance->channels_count; i++) slot->instance->channels[i].is_waiting = false;
+    for (uint32_t i = 0; i < slot->instance->channels_count; i++) slot->instance->channels[i].status.is_waiting = false;
     instance_post(slot->instance, instance_allow_reconnect);
 }
 /* Reconnects unless a coordinator must confirm the epoch or a session may have been taken over. Without a coordinator,
@@ -135,10 +135,10 @@ static void slot_try_reconnect(struct pipeline_slot *slot)
     bool is_waiting = false, is_unreachable = false;
     for (uint32_t i = 0; i < slot->instance->channels_count; i++) {
         const struct channel *channel = &slot->instance->channels[i];
-        if (!channel->is_waiting) continue;
+        if (!channel->status.is_waiting) continue;
         if (host->link == HOST_LINK_UP || channel_may_be_taken_over(host, channel)) return;
         is_waiting = true;
-        is_unreachable |= host->link == HOST_LINK_DOWN && channel->broker_status == REPORT_UNREACHABLE;
+        is_unreachable |= host->link == HOST_LINK_DOWN && channel->status.broker_status == REPORT_UNREACHABLE;
     }
     if (is_unreachable)
         instance_post(slot->instance, instance_await_brokers);
@@ -159,7 +159,8 @@ void host_confirm(struct host *host, const char *pipeline_id, uint64_t epoch)
     }
     if (!slot_is_live(slot)) return;
     bool is_waiting = false;
-    for (uint32_t i = 0; i < slot->instance->channels_count; i++) is_waiting |= slot->instance->channels[i].is_waiting;
+    for (uint32_t i = 0; i < slot->instance->channels_count; i++)
+        is_waiting |= slot->instance->channels[i].status.is_waiting;
     if (!is_waiting) return;
     slot->needs_confirm = false;
     slot_allow_reconnect(slot);
@@ -204,18 +205,18 @@ static void on_channel_report(struct pipeline_slot *slot, struct instance_report
 {
     struct channel *channel = &report->instance->channels[report->channel];
     const char *error = report->kind == REPORT_READY ? NULL : text_builder_cstr(&report->text);
-    if (!is_same_text(channel->last_error, error)) log_channel(slot->host, channel, error);
-    channel->is_connected = report->kind == REPORT_READY;
-    mem_replace(&channel->last_error, error);
+    if (!is_same_text(channel->status.last_error, error)) log_channel(slot->host, channel, error);
+    channel->status.is_connected = report->kind == REPORT_READY;
+    mem_replace(&channel->status.last_error, error);
     if (slot->instance != report->instance || slot->is_instance_closing) return;
     if (report->kind == REPORT_DOWN) {
-        channel->end = report->end;
-        channel->is_worker_independent = report->is_worker_independent;
+        channel->status.end = report->end;
+        channel->status.is_worker_independent = report->is_worker_independent;
         if (connection_end_was_up(report->end)) {
-            channel->is_waiting = true;
-            channel->broker_status = report->end == CONNECTION_TAKEN_OVER ? REPORT_TAKEN_OVER
-                                     : report->end == CONNECTION_LOST     ? REPORT_UNREACHABLE
-                                                                          : REPORT_DOWN;
+            channel->status.is_waiting = true;
+            channel->status.broker_status = report->end == CONNECTION_TAKEN_OVER ? REPORT_TAKEN_OVER
+                                            : report->end == CONNECTION_LOST     ? REPORT_UNREACHABLE
+                                                                                 : REPORT_DOWN;
         }
         slot_try_reconnect(slot);
     }
@@ -225,7 +226,7 @@ static void on_broker_status(struct pipeline_slot *slot, const struct instance_r
 {
     struct channel *channel = &report->instance->channels[report->channel];
     if (slot->instance != report->instance || slot->is_instance_closing) return;
-    channel->broker_status = report->kind;
+    channel->status.broker_status = report->kind;
     slot_try_reconnect(slot);
     slot_refresh_state(slot);
 }
@@ -233,11 +234,11 @@ static void on_broker_status(struct pipeline_slot *slot, const struct instance_r
 static void on_channel_slow(struct pipeline_slot *slot, struct instance_report *report)
 {
     struct channel *channel = &report->instance->channels[report->channel];
-    if (channel->last_error != NULL || channel->is_connected || slot->instance != report->instance ||
+    if (channel->status.last_error != NULL || channel->status.is_connected || slot->instance != report->instance ||
         slot->is_instance_closing)
         return;
-    mem_replace(&channel->last_error, text_builder_cstr(&report->text));
-    log_channel(slot->host, channel, channel->last_error);
+    mem_replace(&channel->status.last_error, text_builder_cstr(&report->text));
+    log_channel(slot->host, channel, channel->status.last_error);
     slot_refresh_state(slot);
 }
 static void on_drained(struct pipeline_slot *slot, const struct instance *instance)
@@ -255,13 +256,13 @@ static void on_has_state(struct pipeline_slot *slot, const struct instance *inst
 }
 static void on_stale(struct pipeline_slot *slot, struct instance *instance)
 {
-    instance->is_stale = true;
+    instance->status.is_stale = true;
     slot_refresh_state(slot);
 }
 void host_on_report(struct thread_task *task)
 {
     struct instance_report *report = container_of(task, struct instance_report, task);
-    struct pipeline_slot *slot = report->instance->owner;
+    struct pipeline_slot *slot = report->instance->status.owner;
     switch (report->kind) {
     case REPORT_READY:
     case REPORT_DOWN: on_channel_report(slot, report); break;

@@ -62,8 +62,9 @@ static int keep_tracing(struct pipeline_slot *slot, uint64_t until_ms)
     bool is_running = slot->trace->until_ms > clock_monotonic_ms();
     slot->trace->epoch = instance->epoch;
     slot->trace->until_ms = until_ms;
-    atomic_store_explicit(&instance->traced_until_ms, until_ms, memory_order_relaxed);
-    atomic_store_explicit(&instance->traced_count, count_traced(slot->host, slot->thread_index), memory_order_relaxed);
+    atomic_store_explicit(&instance->shared.traced_until_ms, until_ms, memory_order_relaxed);
+    atomic_store_explicit(&instance->shared.traced_count, count_traced(slot->host, slot->thread_index),
+                          memory_order_relaxed);
     return is_running ? 0 : tracer_start(instance);
 }
 

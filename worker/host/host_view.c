@@ -13,18 +13,18 @@ static uint64_t stat_read(const _Atomic uint64_t *value)
 }
 static void channel_add_to(const struct channel *channel, struct host_connection_view *out)
 {
-    uint64_t last_ms = stat_read(&channel->stats.last_message_wall_ms);
-    out->is_connected &= channel->is_connected;
-    if (out->last_error == NULL) out->last_error = channel->last_error;
+    uint64_t last_ms = stat_read(&channel->shared.stats.last_message_wall_ms);
+    out->is_connected &= channel->status.is_connected;
+    if (out->last_error == NULL) out->last_error = channel->status.last_error;
     if (out->unsupported_feature == NULL)
-        out->unsupported_feature = atomic_load_explicit(&channel->unsupported_feature, memory_order_relaxed);
+        out->unsupported_feature = atomic_load_explicit(&channel->shared.unsupported_feature, memory_order_relaxed);
     if (last_ms > out->last_message_wall_ms) out->last_message_wall_ms = last_ms;
-    out->messages_received += stat_read(&channel->stats.messages_received);
-    out->inflight_messages += stat_read(&channel->stats.inflight_messages);
-    out->reconnects += stat_read(&channel->reconnects);
-    out->session_takeovers += stat_read(&channel->takeovers);
-    out->sessions_lost += stat_read(&channel->sessions_lost);
-    out->window_exceeded += stat_read(&channel->stats.window_exceeded);
+    out->messages_received += stat_read(&channel->shared.stats.messages_received);
+    out->inflight_messages += stat_read(&channel->shared.stats.inflight_messages);
+    out->reconnects += stat_read(&channel->shared.reconnects);
+    out->session_takeovers += stat_read(&channel->shared.takeovers);
+    out->sessions_lost += stat_read(&channel->shared.sessions_lost);
+    out->window_exceeded += stat_read(&channel->shared.stats.window_exceeded);
 }
 /* A connector is shown once, even if its filters need several connections. */
 static bool channel_is_shown(const struct channel *channel)
@@ -190,7 +190,7 @@ static void pipeline_series(struct series *s, struct slot_metrics *m)
 }
 static void state_series(struct series *s, struct slot_metrics *m, struct instance *instance)
 {
-    struct state_series *own = &instance->series;
+    struct state_series *own = &instance->replication->series;
     if (!instance->is_stateful) return;
     m->in_sync = gauge(s, "perun_pipeline_standby_in_sync", "1 if a standby has the complete state of the pipeline");
     m->state_bytes = gauge(s, "perun_pipeline_state_bytes", "Size of the pipeline's operator state in bytes");
@@ -209,22 +209,18 @@ static void state_series(struct series *s, struct slot_metrics *m, struct instan
 }
 static void channel_series(struct series *s, const struct channel *channel, struct channel_metrics *m)
 {
-    if (strcmp(channel->class->type, "mqtt") != 0 || !channel_is_shown(channel)) return;
+    const struct connection_metrics *names = channel->class->metrics;
+    if (names == NULL || !channel_is_shown(channel)) return;
     const char *labels = labels_with(s, "connector", channel->name);
-    m->connected = visit_metric(
-        s, metrics_gauge(s->metrics, "perun_pipeline_mqtt_connected", "1 while connected and subscribed", labels));
-    m->inflight = visit_metric(s, metrics_gauge(s->metrics, "perun_pipeline_mqtt_inflight_messages",
-                                                "Outputs sent and not acknowledged", labels));
-    m->reconnects = visit_metric(s, metrics_counter(s->metrics, "perun_pipeline_mqtt_reconnects_total",
-                                                    "Successful reconnects to the broker", labels));
-    m->takeovers = visit_metric(s, metrics_counter(s->metrics, "perun_pipeline_mqtt_session_takeovers_total",
-                                                   "Broker sessions taken over by another client", labels));
-    m->sessions_lost = visit_metric(
-        s, metrics_counter(s->metrics, "perun_pipeline_mqtt_sessions_lost_total",
-                           "Sessions that were missing at the broker when the pipeline reconnected", labels));
-    m->window_exceeded = visit_metric(
-        s, metrics_counter(s->metrics, "perun_pipeline_mqtt_window_exceeded_total",
-                           "Inputs that the broker sent in excess of the client's Receive Maximum", labels));
+    m->connected = visit_metric(s, metrics_gauge(s->metrics, names->connected.name, names->connected.help, labels));
+    m->inflight = visit_metric(s, metrics_gauge(s->metrics, names->inflight.name, names->inflight.help, labels));
+    m->reconnects =
+        visit_metric(s, metrics_counter(s->metrics, names->reconnects.name, names->reconnects.help, labels));
+    m->takeovers = visit_metric(s, metrics_counter(s->metrics, names->takeovers.name, names->takeovers.help, labels));
+    m->sessions_lost =
+        visit_metric(s, metrics_counter(s->metrics, names->sessions_lost.name, names->sessions_lost.help, labels));
+    m->window_exceeded =
+        visit_metric(s, metrics_counter(s->metrics, names->window_exceeded.name, names->window_exceeded.help, labels));
 }
 void slot_metrics_create(struct pipeline_slot *slot, struct instance *instance)
 {

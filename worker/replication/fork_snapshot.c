@@ -16,7 +16,7 @@ struct fork_snapshot {
 
 static int write_snapshot(void *self, struct bytes_buffer *out)
 {
-    instance_write_snapshot(self, out);
+    replication_write_snapshot(self, out);
     return 0;
 }
 static void on_read(uv_work_t *work)
@@ -35,16 +35,16 @@ static void on_done(uv_work_t *work, int status UNUSED)
     if (snapshot->events.drop != NULL) snapshot->events.drop(snapshot->events.target);
     free(snapshot);
 }
-struct fork_snapshot *fork_snapshot_begin(struct instance *instance, const struct fork_snapshot_events *events)
+struct fork_snapshot *fork_snapshot_begin(struct replication *replication, const struct fork_snapshot_events *events)
 {
     struct forked_child process = {0};
-    bool is_forked = pipeline_memory_bytes(instance->pipeline) >= SNAPSHOT_INLINE_BYTES &&
-                     forked_child_start(&process, write_snapshot, instance) == 0;
+    bool is_forked = replication_state_bytes(replication) >= SNAPSHOT_INLINE_BYTES &&
+                     forked_child_start(&process, write_snapshot, replication) == 0;
     if (!is_forked && events->store == NULL) return NULL;
     struct fork_snapshot *snapshot = mem_zalloc(sizeof *snapshot);
     *snapshot = (struct fork_snapshot){.process = process, .events = *events, .is_forked = is_forked};
-    if (!is_forked) snapshot->rc = write_snapshot(instance, &snapshot->bytes);
-    INVARIANT(uv_queue_work(&instance->thread->loop, &snapshot->work, on_read, on_done) == 0);
+    if (!is_forked) snapshot->rc = write_snapshot(replication, &snapshot->bytes);
+    INVARIANT(uv_queue_work(&replication->thread->loop, &snapshot->work, on_read, on_done) == 0);
     return snapshot;
 }
 void fork_snapshot_cancel(struct fork_snapshot *snapshot)

@@ -1,8 +1,8 @@
-/* Runs instance_write_snapshot in a forked child, so that the data thread keeps processing while a large state is
+/* Runs replication_write_snapshot in a forked child, so that the data thread keeps processing while a large state is
  * serialized. Data thread only. */
 #pragma once
 
-#include "worker/runtime/instance.h"
+#include "worker/replication/replication.h"
 
 #define SNAPSHOT_INLINE_BYTES (1u << 20) /* A smaller state takes only a few milliseconds to write or read inline. */
 
@@ -20,7 +20,7 @@ struct fork_snapshot_events {
 
 /* Starts a snapshot. If the state is small or the fork fails, it is serialized inline for `store`. Without `store`, the
  * result is then NULL, and the caller should write the snapshot itself. */
-struct fork_snapshot *fork_snapshot_begin(struct instance *instance, const struct fork_snapshot_events *events);
+struct fork_snapshot *fork_snapshot_begin(struct replication *replication, const struct fork_snapshot_events *events);
 void fork_snapshot_cancel(struct fork_snapshot *snapshot); /* Suppresses the `done` callback. Accepts NULL. */
 /* Frees a buffer, using the thread pool if it is large. Unmapping 100 MB takes several milliseconds. */
 void snapshot_free_async(uv_loop_t *loop, struct bytes_buffer *bytes);

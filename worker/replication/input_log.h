@@ -8,31 +8,36 @@
 
 #include "common/base/bytes.h"
 #include "common/base/text.h"
+#include "worker/connector/record.h"
+
+/* The HTTP Upgrade token. Increment the number when the record format changes. */
+#define REPLICATION_PROTOCOL "perun-standby-4"
 
 _Static_assert(__BYTE_ORDER__ == __ORDER_LITTLE_ENDIAN__, "records, snapshots and journals are little-endian");
 
 enum input_kind {
     INPUT_STATE, /* `payload` is a snapshot that replaces the state. Every log starts with this record. */
-    /* An output that was undelivered at the snapshot. `number` is its output number, `packet_id` its QoS and
-     * `subscription` its retain flag. */
+    /* An output that was undelivered at the snapshot. `number` is its output number. */
     INPUT_PENDING,
     INPUT_MESSAGE,
     INPUT_CLOCK, /* Advances the clock without an input. */
     INPUT_EVENT, /* An injected event. `topic` is its type and `payload` contains its fields. */
-    /* The channel's outputs up to `number` are delivered. `payload` is connection.unreleased_from or empty. */
+    /* The channel's outputs up to `number` are delivered. `payload` is connection.recovery_hint or empty. */
     INPUT_SETTLED,
     INPUT_ACKS_CONFIRMED, /* Only the channel's newest `number` messages can still be redelivered. */
     INPUT_HASH, /* `number` is the hash of all outputs since the first snapshot. Sent only to standbys. */
     INPUT_PING, /* Requests an acknowledgement. Sent only to standbys. */
     INPUT_VERSION, /* `topic` is the new struct state_version. INPUT_STATE carries the version in the same way. */
-    INPUT_FENCE, /* `number` is the new value of fence.unchecked. */
+    INPUT_FENCE, /* `number` is the new value of replication.fence_unchecked. */
 };
 #define INPUT_DIVERGED UINT64_MAX /* A standby sends this instead of a count if its output hash differs. */
 struct input_record { /* A decoded record borrows from the input buffer. */
     enum input_kind kind;
     uint16_t channel; /* Channel index, for records that refer to a channel. */
-    uint16_t packet_id; /* Packet id of a message, or 0 at QoS 0. */
-    uint16_t subscription; /* Subscription identifier of a message. */
+    struct position position; /* For INPUT_MESSAGE. */
+    uint16_t subscription; /* For INPUT_MESSAGE. See struct connection_message. */
+    uint8_t delivery; /* For INPUT_PENDING. */
+    bool retain; /* For INPUT_PENDING. */
     uint64_t number; /* Time in milliseconds, unless enum input_kind specifies otherwise. */
     struct text topic;
     struct bytes payload;

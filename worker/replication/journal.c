@@ -20,7 +20,7 @@
 #define COMPACT_AT_ONCE_BYTES (8u << 20)
 
 struct journal {
-    struct instance *instance;
+    struct replication *replication;
     struct journal_file *file; /* NULL after a write error. */
     struct bytes_buffer block; /* The block being assembled. */
     uv_timer_t timer; /* The next tick, or the next retry after a write error. */
@@ -44,43 +44,43 @@ struct sync_job {
 static void on_timer(uv_timer_t *timer);
 
 /* ---- Snapshot files ---- */
-static bool needs_journal(const struct instance *instance)
+static bool needs_journal(const struct replication *replication)
 {
-    return instance->state_dir != NULL && instance->is_stateful;
+    return replication->state_dir != NULL && replication->is_stateful;
 }
-static struct journal_file *new_file(const struct instance *instance, bool is_synced)
+static struct journal_file *new_file(const struct replication *replication, bool is_synced)
 {
-    struct journal_status status = {.generation = instance->copy.generation,
-                                    .held_epoch = instance->epoch,
-                                    .version = instance->copy.version,
+    struct journal_status status = {.generation = replication->copy.generation,
+                                    .held_epoch = replication->epoch,
+                                    .version = replication->copy.version,
                                     .is_synced = is_synced};
-    return journal_file_new(instance->state_dir, instance->pipeline_id, &status,
-                            bytes_buffer_view(&instance->copy.program));
+    return journal_file_new(replication->state_dir, replication->pipeline_id, &status,
+                            bytes_buffer_view(&replication->copy.program));
 }
-static struct journal_file *store_snapshot(const struct instance *instance, bool is_synced)
+static struct journal_file *store_snapshot(const struct replication *replication, bool is_synced)
 {
     OWNED(bytes_buffer) snapshot = {0};
-    struct journal_file *file = new_file(instance, is_synced);
-    instance_write_snapshot(instance, &snapshot);
+    struct journal_file *file = new_file(replication, is_synced);
+    replication_write_snapshot(replication, &snapshot);
     journal_file_store(file, bytes_buffer_view(&snapshot));
     return file;
 }
-static void log_failure(const struct instance *instance, const char *consequence)
+static void log_failure(const struct replication *replication, const char *consequence)
 {
     const char *cause = strerror(errno);
     log_event(EVENT_JOURNAL_FAILED, "pipeline=%s directory=%s cause=%s fix=\"free disk space or repair the disk; %s\"",
-              log_quote(instance->label), log_quote(instance->state_dir), log_quote(cause), consequence);
+              log_quote(replication->label), log_quote(replication->state_dir), log_quote(cause), consequence);
 }
-struct journal_file *journal_prepare(const struct instance *instance)
+struct journal_file *journal_prepare(const struct replication *replication)
 {
-    return needs_journal(instance) ? store_snapshot(instance, instance->is_state_synced) : NULL;
+    return needs_journal(replication) ? store_snapshot(replication, replication->is_state_synced) : NULL;
 }
-int journal_write(const struct instance *instance)
+int journal_write(const struct replication *replication)
 {
-    if (!needs_journal(instance)) return 0;
-    struct journal_file *file = store_snapshot(instance, true);
+    if (!needs_journal(replication)) return 0;
+    struct journal_file *file = store_snapshot(replication, true);
     bool is_installed = journal_file_install(file, true);
-    if (!is_installed) log_failure(instance, "the snapshot was not stored");
+    if (!is_installed) log_failure(replication, "the snapshot was not stored");
     journal_file_free(file);
     return is_installed ? 0 : ERR_IO;
 }
@@ -102,14 +102,15 @@ static void set_file(struct journal *j, struct journal_file *file)
 /* Marks the file on disk as incomplete before the caller can send another output or acknowledgement. */
 static void abandon(struct journal *j)
 {
-    const struct instance *instance = j->instance;
-    log_failure(instance, "the write is retried every minute");
+    const struct replication *replication = j->replication;
+    log_failure(replication, "the write is retried every minute");
     cancel_background_work(j);
     if (j->file != NULL) j->file->status.verdict = JOURNAL_ABANDONED;
-    bool is_marked = j->file != NULL ? journal_file_sync(j->file)
-                                     : journal_mark(instance->state_dir, instance->pipeline_id, JOURNAL_ABANDONED);
+    bool is_marked = j->file != NULL
+                         ? journal_file_sync(j->file)
+                         : journal_mark(replication->state_dir, replication->pipeline_id, JOURNAL_ABANDONED);
     if (!is_marked) {
-        log_failure(instance, "the worker exits because it cannot mark the journal as incomplete");
+        log_failure(replication, "the worker exits because it cannot mark the journal as incomplete");
         _exit(EXIT_FAILURE);
     }
     set_file(j, NULL);
@@ -119,7 +120,7 @@ static void abandon(struct journal *j)
 /* Replaces the journal with a snapshot, and blocks until that is durable. */
 static void rewrite(struct journal *j)
 {
-    struct journal_file *file = journal_prepare(j->instance);
+    struct journal_file *file = journal_prepare(j->replication);
     j->block.length = 0;
     if (!journal_file_install(file, false)) {
         journal_file_free(file);
@@ -171,9 +172,9 @@ static void compact_if_larger(struct journal *j, uint64_t bytes_min)
     struct compaction *compaction = j->compaction = mem_zalloc(sizeof *compaction);
     struct fork_snapshot_events events = {
         .self = j, .done = on_compacted, .store = compaction_store, .drop = compaction_free, .target = compaction};
-    compaction->file = new_file(j->instance, j->instance->is_state_synced);
+    compaction->file = new_file(j->replication, j->replication->is_state_synced);
     compaction->tail_offset = bytes;
-    compaction->snapshot = fork_snapshot_begin(j->instance, &events);
+    compaction->snapshot = fork_snapshot_begin(j->replication, &events);
 }
 
 /* ---- Periodic sync ---- */
@@ -227,16 +228,16 @@ static struct bytes_buffer *open_block(struct journal *j)
     if (j->block.length == 0) bytes_buffer_append(&j->block, head, sizeof head);
     return &j->block;
 }
-void journal_append(struct instance *instance, const struct input_record *record)
+void journal_append(struct replication *replication, const struct input_record *record)
 {
-    if (instance->journal->file != NULL) input_record_write(open_block(instance->journal), record);
+    if (replication->journal->file != NULL) input_record_write(open_block(replication->journal), record);
 }
-void journal_flush(struct instance *instance)
+void journal_flush(struct replication *replication)
 {
-    struct journal *j = instance->journal;
+    struct journal *j = replication->journal;
     if (j->block.length == 0) return;
-    j->file->status.generation = instance->copy.generation;
-    j->file->status.version = instance->copy.version;
+    j->file->status.generation = replication->copy.generation;
+    j->file->status.version = replication->copy.version;
     if (!journal_file_append(j->file, &j->block)) {
         abandon(j);
         return;
@@ -245,33 +246,33 @@ void journal_flush(struct instance *instance)
     schedule_tick(j);
     compact_if_larger(j, COMPACT_AT_ONCE_BYTES);
 }
-void journal_append_replicated(struct instance *instance, struct bytes records)
+void journal_append_replicated(struct replication *replication, struct bytes records)
 {
-    if (instance->journal == NULL || instance->journal->file == NULL) return;
-    bytes_buffer_append(open_block(instance->journal), records.data, records.length);
-    journal_flush(instance);
+    if (replication->journal == NULL || replication->journal->file == NULL) return;
+    bytes_buffer_append(open_block(replication->journal), records.data, records.length);
+    journal_flush(replication);
 }
 
 /* ---- Opening and closing ---- */
-static struct journal *attach(struct instance *instance)
+static struct journal *attach(struct replication *replication)
 {
-    struct journal *j = instance->journal = mem_zalloc(sizeof *j);
-    j->instance = instance;
-    (void)uv_timer_init(&instance->thread->loop, &j->timer);
+    struct journal *j = replication->journal = mem_zalloc(sizeof *j);
+    j->replication = replication;
+    (void)uv_timer_init(&replication->thread->loop, &j->timer);
     return j;
 }
-void journal_open(struct instance *instance)
+void journal_open(struct replication *replication)
 {
-    if (instance->journal == NULL && needs_journal(instance)) rewrite(attach(instance));
+    if (replication->journal == NULL && needs_journal(replication)) rewrite(attach(replication));
 }
-int journal_open_standby(struct instance *instance, struct journal_file *file, struct text_builder *why)
+int journal_open_standby(struct replication *replication, struct journal_file *file, struct text_builder *why)
 {
     if (file == NULL) return 0;
     if (journal_file_install(file, true)) {
-        set_file(attach(instance), file);
+        set_file(attach(replication), file);
         return 0;
     }
-    log_failure(instance, "this worker cannot be the standby until then");
+    log_failure(replication, "this worker cannot be the standby until then");
     text_append_cstr(why, "the snapshot cannot be written to disk");
     journal_file_free(file);
     return ERR_IO;
@@ -281,34 +282,34 @@ static void on_closed(uv_handle_t *handle)
     free(container_of((uv_timer_t *)(void *)handle, struct journal, timer));
 }
 /* Frees the journal and returns its file, which may be NULL. */
-static struct journal_file *detach(struct instance *instance)
+static struct journal_file *detach(struct replication *replication)
 {
-    struct journal *j = instance->journal;
-    journal_flush(instance);
+    struct journal *j = replication->journal;
+    journal_flush(replication);
     cancel_background_work(j);
     bytes_buffer_free(&j->block);
     uv_close((uv_handle_t *)&j->timer, on_closed);
-    instance->journal = NULL;
+    replication->journal = NULL;
     return j->file;
 }
 /* A sealed file is never appended to. If the seal reaches the disk without all blocks, their checksums reveal it. */
-static void seal(const struct instance *instance, struct journal_file *file)
+static void seal(const struct replication *replication, struct journal_file *file)
 {
     if (file == NULL) return;
     file->status.is_synced = true;
     if (!journal_file_sync(file) || !file_sync_parent_directory(file->path.data))
-        log_failure(instance, "the journal may be incomplete after a reboot");
+        log_failure(replication, "the journal may be incomplete after a reboot");
 }
-void journal_close(struct instance *instance)
+void journal_close(struct replication *replication)
 {
-    if (instance->journal == NULL) return;
-    struct journal_file *file = detach(instance);
-    seal(instance, file);
+    if (replication->journal == NULL) return;
+    struct journal_file *file = detach(replication);
+    seal(replication, file);
     journal_file_free(file);
 }
 struct finish_job {
     uv_work_t work;
-    const struct instance *instance;
+    const struct replication *replication;
     struct journal_file *file;
     void (*done)(void *arg);
     void *arg;
@@ -316,7 +317,7 @@ struct finish_job {
 static void on_finish(uv_work_t *work)
 {
     const struct finish_job *job = container_of(work, struct finish_job, work);
-    if (journal_write(job->instance) != 0) seal(job->instance, job->file);
+    if (journal_write(job->replication) != 0) seal(job->replication, job->file);
     journal_file_free(job->file);
 }
 static void on_finished(uv_work_t *work, int status UNUSED)
@@ -325,20 +326,20 @@ static void on_finished(uv_work_t *work, int status UNUSED)
     job->done(job->arg);
     free(job);
 }
-void journal_finish(struct instance *instance, void (*done)(void *arg), void *arg)
+void journal_finish(struct replication *replication, void (*done)(void *arg), void *arg)
 {
-    if (instance->journal == NULL) {
+    if (replication->journal == NULL) {
         done(arg);
         return;
     }
     struct finish_job *job = mem_zalloc(sizeof *job);
-    *job = (struct finish_job){.instance = instance, .file = detach(instance), .done = done, .arg = arg};
-    INVARIANT(uv_queue_work(&instance->thread->loop, &job->work, on_finish, on_finished) == 0);
+    *job = (struct finish_job){.replication = replication, .file = detach(replication), .done = done, .arg = arg};
+    INVARIANT(uv_queue_work(&replication->thread->loop, &job->work, on_finish, on_finished) == 0);
 }
 
 /* ---- Replay ---- */
 struct replay {
-    struct instance *instance;
+    struct replication *replication;
     struct text_builder *why;
     bool has_snapshot;
     int rc;
@@ -347,23 +348,23 @@ static bool replay_block(void *arg, struct bytes records)
 {
     struct replay *replay = arg;
     uint64_t applied;
-    if (!replay->has_snapshot) standby_start(replay->instance);
-    replay->rc = standby_apply(replay->instance, records, &applied, replay->why);
-    bool is_applied = replay->rc == 0 && applied > 0 && !standby_has_partial_record(replay->instance);
+    if (!replay->has_snapshot) standby_start(replay->replication);
+    replay->rc = standby_apply(replay->replication, records, &applied, replay->why);
+    bool is_applied = replay->rc == 0 && applied > 0 && !standby_has_partial_record(replay->replication);
     replay->has_snapshot |= is_applied;
     return is_applied;
 }
-int journal_read(struct instance *instance, const char *state_dir, struct text_builder *why)
+int journal_read(struct replication *replication, const char *state_dir, struct text_builder *why)
 {
-    struct replay replay = {.instance = instance, .why = why};
+    struct replay replay = {.replication = replication, .why = why};
     struct journal_status status;
-    if (!journal_scan(state_dir, instance->pipeline_id, replay_block, &replay, &status)) return ERR_NOT_FOUND;
+    if (!journal_scan(state_dir, replication->pipeline_id, replay_block, &replay, &status)) return ERR_NOT_FOUND;
     if (replay.has_snapshot && status.verdict == JOURNAL_INTACT) return 0;
     /* A journal of another format or another program is not damaged. */
     if (status.held_epoch != 0 && replay.rc != ERR_CONFLICT) {
-        status.version = replay.has_snapshot ? instance->copy.version : (struct state_version){0};
+        status.version = replay.has_snapshot ? replication->copy.version : (struct state_version){0};
         if (!replay.has_snapshot) status.verdict = JOURNAL_UNREADABLE;
-        (void)journal_set_status(state_dir, instance->pipeline_id, &status);
+        (void)journal_set_status(state_dir, replication->pipeline_id, &status);
     }
     if (why->length == 0) text_append_cstr(why, journal_verdict_text(status.verdict));
     return replay.has_snapshot ? 0 : ERR_CORRUPT;

@@ -10,33 +10,34 @@
 #pragma once
 
 #include "worker/replication/journal_file.h"
-#include "worker/runtime/instance.h"
+#include "worker/replication/replication.h"
 
 /* ---- Data thread ---- */
 /* Starts a primary's journal in a new file. A standby that has taken over continues its current journal. Does nothing
  * for a stateless pipeline or without a state directory. */
-void journal_open(struct instance *instance);
+void journal_open(struct replication *replication);
 /* Starts a standby's journal, and takes ownership of the result of journal_prepare. On failure, the standby must not
  * acknowledge the snapshot. */
-MUST_CHECK int journal_open_standby(struct instance *instance, struct journal_file *file, struct text_builder *why);
+MUST_CHECK int journal_open_standby(struct replication *replication, struct journal_file *file,
+                                    struct text_builder *why);
 /* Appends records that a standby has already applied. Does nothing if no journal is open. */
-void journal_append_replicated(struct instance *instance, struct bytes records);
+void journal_append_replicated(struct replication *replication, struct bytes records);
 /* Buffers a record. journal_append and journal_flush require an open journal. */
-void journal_append(struct instance *instance, const struct input_record *record);
-void journal_flush(struct instance *instance); /* Writes all buffered records as one block. */
+void journal_append(struct replication *replication, const struct input_record *record);
+void journal_flush(struct replication *replication); /* Writes all buffered records as one block. */
 /* Seals the file, so that it stays intact after a reboot. Does nothing if no journal is open. */
-void journal_close(struct instance *instance);
+void journal_close(struct replication *replication);
 /* Closes the journal and replaces it with a sealed snapshot on the thread pool. The state must not change until `done`
  * is called, which happens immediately if no journal is open. */
-void journal_finish(struct instance *instance, void (*done)(void *arg), void *arg);
+void journal_finish(struct replication *replication, void (*done)(void *arg), void *arg);
 
 /* ---- Any thread, with exclusive access to a pipeline that has no open journal ---- */
 /* Writes and syncs a snapshot in a temporary file. Returns NULL if the pipeline needs no journal. */
-struct journal_file *journal_prepare(const struct instance *instance);
+struct journal_file *journal_prepare(const struct replication *replication);
 /* Durably replaces the journal with a sealed snapshot. Does nothing if the pipeline needs no journal. Logs a failure
  * and returns ERR_IO. */
-MUST_CHECK int journal_write(const struct instance *instance);
+MUST_CHECK int journal_write(const struct replication *replication);
 /* Replays the journal, which must belong to the same program, and restores the state's version. Returns ERR_NOT_FOUND
  * if there is no journal and ERR_CORRUPT if it is unusable. On success, *why stays empty only if the journal is intact.
  * Any damage is recorded in the file, so that journal_stat reports it from then on. */
-MUST_CHECK int journal_read(struct instance *instance, const char *state_dir, struct text_builder *why);
+MUST_CHECK int journal_read(struct replication *replication, const char *state_dir, struct text_builder *why);

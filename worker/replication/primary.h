@@ -5,39 +5,56 @@
  * Data thread only. */
 #pragma once
 
-#include "worker/replication/input_log.h"
-#include "worker/runtime/instance.h"
+#include "common/base/run_assignment.h"
+#include "worker/replication/replication.h"
+
+enum replication_phase {
+    REPLICATION_NONE,
+    REPLICATION_WAITING, /* Waiting to reconnect. */
+    REPLICATION_CONNECTING,
+    REPLICATION_COPYING, /* The standby is loading the snapshot and the records after it. */
+    REPLICATION_JOINING, /* Outputs are deferred, but the standby is not yet eligible for takeover. */
+    REPLICATION_IN_SYNC, /* The standby was reported as in sync and may take over at any time. */
+    REPLICATION_LOST, /* The standby may have taken over, so outputs stay deferred. */
+};
 
 struct standby_config {
     struct run_standby standby; /* Copied. Epoch 0 means that there is no standby. */
     uint32_t silence_ms;
     bool is_unconfirmed; /* The worker dropped the standby without a coordinator's approval. */
 };
-/* Sets or removes the standby. Repeating the call with the same epoch has no effect. */
-void instance_set_standby(struct instance *instance, const struct standby_config *config);
-void primary_on_fence_clear(struct instance *instance); /* Callback from fence.c. */
-void primary_on_fenced(struct instance *instance);
-/* Stops replication and passes the deferred outputs to channel_on_undelivered. */
-void primary_close(struct instance *instance);
 
-/* ---- Data path. Except for primary_is_deferring, primary_has_unacked and primary_on_connected, these functions
- * require instance->primary. ---- */
+/* How soon the records that an action waits for must be sent. */
+enum primary_urgency {
+    URGENCY_NONE,
+    URGENCY_ACK, /* A few input acknowledgements may share one round trip. */
+    URGENCY_NOW,
+};
+
+/* Replaces or removes the standby, which releases all deferred effects. */
+void primary_configure(struct replication *replication, const struct standby_config *config);
+void primary_stop_batching(struct replication *replication);
+void primary_close(struct replication *replication);
+enum replication_phase primary_phase(const struct replication *replication);
+uint64_t primary_standby_epoch(const struct replication *replication); /* 0 without a standby. */
+bool primary_has_unacked(const struct replication *replication); /* True if an acknowledgement is expected. */
+
+static inline bool primary_is_deferring(const struct replication *replication)
+{
+    return replication->primary != NULL && primary_phase(replication) >= REPLICATION_JOINING;
+}
+
+/* ---- These functions require an earlier primary_configure ---- */
+
 /* Queues a record for the standby. Call before the engine processes the record. */
-void primary_replicate(struct instance *instance, const struct input_record *record);
-void primary_replicate_hash(struct instance *instance); /* Queues the output hash if it changed. Call between inputs. */
+void primary_replicate(struct replication *replication, const struct input_record *record);
+void primary_replicate_hash(
+    struct replication *replication); /* Queues the output hash if it changed. Call between inputs. */
 /* Sends the queued records immediately if an output depends on them, and otherwise within a few milliseconds. */
-void primary_flush(struct instance *instance);
-bool primary_is_deferring(const struct instance *instance);
-bool primary_has_unacked(const struct instance *instance); /* True if the standby has not acknowledged all records. */
-bool primary_has_capacity(const struct instance *instance);
-void primary_defer_output(const struct channel *channel, const struct connection_publication *publication);
-void primary_defer_release(const struct channel *channel, uint64_t number);
-void primary_defer_ack(struct channel *channel, uint64_t ack, bool is_duplicate);
-/* Posts `response` to the control loop after the standby has acknowledged the current records. */
-void primary_defer_response(struct instance *instance, struct thread_task *response);
-/* Call whenever a channel connects, even without a standby. The new connection may have taken the session from a
- * standby that already took over. The channel is therefore muted until the standby responds again. */
-void primary_on_connected(struct channel *channel);
-/* Calls `fn` for each deferred output of the channel, oldest first. */
-void primary_each_deferred(const struct channel *channel,
-                           void (*fn)(void *arg, const struct connection_publication *publication), void *arg);
+void primary_flush(struct replication *replication);
+/* Returns the count that on_replicated must reach to cover all records so far. */
+uint64_t primary_await(struct replication *replication, enum primary_urgency urgency);
+uint64_t primary_acked(const struct replication *replication);
+/* Queues a record that only requests an acknowledgement. Restarts the interval of PRIMARY_STILL_LOST. */
+void primary_ping(struct replication *replication);
+void primary_continue_alone(struct replication *replication); /* Stops waiting for a lost standby that was fenced. */

@@ -11,12 +11,12 @@
 #include "worker/replication/fork_snapshot.h"
 
 struct standby_link {
-    struct instance *instance;
+    struct replication *replication;
     struct tcp_link *tcp; /* NULL while disconnected. The engine keeps its state for a possible takeover. */
     struct bytes_buffer snapshot; /* Buffers received data until the snapshot record is complete. */
     uint64_t applied;
     int rc;
-    bool is_lingering; /* See instance.lingering_link. */
+    bool is_lingering; /* See replication.lingering_link. */
     struct text_builder why;
     /* Used while the thread pool loads a snapshot into the instance. */
     bool is_reading;
@@ -34,9 +34,9 @@ static void drop(struct standby_link *link)
 }
 static void log_failure(const struct standby_link *link, const char *cause)
 {
-    const struct instance *instance = link->instance;
+    const struct replication *replication = link->replication;
     log_event(link->rc == ERR_STALE ? EVENT_STANDBY_DIVERGED : EVENT_STANDBY_REFUSED,
-              "pipeline=%s standby_epoch=%" PRIu64 " cause=%s", log_quote(instance->label), instance->epoch,
+              "pipeline=%s standby_epoch=%" PRIu64 " cause=%s", log_quote(replication->label), replication->epoch,
               log_quote(cause));
 }
 static void send_number(const struct standby_link *link, uint64_t number)
@@ -59,9 +59,9 @@ static void send_ack(struct standby_link *link)
 static void on_read(uv_work_t *work)
 {
     struct standby_link *link = container_of(work, struct standby_link, work);
-    link->rc = standby_apply(link->instance, bytes_buffer_view(&link->snapshot), &link->applied, &link->why);
+    link->rc = standby_apply(link->replication, bytes_buffer_view(&link->snapshot), &link->applied, &link->why);
     bytes_buffer_free(&link->snapshot);
-    if (link->rc == 0) link->journal = journal_prepare(link->instance);
+    if (link->rc == 0) link->journal = journal_prepare(link->replication);
 }
 static void link_free(struct standby_link *link)
 {
@@ -79,14 +79,14 @@ static void on_read_done(uv_work_t *work, int status UNUSED)
     struct standby_link *link = container_of(work, struct standby_link, work);
     link->is_reading = false;
     if (link->tcp != NULL && link->rc == 0)
-        link->rc = journal_open_standby(link->instance, link->journal, &link->why);
+        link->rc = journal_open_standby(link->replication, link->journal, &link->why);
     else
         journal_file_free(link->journal);
     link->journal = NULL;
     if (link->on_closed != NULL)
         finish(link);
     else if (link->tcp != NULL) {
-        standby_enable_journal(link->instance);
+        standby_enable_journal(link->replication);
         tcp_link_resume(link->tcp);
         send_ack(link);
     }
@@ -100,12 +100,13 @@ static void receive_snapshot(struct standby_link *link, struct bytes bytes)
     if (all.length >= SNAPSHOT_INLINE_BYTES) {
         link->is_reading = true;
         tcp_link_pause(link->tcp);
-        INVARIANT(uv_queue_work(&link->instance->thread->loop, &link->work, on_read, on_read_done) == 0);
+        INVARIANT(uv_queue_work(&link->replication->thread->loop, &link->work, on_read, on_read_done) == 0);
         return;
     }
-    standby_enable_journal(link->instance);
-    link->rc = standby_apply(link->instance, all, &link->applied, &link->why);
-    if (link->rc == 0) link->rc = journal_open_standby(link->instance, journal_prepare(link->instance), &link->why);
+    standby_enable_journal(link->replication);
+    link->rc = standby_apply(link->replication, all, &link->applied, &link->why);
+    if (link->rc == 0)
+        link->rc = journal_open_standby(link->replication, journal_prepare(link->replication), &link->why);
     bytes_buffer_free(&link->snapshot);
     send_ack(link);
 }
@@ -120,30 +121,30 @@ static void on_bytes(void *self, struct bytes bytes)
         receive_snapshot(link, bytes);
         return;
     }
-    link->rc = standby_apply(link->instance, bytes, &link->applied, &link->why);
+    link->rc = standby_apply(link->replication, bytes, &link->applied, &link->why);
     if (link->rc != 0 || link->applied > applied) send_ack(link);
 }
 static void on_end(void *self, const char *reason UNUSED)
 {
     struct standby_link *link = self;
     bool has_partial_record = !link->is_reading && !link->is_lingering &&
-                              (link->snapshot.length > 0 || standby_has_partial_record(link->instance));
+                              (link->snapshot.length > 0 || standby_has_partial_record(link->replication));
     if (has_partial_record)
         log_event(EVENT_STANDBY_RECORD_TRUNCATED, "pipeline=%s standby_epoch=%" PRIu64 " records=%" PRIu64,
-                  log_quote(link->instance->label), link->instance->epoch, link->applied);
+                  log_quote(link->replication->label), link->replication->epoch, link->applied);
     drop(link);
 }
 static const struct tcp_link_events tcp_events = {.on_bytes = on_bytes, .on_end = on_end};
 
-struct standby_link *standby_link_new(struct instance *instance)
+struct standby_link *standby_link_new(struct replication *replication)
 {
     struct standby_link *link = mem_zalloc(sizeof *link);
-    link->instance = instance;
+    link->replication = replication;
     return link;
 }
 void standby_link_accept(struct standby_link *link, struct http_tunnel tunnel)
 {
-    static const char upgrade_response[] = HTTP_TUNNEL_RESPONSE(HOST_REPLICATION_PROTOCOL);
+    static const char upgrade_response[] = HTTP_TUNNEL_RESPONSE(REPLICATION_PROTOCOL);
     drop(link);
     if (link->is_reading || tunnel.fd < 0) { /* Reject the tunnel. The primary will reconnect. */
         http_tunnel_close(tunnel);
@@ -152,21 +153,21 @@ void standby_link_accept(struct standby_link *link, struct http_tunnel tunnel)
     link->applied = 0;
     link->rc = 0;
     text_builder_clear(&link->why);
-    standby_start(link->instance);
-    link->tcp = tcp_link_adopt(&link->instance->thread->loop, tunnel.fd, tunnel.tls, &tcp_events, link);
+    standby_start(link->replication);
+    link->tcp = tcp_link_adopt(&link->replication->thread->loop, tunnel.fd, tunnel.tls, &tcp_events, link);
     bytes_buffer_append(tcp_link_out(link->tcp), upgrade_response, sizeof upgrade_response - 1);
     tcp_link_flush(link->tcp);
 }
-void standby_link_drop_lingering(struct instance *instance)
+void standby_link_drop_lingering(struct replication *replication)
 {
-    if (instance->lingering_link != NULL) link_free(instance->lingering_link);
-    instance->lingering_link = NULL;
+    if (replication->lingering_link != NULL) link_free(replication->lingering_link);
+    replication->lingering_link = NULL;
 }
 void standby_link_close(struct standby_link *link, bool takes_over, void (*done)(void *arg), void *arg)
 {
-    link->is_lingering = takes_over && !link->is_reading && fence_needs_check(&link->instance->fence);
+    link->is_lingering = takes_over && !link->is_reading && replication_needs_fence_check(link->replication);
     if (link->is_lingering) {
-        link->instance->lingering_link = link;
+        link->replication->lingering_link = link;
         done(arg);
         return;
     }

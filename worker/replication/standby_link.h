@@ -4,13 +4,13 @@
 #pragma once
 
 #include "common/net/http_tunnel.h"
-#include "worker/runtime/instance.h"
+#include "worker/replication/replication.h"
 
 struct standby_link;
 
-/* Creates a link that the caller owns. Borrows `instance` until standby_link_close completes. May be called on any
+/* Creates a link that the caller owns. Borrows `replication` until standby_link_close completes. May be called on any
  * thread. */
-struct standby_link *standby_link_new(struct instance *instance);
+struct standby_link *standby_link_new(struct replication *replication);
 /* Takes ownership of the tunnel and replaces the previous one. Replication restarts with a snapshot. */
 void standby_link_accept(struct standby_link *link, struct http_tunnel tunnel);
 /* Stops acknowledging records and releases the link. `done` runs, possibly before this function returns, when the
@@ -19,4 +19,4 @@ void standby_link_accept(struct standby_link *link, struct http_tunnel tunnel);
  * With `takes_over`, the socket lingers until standby_link_drop_lingering and its data is ignored. Closing it earlier
  * would make a live primary set its fence before the takeover completes. */
 void standby_link_close(struct standby_link *link, bool takes_over, void (*done)(void *arg), void *arg);
-void standby_link_drop_lingering(struct instance *instance); /* Does nothing if there is no lingering link. */
+void standby_link_drop_lingering(struct replication *replication); /* Does nothing if there is no lingering link. */

@@ -152,7 +152,7 @@ const char *breaker_reason(const struct breaker_member *member)
 }
 
 /* ---- Session takeover detection ---- */
-bool takeover_on_closed(struct takeover_watch *watch, const struct takeover_others *others, uint64_t now_ms)
+bool takeover_watch_on_closed(struct takeover_watch *watch, const struct takeover_others *others, uint64_t now_ms)
 {
     if (now_ms - watch->up_ms >= SETTLED_MS) watch->consecutive = 0;
     watch->is_suspect = true;
@@ -160,12 +160,12 @@ bool takeover_on_closed(struct takeover_watch *watch, const struct takeover_othe
     watch->losses = others->losses;
     return watch->consecutive > 0;
 }
-void takeover_on_explained(struct takeover_watch *watch)
+void takeover_watch_on_explained(struct takeover_watch *watch)
 {
     watch->is_suspect = false;
     watch->consecutive = 0;
 }
-bool takeover_on_up(struct takeover_watch *watch, const struct takeover_others *others, uint64_t now_ms)
+bool takeover_watch_on_up(struct takeover_watch *watch, const struct takeover_others *others, uint64_t now_ms)
 {
     watch->up_ms = now_ms;
     if (!watch->is_suspect) return false;
@@ -176,7 +176,7 @@ bool takeover_on_up(struct takeover_watch *watch, const struct takeover_others *
     }
     return ++watch->consecutive == 1 && watch->others > 0;
 }
-uint64_t takeover_pause_ms(const struct takeover_watch *watch)
+uint64_t takeover_watch_pause_ms(const struct takeover_watch *watch)
 {
     uint64_t pause_ms = PAUSE_FIRST_MS;
     if (watch->consecutive == 0) return 0;

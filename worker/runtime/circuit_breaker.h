@@ -53,8 +53,8 @@ uint64_t breaker_others_lost(const struct breaker_member *member);
 const char *breaker_reason(const struct breaker_member *member);
 
 /* ---- Session takeover detection ---- */
-/* Detects that another client has taken over a connection's session. Brokers rarely report this. Mosquitto 2.0 just
- * closes the socket, even in MQTT 5, which resembles a restart. A takeover is assumed if the broker closed the
+/* Detects that another client has taken over a connection's session. Brokers rarely report this. Many just
+ * close the socket, which resembles a restart. A takeover is assumed if the broker closed the
  * connection, accepted the next attempt immediately, and one of these conditions holds:
  * - The thread's other connections to the broker stayed up.
  * - The broker soon closed the new connection too, and no other connection was lost.
@@ -73,10 +73,10 @@ struct takeover_others { /* Counters for the thread's other connections to the s
     uint64_t losses; /* Total number of established connections that have ended. */
 };
 /* Records that the broker closed the connection without a reason. Returns true if a takeover is detected. */
-bool takeover_on_closed(struct takeover_watch *watch, const struct takeover_others *others, uint64_t now_ms);
+bool takeover_watch_on_closed(struct takeover_watch *watch, const struct takeover_others *others, uint64_t now_ms);
 /* Resets the detection after a disconnect with a known cause or an attempt without a response. */
-void takeover_on_explained(struct takeover_watch *watch);
-/* Records a successful connect. Returns true for a takeover that takeover_on_closed has not already reported. */
-bool takeover_on_up(struct takeover_watch *watch, const struct takeover_others *others, uint64_t now_ms);
+void takeover_watch_on_explained(struct takeover_watch *watch);
+/* Records a successful connect. Returns true for a takeover that takeover_watch_on_closed has not already reported. */
+bool takeover_watch_on_up(struct takeover_watch *watch, const struct takeover_others *others, uint64_t now_ms);
 /* Returns the delay before the next reconnect. */
-uint64_t takeover_pause_ms(const struct takeover_watch *watch);
+uint64_t takeover_watch_pause_ms(const struct takeover_watch *watch);

@@ -9,7 +9,7 @@
 #include "common/base/log.h"
 #include "common/json/value.h"
 #include "common/net/base64.h"
-#include "worker/runtime/instance.h"
+#include "worker/runtime/runtime.h"
 
 #define SAMPLE_EVERY_MS 1000u
 #define SAMPLE_BYTES_MAX 256u
@@ -59,20 +59,20 @@ static void copy_topic(char shown[SHOWN_TOPIC_BYTES], struct text topic)
 static void dead_letter_sample(struct instance *instance, const char *reason, struct text topic, struct bytes payload,
                                uint64_t now_ms)
 {
-    if (instance->standby != NULL) return; /* Only the primary logs. */
-    if (instance->last_sample_ms != 0 && now_ms - instance->last_sample_ms < SAMPLE_EVERY_MS) {
-        instance->samples_skipped++;
+    if (instance->replication->standby != NULL) return; /* Only the primary logs. */
+    if (instance->data->last_sample_ms != 0 && now_ms - instance->data->last_sample_ms < SAMPLE_EVERY_MS) {
+        instance->data->samples_skipped++;
         return;
     }
     char shown_topic[SHOWN_TOPIC_BYTES];
     copy_topic(shown_topic, topic);
-    text_builder_clear(&instance->scratch);
-    dead_letter_append_sample(&instance->scratch, payload, SAMPLE_BYTES_MAX);
+    text_builder_clear(&instance->data->scratch);
+    dead_letter_append_sample(&instance->data->scratch, payload, SAMPLE_BYTES_MAX);
     log_event(EVENT_DEAD_LETTER, "pipeline=%s reason=%s topic=%s bytes=%zu suppressed=%" PRIu64 " payload=%s",
-              log_quote(instance->label), reason, log_quote(shown_topic), payload.length, instance->samples_skipped,
-              text_builder_cstr(&instance->scratch));
-    instance->last_sample_ms = now_ms;
-    instance->samples_skipped = 0;
+              log_quote(instance->label), reason, log_quote(shown_topic), payload.length,
+              instance->data->samples_skipped, text_builder_cstr(&instance->data->scratch));
+    instance->data->last_sample_ms = now_ms;
+    instance->data->samples_skipped = 0;
 }
 void instance_dead_letter(struct instance *instance, uint32_t connector, struct text topic,
                           const struct pipeline_result *result, uint64_t now_ms)
@@ -81,21 +81,22 @@ void instance_dead_letter(struct instance *instance, uint32_t connector, struct 
     dead_letter_sample(instance, result->reason, topic, result->rejected, now_ms);
     if (result->dead_letter_topic.length > 0) /* A dead-letter topic set in the program receives the raw payload. */
         instance_publish(instance, instance->channel_of_connector[result->dead_letter_connector],
-                         &(struct connection_publication){
-                             .topic = result->dead_letter_topic, .payload = result->rejected, .qos = 1});
+                         &(struct connection_publication){.topic = result->dead_letter_topic,
+                                                          .payload = result->rejected,
+                                                          .delivery = DELIVERY_AT_LEAST_ONCE});
     if (target->channel == PROGRAM_NONE) return;
-    text_builder_clear(&instance->scratch);
-    dead_letter_append(&instance->scratch, &(struct dead_letter){.reason = result->reason,
-                                                                 .topic = topic,
-                                                                 .pipeline = instance->label,
-                                                                 .worker = instance->worker_id,
-                                                                 .at_wall_ms = now_ms,
-                                                                 .payload = result->rejected});
-    instance_publish(
-        instance, target->channel,
-        &(struct connection_publication){.topic = text_of(target->topic),
-                                         .qos = 1,
-                                         .payload = bytes_of(instance->scratch.data, instance->scratch.length)});
+    text_builder_clear(&instance->data->scratch);
+    dead_letter_append(&instance->data->scratch, &(struct dead_letter){.reason = result->reason,
+                                                                       .topic = topic,
+                                                                       .pipeline = instance->label,
+                                                                       .worker = instance->worker_id,
+                                                                       .at_wall_ms = now_ms,
+                                                                       .payload = result->rejected});
+    instance_publish(instance, target->channel,
+                     &(struct connection_publication){
+                         .topic = text_of(target->topic),
+                         .delivery = DELIVERY_AT_LEAST_ONCE,
+                         .payload = bytes_of(instance->data->scratch.data, instance->data->scratch.length)});
 }
 
 /* ---- Refused outputs ---- */
@@ -103,17 +104,17 @@ void channel_log_refused(const struct channel *channel, struct text topic, const
 {
     struct instance *instance = channel->instance;
     uint64_t now_ms = uv_now(&instance->thread->loop);
-    if (instance->last_refusal_ms != 0 && now_ms - instance->last_refusal_ms < SAMPLE_EVERY_MS) {
-        instance->refusals_skipped++;
+    if (instance->data->last_refusal_ms != 0 && now_ms - instance->data->last_refusal_ms < SAMPLE_EVERY_MS) {
+        instance->data->refusals_skipped++;
         return;
     }
     char shown_topic[SHOWN_TOPIC_BYTES];
     copy_topic(shown_topic, topic);
     log_event(EVENT_OUTPUT_REFUSED, "pipeline=%s connector=%s topic=%s reason=%s suppressed=%" PRIu64,
               log_quote(instance->label), channel->name, log_quote(shown_topic), log_quote(reason),
-              instance->refusals_skipped);
-    instance->last_refusal_ms = now_ms;
-    instance->refusals_skipped = 0;
+              instance->data->refusals_skipped);
+    instance->data->last_refusal_ms = now_ms;
+    instance->data->refusals_skipped = 0;
 }
 static bool is_dead_letter(const struct channel *channel, const struct connection_publication *publication)
 {
@@ -130,22 +131,20 @@ void channel_on_refused(void *self, const struct connection_publication *publica
     struct instance *instance = channel->instance;
     const struct dead_letter_target *target = channel->outputs_dead_letter;
     bool was_dead_letter = is_dead_letter(channel, publication), is_lost = target == NULL || was_dead_letter;
-    /* A rescale marker does not count as an output. */
-    if (rescale_on_marker_refused(channel, publication->topic, reason)) return;
     channel_log_refused(channel, publication->topic, reason);
-    instance->outputs_refused += !was_dead_letter;
-    instance->refused_lost += is_lost;
+    instance->data->outputs_refused += !was_dead_letter;
+    instance->data->refused_lost += is_lost;
     if (is_lost) return; /* A refused dead letter never produces another dead letter. */
-    dead_letter_append(&channel->dead_letters, &(struct dead_letter){.reason = "output_refused",
-                                                                     .cause = reason,
-                                                                     .connector = channel->name,
-                                                                     .topic = publication->topic,
-                                                                     .pipeline = instance->label,
-                                                                     .worker = instance->worker_id,
-                                                                     .at_wall_ms = clock_wall_ms(),
-                                                                     .payload = publication->payload});
-    text_append_char(&channel->dead_letters, '\n');
-    instance->has_dead_letters = true;
+    dead_letter_append(&channel->data->dead_letters, &(struct dead_letter){.reason = "output_refused",
+                                                                           .cause = reason,
+                                                                           .connector = channel->name,
+                                                                           .topic = publication->topic,
+                                                                           .pipeline = instance->label,
+                                                                           .worker = instance->worker_id,
+                                                                           .at_wall_ms = clock_wall_ms(),
+                                                                           .payload = publication->payload});
+    text_append_char(&channel->data->dead_letters, '\n');
+    instance->data->has_dead_letters = true;
 }
 /* Publishes the channel's queued dead letters. channel_on_refused cannot do this, because it may run inside a publish
  * call. Inputs that were waiting for a refused output now also wait for its dead letter. */
@@ -153,30 +152,30 @@ static void channel_send_dead_letters(struct channel *channel)
 {
     struct instance *instance = channel->instance;
     const struct dead_letter_target *target = channel->outputs_dead_letter;
-    OWNED(text_builder) dead_letters = channel->dead_letters;
-    channel->dead_letters = (struct text_builder){0};
+    OWNED(text_builder) dead_letters = channel->data->dead_letters;
+    channel->data->dead_letters = (struct text_builder){0};
     struct text rest = text_builder_view(&dead_letters), line;
     struct channel *to = &instance->channels[target->channel];
     while (text_cut(rest, '\n', &line, &rest))
         channel_publish(to, &(struct connection_publication){.topic = text_of(target->topic),
                                                              .payload = bytes_of(line.data, line.length),
-                                                             .qos = 1});
-    if (to->connection != NULL) to->class->flush(to->connection);
+                                                             .delivery = DELIVERY_AT_LEAST_ONCE});
+    if (to->data->connection != NULL) to->class->sink->flush(to->data->connection);
     channel_acks_wait_for(channel, to);
 }
 void instance_send_dead_letters(struct instance *instance)
 {
-    instance->has_dead_letters = false;
+    instance->data->has_dead_letters = false;
     for (uint32_t i = 0; i < instance->channels_count; i++)
-        if (instance->channels[i].dead_letters.length > 0) channel_send_dead_letters(&instance->channels[i]);
+        if (instance->channels[i].data->dead_letters.length > 0) channel_send_dead_letters(&instance->channels[i]);
 }
 void channel_on_downgraded(void *self, struct text topic, const char *feature)
 {
     struct channel *channel = self;
     char shown_topic[SHOWN_TOPIC_BYTES];
     copy_topic(shown_topic, topic);
-    atomic_store_explicit(&channel->unsupported_feature, feature, memory_order_relaxed);
+    atomic_store_explicit(&channel->shared.unsupported_feature, feature, memory_order_relaxed);
     log_event(EVENT_OUTPUT_DOWNGRADED, "pipeline=%s connector=%s topic=%s unsupported=%s fix=%s",
               log_quote(channel->instance->label), channel->name, log_quote(shown_topic), log_quote(feature),
-              log_quote("enable the feature at the broker, or lower qos or disable retain in .to"));
+              log_quote(channel->class->sink->downgraded_fix));
 }

@@ -3,12 +3,9 @@
 
 #include "common/base/limits.h"
 #include "common/base/mem.h"
-#include "common/base/topic.h"
-#include "worker/replication/standby.h"
-#include "worker/replication/standby_link.h"
-#include "worker/replication/journal.h"
+#include "worker/connectors/registry.h"
+#include "worker/runtime/runtime.h"
 #include "worker/runtime/trace.h"
-#include "worker/connectors/mqtt/options.h"
 
 /* After this many outputs, the engine yields so that they can be sent and other pipelines can run. */
 #define OUTPUTS_AT_ONCE 10000u
@@ -78,43 +75,20 @@ static int make_program(struct build_context *build)
     return rc;
 }
 
-/* ---- Connection classes ---- */
-static const struct connection_class *const classes[] = {&mqtt_native_class, &mqtt_paho_class, &http_class,
-                                                         &console_class, &file_class};
-
-/* Returns the matching class, or NULL. A NULL client selects the type's default class. */
-static const struct connection_class *class_find(struct text type, const char *client)
-{
-    for (size_t i = 0; i < ARRAY_COUNT(classes); i++)
-        if (text_is(type, classes[i]->type) && (client == NULL || strcmp(client, classes[i]->client) == 0))
-            return classes[i];
-    return NULL;
-}
-/* Returns the list of connector types for error messages. */
-static const char *class_types(void)
-{
-    return "mqtt, http, console, file";
-}
-
 /* ---- Channels ---- */
 static void channel_free(struct channel *channel)
 {
-    for (uint32_t i = 0; i < channel->filters_count; i++) free(channel->filters[i].filter);
-    free(channel->filters);
-    for (uint32_t i = 0; i < channel->previous_filters_count; i++) free(channel->previous_filters[i]);
-    free(channel->previous_filters);
+    if (channel->data->progress != NULL) channel->class->source->progress->free(channel->data->progress);
+    source_session_free(&channel->data->session);
+    text_builder_free(&channel->data->dead_letters);
+    gap_watch_free(&channel->data->sequence);
+    free(channel->data);
     free(channel->name);
-    free(channel->client_id);
-    free(channel->last_error);
-    text_builder_free(&channel->dead_letters);
-    gap_watch_free(&channel->sequence);
-    dedup_window_free(&channel->dedup);
+    free(channel->status.last_error);
     connector_params_free(&channel->params);
 }
-/* Appends a channel and takes ownership of `params`. This reallocates the array, so it is allowed only before
- * instance_open. */
-static struct channel *channel_add(struct instance *instance, const struct connection_class *class,
-                                   struct connector_params params, struct text name)
+struct channel *channel_add(struct instance *instance, const struct connection_class *class,
+                            struct connector_params params, struct text name)
 {
     char *copy = mem_strndup(name.data, name.length);
     instance->channels =
@@ -126,7 +100,8 @@ static struct channel *channel_add(struct instance *instance, const struct conne
                                 .class = class,
                                 .params = params,
                                 .name = copy,
-                                .may_connect = true};
+                                .data = mem_zalloc(sizeof *channel->data)};
+    if (class->source != NULL) channel->data->progress = class->source->progress->create();
     instance->channels_count++;
     return channel;
 }
@@ -149,10 +124,10 @@ static int make_channel(struct build_context *build, struct text name, struct te
     text_append_format(build->why, "connector %.*s: ", TEXT_ARGS(name));
     for (uint32_t i = 0; i < params_count && rc == 0; i++)
         rc = connector_params_add(&resolved, params[i].name, params[i].value, build->spec->secrets_dir, build->why);
-    const struct connection_class *class = class_find(type, connector_param(&resolved, "client", NULL));
+    const struct connection_class *class = connector_class_find(type, connector_param(&resolved, "client", NULL));
     if (rc == 0 && (class == NULL || (class->is_local_only && !build->spec->is_local))) {
-        text_append_format(build->why, "type %.*s is not supported here; known types: %s", TEXT_ARGS(type),
-                           class_types());
+        text_append_format(build->why, "type %.*s is not supported here; known types: ", TEXT_ARGS(type));
+        connector_append_types(build->why);
         rc = ERR_UNSUPPORTED;
     }
     if (rc == 0) {
@@ -179,7 +154,8 @@ static int make_channels(struct build_context *build)
     instance->terminal_channel = PROGRAM_NONE;
     for (uint32_t i = 0; build->spec->is_local && i < program->streams_count; i++)
         if (program->streams[i].is_terminal)
-            return make_channel(build, TEXT("stdout"), TEXT("console"), NULL, 0, &instance->terminal_channel);
+            return make_channel(build, TEXT("stdout"), text_of(connector_class_stdout()->type), NULL, 0,
+                                &instance->terminal_channel);
     return 0;
 }
 
@@ -194,41 +170,43 @@ static void count_sinks(struct instance *instance)
             uint32_t first = instance->channel_of_connector[operator->sink.connector];
             instance->has_several_sinks |= before != PROGRAM_NONE && before != first;
             before = first;
-            if (operator->sink.qos<2) continue;
+            if (operator->sink.delivery != DELIVERY_EXACTLY_ONCE) continue;
             for (uint32_t j = first; j < instance->channels_count; j++)
-                instance->channels[j].qos_2_sinks += instance->channels[j].first == first;
+                instance->channels[j].exactly_once_sinks += instance->channels[j].first == first;
         }
 }
 
 /* ---- Subscriptions ---- */
-/* Appends the $share prefix if needed. Replicas without a partition key use a shared subscription, whose name is based
- * on the instance name without the "#replica" suffix. */
-static void append_share(struct text_builder *filter, bool is_one_of_many, const struct run_assignment *spec,
+/* Appends the subscription group, if any. Replicas without a partition key use a shared subscription, whose name is
+ * based on the instance name without the "#replica" suffix. */
+static void append_group(struct text_builder *group, bool is_one_of_many, const struct run_assignment *spec,
                          struct text share)
 {
     const char *number = strrchr(spec->name, '#');
     int length = (int)(number == NULL ? strlen(spec->name) : (size_t)(number - spec->name));
     if (share.length > 0)
-        text_append_format(filter, "$share/%.*s/", TEXT_ARGS(share));
+        text_append(group, share);
     else if (is_one_of_many)
-        text_append_format(filter, "$share/perun-%s-%.*s/", spec->group, length, spec->name);
+        text_append_format(group, "perun-%s-%.*s", spec->group, length, spec->name);
 }
-static bool overlaps(const struct program_subscription *all, const uint32_t *channels, uint32_t index, uint32_t channel)
+static bool overlaps(const struct program_subscription *all, const uint32_t *channels, uint32_t index,
+                     const struct channel *channel)
 {
     for (uint32_t i = 0; i < index; i++)
-        if (channels[i] == channel && topic_filters_overlap(all[i].filter, all[index].filter)) return true;
+        if (channels[i] == channel->index &&
+            channel->class->source->sessions->filters_conflict(all[i].filter, all[index].filter))
+            return true;
     return false;
 }
-/* Chooses a channel for a subscription. Overlapping filters need separate connections. If a message matches several
- * filters, a broker may send one copy or one per filter, without always identifying the filter (MQTT 3.1.1 and 5,
- * section 3.3.4). Returns PROGRAM_NONE if too many connections would be needed. */
+/* Chooses a channel for a subscription. Conflicting filters need separate connections.
+ * Returns PROGRAM_NONE if too many connections would be needed. */
 static uint32_t channel_for(struct instance *instance, const struct program_subscription *all, const uint32_t *channels,
                             uint32_t index)
 {
     uint32_t first = instance->channel_of_connector[all[index].connector], count = 0;
     for (uint32_t i = first; i < instance->channels_count; i++) {
         if (instance->channels[i].first != first) continue;
-        if (!overlaps(all, channels, index, i)) return i;
+        if (!overlaps(all, channels, index, &instance->channels[i])) return i;
         count++;
     }
     if (count >= LIMIT_OVERLAPPING_FILTERS_MAX) return PROGRAM_NONE;
@@ -246,7 +224,7 @@ static int make_filters(struct build_context *build)
     uint32_t *channels = instance->channel_of_subscription = mem_zalloc_array(count + 1, sizeof *channels);
     int rc = 0;
     for (uint32_t i = 0; i < count && rc == 0; i++) {
-        struct text_builder filter = {0};
+        OWNED(text_builder) group = {0};
         channels[i] = channel_for(instance, all, channels, i);
         if (channels[i] == PROGRAM_NONE) {
             text_append_format(build->why,
@@ -257,241 +235,61 @@ static int make_filters(struct build_context *build)
             continue;
         }
         struct channel *channel = &instance->channels[channels[i]];
-        if (!channel->class->is_source) {
+        if (channel->class->source == NULL) {
             text_append_format(build->why, "connector %s cannot be a source", channel->name);
             rc = ERR_UNSUPPORTED;
             continue;
         }
-        append_share(&filter, instance->is_load_balanced, build->spec->spec, all[i].share);
-        text_append(&filter, all[i].filter);
-        channel->filters = mem_realloc_array(channel->filters, channel->filters_count + 1, sizeof *channel->filters);
-        channel->filters[channel->filters_count++] =
-            (struct connection_filter){.filter = text_builder_take(&filter), .qos = all[i].qos};
+        append_group(&group, instance->is_load_balanced, build->spec->spec, all[i].share);
+        channel->class->source->sessions->add_filter(&channel->data->session, all[i].filter, text_builder_view(&group),
+                                                     (enum delivery)all[i].delivery);
         pipeline_set_route(instance->pipeline, i, channels[i], channel->first);
     }
     return rc;
 }
 
 /* ---- Broker sessions ---- */
-/* A broker identifies a session by its client id and allows one connection per id. The id is derived from the pipeline
- * id, so that later versions find the session on any worker, even if connectors are renamed.
- *
- * If a program needs several sessions, a hash of the address and user is appended, because two addresses may lead to
- * one broker. Sessions with the same address and user are distinguished by a hash of their filters. Messages queued for
- * one filter then cannot reach the streams of another. */
-struct session_key { /* All hashes are 0 if the channel is not a source. */
-    uint32_t address, broker, filters;
-};
-static uint32_t hash_of(struct text_builder *text)
+static const struct session_ops *session_ops_of(const struct channel *channel)
 {
-    uint64_t hash = bytes_hash(BYTES_HASH_SEED, text_builder_cstr(text), text->length);
-    text_builder_free(text);
-    return (uint32_t)(hash ^ hash >> 32) | 1;
+    return channel->class->source == NULL ? NULL : channel->class->source->sessions;
 }
-static struct session_key session_key_of(const struct channel *channel)
+
+/* Lets the connector of `channel` name all of its sessions at once, because their ids must differ. */
+static void identify_sessions(const struct build_context *build, const struct channel *channel)
 {
-    OWNED(mqtt_options) options = {0};
-    struct text_builder address = {0}, broker = {0}, filters = {0};
-    if (channel->filters_count == 0) return (struct session_key){0};
-    if (mqtt_options_read(&options, &channel->params, &broker) == 0) {
-        text_append_cstr(&address, options.address);
-        text_append_format(&broker, "%s %s", options.address, options.username == NULL ? "" : options.username);
+    const struct instance *instance = build->instance;
+    const struct session_ops *ops = session_ops_of(channel);
+    if (ops == NULL) {
+        struct text_builder id = {0};
+        text_append_format(&id, "perun-%s-to-%s", instance->pipeline_id, channel->name);
+        channel->data->session.id = text_builder_take(&id);
+        return;
     }
-    for (uint32_t i = 0; i < channel->filters_count; i++)
-        text_append_format(&filters, "%s ", channel->filters[i].filter);
-    return (struct session_key){hash_of(&address), hash_of(&broker), hash_of(&filters)};
-}
-static void append_session(struct text_builder *id, const struct session_key *keys, uint32_t count, uint32_t index)
-{
-    uint32_t at_others = 0, at_this = 0, same_before = 0;
-    for (uint32_t i = 0; i < count; i++) {
-        bool is_same_broker = keys[i].broker == keys[index].broker;
-        at_others += keys[i].broker != 0 && !is_same_broker;
-        at_this += is_same_broker;
-        same_before += is_same_broker && i < index && keys[i].filters == keys[index].filters;
+    struct session_request *requests = mem_zalloc_array(instance->channels_count, sizeof *requests);
+    for (uint32_t i = 0; i < instance->channels_count; i++) {
+        const struct channel *other = &instance->channels[i];
+        if (session_ops_of(other) == ops)
+            requests[i] = (struct session_request){&other->data->session, &other->params, other->name};
     }
-    if (at_others > 0) text_append_format(id, "-%08x", keys[index].broker);
-    if (at_this > 1) text_append_format(id, "-%08x", keys[index].filters);
-    if (same_before > 0) text_append_format(id, "-%u", same_before + 1);
+    ops->identify(requests, instance->channels_count, instance->pipeline_id, build->spec->is_local);
+    free(requests);
 }
-static bool has_persistent_session(const struct channel *channel)
-{
-    OWNED(text_builder) why = {0};
-    bool is_clean = false, has_acknowledged = false;
-    for (uint32_t i = 0; i < channel->filters_count; i++) has_acknowledged |= channel->filters[i].qos > 0;
-    bool is_known = connector_param_bool(&channel->params, "clean", false, &is_clean, &why) == 0;
-    return has_acknowledged && is_known && !is_clean;
-}
+
 static void make_sessions(const struct build_context *build)
 {
-    struct instance *instance = build->instance;
-    struct session_key *keys = mem_zalloc_array(instance->channels_count + 1, sizeof *keys);
-    uint32_t sources = 0;
-    for (uint32_t i = 0; i < instance->channels_count; i++)
-        sources |= (keys[i] = session_key_of(&instance->channels[i])).broker;
-    for (uint32_t i = 0; i < instance->channels_count; i++) {
-        struct channel *channel = &instance->channels[i];
-        struct text_builder id = {0};
-        const char *prefix = connector_param(&channel->params, "client_id", NULL);
-        bool is_given = prefix != NULL && build->spec->is_local;
-        text_append_cstr(&id, prefix == NULL ? "perun" : prefix);
-        if (!is_given) text_append_format(&id, "-%s", build->spec->spec->pipeline_id);
-        if (keys[i].broker != 0)
-            append_session(&id, keys, instance->channels_count, i);
-        else if (!is_given || sources != 0 || i > 0)
-            text_append_format(&id, "-to-%s", channel->name);
-        channel->client_id = text_builder_take(&id);
-        channel->address = keys[i].address;
-        channel->origin = channel->broker = keys[i].broker;
-        channel->is_persistent = has_persistent_session(channel);
-        channel->has_session = channel->is_persistent && build->spec->spec->has_run;
+    for (uint32_t i = 0; i < build->instance->channels_count; i++) {
+        struct channel *channel = &build->instance->channels[i];
+        if (channel->data->session.id == NULL) identify_sessions(build, channel);
+        channel->origin = channel->data->session.broker;
+        channel->data->has_session = channel->data->session.is_persistent && build->spec->spec->has_run;
     }
-    free(keys);
 }
-static void set_origins(struct instance *instance)
+void instance_set_origins(struct instance *instance)
 {
     uint32_t *origins = mem_zalloc_array(instance->channels_count + 1, sizeof *origins);
     for (uint32_t i = 0; i < instance->channels_count; i++) origins[i] = instance->channels[i].origin;
     pipeline_set_origins(instance->pipeline, origins, instance->channels_count);
     free(origins);
-}
-uint64_t instance_sessions_lost(const struct instance *instance)
-{
-    uint64_t sum = 0;
-    for (uint32_t i = 0; i < instance->channels_count; i++)
-        sum += atomic_load_explicit(&instance->channels[i].sessions_lost, memory_order_relaxed);
-    return sum;
-}
-
-static void channel_add_previous_filter(struct channel *channel, const char *filter)
-{
-    for (uint32_t i = 0; i < channel->filters_count; i++)
-        if (strcmp(channel->filters[i].filter, filter) == 0) return;
-    for (uint32_t i = 0; i < channel->previous_filters_count; i++)
-        if (strcmp(channel->previous_filters[i], filter) == 0) return;
-    channel->previous_filters = mem_realloc_array(channel->previous_filters, channel->previous_filters_count + 1,
-                                                  sizeof *channel->previous_filters);
-    channel->previous_filters[channel->previous_filters_count++] = mem_strdup(filter);
-}
-void channel_retire_filters(struct channel *channel)
-{
-    struct connection_filter *filters = channel->filters;
-    uint32_t count = channel->filters_count;
-    channel->filters = NULL;
-    channel->filters_count = 0;
-    for (uint32_t i = 0; i < count; i++) {
-        channel_add_previous_filter(channel, filters[i].filter);
-        free(filters[i].filter);
-    }
-    free(filters);
-}
-/* Returns the channel with the same client id as `before`, or adds a retired channel. The address is ignored, because
- * two addresses may lead to the same broker and therefore to the same session. */
-static struct channel *channel_with_session(struct instance *instance, const struct channel *before)
-{
-    for (uint32_t i = 0; i < instance->channels_count; i++)
-        if (instance->channels[i].class->is_source && strcmp(instance->channels[i].client_id, before->client_id) == 0)
-            return &instance->channels[i];
-    struct channel *channel =
-        channel_add(instance, before->class, connector_params_copy(&before->params), text_of(before->name));
-    channel->client_id = mem_strdup(before->client_id);
-    channel->address = before->address;
-    channel->broker = before->broker;
-    channel->is_persistent = before->is_persistent;
-    channel->is_retired = true;
-    return channel;
-}
-static struct text without_share(const char *filter)
-{
-    struct text rest = text_of(filter), share;
-    if (text_starts_with(rest, "$share/") && text_cut(text_slice(rest.data + 7, rest.length - 7), '/', &share, &rest))
-        return rest;
-    return text_of(filter);
-}
-/* Routes the messages that the session of `channel` queued for the filters of `from` to the identical current
- * subscriptions, even if those now use another channel. */
-static void inherit_queued(struct instance *next, const struct channel *channel, const struct channel *from)
-{
-    for (uint32_t k = 0; k < next->channels_count; k++) {
-        const struct channel *successor = &next->channels[k];
-        for (uint32_t i = 0; i < successor->filters_count; i++)
-            for (uint32_t j = 0; j < from->filters_count; j++)
-                if (from->filters[j].qos > 0 && strcmp(successor->filters[i].filter, from->filters[j].filter) == 0)
-                    pipeline_set_previous_route(next->pipeline, k, without_share(successor->filters[i].filter),
-                                                channel->index);
-    }
-}
-/* Returns the first source channel with this broker, or else the first with this name, or NULL. */
-static const struct channel *find_source(const struct instance *instance, uint32_t broker, const char *name)
-{
-    const struct channel *named = NULL;
-    for (const struct channel *channel = instance->channels, *end = channel + instance->channels_count; channel < end;
-         channel++) {
-        if (channel->filters_count == 0) continue;
-        if (channel->broker == broker) return channel;
-        if (named == NULL && strcmp(channel->name, name) == 0) named = channel;
-    }
-    return named;
-}
-static const struct channel *source_of(const struct instance *instance, const struct program_input *input)
-{
-    return input->kind == PROGRAM_INPUT_FROM
-               ? &instance->channels[instance->channel_of_connector[input->from.connector]]
-               : NULL;
-}
-/* Finds a stream input that previously read from the broker `origin` and returns its new channel, or NULL. */
-static const struct channel *find_replacement_source(const struct instance *next, const struct instance *before,
-                                                     uint32_t origin)
-{
-    const struct program *old = before->program, *program = next->program;
-    for (const struct program_stream *was = old->streams; was < old->streams + old->streams_count; was++)
-        for (uint32_t i = 0; i < was->inputs_count; i++) {
-            const struct channel *read = source_of(before, &was->inputs[i]);
-            const struct program_stream *stream =
-                read == NULL || read->broker != origin ? NULL : program_stream_find(program, was->name);
-            if (stream != NULL && i < stream->inputs_count && source_of(next, &stream->inputs[i]) != NULL)
-                return source_of(next, &stream->inputs[i]);
-        }
-    return NULL;
-}
-/* Returns the broker whose streams receive the messages left in the session of `from`. In order of preference:
- * 1. The same broker and user.
- * 2. The same connector at its new address.
- * 3. The connector that the same streams now read from.
- * 4. A user of the same broker that the update adds. */
-static uint32_t origin_of(const struct instance *next, const struct instance *before, const struct channel *from)
-{
-    const struct channel *owner = find_source(before, from->origin, from->name);
-    const struct channel *successor = find_source(next, from->origin, owner == NULL ? from->name : owner->name);
-    if (successor == NULL) successor = find_replacement_source(next, before, from->origin);
-    for (const struct channel *channel = next->channels, *end = channel + next->channels_count;
-         successor == NULL && channel < end; channel++)
-        if (channel->filters_count > 0 && channel->address == from->address &&
-            find_source(before, channel->broker, channel->name) == NULL)
-            successor = channel;
-    return successor == NULL ? from->origin : successor->broker;
-}
-void instance_inherit(struct instance *next, const struct instance *before, uint64_t sessions_reported)
-{
-    uint64_t lost = instance_sessions_lost(before);
-    if (lost > sessions_reported && next->channels_count > 0)
-        atomic_fetch_add_explicit(&next->channels[0].sessions_lost, lost - sessions_reported, memory_order_relaxed);
-    for (uint32_t k = 0; k < before->channels_count; k++) {
-        const struct channel *from = &before->channels[k];
-        if (from->filters_count + from->previous_filters_count == 0 || (from->is_retired && from->is_drained)) continue;
-        struct channel *channel = channel_with_session(next, from);
-        if (channel->is_retired) channel->origin = origin_of(next, before, from);
-        /* A different broker is not expected to have the session. */
-        bool is_same_session = from->has_session && from->broker == channel->broker;
-        channel->has_session |= is_same_session;
-        channel->may_abandon_session |= from->may_abandon_session || (from->has_session && !is_same_session);
-        if (is_same_session) inherit_queued(next, channel, from);
-        for (uint32_t i = 0; i < from->filters_count; i++)
-            channel_add_previous_filter(channel, from->filters[i].filter);
-        for (uint32_t i = 0; i < from->previous_filters_count; i++)
-            channel_add_previous_filter(channel, from->previous_filters[i]);
-    }
-    set_origins(next);
 }
 
 /* ---- Dead letters ---- */
@@ -538,7 +336,7 @@ static const struct dead_letter_target *outputs_dead_letter(const struct instanc
     const struct dead_letter_target *found = NULL;
     for (uint32_t i = 0; i < instance->program->connectors_count; i++) {
         const struct dead_letter_target *target = &instance->dead_letters[i];
-        if (target->channel == PROGRAM_NONE || !instance->channels[target->channel].class->is_source) continue;
+        if (target->channel == PROGRAM_NONE || instance->channels[target->channel].class->source == NULL) continue;
         if (instance->channel_of_connector[i] == instance->channels[channel].first) return target;
         if (found == NULL) found = target;
     }
@@ -580,7 +378,6 @@ static void make_identity(struct instance *instance, const struct instance_spec 
     instance->name = mem_strdup(spec->name);
     instance->worker_id = mem_strdup(from->worker_id);
     instance->workdir = mem_strdup(from->workdir);
-    instance->peers = from->peers;
     instance->replica = spec->replica;
     instance->replicas = spec->replicas;
     instance->partition_key = spec->partition_key == NULL ? NULL : mem_strdup(spec->partition_key);
@@ -590,14 +387,21 @@ static void make_identity(struct instance *instance, const struct instance_spec 
     instance->is_load_balanced = spec->replicas > 1 && spec->partition_key == NULL;
     text_append_format(&label, "%s%s%s", spec->group, spec->group[0] == '\0' ? "" : "/", spec->name);
     instance->label = text_builder_take(&label);
+    *instance->replication = (struct replication){.events = &instance_replication_events,
+                                                  .self = instance,
+                                                  .pipeline_id = instance->pipeline_id,
+                                                  .label = instance->label,
+                                                  .epoch = spec->epoch,
+                                                  .peers = from->peers};
 }
 /* The pipeline's state_disk setting overrides the worker's default. */
 static void configure_journal(struct instance *instance, const struct instance_spec *from)
 {
     struct text disk = text_of(from->spec->state_disk);
     bool is_requested = text_is(disk, "lazy") || text_is(disk, "sync");
-    instance->state_dir = text_is(disk, "off") ? NULL : from->state_dir;
-    instance->is_state_synced = is_requested ? text_is(disk, "sync") : from->is_state_synced;
+    instance->replication->is_stateful = instance->is_stateful;
+    instance->replication->state_dir = text_is(disk, "off") ? NULL : from->state_dir;
+    instance->replication->is_state_synced = is_requested ? text_is(disk, "sync") : from->is_state_synced;
     instance->is_state_dir_missing = is_requested && from->state_dir == NULL && instance->is_stateful;
 }
 /* Builds an instance for a program that cannot use a rescale barrier. Its replicas switch one at a time, and their
@@ -617,13 +421,15 @@ int instance_create(struct instance **out, const struct instance_spec *spec, str
 {
     struct instance *instance = mem_zalloc(sizeof *instance);
     struct build_context build_context = {.instance = instance, .spec = spec, .why = why};
+    instance->data = mem_zalloc(sizeof *instance->data);
+    instance->replication = mem_zalloc(sizeof *instance->replication);
     make_identity(instance, spec);
     int rc = make_program(&build_context);
     if (rc == 0) rc = make_channels(&build_context);
     if (rc == 0) rc = make_filters(&build_context);
     if (rc == 0) rc = make_dead_letters(&build_context);
     if (rc == 0) make_sessions(&build_context);
-    if (rc == 0) set_origins(instance);
+    if (rc == 0) instance_set_origins(instance);
     if (rc == 0) count_sinks(instance);
     if (rc == 0) configure_journal(instance, spec);
     const char *reason = rc == 0 ? rescale_init(instance, &spec->spec->barrier) : NULL;
@@ -637,23 +443,21 @@ int instance_create(struct instance **out, const struct instance_spec *spec, str
 void instance_free(struct instance *instance)
 {
     if (instance == NULL) return;
-    standby_link_drop_lingering(instance);
-    journal_close(instance); /* A discarded standby may still have an open journal. */
+    replication_free(instance->replication);
     if (instance->dead_letters != NULL)
         for (uint32_t i = 0; i < instance->program->connectors_count; i++) free(instance->dead_letters[i].topic);
     free(instance->dead_letters);
-    bytes_buffer_free(&instance->copy.program);
-    standby_free(instance->standby, instance->channels_count);
+    instance_drop_buffered(instance);
     for (uint32_t i = 0; i < instance->channels_count; i++) channel_free(&instance->channels[i]);
     free(instance->channels);
     free(instance->channel_of_connector);
     free(instance->channel_of_subscription);
     rescale_free(&instance->rescale);
-    tracer_free(instance->tracer);
+    tracer_free(instance->data->tracer);
     pipeline_free(instance->pipeline);
     program_free(instance->program);
-    text_builder_free(&instance->scratch);
-    bytes_buffer_free(&instance->pending_outputs);
+    text_builder_free(&instance->data->scratch);
+    bytes_buffer_free(&instance->data->pending_outputs);
     free(instance->pipeline_id);
     free(instance->group);
     free(instance->name);
@@ -661,5 +465,6 @@ void instance_free(struct instance *instance)
     free(instance->worker_id);
     free(instance->workdir);
     free(instance->partition_key);
+    free(instance->data);
     free(instance);
 }

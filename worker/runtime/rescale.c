@@ -2,16 +2,9 @@
 #include "worker/runtime/rescale.h"
 
 #include "common/base/mem.h"
-#include "worker/runtime/instance.h"
+#include "worker/runtime/runtime.h"
 
 #define WAIT_MS 5000u /* Timeout for the marker or the successor. Other replicas wait twice as long for the state. */
-#define MARKER "[]" /* An empty batch is harmless to pipelines whose wildcard matches the fallback topic. */
-
-/* Returns the marker topic for brokers such as ejabberd, which forbid publishing to topics that start with $. */
-static const char *fallback_topic(const struct rescale *rescale)
-{
-    return rescale->topic + (rescale->topic[0] == '$');
-}
 
 /* ---- Setup ---- */
 /* Finds the only source channel, or returns the reason that no barrier is possible. Messages on different connections
@@ -21,19 +14,15 @@ static const char *find_channel(struct instance *instance, struct channel **out)
     struct channel *found = NULL;
     for (uint32_t i = 0; i < instance->channels_count; i++) {
         struct channel *channel = &instance->channels[i];
-        if (channel->filters_count == 0) continue;
+        if (channel->data->session.filters_count == 0) continue;
         if (found != NULL) return "the pipeline reads from more than one connection";
         found = channel;
     }
     if (found == NULL) return "the pipeline has no broker input";
-    if (found->class->acks_early) return "the input connector uses `client: paho`";
-    for (uint32_t i = 0; i < found->filters_count; i++) {
-        if (found->filters[i].qos == 0 || !found->is_persistent) return "an input uses `qos: 0` or `clean: true`";
-        if (text_starts_with(text_of(found->filters[i].filter), "$share/"))
-            return "an input uses a shared subscription (`share`)";
-    }
+    const struct source_ops *source = found->class->source;
+    if (source->barrier == NULL) return "the input connector does not support rescaling";
     *out = found;
-    return NULL;
+    return source->barrier->unsupported_reason(&found->data->session, &found->params);
 }
 const char *rescale_init(struct instance *instance, const struct run_barrier *request)
 {
@@ -50,13 +39,8 @@ const char *rescale_init(struct instance *instance, const struct run_barrier *re
                                 .urls = mem_strdup(request->urls == NULL ? "" : request->urls),
                                 .last_input = RESCALE_NO_INPUT};
     if (rescale->phase != RUN_BARRIER_PENDING) return NULL;
-    channel->filters = mem_realloc_array(channel->filters, channel->filters_count + 2, sizeof *channel->filters);
-    channel->filters[channel->filters_count++] =
-        (struct connection_filter){.filter = mem_strdup(rescale->topic), .qos = 1};
-    channel->filters[channel->filters_count++] =
-        (struct connection_filter){.filter = mem_strdup(fallback_topic(rescale)), .qos = 1};
-    channel->has_marker = true;
-    rescale->fallback = RESCALE_FALLBACK_SUBSCRIBED;
+    uint32_t routes = channel->class->source->barrier->subscribe(&channel->data->session, rescale->topic);
+    instance->data->barrier = (struct barrier){.phase = BARRIER_WAITING, .channel = channel->index, .routes = routes};
     return NULL;
 }
 void rescale_free(struct rescale *rescale)
@@ -68,90 +52,100 @@ void rescale_free(struct rescale *rescale)
 }
 
 /* ---- Waiting for the marker and the successor ---- */
-static struct channel *marked_channel(const struct instance *instance)
+
+static bool has_barrier(const struct channel *channel)
 {
-    for (uint32_t i = 0; i < instance->channels_count; i++)
-        if (instance->channels[i].has_marker) return &instance->channels[i];
-    return NULL;
+    const struct barrier *barrier = &channel->instance->data->barrier;
+    return barrier->phase != BARRIER_NONE && barrier->channel == channel->index;
 }
-static void abandon_barrier(struct channel *channel, const char *why)
+
+static const struct barrier_ops *ops_of(const struct instance *instance)
 {
-    channel->has_marker = false;
-    channel->instance->rescale.is_reached = false;
-    channel->instance->rescale.skip_reason = why;
+    return instance->channels[instance->data->barrier.channel].class->source->barrier;
 }
+
+static enum marker_kind classify(const struct channel *channel, struct text topic)
+{
+    const struct source_ops *source = channel->class->source;
+    if (source == NULL || source->barrier == NULL) return MARKER_NONE;
+    return source->barrier->classify(channel->instance->rescale.topic, topic);
+}
+
+static void abandon_barrier(struct instance *instance, const char *why)
+{
+    instance->data->barrier.phase = BARRIER_NONE;
+    instance->rescale.skip_reason = why;
+}
+
+static void on_timeout(uv_timer_t *timer);
+
 static void wait_for(struct instance *instance, uint64_t ms)
 {
-    instance->rescale.until_ms = uv_now(&instance->thread->loop) + ms;
-    instance_arm_timer(instance);
+    if (!instance_is_closing(instance))
+        (void)uv_timer_start(&instance->data->barrier.timer, on_timeout, timer_wait_ms(ms, 0), 0);
 }
-/* The fallback filter is removed first, because the $ topic alone is sufficient. */
+
+/* Removes the last route, because one route is sufficient. */
 bool rescale_on_refused(struct channel *channel)
 {
-    struct rescale *rescale = &channel->instance->rescale;
-    if (!channel->has_marker || channel->filters_count == 0) return false;
-    free(channel->filters[--channel->filters_count].filter);
-    if (rescale->fallback == RESCALE_FALLBACK_NONE)
-        abandon_barrier(channel,
-                        "the broker refused a subscription to " RUN_BARRIER_TOPICS "#; allow it in the broker's ACL");
-    rescale->fallback = RESCALE_FALLBACK_NONE;
+    struct instance *instance = channel->instance;
+    struct source_session *session = &channel->data->session;
+    if (!has_barrier(channel) || session->filters_count == 0) return false;
+    free(session->filters[--session->filters_count].filter);
+    if (--instance->data->barrier.routes == 0) abandon_barrier(instance, ops_of(instance)->refused_reason);
     return true;
 }
-static void publish_marker(struct channel *channel, const char *topic)
+
+static void publish_marker(struct instance *instance)
 {
-    channel_publish(channel, &(struct connection_publication){
-                                 .topic = text_of(topic), .payload = bytes_of(MARKER, sizeof MARKER - 1), .qos = 1});
-    instance_flush(channel->instance);
+    const struct barrier *barrier = &instance->data->barrier;
+    struct connection_publication marker = ops_of(instance)->marker(instance->rescale.topic, barrier->route);
+    channel_publish(&instance->channels[barrier->channel], &marker);
+    instance_flush(instance);
 }
-static bool is_fallback_topic(const struct rescale *rescale, struct text topic)
-{
-    return rescale->topic != NULL && text_is(topic, fallback_topic(rescale));
-}
-/* The timer publishes the fallback marker, because this callback may run inside a publish call. */
+
+/* The timer publishes the next marker, because this callback may run inside a publish call. */
 bool rescale_on_marker_refused(struct channel *channel, struct text topic, const char *reason)
 {
-    struct rescale *rescale = &channel->instance->rescale;
-    if (!text_starts_with(topic, RUN_BARRIER_TOPICS) && !is_fallback_topic(rescale, topic)) return false;
-    if (rescale->fallback != RESCALE_FALLBACK_SUBSCRIBED || !rescale->is_due) {
+    struct barrier *barrier = &channel->instance->data->barrier;
+    if (classify(channel, topic) == MARKER_NONE) return false;
+    if (barrier->phase != BARRIER_WAITING || !barrier->is_due || barrier->route + 1 >= barrier->routes) {
         channel_log_refused(channel, topic, reason);
         return true;
     }
-    rescale->fallback = RESCALE_FALLBACK_DUE;
+    barrier->phase = BARRIER_REROUTING;
     wait_for(channel->instance, 0);
     return true;
 }
+
 void rescale_close(struct instance *instance)
 {
-    struct rescale *rescale = &instance->rescale;
-    struct channel *channel = marked_channel(instance);
-    if (instance->is_closing) return;
-    rescale->is_due = true;
-    wait_for(instance, channel == NULL || rescale->is_reached ? 0 : WAIT_MS);
-    if (channel != NULL && instance->replica == 0 && !rescale->is_reached) publish_marker(channel, rescale->topic);
+    struct barrier *barrier = &instance->data->barrier;
+    if (instance_is_closing(instance)) return;
+    barrier->is_due = true;
+    wait_for(instance, barrier->phase == BARRIER_WAITING ? WAIT_MS : 0);
+    if (barrier->phase == BARRIER_WAITING && instance->replica == 0) publish_marker(instance);
 }
-void rescale_on_timeout(struct instance *instance)
+
+static void on_timeout(uv_timer_t *timer)
 {
-    struct rescale *rescale = &instance->rescale;
-    struct channel *channel = marked_channel(instance);
-    rescale->until_ms = 0;
-    if (!rescale->is_due) {
-        if (channel == NULL) return;
-        abandon_barrier(channel, "the replica timed out at the rescale marker while waiting for a coordinator");
-        channel_on_capacity(channel);
+    struct instance *instance = timer->data;
+    struct barrier *barrier = &instance->data->barrier;
+    if (!barrier->is_due) {
+        if (barrier->phase == BARRIER_NONE) return;
+        abandon_barrier(instance, "the replica timed out at the rescale marker while waiting for a coordinator");
+        instance_resume_inputs(instance);
         return;
     }
-    if (channel != NULL && !rescale->is_reached && rescale->fallback == RESCALE_FALLBACK_DUE) {
-        rescale->fallback = RESCALE_FALLBACK_PUBLISHED;
+    if (barrier->phase == BARRIER_REROUTING) {
+        barrier->phase = BARRIER_WAITING;
+        barrier->route++;
         wait_for(instance, WAIT_MS);
-        publish_marker(channel, fallback_topic(rescale));
+        publish_marker(instance);
         return;
     }
-    if (channel != NULL && !rescale->is_reached)
-        abandon_barrier(
-            channel,
-            "the rescale marker did not arrive in time; let any backlog drain first, and allow " RUN_BARRIER_TOPICS
-            "# at the broker");
-    instance->is_handed_over = true;
+    if (barrier->phase == BARRIER_WAITING) abandon_barrier(instance, ops_of(instance)->timeout_reason);
+    instance->handoff.is_handed_over = true;
     instance_close(instance, CONNECTION_KEEP_SESSION);
 }
 
@@ -159,25 +153,24 @@ void rescale_on_timeout(struct instance *instance)
 static void on_marker(struct channel *channel)
 {
     struct instance *instance = channel->instance;
-    instance->rescale.is_reached = true;
+    struct barrier *barrier = &instance->data->barrier;
+    barrier->phase = BARRIER_REACHED;
     for (uint32_t i = 0; i < instance->channels_count; i++)
-        if (instance->channels[i].is_retired && !instance->channels[i].is_drained)
-            abandon_barrier(channel, "the broker session of an earlier version still had unprocessed inputs");
-    if (instance->rescale.is_due || instance->rescale.is_reached)
-        wait_for(instance, instance->rescale.is_due ? 0 : WAIT_MS);
+        if (instance->channels[i].is_retired && instance->channels[i].data->drain != DRAIN_DONE)
+            abandon_barrier(instance, "the broker session of an earlier version still had unprocessed inputs");
+    if (barrier->is_due || barrier->phase == BARRIER_REACHED) wait_for(instance, barrier->is_due ? 0 : WAIT_MS);
 }
 const struct connection_message *rescale_inspect(struct channel *channel, const struct connection_message *message,
                                                  struct connection_message *scratch)
 {
     struct instance *instance = channel->instance;
     struct rescale *rescale = &instance->rescale;
-    bool is_fallback = is_fallback_topic(rescale, message->topic);
-    if (is_fallback || (message->topic.length > 0 && message->topic.data[0] == '$' &&
-                        text_starts_with(message->topic, RUN_BARRIER_TOPICS))) {
-        if (channel->has_marker && (is_fallback || text_is(message->topic, rescale->topic))) on_marker(channel);
+    enum marker_kind marker = classify(channel, message->topic);
+    if (marker != MARKER_NONE) {
+        if (marker == MARKER_OF_THIS_BARRIER && has_barrier(channel)) on_marker(channel);
         return NULL;
     }
-    if (channel->has_marker && !message->is_retained)
+    if (has_barrier(channel) && !message->is_retained)
         rescale->last_input = bytes_hash(BYTES_HASH_SEED, message->payload.data, message->payload.length) | 2;
     if (message->subscription == instance->partition_replicas) return message;
     /* The message was published before this replica subscribed with the current replica count. Without a completed

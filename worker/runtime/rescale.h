@@ -10,24 +10,14 @@
 struct instance;
 struct channel;
 
-enum rescale_fallback { /* State of the marker's fallback topic, which has no leading $. */
-                        RESCALE_FALLBACK_NONE,
-                        RESCALE_FALLBACK_SUBSCRIBED,
-                        RESCALE_FALLBACK_DUE, /* The broker refused the marker on the $ topic. */
-                        RESCALE_FALLBACK_PUBLISHED,
-};
 struct rescale {
     /* Constant after the instance is built. */
     enum run_barrier_phase phase;
     uint64_t id;
     uint32_t from, to;
     char *topic, *urls;
-    /* Data thread only. */
+    /* These change owner together with struct instance_handoff. */
     const char *skip_reason; /* The reason that the instance cannot stop at the marker, or NULL. */
-    enum rescale_fallback fallback;
-    bool is_reached; /* The marker has arrived, so no more inputs are processed. */
-    bool is_due; /* The successor is ready. */
-    uint64_t until_ms; /* Loop time at which the wait for the marker or successor expires, or 0. */
     uint64_t last_input; /* Hash of the last input before the marker, or RESCALE_NO_INPUT. */
     /* Replica count after the last successful rescale, or 0. It applies to all remaining messages. */
     uint64_t completed_to;
@@ -58,4 +48,3 @@ bool rescale_on_marker_refused(struct channel *channel, struct text topic, const
 const struct connection_message *rescale_inspect(struct channel *channel, const struct connection_message *message,
                                                  struct connection_message *scratch);
 void rescale_close(struct instance *instance); /* Closes the instance at the marker, or after a timeout. */
-void rescale_on_timeout(struct instance *instance); /* Call when until_ms is reached. */

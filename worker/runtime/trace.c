@@ -5,6 +5,7 @@
 #include "common/base/mem.h"
 #include "common/json/value.h"
 #include "worker/engine/explanation.h"
+#include "worker/runtime/runtime.h"
 
 /* Sampling is limited by both rate and CPU time, so an expensive input is followed by a long pause. The traced
  * pipelines of a thread share the CPU budget equally. */
@@ -55,8 +56,8 @@ void tracer_free(struct tracer *tracer)
 static void on_start(struct thread_task *task) /* Runs on the data thread. */
 {
     struct tracer *tracer = container_of(task, struct tracer, task);
-    tracer_free(tracer->instance->tracer);
-    tracer->instance->tracer = tracer;
+    tracer_free(tracer->instance->data->tracer);
+    tracer->instance->data->tracer = tracer;
 }
 int tracer_start(struct instance *instance)
 {
@@ -95,9 +96,9 @@ static bool has_budget(const struct tracer *t, uint64_t now_ns)
 /* Frees the tracer and returns false if tracing has expired. */
 static bool check_active(struct instance *instance, uint64_t now_ns)
 {
-    if (now_ns / 1000000 > atomic_load_explicit(&instance->traced_until_ms, memory_order_relaxed)) {
-        tracer_free(instance->tracer);
-        instance->tracer = NULL;
+    if (now_ns / 1000000 > atomic_load_explicit(&instance->shared.traced_until_ms, memory_order_relaxed)) {
+        tracer_free(instance->data->tracer);
+        instance->data->tracer = NULL;
         return false;
     }
     return true;
@@ -158,7 +159,7 @@ static void queue_report(struct tracer *t, struct text topic, struct text payloa
 }
 void trace_flush(struct instance *instance)
 {
-    struct tracer *t = instance->tracer;
+    struct tracer *t = instance->data->tracer;
     for (size_t i = 0; i < t->explained_count; i++) instance_report(instance, t->explained[i]);
     t->explained_count = 0;
 }
@@ -170,7 +171,7 @@ static void charge_budget(struct tracer *t, uint64_t now_ns, uint64_t began_ns)
         (clock_thread_ns() - began_ns) * (t->state.length > LARGE_STATE_BYTES ? LARGE_STATE_COST_FACTOR : COST_FACTOR);
     uint64_t delay_ns = t->state.length > LARGE_STATE_BYTES ? (clock_monotonic_ns() - now_ns) * COST_FACTOR : 0;
     used_ns += delay_ns < DELAY_NS_MAX ? delay_ns : DELAY_NS_MAX;
-    used_ns *= atomic_load_explicit(&t->instance->traced_count, memory_order_relaxed);
+    used_ns *= atomic_load_explicit(&t->instance->shared.traced_count, memory_order_relaxed);
     t->spent_until_ns = (t->spent_until_ns > now_ns ? t->spent_until_ns : now_ns) +
                         (used_ns > SAMPLE_INTERVAL_NS ? used_ns : SAMPLE_INTERVAL_NS);
 }
@@ -179,7 +180,7 @@ __attribute__((noinline)) static void explain_message(struct instance *instance,
 {
     struct pipeline_result result;
     if (!check_active(instance, message->received_ns)) return;
-    struct tracer *t = instance->tracer;
+    struct tracer *t = instance->data->tracer;
     struct text payload = text_slice((const char *)message->payload.data, message->payload.length);
     uint64_t began_ns = clock_thread_ns();
     if (!copy_state(t)) {
@@ -200,14 +201,14 @@ __attribute__((noinline)) static void explain_message(struct instance *instance,
 void trace_message(struct instance *instance, const struct channel *channel, const struct connection_message *message,
                    uint64_t now_ms)
 {
-    if (has_budget(instance->tracer, message->received_ns)) explain_message(instance, channel, message, now_ms);
+    if (has_budget(instance->data->tracer, message->received_ns)) explain_message(instance, channel, message, now_ms);
 }
 void trace_event(struct instance *instance, struct text type, struct bytes fields, uint64_t now_ms)
 {
     struct pipeline_result result;
     uint64_t now_ns = clock_monotonic_ns();
-    if (!has_budget(instance->tracer, now_ns) || !check_active(instance, now_ns)) return;
-    struct tracer *t = instance->tracer;
+    if (!has_budget(instance->data->tracer, now_ns) || !check_active(instance, now_ns)) return;
+    struct tracer *t = instance->data->tracer;
     uint64_t began_ns = clock_thread_ns();
     bool is_copied = copy_state(t);
     if (is_copied) pipeline_inject(t->pipeline, type, fields, now_ms, &result);

@@ -8,6 +8,8 @@
 #include "common/base/mem.h"
 #include "worker/connector/connector.h"
 
+extern const struct connection_class console_class, file_class;
+
 enum sink_event { SINK_EVENT_CONNECTED = 1, SINK_EVENT_ENDED = 2, SINK_EVENT_PUBLISHED = 4, SINK_EVENT_CLOSED = 8 };
 
 struct sink {
@@ -194,9 +196,9 @@ static void sink_close(struct connection *connection, enum connection_close how,
     sink_notify(sink_of(connection), SINK_EVENT_CLOSED);
 }
 
-#define SINK_METHODS \
-    .publish = sink_publish, .is_full = sink_is_full, .flush = sink_flush, .disconnect = sink_disconnect, \
-    .close = sink_close
+static const struct sink_ops sink_ops = {.publish = sink_publish, .is_full = sink_is_full, .flush = sink_flush};
+
+#define SINK_METHODS .sink = &sink_ops, .disconnect = sink_disconnect, .close = sink_close
 
 const struct connection_class console_class = {.type = "console",
                                                .client = "",

@@ -21,6 +21,9 @@
 #include "worker/connector/connector.h"
 #include "worker/connector/outbox.h"
 #include "worker/connector/tcp_link.h"
+#include "worker/connectors/http/probe.h"
+
+extern const struct connection_class http_class;
 
 #define TIMEOUT_MS_DEFAULT 5000u
 #define TIMEOUT_MS_MAX 600000u
@@ -490,14 +493,15 @@ static int sink_open(struct connection **out, const struct connection_options *o
     return 0;
 }
 
+static const struct sink_ops sink_ops = {.publish = sink_publish, .is_full = sink_is_full, .flush = sink_flush};
+
 const struct connection_class http_class = {
     .type = "http",
     .client = "",
     .open = sink_open,
     .connect = sink_connect,
-    .publish = sink_publish,
-    .is_full = sink_is_full,
-    .flush = sink_flush,
+    .sink = &sink_ops,
+    .probe = &http_probe_ops,
     .disconnect = sink_disconnect,
     .close = sink_close,
 };

@@ -194,14 +194,14 @@ static int client_publish(struct connection *connection, const struct connection
     struct mqtt_client *c = client_of(connection);
     /* Output numbers require a persistent session, or the broker would lose unreleased outputs on disconnect. */
     bool has_number = publication->number > 0 && !c->mqtt.is_clean;
-    uint16_t id = publication->qos < 2 ? 0
-                  : has_number         ? qos2_claim_number(&c->qos2, publication->number)
-                                       : qos2_claim(&c->qos2, c->input, c->is_input_redelivered);
+    uint16_t id = publication->delivery < 2 ? 0
+                  : has_number              ? qos2_claim_number(&c->qos2, publication->number)
+                                            : qos2_claim(&c->qos2, c->input, c->is_input_redelivered);
     int rc = outbox_add(&c->outbox, publication, c->input, id);
     if (rc != 0) return rc;
-    if (publication->qos == 2 && !has_number) {
+    if (publication->delivery == 2 && !has_number) {
         c->has_unnumbered = true;
-        c->base.unreleased_from = 0;
+        c->base.recovery_hint = 0;
     }
     c->added++;
     client_send_waiting(c);
@@ -246,7 +246,7 @@ static void client_recover(struct mqtt_client *c)
     if (c->publish_limits.broker.qos_max < 2)
         (void)qos2_on_up(&c->qos2, false, c->qos2.quota);
     else
-        qos2_recover(&c->qos2, next_number > 0 ? next_number : settled + 1, c->base.unreleased_from, client_release, c);
+        qos2_recover(&c->qos2, next_number > 0 ? next_number : settled + 1, c->base.recovery_hint, client_release, c);
     qos2_release(&c->qos2, c->released, client_release, c);
     /* Complete these inputs before sending any output, because their packet ids will be reused. */
     client_release_completes(c);
@@ -342,7 +342,7 @@ static void client_drop_link(struct mqtt_client *c)
     c->is_paused = false;
     outbox_rewind(&c->outbox);
     qos2_on_down(&c->qos2);
-    c->base.unreleased_from = 0; /* The broker may restart with an older state. */
+    c->base.recovery_hint = 0; /* The broker may restart with an older state. */
     atomic_store_explicit(&c->base.options.stats->inflight_messages, 0, memory_order_relaxed);
     c->pace = (struct pace){0};
     c->is_flow_controlled = false;
@@ -521,7 +521,7 @@ void client_end_batch(struct mqtt_client *c)
     }
     client_recover(c);
     if (c->phase == CLIENT_UP && qos2_has_completed(&c->qos2) && !c->has_unnumbered && !c->mqtt.is_clean)
-        c->base.unreleased_from = c->released + 1;
+        c->base.recovery_hint = c->released + 1;
     client_flush(&c->base);
     c->is_ending_batch = false;
     if (c->settled + c->failed > 0) {
@@ -556,7 +556,7 @@ static void on_link_open(void *self)
 {
     struct mqtt_client *c = self;
     bool is_deleting_session = c->phase == CLIENT_DELETING_SESSION;
-    struct mqtt_connect connect = {.client_id = c->base.options.client_id,
+    struct mqtt_connect connect = {.client_id = c->base.options.session_id,
                                    .username = c->mqtt.username,
                                    .password = c->mqtt.password,
                                    .keepalive_s = (uint16_t)c->mqtt.keepalive_s,
@@ -644,8 +644,8 @@ static void client_write_subscribe(struct mqtt_client *c, const struct connectio
     c->qos_requested = 0;
     c->is_sharing = false;
     for (size_t i = 0; i < count; i++) {
-        list[i] = (struct mqtt_filter){.filter = filters[i].filter, .qos = filters[i].qos};
-        if (filters[i].qos > c->qos_requested) c->qos_requested = filters[i].qos;
+        list[i] = (struct mqtt_filter){.filter = filters[i].filter, .qos = filters[i].delivery};
+        if (filters[i].delivery > c->qos_requested) c->qos_requested = filters[i].delivery;
         c->is_sharing |= strncmp(filters[i].filter, "$share/", 7) == 0;
     }
     c->is_probing_qos_2 = !c->is_v5 && (c->qos2.outputs != NULL || c->is_sharing) && c->qos_requested < 2;
@@ -676,22 +676,25 @@ static void client_subscribe(struct connection *connection, const struct connect
     client_flush(connection);
 }
 /* Marks require MQTT 5, whose UNSUBACK reports whether a subscription existed (section 3.11.3). */
-static bool client_mark(struct connection *connection, const struct connection_marks *marks)
+static struct fence_failure client_fence(struct connection *connection, enum fence_request request, uint32_t attempt)
 {
     struct mqtt_client *c = client_of(connection);
-    struct mqtt_filter added[32];
+    struct mqtt_marks marks = mqtt_fence_marks(request, attempt);
+    struct mqtt_filter added[FENCE_CHECKS_MAX];
     c->marking.needs_v5 = !c->is_v5;
-    if (!c->is_v5 || c->phase != CLIENT_UP) return c->is_v5;
-    for (uint32_t i = 0; i < marks->added_count; i++) added[i] = (struct mqtt_filter){.filter = marks->added[i]};
-    if (marks->added_count > 0)
+    if (!c->is_v5) return mqtt_fence_needs_v5(request);
+    if (c->phase != CLIENT_UP) return (struct fence_failure){0};
+    for (uint32_t i = 0; i < marks.added_count; i++) added[i] = (struct mqtt_filter){.filter = marks.added[i]};
+    if (marks.added_count > 0)
         mqtt_subscribe_write(
             tcp_link_out(c->link),
-            &(struct mqtt_subscribe){.id = CLIENT_MARK_ID, .filters = added, .count = marks->added_count}, true);
-    if (marks->removed_count > 0)
-        mqtt_unsubscribe_write(tcp_link_out(c->link), CLIENT_UNMARK_ID, marks->removed, marks->removed_count, true);
-    c->marking = (struct client_marking){.added = marks->added_count, .removed = marks->removed_count};
+            &(struct mqtt_subscribe){.id = CLIENT_MARK_ID, .filters = added, .count = marks.added_count}, true);
+    if (marks.removed_count > 0)
+        mqtt_unsubscribe_write(tcp_link_out(c->link), CLIENT_UNMARK_ID, marks.removed, marks.removed_count, true);
+    c->marking =
+        (struct client_marking){.added = marks.added_count, .removed = marks.removed_count, .request = request};
     client_flush(connection);
-    return true;
+    return (struct fence_failure){0};
 }
 static void client_drain(struct connection *connection)
 {
@@ -816,7 +819,7 @@ static int client_open(struct connection **out, const struct connection_options 
     c->window = connector_param(options->params, "window", NULL) == NULL ? WINDOW_DEFAULT : c->mqtt.window;
     c->positions = mem_zalloc_array(c->window, sizeof *c->positions);
     c->free_ids = mem_zalloc_array(c->window, sizeof *c->free_ids);
-    if (options->qos_2_sinks > 0) qos2_open(&c->qos2, options->is_stateful ? 0 : options->qos_2_sinks);
+    if (options->exactly_once_sinks > 0) qos2_open(&c->qos2, options->is_stateful ? 0 : options->exactly_once_sinks);
     bool has_inflight = connector_param(options->params, "inflight", NULL) != NULL;
     if (options->has_several_sinks && !has_inflight) c->mqtt.inflight = LIMIT_SINK_BACKLOG_MAX;
     if (c->qos2.rows > 0 && (!has_inflight || c->mqtt.inflight > QOS2_INPUTS_MAX)) c->mqtt.inflight = QOS2_INPUTS_MAX;
@@ -827,21 +830,41 @@ static int client_open(struct connection **out, const struct connection_options 
     return 0;
 }
 
-const struct connection_class mqtt_native_class = {
-    .type = "mqtt",
-    .client = "native",
-    .is_source = true,
-    .open = client_open,
-    .connect = client_connect,
+static const struct source_ops source_ops = {
     .subscribe = client_subscribe,
+    .ack = client_ack,
+    .resume = client_resume,
     .drain = client_drain,
-    .mark = client_mark,
+    .dropped_fix = MQTT_DROPPED_FIX,
+    .sessions = &mqtt_session_ops,
+    .progress = &mqtt_progress_ops,
+    .barrier = &mqtt_barrier_ops,
+};
+
+static const struct sink_ops sink_ops = {
     .publish = client_publish,
     .is_full = client_is_full,
     .flush = client_flush,
-    .ack = client_ack,
-    .release = client_release_numbers,
-    .resume = client_resume,
+    .commit = client_release_numbers,
+    .orders_acks = true,
+    .downgraded_fix = MQTT_DOWNGRADED_FIX,
+};
+
+static const struct fence_ops fence_ops = {
+    .request = client_fence,
+    .disconnect_fix = MQTT_FENCE_ACL_FIX "; if the cause was a broker outage, run perun migrate to retry",
+};
+
+const struct connection_class mqtt_native_class = {
+    .type = "mqtt",
+    .client = "native",
+    .source = &source_ops,
+    .sink = &sink_ops,
+    .probe = &mqtt_probe_ops,
+    .metrics = &mqtt_metrics,
+    .fence = &fence_ops,
+    .open = client_open,
+    .connect = client_connect,
     .disconnect = client_disconnect,
     .check_liveness = client_check_liveness,
     .close = client_close,

@@ -10,7 +10,9 @@
 #include "worker/connectors/mqtt/publish_limits.h"
 #include "worker/connectors/mqtt/codec.h"
 #include "worker/connectors/mqtt/qos2.h"
+#include "worker/connectors/mqtt/fence.h"
 #include "worker/connectors/mqtt/options.h"
+#include "worker/connectors/mqtt/shared_ops.h"
 #include "worker/connectors/mqtt/pace.h"
 
 /* Limit on the input bytes buffered under backpressure. It fits the default `inflight` number of maximum-size messages.
@@ -61,7 +63,8 @@ struct client_confirmation {
     uint64_t inputs; /* Number of inputs whose acknowledgements are confirmed. */
     uint64_t ping_ms;
 };
-struct client_marking { /* State of a pending connection_class.mark request. */
+struct client_marking { /* State of a pending fence request. */
+    enum fence_request request;
     uint32_t added, removed; /* Number of reason codes expected in the SUBACK and UNSUBACK. */
     uint32_t found;
     uint8_t refused; /* First failure code, or 0. */

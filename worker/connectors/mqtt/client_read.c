@@ -39,7 +39,7 @@ static void client_on_connack(struct mqtt_client *c, const struct mqtt_connack *
         &(struct broker_limits){connack->packet_bytes_max, connack->qos_max, connack->has_retain, c->is_v5},
         client_now_ms(c));
     c->has_subscription_ids = connack->has_subscription_ids;
-    c->base.qos_max = connack->qos_max;
+    c->base.delivery_max = connack->qos_max;
     client_reset_ids(c, connack->receive_max);
     if (!connack->has_session) outbox_requeue_released(&c->outbox);
     if (connack->has_session && !c->base.options.is_stateful)
@@ -85,8 +85,8 @@ static void client_on_suback(struct mqtt_client *c, const struct mqtt_suback *su
         else if (suback->codes.data[i] > granted)
             granted = suback->codes.data[i];
     }
-    if (granted < c->qos_requested && granted < c->base.qos_max)
-        c->base.qos_max = c->publish_limits.broker.qos_max = granted;
+    if (granted < c->qos_requested && granted < c->base.delivery_max)
+        c->base.delivery_max = c->publish_limits.broker.qos_max = granted;
     if (c->is_sharing && client_is_old_rabbit(c) && c->refused == 0) c->refused = REASON_NOT_SHARED;
     client_report_subscribed(c);
 }
@@ -108,8 +108,10 @@ static int client_on_marks(struct mqtt_client *c, struct bytes codes, uint32_t *
     }
     *due = 0;
     if (marking->added + marking->removed == 0)
-        c->base.options.events->on_marked(
-            c->base.options.self, marking->refused == 0 ? NULL : mqtt_reason_text(marking->refused), marking->found);
+        c->base.options.events->on_fence(
+            c->base.options.self,
+            mqtt_fence_result(marking->request, marking->refused == 0 ? NULL : mqtt_reason_text(marking->refused),
+                              marking->found));
     return 0;
 }
 static int client_take_suback(struct mqtt_client *c, struct bytes body)
@@ -257,7 +259,7 @@ static void client_on_publish(struct mqtt_client *c, const struct mqtt_publish *
         .payload = publish->payload,
         .received_ns = c->batch_start_ns,
         .ack = (uint64_t)publish->qos << 48 | (uint64_t)c->generation << 16 | publish->id,
-        .qos = publish->qos,
+        .position.offset = publish->id,
         .is_duplicate = publish->is_duplicate,
         .has_new_id = c->has_new_ids,
         .is_retained = publish->is_retained,

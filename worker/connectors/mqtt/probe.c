@@ -1,38 +1,38 @@
-/* Checks that a broker is reachable by connecting with a separate client id. */
-#include "worker/connectors/mqtt/probe.h"
-
+/* Checks whether a broker is reachable. A TCP handshake is not sufficient, because a proxy, a port forward or a hung
+ * process also accepts connections. The probe sends CONNECT with a clean start and a separate client id, so the
+ * pipeline's session is not taken over. It does not show whether the broker would authorize the pipeline's own client
+ * id. */
 #include <stdio.h>
 #include <stdlib.h>
 
 #include "common/base/mem.h"
 #include "worker/connector/tcp_link.h"
 #include "worker/connectors/mqtt/codec.h"
+#include "worker/connectors/mqtt/options.h"
+#include "worker/connectors/mqtt/shared_ops.h"
 
 struct mqtt_probe {
+    struct probe base;
     struct mqtt_options mqtt;
     struct tls_context *tls; /* NULL for plain TCP. */
     struct tcp_link *link; /* May be NULL. */
     struct bytes_buffer rx;
     char client_id[320];
-    bool is_http;
     bool is_v5; /* The current attempt uses MQTT 5. */
     bool has_sent_connect;
     const char *error; /* The setup error that prevented connecting, or NULL. */
     uv_timer_t timer;
-    mqtt_probe_fn on_result; /* NULL once called. */
+    void (*on_result)(void *self, const char *error); /* NULL once called. */
     void *self;
 };
 
 static void probe_finish(struct mqtt_probe *probe, const char *error)
 {
     struct text_builder why = {0};
-    mqtt_probe_fn on_result = probe->on_result;
+    void (*on_result)(void *self, const char *error) = probe->on_result;
     probe->on_result = NULL;
     if (on_result == NULL) return;
-    if (error != NULL && probe->is_http)
-        text_append_format(&why, "%s: ", probe->mqtt.address);
-    else if (error != NULL)
-        mqtt_append_broker(&why, &probe->mqtt);
+    if (error != NULL) mqtt_append_broker(&why, &probe->mqtt);
     text_append_cstr(&why, error == NULL ? "" : error);
     on_result(probe->self, error == NULL ? NULL : text_builder_cstr(&why));
     text_builder_free(&why); /* The callback may have dropped the probe. */
@@ -47,8 +47,8 @@ static void on_timer(uv_timer_t *timer)
 static void on_open(void *self)
 {
     struct mqtt_probe *probe = self;
-    /* The probe does not implement HTTP or WebSocket, so an accepted connection counts as success. */
-    if (probe->is_http || probe->mqtt.websocket_path != NULL) {
+    /* The probe does not implement WebSocket, so an accepted connection counts as success. */
+    if (probe->mqtt.websocket_path != NULL) {
         probe_finish(probe, NULL);
         return;
     }
@@ -122,24 +122,6 @@ static void probe_connect(struct mqtt_probe *probe)
 }
 
 /* ---- Lifecycle ---- */
-struct mqtt_probe *mqtt_probe_open(uv_loop_t *loop, const struct mqtt_probe_target *target, mqtt_probe_fn on_result,
-                                   void *self)
-{
-    struct mqtt_probe *probe = mem_zalloc(sizeof *probe);
-    const struct mqtt_options *o = &target->broker;
-    *probe = (struct mqtt_probe){
-        .mqtt = *o, .is_http = target->is_http, .is_v5 = o->is_v5, .on_result = on_result, .self = self};
-    (void)snprintf(probe->client_id, sizeof probe->client_id, "%s-probe", target->client_id);
-    (void)uv_timer_init(loop, &probe->timer);
-    bool has_error = o->is_tls && tls_context_open(&probe->tls, TLS_CLIENT,
-                                                   &(struct tls_files){o->ca_file, o->cert_file, o->key_file}) != 0;
-    if (has_error)
-        probe->error = "cannot load the TLS certificate or key files";
-    else
-        probe_connect(probe);
-    (void)uv_timer_start(&probe->timer, on_timer, has_error ? 0 : target->timeout_ms, 0);
-    return probe;
-}
 static void on_timer_closed(uv_handle_t *handle)
 {
     struct mqtt_probe *probe = container_of((uv_timer_t *)(void *)handle, struct mqtt_probe, timer);
@@ -148,11 +130,48 @@ static void on_timer_closed(uv_handle_t *handle)
     tls_context_close(probe->tls);
     free(probe);
 }
-void mqtt_probe_drop(struct mqtt_probe *probe)
+
+static void drop(struct probe *base)
 {
-    if (probe == NULL) return;
+    struct mqtt_probe *probe = container_of(base, struct mqtt_probe, base);
     probe->on_result = NULL;
     tcp_link_drop(probe->link);
     probe->link = NULL;
     uv_close((uv_handle_t *)&probe->timer, on_timer_closed);
 }
+
+static struct probe *probe_open(const struct probe_request *request)
+{
+    OWNED(text_builder) why = {0};
+    struct mqtt_options options;
+    if (mqtt_options_read(&options, request->params, &why) != 0) return NULL;
+    struct mqtt_probe *probe = mem_zalloc(sizeof *probe);
+    *probe = (struct mqtt_probe){.base.drop = drop,
+                                 .mqtt = options,
+                                 .is_v5 = options.is_v5,
+                                 .on_result = request->on_result,
+                                 .self = request->self};
+    const struct mqtt_options *o = &probe->mqtt;
+    uint32_t timeout_ms = request->timeout_ms == 0 ? o->response_timeout_ms : request->timeout_ms;
+    (void)snprintf(probe->client_id, sizeof probe->client_id, "%s-probe", request->session_id);
+    (void)uv_timer_init(request->loop, &probe->timer);
+    bool has_error = o->is_tls && tls_context_open(&probe->tls, TLS_CLIENT,
+                                                   &(struct tls_files){o->ca_file, o->cert_file, o->key_file}) != 0;
+    if (has_error)
+        probe->error = "cannot load the TLS certificate or key files";
+    else
+        probe_connect(probe);
+    (void)uv_timer_start(&probe->timer, on_timer, has_error ? 0 : timeout_ms, 0);
+    return &probe->base;
+}
+
+static bool address(const struct connector_params *params, struct text_builder *out)
+{
+    OWNED(text_builder) why = {0};
+    OWNED(mqtt_options) options = {0};
+    if (mqtt_options_read(&options, params, &why) != 0) return false;
+    text_append_cstr(out, options.address);
+    return true;
+}
+
+const struct probe_ops mqtt_probe_ops = {.address = address, .open = probe_open};

@@ -22,9 +22,9 @@
  * QOS2_INPUTS_MAX inputs are processed but unacknowledged.
  *
  * A stateful pipeline never processes an input twice, so it numbers its outputs and derives the ids from the numbers.
- * An output is released after its delivery has been replicated (connection_class.release). At most QOS2_SLOTS
+ * An output is released after its delivery has been replicated (sink_ops.commit). At most QOS2_SLOTS
  * consecutive outputs are in flight and there are twice as many ids, so unreleased outputs never share an id with new
- * ones. After a takeover, the new owner releases all old ids, unless connection.unreleased_from narrows the range.
+ * ones. After a takeover, the new owner releases all old ids, unless connection.recovery_hint narrows the range.
  *
  * The following unnumbered outputs are delivered at least once and are released as soon as the broker has them:
  * - Outputs without an input, such as those of timers and injected events.

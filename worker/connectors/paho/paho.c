@@ -11,6 +11,7 @@
 #include "worker/connectors/mqtt/publish_limits.h"
 #include "worker/connectors/mqtt/codec.h"
 #include "worker/connectors/mqtt/options.h"
+#include "worker/connectors/mqtt/shared_ops.h"
 #include "worker/connectors/paho/paho_link.h"
 
 #define BATCH_MESSAGES_MAX 512u /* Yield to the loop's other pipelines after this many messages. */
@@ -153,7 +154,7 @@ static void paho_connect(struct connection *connection)
     INVARIANT(paho->phase == PHASE_IDLE);
     paho->phase = PHASE_CONNECTING;
     paho_link_connect(&paho->link, &(struct paho_connect){.mqtt = &paho->mqtt,
-                                                          .client_id = paho->base.options.client_id,
+                                                          .client_id = paho->base.options.session_id,
                                                           .is_v5 = paho->is_v5,
                                                           .is_clean = paho->mqtt.is_clean});
 }
@@ -180,7 +181,7 @@ static void paho_open_final_connection(struct paho *paho)
 {
     bool deletes_session = paho->how == CONNECTION_DELETE_SESSION;
     char client_id[320];
-    (void)snprintf(client_id, sizeof client_id, "%s%s", paho->base.options.client_id, deletes_session ? "" : "-bye");
+    (void)snprintf(client_id, sizeof client_id, "%s%s", paho->base.options.session_id, deletes_session ? "" : "-bye");
     paho->phase = PHASE_FINAL_CONNECTION;
     paho_link_connect(
         &paho->link,
@@ -216,7 +217,7 @@ static void paho_on_connected(struct paho *paho, const struct paho_event *event)
     if (paho->phase != PHASE_CONNECTING) return;
     paho->phase = PHASE_UP;
     paho->has_subscription_ids = event->has_subscription_ids;
-    paho->base.qos_max = event->limits.qos_max;
+    paho->base.delivery_max = event->limits.qos_max;
     if (publish_limits_wake_ms(&paho->publish_limits) != 0)
         (void)uv_timer_start(&paho->timer, on_stable_timer, PUBLISH_LIMITS_STABLE_MS, 0);
     paho->base.options.events->on_connected(paho->base.options.self, event->has_session);
@@ -406,7 +407,6 @@ static void paho_deliver(struct paho *paho, struct bytes record)
     struct connection_message message = {.topic = text_slice(topic, head.topic_bytes),
                                          .payload = bytes_of(topic + head.topic_bytes, head.payload_bytes),
                                          .received_ns = head.received_ns,
-                                         .qos = head.qos,
                                          .is_duplicate = head.is_duplicate,
                                          .is_retained = head.is_retained,
                                          .subscription =
@@ -592,20 +592,35 @@ static int paho_open(struct connection **out, const struct connection_options *o
     return 0;
 }
 
-const struct connection_class mqtt_paho_class = {
-    .type = "mqtt",
-    .client = "paho",
-    .is_source = true,
-    .acks_early = true,
-    .open = paho_open,
-    .connect = paho_connect,
+static const struct source_ops source_ops = {
     .subscribe = paho_subscribe,
+    .ack = paho_ack,
+    .resume = paho_resume,
     .drain = paho_drain,
+    .acks_early = true,
+    .dropped_fix = MQTT_DROPPED_FIX,
+    .sessions = &mqtt_session_ops,
+    .progress = &mqtt_progress_ops,
+    .barrier = &mqtt_barrier_ops,
+};
+
+static const struct sink_ops sink_ops = {
     .publish = paho_publish,
     .is_full = paho_is_full,
     .flush = paho_flush,
-    .ack = paho_ack,
-    .resume = paho_resume,
+    .orders_acks = true,
+    .downgraded_fix = MQTT_DOWNGRADED_FIX,
+};
+
+const struct connection_class mqtt_paho_class = {
+    .type = "mqtt",
+    .client = "paho",
+    .source = &source_ops,
+    .sink = &sink_ops,
+    .probe = &mqtt_probe_ops,
+    .metrics = &mqtt_metrics,
+    .open = paho_open,
+    .connect = paho_connect,
     .disconnect = paho_disconnect,
     .close = paho_close,
 };

@@ -496,7 +496,7 @@ int paho_link_subscribe(struct paho_link *link, const struct connection_filter *
     retained_once.retainHandling = 1; /* Request retained messages only for new subscriptions. */
     for (size_t i = 0; i < count; i++) {
         topics[i] = filters[i].filter;
-        qos[i] = filters[i].qos == 2 && !link->is_v5 ? 1 : filters[i].qos;
+        qos[i] = filters[i].delivery == 2 && !link->is_v5 ? 1 : filters[i].delivery;
         each[i] = retained_once;
     }
     MQTTAsync_responseOptions options = MQTTAsync_responseOptions_initializer;

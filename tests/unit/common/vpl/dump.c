@@ -156,7 +156,7 @@ static void dump_items(const struct program *p, const struct program_operator *o
 
 static void dump_sink(const struct program *p, const struct program_sink *sink, struct text_builder *out)
 {
-    text_append_format(out, " %.*s qos %u%s\n", TEXT_ARGS(p->connectors[sink->connector].name), sink->qos,
+    text_append_format(out, " %.*s qos %u%s\n", TEXT_ARGS(p->connectors[sink->connector].name), sink->delivery,
                        sink->is_retained ? " retained" : "");
     for (uint32_t i = 0; i < sink->pieces_count; i++) {
         text_append_cstr(out, "   topic ");
@@ -340,7 +340,7 @@ static void dump_input(const struct program *p, const struct program_input *inpu
         text_append_format(out, "  from %.*s %.*s topic ", TEXT_ARGS(p->types[input->type].name),
                            TEXT_ARGS(p->connectors[input->from.connector].name));
         append_quoted(out, input->from.topic);
-        text_append_format(out, " qos %u", input->from.qos);
+        text_append_format(out, " qos %u", input->from.delivery);
         if (input->from.share.length > 0) text_append_format(out, " share %.*s", TEXT_ARGS(input->from.share));
         if (input->from.dead_letter.length > 0)
             text_append_format(out, " dead_letter %.*s", TEXT_ARGS(input->from.dead_letter));

@@ -25,8 +25,8 @@ static void on_output(void *self, const struct pipeline_output *output)
     static const char *const kinds[] = {"publish", "terminal", "line"};
     text_append_format(&rig->output, "%s %.*s", kinds[output->kind], TEXT_ARGS(output->stream));
     if (output->kind == PIPELINE_OUTPUT_PUBLISH)
-        text_append_format(&rig->output, " %u:%.*s q%d%s%s", output->connector, TEXT_ARGS(output->topic), output->qos,
-                           output->retain ? " r" : "", output->is_original ? " o" : "");
+        text_append_format(&rig->output, " %u:%.*s q%d%s%s", output->connector, TEXT_ARGS(output->topic),
+                           output->delivery, output->retain ? " r" : "", output->is_original ? " o" : "");
     text_append_format(&rig->output, " %.*s", (int)output->payload.length, (const char *)output->payload.data);
     if (output->kind != PIPELINE_OUTPUT_LINE) {
         text_append_char(&rig->output, ' ');
@@ -174,9 +174,9 @@ TEST(equal_filters_merge_into_one_subscription_with_the_highest_qos)
                          "stream V = Z.from(B, topic: \"t\")\n"));
     const struct program_subscription *all = pipeline_subscriptions(rig.pipeline, &count);
     CHECK_INT(count, 3);
-    CHECK(all[0].connector == 0 && all[0].qos == 1 && all[0].share.length == 0);
+    CHECK(all[0].connector == 0 && all[0].delivery == 1 && all[0].share.length == 0);
     CHECK_TEXT(all[1].share, "g");
-    CHECK(all[1].qos == 0 && all[2].connector == 1 && all[2].qos == 1);
+    CHECK(all[1].delivery == 0 && all[2].connector == 1 && all[2].delivery == 1);
     CHECK(pipeline_is_subscribed(rig.pipeline, 0, TEXT("t")) && !pipeline_is_subscribed(rig.pipeline, 0, TEXT("u")));
     CHECK(!pipeline_is_subscribed(rig.pipeline, 2, TEXT("t")));
     rig_close(&rig);
@@ -194,7 +194,7 @@ TEST(filter_covered_by_another_is_not_subscribed_separately)
     const struct program_subscription *all = pipeline_subscriptions(rig.pipeline, &count);
     CHECK_INT(count, 4);
     CHECK_TEXT(all[0].filter, "t/#");
-    CHECK_INT(all[0].qos, 1);
+    CHECK_INT(all[0].delivery, 1);
     CHECK_TEXT(all[1].filter, "+/a");
     CHECK(all[2].connector == 1 && text_is(all[3].share, "g"));
     rig_close(&rig);

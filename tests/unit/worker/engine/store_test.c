@@ -186,7 +186,7 @@ TEST(truncated_store_snapshot_is_rejected)
 
 TEST(composite_key_hash_depends_on_later_values)
 {
-    static const uint64_t firsts[] = {0, KEY_ODD_0, KEY_ODD_1, KEY_ODD_2};
+    static const uint64_t firsts[] = {0, FOLD_ODD_0, FOLD_ODD_1, FOLD_ODD_2};
     for (size_t i = 0; i < ARRAY_COUNT(firsts); i++) {
         char bytes[17] = {VALUE_INT};
         struct key key = {.data = bytes, .length = sizeof bytes};

@@ -2,7 +2,7 @@
  * real workers. */
 #include "tests/unit/test.h"
 #include "worker/replication/standby.h"
-#include "worker/replication/input_log.h"
+#include "worker/runtime/runtime.h"
 
 #define THREES "stream Threes = Ev.from(mq, topic: \"in\").window(3).aggregate(sum: sum(n)).to(mq, topic: \"out\")"
 #define PROGRAM "stream Twos = Ev.from(mq, topic: \"in\").window(2).aggregate(sum: sum(n)).to(mq, topic: \"out\")"
@@ -27,7 +27,7 @@ static struct instance *create_instance(const char *source)
 static struct input_record message(uint16_t id, const char *payload)
 {
     return (struct input_record){.kind = INPUT_MESSAGE,
-                                 .packet_id = id,
+                                 .position.offset = id,
                                  .number = 1000 + id,
                                  .topic = TEXT("in"),
                                  .payload = bytes_of(payload, strlen(payload))};
@@ -41,11 +41,11 @@ static void send_snapshot(struct instance *standby, const struct instance *prima
     OWNED(bytes_buffer) record = {0};
     OWNED(text_builder) why = {0};
     uint64_t applied = 0;
-    standby_start(standby);
-    instance_write_snapshot(primary, &record);
+    standby_start(standby->replication);
+    replication_write_snapshot(primary->replication, &record);
     for (size_t at = 0; at < record.length; at++) { /* Deliver the snapshot one byte at a time. */
         CHECK_INT(applied, 0);
-        CHECK_INT(standby_apply(standby, bytes_of(record.data + at, 1), &applied, &why), 0);
+        CHECK_INT(standby_apply(standby->replication, bytes_of(record.data + at, 1), &applied, &why), 0);
     }
     CHECK_INT(applied, 1);
 }
@@ -54,7 +54,7 @@ static int replicate(struct instance *standby, struct input_record record, uint6
     OWNED(bytes_buffer) bytes = {0};
     OWNED(text_builder) why = {0};
     input_record_write(&bytes, &record);
-    int rc = standby_apply(standby, bytes_buffer_view(&bytes), applied, &why);
+    int rc = standby_apply(standby->replication, bytes_buffer_view(&bytes), applied, &why);
     INVARIANT((rc == 0) == (why.length == 0));
     return rc;
 }
@@ -63,7 +63,7 @@ static void check_buffered_outputs(const struct instance *instance, const char *
     OWNED(text_builder) found = {0};
     struct text connector;
     struct connection_publication publication;
-    for (struct bytes left = standby_buffered_outputs(instance, 0);
+    for (struct bytes left = channel_buffered_outputs(&instance->channels[0]);
          pending_output_read(&left, &connector, &publication);)
         text_append_format(&found, "%.*s ", (int)publication.payload.length, (const char *)publication.payload.data);
     CHECK_STR(text_builder_cstr(&found), expected);
@@ -107,12 +107,12 @@ TEST(standby_rejects_invalid_records_and_foreign_snapshots)
     OWNED(bytes_buffer) state = {0};
     OWNED(text_builder) why = {0};
     uint64_t applied;
-    standby_start(standby);
+    standby_start(standby->replication);
     /* An input record must not precede the snapshot. */
     CHECK_INT(replicate(standby, message(1, "{\"n\":1}"), &applied), ERR_PROTOCOL);
     pipeline_input(other->pipeline, 0, TEXT("in"), bytes_of("{\"n\":1}", 7), 1, &result);
-    instance_write_snapshot(other, &state);
-    CHECK_INT(standby_apply(standby, bytes_buffer_view(&state), &applied, &why), ERR_CONFLICT);
+    replication_write_snapshot(other->replication, &state);
+    CHECK_INT(standby_apply(standby->replication, bytes_buffer_view(&state), &applied, &why), ERR_CONFLICT);
     send_snapshot(standby, primary);
     struct input_record unknown_channel = message(1, "{\"n\":1}");
     unknown_channel.channel = 7;
@@ -128,13 +128,13 @@ TEST(truncated_and_oversized_records_are_detected)
     struct input_record record = message(1, "{}"), read;
     input_record_write(&bytes, &record);
     struct bytes rest = bytes_buffer_view(&bytes);
-    CHECK(input_record_read(&rest, &read) == INPUT_FOUND && rest.length == 0 && read.packet_id == 1 &&
+    CHECK(input_record_read(&rest, &read) == INPUT_FOUND && rest.length == 0 && read.position.offset == 1 &&
           text_is(read.topic, "in"));
     for (size_t length = 0; length < bytes.length; length++) {
         rest = bytes_of(bytes.data, length);
         CHECK(input_record_read(&rest, &read) == INPUT_INCOMPLETE && rest.length == length);
     }
-    memset(bytes.data + 8, 0xFF, 8); /* Corrupt the topic and payload lengths. */
+    memset(bytes.data + 16, 0xFF, 8); /* Corrupt the topic and payload lengths. */
     rest = bytes_buffer_view(&bytes);
     CHECK(input_record_read(&rest, &read) == INPUT_CORRUPT);
 }

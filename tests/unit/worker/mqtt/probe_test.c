@@ -1,5 +1,5 @@
 /* Tests that the probe distinguishes an MQTT broker from a port that merely accepts connections. */
-#include "worker/connectors/mqtt/probe.h"
+#include "worker/connectors/mqtt/shared_ops.h"
 
 #include <arpa/inet.h>
 #include <stdio.h>
@@ -30,7 +30,6 @@ static const char *probe_with_timeout(uint32_t timeout_ms, uint16_t port, const 
 {
     static struct probe_result probe_result;
     struct connector_params params = {0};
-    struct mqtt_probe_target target = {.client_id = "perun-1", .timeout_ms = timeout_ms};
     struct text_builder why = {0};
     char number[8];
     uv_loop_t loop;
@@ -40,12 +39,17 @@ static const char *probe_with_timeout(uint32_t timeout_ms, uint16_t port, const 
     /* Only the Paho client supports WebSocket. */
     if (rc == 0) rc = connector_params_add(&params, TEXT("client"), TEXT("paho"), NULL, &why);
     if (rc == 0 && param != NULL) rc = connector_params_add(&params, text_of(param), text_of(value), NULL, &why);
-    if (rc == 0) rc = mqtt_options_read(&target.broker, &params, &why);
     INVARIANT(rc == 0 && uv_loop_init(&loop) == 0);
     probe_result = (struct probe_result){0};
-    struct mqtt_probe *probe = mqtt_probe_open(&loop, &target, on_result, &probe_result);
+    struct probe *probe = mqtt_probe_ops.open(&(struct probe_request){.loop = &loop,
+                                                                      .params = &params,
+                                                                      .session_id = "perun-1",
+                                                                      .timeout_ms = timeout_ms,
+                                                                      .on_result = on_result,
+                                                                      .self = &probe_result});
+    INVARIANT(probe != NULL);
     while (!probe_result.is_done) (void)uv_run(&loop, UV_RUN_ONCE);
-    mqtt_probe_drop(probe);
+    probe_drop(probe);
     (void)uv_run(&loop, UV_RUN_DEFAULT);
     INVARIANT(uv_loop_close(&loop) == 0);
     connector_params_free(&params);

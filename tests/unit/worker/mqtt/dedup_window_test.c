@@ -1,6 +1,6 @@
 /* Tests the dedup window, which recognizes redelivered inputs by packet id and content. */
 #include "tests/unit/test.h"
-#include "worker/runtime/dedup_window.h"
+#include "worker/connectors/mqtt/dedup_window.h"
 
 #define BYTES(text) bytes_of(text, sizeof(text) - 1)
 

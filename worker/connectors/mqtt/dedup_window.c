@@ -1,17 +1,15 @@
 /* Implements the dedup window as a ring buffer of input fingerprints. */
-#include "worker/runtime/dedup_window.h"
+#include "worker/connectors/mqtt/dedup_window.h"
 
 #include "common/base/mem.h"
-#include "worker/engine/key.h"
+#include "common/base/fold_hash.h"
 
 #define SIZE_FIRST 256u
 #define SIZE_KEPT 4096u /* A larger ring shrinks again after a burst. */
 
 static uint64_t fingerprint_of(uint16_t id, struct text topic, struct bytes payload)
 {
-    return key_hash_bytes(text_slice((const char *)payload.data, payload.length), 0, key_hash_bytes(topic, 0, id))
-               << 16 |
-           id;
+    return fold_hash(text_slice((const char *)payload.data, payload.length), 0, fold_hash(topic, 0, id)) << 16 | id;
 }
 static uint64_t *at(const struct dedup_window *dedup, uint32_t position)
 {

@@ -1,0 +1,38 @@
+/* A probe tests whether a connector's peer is reachable, without taking over the pipeline's session. It may be used
+ * only on the thread of its loop. */
+#pragma once
+
+#include <stdbool.h>
+#include <stdint.h>
+#include <uv.h>
+
+#include "common/base/text.h"
+
+struct connector_params;
+
+struct probe { /* The first member of each implementation's struct. */
+    void (*drop)(struct probe *probe);
+};
+
+struct probe_request {
+    uv_loop_t *loop;
+    const struct connector_params *params; /* Borrowed until probe_drop. */
+    const char *session_id;
+    uint32_t timeout_ms; /* 0 selects the connector's own response timeout. */
+    /* Receives the failure reason, or NULL if the peer is reachable. Called once, never inside probe_ops.open. The
+     * owner must then call probe_drop. */
+    void (*on_result)(void *self, const char *error);
+    void *self;
+};
+
+struct probe_ops {
+    /* Appends a string that identifies the peer. Returns false if the parameters are invalid. */
+    bool (*address)(const struct connector_params *params, struct text_builder *out);
+    struct probe *(*open)(const struct probe_request *request); /* Returns NULL if the parameters are invalid. */
+};
+
+/* Cancels and frees the probe. Accepts NULL. */
+static inline void probe_drop(struct probe *probe)
+{
+    if (probe != NULL) probe->drop(probe);
+}

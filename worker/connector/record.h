@@ -1,0 +1,40 @@
+/* The inputs and outputs that pass between a connector and the runtime. */
+#pragma once
+
+#include <stdbool.h>
+#include <stdint.h>
+
+#include "common/base/bytes.h"
+#include "common/base/text.h"
+
+/* The guarantee that a `.from` or `.to` clause requests. The values are those of the `qos` argument in VPL. */
+enum delivery { DELIVERY_AT_MOST_ONCE, DELIVERY_AT_LEAST_ONCE, DELIVERY_EXACTLY_ONCE };
+
+/* Identifies an input within its source. The input log stores it, and only the source's progress_ops interpret it. */
+struct position {
+    uint64_t offset;
+    uint16_t partition;
+};
+
+struct connection_message { /* Valid only during the callback. */
+    struct text topic;
+    struct bytes payload;
+    uint64_t received_ns; /* Monotonic time. Messages from one read share the same value. */
+    uint64_t ack; /* Token to pass to source_ops.ack. It expires with the connection. */
+    struct position position;
+    bool is_duplicate; /* The broker is redelivering this message. */
+    bool has_new_id; /* A redelivery may have a different position than the original. */
+    /* The value of connection_filters.subscription when the message was published, or its current value if the source
+     * cannot store it. */
+    uint32_t subscription;
+    bool is_retained;
+};
+
+struct connection_publication { /* Valid only during the call. */
+    struct text topic;
+    struct bytes payload;
+    uint8_t delivery; /* An enum delivery. */
+    bool retain;
+    /* Increasing output number, or 0 if unnumbered. After a takeover, the same output gets the same number. */
+    uint64_t number;
+};

@@ -1,0 +1,45 @@
+/* A session is the part of a channel that the peer stores between connections: its identity and its subscriptions. */
+#pragma once
+
+#include "worker/connector/record.h"
+
+struct connector_params;
+
+struct connection_filter {
+    char *filter; /* In the connector's own syntax. Owned. */
+    uint32_t topic_at; /* Offset of the program's topic filter within `filter`. */
+    uint8_t delivery; /* An enum delivery. */
+};
+
+struct source_session { /* Owns its strings. A zeroed struct is empty. */
+    char *id; /* Stays the same across workers and versions of the pipeline. */
+    /* Hashes of the address, and of the address plus user name. 0 if the channel is not a source. */
+    uint32_t address, broker;
+    bool is_persistent; /* The peer queues messages while no client is connected. */
+    struct connection_filter *filters;
+    uint32_t filters_count;
+    char **previous_filters; /* Filters of earlier versions that the peer may still store. */
+    uint32_t previous_filters_count;
+};
+
+void source_session_add_filter(struct source_session *session, struct connection_filter filter); /* Takes the string. */
+/* Records a copy of an earlier version's filter, unless the session already lists it. */
+void source_session_add_previous_filter(struct source_session *session, const char *filter);
+void source_session_retire_filters(struct source_session *session); /* Marks all current filters for unsubscription. */
+void source_session_free(struct source_session *session);
+
+struct session_request {
+    struct source_session *session; /* NULL for a channel of another connector type. */
+    const struct connector_params *params;
+    const char *connector;
+};
+
+/* Plans sessions while an instance is built. These functions do no I/O and run on any thread. */
+struct session_ops {
+    bool (*filters_conflict)(struct text a, struct text b); /* True if the filters need separate sessions. */
+    /* Adds a subscription. Sessions with the same non-empty `group` divide the messages among themselves. */
+    void (*add_filter)(struct source_session *session, struct text filter, struct text group, enum delivery delivery);
+    /* Sets id, address, broker and is_persistent. Receives all channels of an instance after their filters are added.
+     */
+    void (*identify)(const struct session_request *requests, uint32_t count, const char *pipeline_id, bool is_local);
+};

@@ -1,0 +1,61 @@
+/* The operations of a connector that delivers inputs. Results arrive through struct connection_events. */
+#pragma once
+
+#include "worker/connector/session.h"
+
+struct connection;
+struct progress;
+
+/* Tracks which inputs the state of a stateful pipeline contains. These functions must be deterministic and do no I/O,
+ * because they also run on the standby and in a forked snapshot writer. */
+struct progress_ops {
+    struct progress *(*create)(void);
+    /* Records an input. Returns false for a redelivery that the state already contains. */
+    bool (*advance)(struct progress *progress, const struct connection_message *message);
+    void (*on_connected)(struct progress *progress); /* Later inputs belong to a new connection. */
+    void (*trim)(struct progress *progress, uint64_t unconfirmed_count); /* See on_acks_confirmed. */
+    void (*save)(const struct progress *progress, struct bytes_buffer *out);
+    /* Replaces the progress, or resets it if `saved` is empty. Returns false if `saved` is malformed. */
+    bool (*load)(struct progress *progress, struct bytes saved);
+    void (*free)(struct progress *progress);
+};
+
+enum marker_kind { MARKER_NONE, MARKER_OF_OTHER_BARRIER, MARKER_OF_THIS_BARRIER };
+
+/* Provides a marker that has the same position in the inputs of all replicas. `name` identifies one rescale. A source
+ * can offer several routes for the marker, which the runtime tries in order. */
+struct barrier_ops {
+    /* Returns NULL if the session can use a barrier. */
+    const char *(*unsupported_reason)(const struct source_session *session, const struct connector_params *params);
+    /* Appends one filter per route and returns the number of routes. */
+    uint32_t (*subscribe)(struct source_session *session, const char *name);
+    struct connection_publication (*marker)(const char *name, uint32_t route); /* The result borrows `name`. */
+    enum marker_kind (*classify)(const char *name, struct text topic); /* `name` is NULL outside a rescale. */
+    const char *refused_reason, *timeout_reason; /* Explain to the user why no route worked. */
+};
+
+struct connection_filters {
+    uint32_t subscription; /* A tag for the messages that these filters match, or 0 for none. */
+    const struct connection_filter *items;
+    size_t count;
+    char *const *previous;
+    size_t previous_count;
+};
+
+struct source_ops {
+    /* Subscribes to filters->items, then unsubscribes from filters->previous. This order ensures that no message
+     * matching both lists is missed. At least one list must be non-empty, and the connection must be up. Completes
+     * with on_subscribed unless the connection ends, and borrows the filters until then. */
+    void (*subscribe)(struct connection *connection, const struct connection_filters *filters);
+    void (*ack)(struct connection *connection, uint64_t ack); /* Acknowledges a processed input, in any order. */
+    void (*resume)(struct connection *connection); /* Call when can_take is true again. */
+    /* Calls on_drained when the session is empty and every input is acknowledged, unless the connection ends first.
+     * The connection must be up and have no subscriptions. */
+    void (*drain)(struct connection *connection);
+    /* Inputs are acknowledged on arrival, so unprocessed inputs are lost when the connection is freed. */
+    bool acks_early;
+    const char *dropped_fix; /* Advice for the user when connection_stats.messages_dropped grows. */
+    const struct session_ops *sessions;
+    const struct progress_ops *progress;
+    const struct barrier_ops *barrier; /* NULL if a rescale cannot preserve state. */
+};

@@ -1,0 +1,63 @@
+/* The progress of an MQTT source is its dedup window. The offset of a position is the packet id, or 0 if the broker
+ * will never redeliver the input. */
+#include "common/base/mem.h"
+#include "worker/connectors/mqtt/dedup_window.h"
+#include "worker/connectors/mqtt/shared_ops.h"
+
+static struct dedup_window *window_of(struct progress *progress)
+{
+    return (struct dedup_window *)progress;
+}
+
+static struct progress *create(void)
+{
+    return mem_zalloc(sizeof(struct dedup_window));
+}
+
+static bool advance(struct progress *progress, const struct connection_message *message)
+{
+    struct dedup_window *window = window_of(progress);
+    uint16_t id = (uint16_t)message->position.offset;
+    if (id == 0) return true;
+    if (message->is_duplicate && message->has_new_id &&
+        dedup_window_match_content(window, message->topic, message->payload))
+        return false;
+    return !dedup_window_check_and_add(window, id, message->topic, message->payload, message->is_duplicate);
+}
+
+static void on_connected(struct progress *progress)
+{
+    dedup_window_on_connected(window_of(progress));
+}
+
+static void trim(struct progress *progress, uint64_t unconfirmed_count)
+{
+    dedup_window_trim(window_of(progress), unconfirmed_count);
+}
+
+static void save(const struct progress *progress, struct bytes_buffer *out)
+{
+    dedup_window_write((const struct dedup_window *)progress, out);
+}
+
+static bool load(struct progress *progress, struct bytes saved)
+{
+    dedup_window_free(window_of(progress));
+    return saved.length == 0 || (dedup_window_read(window_of(progress), &saved) && saved.length == 0);
+}
+
+static void progress_free(struct progress *progress)
+{
+    dedup_window_free(window_of(progress));
+    free(progress);
+}
+
+const struct progress_ops mqtt_progress_ops = {
+    .create = create,
+    .advance = advance,
+    .on_connected = on_connected,
+    .trim = trim,
+    .save = save,
+    .load = load,
+    .free = progress_free,
+};

@@ -1,0 +1,33 @@
+/* The only list of connector implementations. */
+#include "worker/connectors/registry.h"
+
+extern const struct connection_class mqtt_native_class, mqtt_paho_class, http_class, console_class, file_class;
+
+/* Classes of one type are adjacent, and the first is its default. */
+static const struct connection_class *const classes[] = {&mqtt_native_class, &mqtt_paho_class, &http_class,
+                                                         &console_class, &file_class};
+
+const struct connection_class *connector_class_find(struct text type, const char *client)
+{
+    for (size_t i = 0; i < ARRAY_COUNT(classes); i++)
+        if (text_is(type, classes[i]->type) && (client == NULL || strcmp(client, classes[i]->client) == 0))
+            return classes[i];
+    return NULL;
+}
+
+const struct connection_class *connector_class_default(void)
+{
+    return classes[0];
+}
+
+const struct connection_class *connector_class_stdout(void)
+{
+    return &console_class;
+}
+
+void connector_append_types(struct text_builder *out)
+{
+    text_append_cstr(out, classes[0]->type);
+    for (size_t i = 1; i < ARRAY_COUNT(classes); i++)
+        if (strcmp(classes[i]->type, classes[i - 1]->type) != 0) text_append_format(out, ", %s", classes[i]->type);
+}

@@ -1,0 +1,108 @@
+/* Applies backpressure, runs time-driven work and finishes each batch of inputs. */
+#include "common/base/clock.h"
+#include "worker/runtime/trace.h"
+#include "worker/runtime/runtime.h"
+
+#define DUE_RETRY_MS 10u /* Retry interval for time-driven work under backpressure. */
+
+static void on_due(uv_timer_t *timer);
+
+/* A channel that failed to open has no capacity. Otherwise inputs would be acknowledged and their outputs lost. */
+static bool channel_has_capacity(const struct channel *channel)
+{
+    if (channel->is_retired) return true; /* A retired channel receives no outputs. */
+    if (channel->data->connection == NULL) return instance_is_closing(channel->instance);
+    return !channel->class->sink->is_full(channel->data->connection);
+}
+
+static bool instance_has_capacity(const struct instance *instance)
+{
+    if (instance->data->barrier.phase == BARRIER_REACHED) return false;
+    if (instance_is_settling(instance) || replication_needs_fence_check(instance->replication) ||
+        !deferred_has_capacity(&instance->data->deferred))
+        return false;
+    for (uint32_t i = 0; i < instance->channels_count; i++)
+        if (!channel_has_capacity(&instance->channels[i])) return false;
+    return true;
+}
+
+bool channel_can_take(void *self)
+{
+    const struct channel *channel = self;
+    return !pipeline_is_behind(channel->instance->pipeline) && instance_has_capacity(channel->instance);
+}
+
+/* Rearms the timer only if the deadline changed, which most batches do not cause. */
+static void instance_set_due(struct instance *instance, uint64_t due_ms)
+{
+    if (due_ms == instance->data->due_ms || instance_is_closing(instance)) return;
+    uint64_t now_ms = clock_event_ms();
+    instance->data->due_ms = due_ms;
+    if (due_ms == UINT64_MAX)
+        (void)uv_timer_stop(&instance->data->due);
+    else
+        (void)uv_timer_start(&instance->data->due, on_due, timer_wait_ms(due_ms, now_ms), 0);
+}
+
+static void instance_schedule_due(struct instance *instance)
+{
+    int64_t due_ms = pipeline_due_ms(instance->pipeline);
+    instance_set_due(instance, due_ms == INT64_MAX ? UINT64_MAX : (uint64_t)due_ms);
+}
+
+void instance_resume_inputs(struct instance *instance)
+{
+    /* The timer finishes the pending work first and then resumes the inputs. */
+    if (pipeline_is_behind(instance->pipeline)) {
+        instance_set_due(instance, 0);
+        return;
+    }
+    for (uint32_t i = 0; i < instance->channels_count; i++)
+        if (instance->channels[i].data->connection != NULL && instance->channels[i].class->source != NULL)
+            instance->channels[i].class->source->resume(instance->channels[i].data->connection);
+}
+
+static void on_due(uv_timer_t *timer)
+{
+    struct instance *instance = timer->data;
+    uint64_t now_ms = clock_event_ms();
+    instance->data->due_ms = UINT64_MAX;
+    if (instance_is_closing(instance)) return;
+    bool was_behind = pipeline_is_behind(instance->pipeline);
+    if (!instance_has_capacity(instance)) {
+        instance_set_due(instance, now_ms + DUE_RETRY_MS);
+        return;
+    }
+    replication_append(instance->replication, &(struct input_record){.kind = INPUT_CLOCK, .number = now_ms});
+    pipeline_advance(instance->pipeline, now_ms);
+    instance_batch_end(instance);
+    if (was_behind && !pipeline_is_behind(instance->pipeline)) instance_resume_inputs(instance);
+}
+
+static void report_has_state(struct instance *instance)
+{
+    instance->handoff.has_reported_state = true;
+    instance_report_kind(instance, REPORT_HAS_STATE);
+}
+
+void instance_batch_end(struct instance *instance)
+{
+    pipeline_batch_end(instance->pipeline);
+    if (instance->replication->primary != NULL) primary_replicate_hash(instance->replication);
+    replication_flush(instance->replication); /* Replicate and journal the inputs before sending their outputs. */
+    instance_flush(instance);
+    instance_publish_counts(instance);
+    if (instance->data->tracer != NULL) trace_flush(instance);
+    instance_log_counts(instance);
+    instance_schedule_due(instance);
+    if (!instance->handoff.has_reported_state && pipeline_has_state(instance->pipeline)) report_has_state(instance);
+}
+
+void channel_on_batch_end(void *self)
+{
+    const struct channel *channel = self;
+    if (channel->instance->is_stateful)
+        channel->data->connection->lookahead =
+            pipeline_should_prefetch(channel->instance->pipeline) ? PIPELINE_PREFETCH_DISTANCE : 0;
+    instance_batch_end(channel->instance);
+}

@@ -1,0 +1,476 @@
+/* The lifecycle of a channel. Failed connection attempts are retried with exponential backoff and
+ * jitter. After an established connection ends, the channel reconnects only when the control loop calls
+ * instance_allow_reconnect. */
+#include <inttypes.h>
+
+#include "common/base/log.h"
+#include "common/base/mem.h"
+#include "worker/runtime/runtime.h"
+
+#define CLOSE_TIMEOUT_MS 2000u
+/* An unresponsive name server or broker is reported after this time, before the attempt times out. */
+#define SLOW_MS 1000u
+#define RETRY_FIRST_MS 100u
+#define RETRY_MAX_MS 5000u
+/* Maximum backoff of the circuit breaker's probe. Bounds the recovery time after an outage. */
+#define RETRY_UNREACHABLE_MAX_MS 1000u
+#define RETRY_REFUSED_FIRST_MS 1000u /* Longer, because a refusal usually requires a configuration change. */
+#define RETRY_REFUSED_MAX_MS 30000u
+#define PROBE_MS 1000u /* A broker that takes longer to respond counts as unreachable. */
+/* Delay after a broker recovers. If a partition has just healed, the worker reaches a coordinator within this time. */
+#define RECOVERY_DELAY_MS 2000u
+#define SETTLED_MS 10000u /* A connection that lasts this long resets the backoff. */
+#define RETIRED_SESSION_MS 3600000u /* The default of the session_expiry parameter. */
+
+/* ---- Reports ---- */
+static void channel_report(struct channel *channel, enum report_kind kind, enum connection_end end, const char *text)
+{
+    struct instance_report *report = mem_zalloc(sizeof *report);
+    bool was_reached =
+        kind == REPORT_DOWN && channel->data->connection != NULL && channel->data->connection->was_reached;
+    report->is_worker_independent = was_reached || end == CONNECTION_PUBLISH_REJECTED ||
+                                    (end == CONNECTION_CLOSED && channel->data->takeover.consecutive > 0);
+    report->kind = kind;
+    report->channel = channel->index;
+    report->end = end;
+    text_append_cstr(&report->text, text);
+    instance_report(channel->instance, report);
+}
+
+/* ---- Connection attempts ---- */
+/* Returns false and reports the outage if the circuit breaker blocks this attempt. */
+static bool channel_pass_breaker(struct channel *channel)
+{
+    if (breaker_try_enter(&channel->data->breaker)) return true;
+    channel->data->connection->recovery_hint = 0; /* The broker may restart with an older state. */
+    connect_permit_release(channel->instance->thread, &channel->data->permit);
+    channel_report(channel, REPORT_DOWN, CONNECTION_UNREACHABLE, breaker_reason(&channel->data->breaker));
+    return false;
+}
+static void channel_probe(struct channel *channel);
+static void arm_timer(struct instance *instance);
+
+static void channel_connect(struct connect_permit *permit)
+{
+    struct channel *channel = container_of(permit, struct channel_data, permit)->channel;
+    if (!channel_pass_breaker(channel)) return;
+    if (channel->data->permission != CONNECT_ALLOWED) {
+        channel_probe(channel);
+        return;
+    }
+    channel_enter(channel, CHANNEL_CONNECTING);
+    channel->data->slow_at_ms = uv_now(&channel->instance->thread->loop) + SLOW_MS;
+    channel->class->connect(channel->data->connection);
+    arm_timer(channel->instance);
+}
+static void channel_check_slow(struct channel *channel, uint64_t now_ms)
+{
+    if (channel->data->slow_at_ms == 0 || channel->data->slow_at_ms > now_ms) return;
+    /* A session's backlog can arrive before on_subscribed. One message proves that the broker is reachable, so a later
+     * pause must not make the coordinator move the pipeline. The connector's response_timeout_ms still limits the wait.
+     */
+    uint64_t attempt_started_ms = channel->data->slow_at_ms - SLOW_MS;
+    channel->data->slow_at_ms = 0;
+    if (channel->data->phase == CHANNEL_SUBSCRIBING && channel->data->received_ns / 1000000u >= attempt_started_ms)
+        return;
+    if (channel->data->phase != CHANNEL_CONNECTING && channel->data->phase != CHANNEL_SUBSCRIBING) return;
+    OWNED(text_builder) why = {0};
+    const char *address = channel->data->connection->address;
+    text_append_format(&why, "%s %s: no response", address == NULL ? "connector" : "broker",
+                       address == NULL ? channel->name : address);
+    channel_report(channel, REPORT_SLOW, CONNECTION_UNREACHABLE, text_builder_cstr(&why));
+}
+
+static void channel_request_connect(struct channel *channel)
+{
+    channel->data->retry_at_ms = 0;
+    connect_permit_request(channel->instance->thread, &channel->data->permit);
+}
+static void on_timer(uv_timer_t *timer)
+{
+    struct instance *instance = timer->data;
+    uint64_t now_ms = uv_now(&instance->thread->loop);
+    for (uint32_t i = 0; i < instance->channels_count; i++) {
+        struct channel *channel = &instance->channels[i];
+        bool is_due = channel->data->retry_at_ms != 0 && channel->data->retry_at_ms <= now_ms;
+        if (is_due && channel->is_retired && now_ms > channel->data->retired_until_ms)
+            channel_close_retired(channel, CONNECTION_ABANDON);
+        else if (is_due)
+            channel_request_connect(channel);
+        channel_check_slow(channel, now_ms);
+    }
+    arm_timer(instance);
+}
+static void arm_timer(struct instance *instance)
+{
+    uint64_t now_ms = uv_now(&instance->thread->loop), at_ms = UINT64_MAX;
+    if (instance_is_closing(instance)) return; /* The close uses the timer for its own timeout. */
+    for (uint32_t i = 0; i < instance->channels_count; i++) {
+        const struct channel *channel = &instance->channels[i];
+        if (channel->data->retry_at_ms != 0 && channel->data->retry_at_ms < at_ms) at_ms = channel->data->retry_at_ms;
+        if (channel->data->slow_at_ms != 0 && channel->data->slow_at_ms < at_ms) at_ms = channel->data->slow_at_ms;
+    }
+    if (at_ms == UINT64_MAX)
+        (void)uv_timer_stop(&instance->data->timer);
+    else
+        (void)uv_timer_start(&instance->data->timer, on_timer, timer_wait_ms(at_ms, now_ms), 0);
+}
+/* Schedules a retry with exponential backoff. The delay is randomized between 50% and 100%, so that pipelines do not
+ * retry in lockstep. */
+static void channel_retry_later(struct channel *channel, uint32_t doublings, uint64_t first_ms, uint64_t max_ms)
+{
+    uint64_t pause_ms = first_ms << (doublings > 16 ? 16 : doublings);
+    if (pause_ms > max_ms) pause_ms = max_ms;
+    pause_ms = pause_ms / 2 + rng_below(&channel->instance->thread->rng, pause_ms / 2 + 1);
+    channel->data->retry_at_ms = uv_now(&channel->instance->thread->loop) + pause_ms;
+    arm_timer(channel->instance);
+}
+static void channel_retry_failed(struct channel *channel, enum connection_end end)
+{
+    if (end == CONNECTION_REFUSED)
+        channel_retry_later(channel, channel->data->failures, RETRY_REFUSED_FIRST_MS, RETRY_REFUSED_MAX_MS);
+    else
+        channel_retry_later(channel, channel->data->failures, RETRY_FIRST_MS, RETRY_MAX_MS);
+    channel->data->failures++;
+}
+static void on_breaker_allowed(struct breaker_member *member)
+{
+    channel_request_connect(container_of(member, struct channel_data, breaker)->channel);
+}
+static void on_breaker_probe(struct breaker_member *member, uint32_t doublings)
+{
+    channel_retry_later(container_of(member, struct channel_data, breaker)->channel, doublings, RETRY_FIRST_MS,
+                        RETRY_UNREACHABLE_MAX_MS);
+}
+static void on_breaker_check_liveness(struct breaker_member *member)
+{
+    const struct channel *channel = container_of(member, struct channel_data, breaker)->channel;
+    if (channel->data->phase == CHANNEL_READY && channel->class->check_liveness != NULL)
+        channel->class->check_liveness(channel->data->connection);
+}
+static void channel_stop_probe(struct channel *channel)
+{
+    probe_drop(channel->data->probe);
+    channel->data->probe = NULL;
+    channel->data->retry_at_ms = 0;
+    connect_permit_release(channel->instance->thread, &channel->data->permit);
+}
+/* Reconnects immediately, or with a backoff after short-lived connections. After a session takeover, the delay is at
+ * least 1 s. */
+static void channel_reconnect(struct channel *channel)
+{
+    uint64_t now_ms = uv_now(&channel->instance->thread->loop),
+             pause_ms = takeover_watch_pause_ms(&channel->data->takeover);
+    channel_stop_probe(channel);
+    channel->data->permission = CONNECT_ALLOWED;
+    channel->data->failures = 0;
+    if (now_ms - channel->data->takeover.up_ms >= SETTLED_MS) channel->data->short_connections = 0;
+    if (pause_ms > 0) {
+        channel->data->retry_at_ms = now_ms + pause_ms + rng_below(&channel->instance->thread->rng, pause_ms / 5 + 1);
+        arm_timer(channel->instance);
+    } else if (channel->data->short_connections > 0) {
+        channel_retry_later(channel, channel->data->short_connections - 1, RETRY_FIRST_MS, RETRY_MAX_MS);
+    } else {
+        channel_request_connect(channel);
+    }
+    channel->data->short_connections++;
+}
+void instance_allow_reconnect(struct instance *instance)
+{
+    if (instance_is_closing(instance)) return;
+    for (uint32_t i = 0; i < instance->channels_count; i++) {
+        struct channel *channel = &instance->channels[i];
+        if (channel->data->permission != CONNECT_ALLOWED && channel->data->phase == CHANNEL_DOWN &&
+            channel->data->connection != NULL)
+            channel_reconnect(channel);
+    }
+}
+
+/* ---- Session takeovers ---- */
+static struct takeover_others channel_others(const struct channel *channel)
+{
+    return (struct takeover_others){.up = breaker_others_up(&channel->data->breaker),
+                                    .losses = breaker_others_lost(&channel->data->breaker)};
+}
+static void channel_log_takeover(struct channel *channel)
+{
+    uint64_t times = atomic_fetch_add_explicit(&channel->shared.takeovers, 1, memory_order_relaxed) + 1;
+    log_event(EVENT_SESSION_TAKEN_OVER, "pipeline=%s connector=%s client_id=%s times=%" PRIu64,
+              log_quote(channel->instance->label), channel->name, log_quote(channel->data->session.id), times);
+}
+
+/* ---- Connection callbacks ---- */
+
+/* Opens the retired channels once all current channels are ready. Until then, a rollback may need the old sessions. The
+ * order also leaves no gap between the old and new subscriptions. */
+static void instance_open_retired(struct instance *instance)
+{
+    for (uint32_t i = 0; i < instance->channels_count; i++)
+        if (!instance->channels[i].is_retired && instance->channels[i].data->phase != CHANNEL_READY) return;
+    for (uint32_t i = 0; i < instance->channels_count; i++) {
+        struct channel *channel = &instance->channels[i];
+        if (channel->is_retired && channel->data->connection == NULL && channel->data->phase == CHANNEL_DOWN)
+            channel_open(channel);
+    }
+}
+static void channel_ready(struct channel *channel)
+{
+    channel_enter(channel, CHANNEL_READY);
+    channel->data->failures = 0;
+    channel->data->slow_at_ms = 0;
+    channel->data->has_session = channel->data->session.is_persistent;
+    connect_permit_release(channel->instance->thread, &channel->data->permit);
+    channel_report(channel, REPORT_READY, CONNECTION_LOST, "");
+    if (channel->data->drain == DRAIN_UNSUBSCRIBED) channel->class->source->drain(channel->data->connection);
+    instance_open_retired(channel->instance);
+}
+/* Subscribes to the current filters and unsubscribes from those of earlier versions. */
+void channel_subscribe(struct channel *channel)
+{
+    bool must_drain = channel->is_retired || channel->instance->data->phase == INSTANCE_DRAINING;
+    if (must_drain && channel->data->drain == DRAIN_NONE && channel->data->session.previous_filters_count > 0)
+        channel->data->drain = DRAIN_UNSUBSCRIBED;
+    if (channel->data->session.filters_count + channel->data->session.previous_filters_count == 0) {
+        channel_ready(channel);
+        return;
+    }
+    channel_enter(channel, CHANNEL_SUBSCRIBING);
+    channel->class->source->subscribe(
+        channel->data->connection,
+        &(struct connection_filters){.subscription = channel->instance->partition_replicas,
+                                     .items = channel->data->session.filters,
+                                     .count = channel->data->session.filters_count,
+                                     .previous = channel->data->session.previous_filters,
+                                     .previous_count = channel->data->session.previous_filters_count});
+}
+/* Logs a missing broker session. The session may have expired, been lost in a broker restart, or remained at a previous
+ * address. */
+static void channel_check_session(struct channel *channel, bool has_session)
+{
+    if (channel->data->may_abandon_session && !has_session)
+        log_event(
+            EVENT_SESSION_ABANDONED, "pipeline=%s connector=%s client_id=%s fix=%s",
+            log_quote(channel->instance->label), channel->name, log_quote(channel->data->session.id),
+            log_quote("to avoid losing messages, read from both brokers for a while before removing the old one"));
+    channel->data->may_abandon_session = false;
+    if (has_session || !channel->data->has_session) return;
+    channel->data->has_session = false;
+    uint64_t times = atomic_fetch_add_explicit(&channel->shared.sessions_lost, 1, memory_order_relaxed) + 1;
+    log_event(EVENT_SESSION_LOST, "pipeline=%s connector=%s client_id=%s times=%" PRIu64 " fix=%s",
+              log_quote(channel->instance->label), channel->name, log_quote(channel->data->session.id), times,
+              log_quote("enable session persistence at the broker, and set a session expiry longer than any outage"));
+}
+static void channel_check_delivery(struct channel *channel)
+{
+    uint8_t requested = 0, granted = channel->data->connection->delivery_max;
+    for (uint32_t i = 0; i < channel->data->session.filters_count; i++)
+        if (channel->data->session.filters[i].delivery > requested)
+            requested = channel->data->session.filters[i].delivery;
+    if (requested <= granted || channel->data->has_logged_downgrade) return;
+    channel->data->has_logged_downgrade = true;
+    log_event(EVENT_INPUT_DOWNGRADED, "pipeline=%s connector=%s requested=%u granted=%u",
+              log_quote(channel->instance->label), channel->name, requested, granted);
+}
+
+void channel_on_connected(void *self, bool has_session)
+{
+    struct channel *channel = self;
+    if (channel->data->phase != CHANNEL_CONNECTING) return;
+    channel_check_session(channel, has_session);
+    if (channel->data->progress != NULL) channel->class->source->progress->on_connected(channel->data->progress);
+    const char *unusable_reason = takeover_on_connected(channel);
+    if (unusable_reason != NULL) {
+        channel->class->disconnect(channel->data->connection);
+        channel_on_ended(channel, CONNECTION_BUSY, unusable_reason);
+        return;
+    }
+    struct takeover_others others = channel_others(channel);
+    if (takeover_watch_on_up(&channel->data->takeover, &others, uv_now(&channel->instance->thread->loop)))
+        channel_log_takeover(channel);
+    breaker_on_response(&channel->data->breaker, true);
+    if (channel->data->has_been_up) atomic_fetch_add_explicit(&channel->shared.reconnects, 1, memory_order_relaxed);
+    channel->data->has_been_up = true;
+    channel_subscribe(channel);
+}
+/* Handles the end of an established connection and checks for a session takeover. */
+static void channel_on_disconnect(struct channel *channel, enum connection_end end, const char *reason)
+{
+    struct takeover_others others = channel_others(channel);
+    OWNED(text_builder) cause = {0};
+    channel->data->permission = CONNECT_WITHHELD;
+    channel_replicate_hint(channel);
+    text_append_cstr(&cause, reason);
+    if (end == CONNECTION_TAKEN_OVER) {
+        channel_log_takeover(channel);
+    } else if (end != CONNECTION_CLOSED) {
+        takeover_watch_on_explained(&channel->data->takeover);
+        /* Keep the backoff short. The offending output blocks the others until it is discarded after a few
+         * reconnects. */
+        if (end == CONNECTION_PUBLISH_REJECTED && channel->data->short_connections > 1)
+            channel->data->short_connections = 1;
+    } else if (takeover_watch_on_closed(&channel->data->takeover, &others, uv_now(&channel->instance->thread->loop))) {
+        text_append_format(&cause, "; another client uses the client id %s", channel->data->session.id);
+        channel_log_takeover(channel);
+    }
+    channel_report(channel, REPORT_DOWN, end, text_builder_cstr(&cause));
+    if (end == CONNECTION_CLOSED || end == CONNECTION_GONE || end == CONNECTION_PUBLISH_REJECTED)
+        channel_probe(channel);
+}
+static void channel_failed(struct channel *channel, enum connection_end end, const char *reason)
+{
+    channel_report(channel, REPORT_DOWN, end, reason);
+    if (end != CONNECTION_UNREACHABLE) {
+        breaker_on_response(&channel->data->breaker, false);
+    } else {
+        takeover_watch_on_explained(&channel->data->takeover); /* A broker outage explains the previous disconnect. */
+        channel->data->short_connections = 0;
+        if (breaker_on_unreachable(&channel->data->breaker, reason)) return;
+    }
+    channel_retry_failed(channel, end);
+}
+static void channel_on_recovery_probe(struct channel *channel, const char *error)
+{
+    if (error != NULL) {
+        channel->data->recovered_ms = 0;
+        channel_failed(channel, CONNECTION_UNREACHABLE, error);
+        return;
+    }
+    breaker_on_response(&channel->data->breaker, false);
+    if (channel->data->recovered_ms == 0) {
+        channel->data->recovered_ms = uv_now(&channel->instance->thread->loop);
+        channel->data->retry_at_ms = channel->data->recovered_ms + RECOVERY_DELAY_MS;
+        arm_timer(channel->instance);
+    } else {
+        channel_report(channel, REPORT_RECOVERED, CONNECTION_LOST, "");
+    }
+}
+/* Handles the result of a broker probe. An unreachable broker explains the disconnect. A reachable broker suggests that
+ * another client took over the session. */
+static void on_probe_result(void *self, const char *error)
+{
+    struct channel *channel = self;
+    channel_stop_probe(channel);
+    if (channel->data->permission == CONNECT_AWAITING_PEER) {
+        channel_on_recovery_probe(channel, error);
+        return;
+    }
+    if (error != NULL) {
+        takeover_watch_on_explained(&channel->data->takeover);
+        channel->data->short_connections = 0;
+    }
+    channel_report(channel, error == NULL ? REPORT_TAKEN_OVER : REPORT_UNREACHABLE, CONNECTION_LOST, "");
+}
+struct probe *channel_open_probe(const struct channel *channel, struct probe_request request)
+{
+    request.params = &channel->params;
+    request.session_id = channel->data->session.id;
+    return channel->class->probe->open(&request);
+}
+
+static void channel_probe(struct channel *channel)
+{
+    if (channel->class->source != NULL && channel->class->probe != NULL) {
+        channel->data->probe =
+            channel_open_probe(channel, (struct probe_request){.loop = &channel->instance->thread->loop,
+                                                               .timeout_ms = PROBE_MS,
+                                                               .on_result = on_probe_result,
+                                                               .self = channel});
+    } else {
+        channel_stop_probe(channel);
+        /* A channel without a broker has no session that could be taken over. */
+        channel_report(channel, REPORT_RECOVERED, CONNECTION_LOST, "");
+    }
+}
+void instance_await_brokers(struct instance *instance)
+{
+    if (instance_is_closing(instance)) return;
+    for (uint32_t i = 0; i < instance->channels_count; i++) {
+        struct channel *channel = &instance->channels[i];
+        if (channel->data->permission != CONNECT_WITHHELD || channel->data->phase != CHANNEL_DOWN ||
+            channel->data->connection == NULL)
+            continue;
+        channel->data->permission = CONNECT_AWAITING_PEER;
+        channel->data->recovered_ms = 0;
+        channel_request_connect(channel);
+    }
+}
+void channel_on_ended(void *self, enum connection_end end, const char *reason)
+{
+    struct channel *channel = self;
+    connect_permit_release(channel->instance->thread, &channel->data->permit);
+    channel_enter(channel, CHANNEL_DOWN);
+    channel->data->slow_at_ms = 0;
+    channel_drop_acks(channel);
+    takeover_on_ended(channel);
+    breaker_on_disconnect(&channel->data->breaker);
+    if (connection_end_was_up(end))
+        channel_on_disconnect(channel, end, reason);
+    else
+        channel_failed(channel, end, reason);
+    if (end == CONNECTION_LOST || end == CONNECTION_GONE) breaker_on_timeout(&channel->data->breaker);
+}
+void channel_on_subscribed(struct channel *channel, int result, const char *reason)
+{
+    if (result == 0) {
+        channel_check_delivery(channel);
+        channel_ready(channel);
+        return;
+    }
+    channel->class->disconnect(channel->data->connection);
+    channel_on_ended(channel, CONNECTION_REFUSED, reason);
+}
+/* ---- Opening and closing ---- */
+static int channel_make_connection(struct channel *channel, struct text_builder *why)
+{
+    struct instance *instance = channel->instance;
+    struct connection_options options = {.thread = instance->thread,
+                                         .params = &channel->params,
+                                         .session_id = channel->data->session.id,
+                                         .workdir = instance->workdir,
+                                         .has_dead_letters = channel->outputs_dead_letter != NULL,
+                                         .is_stateful = instance->is_stateful,
+                                         .has_several_sinks = instance->has_several_sinks,
+                                         .exactly_once_sinks = channel->exactly_once_sinks,
+                                         .stats = &channel->shared.stats,
+                                         .events = instance->data->channel_events,
+                                         .self = channel};
+    int rc = channel->class->open(&channel->data->connection, &options, why);
+    instance->data->channels_open += rc == 0;
+    return rc;
+}
+void channel_open(struct channel *channel)
+{
+    struct instance *instance = channel->instance;
+    channel->data->retired_until_ms = uv_now(&instance->thread->loop) + RETIRED_SESSION_MS;
+    OWNED(text_builder) why = {0};
+    text_append_format(&why, "connector %s: ", channel->name);
+    channel->data->channel = channel;
+    channel->data->permit.on_granted = channel_connect;
+    if (channel_make_connection(channel, &why) == 0) {
+        channel->data->connection->recovery_hint = takeover_recovery_hint(channel);
+        channel->data->breaker = (struct breaker_member){.on_allowed = on_breaker_allowed,
+                                                         .on_probe = on_breaker_probe,
+                                                         .on_check_liveness = on_breaker_check_liveness};
+        breaker_join(&instance->thread->breakers, &channel->data->breaker, channel->data->connection->address);
+        channel_request_connect(channel);
+    } else {
+        channel_enter(channel,
+                      CHANNEL_CLOSED); /* Do not retry, because only a new assignment can fix the parameters. */
+        channel_report(channel, REPORT_DOWN, CONNECTION_REFUSED, text_builder_cstr(&why));
+    }
+}
+void channel_close(struct channel *channel, enum connection_close how)
+{
+    if (channel->data->connection == NULL || channel->data->phase == CHANNEL_CLOSING) return;
+    channel_stop_probe(channel);
+    breaker_leave(&channel->data->breaker);
+    channel_enter(channel, CHANNEL_CLOSING);
+    /* If the channel is not allowed to reconnect, another worker may own the session. */
+    bool may_send = channel->data->permission == CONNECT_ALLOWED || !channel->data->has_been_up;
+    channel->class->close(channel->data->connection, may_send ? how : CONNECTION_ABANDON, CLOSE_TIMEOUT_MS);
+}
+void channel_close_retired(struct channel *channel, enum connection_close how)
+{
+    channel->data->drain = DRAIN_DONE;
+    channel_close(channel, how);
+}

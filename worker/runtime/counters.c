@@ -1,0 +1,173 @@
+/* Publishes the counters of an instance to other threads, and logs those that indicate a problem. */
+#include <inttypes.h>
+
+#include "common/base/log.h"
+#include "worker/runtime/runtime.h"
+
+#define LOG_INTERVAL_MS 60000u
+
+/* ---- Counters ---- */
+_Static_assert(sizeof(struct host_counts) % sizeof(uint64_t) == 0, "struct host_counts is an array of numbers");
+
+_Static_assert((int)HOST_DEAD_LETTERS == PIPELINE_REJECT_REASONS,
+               "the host and the engine must have the same reject reasons");
+
+static void counts_collect(const struct instance *instance, struct host_counts *out)
+{
+    const struct pipeline_counters *c = pipeline_counters(instance->pipeline);
+    *out = (struct host_counts){.events_in = c->events_in,
+                                .events_matched = c->events_passed,
+                                .events_filtered = c->events_filtered + c->events_unrouted,
+                                .events_late = c->events_late,
+                                .events_unrouted = c->events_unrouted,
+                                .events_buffered = c->events_buffered,
+                                .events_of_others = c->events_for_other_replicas,
+                                .events_dead_lettered = c->events_rejected,
+                                .events_failed = c->events_failed,
+                                .events_out = c->outputs_published + c->outputs_terminal,
+                                .outputs_refused = instance->data->outputs_refused,
+                                .lost = instance->data->refused_lost + instance->data->outputs_undelivered +
+                                        c->outputs_dropped_topic + c->outputs_dropped_size,
+                                .errors_eval = c->errors_eval,
+                                .errors_publish =
+                                    instance->data->errors_publish + c->outputs_dropped_topic + c->outputs_dropped_size,
+                                .last_event_wall_ms = c->last_event_ms};
+    for (uint32_t i = 0; i < HOST_DEAD_LETTERS; i++) out->dead_letters[i] = c->rejected_by_reason[i];
+    for (uint32_t i = 0; i < instance->channels_count; i++) {
+        const struct gap_counts *numbers = &instance->channels[i].data->sequence.counts;
+        out->input_gaps += numbers->missing;
+        out->input_repeats += numbers->repeated + instance->channels[i].data->redelivered;
+        out->input_restarts += numbers->restarts;
+        out->input_unnumbered += numbers->unnumbered;
+    }
+}
+void instance_publish_counts(struct instance *instance)
+{
+    instance->data->evicted = pipeline_measure(instance->pipeline);
+    struct host_counts now;
+    uint64_t words[SHARED_WORDS];
+    struct shared_counts *shared = &instance->shared.counts;
+    counts_collect(instance, &now);
+    memcpy(words, &now, sizeof words);
+    uint64_t sequence = atomic_load_explicit(&shared->sequence, memory_order_relaxed);
+    atomic_store_explicit(&shared->sequence, sequence + 1, memory_order_relaxed);
+    atomic_thread_fence(memory_order_release);
+    for (size_t i = 0; i < SHARED_WORDS; i++) atomic_store_explicit(&shared->words[i], words[i], memory_order_relaxed);
+    atomic_store_explicit(&shared->consumed, instance->data->consumed, memory_order_relaxed);
+    atomic_store_explicit(&shared->sequence, sequence + 2, memory_order_release);
+}
+/* Reads the counters under the seqlock. The reader retries during a write, so the writer never blocks. */
+static uint64_t counts_read(struct shared_counts *shared, uint64_t words[SHARED_WORDS])
+{
+    uint64_t before, after, consumed;
+    do {
+        before = atomic_load_explicit(&shared->sequence, memory_order_acquire);
+        for (size_t i = 0; i < SHARED_WORDS; i++)
+            words[i] = atomic_load_explicit(&shared->words[i], memory_order_relaxed);
+        consumed = atomic_load_explicit(&shared->consumed, memory_order_relaxed);
+        atomic_thread_fence(memory_order_acquire);
+        after = atomic_load_explicit(&shared->sequence, memory_order_relaxed);
+    } while (before != after || (before & 1u) != 0);
+    return consumed;
+}
+uint64_t instance_inputs_dropped(const struct instance *instance)
+{
+    uint64_t dropped = 0;
+    for (uint32_t i = 0; i < instance->channels_count; i++)
+        dropped += atomic_load_explicit(&instance->channels[i].shared.stats.messages_dropped, memory_order_relaxed);
+    return dropped;
+}
+void instance_counts(struct instance *instance, struct host_counts *out)
+{
+    uint64_t words[SHARED_WORDS], received = 0;
+    uint64_t consumed = counts_read(&instance->shared.counts, words);
+    memcpy(out, words, sizeof words);
+    uint64_t dropped = instance_inputs_dropped(instance);
+    for (uint32_t i = 0; i < instance->channels_count; i++)
+        received += atomic_load_explicit(&instance->channels[i].shared.stats.messages_received, memory_order_relaxed);
+    out->events_in_flight = received > consumed + dropped ? received - consumed - dropped : 0;
+    out->events_failed += dropped;
+    out->errors_state += dropped;
+    out->lost += dropped;
+    out->events_in += dropped + out->events_in_flight;
+}
+
+uint64_t instance_sessions_lost(const struct instance *instance)
+{
+    uint64_t sum = 0;
+    for (uint32_t i = 0; i < instance->channels_count; i++)
+        sum += atomic_load_explicit(&instance->channels[i].shared.sessions_lost, memory_order_relaxed);
+    return sum;
+}
+
+/* ---- Logging ---- */
+
+/* True if the counter grew and was last logged over a minute ago. */
+static bool should_log(const struct instance *instance, struct log_throttle *throttle, uint64_t count)
+{
+    uint64_t now_ms = uv_now(&instance->thread->loop);
+    if (count == throttle->count || (throttle->at_ms != 0 && now_ms - throttle->at_ms < LOG_INTERVAL_MS)) return false;
+    *throttle = (struct log_throttle){.at_ms = now_ms, .count = count};
+    return true;
+}
+
+/* Logs the cumulative counts of evaluation errors and exceeded runtime limits. */
+static void log_limits(struct instance *instance)
+{
+    const struct pipeline_counters *c = pipeline_counters(instance->pipeline);
+    uint64_t reached =
+        c->errors_eval + c->outputs_dropped_topic + c->outputs_dropped_size + instance->data->evicted + c->events_early;
+    if (!should_log(instance, &instance->data->limits_log, reached)) return;
+    const char *fix = instance->data->evicted > 0
+                          ? "use shorter windows, fewer fields, or more replicas with a partition_key"
+                          : "run perun trace to inspect the inputs";
+    log_event(EVENT_PIPELINE_ERROR,
+              "pipeline=%s evaluations=%" PRIu64 " outputs_without_topic=%" PRIu64 " outputs_too_large=%" PRIu64
+              " evicted=%" PRIu64 " events_early=%" PRIu64 " fix=%s",
+              log_quote(instance->label), c->errors_eval, c->outputs_dropped_topic, c->outputs_dropped_size,
+              instance->data->evicted, c->events_early, log_quote(fix));
+}
+
+static void log_dropped(struct instance *instance)
+{
+    uint64_t dropped = instance_inputs_dropped(instance);
+    if (!should_log(instance, &instance->data->dropped_log, dropped)) return;
+    const char *fix = NULL;
+    for (uint32_t i = 0; i < instance->channels_count; i++)
+        if (atomic_load_explicit(&instance->channels[i].shared.stats.messages_dropped, memory_order_relaxed) > 0)
+            fix = instance->channels[i].class->source->dropped_fix;
+    log_event(EVENT_INPUTS_DROPPED, "pipeline=%s inputs=%" PRIu64 " fix=%s", log_quote(instance->label), dropped,
+              log_quote(fix));
+}
+
+static void log_late(struct instance *instance)
+{
+    const struct pipeline_counters *c = pipeline_counters(instance->pipeline);
+    if (!should_log(instance, &instance->data->late_log, c->events_late)) return;
+    log_event(EVENT_EVENTS_LATE, "pipeline=%s events=%" PRIu64 " last_late_by_ms=%" PRIu64 " fix=%s",
+              log_quote(instance->label), c->events_late, c->last_late_by_ms,
+              log_quote("increase allowed_lateness, or decrease max_ahead if device clocks run fast"));
+}
+
+static void log_mismatches(struct instance *instance)
+{
+    struct pipeline_mismatch found;
+    while (instance->replication->standby == NULL && pipeline_next_mismatch(instance->pipeline, &found)) {
+        OWNED(text_builder) filter = {0}, received = {0}, fix = {0};
+        text_append(&filter, found.filter);
+        text_append(&received, found.received);
+        program_append_type_fix(&fix, found.stream, found.received);
+        log_event(EVENT_TYPE_MISMATCH, "pipeline=%s stream=%.*s topic=%s expected=%.*s received=%s fix=%s",
+                  log_quote(instance->label), TEXT_ARGS(found.stream), log_quote(text_builder_cstr(&filter)),
+                  TEXT_ARGS(found.expected), log_quote(text_builder_cstr(&received)),
+                  log_quote(text_builder_cstr(&fix)));
+    }
+}
+
+void instance_log_counts(struct instance *instance)
+{
+    log_limits(instance);
+    log_late(instance);
+    log_mismatches(instance);
+    log_dropped(instance);
+}

@@ -1,0 +1,161 @@
+/* Delays the effects of an input until the standby has acknowledged that input. The queue is a byte buffer of struct
+ * deferred, each followed by the topic and payload of its output. */
+#include "worker/runtime/runtime.h"
+
+#define DEFERRED_BYTES_MAX (4u << 20)
+#define DEFERRED_COUNT_MAX 20000u
+
+enum deferred_kind {
+    DEFERRED_OUTPUT,
+    DEFERRED_COMMIT,
+    DEFERRED_ACK,
+    DEFERRED_DUPLICATE_ACK,
+    DEFERRED_UNMUTE,
+    DEFERRED_RESPONSE,
+};
+
+struct deferred {
+    uint64_t after; /* The action runs when the standby has acknowledged this many records. */
+    uint64_t cause; /* Value of instance_data.cause when the action was deferred. */
+    enum deferred_kind kind;
+    uint32_t channel;
+    union {
+        struct connection_publication output; /* next_action repoints the topic and payload into the queue. */
+        uint64_t number; /* The output number, the acknowledgement token or channel_data.connections. */
+        struct thread_task *response;
+    };
+};
+
+bool deferred_has_capacity(struct deferred_queue *queue)
+{
+    if (queue->actions.length - queue->from < DEFERRED_BYTES_MAX && queue->count < DEFERRED_COUNT_MAX) return true;
+    queue->was_full = true;
+    return false;
+}
+
+static void defer(struct instance *instance, enum primary_urgency urgency, struct deferred action)
+{
+    struct deferred_queue *queue = &instance->data->deferred;
+    action.after = primary_await(instance->replication, urgency);
+    action.cause = instance->data->cause;
+    bytes_buffer_append(&queue->actions, &action, sizeof action);
+    queue->count++;
+}
+
+void defer_output(const struct channel *channel, const struct connection_publication *publication)
+{
+    struct bytes_buffer *actions = &channel->instance->data->deferred.actions;
+    defer(channel->instance, URGENCY_NOW,
+          (struct deferred){.kind = DEFERRED_OUTPUT, .channel = channel->index, .output = *publication});
+    bytes_buffer_append(actions, publication->topic.data, publication->topic.length);
+    bytes_buffer_append(actions, publication->payload.data, publication->payload.length);
+}
+
+void defer_commit(const struct channel *channel, uint64_t number)
+{
+    defer(channel->instance, channel->exactly_once_sinks > 0 ? URGENCY_NOW : URGENCY_NONE,
+          (struct deferred){.kind = DEFERRED_COMMIT, .channel = channel->index, .number = number});
+}
+
+void defer_ack(struct channel *channel, uint64_t ack, bool is_duplicate)
+{
+    struct instance *instance = channel->instance;
+    /* A duplicate is not replicated, so no further acknowledgement would arrive from an idle standby. */
+    if (is_duplicate && !primary_has_unacked(instance->replication) &&
+        primary_phase(instance->replication) != REPLICATION_LOST) {
+        channel_acknowledge_duplicate(channel, ack);
+        return;
+    }
+    enum deferred_kind kind = is_duplicate ? DEFERRED_DUPLICATE_ACK : DEFERRED_ACK;
+    defer(instance, is_duplicate ? URGENCY_NOW : URGENCY_ACK,
+          (struct deferred){.kind = kind, .channel = channel->index, .number = ack});
+}
+
+void defer_unmute(const struct channel *channel)
+{
+    defer(channel->instance, URGENCY_NOW,
+          (struct deferred){.kind = DEFERRED_UNMUTE, .channel = channel->index, .number = channel->data->connections});
+    primary_flush(channel->instance->replication);
+}
+
+void defer_response(struct instance *instance, struct thread_task *response)
+{
+    defer(instance, URGENCY_NOW, (struct deferred){.kind = DEFERRED_RESPONSE, .response = response});
+    primary_flush(instance->replication);
+}
+
+/* Reads the action at offset *at and advances *at. Returns false at the end of the queue. */
+static bool next_action(const struct deferred_queue *queue, size_t *at, struct deferred *action)
+{
+    if (*at == queue->actions.length) return false;
+    memcpy(action, queue->actions.data + *at, sizeof *action);
+    *at += sizeof *action;
+    if (action->kind != DEFERRED_OUTPUT) return true;
+    action->output.topic.data = (const char *)queue->actions.data + *at;
+    *at += action->output.topic.length;
+    action->output.payload.data = queue->actions.data + *at;
+    *at += action->output.payload.length;
+    return true;
+}
+
+void deferred_each_output(const struct channel *channel, outbox_visit_fn visit, void *arg)
+{
+    const struct deferred_queue *queue = &channel->instance->data->deferred;
+    struct deferred action;
+    for (size_t at = queue->from; next_action(queue, &at, &action);)
+        if (action.kind == DEFERRED_OUTPUT && action.channel == channel->index) visit(arg, &action.output);
+}
+
+static void unmute(const struct channel *channel, uint64_t connections)
+{
+    if (channel->data->connections == connections && !replication_needs_fence_check(channel->instance->replication))
+        channel_unmute(channel);
+}
+
+static void run_action(struct instance *instance, const struct deferred *action)
+{
+    struct channel *channel = &instance->channels[action->channel];
+    uint64_t cause = instance->data->cause;
+    instance->data->cause = action->cause;
+    switch (action->kind) {
+    case DEFERRED_OUTPUT: channel_publish(channel, &action->output); break;
+    case DEFERRED_COMMIT: channel_commit(channel, action->number); break;
+    case DEFERRED_ACK: channel_acknowledge(channel, action->number); break;
+    case DEFERRED_DUPLICATE_ACK: channel_acknowledge_duplicate(channel, action->number); break;
+    case DEFERRED_UNMUTE: unmute(channel, action->number); break;
+    case DEFERRED_RESPONSE: mailbox_post(instance->control, &action->response->item); break;
+    }
+    instance->data->cause = cause;
+}
+
+bool deferred_release(struct instance *instance, uint64_t count)
+{
+    struct deferred_queue *queue = &instance->data->deferred;
+    struct deferred action;
+    bool is_too_late = instance_is_closing(instance) && instance->data->channels_open == 0;
+    if (queue->count == 0 || is_too_late) return false;
+    for (size_t at = queue->from; next_action(queue, &at, &action) && action.after <= count; queue->from = at) {
+        run_action(instance, &action);
+        queue->count--;
+    }
+    if (queue->from * 2 > queue->actions.length) {
+        bytes_buffer_consume(&queue->actions, queue->from);
+        queue->from = 0;
+    }
+    instance_flush(instance);
+    if (!queue->was_full || !deferred_has_capacity(queue)) return false;
+    queue->was_full = false;
+    return true;
+}
+
+void deferred_close(struct instance *instance)
+{
+    struct deferred_queue *queue = &instance->data->deferred;
+    struct deferred action;
+    while (next_action(queue, &queue->from, &action)) {
+        if (action.kind == DEFERRED_OUTPUT) channel_on_undelivered(&instance->channels[action.channel], &action.output);
+        if (action.kind == DEFERRED_RESPONSE) mailbox_post(instance->control, &action.response->item);
+    }
+    bytes_buffer_free(&queue->actions);
+    *queue = (struct deferred_queue){0};
+}

@@ -1,0 +1,119 @@
+/* Passes the sessions of an earlier version of a pipeline to the next one, so that an update loses no queued input. */
+#include "common/base/mem.h"
+#include "worker/runtime/runtime.h"
+
+/* Returns the channel with the same session id as `before`, or adds a retired channel. The address is ignored, because
+ * two addresses may lead to the same broker and therefore to the same session. */
+static struct channel *channel_with_session(struct instance *instance, const struct channel *before)
+{
+    for (uint32_t i = 0; i < instance->channels_count; i++)
+        if (instance->channels[i].class->source != NULL &&
+            strcmp(instance->channels[i].data->session.id, before->data->session.id) == 0)
+            return &instance->channels[i];
+    struct channel *channel =
+        channel_add(instance, before->class, connector_params_copy(&before->params), text_of(before->name));
+    channel->data->session.id = mem_strdup(before->data->session.id);
+    channel->data->session.address = before->data->session.address;
+    channel->data->session.broker = before->data->session.broker;
+    channel->data->session.is_persistent = before->data->session.is_persistent;
+    channel->is_retired = true;
+    return channel;
+}
+
+/* Routes the messages that the session of `channel` queued for the filters of `from` to the identical current
+ * subscriptions, even if those now use another channel. */
+static void inherit_queued(struct instance *next, const struct channel *channel, const struct channel *from)
+{
+    for (uint32_t k = 0; k < next->channels_count; k++) {
+        const struct channel *successor = &next->channels[k];
+        for (uint32_t i = 0; i < successor->data->session.filters_count; i++)
+            for (uint32_t j = 0; j < from->data->session.filters_count; j++)
+                if (from->data->session.filters[j].delivery > 0 &&
+                    strcmp(successor->data->session.filters[i].filter, from->data->session.filters[j].filter) == 0)
+                    pipeline_set_previous_route(next->pipeline, k,
+                                                text_of(successor->data->session.filters[i].filter +
+                                                        successor->data->session.filters[i].topic_at),
+                                                channel->index);
+    }
+}
+
+/* Returns the first source channel with this broker, or else the first with this name, or NULL. */
+static const struct channel *find_source(const struct instance *instance, uint32_t broker, const char *name)
+{
+    const struct channel *named = NULL;
+    for (const struct channel *channel = instance->channels, *end = channel + instance->channels_count; channel < end;
+         channel++) {
+        if (channel->data->session.filters_count == 0) continue;
+        if (channel->data->session.broker == broker) return channel;
+        if (named == NULL && strcmp(channel->name, name) == 0) named = channel;
+    }
+    return named;
+}
+
+static const struct channel *source_of(const struct instance *instance, const struct program_input *input)
+{
+    return input->kind == PROGRAM_INPUT_FROM
+               ? &instance->channels[instance->channel_of_connector[input->from.connector]]
+               : NULL;
+}
+
+/* Finds a stream input that previously read from the broker `origin` and returns its new channel, or NULL. */
+static const struct channel *find_replacement_source(const struct instance *next, const struct instance *before,
+                                                     uint32_t origin)
+{
+    const struct program *old = before->program, *program = next->program;
+    for (const struct program_stream *was = old->streams; was < old->streams + old->streams_count; was++)
+        for (uint32_t i = 0; i < was->inputs_count; i++) {
+            const struct channel *read = source_of(before, &was->inputs[i]);
+            const struct program_stream *stream =
+                read == NULL || read->data->session.broker != origin ? NULL : program_stream_find(program, was->name);
+            if (stream != NULL && i < stream->inputs_count && source_of(next, &stream->inputs[i]) != NULL)
+                return source_of(next, &stream->inputs[i]);
+        }
+    return NULL;
+}
+
+/* Returns the broker whose streams receive the messages left in the session of `from`. In order of preference:
+ * 1. The same broker and user.
+ * 2. The same connector at its new address.
+ * 3. The connector that the same streams now read from.
+ * 4. A user of the same broker that the update adds. */
+static uint32_t origin_of(const struct instance *next, const struct instance *before, const struct channel *from)
+{
+    const struct channel *owner = find_source(before, from->origin, from->name);
+    const struct channel *successor = find_source(next, from->origin, owner == NULL ? from->name : owner->name);
+    if (successor == NULL) successor = find_replacement_source(next, before, from->origin);
+    for (const struct channel *channel = next->channels, *end = channel + next->channels_count;
+         successor == NULL && channel < end; channel++)
+        if (channel->data->session.filters_count > 0 && channel->data->session.address == from->data->session.address &&
+            find_source(before, channel->data->session.broker, channel->name) == NULL)
+            successor = channel;
+    return successor == NULL ? from->origin : successor->data->session.broker;
+}
+
+void instance_inherit(struct instance *next, const struct instance *before, uint64_t sessions_reported)
+{
+    uint64_t lost = instance_sessions_lost(before);
+    if (lost > sessions_reported && next->channels_count > 0)
+        atomic_fetch_add_explicit(&next->channels[0].shared.sessions_lost, lost - sessions_reported,
+                                  memory_order_relaxed);
+    for (uint32_t k = 0; k < before->channels_count; k++) {
+        const struct channel *from = &before->channels[k];
+        if (from->data->session.filters_count + from->data->session.previous_filters_count == 0 ||
+            (from->is_retired && from->data->drain == DRAIN_DONE))
+            continue;
+        struct channel *channel = channel_with_session(next, from);
+        if (channel->is_retired) channel->origin = origin_of(next, before, from);
+        /* A different broker is not expected to have the session. */
+        bool is_same_session = from->data->has_session && from->data->session.broker == channel->data->session.broker;
+        channel->data->has_session |= is_same_session;
+        channel->data->may_abandon_session |=
+            from->data->may_abandon_session || (from->data->has_session && !is_same_session);
+        if (is_same_session) inherit_queued(next, channel, from);
+        for (uint32_t i = 0; i < from->data->session.filters_count; i++)
+            source_session_add_previous_filter(&channel->data->session, from->data->session.filters[i].filter);
+        for (uint32_t i = 0; i < from->data->session.previous_filters_count; i++)
+            source_session_add_previous_filter(&channel->data->session, from->data->session.previous_filters[i]);
+    }
+    instance_set_origins(next);
+}

@@ -1,0 +1,211 @@
+/* The data path from the engine to the sinks. Once buffers have grown, it makes no allocation, lock or system call per
+ * event. */
+#include "common/base/log.h"
+#include "common/base/mem.h"
+#include "worker/engine/key.h"
+#include "worker/runtime/runtime.h"
+
+#define TAPS_WAITING_MAX 1000u
+
+/* ---- Outputs ---- */
+void channel_publish(struct channel *channel, const struct connection_publication *publication)
+{
+    struct instance *instance = channel->instance;
+    int rc = channel->data->connection == NULL ? ERR_CLOSED
+                                               : channel->class->sink->publish(channel->data->connection, publication);
+    if (rc == 0) {
+        channel->data->published++;
+        channel->data->published_for = instance->data->cause;
+        return;
+    }
+    instance->data->errors_publish++;
+    channel_on_refused(channel, publication,
+                       rc == ERR_CLOSED ? "the connection is closed"
+                                        : "the topic is invalid or the payload is too large");
+}
+/* If the input arrived on one of the target connector's channels, the output uses the same channel. It then precedes
+ * the input's acknowledgement in the stream. */
+void instance_publish(struct instance *instance, uint32_t channel_index, struct connection_publication *publication)
+{
+    bool is_own = instance->data->input != NULL && instance->data->input->first == channel_index;
+    struct channel *channel = &instance->channels[is_own ? instance->data->input->index : channel_index];
+    if (instance->is_stateful) publication->number = ++channel->data->last_output_number;
+    if (instance->replication->standby != NULL)
+        channel_buffer_output(channel, publication);
+    else if (primary_is_deferring(instance->replication))
+        defer_output(channel, publication);
+    else
+        channel_publish(channel, publication);
+}
+static void instance_log_line(const struct instance *instance, const struct pipeline_output *output)
+{
+    static const enum log_level levels[] = {LOG_DEBUG, LOG_INFO, LOG_WARN, LOG_ERROR};
+    char line[512];
+    if (instance->replication->standby != NULL) return; /* Only the primary logs. */
+    size_t length = output->payload.length < sizeof line - 1 ? output->payload.length : sizeof line - 1;
+    memcpy(line, output->payload.data, length);
+    line[length] = '\0';
+    log_event_at(levels[output->level], EVENT_PIPELINE_PRINT, "pipeline=%s line=%s", log_quote(instance->label),
+                 log_quote(line));
+}
+static void instance_capture(struct injection *injection, const struct pipeline_output *output)
+{
+    if (injection->outputs_count == injection->outputs_capacity) {
+        injection->outputs_capacity = injection->outputs_capacity == 0 ? 16 : injection->outputs_capacity * 2;
+        injection->outputs =
+            mem_realloc_array(injection->outputs, injection->outputs_capacity, sizeof *injection->outputs);
+    }
+    struct captured_output *captured = &injection->outputs[injection->outputs_count++];
+    captured->timestamp_ms = output->time_ms;
+    captured->type_at = injection->output.length;
+    captured->type_bytes = output->event_type.length;
+    text_append(&injection->output, output->event_type);
+    captured->fields_at = injection->output.length;
+    pipeline_output_fields(output, &injection->output);
+    captured->fields_bytes = injection->output.length - captured->fields_at;
+}
+static void instance_send_to_taps(struct instance *instance, const struct pipeline_output *output)
+{
+    if (atomic_load_explicit(&instance->shared.taps_waiting, memory_order_relaxed) >= TAPS_WAITING_MAX) {
+        instance->data->taps_skipped++;
+        return;
+    }
+    struct instance_report *report = mem_zalloc(sizeof *report); /* This allocation occurs only while a tap is open. */
+    report->kind = REPORT_OUTPUT;
+    report->number = instance->data->taps_skipped;
+    report->timestamp_ms = output->time_ms;
+    report->type_bytes = output->event_type.length;
+    text_append(&report->text, output->event_type);
+    pipeline_output_fields(output, &report->text);
+    instance->data->taps_skipped = 0;
+    atomic_fetch_add_explicit(&instance->shared.taps_waiting, 1, memory_order_relaxed);
+    instance_report(instance, report);
+}
+static void hash_output(struct instance *instance, const struct pipeline_output *output)
+{
+    uint64_t hash = key_hash((struct key){.data = output->topic.data, .length = (uint32_t)output->topic.length},
+                             instance->replication->outputs_hash);
+    instance->replication->outputs_hash = key_hash(
+        (struct key){.data = (const char *)output->payload.data, .length = (uint32_t)output->payload.length}, hash);
+}
+void instance_on_output(void *self, const struct pipeline_output *output)
+{
+    struct instance *instance = self;
+    if (output->kind == PIPELINE_OUTPUT_LINE) {
+        instance_log_line(instance, output);
+        return;
+    }
+    if (output->kind == PIPELINE_OUTPUT_PUBLISH &&
+        (instance->replication->primary != NULL || instance->replication->standby != NULL))
+        hash_output(instance, output);
+    if (output->kind == PIPELINE_OUTPUT_PUBLISH)
+        instance_publish(
+            instance, instance->channel_of_connector[output->connector],
+            &(struct connection_publication){output->topic, output->payload, output->delivery, output->retain, 0});
+    else if (instance->terminal_channel != PROGRAM_NONE)
+        instance_publish(instance, instance->terminal_channel,
+                         &(struct connection_publication){.payload = output->payload});
+    if (instance->data->injection != NULL) instance_capture(instance->data->injection, output);
+    if (atomic_load_explicit(&instance->shared.taps, memory_order_relaxed) > 0) instance_send_to_taps(instance, output);
+}
+
+void instance_flush(struct instance *instance)
+{
+    if (instance->data->has_dead_letters) instance_send_dead_letters(instance);
+    for (uint32_t i = 0; i < instance->channels_count; i++)
+        if (instance->channels[i].data->connection != NULL)
+            instance->channels[i].class->sink->flush(instance->channels[i].data->connection);
+}
+
+void channel_unmute(const struct channel *channel)
+{
+    if (channel->data->connection == NULL || !channel->data->connection->is_muted) return;
+    channel->data->connection->is_muted = false;
+    channel->class->source->resume(channel->data->connection);
+}
+
+/* ---- Deliveries ---- */
+
+void channel_commit(const struct channel *channel, uint64_t number)
+{
+    if (channel->data->connection != NULL && channel->class->sink->commit != NULL)
+        channel->class->sink->commit(channel->data->connection, number);
+}
+
+static struct input_record channel_settled(const struct channel *channel)
+{
+    const uint64_t *from = &channel->data->connection->recovery_hint;
+    return (struct input_record){.kind = INPUT_SETTLED,
+                                 .channel = (uint16_t)channel->index,
+                                 .number = channel->data->connection->outbox->settled_number,
+                                 .payload = bytes_of(from, *from == 0 ? 0 : sizeof *from)};
+}
+
+void channel_replicate_hint(const struct channel *channel)
+{
+    if (channel->instance->replication->primary == NULL || channel->exactly_once_sinks == 0 ||
+        channel->data->connection == NULL || channel->data->connection->outbox == NULL)
+        return;
+    struct input_record settled = channel_settled(channel);
+    primary_replicate(channel->instance->replication, &settled);
+    primary_flush(channel->instance->replication);
+}
+
+/* Replicates the delivery before committing it. Otherwise the standby would publish these outputs again after a
+ * takeover. */
+static void channel_settle_outputs(const struct channel *channel)
+{
+    struct instance *instance = channel->instance;
+    const struct outbox *outbox = channel->data->connection->outbox;
+    if (outbox == NULL || !instance->is_stateful) return;
+    struct input_record settled = channel_settled(channel);
+    replication_append(instance->replication, &settled);
+    bool is_deferred = primary_is_deferring(instance->replication);
+    if (is_deferred) defer_commit(channel, outbox->settled_number);
+    replication_flush(instance->replication);
+    if (!is_deferred) channel_commit(channel, outbox->settled_number);
+}
+
+void channel_on_settled(struct channel *channel, uint32_t failed)
+{
+    if (channel->instance->data->has_dead_letters) instance_send_dead_letters(channel->instance);
+    channel->data->settled = channel->data->connection->settled;
+    channel_settle_outputs(channel);
+    instance_release_acks(channel->instance);
+    if (failed > 0) {
+        channel->instance->data->errors_publish += failed;
+        instance_publish_counts(channel->instance);
+    }
+}
+
+/* ---- Outputs of the previous instance ---- */
+
+static uint32_t channel_of_name(const struct instance *instance, struct text connector)
+{
+    for (uint32_t i = 0; i < instance->program->connectors_count; i++)
+        if (text_equal(instance->program->connectors[i].name, connector)) return instance->channel_of_connector[i];
+    return PROGRAM_NONE;
+}
+
+static void publish_pending_output(struct instance *instance, struct text connector,
+                                   const struct connection_publication *publication)
+{
+    uint32_t channel = channel_of_name(instance, connector);
+    if (channel != PROGRAM_NONE) {
+        channel_publish(&instance->channels[channel], publication);
+        return;
+    }
+    instance->data->errors_publish++;
+    channel_log_refused(&instance->channels[0], publication->topic,
+                        "the output's connector was removed from the program");
+}
+
+void instance_publish_pending_outputs(struct instance *instance)
+{
+    struct text connector;
+    struct connection_publication publication;
+    for (struct bytes left = bytes_buffer_view(&instance->data->pending_outputs);
+         pending_output_read(&left, &connector, &publication);)
+        publish_pending_output(instance, connector, &publication);
+    bytes_buffer_free(&instance->data->pending_outputs);
+}

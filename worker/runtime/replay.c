@@ -1,0 +1,169 @@
+/* Connects an instance to worker/replication. Applies the records of a primary or a journal, and writes the records
+ * that start a log. */
+#include "worker/runtime/runtime.h"
+
+/* ---- Applying records ---- */
+
+/* Returns a hash that identifies the program. */
+static uint64_t program_id(const struct instance *instance)
+{
+    uint64_t id = BYTES_HASH_SEED;
+    for (uint32_t i = 0; i < instance->program->streams_count; i++)
+        id = bytes_hash(id, &instance->program->streams[i].fingerprint,
+                        sizeof instance->program->streams[i].fingerprint);
+    return id;
+}
+
+static int apply_state(struct instance *instance, const struct input_record *record, struct text_builder *why)
+{
+    OWNED(text_builder) reset_streams = {0};
+    if (record->number != program_id(instance)) {
+        text_append_cstr(why, "the state belongs to a different program");
+        return ERR_CONFLICT;
+    }
+    int rc = instance_read_state(instance, record->payload, &reset_streams);
+    if (rc != 0) text_append_cstr(why, "the state cannot be read");
+    return rc;
+}
+
+static int apply_record(void *self, const struct input_record *record, struct text_builder *why)
+{
+    struct instance *instance = self;
+    struct pipeline_result result;
+    uint64_t now_ms = record->number;
+    bool has_source = record->kind == INPUT_MESSAGE || record->kind == INPUT_ACKS_CONFIRMED;
+    bool has_channel = has_source || record->kind == INPUT_PENDING || record->kind == INPUT_SETTLED;
+    if (has_channel && record->channel >= instance->channels_count) return ERR_PROTOCOL;
+    struct channel *channel = has_channel ? &instance->channels[record->channel] : NULL;
+    if (has_source && channel->class->source == NULL) return ERR_PROTOCOL;
+    switch (record->kind) {
+    case INPUT_SETTLED: channel_trim_buffered(channel, record); return 0;
+    case INPUT_ACKS_CONFIRMED:
+        channel->class->source->progress->trim(channel->data->progress, record->number);
+        return 0;
+    case INPUT_VERSION:
+    case INPUT_HASH:
+    case INPUT_PING: return 0;
+    case INPUT_FENCE: return replication_restore_fence(instance->replication, record->number) ? 0 : ERR_PROTOCOL;
+    case INPUT_STATE: return apply_state(instance, record, why);
+    case INPUT_PENDING:
+        channel_buffer_output(channel,
+                              &(struct connection_publication){record->topic, record->payload, record->delivery,
+                                                               record->retain, record->number});
+        return 0;
+    case INPUT_CLOCK: pipeline_advance(instance->pipeline, now_ms); return 0;
+    case INPUT_EVENT: pipeline_inject(instance->pipeline, record->topic, record->payload, now_ms, &result); return 0;
+    case INPUT_MESSAGE:
+        (void)channel_process(channel,
+                              &(struct connection_message){.topic = record->topic,
+                                                           .payload = record->payload,
+                                                           .position = record->position,
+                                                           .subscription = record->subscription},
+                              now_ms);
+        return 0;
+    }
+    UNREACHABLE();
+}
+
+/* ---- Writing snapshots ---- */
+static void write_state(const struct instance *instance, void (*take)(void *arg, const struct input_record *record),
+                        void *arg)
+{
+    OWNED(bytes_buffer) state = {0};
+    instance_write_state(instance, &state);
+    take(arg, &(struct input_record){.kind = INPUT_STATE,
+                                     .number = program_id(instance),
+                                     .topic = state_version_encode(&instance->replication->copy.version),
+                                     .payload = bytes_buffer_view(&state)});
+}
+static void replicate(void *arg, const struct input_record *record)
+{
+    replication_append(arg, record);
+}
+int instance_restore_checkpoint(struct instance *instance, struct bytes state)
+{
+    int rc = pipeline_replace_state(instance->pipeline, state);
+    instance->replication->copy.version.index++;
+    write_state(instance, replicate, instance->replication);
+    instance_batch_end(instance); /* Reschedule the timer for the restored state. */
+    return rc;
+}
+static void append(void *arg, const struct input_record *record)
+{
+    input_record_write(arg, record);
+}
+struct pending {
+    struct bytes_buffer *out;
+    uint16_t channel;
+};
+static void append_pending(void *arg, const struct connection_publication *publication)
+{
+    const struct pending *pending = arg;
+    append(pending->out, &(struct input_record){.kind = INPUT_PENDING,
+                                                .channel = pending->channel,
+                                                .number = publication->number,
+                                                .delivery = publication->delivery,
+                                                .retain = publication->retain,
+                                                .topic = publication->topic,
+                                                .payload = publication->payload});
+}
+static void write_snapshot(void *self, struct bytes_buffer *out)
+{
+    const struct instance *instance = self;
+    write_state(instance, append, out);
+    for (uint32_t i = 0; i < instance->channels_count; i++) {
+        const struct connection *connection = instance->channels[i].data->connection;
+        struct pending pending = {out, (uint16_t)i};
+        channel_each_buffered(&instance->channels[i], append_pending, &pending);
+        if (connection != NULL && connection->outbox != NULL) outbox_each(connection->outbox, append_pending, &pending);
+        deferred_each_output(&instance->channels[i], append_pending, &pending);
+    }
+}
+
+static size_t state_bytes(void *self)
+{
+    const struct instance *instance = self;
+    return pipeline_memory_bytes(instance->pipeline);
+}
+
+/* Replication waits while a retired session is draining, because the standby has no matching channel. */
+static const char *busy_reason(void *self)
+{
+    const struct instance *instance = self;
+    for (uint32_t i = 0; i < instance->channels_count; i++)
+        if (instance->channels[i].is_retired && instance->channels[i].data->phase != CHANNEL_CLOSED)
+            return "broker sessions of an earlier version are still draining";
+    return NULL;
+}
+
+/* ---- Notifications ---- */
+
+static void on_replicated(void *self, uint64_t count)
+{
+    if (deferred_release(self, count)) instance_resume_inputs(self);
+}
+
+static void on_status(void *self, enum replication_status status)
+{
+    struct instance *instance = self;
+    switch (status) {
+    case STANDBY_STARTED: instance_drop_buffered(instance); return;
+    case STANDBY_BATCH_END: pipeline_batch_end(instance->pipeline); return;
+    case PRIMARY_IN_SYNC: takeover_on_in_sync(instance); return;
+    case PRIMARY_HUNG_UP: takeover_on_hung_up(instance); return;
+    case PRIMARY_STILL_LOST: takeover_on_still_lost(instance); return;
+    case PRIMARY_ACKED: takeover_arm_fence(instance); break;
+    case PRIMARY_LOST: takeover_on_lost(instance); break;
+    case PRIMARY_RETRYING: break;
+    }
+    instance_check_settled(instance); /* A close may have been waiting for the standby. */
+}
+
+const struct replication_events instance_replication_events = {
+    .write_snapshot = write_snapshot,
+    .state_bytes = state_bytes,
+    .busy_reason = busy_reason,
+    .apply = apply_record,
+    .on_replicated = on_replicated,
+    .on_status = on_status,
+};

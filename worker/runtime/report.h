@@ -1,0 +1,45 @@
+/* Messages from an instance to the control loop. */
+#pragma once
+
+#include "worker/connector/connector.h"
+
+struct instance;
+
+enum report_kind {
+    REPORT_READY, /* The channel is connected and subscribed. */
+    REPORT_DOWN, /* The channel disconnected or failed to connect. Sets `end` and `text`. */
+    REPORT_TAKEN_OVER, /* The broker is reachable after the channel's disconnect, which suggests a session takeover. */
+    REPORT_UNREACHABLE, /* The broker is unreachable after the channel's disconnect. */
+    REPORT_RECOVERED, /* The channel's broker has been reachable for a while. See instance_await_brokers. */
+    REPORT_SLOW, /* The channel's connection attempt has had no response for a while. Sets `text`. */
+    REPORT_DRAINED, /* All broker sessions of the instance are empty. */
+    REPORT_OUTPUT, /* An output for the taps. `text` has its type and fields, and `number` counts skipped outputs. */
+    /* `text` is a traced input as JSON. `number` is 1 if the input was counted as buffered, but its result was filtered
+     * out. */
+    REPORT_TRACED,
+    REPORT_HAS_STATE, /* The operators have state for the first time. */
+    REPORT_STANDBY_IN_SYNC, /* The standby with epoch `number` is in sync. */
+    /* The standby with epoch `number` was lost. Outputs are deferred until it is removed or fenced. */
+    REPORT_STANDBY_LOST,
+    REPORT_STANDBY_STILL_LOST, /* Repeated periodically while a lost standby still blocks outputs. */
+    REPORT_STALE, /* The instance was fenced. It stops processing and hands over no state. */
+    REPORT_CLOSED, /* The data thread no longer uses the instance. */
+};
+
+struct instance_report {
+    struct thread_task task;
+    enum report_kind kind;
+    struct instance *instance;
+    uint32_t channel;
+    enum connection_end end;
+    /* For REPORT_DOWN, true if the failure would occur on any worker, such as a client id conflict or a rejected
+     * output. */
+    bool is_worker_independent;
+    uint64_t number;
+    int64_t timestamp_ms;
+    struct text_builder text; /* Owned. */
+    size_t type_bytes; /* For REPORT_OUTPUT, the length of the event type at the start of `text`. */
+};
+
+void instance_report(struct instance *instance, struct instance_report *report); /* Takes ownership of the report. */
+void instance_report_kind(struct instance *instance, enum report_kind kind); /* Sends a report without data. */

@@ -1,0 +1,296 @@
+/* The data thread's part of an instance, and the functions that the files of this folder share. The sections are in
+ * call order: a file calls the files of earlier sections. */
+#pragma once
+
+#include "worker/connector/outbox.h"
+#include "worker/engine/gap_watch.h"
+#include "worker/replication/primary.h"
+#include "worker/runtime/circuit_breaker.h"
+#include "worker/runtime/instance.h"
+
+/* ---- State machines. phases.c lists the transitions of the first three. ---- */
+
+enum instance_phase {
+    INSTANCE_BUILT, /* No connections yet. The instance may load state or act as a standby. */
+    INSTANCE_RUNNING,
+    INSTANCE_DRAINING, /* Unsubscribes and processes the messages left in its sessions. */
+    INSTANCE_SETTLING, /* Accepts no inputs, and waits until processed inputs can be acknowledged. */
+    INSTANCE_CLOSING, /* Closes the sources, then the sinks. */
+    INSTANCE_FINISHING, /* Waits until the standby has acknowledged the last deliveries. */
+    INSTANCE_CLOSED,
+};
+
+enum channel_phase {
+    CHANNEL_DOWN,
+    CHANNEL_CONNECTING,
+    CHANNEL_SUBSCRIBING,
+    CHANNEL_READY,
+    CHANNEL_CLOSING,
+    CHANNEL_CLOSED,
+};
+
+enum fence_phase {
+    FENCE_IDLE,
+    FENCE_ARMING,
+    FENCE_ARMED, /* On the current connection, no fence is set and the peer has proved that it can store one. */
+    FENCE_SETTING,
+    FENCE_UNAVAILABLE, /* The instance cannot fence a standby. */
+    FENCE_CHECKING,
+    FENCE_STALE, /* The check failed, so the instance must not run. */
+};
+
+enum connect_permission {
+    CONNECT_ALLOWED,
+    CONNECT_WITHHELD, /* An established connection ended. Only the control loop can allow the next one. */
+    CONNECT_AWAITING_PEER, /* Still withheld. The channel probes until its peer has been reachable for a while. */
+};
+
+enum drain_phase { DRAIN_NONE, DRAIN_UNSUBSCRIBED, DRAIN_DONE };
+
+enum barrier_phase {
+    BARRIER_NONE, /* No barrier was requested, or it was abandoned. */
+    BARRIER_WAITING, /* Subscribed to the marker. */
+    BARRIER_REROUTING, /* The marker was refused. The timer publishes it on the next route. */
+    BARRIER_REACHED, /* The marker has arrived, so no more inputs are processed. */
+};
+
+/* ---- Data ---- */
+
+struct fence { /* See takeover.c. */
+    enum fence_phase phase;
+    uint32_t disconnects; /* Consecutive disconnects in FENCE_ARMING. */
+    bool is_allowed; /* See run_standby.may_fence. */
+    uint64_t announced_at; /* The record count from which the standby will check the fence, or 0. */
+    uint64_t target_epoch; /* The standby that the pending FENCE_SET excludes, or 0. */
+};
+
+struct barrier { /* See rescale.c. */
+    enum barrier_phase phase;
+    uint32_t channel;
+    uint32_t route, routes; /* The marker's current route, and the number of subscribed routes. */
+    bool is_due; /* The successor is ready. */
+    uv_timer_t timer; /* Limits the wait for the marker or the successor. */
+};
+
+struct deferred_queue { /* See deferred.c. */
+    struct bytes_buffer actions;
+    size_t from;
+    uint32_t count;
+    bool was_full;
+};
+
+struct output_buffer { /* One channel's outputs, oldest first, in the format of pending_output_write. */
+    struct bytes_buffer outputs;
+    size_t from;
+    uint64_t recovery_hint; /* The last value received from the primary. */
+};
+
+struct channel_data {
+    struct channel *channel; /* Set by channel_open. */
+    struct connection *connection; /* NULL before opening and after closing. */
+    enum channel_phase phase; /* Changed only by channel_enter. */
+    enum connect_permission permission;
+    enum drain_phase drain;
+    struct source_session session;
+    /* The session id was used at another address, which may or may not be the same broker. Cleared on connect. */
+    bool may_abandon_session;
+    bool has_logged_downgrade;
+    uint64_t redelivered; /* Inputs that were processed although the broker flagged them as duplicates. */
+    struct connect_permit permit;
+    struct breaker_member breaker;
+    /* For a retired channel, the loop time at which the session is assumed to have expired. */
+    uint64_t retired_until_ms;
+    bool has_been_up;
+    uint64_t connections; /* Number of successful connects. */
+    bool has_session; /* The broker is expected to have a session from this instance or an earlier one. */
+    uint32_t failures; /* Consecutive failed attempts. */
+    uint32_t short_connections; /* Consecutive short-lived connections to a reachable broker. */
+    struct takeover_watch takeover; /* Detects another client with the same client id. */
+    struct probe *probe; /* Checks the broker while reconnecting is not allowed. May be NULL. */
+    uint64_t recovered_ms; /* Loop time at which the broker responded again, or 0. */
+    uint64_t retry_at_ms; /* Loop time of the next attempt, or 0. */
+    uint64_t slow_at_ms; /* Loop time at which to report the current attempt as slow, or 0. */
+    uint64_t published, settled; /* Publications passed to the connection, and those acknowledged or discarded. */
+    uint64_t published_for; /* Value of instance_data.cause at the last publication. */
+    /* Dead letters for refused outputs, one per line, queued until instance_send_dead_letters. */
+    struct text_builder dead_letters;
+    struct gap_watch sequence; /* Tracks sequence numbers per topic. */
+    uint64_t received_ns; /* Monotonic time of the last message. */
+    uint64_t received_wall_ms; /* Wall-clock time of the last message. */
+    struct progress *progress; /* NULL unless the class is a source. */
+    struct output_buffer standby_outputs;
+    uint64_t last_output_number; /* Number of the channel's last output. It continues across instances. */
+    struct bytes_buffer waiting_acks; /* Inputs with unsettled outputs on other channels. See acks.c. */
+};
+
+struct instance_data {
+    enum instance_phase phase; /* Changed only by instance_enter. */
+    const struct connection_events *channel_events;
+    uint32_t timers_open;
+    uv_timer_t timer; /* Fires for connection retries, or for the timeout of a close. */
+    uv_timer_t due; /* Fires when the pipeline has time-driven work. */
+    uint64_t due_ms; /* Deadline of `due`, or UINT64_MAX if the timer is stopped. */
+    /* Undelivered outputs that were inherited from the previous instance or are saved for the next one. */
+    struct bytes_buffer pending_outputs;
+    uint32_t channels_open;
+    bool has_dead_letters; /* At least one channel has queued dead letters. */
+    struct deferred_queue deferred;
+    struct fence fence;
+    struct barrier barrier;
+    uint64_t consumed; /* Number of inputs so far, including the current one. */
+    uint64_t cause; /* Ordinal of the input whose outputs or acknowledgement are being sent. */
+    uint64_t errors_publish, taps_skipped;
+    /* outputs_refused excludes refused dead letters. refused_lost counts refused dead letters, and refused outputs
+     * without a dead letter. */
+    uint64_t outputs_refused, refused_lost;
+    uint64_t outputs_undelivered; /* Outputs that were lost because they were undelivered at close. */
+    uint64_t last_sample_ms, samples_skipped;
+    uint64_t last_gap_line_ms;
+    uint64_t last_refusal_ms, refusals_skipped;
+    struct log_throttle {
+        uint64_t at_ms, count;
+    } limits_log, late_log, dropped_log; /* Rate limits for log messages. */
+    uint64_t evicted; /* Entries that operators dropped at a state limit. */
+    struct text_builder scratch;
+    struct injection *injection; /* The injection in progress, which captures outputs. */
+    struct tracer *tracer; /* NULL unless the pipeline is being traced. */
+    const struct channel *input; /* Channel of the current input. NULL for injected events and between inputs. */
+};
+
+static inline bool instance_is_closing(const struct instance *instance)
+{
+    return instance->data->phase >= INSTANCE_SETTLING;
+}
+
+static inline bool instance_is_settling(const struct instance *instance)
+{
+    return instance->data->phase == INSTANCE_SETTLING || instance->data->phase == INSTANCE_FINISHING;
+}
+
+/* ---- phases.c ---- */
+
+void instance_enter(struct instance *instance, enum instance_phase phase);
+void channel_enter(struct channel *channel, enum channel_phase phase);
+void fence_enter(struct fence *fence, enum fence_phase phase);
+
+/* ---- counters.c ---- */
+
+void instance_publish_counts(struct instance *instance);
+void instance_log_counts(struct instance *instance); /* Logs the counters that indicate a problem. Rate-limited. */
+uint64_t instance_inputs_dropped(const struct instance *instance); /* Summed over all channels. Thread-safe. */
+
+/* ---- acks.c ---- */
+
+/* Acknowledges the current input as soon as its outputs can no longer be lost. */
+void channel_acknowledge(struct channel *channel, uint64_t ack);
+void channel_acknowledge_duplicate(struct channel *channel, uint64_t ack);
+void instance_release_acks(struct instance *instance); /* Sends the acknowledgements whose outputs have settled. */
+/* Sends all waiting acknowledgements. Use only if undelivered outputs will be handed over to the next instance. */
+void instance_release_all_acks(struct instance *instance);
+/* Makes the inputs that wait for `refusing` also wait for everything published on `dead_letters` so far. */
+void channel_acks_wait_for(const struct channel *refusing, const struct channel *dead_letters);
+/* True if a current channel other than `channel` is not ready. Pass NULL to check all channels. */
+bool instance_is_other_channel_down(const struct instance *instance, const struct channel *channel);
+bool instance_has_waiting_acks(const struct instance *instance);
+void channel_drop_acks(struct channel *channel); /* Call after a disconnect. The broker will redeliver the inputs. */
+
+/* ---- pending.c ---- */
+
+void pending_output_write(struct bytes_buffer *out, const char *connector,
+                          const struct connection_publication *publication);
+bool pending_output_read(struct bytes *in, struct text *connector, struct connection_publication *out);
+/* Copies the previous instance's pending outputs. Returns false if they are malformed. */
+bool instance_load_pending_outputs(struct instance *instance, struct bytes pending_outputs);
+void channel_on_undelivered(void *self, const struct connection_publication *publication);
+/* A standby buffers its outputs until an INPUT_SETTLED record reports their delivery. */
+void channel_buffer_output(const struct channel *channel, const struct connection_publication *publication);
+struct bytes channel_buffered_outputs(const struct channel *channel); /* In the format of pending_output_read. */
+void channel_each_buffered(const struct channel *channel, outbox_visit_fn visit, void *arg);
+void channel_trim_buffered(const struct channel *channel, const struct input_record *settled);
+void instance_drop_buffered(struct instance *instance);
+
+/* ---- output.c, deferred.c and dead_letter.c ---- */
+
+void instance_on_output(void *self, const struct pipeline_output *output);
+void instance_publish(struct instance *instance, uint32_t channel_index, struct connection_publication *publication);
+/* Publishes immediately, without waiting for the standby. */
+void channel_publish(struct channel *channel, const struct connection_publication *publication);
+void instance_publish_pending_outputs(struct instance *instance); /* Call after opening the channels. */
+void instance_flush(struct instance *instance);
+void channel_on_settled(struct channel *channel, uint32_t failed);
+void channel_commit(const struct channel *channel, uint64_t number); /* Calls sink_ops.commit if available. */
+/* Sends connection.recovery_hint to the standby, even if no output has settled. */
+void channel_replicate_hint(const struct channel *channel);
+void channel_unmute(const struct channel *channel);
+
+/* These queue an action until the standby has acknowledged all records so far. They require primary_is_deferring. */
+void defer_output(const struct channel *channel, const struct connection_publication *publication);
+void defer_commit(const struct channel *channel, uint64_t number);
+void defer_ack(struct channel *channel, uint64_t ack, bool is_duplicate);
+void defer_unmute(const struct channel *channel);
+void defer_response(struct instance *instance, struct thread_task *response);
+bool deferred_has_capacity(struct deferred_queue *queue);
+void deferred_each_output(const struct channel *channel, outbox_visit_fn visit, void *arg);
+/* Runs the actions that depend only on the first `count` records. Returns true if this ends backpressure. */
+bool deferred_release(struct instance *instance, uint64_t count);
+void deferred_close(struct instance *instance); /* Passes the remaining outputs to channel_on_undelivered. */
+
+/* Handles an undecodable input. `connector` is the index of its source connector. */
+void instance_dead_letter(struct instance *instance, uint32_t connector, struct text topic,
+                          const struct pipeline_result *result, uint64_t now_ms);
+void channel_on_refused(void *self, const struct connection_publication *publication, const char *reason);
+void channel_on_downgraded(void *self, struct text topic, const char *feature);
+void channel_log_refused(const struct channel *channel, struct text topic, const char *reason); /* Rate-limited. */
+/* Publishes the dead letters that channel_on_refused queued. */
+void instance_send_dead_letters(struct instance *instance);
+
+/* ---- batch.c ---- */
+
+bool channel_can_take(void *self);
+void channel_on_batch_end(void *self);
+void instance_batch_end(struct instance *instance);
+void instance_resume_inputs(struct instance *instance); /* Call when backpressure may have ended. */
+
+/* ---- takeover.c ---- */
+
+void takeover_on_in_sync(struct instance *instance);
+void takeover_arm_fence(struct instance *instance); /* Call after each acknowledgement from the standby. */
+void takeover_on_lost(struct instance *instance);
+void takeover_on_hung_up(struct instance *instance);
+void takeover_on_still_lost(struct instance *instance);
+uint64_t takeover_recovery_hint(const struct channel *channel); /* For the channel's first connection. */
+void takeover_promote(struct instance *instance); /* Call after opening the channels. */
+/* Call on every connect. Returns the reason if the connection is unusable and must be replaced, or NULL. */
+const char *takeover_on_connected(struct channel *channel);
+void takeover_on_fence(void *self, struct fence_failure failure);
+void takeover_on_ended(struct channel *channel);
+
+/* ---- channel.c ---- */
+
+void channel_open(struct channel *channel);
+void channel_on_connected(void *self, bool has_session);
+void channel_subscribe(struct channel *channel);
+void channel_on_subscribed(struct channel *channel, int result, const char *reason);
+void channel_on_ended(void *self, enum connection_end end, const char *reason);
+void channel_close(struct channel *channel, enum connection_close how);
+void channel_close_retired(struct channel *channel, enum connection_close how);
+
+/* ---- input.c and instance.c ---- */
+
+void channel_on_message(void *self, const struct connection_message *message);
+void channel_on_lookahead(void *self, struct bytes payload);
+void channel_on_acks_confirmed(void *self, uint64_t unconfirmed_count);
+/* Runs a message through the engine. Returns false if it was skipped as a duplicate. */
+bool channel_process(struct channel *channel, const struct connection_message *message, uint64_t now_ms);
+void instance_check_settled(struct instance *instance); /* Continues a close if nothing is outstanding. */
+
+/* ---- replay.c ---- */
+
+extern const struct replication_events instance_replication_events;
+
+/* ---- instance_build.c ---- */
+
+/* Appends a channel and takes ownership of `params`. This reallocates the array, so call it before instance_open. */
+struct channel *channel_add(struct instance *instance, const struct connection_class *class,
+                            struct connector_params params, struct text name);
+void instance_set_origins(struct instance *instance); /* Passes each channel's origin to the engine. */

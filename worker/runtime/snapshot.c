@@ -1,0 +1,175 @@
+/* Serializes the state of an instance as a sequence of sections. Each section has a kind, a version and a length, and
+ * the section of the engine is the last. A snapshot with an unknown kind or version is refused. */
+#include "worker/runtime/runtime.h"
+
+enum section_kind {
+    SECTION_ENGINE,
+    SECTION_PENDING_OUTPUTS,
+    SECTION_CHANNEL, /* The session id, the last output number and the source's progress. */
+    SECTION_FENCE, /* replication.fence_unchecked. */
+    SECTION_MARKER, /* rescale.last_input, if the instance stopped at the marker. */
+    SECTION_RESCALED, /* rescale.completed_to. */
+    SECTION_KINDS,
+};
+
+/* Increment a section's version when its layout changes. */
+static const uint32_t versions[SECTION_KINDS] = {
+    [SECTION_ENGINE] = 1, [SECTION_PENDING_OUTPUTS] = 1, [SECTION_CHANNEL] = 1,
+    [SECTION_FENCE] = 1,  [SECTION_MARKER] = 1,          [SECTION_RESCALED] = 1,
+};
+
+struct section_head {
+    uint32_t kind, version;
+    uint64_t length;
+};
+
+/* ---- Writing ---- */
+
+/* Returns the offset of the body, for end_section. */
+static size_t begin_section(struct bytes_buffer *out, enum section_kind kind)
+{
+    struct section_head head = {.kind = kind, .version = versions[kind]};
+    bytes_buffer_append(out, &head, sizeof head);
+    return out->length;
+}
+
+static void end_section(struct bytes_buffer *out, size_t body_at)
+{
+    uint64_t length = out->length - body_at;
+    memcpy(out->data + body_at - sizeof length, &length, sizeof length);
+}
+
+static void write_section(struct bytes_buffer *out, enum section_kind kind, struct bytes body)
+{
+    size_t body_at = begin_section(out, kind);
+    bytes_buffer_append(out, body.data, body.length);
+    end_section(out, body_at);
+}
+
+/* Omits a zero, so that the reader keeps its own value. A standby must still check the fence after a new snapshot. */
+static void write_number(struct bytes_buffer *out, enum section_kind kind, uint64_t number)
+{
+    if (number != 0) write_section(out, kind, bytes_of(&number, sizeof number));
+}
+
+static void write_channel(struct bytes_buffer *out, const struct channel *channel)
+{
+    const struct channel_data *data = channel->data;
+    size_t body_at = begin_section(out, SECTION_CHANNEL);
+    uint32_t length = (uint32_t)strlen(data->session.id);
+    bytes_buffer_append(out, &length, sizeof length);
+    bytes_buffer_append(out, data->session.id, length);
+    bytes_buffer_append(out, &data->last_output_number, sizeof data->last_output_number);
+    if (data->progress != NULL) channel->class->source->progress->save(data->progress, out);
+    end_section(out, body_at);
+}
+
+void instance_write_state(const struct instance *instance, struct bytes_buffer *out)
+{
+    write_section(out, SECTION_PENDING_OUTPUTS, bytes_buffer_view(&instance->data->pending_outputs));
+    for (uint32_t i = 0; i < instance->channels_count; i++) write_channel(out, &instance->channels[i]);
+    write_number(out, SECTION_FENCE, instance->replication->fence_unchecked);
+    if (instance->data->barrier.phase == BARRIER_REACHED)
+        write_number(out, SECTION_MARKER, instance->rescale.last_input);
+    write_number(out, SECTION_RESCALED, instance->rescale.completed_to);
+    size_t body_at = begin_section(out, SECTION_ENGINE);
+    pipeline_write_state(instance->pipeline, out);
+    end_section(out, body_at);
+}
+
+/* ---- Reading ---- */
+
+static bool read_number(struct bytes body, uint64_t *out)
+{
+    return body.length == sizeof *out && bytes_take(&body, out, sizeof *out);
+}
+
+static bool load_progress(const struct channel *channel, struct bytes saved)
+{
+    return channel->data->progress == NULL || channel->class->source->progress->load(channel->data->progress, saved);
+}
+
+/* Skips a session that this version of the pipeline does not use. */
+static bool read_channel(struct instance *instance, struct bytes body)
+{
+    uint32_t length;
+    uint64_t number;
+    struct bytes id;
+    if (!bytes_take(&body, &length, sizeof length) || !bytes_cut(&body, length, &id) ||
+        !bytes_take(&body, &number, sizeof number))
+        return false;
+    for (uint32_t i = 0; i < instance->channels_count; i++) {
+        const struct channel *channel = &instance->channels[i];
+        if (!text_is(text_slice((const char *)id.data, length), channel->data->session.id)) continue;
+        channel->data->last_output_number = number;
+        return load_progress(channel, body);
+    }
+    return true;
+}
+
+static bool read_section(struct instance *instance, enum section_kind kind, struct bytes body)
+{
+    uint64_t number;
+    switch (kind) {
+    case SECTION_PENDING_OUTPUTS: return instance_load_pending_outputs(instance, body);
+    case SECTION_CHANNEL: return read_channel(instance, body);
+    case SECTION_FENCE: return read_number(body, &number) && replication_restore_fence(instance->replication, number);
+    case SECTION_RESCALED:
+        if (!read_number(body, &number)) return false;
+        if (number == instance->partition_replicas) instance->rescale.completed_to = number;
+        return true;
+    case SECTION_ENGINE:
+    case SECTION_MARKER:
+    case SECTION_KINDS: break;
+    }
+    return true;
+}
+
+/* Reads the sections that precede the engine's state, and leaves that state in *in. `instance` is NULL for another
+ * replica's snapshot, of which only *last_input is needed. */
+static bool read_sections(struct instance *instance, struct bytes *in, uint64_t *last_input)
+{
+    struct section_head head;
+    struct bytes body;
+    *last_input = 0;
+    while (bytes_take(in, &head, sizeof head) && head.kind < SECTION_KINDS && head.version == versions[head.kind]) {
+        if (head.kind == SECTION_ENGINE) return head.length == in->length;
+        if (!bytes_cut(in, head.length, &body)) return false;
+        if (head.kind == SECTION_MARKER && !read_number(body, last_input)) return false;
+        if (instance != NULL && !read_section(instance, (enum section_kind)head.kind, body)) return false;
+    }
+    return false;
+}
+
+/* On error, the partially loaded state is discarded. */
+int instance_read_state(struct instance *instance, struct bytes in, struct text_builder *reset_streams)
+{
+    uint64_t last_input;
+    bool is_read = read_sections(instance, &in, &last_input);
+    int rc = !is_read                                 ? ERR_CORRUPT
+             : pipeline_has_state(instance->pipeline) ? pipeline_replace_state(instance->pipeline, in)
+                                                      : pipeline_read_state(instance->pipeline, in, reset_streams);
+    if (rc == 0) return 0;
+    bytes_buffer_free(&instance->data->pending_outputs);
+    for (uint32_t i = 0; i < instance->channels_count; i++)
+        (void)load_progress(&instance->channels[i], (struct bytes){0});
+    return rc;
+}
+
+/* Comparing the last inputs usually detects a broker that ordered the sessions differently. */
+const char *instance_merge_share(struct instance *instance, struct bytes in)
+{
+    struct rescale *rescale = &instance->rescale;
+    uint64_t last_input;
+    if (!read_sections(rescale->gathered == instance->replica ? instance : NULL, &in, &last_input))
+        return "the state cannot be read";
+    if (rescale->failure.length > 0) return "";
+    if (last_input == 0) return "the replica did not stop at the rescale marker";
+    if (rescale->last_input == RESCALE_NO_INPUT) rescale->last_input = last_input;
+    if (last_input != RESCALE_NO_INPUT && last_input != rescale->last_input)
+        return "the broker delivered inputs to the replicas in different orders";
+    int rc = pipeline_import_share(instance->pipeline, in, (struct pipeline_share){rescale->gathered, rescale->from},
+                                   &rescale->reset_streams);
+    if (rc == ERR_CONFLICT) return "the state contains keys of another replica, possibly from injected events";
+    return rc == 0 ? NULL : "the state cannot be read, or there are too many partitions for one replica";
+}
