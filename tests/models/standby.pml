@@ -3,7 +3,7 @@
  * Input n produces output n at QoS 2. The output's content depends on the input's arrival time, which is modeled as a
  * random bit. An input that is processed twice can therefore produce two different outputs.
  *
- * The corresponding code is in primary.c, fence.c and instance_data.c in worker/host, worker/connectors/mqtt/client.c and
+ * The corresponding code is in takeover.c and deferred.c in worker/runtime, worker/connectors/mqtt/client.c and
  * coordinator/control/standby.c. */
 #ifndef INPUTS
 #define INPUTS 2

@@ -9,6 +9,7 @@ import subprocess
 import sys
 
 import deployment
+import structure
 
 ROOT = pathlib.Path(__file__).resolve().parents[2]
 FUNCTION_LINES_MAX = 70
@@ -59,7 +60,14 @@ LAYERS = {
     ],
     "worker/connectors/http": ["worker/connector", "common/catalog", "common/net", "common/json", "common/base"],
     "worker/connectors/file": ["worker/connector", "common/catalog", "common/net", "common/json", "common/base"],
-    "worker/connectors": ["worker/connectors/mqtt", "worker/connector", "common/catalog", "common/base"],
+    "worker/connectors": [
+        "worker/connectors/file",
+        "worker/connectors/http",
+        "worker/connectors/mqtt",
+        "worker/connector",
+        "common/catalog",
+        "common/base",
+    ],
     "worker/replication": ["worker/connector", "common/net", "common/json", "common/base"],
     "worker/runtime": [
         "worker/replication",
@@ -434,6 +442,7 @@ def main():
     check_error_codes(texts)
     check_machine_paths()
     deployment.check(ROOT, find)
+    structure.check(texts, strip_comments, find)
     for finding in sorted(findings):
         print(finding)
     checked = len(paths)

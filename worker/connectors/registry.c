@@ -1,7 +1,9 @@
 /* The only list of connector implementations. */
 #include "worker/connectors/registry.h"
 
-extern const struct connection_class mqtt_native_class, mqtt_paho_class, http_class, console_class, file_class;
+#include "worker/connectors/file/file_sink.h"
+#include "worker/connectors/http/http_sink.h"
+#include "worker/connectors/mqtt/options.h"
 
 /* Classes of one type are adjacent, and the first is its default. */
 static const struct connection_class *const classes[] = {&mqtt_native_class, &mqtt_paho_class, &http_class,

@@ -6,9 +6,7 @@
 
 #include "common/base/file.h"
 #include "common/base/mem.h"
-#include "worker/connector/connector.h"
-
-extern const struct connection_class console_class, file_class;
+#include "worker/connectors/file/file_sink.h"
 
 enum sink_event { SINK_EVENT_CONNECTED = 1, SINK_EVENT_ENDED = 2, SINK_EVENT_PUBLISHED = 4, SINK_EVENT_CLOSED = 8 };
 

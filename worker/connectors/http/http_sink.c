@@ -18,12 +18,10 @@
 #include "common/base/mem.h"
 #include "common/base/url.h"
 #include "common/net/http_head.h"
-#include "worker/connector/connector.h"
+#include "worker/connectors/http/http_sink.h"
 #include "worker/connector/outbox.h"
 #include "worker/connector/tcp_link.h"
 #include "worker/connectors/http/probe.h"
-
-extern const struct connection_class http_class;
 
 #define TIMEOUT_MS_DEFAULT 5000u
 #define TIMEOUT_MS_MAX 600000u

@@ -1,0 +1,6 @@
+/* A sink that sends outputs as HTTP requests. */
+#pragma once
+
+#include "worker/connector/connector.h"
+
+extern const struct connection_class http_class;
