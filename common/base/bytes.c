@@ -1,6 +1,11 @@
 /* Byte buffers, FNV-1a, CRC-32C and hexadecimal encoding. */
 #include "common/base/bytes.h"
 
+#if defined(__aarch64__)
+#include <arm_acle.h>
+#include <sys/auxv.h>
+#endif
+
 #include "common/base/mem.h"
 
 /* Not inlined, so that the fast path of bytes_buffer_reserve does not have to save registers. */
@@ -59,6 +64,17 @@ __attribute__((target("sse4.2"))) static uint32_t crc32c_hardware(uint32_t crc, 
     for (; length > 0; at++, length--) sum = __builtin_ia32_crc32qi((uint32_t)sum, *at);
     return ~(uint32_t)sum;
 }
+#elif defined(__aarch64__)
+__attribute__((target("+crc"))) static uint32_t crc32c_hardware(uint32_t crc, const uint8_t *at, size_t length)
+{
+    uint64_t word;
+    for (crc = ~crc; length >= sizeof word; at += sizeof word, length -= sizeof word) {
+        memcpy(&word, at, sizeof word);
+        crc = __crc32cd(crc, word);
+    }
+    for (; length > 0; at++, length--) crc = __crc32cb(crc, *at);
+    return ~crc;
+}
 #endif
 
 uint32_t bytes_crc32c(uint32_t crc, const void *data, size_t length)
@@ -66,6 +82,8 @@ uint32_t bytes_crc32c(uint32_t crc, const void *data, size_t length)
     const uint8_t *at = data;
 #if defined(__x86_64__)
     if (__builtin_cpu_supports("sse4.2")) return crc32c_hardware(crc, at, length);
+#elif defined(__aarch64__)
+    if ((getauxval(AT_HWCAP) & HWCAP_CRC32) != 0) return crc32c_hardware(crc, at, length);
 #endif
     crc = ~crc;
     for (size_t i = 0; i < length; i++) {
@@ -73,6 +91,21 @@ uint32_t bytes_crc32c(uint32_t crc, const void *data, size_t length)
         for (int bit = 0; bit < 8; bit++) crc = crc >> 1 ^ (0x82f63b78u & (0u - (crc & 1)));
     }
     return ~crc;
+}
+
+void bytes_buffer_append_crc(struct bytes_buffer *buffer, size_t from)
+{
+    uint32_t crc = bytes_crc32c(0, buffer->data + from, buffer->length - from);
+    bytes_buffer_append(buffer, &crc, sizeof crc);
+}
+
+bool bytes_strip_crc(struct bytes *in)
+{
+    uint32_t crc;
+    if (in->length < sizeof crc) return false;
+    in->length -= sizeof crc;
+    memcpy(&crc, in->data + in->length, sizeof crc);
+    return crc == bytes_crc32c(0, in->data, in->length);
 }
 
 void bytes_hex(char *out, const void *data, size_t length)

@@ -57,5 +57,10 @@ uint64_t bytes_hash(uint64_t seed, const void *data, size_t length);
 /* CRC-32C (Castagnoli; RFC 3720, B.4). Pass 0 or a secret salt as the first `crc`, and the previous result to continue
  * a checksum. */
 uint32_t bytes_crc32c(uint32_t crc, const void *data, size_t length);
+#define BYTES_CRC_BYTES sizeof(uint32_t)
+/* Appends the CRC-32C of the buffer's content from offset `from` to the end. */
+void bytes_buffer_append_crc(struct bytes_buffer *buffer, size_t from);
+/* Verifies and removes the checksum at the end of *in. Returns false if it is missing or wrong. */
+bool bytes_strip_crc(struct bytes *in);
 /* Writes 2 * length lowercase hexadecimal digits and a NUL terminator. */
 void bytes_hex(char *out, const void *data, size_t length);

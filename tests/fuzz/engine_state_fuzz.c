@@ -144,7 +144,9 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
     feed_events(p, 0, events);
     pipeline_write_state(p, &state);
     pipeline_free(p);
+    state.length -= BYTES_CRC_BYTES;
     for (size_t i = 2; i + 4 <= size; i += 4) corrupt_state(&state, data + i);
+    bytes_buffer_append_crc(&state, 0); /* A wrong checksum would hide the validation behind it. */
     p = create(program, &outputs);
     int rc = pipeline_read_state(p, bytes_buffer_view(&state), &reset_operators);
     INVARIANT(rc == 0 || size >= 6); /* Shorter inputs leave the state intact, so it must be accepted. */
@@ -152,6 +154,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
         feed_events(p, events, events + 12);
         for (uint64_t s = 0; s < 20; s++) pipeline_advance(p, START_MS + 500 * events + 6000 + 1000 * s);
         pipeline_write_state(p, &state);
+        INVARIANT(pipeline_replace_state(p, bytes_of(state.data, 1)) == ERR_CORRUPT);
         pipeline_flush(p);
     } else {
         INVARIANT(!pipeline_has_state(p));

@@ -3,7 +3,7 @@
 #include "common/base/mem.h"
 #include "worker/engine/streams.h"
 
-#define STATE_MAGIC UINT64_C(0x3253445552455001) /* Identifies the snapshot format ("\1PERUDS2"). */
+#define STATE_MAGIC UINT64_C(0x3353445552455001) /* Identifies the snapshot format ("\1PERUDS3"). */
 
 /* ---- State ids ---- */
 /* Adds the list of captures, in order, to the hash `id`. */
@@ -150,11 +150,13 @@ void pipeline_write_state(const struct pipeline *p, struct bytes_buffer *out)
 {
     uint64_t head[4] = {STATE_MAGIC, (uint64_t)p->vm.now_ms, p->vm.work.input_number,
                         pipeline_is_behind(p) ? (uint64_t)p->event_time->target_ms : 0};
+    size_t begin = out->length;
     bytes_buffer_append(out, head, sizeof head);
     if (p->options.partition_key != NULL)
         bytes_buffer_append(out, &(struct section){.id = p->partitioning_id}, sizeof(struct section));
     for (uint32_t i = 0; i < p->stateful_count; i++)
         if (p->stateful_stages[i]->store.count > 0) write_section(p, p->stateful_stages[i], out);
+    bytes_buffer_append_crc(out, begin);
 }
 
 /* ---- Validating and restoring snapshots ---- */
@@ -215,7 +217,7 @@ static bool should_report_reset(const struct pipeline *p, uint32_t stream, struc
 
 static bool read_header(struct bytes *in, uint64_t head[4])
 {
-    if (!bytes_take(in, head, 4 * sizeof *head) || head[0] != STATE_MAGIC) return false;
+    if (!bytes_strip_crc(in) || !bytes_take(in, head, 4 * sizeof *head) || head[0] != STATE_MAGIC) return false;
     return value_timestamp((int64_t)head[1]).kind != VALUE_NULL && value_timestamp((int64_t)head[3]).kind != VALUE_NULL;
 }
 
@@ -308,20 +310,40 @@ int pipeline_read_state(struct pipeline *p, struct bytes state, struct text_buil
 }
 
 /* To verify that the whole snapshot was restored, this function serializes the state again and compares the bytes. */
+static int read_whole_state(struct pipeline *p, struct bytes state)
+{
+    OWNED(bytes_buffer) after = {0};
+    OWNED(text_builder) reset_reason = {0};
+    int rc = pipeline_read_state(p, state, &reset_reason);
+    if (rc != 0) return rc;
+    pipeline_write_state(p, &after);
+    return after.length == state.length && memcmp(after.data, state.data, state.length) == 0 ? 0 : ERR_INVALID;
+}
+
+/* The current stores are set aside unchanged, so that going back to them cannot fail. */
 int pipeline_replace_state(struct pipeline *p, struct bytes state)
 {
-    OWNED(bytes_buffer) before = {0}, after = {0};
-    OWNED(text_builder) reset_reason = {0};
-    pipeline_write_state(p, &before);
-    pipeline_clear_state(p);
-    int rc = pipeline_read_state(p, state, &reset_reason);
-    if (rc == 0) pipeline_write_state(p, &after);
-    if (rc == 0 && (after.length != state.length || memcmp(after.data, state.data, state.length) != 0))
-        rc = ERR_INVALID;
-    if (rc != 0) {
-        pipeline_clear_state(p);
-        INVARIANT(pipeline_read_state(p, bytes_buffer_view(&before), &reset_reason) == 0);
+    struct store *before = mem_zalloc_array(p->stateful_count + 1, sizeof *before);
+    int64_t now_ms = p->vm.now_ms, target_ms = p->event_time == NULL ? 0 : p->event_time->target_ms;
+    uint64_t input_number = p->vm.work.input_number;
+    bool was_behind = p->event_time != NULL && p->event_time->is_behind;
+    for (uint32_t i = 0; i < p->stateful_count; i++) {
+        before[i] = p->stateful_stages[i]->store;
+        store_init(&p->stateful_stages[i]->store, &before[i].layout, before[i].seed);
     }
+    if (was_behind) p->event_time->is_behind = false;
+    int rc = read_whole_state(p, state);
+    for (uint32_t i = 0; i < p->stateful_count; i++) {
+        store_free(rc == 0 ? &before[i] : &p->stateful_stages[i]->store);
+        if (rc != 0) p->stateful_stages[i]->store = before[i];
+    }
+    free(before);
+    if (rc == 0) return 0;
+    p->vm.now_ms = now_ms;
+    p->vm.work.input_number = input_number;
+    if (p->event_time == NULL) return rc;
+    p->event_time->target_ms = target_ms;
+    p->event_time->is_behind = was_behind;
     return rc;
 }
 

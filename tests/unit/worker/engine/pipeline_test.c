@@ -499,6 +499,8 @@ static void check_corrupt_snapshot(const char *program, struct bytes marker, siz
     CHECK(at != NULL);
     CHECK_INT(pipeline_replace_state(rig.pipeline, bytes_buffer_view(&state)), 0);
     memcpy(at + offset, replacement.data, replacement.length);
+    state.length -= BYTES_CRC_BYTES;
+    bytes_buffer_append_crc(&state, 0);
     CHECK_INT(pipeline_replace_state(rig.pipeline, bytes_buffer_view(&state)), ERR_CORRUPT);
     CHECK(pipeline_has_state(rig.pipeline)); /* The pipeline keeps its existing state. */
     pipeline_free(rig.pipeline);
@@ -507,6 +509,23 @@ static void check_corrupt_snapshot(const char *program, struct bytes marker, siz
     CHECK(!pipeline_has_state(rig.pipeline));
     text_builder_free(&reset_message);
     bytes_buffer_free(&state);
+    rig_close(&rig);
+}
+TEST(snapshot_with_any_flipped_bit_or_missing_tail_is_rejected)
+{
+    struct rig rig;
+    OWNED(bytes_buffer) state = {0}, after = {0};
+    CHECK(rig_open(&rig, "stream S = A.window(5).aggregate(n: count())"));
+    (void)send_input(&rig, PIPELINE_INJECTED, "", "{\"event_type\":\"A\"}");
+    pipeline_write_state(rig.pipeline, &state);
+    for (size_t at = 0; at < state.length; at++) {
+        CHECK_INT(pipeline_replace_state(rig.pipeline, bytes_of(state.data, at)), ERR_CORRUPT);
+        state.data[at] ^= 1;
+        CHECK_INT(pipeline_replace_state(rig.pipeline, bytes_buffer_view(&state)), ERR_CORRUPT);
+        state.data[at] ^= 1;
+    }
+    pipeline_write_state(rig.pipeline, &after);
+    CHECK(after.length == state.length && memcmp(after.data, state.data, state.length) == 0);
     rig_close(&rig);
 }
 TEST(inconsistent_snapshot_is_rejected_entirely)
