@@ -51,6 +51,7 @@ perun_fuzz_target(wire_frame fuzz/corpus/wire_frame/* common_wire)
 perun_fuzz_target(engine_expression fuzz/corpus/engine_expression/* worker_engine)
 perun_fuzz_target(engine_input fuzz/corpus/engine_input/* worker_engine)
 perun_fuzz_target(engine_state fuzz/corpus/engine_state/* worker_engine)
+perun_fuzz_target(replication_stream fuzz/corpus/replication_stream/* worker_runtime)
 file(GLOB oracle_sources CONFIGURE_DEPENDS fuzz/oracle*.c fuzz/expression_*.c)
 target_sources(fuzz_engine_expression PRIVATE ${oracle_sources})
 

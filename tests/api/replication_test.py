@@ -13,6 +13,7 @@ from tests.harness.cluster import RELAXED_PINGS, binary
 from tests.harness.http import Api
 from tests.harness.load import Sink
 from tests.harness.process import Process, free_port, on_small_disk, wait_until
+from tests.process.format_test import crc32c
 from tests.process.tls_test import create_ca
 
 PROGRAM = """stream Fives = Reading.from(mq, topic: "in/#")
@@ -549,6 +550,24 @@ def test_truncated_record_is_discarded(rig, tampered):
     traffic.check()
 
 
+def test_standby_refuses_a_corrupt_record_and_keeps_the_state_before_it(rig, tampered):
+    (broker, (one, two), traffic), (pipeline, link, url) = rig, tampered
+    attach_standby(pipeline, broker, one, two, 1, url)
+    link.to_target = lambda data: data.replace(b'{"seq": 7}', b'{"seq": 8}')
+    traffic.publish()
+    assert "invalid replication record" in two.process.wait_line(" standby_refused ")
+    one.process.kill()
+    two.run(pipeline, 2, broker)
+    traffic.check()
+
+
+def forge(data, old, new):
+    """Replace a record's payload with another of the same length, and correct the checksum that follows it."""
+    before, found, after = data.partition(old)
+    crc = int.from_bytes(after[:4], "little") ^ crc32c(old) ^ crc32c(new)
+    return before + new + crc.to_bytes(4, "little") + after[4:] if found else data
+
+
 @pytest.mark.parametrize(
     "corruption, cause",
     [
@@ -560,7 +579,7 @@ def test_diverged_standby_is_dropped(rig, tampered, corruption, cause):
     (broker, (one, two), traffic), (pipeline, link, url) = rig, tampered
     attach_standby(pipeline, broker, one, two, 1, url)
     if corruption == "state":
-        link.to_target = lambda data: data.replace(b'{"seq": 7}', b'{"seq": 8}')
+        link.to_target = lambda data: forge(data, b'{"seq": 7}', b'{"seq": 8}')
     else:
         link.from_target = lambda data: b"\x7f" * len(data)
     traffic.publish()

@@ -27,6 +27,11 @@ def failing_call(kind, at):
     return {"LD_PRELOAD": _build_library("failing_call.c"), "FAIL_CALL": kind, "FAIL_AT": str(at)}
 
 
+def failing_sync(folder):
+    """Returns an environment in which fsync or fdatasync fails while a file of that name exists in `folder`."""
+    return {"LD_PRELOAD": _build_library("failing_sync.c"), "FAILING_SYNC": str(folder)}
+
+
 class PowerCut:
     """Simulates power failures for a worker that is started with the environment `env`."""
 

@@ -13,6 +13,7 @@ import pytest
 from tests.harness.cluster import Broker, Cluster, binary
 from tests.harness.http import Api
 from tests.harness.load import Sink, Source
+from tests.harness.preload import failing_sync
 from tests.harness.process import Process, free_port, wait_until
 
 MOVES = int(os.environ.get("PERUN_MOVES", "12"))
@@ -143,8 +144,8 @@ def differences(results, expected):
 class Standalone:
     """A standalone worker with a state directory, and its broker."""
 
-    def __init__(self, folder):
-        self.folder = folder
+    def __init__(self, folder, env=None):
+        self.folder, self.env = folder, env
         self.broker = Broker(folder).start()
         self.worker, self.api = self._process()
         wait_until(lambda: self.api.get("/health").status == 200, 20, "the worker to respond")
@@ -172,7 +173,7 @@ class Standalone:
             "--state-dir",
             self.folder / "state",
         ]
-        worker = Process("alone", argv, self.folder)
+        worker = Process("alone", argv, self.folder, env=self.env)
         worker.start()
         return worker, Api(f"http://127.0.0.1:{argv[3]}", None, prefix="/api/v1/pipelines/")
 
@@ -254,6 +255,58 @@ def test_journal_damage_is_logged(tmp_path, damage, why):
         damage(next((tmp_path / "state").glob("*.journal")))
         standalone.start()
         assert f'cause="{why}"' in standalone.worker.wait_line(" state_lost ")
+        results.close()
+
+
+def test_journal_of_a_graceful_stop_is_intact_after_a_reboot(tmp_path):
+    with Standalone(tmp_path) as standalone:
+        results, source = Results(standalone.broker.port), Source(standalone.broker.port, ["in/0"]).publish(13)
+        assert results.wait_distinct(2)
+        standalone.stop_worker(is_killed=False)
+        journal = next((tmp_path / "state").glob("*.journal"))
+        assert b'"SensorReading"' not in journal.read_bytes()  # A snapshot has replaced the inputs.
+        cut_power(journal)
+        standalone.start()
+        expected = finish(source, results)
+        assert differences(results.results, expected) == []
+        assert [line for line in standalone.worker.lines if " state_lost " in line] == []
+
+
+def test_journal_size_follows_the_state_size(tmp_path):
+    with Standalone(tmp_path) as standalone:
+        results, source = Results(standalone.broker.port), Source(standalone.broker.port, ["in/0"])
+        for seq in range(200):
+            event = {"event_type": "SensorReading", "seq": seq, "pad": "x" * 100000}
+            source.client.publish("in/0", json.dumps(event), qos=1)
+            source.sent += 1
+        assert results.wait_distinct(40)
+        journal = next((tmp_path / "state").glob("*.journal"))
+        wait_until(lambda: journal.stat().st_size < 256 << 10, 30, "the journal to be compacted")
+        standalone.wait_settled()
+        standalone.stop_worker()
+        standalone.start()
+        expected = finish(source.publish(5), results)
+        assert differences(results.results, expected) == []
+
+
+@pytest.mark.parametrize("can_mark", [True, False])
+def test_failed_background_sync_marks_the_journal_or_stops_the_worker(tmp_path, can_mark):
+    with Standalone(tmp_path, failing_sync(tmp_path)) as standalone:
+        results, source = Results(standalone.broker.port), Source(standalone.broker.port, ["in/0"])
+        for call in ["fdatasync"] if can_mark else ["fsync", "fdatasync"]:
+            (tmp_path / call).touch()
+        source.publish(3)
+        assert "Input/output error" in standalone.worker.wait_line(" journal_failed ")
+        if can_mark:
+            source.publish(2)
+            assert results.wait_distinct(1)
+            standalone.stop_worker()
+            standalone.start()
+            assert "the journal could not be written" in standalone.worker.wait_line(" state_lost ")
+        else:
+            standalone.worker.wait_line("cannot mark the journal")
+            assert standalone.worker.wait() == 1
+        source.close()
         results.close()
 
 

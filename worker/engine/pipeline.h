@@ -207,7 +207,8 @@ void pipeline_flush(struct pipeline *pipeline);
  * of them currently holds state. */
 bool pipeline_is_stateful(const struct pipeline *pipeline);
 bool pipeline_has_state(const struct pipeline *pipeline);
-/* Appends a snapshot of the operator state and the clock, followed by a checksum. Identical histories produce identical bytes. */
+/* Appends a snapshot of the operator state and the clock, followed by a checksum. Identical histories produce identical
+ * bytes. */
 void pipeline_write_state(const struct pipeline *pipeline, struct bytes_buffer *out);
 /* Restores a snapshot into a new pipeline. A stream's state is discarded if its definition or the partitioning across
  * replicas has changed. The reason and the affected streams are appended to `reset_reason`. On ERR_CORRUPT, the

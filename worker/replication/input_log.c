@@ -1,12 +1,13 @@
 /* Encodes and decodes replication and journal records. */
 #include "worker/replication/input_log.h"
 
+#include "common/base/clock.h"
 #include "common/base/limits.h"
 
 #define FLAGS_DELIVERY 3u
 #define FLAG_RETAIN 4u
 
-struct head {
+struct head { /* Followed by the topic, the payload and a checksum of all three. */
     uint64_t number, offset;
     uint32_t topic_bytes, payload_bytes;
     uint16_t partition, channel, subscription;
@@ -24,20 +25,28 @@ void input_record_write(struct bytes_buffer *out, const struct input_record *rec
                         .channel = record->channel,
                         .subscription = record->subscription,
                         .kind = (uint8_t)record->kind};
+    size_t begin = out->length;
     bytes_buffer_append(out, &head, sizeof head);
     if (record->topic.length > 0) bytes_buffer_append(out, record->topic.data, record->topic.length);
     if (record->payload.length > 0) bytes_buffer_append(out, record->payload.data, record->payload.length);
+    bytes_buffer_append_crc(out, begin);
 }
 enum input_found input_record_read(struct bytes *in, struct input_record *out)
 {
-    struct bytes rest = *in, topic, payload;
+    struct bytes rest = *in, topic, payload, crc;
     struct head head;
     if (!bytes_take(&rest, &head, sizeof head)) return INPUT_INCOMPLETE;
     uint32_t limit = head.kind == INPUT_STATE ? LIMIT_STATE_SERIALIZED_BYTES_MAX : LIMIT_BODY_BATCH_BYTES_MAX;
     if (head.kind > INPUT_FENCE || head.topic_bytes > UINT16_MAX || head.payload_bytes > limit) return INPUT_CORRUPT;
     if ((head.flags & ~FLAG_RETAIN) > DELIVERY_EXACTLY_ONCE) return INPUT_CORRUPT;
-    if (!bytes_cut(&rest, head.topic_bytes, &topic) || !bytes_cut(&rest, head.payload_bytes, &payload))
+    if (!bytes_cut(&rest, head.topic_bytes, &topic) || !bytes_cut(&rest, head.payload_bytes, &payload) ||
+        !bytes_cut(&rest, BYTES_CRC_BYTES, &crc))
         return INPUT_INCOMPLETE;
+    if (head.kind == INPUT_STATE && rest.length < head.offset)
+        return head.offset > limit ? INPUT_CORRUPT : INPUT_INCOMPLETE;
+    struct bytes whole = bytes_of(in->data, in->length - rest.length);
+    if (!bytes_strip_crc(&whole) || (input_kind_has_time(head.kind) && head.number > CLOCK_MS_MAX))
+        return INPUT_CORRUPT;
     *out = (struct input_record){.kind = (enum input_kind)head.kind,
                                  .channel = head.channel,
                                  .position = {head.offset, head.partition},

@@ -16,7 +16,9 @@
 _Static_assert(__BYTE_ORDER__ == __ORDER_LITTLE_ENDIAN__, "records, snapshots and journals are little-endian");
 
 enum input_kind {
-    INPUT_STATE, /* `payload` is a snapshot that replaces the state. Every log starts with this record. */
+    /* `payload` is a snapshot that replaces the state. Every log starts with this record. `position.offset` is the size
+     * of the INPUT_PENDING records after it. The snapshot is incomplete until they have arrived too. */
+    INPUT_STATE,
     /* An output that was undelivered at the snapshot. `number` is its output number. */
     INPUT_PENDING,
     INPUT_MESSAGE,
@@ -30,6 +32,10 @@ enum input_kind {
     INPUT_VERSION, /* `topic` is the new struct state_version. INPUT_STATE carries the version in the same way. */
     INPUT_FENCE, /* `number` is the new value of replication.fence_unchecked. */
 };
+static inline bool input_kind_has_time(enum input_kind kind) /* True for the records that run the engine. */
+{
+    return kind == INPUT_MESSAGE || kind == INPUT_CLOCK || kind == INPUT_EVENT;
+}
 #define INPUT_DIVERGED UINT64_MAX /* A standby sends this instead of a count if its output hash differs. */
 struct input_record { /* A decoded record borrows from the input buffer. */
     enum input_kind kind;
@@ -64,7 +70,7 @@ static inline struct text state_version_encode(const struct state_version *versi
 }
 static inline void state_version_apply(struct state_version *version, const struct input_record *record)
 {
-    version->index += record->kind == INPUT_MESSAGE || record->kind == INPUT_CLOCK || record->kind == INPUT_EVENT;
+    version->index += input_kind_has_time(record->kind);
     if ((record->kind == INPUT_STATE || record->kind == INPUT_VERSION) && record->topic.length == sizeof *version)
         memmove(version, record->topic.data, sizeof *version);
 }

@@ -307,6 +307,12 @@ void journal_close(struct replication *replication)
     seal(replication, file);
     journal_file_free(file);
 }
+void journal_close_diverged(struct replication *replication)
+{
+    const struct journal *j = replication->journal;
+    if (j != NULL && j->file != NULL) j->file->status.verdict = JOURNAL_DIVERGED;
+    journal_close(replication);
+}
 struct finish_job {
     uv_work_t work;
     const struct replication *replication;

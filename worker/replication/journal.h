@@ -27,6 +27,8 @@ void journal_append(struct replication *replication, const struct input_record *
 void journal_flush(struct replication *replication); /* Writes all buffered records as one block. */
 /* Seals the file, so that it stays intact after a reboot. Does nothing if no journal is open. */
 void journal_close(struct replication *replication);
+/* Closes a standby's journal and marks it as not intact. Does nothing if no journal is open. */
+void journal_close_diverged(struct replication *replication);
 /* Closes the journal and replaces it with a sealed snapshot on the thread pool. The state must not change until `done`
  * is called, which happens immediately if no journal is open. */
 void journal_finish(struct replication *replication, void (*done)(void *arg), void *arg);

@@ -39,6 +39,7 @@ const char *journal_verdict_text(enum journal_verdict verdict)
     case JOURNAL_INTACT: return "";
     case JOURNAL_UNSYNCED: return "the machine restarted; up to 1 s of inputs may be missing";
     case JOURNAL_ABANDONED: return "the journal could not be written; the inputs after the failure are missing";
+    case JOURNAL_DIVERGED: return "the standby had diverged from the primary";
     case JOURNAL_DAMAGED: return "the journal is damaged; the inputs after the damaged block are missing";
     case JOURNAL_UNREADABLE: break;
     case JOURNAL_OTHER_FORMAT: return "the journal was written by an incompatible version of perun";
@@ -201,7 +202,8 @@ static int reader_open(struct reader *reader, const char *state_dir, const char 
     if (!is_journal || preamble.format != FORMAT || fread(&block, sizeof block, 1, reader->file) != 1 ||
         !read_block(reader, &out->program))
         return ferror(reader->file) ? ERR_IO : ERR_CORRUPT;
-    if (block.head.crc != head_of(bytes_of(&block.status, sizeof block.status)).crc) {
+    struct block_head expected = head_of(bytes_of(&block.status, sizeof block.status));
+    if (block.head.length != expected.length || block.head.crc != expected.crc) {
         /* The records may still be usable. With the lowest version, any other copy is preferred. */
         out->status = (struct journal_status){.held_epoch = 1, .version.epoch = 1, .verdict = JOURNAL_DAMAGED};
         return 0;

@@ -14,6 +14,7 @@ enum journal_verdict {
     JOURNAL_INTACT,
     JOURNAL_UNSYNCED, /* The machine restarted, and the journal was neither sealed nor in sync mode. */
     JOURNAL_ABANDONED, /* The pipeline continued after a failed write or sync. */
+    JOURNAL_DIVERGED, /* The standby that wrote it no longer had the primary's state. */
     JOURNAL_DAMAGED, /* A block is missing or invalid. */
     JOURNAL_UNREADABLE, /* Not even the snapshot is usable. */
     JOURNAL_OTHER_FORMAT,

@@ -9,7 +9,8 @@
 struct standby_state {
     struct bytes_buffer in; /* An incomplete record. */
     uint64_t applied;
-    bool has_journal, has_diverged;
+    bool has_journal;
+    const char *unusable_reason; /* NULL while the state matches a prefix of the log. */
 };
 
 void standby_start(struct replication *replication)
@@ -32,7 +33,7 @@ const char *standby_unusable_reason(const struct replication *replication)
 {
     const struct standby_state *standby = replication->standby;
     if (standby == NULL || standby->applied == 0) return "the standby had not received a snapshot yet";
-    return standby->has_diverged ? "the standby had diverged from the primary" : NULL;
+    return standby->unusable_reason;
 }
 /* Compares the output hashes. Journal replay skips the check, because a journal can start at any hash and a later perun
  * version may format outputs differently. */
@@ -40,7 +41,7 @@ static int apply_hash(const struct replication *replication, const struct input_
                       struct text_builder *why)
 {
     if (!replication->standby->has_journal || record->number == replication->outputs_hash) return 0;
-    replication->standby->has_diverged = true;
+    replication->standby->unusable_reason = "the standby had diverged from the primary";
     text_append_format(why, "the standby's outputs differ from the primary's before record %" PRIu64,
                        replication->standby->applied + 1);
     return ERR_STALE;
@@ -51,29 +52,45 @@ static int apply_record(struct replication *replication, const struct input_reco
     if (record->kind == INPUT_HASH) return apply_hash(replication, record, why);
     return replication->events->apply(replication->self, record, why);
 }
-int standby_apply(struct replication *replication, struct bytes bytes, uint64_t *applied, struct text_builder *why)
+/* Applies the complete records at the front of *in, and advances *in past those that were applied. */
+static int apply_records(struct replication *replication, struct bytes *in, struct text_builder *why)
 {
     struct standby_state *standby = replication->standby;
+    const uint8_t *snapshot_end = in->data;
     struct input_record record;
     enum input_found found;
     int rc = 0;
+    for (struct bytes rest = *in; (found = input_record_read(&rest, &record)) == INPUT_FOUND; *in = rest) {
+        if (record.kind == INPUT_STATE) snapshot_end = rest.data + record.position.offset;
+        rc = apply_record(replication, &record, why);
+        if (rc != 0) break;
+        state_version_apply(&replication->copy.version, &record);
+        standby->applied += record.kind != INPUT_PENDING;
+    }
+    bool is_within_snapshot = in->length > 0 && in->data < snapshot_end;
+    if (is_within_snapshot) standby->unusable_reason = "the standby had received an invalid snapshot";
+    return rc == 0 && (found == INPUT_CORRUPT || is_within_snapshot) ? ERR_PROTOCOL : rc;
+}
+int standby_apply(struct replication *replication, struct bytes bytes, uint64_t *applied, struct text_builder *why)
+{
+    struct standby_state *standby = replication->standby;
     bool has_partial = standby->in.length > 0;
     if (has_partial) bytes_buffer_append(&standby->in, bytes.data, bytes.length);
     struct bytes all = has_partial ? bytes_buffer_view(&standby->in) : bytes, rest = all;
-    while (rc == 0 && (found = input_record_read(&rest, &record)) == INPUT_FOUND) {
-        rc = apply_record(replication, &record, why);
-        if (rc == 0) state_version_apply(&replication->copy.version, &record);
-        standby->applied += record.kind != INPUT_PENDING;
-    }
+    int rc = apply_records(replication, &rest, why);
     replication_notify(replication, STANDBY_BATCH_END);
-    if (standby->has_journal && rc == 0 && rest.length < all.length)
+    /* The records before a refused one are journaled too, because a takeover would continue from them. */
+    if (standby->unusable_reason != NULL)
+        journal_close_diverged(replication);
+    else if (rest.length < all.length)
         journal_append_replicated(replication, bytes_of(all.data, all.length - rest.length));
-    if (has_partial)
+    if (rc != 0)
+        bytes_buffer_free(&standby->in);
+    else if (has_partial)
         bytes_buffer_consume(&standby->in, all.length - rest.length);
     else
         bytes_buffer_append(&standby->in, rest.data, rest.length);
     *applied = standby->applied;
-    if (rc == 0 && found == INPUT_CORRUPT) rc = ERR_PROTOCOL;
     if (rc != 0 && why->length == 0) text_append_cstr(why, "invalid replication record");
     return rc;
 }

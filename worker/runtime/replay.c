@@ -66,12 +66,13 @@ static int apply_record(void *self, const struct input_record *record, struct te
 }
 
 /* ---- Writing snapshots ---- */
-static void write_state(const struct instance *instance, void (*take)(void *arg, const struct input_record *record),
-                        void *arg)
+static void write_state(const struct instance *instance, size_t pending_bytes,
+                        void (*take)(void *arg, const struct input_record *record), void *arg)
 {
     OWNED(bytes_buffer) state = {0};
     instance_write_state(instance, &state);
     take(arg, &(struct input_record){.kind = INPUT_STATE,
+                                     .position.offset = pending_bytes,
                                      .number = program_id(instance),
                                      .topic = state_version_encode(&instance->replication->copy.version),
                                      .payload = bytes_buffer_view(&state)});
@@ -83,8 +84,9 @@ static void replicate(void *arg, const struct input_record *record)
 int instance_restore_checkpoint(struct instance *instance, struct bytes state)
 {
     int rc = pipeline_replace_state(instance->pipeline, state);
+    if (rc != 0) return rc;
     instance->replication->copy.version.index++;
-    write_state(instance, replicate, instance->replication);
+    write_state(instance, 0, replicate, instance->replication);
     instance_batch_end(instance); /* Reschedule the timer for the restored state. */
     return rc;
 }
@@ -110,14 +112,16 @@ static void append_pending(void *arg, const struct connection_publication *publi
 static void write_snapshot(void *self, struct bytes_buffer *out)
 {
     const struct instance *instance = self;
-    write_state(instance, append, out);
+    OWNED(bytes_buffer) outputs = {0};
     for (uint32_t i = 0; i < instance->channels_count; i++) {
         const struct connection *connection = instance->channels[i].data->connection;
-        struct pending pending = {out, (uint16_t)i};
+        struct pending pending = {&outputs, (uint16_t)i};
         channel_each_buffered(&instance->channels[i], append_pending, &pending);
         if (connection != NULL && connection->outbox != NULL) outbox_each(connection->outbox, append_pending, &pending);
         deferred_each_output(&instance->channels[i], append_pending, &pending);
     }
+    write_state(instance, outputs.length, append, out);
+    bytes_buffer_append(out, outputs.data, outputs.length);
 }
 
 static size_t state_bytes(void *self)

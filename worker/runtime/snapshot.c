@@ -1,5 +1,6 @@
 /* Serializes the state of an instance as a sequence of sections. Each section has a kind, a version and a length, and
- * the section of the engine is the last. A snapshot with an unknown kind or version is refused. */
+ * the section of the engine is the last. A checksum follows it. A snapshot with an unknown kind or version is refused.
+ */
 #include "worker/runtime/runtime.h"
 
 enum section_kind {
@@ -66,6 +67,7 @@ static void write_channel(struct bytes_buffer *out, const struct channel *channe
 
 void instance_write_state(const struct instance *instance, struct bytes_buffer *out)
 {
+    size_t begin = out->length;
     write_section(out, SECTION_PENDING_OUTPUTS, bytes_buffer_view(&instance->data->pending_outputs));
     for (uint32_t i = 0; i < instance->channels_count; i++) write_channel(out, &instance->channels[i]);
     write_number(out, SECTION_FENCE, instance->replication->fence_unchecked);
@@ -75,6 +77,7 @@ void instance_write_state(const struct instance *instance, struct bytes_buffer *
     size_t body_at = begin_section(out, SECTION_ENGINE);
     pipeline_write_state(instance->pipeline, out);
     end_section(out, body_at);
+    bytes_buffer_append_crc(out, begin);
 }
 
 /* ---- Reading ---- */
@@ -132,6 +135,7 @@ static bool read_sections(struct instance *instance, struct bytes *in, uint64_t 
     struct section_head head;
     struct bytes body;
     *last_input = 0;
+    if (!bytes_strip_crc(in)) return false;
     while (bytes_take(in, &head, sizeof head) && head.kind < SECTION_KINDS && head.version == versions[head.kind]) {
         if (head.kind == SECTION_ENGINE) return head.length == in->length;
         if (!bytes_cut(in, head.length, &body)) return false;

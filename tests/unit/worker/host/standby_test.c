@@ -122,6 +122,29 @@ TEST(standby_rejects_invalid_records_and_foreign_snapshots)
     instance_free(standby);
 }
 
+TEST(snapshot_counts_only_if_it_is_undamaged_and_has_all_undelivered_outputs)
+{
+    struct instance *primary = create_instance(PROGRAM), *standby = create_instance(PROGRAM);
+    OWNED(bytes_buffer) snapshot = {0};
+    OWNED(text_builder) why = {0};
+    uint64_t applied;
+    send_snapshot(primary, standby);
+    for (uint16_t i = 1; i <= 3; i++) CHECK_INT(replicate(primary, message(i, "{\"n\":1}"), &applied), 0);
+    replication_write_snapshot(primary->replication, &snapshot);
+    for (size_t at = 0; at < snapshot.length; at++) {
+        snapshot.data[at] ^= 1;
+        standby_start(standby->replication);
+        CHECK(standby_apply(standby->replication, bytes_buffer_view(&snapshot), &applied, &why) != 0 || applied == 0);
+        CHECK(standby_unusable_reason(standby->replication) != NULL);
+        snapshot.data[at] ^= 1;
+    }
+    send_snapshot(standby, primary);
+    CHECK(channel_buffered_outputs(&standby->channels[0]).length > 0);
+    CHECK_INT(standby->replication->copy.version.index, 3);
+    instance_free(primary);
+    instance_free(standby);
+}
+
 TEST(truncated_and_oversized_records_are_detected)
 {
     OWNED(bytes_buffer) bytes = {0};

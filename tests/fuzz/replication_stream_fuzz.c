@@ -1,0 +1,121 @@
+/* Fuzzes a standby with a corrupted replication stream, which is also what a journal contains. The standby must either
+ * refuse the stream or keep a state from which it can write a snapshot.
+ *
+ * The target builds a valid log with every kind of record. The first input byte selects the size of the pieces in which
+ * the log arrives. Each further group of four bytes overwrites one byte of a record. Checksums are then recomputed,
+ * because they would hide the validation behind them. */
+#include "common/base/log.h"
+#include "worker/replication/standby.h"
+#include "worker/runtime/runtime.h"
+
+#define START_MS UINT64_C(1772359203123)
+#define PROGRAM \
+    "stream In = A.from(mq, topic: \"in/#\")\n" \
+    "stream Sum = In.partition_by(k).aggregate(k, s: sum(v)).to(mq, topic: \"sum\", qos: 2)\n" \
+    "stream Last = In.partition_by(k).debounce(1s).to(hook)\n" \
+    "stream Beat = timer(5s).to(mq, topic: \"beat\")\n"
+
+int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
+
+static struct instance *create_standby(void)
+{
+    static const struct named_text host = {"host", "127.0.0.1"}, url = {"url", "http://127.0.0.1/"};
+    static const struct connector_def connectors[] = {{"mq", "mqtt", &host, 1}, {"hook", "http", &url, 1}};
+    struct run_assignment assignment = {.pipeline_id = "p1",
+                                        .group = "g",
+                                        .name = "p",
+                                        .epoch = 1,
+                                        .replicas = 2,
+                                        .partition_key = "k",
+                                        .source = PROGRAM,
+                                        .connectors = connectors,
+                                        .connectors_count = 2};
+    struct instance_spec spec = {.spec = &assignment, .worker_id = "w", .workdir = "."};
+    struct instance *instance = NULL;
+    OWNED(text_builder) why = {0};
+    INVARIANT(instance_create(&instance, &spec, &why) == 0);
+    standby_start(instance->replication);
+    return instance;
+}
+
+static void append_inputs(struct bytes_buffer *log, uint64_t now_ms)
+{
+    static const char event[] = "{\"k\":1,\"v\":2.5}";
+    struct bytes payload = bytes_of(event, sizeof event - 1);
+    struct state_version version = {1, 2};
+    const struct input_record records[] = {
+        {.kind = INPUT_VERSION, .topic = state_version_encode(&version)},
+        {.kind = INPUT_EVENT, .number = now_ms, .topic = TEXT("A"), .payload = payload},
+        {.kind = INPUT_CLOCK, .number = now_ms + 6000},
+        {.kind = INPUT_MESSAGE,
+         .number = now_ms + 6000,
+         .position.offset = 1,
+         .topic = TEXT("in/a"),
+         .payload = payload},
+        {.kind = INPUT_SETTLED, .number = 1},
+        {.kind = INPUT_ACKS_CONFIRMED, .number = 1},
+        {.kind = INPUT_HASH},
+        {.kind = INPUT_PING},
+        {.kind = INPUT_FENCE, .number = 2},
+    };
+    for (size_t i = 0; i < ARRAY_COUNT(records); i++) input_record_write(log, &records[i]);
+}
+
+static int apply(const struct instance *standby, struct bytes log, size_t piece_bytes)
+{
+    OWNED(text_builder) why = {0};
+    struct bytes piece;
+    uint64_t applied;
+    int rc = 0;
+    while (rc == 0 && log.length > 0 && bytes_cut(&log, piece_bytes < log.length ? piece_bytes : log.length, &piece))
+        rc = standby_apply(standby->replication, piece, &applied, &why);
+    INVARIANT((rc == 0) == (why.length == 0));
+    return rc;
+}
+
+/* Returns a log whose snapshot has state and undelivered outputs. It is built once. */
+static struct bytes valid_log(void)
+{
+    static struct bytes_buffer log;
+    if (log.length > 0) return bytes_buffer_view(&log);
+    log_configure(&(struct log_options){.level = LOG_ERROR, .node = "w", .fd = 2});
+    struct instance *instance = create_standby();
+    for (uint64_t round = 0; round < 2; round++) {
+        log.length = 0;
+        replication_write_snapshot(instance->replication, &log);
+        append_inputs(&log, START_MS + 6000 * round);
+        INVARIANT(apply(instance, bytes_buffer_view(&log), SIZE_MAX) == 0);
+    }
+    instance_free(instance);
+    return bytes_buffer_view(&log);
+}
+
+/* Each edit consists of a record number, a 16-bit offset and a value. */
+static void append_corrupted(struct bytes_buffer *out, struct bytes content, uint8_t number, struct bytes edits)
+{
+    uint8_t edit[4];
+    size_t begin = out->length;
+    bytes_buffer_append(out, content.data, content.length);
+    while (bytes_take(&edits, edit, sizeof edit))
+        if (edit[0] % 16 == number) out->data[begin + (size_t)(edit[1] | edit[2] << 8) % content.length] = edit[3];
+}
+
+int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
+{
+    OWNED(bytes_buffer) log = {0};
+    struct bytes rest = valid_log(), edits = bytes_of(data, size);
+    struct input_record record;
+    uint8_t piece_bytes = 0, number = 0;
+    (void)bytes_take(&edits, &piece_bytes, 1);
+    for (const uint8_t *at = rest.data; input_record_read(&rest, &record) == INPUT_FOUND; at = rest.data) {
+        size_t begin = log.length, checksums = record.kind == INPUT_STATE ? 2 : 1;
+        append_corrupted(&log, bytes_of(at, (size_t)(rest.data - at) - checksums * BYTES_CRC_BYTES), number++, edits);
+        if (record.kind == INPUT_STATE) bytes_buffer_append_crc(&log, begin + (size_t)(record.payload.data - at));
+        bytes_buffer_append_crc(&log, begin);
+    }
+    struct instance *standby = create_standby();
+    INVARIANT(apply(standby, bytes_buffer_view(&log), 1 + 8 * (size_t)piece_bytes) == 0 || edits.length >= 4);
+    if (standby_unusable_reason(standby->replication) == NULL) replication_write_snapshot(standby->replication, &log);
+    instance_free(standby);
+    return 0;
+}
