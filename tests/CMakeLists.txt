@@ -59,12 +59,20 @@ add_executable(net_echo_server api/echo_server.c)
 target_link_libraries(net_echo_server PRIVATE common_net)
 
 file(GLOB sim_sources CONFIGURE_DEPENDS sim/*.c)
-add_executable(sim ${sim_sources} unit/raft/fake_disk.c)
-target_link_libraries(sim PRIVATE unit_main coordinator_root worker_root)
+file(GLOB sim_tests CONFIGURE_DEPENDS sim/*_test.c)
+list(REMOVE_ITEM sim_sources ${sim_tests})
+add_library(simulator OBJECT ${sim_sources} unit/raft/fake_disk.c)
+target_link_libraries(simulator PUBLIC coordinator_root worker_root)
 # The simulator replaces these functions to provide virtual time, threads, disks and network.
 foreach(function
     clock_event_ms clock_monotonic_ms clock_monotonic_ns clock_wall_ms data_thread_join data_thread_start disk_close
     disk_open http_tunnel_close http_tunnel_open mailbox_close mailbox_open mailbox_post replog_open)
-  target_link_options(sim PRIVATE -Wl,--wrap=${function})
+  target_link_options(simulator INTERFACE -Wl,--wrap=${function})
 endforeach()
+add_executable(sim ${sim_tests})
+target_link_libraries(sim PRIVATE unit_main simulator)
 add_test(NAME sim COMMAND sim)
+
+add_executable(sim_server operations/sim_server.c operations/sim_worker.c)
+target_link_libraries(sim_server PRIVATE simulator)
+target_link_options(sim_server PRIVATE -Wl,--wrap=log_event,--wrap=rng_seed_from_system)

@@ -370,9 +370,10 @@ static int open_components(struct node *node)
 }
 
 /* ---- main ---- */
-static int run(struct node *node)
+int worker_node_open(struct node *node)
 {
-    int rc = lock_state_dir(node);
+    int rc = read_options(node);
+    if (rc == 0) rc = lock_state_dir(node);
     if (rc == 0) rc = persist_worker_id(node);
     if (rc != 0) return rc;
     log_event(EVENT_STARTED, "version=%s commit=%s role=worker", version_text(), version_commit());
@@ -380,18 +381,15 @@ static int run(struct node *node)
     rc = open_loop(node);
     if (rc != 0) return rc;
     rc = open_host(node);
-    if (rc == 0) {
-        rc = open_components(node);
-        if (rc != 0) node_close(node, rc);
-        net_loop_run(node->loop);
-        rc = node->exit_code;
-    }
-    net_loop_close(node->loop);
-    return rc;
+    if (rc != 0) return rc;
+    rc = open_components(node);
+    if (rc != 0) node_close(node, rc);
+    return 0;
 }
 
-static void node_free(struct node *node)
+void worker_node_free(struct node *node)
 {
+    if (node->loop != NULL) net_loop_close(node->loop);
     standalone_free(node);
     for (uint32_t i = 0; i < node->labels_count; i++) {
         free((void *)(uintptr_t)node->labels[i].name);
@@ -403,15 +401,24 @@ static void node_free(struct node *node)
     free(node);
 }
 
-int worker_main(const struct worker_options *options)
+struct node *worker_node_new(const struct worker_options *options)
 {
     struct node *node = mem_zalloc(sizeof *node);
     node->options = options;
     node->state_dir_fd = -1;
     rng_init(&node->rng, rng_seed_from_system());
     list_init(&node->fetches);
-    int exit_code = read_options(node);
-    if (exit_code == 0) exit_code = run(node);
-    node_free(node);
+    return node;
+}
+
+int worker_main(const struct worker_options *options)
+{
+    struct node *node = worker_node_new(options);
+    int exit_code = worker_node_open(node);
+    if (exit_code == 0) {
+        net_loop_run(node->loop);
+        exit_code = node->exit_code;
+    }
+    worker_node_free(node);
     return exit_code;
 }

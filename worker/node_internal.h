@@ -47,6 +47,10 @@ struct node {
 
 /* node.c */
 void node_close(struct node *node, int exit_code);
+struct node *worker_node_new(const struct worker_options *options);
+/* Starts the worker. Returns 0 if the caller must run the event loop, and otherwise the exit status. */
+MUST_CHECK int worker_node_open(struct node *node);
+void worker_node_free(struct node *node);
 /* node_work.c */
 struct agent_work node_work(struct node *node);
 void node_on_state(void *self, const struct run_report *report, bool needs_confirm);

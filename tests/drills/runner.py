@@ -1,5 +1,7 @@
 """Runners give scenarios the same interface to a cluster of local processes (`local`) or containers (`compose`)."""
 import os
+import subprocess
+import sys
 
 from tests.drills.wall import Wall
 from tests.harness.broker import kind
@@ -11,6 +13,25 @@ NO_NAMESPACES = "needs network namespaces (unshare --net), which are not permitt
 # mosquitto serves no client while it saves its database, which takes seconds on a busy disk. That is a fault that the
 # drill did not inject, and it duplicates outputs during a planned move. mosquitto still saves when it shuts down.
 NO_AUTOSAVE = "autosave_interval 0\n"
+UNSHARE = ["unshare", "--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc", "--propagation", "private"]
+
+
+def enter_namespaces():
+    """Re-execute the script in private network, mount and PID namespaces, if permitted. Firewall rules and processes
+    then disappear when the run ends."""
+    if INSIDE in os.environ:
+        return
+    prefix = UNSHARE + ([] if os.geteuid() == 0 else ["--map-root-user"])
+    inner = ["sh", "-c", 'ip link set lo up && nft list ruleset >/dev/null && exec "$@"', "sh"]
+    is_possible = (
+        subprocess.run(
+            [*prefix, *inner, "true"], stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL, check=False
+        ).returncode
+        == 0
+    )
+    os.environ[INSIDE] = "yes" if is_possible else ""
+    if is_possible:
+        os.execvp(prefix[0], [*prefix, *inner, sys.executable, os.path.abspath(sys.argv[0]), *sys.argv[1:]])
 
 
 class Local:

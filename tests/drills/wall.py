@@ -34,6 +34,16 @@ class Wall:
         """Drop all packets to this node's port."""
         return self._add([f"tcp dport {node.port} counter name dropped drop"])
 
+    def isolate_only(self, nodes):
+        """Drop all packets from and to these nodes. Atomically replaces all earlier partitions."""
+        matches = [f"meta skgid {self.groups[node]}" for node in nodes]
+        for node in nodes:
+            ports = {node.port, getattr(node, "raft_port", node.port)}
+            matches += [f"tcp {side} {port}" for port in ports for side in ("sport", "dport")]
+            matches += [f"tcp sport {peer} tcp dport {local}" for local, peer in self.connections_of(node)]
+        rules = "".join(f"add rule {link.TABLE} out {match} counter name dropped drop\n" for match in matches)
+        link.apply(f"flush chain {link.TABLE} out\n{rules}")
+
     def _between(self, node, ports):
         there = f"{{ {', '.join(map(str, ports))} }}"
         to = f"meta skgid {self.groups[node]} tcp dport {there}"

@@ -15,7 +15,7 @@
 #include "coordinator/control/snapshot.h"
 #include "tests/sim/sim.h"
 
-#define CLUSTER_PIPELINES_MAX 64u
+#define CLUSTER_PIPELINES_MAX 1024u
 
 struct cluster_pipeline { /* The actual status of a pipeline, which may differ from the coordinators' view. */
     char pipeline_id[40];

@@ -7,6 +7,7 @@
 #include "common/base/mem.h"
 #include "coordinator/node_internal.h"
 #include "tests/sim/cluster.h"
+#include "tests/sim/sim_wire.h"
 
 #define HASH_EVERY 16u /* Hashing the full state is expensive, so it is done only at every 16th log index. */
 
@@ -107,7 +108,10 @@ static void *app_create(struct sim *sim, uint32_t id, void *arg)
 static void app_destroy(void *self)
 {
     struct app *app = self;
-    node_abandon(&app->node);
+    if (app->node.is_stopping)
+        wire_run_until_stopped(wire_loop_of(net_loop_uv(app->node.loop)));
+    else
+        node_abandon(&app->node);
     node_free(&app->node);
     options_free(coordinator_option_table, coordinator_option_count, &app->options);
     free(app);

@@ -11,7 +11,6 @@
 #include "tests/sim/sim_counter.h"
 #include "tests/sim/sim_internal.h"
 #include "tests/sim/sim_wire.h"
-#include "tests/unit/test.h"
 
 static struct sim_actor *find(const struct sim *sim, const char *name)
 {
@@ -26,7 +25,7 @@ static struct sim_actor *find(const struct sim *sim, const char *name)
 static void set_log(bool is_on)
 {
     log_configure(&(struct log_options){
-        .fd = is_on ? 2 : -1, .node = "sim", .level = test_setting("SIM_LOG", 0) != 0 ? LOG_DEBUG : LOG_ERROR});
+        .fd = is_on ? 2 : -1, .node = "sim", .level = getenv("SIM_LOG") != NULL ? LOG_DEBUG : LOG_ERROR});
 }
 
 /* ---- Actor lifecycle ---- */

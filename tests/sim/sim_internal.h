@@ -28,6 +28,7 @@ struct sim_actor {
     int64_t clock_offset_ms; /* Offset of the actor's wall clock. */
     uint32_t incarnation; /* Incremented on every start and stop. Events of an earlier incarnation are ignored. */
     void *self; /* The object returned by the create callback. */
+    struct virtual_loop *loop; /* The event loop that the actor opened last. */
     struct sim_node *node; /* NULL for workers. */
     bool is_blocked[SIM_ACTORS_MAX]; /* Element i is true if traffic from this actor to actor i is blocked. */
 };

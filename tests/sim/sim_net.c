@@ -393,7 +393,8 @@ uint64_t net_loop_now_ms(const struct net_loop *loop)
 }
 void net_loop_on_signal(struct net_loop *loop, void (*fn)(void *arg, int signal_number), void *arg)
 {
-    (void)loop, (void)fn, (void)arg;
+    virtual_of(loop)->on_signal = fn;
+    virtual_of(loop)->signal_arg = arg;
 }
 void net_loop_stop(struct net_loop *loop)
 {

@@ -123,6 +123,19 @@ int uv_queue_work(uv_loop_t *loop, uv_work_t *work, uv_work_cb run, uv_after_wor
     return 0;
 }
 
+static void on_synced(void *arg)
+{
+    uv_fs_t *request = arg;
+    request->cb(request);
+}
+
+int uv_fs_fdatasync(uv_loop_t *loop, uv_fs_t *request, uv_file file, uv_fs_cb done)
+{
+    *request = (uv_fs_t){.data = request->data, .loop = loop, .file = file, .cb = done};
+    (void)wire_call(wire_loop_of(loop), wire_sim()->options.disk_ms_max, false, on_synced, request);
+    return 0;
+}
+
 static void on_job(void *arg)
 {
     const struct backend_job *job = arg;

@@ -21,6 +21,7 @@ static struct {
     struct sim *sim;
     struct sim_actor *entered; /* Owner of the next loop to be opened. */
     struct virtual_loop *current; /* Loop whose code has run since the last wire_leave(). */
+    const struct sim_actor *running;
     struct wire_stream **streams;
     uint32_t streams_count;
     struct list ports;
@@ -67,7 +68,17 @@ void sim_enter(struct sim *sim, const char *actor)
 {
     INVARIANT(wire.sim == sim);
     wire_leave();
-    wire.entered = wire_actor(actor);
+    wire.running = wire.entered = wire_actor(actor);
+}
+
+const struct sim_actor *wire_running_actor(void)
+{
+    return wire.running;
+}
+
+struct virtual_loop *wire_newest_loop(void)
+{
+    return container_of(wire.loops.previous, struct virtual_loop, node);
 }
 
 struct virtual_loop *wire_loop_new(void)
@@ -75,6 +86,7 @@ struct virtual_loop *wire_loop_new(void)
     struct virtual_loop *loop = mem_zalloc(sizeof *loop);
     loop->actor = wire.entered;
     loop->loop.uv.time = wire.sim->now_ms;
+    loop->actor->loop = loop;
     list_init(&loop->calls);
     list_init(&loop->prepares);
     list_append(&wire.loops, &loop->node);
@@ -91,6 +103,7 @@ void wire_enter(struct virtual_loop *loop)
 {
     if (wire.current != loop) wire_leave();
     wire.current = loop;
+    wire.running = loop->actor;
     loop->loop.uv.time = wire.sim->now_ms;
 }
 
@@ -162,6 +175,16 @@ void wire_fire_first_timer(struct virtual_loop *loop)
 {
     INVARIANT(!list_is_empty(&loop->calls));
     make_call(container_of(loop->calls.next, struct wire_call, node));
+}
+
+void wire_run_until_stopped(struct virtual_loop *loop)
+{
+    uint64_t now_ms = wire.sim->now_ms;
+    for (net_loop_run(&loop->loop); !loop->loop.is_stopping; net_loop_run(&loop->loop)) {
+        wire.sim->now_ms += RETRY_MS;
+        wire_fire_first_timer(loop);
+    }
+    wire.sim->now_ms = now_ms;
 }
 
 /* ---- Streams ---- */

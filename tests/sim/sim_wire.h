@@ -17,10 +17,13 @@ struct virtual_loop {
     struct list prepares; /* Active prepare callbacks (struct wire_prepare). */
     bool is_scheduled; /* True if an event is scheduled to run the pending tasks. */
     bool is_dead;
+    void (*on_signal)(void *arg, int signal_number);
+    void *signal_arg;
 };
 
 struct virtual_loop *wire_loop_new(void); /* Creates a loop for the actor selected by sim_enter(). */
 void wire_loop_free(struct virtual_loop *loop); /* Called when the simulation ends. */
+struct virtual_loop *wire_newest_loop(void);
 struct virtual_loop *wire_loop_of(const uv_loop_t *loop);
 /* Call wire_enter() before running an actor's code, and wire_leave() afterwards to run its prepare callbacks. */
 void wire_enter(struct virtual_loop *loop);
@@ -41,6 +44,8 @@ void wire_cancel_call(struct wire_call **call);
 /* Runs the next pending non-timer call of a dead process. Returns false if there is none. */
 bool wire_flush_one(struct virtual_loop *loop);
 void wire_fire_first_timer(struct virtual_loop *loop); /* Fires the loop's oldest timer before it is due. */
+/* Completes the shutdown of a dead process. Fires timers early, advancing only the clock of that process. */
+void wire_run_until_stopped(struct virtual_loop *loop);
 
 /* ---- Callbacks at the end of each loop iteration ---- */
 struct wire_prepare {
@@ -100,6 +105,7 @@ struct wire_dial *wire_dial(struct virtual_loop *loop, struct sim_actor *to, uin
 void wire_cancel_dial(struct wire_dial *dial); /* Cancels a connection attempt without calling its callback. */
 
 struct sim_actor *wire_actor(const char *name); /* Returns NULL if no actor has this name. */
+const struct sim_actor *wire_running_actor(void); /* Returns the actor that was entered last. */
 struct sim *wire_sim(void);
 /* Closes the streams of a killed actor and marks its loops as dead. */
 void wire_kill(struct sim_actor *actor);

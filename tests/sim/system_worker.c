@@ -19,8 +19,6 @@ void __wrap_mailbox_post(struct mailbox *mailbox, struct mailbox_item *item);
 void __wrap_mailbox_close(struct mailbox *mailbox, void (*done)(void *arg), void *arg);
 uint64_t __wrap_clock_event_ms(void);
 
-static struct virtual_loop *opening; /* Loop of the worker that is being created. */
-
 uint64_t __wrap_clock_event_ms(void)
 {
     return clock_wall_ms();
@@ -72,7 +70,7 @@ int __wrap_data_thread_start(struct data_thread **out)
     list_init(&thread->connect_queue);
     list_init(&thread->breakers);
     rng_init(&thread->rng, rng_next(sim_rng(wire_sim())));
-    thread->loop.data = opening;
+    thread->loop.data = wire_newest_loop();
     return __wrap_mailbox_open(&thread->mailbox, &thread->loop, thread_task_run, thread);
 }
 /* Runs pending calls before freeing the thread, because closing handles still point to its loop. */
@@ -120,7 +118,6 @@ static struct node *worker_new(const char *name)
     list_init(&node->fetches);
     node->metrics = metrics_new();
     INVARIANT(net_loop_open(&node->loop, NULL) == 0);
-    opening = wire_loop_of(net_loop_uv(node->loop));
     struct host_options host = {.worker_id = name,
                                 .link = HOST_LINK_DOWN,
                                 .metrics = node->metrics,

@@ -1,0 +1,280 @@
+"""Runs random steps against a simulated or real cluster under load, and verifies the results after each step."""
+import collections
+import re
+from random import Random
+
+from tests.operations.oracle import Oracle, program
+from tests.operations.steps import COORDINATORS, FAULTS, NODES, WORKERS
+
+HOT_KEYS, KINDS = 24, 12
+BURST = 2500  # Exceeds the in-flight windows of the broker and the workers.
+TICK_S = 0.05
+TIMEOUT_S = 100  # Shorter than the default state wait, so a needless wait counts as a stall.
+MISSED_MARKER = re.compile(r"marker|barrier")
+
+
+class Pipeline:
+    def __init__(self, name, qos):
+        self.name, self.qos, self.path = name, qos, f"pipeline-groups/{name}"
+        self.oracle = Oracle(qos)
+        self.revision, self.replicas, self.last_key = 0, 1, 0
+        self.group = None  # The API object, as of the last check.
+        self.may_miss_marker = False  # True during a step that disturbs a rescale of this pipeline.
+
+    def pair(self, fraction):
+        """Returns the primary and the standby of the replica that `fraction` (0 to 1) selects."""
+        placement = self.group["placements"][int(fraction * len(self.group["placements"]))]
+        return placement["worker_id"], placement["standby"]["worker_id"]
+
+
+class Campaign:
+    def __init__(self, cluster, options):
+        self.cluster, self.options = cluster, options
+        cluster.on_output = self.on_output
+        self.load_random, self.loaded_until_s = Random(options.seed), 0
+        self.pipelines, self.retired = [], []
+        self.stopped, self.paused, self.isolated = set(), set(), set()
+        self.step, self.actions, self.leader, self.last_event = 0, [], None, 0
+        self.history, self.counts = [], collections.Counter()
+
+    def note(self, text):
+        self.history.append(f"{self.cluster.now():9.3f} s  step {self.step}: {text}")
+        if self.options.verbose:
+            print(self.history[-1], flush=True)
+
+    # Load and scheduling
+    def on_output(self, message):
+        for pipeline in self.pipelines:
+            if message.topic == f"out/{pipeline.name}":
+                pipeline.oracle.add_output(message)
+
+    def publish(self, pipeline, count, hot_share=0.7):
+        """Publishes to a few hot keys, whose windows and patterns stay active, and to all other keys in turn."""
+        for _ in range(count):
+            if self.load_random.random() < hot_share:
+                key = self.load_random.randrange(HOT_KEYS)
+            else:
+                key = pipeline.last_key = (pipeline.last_key + 1) % self.options.keys
+            payload = pipeline.oracle.add_input(key, self.load_random.randrange(KINDS))
+            self.cluster.publish(f"in/{pipeline.name}", payload)
+
+    def interleave(self, *generators):
+        """Runs the generators to completion under load."""
+        due = dict.fromkeys(generators, 0)
+        while due:
+            generator = min(due, key=due.get)
+            while (left := due[generator] - self.cluster.now()) > 0:
+                count = int((self.cluster.now() - self.loaded_until_s) * self.options.rate)
+                self.loaded_until_s += count / self.options.rate
+                for pipeline in self.pipelines:
+                    self.publish(pipeline, count)
+                self.cluster.run(min(left, TICK_S))
+            for node in NODES:
+                assert self.cluster.is_alive(node) or node in self.stopped, f"{node} exited unexpectedly"
+            try:
+                due[generator] = next(generator) + self.cluster.now()
+            except StopIteration:
+                del due[generator]
+
+    def wait(self, find_problem):
+        """Polls until find_problem() returns a false value."""
+        deadline = self.cluster.now() + TIMEOUT_S
+        while problem := find_problem():
+            assert self.cluster.now() < deadline, f"no progress for {TIMEOUT_S} s: {problem}"
+            yield 0.25
+
+    # Nodes. Concurrent steps may choose the same node, so each method accepts a node in any state.
+    def _apply(self, function, nodes):
+        if nodes:
+            self.note(f"{function.__name__} {' '.join(nodes)}")
+        for node in nodes:
+            function(node)
+
+    def _alive(self, nodes):
+        return [node for node in nodes if self.cluster.is_alive(node)]
+
+    def start(self, nodes):
+        down = [node for node in nodes if not self.cluster.is_alive(node)]
+        self.stopped -= set(down)
+        self._apply(self.cluster.start, down)
+
+    def kill(self, nodes):
+        self.stopped |= set(nodes)
+        self._apply(self.cluster.kill, self._alive(nodes))
+
+    def shut_down(self, nodes):
+        self._apply(self.cluster.terminate, [node for node in nodes if node not in self.stopped])
+        self.stopped |= set(nodes)
+        yield from self.wait(lambda: [f"{node} did not exit" for node in self._alive(nodes) if node in self.stopped])
+
+    def pause(self, nodes):
+        self.paused |= set(nodes)
+        self._apply(self.cluster.pause, self._alive(nodes))
+
+    def resume(self, nodes):
+        self.paused -= set(nodes)
+        self._apply(self.cluster.resume, self._alive(nodes))
+
+    def set_isolated(self, nodes):
+        self.note(f"isolate {' '.join(sorted(nodes))}" if nodes else "heal the network")
+        self.isolated = nodes
+        self.cluster.set_isolated(sorted(nodes))
+
+    # API
+    def request(self, method, path, body=None):
+        """Returns (status, body). The status is 0 if there is no response."""
+        usable = [node for node in COORDINATORS if node not in self.stopped | self.paused | self.isolated]
+        return self.cluster.request(usable[0], method, path, body) if len(usable) > 1 else (0, None)
+
+    def get(self, path):
+        status, body = self.request("GET", path)
+        return body if status == 200 else None
+
+    def call(self, method, path, body=None, refusals=()):
+        """Repeats a request until the cluster is available."""
+
+        def attempt():
+            status, response = self.request(method, path, body)
+            problem = f"{method} {path} returned {status} {response}"
+            if status in (0, 421, 502, 503, 504):
+                return problem
+            assert status < 300 or status in refusals, problem
+            return None
+
+        yield from self.wait(attempt)
+
+    def deploy(self, pipeline):
+        self.note(f"deploy {pipeline.name}, revision {pipeline.revision}, replicas {pipeline.replicas}")
+        source = program(pipeline.name, pipeline.qos, pipeline.revision)
+        spec = {"name": "p", "source": source, "replicas": pipeline.replicas, "partition_key": "k"}
+        yield from self.call("PUT", f"{pipeline.path}?wait=0", {"pipelines": [spec]})
+
+    def create_pipeline(self, qos):
+        pipeline = Pipeline(f"qos{qos}-{len(self.pipelines) + len(self.retired)}", qos)
+        yield from self.deploy(pipeline)
+        yield from self.wait(lambda: self.placement_problem(pipeline))
+        self.pipelines.append(pipeline)
+        self.publish(pipeline, self.options.keys, hot_share=0)
+
+    # Checks. A problem is a reason to keep waiting. A violation raises AssertionError.
+    def node_problem(self):
+        raft, listed = self.get("raft"), self.get("workers?consistency=strong")
+        if not raft or not raft["leader_id"] or not listed:
+            return "there is no leader"
+        self.leader = f"c{raft['leader_id']}"
+        statuses = {worker["id"]: worker["status"] for worker in listed["workers"]}
+        return statuses != dict.fromkeys(WORKERS, "ready") and f"the workers are {statuses}"
+
+    def voter_problem(self):
+        members = (self.get("members") or {}).get("members", [])
+        return [member["role"] for member in members] != ["voter"] * 3 and f"the coordinators are {members}"
+
+    def placement_problem(self, pipeline):
+        group = pipeline.group = self.get(f"{pipeline.path}?consistency=strong")
+        if not group:
+            return f"{pipeline.name} cannot be read"
+        for placement in group["placements"]:
+            if placement["status"] != "Running" or not (placement["standby"] or {}).get("in_sync"):
+                return f"{pipeline.name} is not running with a standby in sync: {placement}"
+        return (group["rollout"] or {}).get("state") == "rolling" and f"{pipeline.name}: {group['rollout']}"
+
+    def reset_problem(self):
+        """Retires each pipeline that reported a permitted reset, because its results are no longer predictable."""
+        page = self.get(f"events?kind=state_lost&since={self.last_event}&limit=1000&consistency=strong")
+        if not page:
+            return "the history cannot be read"
+        for event in page["events"]:
+            self.note(f"state_lost {event['subject']['id']}: {event['why']}")
+            self.last_event = event["index"]
+        for pipeline in list(self.pipelines):
+            reasons = [e["why"] for e in page["events"] if e["subject"]["id"].startswith(f"{pipeline.name}/")]
+            if reasons:
+                is_permitted = pipeline.may_miss_marker and any(map(MISSED_MARKER.search, reasons))
+                assert is_permitted, f"{pipeline.name} was reset although a copy existed: {reasons[0]}"
+                self.pipelines.remove(pipeline)
+                self.retired.append(pipeline)
+        return None
+
+    def cluster_problem(self):
+        problems = [self.node_problem(), *map(self.placement_problem, self.pipelines), self.reset_problem()]
+        return next(filter(None, problems), None)
+
+    def result_problem(self, pipeline, last_input):
+        oracle = pipeline.oracle
+        problem = not oracle.error and oracle.missing(last_input)
+        return problem and f"{pipeline.name}: {problem}"
+
+    def verify(self):
+        """Requires a healthy cluster and all results, including those of inputs published after the recovery."""
+        before = list(self.pipelines)
+        yield from self.wait(self.cluster_problem)
+        for pipeline, last_input in [(pipeline, pipeline.oracle.inputs + 20) for pipeline in self.pipelines]:
+            self.publish(pipeline, 200)
+            yield from self.wait(lambda p=pipeline, n=last_input: self.result_problem(p, n))
+        yield from self.wait(self.cluster_problem)
+        for pipeline in self.pipelines:
+            assert not pipeline.oracle.error, f"{pipeline.name}: {pipeline.oracle.error}"
+            yield from self.wait(lambda p=pipeline: self.revision_problem(p))
+            replicas = len(pipeline.group["placements"])
+            assert pipeline.may_miss_marker or replicas == pipeline.replicas, f"{pipeline.name} has {replicas} replicas"
+            pipeline.replicas, pipeline.may_miss_marker = replicas, False
+        for pipeline in [pipeline for pipeline in before if pipeline in self.retired]:
+            yield from self.call("DELETE", pipeline.path, refusals=(404,))
+            yield from self.create_pipeline(pipeline.qos)
+            yield from self.verify()
+
+    @staticmethod
+    def revision_problem(pipeline):
+        is_current = f"Revision_{pipeline.oracle.revision} " in pipeline.group["sources"]["p"]
+        return not is_current and f"{pipeline.name} still runs revision {pipeline.oracle.revision}"
+
+    # Steps
+    def set_up(self):
+        yield from self.wait(lambda: self.voter_problem() or self.node_problem())
+        connector = {"name": "mq", "connector_type": "mqtt", "params": self.cluster.broker_address}
+        yield from self.call("POST", "connectors", connector)
+        for qos in self.options.qos:
+            yield from self.create_pipeline(qos)
+        yield from self.verify()
+
+    def perform(self, action, random):
+        yield random.uniform(0, random.choice([0.02, 0.3, 2]) if len(self.actions) > 1 else 0)
+        if random.random() < 0.2:
+            self.note(f"publish a burst of {BURST} inputs")
+            for pipeline in self.pipelines:
+                self.publish(pipeline, BURST)
+        yield random.uniform(0, 0.03)  # Act while inputs and outputs are in flight.
+        yield from action(self, random)
+
+    def run_step(self):
+        random = Random(f"{self.options.seed}/{self.step}")
+        choices = self.options.only + [action for action in self.options.only if action in FAULTS]
+        self.actions = random.sample(choices, min(len(choices), 2 if random.random() < self.options.pairs else 1))
+        names = [action.__name__ for action in self.actions]
+        self.counts.update(names)
+        pairs = [
+            f"{pipeline.name} {placement['worker_id']}+{placement['standby']['worker_id']}"
+            for pipeline in self.pipelines
+            for placement in pipeline.group["placements"]
+        ]
+        self.note(f"== {' and '.join(names)} (leader {self.leader}; primary+standby: {', '.join(pairs)})")
+        self.interleave(*[self.perform(action, Random(random.random())) for action in self.actions])
+        self.interleave(self.verify())
+
+    def run(self):
+        self.interleave(self.set_up())
+        while self.step < self.options.steps and self.cluster.now() < self.options.duration:
+            self.step += 1
+            self.run_step()
+        self.note("verify the state of every key")
+        for pipeline in self.pipelines:
+            self.publish(pipeline, self.options.keys, hot_share=0)
+        self.interleave(self.verify())
+
+    def summary(self):
+        oracles = [pipeline.oracle for pipeline in self.pipelines + self.retired]
+        return (
+            f"{self.step} steps in {self.cluster.now():.0f} s, {sum(o.inputs for o in oracles)} inputs, "
+            f"{sum(o.results for o in oracles)} exact results, {sum(o.duplicates for o in oracles)} duplicates, "
+            f"{len(self.retired)} permitted resets; "
+        ) + ", ".join(f"{count} {name}" for name, count in sorted(self.counts.items()))

@@ -1,0 +1,112 @@
+"""The cluster in the deterministic simulator (sim_server.c), with a model broker."""
+import json
+import shutil
+import subprocess
+
+from tests.harness.process import DIES_WITH_PARENT
+from tests.operations import mqtt
+from tests.operations.steps import NODES, WORKERS
+
+BROKER = "w4"
+
+
+class SimulatedCluster:
+    broker_address = {"host": BROKER, "port": "1883"}
+
+    def __init__(self, server, folder, seed):
+        self.folder, self.on_output = folder, None
+        self.time_s, self.response, self.alive = 0, None, set(NODES)
+        self.broker = mqtt.Broker(
+            lambda stream, data: self._command("send", stream, data.hex()),
+            lambda stream: self._command("close", stream),
+            lambda message: self.on_output(message),
+        )
+        with open(folder / "cluster.log", "wb") as log:
+            argv, pipe = [*DIES_WITH_PARENT, server, str(seed)], subprocess.PIPE
+            self.server = subprocess.Popen(argv, cwd=folder, stdin=pipe, stdout=pipe, stderr=log, text=True)
+
+    def close(self):
+        self.server.kill()
+        self.server.wait()
+
+    def _command(self, *words):
+        self.server.stdin.write(" ".join(words) + "\n")
+
+    def _run(self, ms):
+        self.broker.flush()
+        self._command("run", str(ms))
+        self.server.stdin.flush()
+        for line in self.server.stdout:
+            event, subject, data = line.split(" ")
+            if event == "now":
+                self.time_s = int(subject) / 1000
+                return
+            if event == "data":
+                self.broker.receive(subject, bytes.fromhex(data))
+            elif event == "closed":
+                self.broker.disconnect(subject)
+            elif event == "exited":
+                self.alive.discard(subject)
+            else:
+                self.response = int(subject), json.loads(bytes.fromhex(data) or "null")
+        raise AssertionError(f"the simulator exited with status {self.server.wait()}")
+
+    def now(self):
+        return self.time_s
+
+    def run(self, seconds):
+        end = self.time_s + seconds
+        while self.time_s < end:
+            self._run(max(1, round((end - self.time_s) * 1000)))
+
+    def request(self, node, method, path, body):
+        self.response = None
+        self._command(method, f"http://{node}:9100/api/v1/cluster/{path}", *([json.dumps(body)] if body else []))
+        while self.response is None:
+            self._run(100)
+        return self.response
+
+    def publish(self, topic, payload):
+        self.broker.route(mqtt.Message(topic, payload, None))
+
+    def is_alive(self, node):
+        return node in self.alive
+
+    def start(self, node):
+        self._command("start", node)
+        self.alive.add(node)
+
+    def kill(self, node):
+        """The simulator closes a killed worker to free it, so the disk is restored to its content before the kill."""
+        disk, saved = self.folder / node, self.folder / "saved"
+        if node in WORKERS:
+            self._run(0)
+            shutil.copytree(disk, saved)
+        self._command("kill", node)
+        self.alive.discard(node)
+        if node in WORKERS:
+            self._run(0)
+            shutil.rmtree(disk)
+            saved.rename(disk)
+
+    def terminate(self, node):
+        self._command("terminate", node)
+
+    def pause(self, node):
+        self._command("pause", node)
+
+    def resume(self, node):
+        self._command("resume", node)
+
+    def set_isolated(self, nodes):
+        self._command("heal")
+        for node in nodes:
+            self._command("isolate", node)
+
+    def stop_broker(self):
+        for stream in list(self.broker.connected):
+            self.broker.disconnect(stream)
+        self._command("kill", BROKER)
+
+    def start_broker(self):
+        self._command("start", BROKER)
