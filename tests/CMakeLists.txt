@@ -75,4 +75,4 @@ add_test(NAME sim COMMAND sim)
 
 add_executable(sim_server operations/sim_server.c operations/sim_worker.c)
 target_link_libraries(sim_server PRIVATE simulator)
-target_link_options(sim_server PRIVATE -Wl,--wrap=log_event,--wrap=rng_seed_from_system)
+target_link_options(sim_server PRIVATE -Wl,--wrap=log_event,--wrap=rng_seed_from_system,--wrap=setpriority)

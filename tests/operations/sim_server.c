@@ -30,7 +30,13 @@ static bool has_events;
 uint64_t __wrap_rng_seed_from_system(void);
 void __wrap_log_event(enum event event, const char *format, ...) PRINTF_LIKE(2, 3);
 void __real_log_event(enum event event, const char *format, ...) PRINTF_LIKE(2, 3);
+int __wrap_setpriority(int which, unsigned who, int niceness);
 
+/* The whole simulation waits for a forked snapshot, so a low priority would stall it on a busy machine. */
+int __wrap_setpriority(int which UNUSED, unsigned who UNUSED, int niceness UNUSED)
+{
+    return 0;
+}
 uint64_t __wrap_rng_seed_from_system(void)
 {
     return rng_next(sim_rng(wire_sim()));
