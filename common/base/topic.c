@@ -1,6 +1,8 @@
 /* Matches and validates MQTT topics and filters. */
 #include "common/base/topic.h"
 
+#include "common/base/utf8.h"
+
 #define TOPIC_BYTES_MAX 65535u
 
 static const char *level_end(const char *at, const char *end)
@@ -64,18 +66,51 @@ bool topic_filters_overlap(struct text a, struct text b)
     return a_has_more == b_has_more || text_is(a_has_more ? a : b, "#");
 }
 
+/* Returns the length of the character at offset `at`. Returns 0 for malformed UTF-8, a control character or a Unicode
+ * noncharacter, on which a broker may disconnect (MQTT 5.0, section 1.5.4). */
+static inline uint32_t allowed_length(struct text text, size_t at)
+{
+    uint32_t point = (uint8_t)text.data[at];
+    if (point >= 0x20 && point < 0x7f) return 1;
+    if (utf8_length(text.data + at, text.data + text.length) == 0) return 0;
+    uint32_t length = utf8_decode(text.data + at, &point);
+    bool is_noncharacter = (point >= 0xfdd0 && point <= 0xfdef) || (point & 0xfffe) == 0xfffe;
+    return point < 0xa0 || is_noncharacter ? 0 : length;
+}
+
+static inline bool is_valid_string(struct text text, bool allows_wildcards)
+{
+    for (size_t at = 0, length; at < text.length; at += length) {
+        length = allowed_length(text, at);
+        if (length == 0 || (!allows_wildcards && (text.data[at] == '+' || text.data[at] == '#'))) return false;
+    }
+    return text.length > 0 && text.length <= TOPIC_BYTES_MAX;
+}
+
+void topic_append_level(struct text_builder *out, struct text value)
+{
+    size_t copied = 0;
+    for (size_t at = 0, length; at < value.length; at += length) {
+        char c = value.data[at];
+        length = allowed_length(value, at);
+        if (length > 0 && c != '/' && c != '+' && c != '#') continue;
+        length = utf8_length(value.data + at, value.data + value.length);
+        if (length == 0) length = 1;
+        text_append(out, text_slice(value.data + copied, at - copied));
+        text_append_char(out, '_');
+        copied = at + length;
+    }
+    text_append(out, value.length == 0 ? TEXT("_") : text_slice(value.data + copied, value.length - copied));
+}
+
 bool topic_is_valid(struct text topic)
 {
-    if (topic.length == 0 || topic.length > TOPIC_BYTES_MAX) return false;
-    for (size_t i = 0; i < topic.length; i++)
-        if (topic.data[i] == '+' || topic.data[i] == '#') return false;
-    return text_is_utf8_without_nul(topic);
+    return is_valid_string(topic, false);
 }
 
 bool topic_is_filter(struct text filter)
 {
-    if (filter.length == 0 || filter.length > TOPIC_BYTES_MAX || memchr(filter.data, '\0', filter.length) != NULL)
-        return false;
+    if (!is_valid_string(filter, true)) return false;
     for (size_t i = 0; i < filter.length; i++) {
         bool is_start = i == 0 || filter.data[i - 1] == '/', is_last = i + 1 == filter.length;
         if (filter.data[i] == '#' && (!is_start || !is_last)) return false;

@@ -12,8 +12,11 @@ bool topic_matches(struct text filter, struct text topic);
 bool topic_filter_covers(struct text filter, struct text other);
 /* True if at least one topic matches both filters. */
 bool topic_filters_overlap(struct text a, struct text b);
-/* True if `topic` is valid for publishing. It must be 1 to 65,535 bytes of UTF-8 without +, # or NUL. */
+/* True if `topic` is valid for publishing. It must be 1 to 65,535 bytes of UTF-8 without +, #, control
+ * characters or Unicode noncharacters. */
 bool topic_is_valid(struct text topic);
-/* True if `filter` is valid for subscribing. It must have 1 to 65,535 bytes and no NUL. Wildcards must fill a whole
+/* True if `filter` is valid for subscribing. Unlike a topic, it may contain wildcards. They must fill a whole
  * level, and `#` must be last. */
 bool topic_is_filter(struct text filter);
+/* Appends `value` as part of one topic level. An empty value and each character that is invalid there become `_`. */
+void topic_append_level(struct text_builder *out, struct text value);

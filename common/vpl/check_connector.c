@@ -457,15 +457,17 @@ static void check_filter(struct checker *c, struct text filter, struct position 
         report(c->front, E033, at, "for a shared subscription, write `topic: \"t\", share: \"group\"`",
                "topic filter must not start with `$share/`");
     else if (!topic_is_filter(filter))
-        report_topic_error(c, at, "invalid topic filter",
-                           "a filter must not be empty, each wildcard must be a whole level, and `#` must come last");
+        report_topic_error(
+            c, at, "invalid topic filter",
+            "a filter must be printable text, each wildcard must be a whole level, and `#` must come last");
 }
 
 static bool check_plain_topic(struct checker *c, const struct arg *arg, struct text *out)
 {
     if (!check_param_text(c, arg, out)) return false;
     if (topic_is_valid(*out)) return true;
-    report_topic_error(c, arg->value->at, "invalid topic", "a topic must not be empty or contain `+`, `#` or NUL");
+    report_topic_error(c, arg->value->at, "invalid topic",
+                       "a topic must not be empty or contain `+`, `#` or control characters");
     return false;
 }
 
@@ -657,7 +659,8 @@ static void check_to_topic(struct checker *c, struct stream_state *state, struct
                            struct position at)
 {
     if (check_template(c, &state->scope, topic, at, &op->sink) && !is_valid_topic(&op->sink))
-        report_topic_error(c, at, "invalid topic", "a topic must not be empty or contain `+`, `#` or NUL");
+        report_topic_error(c, at, "invalid topic",
+                           "a topic must not be empty or contain `+`, `#` or control characters");
 }
 
 static void check_to_param(struct checker *c, struct stream_state *state, struct op *op, const struct arg *arg)

@@ -437,6 +437,34 @@ def test_output_that_makes_the_broker_disconnect_is_dropped_without_a_migration(
             assert cluster.api().get("pipeline-groups/g").json["placements"][0]["epoch"] == home["epoch"]
 
 
+@pytest.mark.parametrize(
+    "params, value, middle",
+    [
+        ({}, "\x85\uffff", ["a/__", "b/__"]),
+        ({"version": "3.1.1"}, "x" * 1200, None),
+        ({"window": "1"}, "v", ["a/v", "b/v"]),
+    ],
+    ids=["invalid_characters", "broker_disconnects", "small_window"],
+)
+def test_qos_2_outputs_of_one_input_do_not_block_each_other(params, value, middle):
+    cluster = Cluster(coordinators=1, workers=1)
+    with open(cluster.broker.config, "a", encoding="utf-8") as config:
+        config.write("max_packet_size 2000\n")
+    with cluster:
+        cluster.add_mqtt_connector(**params)
+        program = """stream S = E.from(mq, topic: "in")
+            .to(mq, topic: "a/${v}", qos: 2, payload: "small").to(mq, topic: "b/${v}", qos: 2)"""
+        cluster.api().post("pipeline-groups?wait=8", {"name": "g", "pipelines": [{"name": "p", "source": program}]})
+        topics = []
+        sink = Sink(cluster.broker.port, ["a/#", "b/#"])
+        sink.client.message_callback_add("#", lambda _c, _d, message: topics.append(message.topic))
+        for v in ("first", value, "last"):
+            sink.client.publish("in", json.dumps({"v": v}), qos=1)
+        wait_until(lambda: "b/last" in topics, 40, "the outputs of the last input")
+        sink.close()
+        assert topics == ["a/first", "b/first", *(middle or ["a/" + value]), "a/last", "b/last"]
+
+
 def test_injected_events_produce_the_same_outputs_as_mqtt_events():
     """Numbers keep their type and precision through the coordinator and worker APIs, both for single events and for
     batches."""

@@ -93,16 +93,6 @@ static bool check_size(struct pipeline *p, bool is_written, const struct bytes *
     return drop_output(p, "output is too large", PROGRAM_NONE);
 }
 
-static void append_topic_text(struct text_builder *out, struct text text)
-{
-    for (size_t i = 0; i < text.length; i++) {
-        unsigned char c = (unsigned char)text.data[i];
-        bool is_bad = c < 0x20 || c == 0x7f || c == '/' || c == '+' || c == '#';
-        text_append_char(out, is_bad ? '_' : (char)c);
-    }
-    if (text.length == 0) text_append_char(out, '_');
-}
-
 static bool append_piece(struct pipeline *p, const struct event *event, const struct program_piece *piece)
 {
     if (piece->code.count == 0) {
@@ -116,7 +106,7 @@ static bool append_piece(struct pipeline *p, const struct event *event, const st
     text_builder_clear(&p->vm.work.text);
     if (!value_append_text(&p->vm.work.text, v, UINT16_MAX))
         return drop_output(p, "a value in the output topic is too long", piece->path);
-    append_topic_text(&p->topic, text_builder_view(&p->vm.work.text));
+    topic_append_level(&p->topic, text_builder_view(&p->vm.work.text));
     return true;
 }
 

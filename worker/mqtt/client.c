@@ -40,6 +40,17 @@ void client_wake(struct mqtt_client *c)
 }
 
 /* ---- Sending ---- */
+/* Counts the sent outputs that the next output may wait for. A deferred QoS 2 output completes only after the other
+ * outputs of its input are sent, so waiting for it would deadlock. */
+static uint32_t client_awaited_outputs(const struct mqtt_client *c)
+{
+    return c->outbox.sent - c->qos2.deferred;
+}
+/* Deferred QoS 2 outputs count against the broker's quota, but not against the `window` parameter. */
+static bool client_has_send_capacity(const struct mqtt_client *c)
+{
+    return c->outbox.sent < c->send_quota || (client_awaited_outputs(c) == 0 && c->outbox.sent < c->qos2.quota);
+}
 /* Discards the next unsent output and reports it as refused. */
 static void client_discard(struct mqtt_client *c, const struct outbox_item *item)
 {
@@ -79,7 +90,7 @@ static bool client_write_publication(struct mqtt_client *c, struct outbox_item *
     if (unsupported != NULL) c->base.options.events->on_downgraded(c->base.options.self, publish.topic, unsupported);
     if (publish.qos == 2 && (publish.id = qos2_sendable(&c->qos2, item->id)) == 0) return false;
     enum publish_limits_verdict verdict =
-        publish_limits_check(&c->publish_limits, item, bytes, c->outbox.sent, client_now_ms(c));
+        publish_limits_check(&c->publish_limits, item, bytes, client_awaited_outputs(c), client_now_ms(c));
     if (verdict == PUBLISH_LIMITS_WAIT) return false;
     if (verdict == PUBLISH_LIMITS_DISCARD) {
         client_discard(c, item);
@@ -159,7 +170,7 @@ void client_on_released(struct mqtt_client *c, uint16_t id)
 static void client_send_waiting(struct mqtt_client *c)
 {
     struct outbox_item item;
-    while (client_is_up(c) && !c->base.is_muted && c->outbox.sent < c->send_quota && outbox_peek(&c->outbox, &item))
+    while (client_is_up(c) && !c->base.is_muted && client_has_send_capacity(c) && outbox_peek(&c->outbox, &item))
         if (!client_write_publication(c, &item)) break;
     if (client_is_up(c) && c->waiting_acks.length > 0) client_release_acks(c);
     if (client_is_up(c) && c->waiting_completes.length > 0 && !c->qos2.is_recovering) client_release_completes(c);

@@ -38,7 +38,7 @@ bool qos2_on_up(struct qos2 *qos2, bool has_session, uint32_t quota)
 }
 void qos2_on_down(struct qos2 *qos2)
 {
-    qos2->in_flight = qos2->leftovers = 0;
+    qos2->in_flight = qos2->deferred = qos2->leftovers = 0;
     qos2->is_recovering = qos2->is_redelivery_done = false;
     memset(qos2->inputs, 0, sizeof qos2->inputs);
     for (uint32_t i = 0; qos2->outputs != NULL && i < qos2->ids; i++) {
@@ -180,6 +180,7 @@ bool qos2_on_received(struct qos2 *qos2, uint16_t id)
     struct qos2_output *output = qos2_output(qos2, id);
     const struct qos2_input *input = output_on_response(qos2, output);
     output->phase = QOS2_RECEIVED;
+    qos2->deferred++;
     return input == NULL || input->is_at_least_once;
 }
 void qos2_on_refused(struct qos2 *qos2, uint16_t id)
@@ -196,6 +197,7 @@ void qos2_on_released(struct qos2 *qos2, uint16_t id)
         output->position = UINT64_MAX;
         qos2->leftovers++;
     }
+    if (output->phase == QOS2_RECEIVED) qos2->deferred--;
     output->phase = QOS2_RELEASED;
 }
 uint64_t qos2_on_complete(struct qos2 *qos2, uint16_t id)

@@ -74,6 +74,7 @@ struct qos2 { /* Per-connection state. Stays zeroed if there are no QoS 2 output
     struct qos2_input inputs[QOS2_SLOTS];
     uint32_t quota; /* Maximum number of QoS 2 publications in flight. */
     uint32_t in_flight;
+    uint32_t deferred; /* Unnumbered outputs in QOS2_RECEIVED. They stay in the outbox until their input completes. */
     /* Released ids that await PUBCOMP and have no outbox record, such as those of a previous owner. */
     uint32_t leftovers;
     bool is_recovering; /* The outputs left by the previous connection have not been released yet. */

@@ -61,7 +61,14 @@ TEST(wildcards_are_valid_only_in_filters)
     CHECK(topic_is_valid(TEXT("a/b")) && topic_is_valid(TEXT("/")));
     CHECK(!topic_is_valid(TEXT("")) && !topic_is_valid(TEXT("a/+")) && !topic_is_valid(TEXT("#")) &&
           !topic_is_valid(TEXT("a\0b")));
-    CHECK(!topic_is_valid(TEXT("\xff")));
+    const char *rejected[] = {"\xff", "\t", "\x7f", "\xc2\x85", "\xef\xb7\x90", "\xef\xbf\xbf", "\xf0\x9f\xbf\xbe"};
+    for (size_t i = 0; i < ARRAY_COUNT(rejected); i++) {
+        OWNED(text_builder) value = {0}, level = {0};
+        text_append_format(&value, "\xc2\xa0%s/z", rejected[i]);
+        CHECK(!topic_is_valid(text_builder_view(&value)) && !topic_is_filter(text_builder_view(&value)));
+        topic_append_level(&level, text_builder_view(&value));
+        CHECK_STR(text_builder_cstr(&level), "\xc2\xa0__z");
+    }
     CHECK(topic_is_filter(TEXT("a/+/#")) && topic_is_filter(TEXT("#")) && topic_is_filter(TEXT("+")));
     CHECK(!topic_is_filter(TEXT("")) && !topic_is_filter(TEXT("a+")) && !topic_is_filter(TEXT("#/a")) &&
           !topic_is_filter(TEXT("a\0")));
