@@ -20,9 +20,8 @@
 
 #define FILE_BEGIN "{\"t\":\"backup\","
 #define HASH_BYTES 32u
-#define CHECKSUM_LINE_BYTES \
-    (2 * HASH_BYTES + 1) /* Length of the last line, which holds the checksum in hexadecimal. \
-                          */
+/* Length of the last line, which holds the checksum in hexadecimal. */
+#define CHECKSUM_LINE_BYTES (2 * HASH_BYTES + 1)
 #define FRAME_BYTES_MAX 4096u /* Space reserved for the header and the checksum. */
 #define SALT_BYTES 16u
 #define TAG_BYTES 16u

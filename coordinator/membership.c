@@ -166,7 +166,7 @@ int coordinator_recover(const char *data_dir, const char *raft_address, bool is_
     return 2;
 }
 
-/* ---- the format of the data directory ---- */
+/* ---- The format of the data directory ---- */
 
 static void on_stored(void *scan, bool is_snapshot, struct bytes data)
 {

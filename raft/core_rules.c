@@ -37,7 +37,7 @@ raft_id core_rules_leader(const struct raft *raft)
     return raft->state == RAFT_FOLLOWER ? raft->follower_state.current_leader.id : 0;
 }
 
-/* ---- follower: tracking the log prefix that matches the leader ---- */
+/* ---- Follower: tracking the log prefix that matches the leader ---- */
 
 static void offer(struct core_rules *rules, const struct raft_message *message)
 {
@@ -118,7 +118,7 @@ static void trim_entries(struct core_rules *rules, struct raft_message *message)
     if (args->leader_commit > verified_index) args->leader_commit = verified_index;
 }
 
-/* ---- voters ---- */
+/* ---- Voters ---- */
 
 static bool is_second_vote(const struct raft *raft, const struct raft_message *message)
 {
@@ -155,7 +155,7 @@ bool core_rules_may_elect(struct core_rules *rules)
     return !rules->is_installing && !has_lost_entries(rules);
 }
 
-/* ---- leader: commit rules ---- */
+/* ---- Leader: commit rules ---- */
 
 static raft_index match_of(const struct raft *raft, unsigned i, const struct raft_message *response)
 {
@@ -201,7 +201,7 @@ static void override_last_stored(struct core_rules *rules, const struct raft_mes
         raft->last_stored = common;
 }
 
-/* ---- message hooks ---- */
+/* ---- Message hooks ---- */
 
 bool core_rules_begin(struct core_rules *rules, struct raft_message *message)
 {
@@ -227,7 +227,7 @@ void core_rules_end(struct core_rules *rules)
     rules->overridden_server = NULL;
 }
 
-/* ---- storage hooks ---- */
+/* ---- Storage hooks ---- */
 
 void core_rules_append(struct core_rules *rules, unsigned entries_count)
 {
@@ -268,7 +268,7 @@ void core_rules_stored(struct core_rules *rules)
     rules->is_installing = false;
 }
 
-/* ---- membership changes ---- */
+/* ---- Membership changes ---- */
 
 static void truncate_history(struct core_members *members, size_t at)
 {

@@ -22,7 +22,7 @@
 #include "raft/message_codec.h"
 #include "raft/transport.h"
 
-/* ---- rewriting a log ---- */
+/* ---- Rewriting a log ---- */
 /* Used to recover from the loss of a majority and to restore a backup. Both run once per process, so the loaded log is
  * not freed. */
 
@@ -58,7 +58,7 @@ static int write_new_log(const char *to, uint64_t node, const struct log_loaded 
     return rc;
 }
 
-/* ---- recovery from quorum loss ---- */
+/* ---- Recovery from quorum loss ---- */
 
 static int load_read_only(const char *from, struct log_loaded *out, struct log_position *last,
                           struct text_builder *damage, struct text_builder *why)
@@ -118,7 +118,7 @@ static int create_log(const char *to, uint64_t node, struct bytes state, uint64_
     return rc;
 }
 
-/* ---- data directory ---- */
+/* ---- Data directory ---- */
 
 /* The marker file contains one line, "perun raft node <id> <new|used>". It is replaced atomically by rename. */
 #define MARKER_PREFIX "perun raft node "

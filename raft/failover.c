@@ -6,8 +6,8 @@
 
 #define GRACE_MS 4u /* Time for all nodes at one site to detect the leader's exit. */
 #define RANK_DELAY_MS_MIN 8u /* A vote takes two synced writes on each of two disks. */
-#define ATTEMPTS_BEFORE_BACKOFF \
-    4u /* After this many attempts the delay doubles each time, to allow for slow disks and CPUs. */
+/* After this many attempts the delay doubles each time, to allow for slow disks and CPUs. */
+#define ATTEMPTS_BEFORE_BACKOFF 4u
 #define ATTEMPTS_MAX 10u
 
 static uint64_t loop_ms(const struct failover *f)

@@ -60,7 +60,7 @@ void log_files_free(struct log_files *f)
     *f = (struct log_files){0};
 }
 
-/* ---- writing ---- */
+/* ---- Writing ---- */
 
 int log_files_make_spare(const struct disk *disk, uint64_t number, uint64_t bytes, struct text_builder *why)
 {
@@ -204,7 +204,7 @@ int log_files_drop(struct log_files *f, uint64_t index, struct text_builder *why
     return 0;
 }
 
-/* ---- reading ---- */
+/* ---- Reading ---- */
 
 struct found { /* A segment file found on disk. */
     uint64_t number;
@@ -387,7 +387,7 @@ void log_files_report_missing(const struct log_files *f, bool is_at_start, struc
     text_append_format(problems, "entries %s %s are missing", is_at_start ? "before" : "after", name);
 }
 
-/* ---- scrubbing ---- */
+/* ---- Scrubbing ---- */
 
 uint64_t log_files_next_closed(const struct log_files *f, uint64_t number)
 {

@@ -119,7 +119,7 @@ struct log_io {
     uint64_t spare_retry_ms;
     struct text_builder spare_error;
     bool is_spare_wanted, is_making_spare, has_disk_pressure;
-    /* ---- background scrubbing ---- */
+    /* ---- Background scrubbing ---- */
     struct work check_work;
     struct text_builder damage;
     uint64_t checked_segment; /* Number of the segment checked last, or 0 for the snapshots. */
@@ -202,7 +202,7 @@ static void begin_work(struct log_io *log, struct work *work, void (*run)(struct
     INVARIANT(uv_queue_work(log->options.loop, &work->req, on_work, on_work_done) == 0);
 }
 
-/* ---- segment preallocation ---- */
+/* ---- Segment preallocation ---- */
 
 static void make_spare(struct work *work)
 {
@@ -233,7 +233,7 @@ static void maybe_make_spare(struct log_io *log)
     begin_work(log, &log->spare_work, make_spare, on_spare_made);
 }
 
-/* ---- batches ---- */
+/* ---- Batches ---- */
 
 static int do_job(struct log_io *log, struct job *job, struct text_builder *why)
 {
@@ -288,7 +288,7 @@ static void enqueue(struct log_io *log, const struct job *job)
     begin_batch(log);
 }
 
-/* ---- background scrubbing: repeatedly verifies each closed segment, then the snapshots ---- */
+/* ---- Background scrubbing: repeatedly verifies each closed segment, then the snapshots ---- */
 
 static void scrub_next(struct work *work)
 {
@@ -433,7 +433,7 @@ static void on_batch_written(struct work *work)
     maybe_make_spare(log);
 }
 
-/* ---- syncing the last acknowledged position ---- */
+/* ---- Syncing the last acknowledged position ---- */
 
 static void sync_mark(struct work *work)
 {
@@ -459,7 +459,7 @@ static void on_mark_timer(uv_timer_t *timer)
     begin_work(log, &async->work, sync_mark, on_mark_synced);
 }
 
-/* ---- snapshots ---- */
+/* ---- Snapshots ---- */
 
 static void write_snapshot(struct work *work)
 {
@@ -562,7 +562,7 @@ static int start_async_work(struct raft_io *io, struct raft_io_async_work *req, 
     return 0;
 }
 
-/* ---- log, term and vote ---- */
+/* ---- Log, term and vote ---- */
 
 /* Forces a snapshot once enough bytes have been appended. libraft only counts entries and keeps them in memory, so
  * large entries could exhaust it. */
@@ -655,7 +655,7 @@ static int load(struct raft_io *io, raft_term *term, raft_id *voted_for, struct 
     return 0;
 }
 
-/* ---- messages ---- */
+/* ---- Messages ---- */
 
 /* Reports send failures asynchronously. On a synchronous error, libraft would double-free the response or shut down. */
 static void fail_unsent(struct log_io *log)
@@ -707,7 +707,7 @@ void log_io_receive(struct log_io *log, struct raft_message *message)
     log_io_step(log);
 }
 
-/* ---- time ---- */
+/* ---- Time ---- */
 
 static raft_time time_of(struct raft_io *io)
 {
@@ -773,7 +773,7 @@ static int start(struct raft_io *io, unsigned msecs, raft_io_tick_cb tick, raft_
     return uv_timer_start(&log->tick_timer, on_tick, msecs, msecs) == 0 ? 0 : RAFT_IOERR;
 }
 
-/* ---- opening and closing ---- */
+/* ---- Opening and closing ---- */
 
 static int init(struct raft_io *io, raft_id id, const char *address)
 {

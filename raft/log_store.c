@@ -8,7 +8,7 @@
 #include "common/base/mem.h"
 #include "raft/message_codec.h"
 
-/* ---- opening ---- */
+/* ---- Opening ---- */
 
 static void on_any_name(void *arg, const char *name)
 {
@@ -45,7 +45,7 @@ void log_store_close(struct log_store *s)
     *s = (struct log_store){0};
 }
 
-/* ---- position tracking ---- */
+/* ---- Position tracking ---- */
 
 static void add_run(struct log_store *s, struct log_position at)
 {
@@ -83,7 +83,7 @@ void log_store_replace(struct log_store *s, struct log_position snapshot)
     s->next_index = snapshot.index + 1;
 }
 
-/* ---- loading ---- */
+/* ---- Loading ---- */
 
 /* Discards the loaded entries unless they connect to the snapshot and match its term. The log then restarts after the
  * snapshot. */

@@ -20,7 +20,7 @@ struct entry_head { /* All entry headers of a message come first, followed by al
     uint32_t length, type;
 };
 
-/* ---- configurations ---- */
+/* ---- Configurations ---- */
 
 struct raft_configuration configuration_of_one(raft_id voter, const char *address)
 {
@@ -66,7 +66,7 @@ int configuration_decode(struct raft_configuration *out, struct bytes in)
     return rc;
 }
 
-/* ---- encoding ---- */
+/* ---- Encoding ---- */
 
 static void encode_entries(struct bytes_buffer *out, const struct raft_entry *entries, unsigned count)
 {
@@ -129,7 +129,7 @@ void message_encode(struct bytes_buffer *out, const struct raft_message *message
     if (message->type == RAFT_IO_APPEND_ENTRIES) encode_entries(out, message->append_entries.entries + from, to - from);
 }
 
-/* ---- decoding ---- */
+/* ---- Decoding ---- */
 
 /* Checks that terms never decrease and that configuration entries can be decoded. libraft checks neither. */
 static bool is_entry_valid(const struct entry_head *head, raft_term term_before, raft_term term_of_leader,

@@ -17,7 +17,7 @@
 /* Size of the libuv thread pool. Log writes must not queue behind DNS lookups, snapshots or preallocation. */
 #define POOL_THREADS "8"
 
-/* ---- roles ---- */
+/* ---- Roles ---- */
 
 /* Ends the bootstrap phase once enough initial members are voters. Even the first write must be stored on a majority of
  * them. Wait up to one election timeout for all of them, because a bare majority cannot tolerate a failure. */
@@ -108,7 +108,7 @@ static bool has_caught_up(const struct replog *log)
            applied >= log->heard_commit && core_rules_term_of(&log->raft, applied) == log->raft.current_term;
 }
 
-/* ---- processing after each call into libraft ---- */
+/* ---- Processing after each call into libraft ---- */
 
 void replog_fail(struct replog *log, const char *reason)
 {
@@ -202,7 +202,7 @@ static void on_ping_timer(uv_timer_t *timer)
     replog_members_step(log);
 }
 
-/* ---- storage callbacks ---- */
+/* ---- Storage callbacks ---- */
 
 static void on_io_failed(void *self)
 {
@@ -216,7 +216,7 @@ static void on_written(void *self, double seconds)
     if (log->observer.on_fsync != NULL) log->observer.on_fsync(log->observer.self, seconds);
 }
 
-/* ---- opening ---- */
+/* ---- Opening ---- */
 
 static int check_options(const struct replog_options *o, struct text_builder *why)
 {
@@ -564,7 +564,7 @@ fail:
     return rc;
 }
 
-/* ---- closing ---- */
+/* ---- Closing ---- */
 
 static void on_timer_closed(uv_handle_t *handle)
 {
@@ -629,7 +629,7 @@ void replog_set_keys(struct replog *log, const struct replog_key *keys, unsigned
     if (log->transport != NULL) transport_set_keys(log->transport, keys, count);
 }
 
-/* ---- status ---- */
+/* ---- Status ---- */
 
 void replog_status(const struct replog *log, struct replog_status *out)
 {

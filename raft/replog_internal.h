@@ -68,8 +68,8 @@ struct replog {
     bool is_waiting; /* Waiting for the other initial members. libraft has not been started. */
     uint64_t waiting_since_ms;
     uint64_t all_blank_ms; /* Time at which all initial members had reported having no cluster, or 0. */
-    uint32_t
-        bootstrap_size; /* Target size of the cluster being bootstrapped. Reset to 0 once enough members are voters. */
+    /* Target size of the cluster being bootstrapped. Reset to 0 once enough members are voters. */
+    uint32_t bootstrap_size;
     uv_timer_t timer; /* Handles deadlines and work deferred to the next loop iteration. */
     uv_timer_t ping_timer;
     unsigned open_timers;

@@ -32,7 +32,7 @@ raft_id replog_member_id(const struct replog *log, uint32_t number)
     return server == NULL ? 0 : server->id;
 }
 
-/* ---- greetings ---- */
+/* ---- Greetings ---- */
 
 void replog_members_greet(void *self, struct bytes_buffer *greeting)
 {
@@ -89,7 +89,7 @@ void replog_members_on_response(void *self, raft_id peer, struct bytes response)
     if (bytes_take(&response, &theirs, sizeof theirs)) record_greeting(self, peer, &theirs);
 }
 
-/* ---- bootstrap ---- */
+/* ---- Bootstrap ---- */
 
 /* Returns an initial member that has not sent a greeting yet, or 0. Sets *cluster_exists if any peer already belongs to
  * a cluster. */
@@ -123,7 +123,7 @@ enum replog_startup_action replog_members_startup_action(struct replog *log, uin
     return REPLOG_WAIT;
 }
 
-/* ---- membership changes ---- */
+/* ---- Membership changes ---- */
 
 static void on_changed(struct raft_change *req, int status)
 {

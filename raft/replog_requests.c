@@ -152,7 +152,7 @@ void replog_requests_expire(struct replog *log, uint64_t now_ms)
     }
 }
 
-/* ---- transfer of leadership ---- */
+/* ---- Transfer of leadership ---- */
 
 static void on_transferred(struct raft_transfer *req)
 {

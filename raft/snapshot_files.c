@@ -32,7 +32,7 @@ static uint32_t header_checksum(const struct header *header)
     return bytes_crc32c(0, header, sizeof *header - sizeof header->checksum);
 }
 
-/* ---- writing ---- */
+/* ---- Writing ---- */
 
 static int write_pieces(const struct disk *disk, int file, const struct header *header,
                         const struct bytes_buffer *configuration, const struct raft_snapshot *snapshot)
@@ -75,7 +75,7 @@ int snapshot_files_write(const struct disk *disk, const struct raft_snapshot *sn
     return disk_error(why, "write", name, rc);
 }
 
-/* ---- reading ---- */
+/* ---- Reading ---- */
 
 void snapshot_files_free(struct raft_snapshot *snapshot)
 {

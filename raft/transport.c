@@ -169,7 +169,7 @@ static struct peer *peer_of(struct transport *t, raft_id id)
     return NULL;
 }
 
-/* ---- the pre-shared key ---- */
+/* ---- The pre-shared key ---- */
 
 static int on_use_key(SSL *tls, const EVP_MD *digest, const unsigned char **id, size_t *id_length,
                       SSL_SESSION **session)
@@ -225,7 +225,7 @@ static void begin_tls(struct connection *c)
     c->since_ms = now_of(c->transport);
 }
 
-/* ---- connections ---- */
+/* ---- Connections ---- */
 
 static void wake_within(struct transport *t, unsigned delay_ms);
 
@@ -319,7 +319,7 @@ static void drop(struct connection *c)
     if (was_open && !t->is_closing) t->options.on_link(t->options.self, c->id, false);
 }
 
-/* ---- writing ---- */
+/* ---- Writing ---- */
 
 static void pump_snapshot(struct connection *c);
 
@@ -500,7 +500,7 @@ bool transport_is_sending_snapshot(const struct transport *t, raft_id id)
     return peer != NULL && peer->out != NULL && peer->out->snapshots != NULL;
 }
 
-/* ---- reading ---- */
+/* ---- Reading ---- */
 
 static void report_refusal(struct transport *t, struct peer *peer, const char *why)
 {
@@ -732,7 +732,7 @@ static void on_read(uv_stream_t *stream, ssize_t got, const uv_buf_t *buffer)
     if (!c->is_closing && c->stage != STAGE_HANDSHAKE) read_decrypted(c);
 }
 
-/* ---- outgoing connections ---- */
+/* ---- Outgoing connections ---- */
 
 static void build_identity(struct connection *c)
 {
@@ -835,7 +835,7 @@ static void dial(struct transport *t, struct peer *peer)
     if ((is_numeric ? connect_to(c, (const struct sockaddr *)&address) : resolve_host(c, host, port)) != 0) drop(c);
 }
 
-/* ---- incoming connections ---- */
+/* ---- Incoming connections ---- */
 
 static void on_accept(uv_stream_t *listener, int status)
 {
@@ -857,7 +857,7 @@ static void on_accept(uv_stream_t *listener, int status)
         (void)uv_tcp_nodelay(&c->tcp, 1);
 }
 
-/* ---- timeouts ---- */
+/* ---- Timeouts ---- */
 
 static void check(struct transport *t, struct connection *c, uint64_t now)
 {
@@ -910,7 +910,7 @@ static void wake_within(struct transport *t, unsigned delay_ms)
     (void)uv_timer_start(&t->timer, on_timer, delay_ms, 0);
 }
 
-/* ---- peers, keys, opening and closing ---- */
+/* ---- Peers, keys, opening and closing ---- */
 
 void transport_add_peer(struct transport *t, raft_id id, const char *address)
 {

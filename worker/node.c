@@ -26,7 +26,7 @@ static bool is_set(const char *option)
     return option != NULL && *option != '\0';
 }
 
-/* ---- options ---- */
+/* ---- Options ---- */
 static int usage(const char *problem, const char *value)
 {
     fprintf(stderr, "perun worker: %s%s%s\n", problem, value == NULL ? "" : ": ", value == NULL ? "" : value);
@@ -113,7 +113,7 @@ static int read_options(struct node *node)
     return configure_log(node);
 }
 
-/* ---- shutdown ---- */
+/* ---- Shutdown ---- */
 static void stop_loop(void *arg)
 {
     struct node *node = arg;
@@ -188,7 +188,7 @@ static void on_signal(void *arg, int signal_number)
         node_close(node, 0);
 }
 
-/* ---- startup ---- */
+/* ---- Startup ---- */
 static int cannot_start(const char *component, const char *why)
 {
     log_event(EVENT_START_FAILED, "part=%s cause=%s", component, log_quote(why));
@@ -369,7 +369,7 @@ static int open_components(struct node *node)
     return start_agent_or_standalone(node);
 }
 
-/* ---- main ---- */
+/* ---- Main ---- */
 static int run(struct node *node)
 {
     int rc = lock_state_dir(node);

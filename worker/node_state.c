@@ -9,9 +9,8 @@
 /* Minimum size of every chunk but the last. Prevents a peer from prolonging the transfer with tiny chunks. */
 #define CHUNK_BYTES_MIN (64u << 10)
 #define RETRY_DELAY_MS 10u /* Delay between attempts while the previous worker is stopping the pipeline. */
-#define BUSY_TIMEOUT_MS \
-    10000u /* Stopping a pipeline takes up to 6 s, and serializing a large state adds more time. \
-            */
+/* Stopping a pipeline takes up to 6 s, and serializing a large state adds more time. */
+#define BUSY_TIMEOUT_MS 10000u
 #define UNREACHABLE_TIMEOUT_MS 1000u /* This timeout is short because an unreachable worker has usually exited. */
 
 struct fetch {

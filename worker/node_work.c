@@ -2,7 +2,7 @@
 #include "common/base/clock.h"
 #include "worker/node_internal.h"
 
-/* ---- coordinator commands ---- */
+/* ---- Coordinator commands ---- */
 static int on_run(void *self, const struct run_assignment *assignment)
 {
     const struct node *node = self;
@@ -52,7 +52,7 @@ static void on_session_end(void *self, int exit_code)
     node_close(self, exit_code);
 }
 
-/* ---- heartbeat counters ---- */
+/* ---- Heartbeat counters ---- */
 struct heartbeat_builder {
     struct arena *arena;
     struct wire_pipeline_metrics *pipelines;
@@ -181,7 +181,7 @@ struct worker_backend node_backend(struct node *node)
                                    .stop = standalone_stop};
 }
 
-/* ---- pipeline status changes ---- */
+/* ---- Pipeline status changes ---- */
 void node_on_state(void *self, const struct run_report *report, bool needs_confirm)
 {
     struct node *node = self;

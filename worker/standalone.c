@@ -30,7 +30,7 @@ static void replace(const char *path, struct text content)
         log_event(EVENT_PIPELINE_LIST_NOT_SAVED, "file=%s cause=%s", log_quote(path), log_quote(strerror(errno)));
 }
 
-/* ---- saving the pipeline list ---- */
+/* ---- Saving the pipeline list ---- */
 static void write_document(const struct node *node, struct text_builder *out)
 {
     struct json_writer w = json_writer_of(out);
@@ -59,7 +59,7 @@ static void save(const struct node *node)
     free(path);
 }
 
-/* ---- starting and stopping ---- */
+/* ---- Starting and stopping ---- */
 static int start_from(struct node *node, const struct standalone_pipeline *pipeline, const struct run_origin *origin)
 {
     return host_start(node->host, &(struct run_assignment){.pipeline_id = pipeline->id,
@@ -146,7 +146,7 @@ void standalone_free(struct node *node)
     map_free(&node->standalone);
 }
 
-/* ---- restoring ---- */
+/* ---- Restoring ---- */
 static int restore_one(struct node *node, const struct json *object)
 {
     const char *id = json_text_or(object, "id", ""), *name = json_text_or(object, "name", ""),

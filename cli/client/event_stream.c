@@ -38,8 +38,8 @@ static void on_chunk(void *arg, struct text chunk)
         dispatch_message(stream, text_slice(received->data + consumed, (size_t)(end - received->data) - consumed));
         consumed = (size_t)(end - received->data) + 2;
     }
-    memmove(received->data, received->data + consumed,
-            received->length - consumed + 1); /* Include the terminating NUL. */
+    /* Include the terminating NUL. */
+    memmove(received->data, received->data + consumed, received->length - consumed + 1);
     received->length -= consumed;
 }
 

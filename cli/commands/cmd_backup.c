@@ -62,7 +62,7 @@ static bool read_backup(const char *path, struct text content, const char *passp
     return rc == 0;
 }
 
-/* ---- backup inspect and backup restore ---- */
+/* ---- Backup inspect and backup restore ---- */
 static void print_names(const struct json *summary, const char *key, const char *title)
 {
     struct text name;
@@ -126,7 +126,7 @@ static int run_offline(const char *name, const struct option *rows, size_t rows_
     return exit_code;
 }
 
-/* ---- backup save ---- */
+/* ---- Backup save ---- */
 static bool write_file(const char *path, struct text content)
 {
     int rc = file_replace(path, content);

@@ -314,8 +314,8 @@ struct workers {
     const char *version; /* The leader's software version, or NULL. */
     const struct json *losses; /* The worker_lost history events, oldest first. */
     uint64_t ready, free_capacity; /* Number of ready workers, and how many more pipelines they can run in total. */
-    uint64_t busiest_count,
-        busiest_free_capacity; /* Pipeline count and free capacity of the worker with the most pipelines. */
+    /* Pipeline count and free capacity of the worker with the most pipelines. */
+    uint64_t busiest_count, busiest_free_capacity;
     char busiest_id[LIMIT_NAME_BYTES_MAX + 1];
 };
 

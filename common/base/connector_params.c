@@ -39,7 +39,7 @@ struct nearest connector_rule_nearest(struct text type, struct text name)
     return nearest;
 }
 
-/* ---- individual values ---- */
+/* ---- Individual values ---- */
 
 static bool is_number(struct text value, uint64_t min, uint64_t max)
 {
@@ -142,7 +142,7 @@ bool connector_rule_allows(const struct connector_rule *rule, struct text value)
     UNREACHABLE();
 }
 
-/* ---- combinations of parameters ---- */
+/* ---- Combinations of parameters ---- */
 
 static bool has(const struct connector_param_source *params, const char *name)
 {
@@ -208,7 +208,7 @@ bool connector_rules_conflict(struct text type, const struct connector_param_sou
     return !inspect_url(url, USE_SERVER).is_tls && set_conflict(out, "url", "an https URL when ca_file is set");
 }
 
-/* ---- masking secrets ---- */
+/* ---- Masking secrets ---- */
 
 void connector_param_append_masked(struct text_builder *out, struct text type, struct text name, struct text value)
 {

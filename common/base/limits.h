@@ -13,9 +13,8 @@
 #define LIMIT_BODY_TIMEOUT_MS 10000u
 #define LIMIT_KEEPALIVE_TIMEOUT_MS 60000u
 #define LIMIT_CONNECTIONS_MAX 4096u /* Per process. */
-#define LIMIT_CONNECTIONS_RESERVED \
-    256u /* The part of LIMIT_CONNECTIONS_MAX that is reserved for workers and peers. \
-          */
+/* The part of LIMIT_CONNECTIONS_MAX that is reserved for workers and peers. */
+#define LIMIT_CONNECTIONS_RESERVED 256u
 #define LIMIT_CONNECTIONS_PER_IP_MAX 256u
 /* Open response streams per worker. On a coordinator this is the limit per API key, and a key must leave as many
  * streams free as it uses. */
@@ -41,9 +40,8 @@
 /* How long viewer requests may occupy the event loop without a break. Well below the election timeout. */
 #define LIMIT_READERS_BURST_MS 50u
 #define LIMIT_READERS_WAIT_MS 5000u /* How long a viewer request may wait in the queue. */
-#define LIMIT_TRIAL_MEMORY_BYTES \
-    (64u << 20) /* Memory for a trial run, in addition to the coordinator's own memory. \
-                 */
+/* Memory for a trial run, in addition to the coordinator's own memory. */
+#define LIMIT_TRIAL_MEMORY_BYTES (64u << 20)
 /* Results per program in a trial run. A single message can contain thousands of events. */
 #define LIMIT_TRIAL_RESULTS_MAX 1000u
 /* No more trial results are added beyond this size, because the event loop has to encode and send them. */
@@ -64,7 +62,7 @@
 #define LIMIT_JSON_NODES_MAX 100000u
 #define LIMIT_JSON_NODES_BATCH_MAX 4000000u /* For bodies up to LIMIT_BODY_BATCH_BYTES_MAX. */
 
-/* ---- names and objects ---- */
+/* ---- Names and objects ---- */
 #define LIMIT_CONNECTOR_NAME_BYTES_MAX 64u
 #define LIMIT_NAME_BYTES_MAX 128u /* Names of groups, pipelines, workers and keys. */
 #define LIMIT_REQUEST_ID_BYTES_MAX 128u
@@ -84,8 +82,8 @@
 #define LIMIT_CONNECTOR_PARAMS_MAX 32u
 #define LIMIT_CONNECTOR_PARAM_BYTES_MAX 4096u
 #define LIMIT_LABELS_MAX 32u
-#define LIMIT_STATE_RECIPIENTS_MAX \
-    4u /* Workers tracked per instance that may have fetched its state without ever running it. */
+/* Workers tracked per instance that may have fetched its state without ever running it. */
+#define LIMIT_STATE_RECIPIENTS_MAX 4u
 #define LIMIT_UNREACHABLE_CONNECTORS_MAX 100u /* Unreachable connectors tracked per worker. */
 #define LIMIT_CHECKPOINT_BYTES_MAX (11u << 20) /* The base64 encoding must fit into LIMIT_BODY_BATCH_BYTES_MAX. */
 /* Buffered reports for instances that are not yet in the coordinator's state. Further reports are dropped. */
@@ -150,7 +148,7 @@
 #define LIMIT_SEQUENCE_TOPICS_MAX 10000u /* Topics per connection whose sequence numbers are checked for gaps. */
 #define LIMIT_VPL_IDENTIFIER_BYTES_MAX 128u
 
-/* ---- event processing ---- */
+/* ---- Event processing ---- */
 #define LIMIT_PAYLOAD_BYTES_MAX (1u << 20)
 #define LIMIT_PAYLOAD_DEPTH_MAX 64u
 #define LIMIT_PAYLOAD_FIELDS_MAX 1024u

@@ -16,8 +16,8 @@ enum outcome {
     OUTCOME_COUNT
 };
 extern const char *const outcome_names[OUTCOME_COUNT]; /* Names used in the API. */
-extern const char
-    *const outcome_labels[OUTCOME_COUNT + 1]; /* Display labels. The extra entry at OUTCOME_COUNT means "unknown". */
+/* Display labels. The extra entry at OUTCOME_COUNT means "unknown". */
+extern const char *const outcome_labels[OUTCOME_COUNT + 1];
 
 #define OUTCOME_LIST "out, filtered, skip, buffered, rejected and failed (comma-separated)"
 

@@ -51,10 +51,11 @@ bool topic_filter_covers(struct text filter, struct text other)
 bool topic_filters_overlap(struct text a, struct text b)
 {
     bool a_has_more = true, b_has_more = true;
+    /* Fast path, because most pairs differ in their literal prefix. */
     for (size_t i = 0;
          i < a.length && i < b.length && a.data[i] != '+' && a.data[i] != '#' && b.data[i] != '+' && b.data[i] != '#';
          i++)
-        if (a.data[i] != b.data[i]) return false; /* Fast path, because most pairs differ in their literal prefix. */
+        if (a.data[i] != b.data[i]) return false;
     if (text_starts_with(a, "$") != text_starts_with(b, "$")) return false;
     while (a_has_more && b_has_more) {
         struct text left, right;

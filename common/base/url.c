@@ -48,7 +48,7 @@ static bool read_scheme(struct url *url, struct text *rest, unsigned kinds)
     return false;
 }
 
-/* ---- credentials ---- */
+/* ---- Credentials ---- */
 static bool decode(struct text source, char out[URL_USER_BYTES])
 {
     size_t length = 0;
@@ -79,7 +79,7 @@ static int read_user(struct url *url, struct text *authority, const char **why)
     return refuse(why, "must have a percent-encoded user name and password (%40 for @) of at most 511 bytes each");
 }
 
-/* ---- host and port ---- */
+/* ---- Host and port ---- */
 static bool split_authority(struct text authority, struct text *host, struct text *port)
 {
     *port = TEXT("");
@@ -149,7 +149,7 @@ bool url_is_address(const char *source)
     return url_parse(&url, source, URL_HTTP, NULL) == 0 && (url.target[0] == '\0' || strcmp(url.target, "/") == 0);
 }
 
-/* ---- masking secrets ---- */
+/* ---- Masking secrets ---- */
 static struct text password_of(struct text authority)
 {
     const char *at = authority.length == 0 ? NULL : memrchr(authority.data, '@', authority.length);
@@ -199,7 +199,7 @@ void url_append_masked(struct text_builder *out, struct text source)
     text_append(out, text_slice(source.data + copied, source.length - copied));
 }
 
-/* ---- addresses ---- */
+/* ---- Addresses ---- */
 void url_append_address(struct text_builder *out, const char *host, unsigned port)
 {
     text_append_format(out, strchr(host, ':') != NULL ? "[%s]:%u" : "%s:%u", host, port);

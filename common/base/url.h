@@ -11,10 +11,11 @@
 #define URL_HOST_BYTES 256
 #define URL_USER_BYTES 512
 
-enum url_kind { /* Bit flags for scheme families. Each includes the TLS variant. */
-                URL_HTTP = 1, /* http, https */
-                URL_WEBSOCKET = 2, /* ws, wss */
-                URL_MQTT = 4, /* mqtt or tcp, mqtts or ssl */
+/* Bit flags for scheme families. Each includes the TLS variant. */
+enum url_kind {
+    URL_HTTP = 1, /* http, https */
+    URL_WEBSOCKET = 2, /* ws, wss */
+    URL_MQTT = 4, /* mqtt or tcp, mqtts or ssl */
 };
 
 struct url {

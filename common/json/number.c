@@ -9,9 +9,8 @@
 #include <stdlib.h>
 
 #define DIGITS_MAX 800 /* 767 digits determine any double. Further digits only break rounding ties. */
-#define FRACTION_MAX \
-    16 /* Maximum decimal places on the fast path. Powers of ten up to 10^22 are exact in a double. \
-        */
+/* Maximum decimal places on the fast path. Powers of ten up to 10^22 are exact in a double. */
+#define FRACTION_MAX 16
 
 const double number_powers_of_ten[FRACTION_MAX + 1] = {1e0, 1e1,  1e2,  1e3,  1e4,  1e5,  1e6,  1e7, 1e8,
                                                        1e9, 1e10, 1e11, 1e12, 1e13, 1e14, 1e15, 1e16};

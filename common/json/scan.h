@@ -26,13 +26,14 @@ struct scan_value {
     enum scan_kind kind;
 };
 
-enum scan_status { /* Reasons for rejecting a message. Their names are in pipeline_reject_reasons. */
-                   SCAN_OK,
-                   SCAN_MALFORMED,
-                   SCAN_NOT_OBJECT,
-                   SCAN_NOT_UTF8,
-                   SCAN_TOO_DEEP, /* Exceeds LIMIT_PAYLOAD_DEPTH_MAX. */
-                   SCAN_TOO_LARGE, /* Exceeds LIMIT_PAYLOAD_BYTES_MAX or LIMIT_PAYLOAD_FIELDS_MAX. */
+/* Reasons for rejecting a message. Their names are in pipeline_reject_reasons. */
+enum scan_status {
+    SCAN_OK,
+    SCAN_MALFORMED,
+    SCAN_NOT_OBJECT,
+    SCAN_NOT_UTF8,
+    SCAN_TOO_DEEP, /* Exceeds LIMIT_PAYLOAD_DEPTH_MAX. */
+    SCAN_TOO_LARGE, /* Exceeds LIMIT_PAYLOAD_BYTES_MAX or LIMIT_PAYLOAD_FIELDS_MAX. */
 };
 
 /* ---- Fields to extract ---- */

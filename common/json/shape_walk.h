@@ -33,8 +33,8 @@ static inline uint64_t commas_of(struct block b, bool ignore_quotes, uint64_t *i
 static inline uint32_t find_boundaries(struct shape_walk *w, bool ignore_quotes)
 {
     struct text source = w->source;
-    uint64_t is_inside = 0,
-             quoted_commas = 0; /* `is_inside` is all ones if the previous block ended inside a string. */
+    /* `is_inside` is all ones if the previous block ended inside a string. */
+    uint64_t is_inside = 0, quoted_commas = 0;
     uint32_t *next = w->boundaries, *last = next + SHAPE_BOUNDARIES_MAX - 1, at = 0, length = (uint32_t)source.length;
     *next++ = 0;
     for (; at < length - length % 64; at += 64) {

@@ -8,7 +8,7 @@
 #include "common/base/log.h"
 #include "common/base/nearest.h"
 
-/* ---- routes ---- */
+/* ---- Routes ---- */
 static bool is_parameter(struct text segment)
 {
     return segment.length >= 2 && segment.data[0] == '{' && segment.data[segment.length - 1] == '}';
@@ -107,7 +107,7 @@ int api_query_check(const struct http_request *request, const struct api_route *
     return 0;
 }
 
-/* ---- keys ---- */
+/* ---- Keys ---- */
 const struct api_key *api_key_find(const struct api_key *keys, size_t keys_count, struct text presented)
 {
     const struct api_key *found = NULL;
@@ -141,7 +141,7 @@ bool api_role_parse(const char *name, enum api_role *out)
     return false;
 }
 
-/* ---- request ids ---- */
+/* ---- Request ids ---- */
 static bool is_id_char(char c)
 {
     return (c >= 'a' && c <= 'z') || (c >= 'A' && c <= 'Z') || (c >= '0' && c <= '9') || c == '.' || c == '_' ||
@@ -167,7 +167,7 @@ void api_request_id(const struct http_request *request, struct rng *rng, char ou
     memcpy(out, uuid, sizeof uuid);
 }
 
-/* ---- pagination ---- */
+/* ---- Pagination ---- */
 int api_page_parse(const struct http_request *request, struct api_page *out, const char **why)
 {
     struct api_page page = {.limit = LIMIT_PAGE_DEFAULT};
@@ -203,7 +203,7 @@ void api_page_write(struct json_writer *w, struct api_page page, uint64_t total)
     json_end_object(w);
 }
 
-/* ---- responses ---- */
+/* ---- Responses ---- */
 void api_headers_add(struct api_headers *headers, const char *name, const char *value)
 {
     INVARIANT(headers->count < API_HEADERS_MAX);

@@ -12,7 +12,7 @@
 #include "common/json/value.h"
 #include "common/net/http_server.h"
 
-/* ---- routes ---- */
+/* ---- Routes ---- */
 /* Roles in ascending order of privilege. A route with API_ROLE_NONE requires no key. API_ROLE_WORKER grants access only
  * to the routes that workers call. */
 enum api_role { API_ROLE_NONE, API_ROLE_WORKER, API_ROLE_VIEWER, API_ROLE_OPERATOR, API_ROLE_ADMIN };
@@ -47,7 +47,7 @@ enum api_found api_route_find(const struct api_route *routes, size_t routes_coun
 MUST_CHECK int api_query_check(const struct http_request *request, const struct api_route *route,
                                const char *extra_names, struct text_builder *why);
 
-/* ---- keys ---- */
+/* ---- Keys ---- */
 struct api_key {
     const char *key;
     const char *name; /* Recorded as the actor of requests that use this key. */
@@ -65,14 +65,14 @@ enum api_role api_role_of(const struct api_key *keys, size_t keys_count, struct 
  * false for any other name. */
 bool api_role_parse(const char *name, enum api_role *out);
 
-/* ---- request ids ---- */
+/* ---- Request ids ---- */
 #define API_REQUEST_ID_BYTES (LIMIT_REQUEST_ID_BYTES_MAX + 1u)
 /* True if `id` matches [A-Za-z0-9._-]{1,128}. Idempotency keys use the same syntax. */
 bool api_is_request_id(struct text id);
 /* Copies the x-request-id header to `out`. Generates a UUID if the header is missing or invalid. */
 void api_request_id(const struct http_request *request, struct rng *rng, char out[API_REQUEST_ID_BYTES]);
 
-/* ---- pagination ---- */
+/* ---- Pagination ---- */
 struct api_page {
     uint64_t limit;
     uint64_t offset;
@@ -86,7 +86,7 @@ bool api_page_includes(struct api_page *page, uint64_t at, size_t body_bytes);
 /* Writes the "total" and "pagination" fields of a list response. */
 void api_page_write(struct json_writer *w, struct api_page page, uint64_t total);
 
-/* ---- responses ---- */
+/* ---- Responses ---- */
 #define API_HEADERS_MAX 24u
 struct api_headers { /* The strings are borrowed until the response is sent. */
     struct http_header items[API_HEADERS_MAX];

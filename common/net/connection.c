@@ -73,7 +73,7 @@ void connection_release_ip(struct connection *c)
         map_remove_cstr(&c->loop->accepted_by_ip, c->peer);
 }
 
-/* ---- deadlines ---- */
+/* ---- Deadlines ---- */
 static void on_deadline_timer(uv_timer_t *timer)
 {
     struct net_loop *loop = container_of(timer, struct net_loop, deadline_timer);
@@ -105,7 +105,7 @@ void connection_set_deadline(struct connection *c, uint64_t after_ms)
     if (after_ms != 0) watch_deadlines(c->loop);
 }
 
-/* ---- closing ---- */
+/* ---- Closing ---- */
 static void kill_now(void *arg)
 {
     struct connection *c = arg;
@@ -194,7 +194,7 @@ void connection_finish(struct connection *c, uint64_t flush_ms)
     flush(c);
 }
 
-/* ---- output ---- */
+/* ---- Output ---- */
 static void apply_input(struct connection *c)
 {
     bool is_on = c->is_input_wanted && (!c->is_blocked || connection_unsent_bytes(c) <= c->duplex_bytes_max);
@@ -292,7 +292,7 @@ void connection_set_input(struct connection *c, bool is_wanted)
     apply_input(c);
 }
 
-/* ---- libwebsockets callbacks ---- */
+/* ---- Libwebsockets callbacks ---- */
 static void notify_drained(struct connection *c)
 {
     if (!c->is_closing && !c->is_finishing && connection_unsent_bytes(c) == 0 && c->events->on_drained != NULL)
@@ -365,7 +365,7 @@ int connection_library_callback(struct lws *wsi, enum lws_callback_reasons reaso
     return 0;
 }
 
-/* ---- sockets ---- */
+/* ---- Sockets ---- */
 void connection_set_socket_options(int fd)
 {
     static const int on = 1, idle_s = KEEPALIVE_IDLE_S, interval_s = KEEPALIVE_INTERVAL_S, probes = KEEPALIVE_PROBES;

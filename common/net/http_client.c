@@ -116,7 +116,7 @@ static void complete_call(struct http_client_request *r, int error)
     loop_task_post(r->loop, &r->done_task);
 }
 
-/* ---- body ---- */
+/* ---- Body ---- */
 static bool deliver_body(struct http_client_request *r, struct text chunk)
 {
     r->body_bytes += chunk.length;
@@ -184,7 +184,7 @@ static bool read_chunk_line(struct http_client_request *r)
     return r->state != CLIENT_DONE;
 }
 
-/* ---- status line and headers ---- */
+/* ---- Status line and headers ---- */
 static void choose_framing(struct http_client_request *r)
 {
     const struct http_head *head = &r->head;
@@ -249,7 +249,7 @@ static void process(struct http_client_request *r)
     }
 }
 
-/* ---- connection callbacks ---- */
+/* ---- Connection callbacks ---- */
 static void on_open(void *self)
 {
     struct http_client_request *r = self;
@@ -296,7 +296,7 @@ static void on_loop_stop(struct loop_member *member)
     complete_call(container_of(member, struct http_client_request, member), ERR_CANCELED);
 }
 
-/* ---- sending the request ---- */
+/* ---- Sending the request ---- */
 static void append_request(struct bytes_buffer *out, const struct http_call *call, const struct url *url)
 {
     OWNED(text_builder) head = {0};
@@ -342,7 +342,7 @@ static void connect_to(struct http_client_request *r, const struct url *url)
         connection_dial(r->connection, url->host, url->port, url->is_tls);
 }
 
-/* ---- sealed calls ---- */
+/* ---- Sealed calls ---- */
 static void append_seal_step(struct http_client_request *r, const char *path, const struct bytes_buffer *body)
 {
     struct http_call post = {.method = HTTP_POST,
@@ -423,7 +423,7 @@ static void finish_response(struct http_client_request *r)
     }
 }
 
-/* ---- calls ---- */
+/* ---- Calls ---- */
 struct http_client_request *http_client_start(struct net_loop *loop, const struct http_call *call)
 {
     struct http_client_request *r = mem_zalloc(sizeof *r);

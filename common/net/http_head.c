@@ -51,7 +51,7 @@ static bool is_token(struct text t)
     return t.length > 0;
 }
 
-/* ---- finding the end of the head ---- */
+/* ---- Finding the end of the head ---- */
 size_t http_head_end(struct text bytes, size_t *scanned)
 {
     size_t at = *scanned;
@@ -77,7 +77,7 @@ bool http_head_is_over_limit(struct text bytes, struct http_problem *why)
     return false;
 }
 
-/* ---- lines ---- */
+/* ---- Lines ---- */
 static bool next_line(struct text *rest, struct text *line)
 {
     const char *line_feed = rest->length == 0 ? NULL : memchr(rest->data, '\n', rest->length);
@@ -144,7 +144,7 @@ static bool read_headers(struct http_head *head, struct text rest, struct http_p
     return true;
 }
 
-/* ---- requests ---- */
+/* ---- Requests ---- */
 static bool read_version(struct http_head *head, struct text version, struct http_problem *why)
 {
     if (!text_is(version, "HTTP/1.1") && !text_is(version, "HTTP/1.0"))
@@ -231,7 +231,7 @@ bool http_head_try_read_response(struct bytes_buffer *in, size_t *scanned, struc
     return true;
 }
 
-/* ---- header values ---- */
+/* ---- Header values ---- */
 const char *http_head_value(const struct http_head *head, const char *name)
 {
     for (size_t i = 0; i < head->headers_count; i++)

@@ -8,7 +8,7 @@
 
 #define LAST_FLUSH_MS 10000u
 
-/* ---- request accessors ---- */
+/* ---- Request accessors ---- */
 void http_request_free(struct http_request *request)
 {
     if (request == NULL) return;
@@ -130,7 +130,7 @@ void http_request_set_user(struct http_request *request, void *user)
     request->user = user;
 }
 
-/* ---- responses ---- */
+/* ---- Responses ---- */
 static void append_header(struct text_builder *out, const char *name, const char *value)
 {
     text_append_cstr(out, name);
@@ -235,7 +235,7 @@ void http_refuse(struct http_connection *hc, const struct http_problem *problem,
     hc->request = NULL;
 }
 
-/* ---- streams ---- */
+/* ---- Streams ---- */
 void http_stream_begin(struct http_request *request, const struct http_header *headers, size_t headers_count,
                        const char *content_type)
 {

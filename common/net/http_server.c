@@ -16,7 +16,7 @@
 
 static void process(struct http_connection *hc);
 
-/* ---- deadlines ---- */
+/* ---- Deadlines ---- */
 static uint64_t remaining_ms(const struct http_connection *hc, uint64_t since_ms, uint64_t limit_ms)
 {
     uint64_t end_ms = since_ms + limit_ms, now_ms = net_loop_now_ms(hc->server->loop);
@@ -62,7 +62,7 @@ static void on_deadline(void *self)
     }
 }
 
-/* ---- reading ---- */
+/* ---- Reading ---- */
 static bool refuse(struct http_connection *hc, unsigned status, const char *code, const char *text)
 {
     http_refuse(hc, &(struct http_problem){.status = status, .code = code, .text = text}, 0);
@@ -268,7 +268,7 @@ struct connection *http_connection_release(struct http_connection *hc, const str
     return c;
 }
 
-/* ---- connection callbacks ---- */
+/* ---- Connection callbacks ---- */
 static void on_data(void *self, struct bytes data)
 {
     struct http_connection *hc = self;
@@ -325,7 +325,7 @@ static void on_accept(void *self, int fd, const char *peer, bool is_reserve)
     connection_set_deadline(c, LIMIT_HEADERS_TIMEOUT_MS);
 }
 
-/* ---- server lifecycle ---- */
+/* ---- Server lifecycle ---- */
 static void finish_close(void *arg)
 {
     struct http_server *server = arg;

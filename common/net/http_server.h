@@ -72,7 +72,7 @@ void http_server_drain(struct http_server *server);
 /* Closes all connections, frees the server and then calls `done`. */
 void http_server_close(struct http_server *server, void (*done)(void *arg), void *arg);
 
-/* ---- request accessors (returned strings are valid until the response is sent) ---- */
+/* ---- Request accessors (returned strings are valid until the response is sent) ---- */
 enum http_method http_request_method(const struct http_request *request);
 const char *http_method_name(enum http_method method);
 /* Returns the percent-decoded path, without the query. */
@@ -105,7 +105,7 @@ void http_request_set_user(struct http_request *request, void *user);
 struct http_request *http_request_take(struct http_request *request);
 void http_request_free(struct http_request *taken); /* Frees the result of http_request_take. Accepts NULL. */
 
-/* ---- responses ---- */
+/* ---- Responses ---- */
 /* Sends a response and frees the request. Adds the Content-Length, Date and Connection headers. `headers` may be NULL.
  * `body` is copied, and is omitted for HEAD requests. */
 void http_respond(struct http_request *request, unsigned status, const struct http_header *headers,

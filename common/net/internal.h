@@ -64,7 +64,7 @@ void loop_connection_closed(struct net_loop *loop);
 /* Returns the current time for the Date header, such as "Sun, 06 Nov 1994 08:49:37 GMT". Cached for one second. */
 const char *loop_http_date(struct net_loop *loop);
 
-/* ---- libwebsockets setup (library.c) ---- */
+/* ---- Libwebsockets setup (library.c) ---- */
 /* Creates loop->lws and loop->vhost. Returns ERR_IO on failure. */
 MUST_CHECK int library_open(struct net_loop *loop);
 /* Tries to raise the soft open file limit to fit `connections_max`. Returns the number of connections that fit. */

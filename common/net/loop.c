@@ -28,7 +28,7 @@ struct deferred_call {
     void *arg;
 };
 
-/* ---- tasks ---- */
+/* ---- Tasks ---- */
 void loop_task_init(struct loop_task *task, net_timer_fn fn, void *arg)
 {
     list_init(&task->node);
@@ -86,7 +86,7 @@ void net_loop_defer(struct net_loop *loop, net_timer_fn fn, void *arg)
     loop_task_post(loop, &call->task);
 }
 
-/* ---- shutdown ---- */
+/* ---- Shutdown ---- */
 void loop_member_add(struct net_loop *loop, struct loop_member *member, void (*on_stop)(struct loop_member *member))
 {
     member->on_stop = on_stop;
@@ -136,7 +136,7 @@ void net_loop_stop(struct net_loop *loop)
     loop_connection_closed(loop);
 }
 
-/* ---- open, run, close ---- */
+/* ---- Open, run, close ---- */
 int net_loop_open(struct net_loop **out, const struct net_loop_options *options)
 {
     static const struct net_loop_options defaults = {0};
@@ -234,7 +234,7 @@ void net_loop_close(struct net_loop *loop)
     log_event(EVENT_INTERNAL_ERROR, "text=%s", log_quote("a handle was still open when its loop was closed"));
 }
 
-/* ---- timers, signals, time ---- */
+/* ---- Timers, signals, time ---- */
 static void on_net_timer(uv_timer_t *uv)
 {
     struct net_timer *timer = container_of(uv, struct net_timer, uv);

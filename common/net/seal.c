@@ -19,7 +19,7 @@ struct grant {
 };
 _Static_assert(sizeof(struct grant) == 80, "a grant is sent as it is stored, so it must have no padding");
 
-/* ---- keys ---- */
+/* ---- Keys ---- */
 static void derive(struct bytes key, const char *label, struct bytes context, uint8_t out[SEAL_KEY_BYTES])
 {
     OWNED(bytes_buffer) input = {0};
@@ -61,7 +61,7 @@ static bool derive_message_keys(const struct seal_keys *keys, const struct grant
     return false;
 }
 
-/* ---- encryption ---- */
+/* ---- Encryption ---- */
 /* The caller finalizes and frees the result. A constant IV is safe because each key encrypts one message. */
 static EVP_CIPHER_CTX *run_cipher(const uint8_t *key, struct bytes_buffer *message, bool is_encrypting)
 {
@@ -106,7 +106,7 @@ static bool decrypt(const uint8_t *key, struct bytes_buffer *message)
     return is_authentic;
 }
 
-/* ---- client ---- */
+/* ---- Client ---- */
 void seal_hello(struct seal_client *client, const struct seal_keys *keys, struct bytes_buffer *hello)
 {
     client->keys = *keys;
@@ -136,7 +136,7 @@ bool seal_open_response(const struct seal_client *client, struct bytes_buffer *m
     return decrypt(client->response_key, message);
 }
 
-/* ---- server ---- */
+/* ---- Server ---- */
 /* The client proves its key first. Otherwise any client could fetch a grant and test guesses of the key offline. */
 static const uint8_t *find_hello_key(const struct seal_keys *keys, const uint8_t *nonce, struct bytes proofs)
 {

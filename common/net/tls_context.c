@@ -85,7 +85,7 @@ static bool use_system_cas(SSL_CTX *ssl)
     return is_ok;
 }
 
-/* ---- loading files ---- */
+/* ---- Loading files ---- */
 static int refuse_password(char *buffer, int size, int is_writing, void *arg)
 {
     (void)buffer;
@@ -161,8 +161,8 @@ static SSL_CTX *read_files(struct tls_context *context, const char **why)
         struct stat file;
         context->stamps[i] = stamp_of(context->paths[i]);
         if (context->paths[i] == NULL || stat(context->paths[i], &file) != 0 || S_ISREG(file.st_mode)) continue;
-        *why = "a path refers to a pipe, device or directory instead of a regular file"; /* Reading a special file could
-                                                                                            block forever. */
+        /* Reading a special file could block forever. */
+        *why = "a path refers to a pipe, device or directory instead of a regular file";
         SSL_CTX_free(ssl);
         return NULL;
     }
@@ -194,7 +194,7 @@ static const char *path_for_log(const struct tls_context *context)
     return context->paths[1] == NULL ? context->paths[0] : context->paths[1];
 }
 
-/* ---- contexts ---- */
+/* ---- Contexts ---- */
 int tls_context_open(struct tls_context **out, enum tls_role role, const struct tls_files *files)
 {
     struct tls_context *context = mem_zalloc(sizeof *context);

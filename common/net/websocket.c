@@ -54,7 +54,7 @@ struct websocket {
 
 static void mark_closed(struct websocket *ws, unsigned code, const char *reason);
 
-/* ---- closing ---- */
+/* ---- Closing ---- */
 static void report_closed(void *arg)
 {
     struct websocket *ws = arg;
@@ -106,7 +106,7 @@ static void flush_and_close(struct websocket *ws, unsigned code, const char *rea
     mark_closed(ws, code, reason);
 }
 
-/* ---- input ---- */
+/* ---- Input ---- */
 static void on_peer_close(struct websocket *ws)
 {
     struct websocket_decoder *d = &ws->decoder;
@@ -146,7 +146,7 @@ static void process_input(struct websocket *ws, struct bytes data)
     }
 }
 
-/* ---- handshake ---- */
+/* ---- Handshake ---- */
 static void make_accept(const char *key, char out[ACCEPT_BYTES])
 {
     char joined[KEY_BYTES + sizeof HANDSHAKE_GUID];
@@ -204,7 +204,7 @@ static void on_handshake_data(struct websocket *ws)
     }
 }
 
-/* ---- connection callbacks ---- */
+/* ---- Connection callbacks ---- */
 static void on_data(void *self, struct bytes data)
 {
     struct websocket *ws = self;
@@ -277,7 +277,7 @@ static struct websocket *new_socket(struct net_loop *loop, const struct websocke
     return ws;
 }
 
-/* ---- server side ---- */
+/* ---- Server side ---- */
 static void start(void *arg)
 {
     struct websocket *ws = arg;
@@ -316,7 +316,7 @@ void websocket_close_by_server(struct list *server_node)
     websocket_close(container_of(server_node, struct websocket, server_node), 1001, "going away");
 }
 
-/* ---- client side ---- */
+/* ---- Client side ---- */
 static void append_request(struct websocket *ws, const struct url *url, const struct http_header *headers,
                            size_t headers_count)
 {
@@ -356,7 +356,7 @@ int websocket_connect(struct websocket **out, struct net_loop *loop, const char 
     return 0;
 }
 
-/* ---- operations on an open socket ---- */
+/* ---- Operations on an open socket ---- */
 /* True if output is queued and the peer has acknowledged nothing within the stall timeout. Progress is detected as a
  * change in the kernel's count of unacknowledged bytes. */
 static bool is_stalled(struct websocket *ws)

@@ -9,12 +9,13 @@
 
 /* ---- Stream operators ---- */
 
-enum op_args { /* How the parser reads the argument list of an operator. */
-               OP_ARGS_EXPRS, /* Positional or named expressions: [NAME ":"] expr, ... */
-               OP_ARGS_ITEMS, /* Field definitions: NAME [":" expr], ... */
-               OP_ARGS_STEP, /* A sequence step: X where condition */
-               OP_ARGS_TABLE, /* A table and its keys: X, NAME [":" expr], ... */
-               OP_ARGS_SKIP /* The arguments are skipped. Only the brackets must balance. */
+/* How the parser reads the argument list of an operator. */
+enum op_args {
+    OP_ARGS_EXPRS, /* Positional or named expressions: [NAME ":"] expr, ... */
+    OP_ARGS_ITEMS, /* Field definitions: NAME [":" expr], ... */
+    OP_ARGS_STEP, /* A sequence step: X where condition */
+    OP_ARGS_TABLE, /* A table and its keys: X, NAME [":" expr], ... */
+    OP_ARGS_SKIP /* The arguments are skipped. Only the brackets must balance. */
 };
 
 enum op_id {
@@ -35,7 +36,7 @@ struct operator_info {
 const struct operator_info *operator_info_find(struct text name); /* Returns NULL for an unknown operator. */
 const struct operator_info *operator_info_at(unsigned index); /* Returns NULL if `index` is out of range. */
 
-/* ---- expressions ----------------------------------------------------------------------------------------------------
+/* ---- Expressions ----------------------------------------------------------------------------------------------------
  */
 
 enum expr_kind {
@@ -53,17 +54,18 @@ enum expr_kind {
     EXPR_RANGE
 };
 
-enum resolved { /* The result of resolving an unqualified name. */
-                RESOLVED_FIELD,
-                RESOLVED_LOCAL,
-                RESOLVED_GLOBAL,
-                RESOLVED_EVENT_TYPE,
-                RESOLVED_TIMESTAMP,
-                RESOLVED_ITEM, /* The argument of prev(name) refers to item `index` of the same select or emit list. */
-                RESOLVED_PART, /* An event matched by an earlier sequence step. See also expr.is_field. */
-                RESOLVED_LOOKED_UP, /* The table row found by .lookup. */
-                /* The `X` in `X.field`, where X is the source, an alias or the root type of the current event. */
-                RESOLVED_QUALIFIER
+/* The result of resolving an unqualified name. */
+enum resolved {
+    RESOLVED_FIELD,
+    RESOLVED_LOCAL,
+    RESOLVED_GLOBAL,
+    RESOLVED_EVENT_TYPE,
+    RESOLVED_TIMESTAMP,
+    RESOLVED_ITEM, /* The argument of prev(name) refers to item `index` of the same select or emit list. */
+    RESOLVED_PART, /* An event matched by an earlier sequence step. See also expr.is_field. */
+    RESOLVED_LOOKED_UP, /* The table row found by .lookup. */
+    /* The `X` in `X.field`, where X is the source, an alias or the root type of the current event. */
+    RESOLVED_QUALIFIER
 };
 
 struct expr_list {
@@ -129,7 +131,7 @@ bool expr_equal(const struct expr *a, const struct expr *b);
  * `expr` may be NULL. */
 void expr_visit(struct expr *expr, bool (*visit)(void *self, struct expr *expr), void *self);
 
-/* ---- types ----------------------------------------------------------------------------------------------------------
+/* ---- Types ----------------------------------------------------------------------------------------------------------
  */
 
 enum type_expr_kind { TYPE_EXPR_NAME, TYPE_EXPR_ARRAY, TYPE_EXPR_MAP, TYPE_EXPR_TUPLE, TYPE_EXPR_STREAM };
@@ -139,7 +141,7 @@ struct type_expr {
     struct name name;
 };
 
-/* ---- statements -----------------------------------------------------------------------------------------------------
+/* ---- Statements -----------------------------------------------------------------------------------------------------
  */
 
 enum stmt_kind {
@@ -192,7 +194,7 @@ struct stmt {
     uint32_t loop_slot; /* First of the three local slots that hold the state of a loop. */
 };
 
-/* ---- declarations ---------------------------------------------------------------------------------------------------
+/* ---- Declarations ---------------------------------------------------------------------------------------------------
  */
 
 struct connector_decl {

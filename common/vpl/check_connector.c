@@ -80,7 +80,7 @@ static uint8_t check_default_qos(const struct checker *c, uint32_t use)
     return text_is(qos, "2") ? 2 : !text_is(qos, "0");
 }
 
-/* ---- templates ------------------------------------------------------------------------------------------------------
+/* ---- Templates ------------------------------------------------------------------------------------------------------
  */
 
 static size_t name_length(struct text text)
@@ -162,7 +162,7 @@ static bool check_template(struct checker *c, struct scope *scope, struct text t
     return is_valid;
 }
 
-/* ---- connectors -----------------------------------------------------------------------------------------------------
+/* ---- Connectors -----------------------------------------------------------------------------------------------------
  */
 static void append_json_text(struct text_builder *out, struct text text)
 {

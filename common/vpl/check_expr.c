@@ -24,7 +24,7 @@ static bool is_condition(const struct expr *expr)
     return opcode == OP_AND || opcode == OP_OR || (opcode >= OP_EQUAL && opcode <= OP_NOT_IN);
 }
 
-/* ---- keys -----------------------------------------------------------------------------------------------------------
+/* ---- Keys -----------------------------------------------------------------------------------------------------------
  */
 static void check_key(struct checker *c, const struct expr *key)
 {
@@ -412,7 +412,7 @@ static enum vpl_kind check_call(struct checker *c, struct scope *scope, struct e
     return kind_of_builtin(call->builtin);
 }
 
-/* ---- expressions ----------------------------------------------------------------------------------------------------
+/* ---- Expressions ----------------------------------------------------------------------------------------------------
  */
 static const struct local *find_local(const struct scope *scope, struct text name)
 {
@@ -527,7 +527,7 @@ static enum vpl_kind check_name(struct checker *c, struct scope *scope, struct e
     return global->kind;
 }
 
-/* ---- operators ------------------------------------------------------------------------------------------------------
+/* ---- Operators ------------------------------------------------------------------------------------------------------
  */
 
 static const char *symbol_of(enum opcode opcode)
@@ -637,7 +637,7 @@ static enum vpl_kind check_unary(struct checker *c, struct scope *scope, struct 
     return KIND_UNKNOWN;
 }
 
-/* ---- access ---------------------------------------------------------------------------------------------------------
+/* ---- Access ---------------------------------------------------------------------------------------------------------
  */
 
 /* Converts a string index on an event name, such as `R["switch:0"]`, to a field access like `R.f`. */
@@ -815,7 +815,7 @@ bool check_fold(const struct checker *c, struct expr *expr, struct constant *out
 /* Globals are checked in source order, before functions. These checks also allocate local slots and validate
  * assignments. */
 
-/* ---- globals --------------------------------------------------------------------------------------------------------
+/* ---- Globals --------------------------------------------------------------------------------------------------------
  */
 
 static void check_assignment(struct checker *c, const struct global_decl *global, const struct global_info *info)
@@ -888,7 +888,7 @@ static void check_global_calls(struct checker *c)
     }
 }
 
-/* ---- functions ------------------------------------------------------------------------------------------------------
+/* ---- Functions ------------------------------------------------------------------------------------------------------
  */
 
 static uint32_t allocate_slots(struct scope *scope, uint32_t count)

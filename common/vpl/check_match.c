@@ -166,7 +166,7 @@ static struct match *new_match(struct checker *c)
     return arena_zalloc(&c->front->arena, sizeof(struct match));
 }
 
-/* ---- chains ---------------------------------------------------------------------------------------------------------
+/* ---- Chains ---------------------------------------------------------------------------------------------------------
  */
 
 static bool is_call(const struct op *op, enum op_id id)
@@ -253,7 +253,7 @@ static void build_chain(struct checker *c, struct stream_decl *stream)
     PUSH(c->front, &stream->matches, match);
 }
 
-/* ---- named patterns -------------------------------------------------------------------------------------------------
+/* ---- Named patterns -------------------------------------------------------------------------------------------------
  */
 
 static struct match *seq_of(struct checker *c, const struct pattern *pattern)
@@ -500,7 +500,7 @@ void check_begin_match(struct checker *c, struct stream_state *state)
 
 #define JOIN_WINDOW_DEFAULT_MS 60000
 
-/* ---- parts ----------------------------------------------------------------------------------------------------------
+/* ---- Parts ----------------------------------------------------------------------------------------------------------
  */
 
 static const struct part *find_by_root(const struct checker *c, const struct scope *scope, struct text type)
@@ -534,7 +534,7 @@ void check_add_part(struct checker *c, struct scope *scope, const struct part *p
         *known = *part;
 }
 
-/* ---- keys of a join -------------------------------------------------------------------------------------------------
+/* ---- Keys of a join -------------------------------------------------------------------------------------------------
  */
 
 /* Returns the index of the join side if `expr` is a plain field of that side, otherwise PROGRAM_NONE. */
@@ -665,7 +665,7 @@ static void number_keys(struct checker *c, struct stream_decl *stream)
     }
 }
 
-/* ---- joins ----------------------------------------------------------------------------------------------------------
+/* ---- Joins ----------------------------------------------------------------------------------------------------------
  */
 
 static void add_sides(struct checker *c, struct stream_state *state)
@@ -759,7 +759,7 @@ void check_join(struct checker *c, struct stream_state *state)
     check_partitioning_join(c, stream);
 }
 
-/* ---- lookup ---------------------------------------------------------------------------------------------------------
+/* ---- Lookup ---------------------------------------------------------------------------------------------------------
  */
 
 void check_lookup(struct checker *c, struct stream_state *state, struct op *op)

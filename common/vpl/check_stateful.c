@@ -256,7 +256,7 @@ void check_prev_items(struct checker *c, const struct op *op)
     map_free(&names.fields);
 }
 
-/* ---- changed, debounce, throttle
+/* ---- Changed, debounce, throttle
  * --------------------------------------------------------------------------------------- */
 
 static void check_deadband(struct checker *c, struct op *op, struct expr *by)

@@ -169,7 +169,7 @@ static void check_source(struct checker *c, struct stream_state *state)
 
 /* ==== Windows, aggregates and partition keys ==== */
 
-/* ---- constants ------------------------------------------------------------------------------------------------------
+/* ---- Constants ------------------------------------------------------------------------------------------------------
  */
 
 static void report_expected_positive(struct checker *c, struct position at, const char *what)
@@ -212,7 +212,7 @@ void check_duration(struct checker *c, const struct expr *expr, int64_t *out)
         report_expected_positive(c, expr->at, "duration");
 }
 
-/* ---- windows --------------------------------------------------------------------------------------------------------
+/* ---- Windows --------------------------------------------------------------------------------------------------------
  */
 
 static void read_align(struct checker *c, const struct expr *expr, struct program_window *window)
@@ -336,7 +336,7 @@ static void check_window(struct checker *c, struct stream_state *state, struct o
     state->keep = args.keep;
 }
 
-/* ---- aggregates -----------------------------------------------------------------------------------------------------
+/* ---- Aggregates -----------------------------------------------------------------------------------------------------
  */
 
 static const struct {
@@ -470,7 +470,7 @@ static void check_aggregate(struct checker *c, struct stream_state *state, struc
     reset_scope_for_new_event(state, shape);
 }
 
-/* ---- keys -----------------------------------------------------------------------------------------------------------
+/* ---- Keys -----------------------------------------------------------------------------------------------------------
  */
 
 static void check_partition_by(struct checker *c, struct stream_state *state, struct op *op)
@@ -524,7 +524,7 @@ static void check_window_end(struct checker *c, struct stream_state *state)
 /* ==== operators and streams =========================================================================================
  */
 
-/* ---- operators ------------------------------------------------------------------------------------------------------
+/* ---- Operators ------------------------------------------------------------------------------------------------------
  */
 void check_bad_args(struct checker *c, const struct op *op, struct position at)
 {
@@ -738,13 +738,13 @@ static void check_ops(struct checker *c, struct stream_state *state)
     }
 }
 
-/* ---- streams --------------------------------------------------------------------------------------------------------
+/* ---- Streams --------------------------------------------------------------------------------------------------------
  */
 #define VISIT_NEW 0u
 #define VISIT_OPEN 1u
 #define VISIT_DONE 2u
 
-/* ---- names ----------------------------------------------------------------------------------------------------------
+/* ---- Names ----------------------------------------------------------------------------------------------------------
  */
 
 /* Resolves the source of a step. Inside a stream, the stream's own name refers to the event type of that name. */
@@ -804,7 +804,7 @@ static void check_type_uses(struct checker *c, struct stream_decl *stream)
     for (uint32_t i = 0; i < stream->steps.count; i++) check_type_use(c, stream, stream->steps.items[i]);
 }
 
-/* ---- one stream -----------------------------------------------------------------------------------------------------
+/* ---- One stream -----------------------------------------------------------------------------------------------------
  */
 
 /* The engine passes events downstream by recursion, so the length of a chain of streams determines its stack use. */

@@ -2,7 +2,7 @@
 
 #include "common/vpl/emit.h"
 
-/* ---- instructions, constants and paths ------------------------------------------------------------------------------
+/* ---- Instructions, constants and paths ------------------------------------------------------------------------------
  */
 uint32_t emit_here(const struct emitter *e)
 {
@@ -51,7 +51,7 @@ struct text emit_text(struct emitter *e, struct text text)
     return arena_text(&e->program->arena, text);
 }
 
-/* ---- constants ------------------------------------------------------------------------------------------------------
+/* ---- Constants ------------------------------------------------------------------------------------------------------
  */
 
 static void constant_key(struct text_builder *key, const struct constant *constant)
@@ -89,7 +89,7 @@ uint32_t emit_constant(struct emitter *e, struct constant constant)
     return (uint32_t)found - 1;
 }
 
-/* ---- paths ----------------------------------------------------------------------------------------------------------
+/* ---- Paths ----------------------------------------------------------------------------------------------------------
  */
 
 static uint32_t field_of(struct emitter *e, struct text name)

@@ -72,7 +72,7 @@ static void emit_map(struct emitter *e, const struct expr *expr)
     emit_op(e, OP_MAP, count, has_repeats, 1 - 2 * (int32_t)count);
 }
 
-/* ---- names and access -----------------------------------------------------------------------------------------------
+/* ---- Names and access -----------------------------------------------------------------------------------------------
  */
 
 static void emit_event_name(struct emitter *e, struct text name)
@@ -183,7 +183,7 @@ static void emit_access(struct emitter *e, const struct expr *expr)
     for (; at < expr->suffixes.count; at++) emit_suffix(e, &expr->suffixes.items[at]);
 }
 
-/* ---- operators ------------------------------------------------------------------------------------------------------
+/* ---- Operators ------------------------------------------------------------------------------------------------------
  */
 
 /* Emits `and`, `or` or `??`. Each operand except the last can short-circuit to the end of the chain. */
@@ -603,7 +603,7 @@ static void emit_block(struct emitter *e, const struct block *block, bool is_tai
     }
 }
 
-/* ---- functions and globals ------------------------------------------------------------------------------------------
+/* ---- Functions and globals ------------------------------------------------------------------------------------------
  */
 
 /* Adds the paths read by each function to its callers until a fixed point is reached. */

@@ -135,7 +135,7 @@ struct program_operator emit_join(struct emitter *e, const struct stream_decl *s
                                      .join = join};
 }
 
-/* ---- lookups --------------------------------------------------------------------------------------------------------
+/* ---- Lookups --------------------------------------------------------------------------------------------------------
  */
 
 static uint32_t table_of(struct emitter *e, struct text name)

@@ -144,7 +144,7 @@ static bool check_size(struct expansion *x, const struct token *latest)
     return false;
 }
 
-/* ---- loops ----------------------------------------------------------------------------------------------------------
+/* ---- Loops ----------------------------------------------------------------------------------------------------------
  */
 
 static bool expand_loop(struct expansion *x, struct loop *loop)
@@ -183,7 +183,7 @@ static bool expand_loop(struct expansion *x, struct loop *loop)
     return true;
 }
 
-/* ---- imports --------------------------------------------------------------------------------------------------------
+/* ---- Imports --------------------------------------------------------------------------------------------------------
  */
 
 /* Recognizes `import "path" [as NAME]` at the start of a line. Returns the index of its last token, or 0 if there is no

@@ -35,7 +35,7 @@ static uint64_t hash_declaration(const struct statement *statement)
     return hash;
 }
 
-/* ---- streams ---- */
+/* ---- Streams ---- */
 static bool is_output_operator(const struct token *token)
 {
     return token->kind == TOKEN_NAME &&

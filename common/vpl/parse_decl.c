@@ -298,7 +298,7 @@ struct type_expr *parse_type_expr(struct parser *p)
     return type;
 }
 
-/* ---- connectors, events, types, globals
+/* ---- Connectors, events, types, globals
  * -------------------------------------------------------------------------------- */
 
 static bool parse_connector(struct parser *p)
@@ -378,7 +378,7 @@ static bool parse_global(struct parser *p, bool is_assignment)
     return parser_expect(p, is_assignment ? TOKEN_ASSIGN : TOKEN_IS, NULL) && (global->value = parse_expr(p)) != NULL;
 }
 
-/* ---- functions ------------------------------------------------------------------------------------------------------
+/* ---- Functions ------------------------------------------------------------------------------------------------------
  */
 
 static bool parse_fn_param(struct parser *p, struct fn_decl *function)
@@ -476,7 +476,7 @@ static bool parse_config(struct parser *p)
            parse_params(p, &params, TOKEN_BRACE_CLOSE) && parser_close(p, TOKEN_BRACE_CLOSE, &bracket);
 }
 
-/* ---- declaration loops ----------------------------------------------------------------------------------------------
+/* ---- Declaration loops ----------------------------------------------------------------------------------------------
  */
 
 /* Detects a malformed declaration loop. The preprocessor has expanded the valid ones, so any remaining `for` over a
@@ -503,7 +503,7 @@ static bool skip_bad_loop(struct parser *p)
     return true;
 }
 
-/* ---- the top level --------------------------------------------------------------------------------------------------
+/* ---- The top level --------------------------------------------------------------------------------------------------
  */
 
 static const struct {

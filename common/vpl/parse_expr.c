@@ -2,7 +2,7 @@
  * chain, so a long expression does not produce a deep tree. */
 #include "common/vpl/parser.h"
 
-/* ---- argument lists of operators, sources and connectors ------------------------------------------------------------
+/* ---- Argument lists of operators, sources and connectors ------------------------------------------------------------
  */
 static bool push_arg(struct parser *p, struct arg_list *out, struct arg arg, struct position at)
 {

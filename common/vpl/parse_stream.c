@@ -52,7 +52,7 @@ static bool parse_step(struct parser *p, struct step *step)
     return parse_step_tail(p, step);
 }
 
-/* ---- merge, join, sequence ------------------------------------------------------------------------------------------
+/* ---- Merge, join, sequence ------------------------------------------------------------------------------------------
  */
 
 /* Parses an optional `.word(expr)` suffix. */
@@ -104,7 +104,7 @@ static bool parse_branches(struct parser *p, struct stream_decl *stream)
     }
 }
 
-/* ---- sources --------------------------------------------------------------------------------------------------------
+/* ---- Sources --------------------------------------------------------------------------------------------------------
  */
 
 #define FROM_SIGNATURE "write `Event.from(connector, topic: \"...\")`"
@@ -157,7 +157,7 @@ static bool parse_source(struct parser *p, struct stream_decl *stream)
     return parse_step(p, &stream->step);
 }
 
-/* ---- operators ------------------------------------------------------------------------------------------------------
+/* ---- Operators ------------------------------------------------------------------------------------------------------
  */
 
 /* Parses the arguments of .lookup: "(" ID { "," NAME [ ":" expr ] } ")" */

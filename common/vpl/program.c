@@ -142,7 +142,7 @@ const struct program_stream *program_stream_find(const struct program *program, 
     return NULL;
 }
 
-/* ---- subscriptions ---- */
+/* ---- Subscriptions ---- */
 static struct program_subscription subscription_of(const struct program_from *from)
 {
     return (struct program_subscription){

@@ -24,20 +24,21 @@ enum opcode {
     OP_COUNT
 };
 
-enum operand_kind { /* The meaning of an instruction's operands `a` and `b`. Unused operands are 0. */
-                    OPERAND_NONE,
-                    OPERAND_CONSTANT, /* a: index into constants */
-                    OPERAND_PATH, /* a: index into paths */
-                    OPERAND_SLOT, /* a: local slot */
-                    OPERAND_GLOBAL, /* a: index into globals */
-                    OPERAND_COUNT, /* a: a number whose meaning depends on the opcode */
-                    OPERAND_FLAG, /* a: 0 or 1 */
-                    OPERAND_JUMP, /* a: absolute index into instructions */
-                    OPERAND_FUNCTION, /* a: index into functions */
-                    OPERAND_BUILTIN, /* a: enum builtin, b: number of arguments */
-                    OPERAND_EMIT, /* a: index into emits */
-                    OPERAND_LOOP, /* a: flag, b: first of 3 local slots */
-                    OPERAND_LOOP_JUMP /* a: absolute index into instructions, b: first of 3 local slots */
+/* The meaning of an instruction's operands `a` and `b`. Unused operands are 0. */
+enum operand_kind {
+    OPERAND_NONE,
+    OPERAND_CONSTANT, /* a: index into constants */
+    OPERAND_PATH, /* a: index into paths */
+    OPERAND_SLOT, /* a: local slot */
+    OPERAND_GLOBAL, /* a: index into globals */
+    OPERAND_COUNT, /* a: a number whose meaning depends on the opcode */
+    OPERAND_FLAG, /* a: 0 or 1 */
+    OPERAND_JUMP, /* a: absolute index into instructions */
+    OPERAND_FUNCTION, /* a: index into functions */
+    OPERAND_BUILTIN, /* a: enum builtin, b: number of arguments */
+    OPERAND_EMIT, /* a: index into emits */
+    OPERAND_LOOP, /* a: flag, b: first of 3 local slots */
+    OPERAND_LOOP_JUMP /* a: absolute index into instructions, b: first of 3 local slots */
 };
 
 enum builtin {
@@ -60,7 +61,7 @@ struct program_code {
     uint32_t stack_max; /* Maximum operand stack depth, excluding called functions. */
 };
 
-/* ---- constants ------------------------------------------------------------------------------------------------------
+/* ---- Constants ------------------------------------------------------------------------------------------------------
  */
 
 enum constant_kind {
@@ -136,7 +137,7 @@ struct predicate {
     uint32_t next; /* Index of the next sibling, or PROGRAM_NONE. */
 };
 
-/* ---- declarations ---------------------------------------------------------------------------------------------------
+/* ---- Declarations ---------------------------------------------------------------------------------------------------
  */
 
 struct program_param {
@@ -291,11 +292,12 @@ struct program_changed { /* Passes an event if its values differ from those of t
 };
 
 /* Sequences. A run is a partial match in progress. */
-enum program_loop { /* The quantifier of a sequence step. */
-                    PROGRAM_LOOP_NONE, /* Exactly one event. */
-                    PROGRAM_LOOP_MAYBE, /* At most one event (`B?`). */
-                    PROGRAM_LOOP_MANY, /* One or more events (`B+` or `all B`). */
-                    PROGRAM_LOOP_ANY, /* Any number of events (`B*`). */
+/* The quantifier of a sequence step. */
+enum program_loop {
+    PROGRAM_LOOP_NONE, /* Exactly one event. */
+    PROGRAM_LOOP_MAYBE, /* At most one event (`B?`). */
+    PROGRAM_LOOP_MANY, /* One or more events (`B+` or `all B`). */
+    PROGRAM_LOOP_ANY, /* Any number of events (`B*`). */
 };
 static inline bool program_loop_is_optional(enum program_loop loop)
 {
@@ -347,8 +349,8 @@ struct program_step {
     uint32_t input; /* index into the stream's inputs */
     enum program_loop loop;
     struct program_condition condition;
-    struct program_condition
-        repeat_condition; /* An additional condition for the second and later events of a repeated step. */
+    /* An additional condition for the second and later events of a repeated step. */
+    struct program_condition repeat_condition;
     int64_t within_ms; /* Time limit since the first event of the run, or 0 for no limit. */
     int64_t since_previous_ms; /* Time limit since the previous step, or 0 for no limit. */
     uint32_t group;
@@ -485,11 +487,12 @@ enum program_input_kind {
     PROGRAM_INPUT_TIMER /* No input. The stream's first operator generates the events. */
 };
 
-enum program_typing { /* How a source determines the event type of a message. */
-                      PROGRAM_TYPING_DEFAULT, /* Use the `event_type` field, or the `type` field if the program mentions
-                                                 that type. */
-                      PROGRAM_TYPING_BY_FIELD, /* Use the field at type_path. */
-                      PROGRAM_TYPING_NONE,
+/* How a source determines the event type of a message. */
+enum program_typing {
+    /* Use the `event_type` field, or the `type` field if the program mentions that type. */
+    PROGRAM_TYPING_DEFAULT,
+    PROGRAM_TYPING_BY_FIELD, /* Use the field at type_path. */
+    PROGRAM_TYPING_NONE,
 };
 
 struct program_from { /* The settings of a .from, with the connector's defaults applied. */
@@ -512,8 +515,8 @@ struct program_from { /* The settings of a .from, with the connector's defaults 
 
 /* One input of a stream. A merge has one input per distinct source, even if several branches use it. */
 struct program_input {
-    uint32_t
-        entry_operator; /* Index of the operator that receives the events. It is 0 except for the rows of a .lookup. */
+    /* Index of the operator that receives the events. It is 0 except for the rows of a .lookup. */
+    uint32_t entry_operator;
     enum program_input_kind kind;
     uint32_t type; /* Index into program.types, or PROGRAM_NONE for stream and timer inputs. */
     uint32_t stream; /* Index into program.streams for a stream input, otherwise PROGRAM_NONE. */
@@ -605,7 +608,7 @@ struct program {
     size_t expanded_bytes; /* length of the source after expanding loops and imports */
 };
 
-/* ---- compiling ------------------------------------------------------------------------------------------------------
+/* ---- Compiling ------------------------------------------------------------------------------------------------------
  */
 
 enum vpl_mode { VPL_CHECK, VPL_SIMULATE, VPL_RUN, VPL_DEPLOY };

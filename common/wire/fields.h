@@ -9,21 +9,22 @@
 /* Longer error messages are truncated, so that a report is never rejected because of its message length. */
 #define WIRE_ERROR_BYTES_MAX 4096u
 
-enum wire_kind { /* The C type and JSON encoding of a struct member. */
-                 WIRE_STRING, /* A const char * string. */
-                 WIRE_NAME, /* A string that must satisfy text_is_name. */
-                 WIRE_TRUNCATED, /* A string that is truncated to WIRE_ERROR_BYTES_MAX when read. */
-                 WIRE_U64,
-                 WIRE_U32,
-                 WIRE_BOOL,
-                 WIRE_STATE, /* An enum run_state, encoded by name. */
-                 /* A uint64_t in milliseconds, encoded as seconds for peers that do not read the millisecond field. */
-                 WIRE_SECONDS,
-                 WIRE_LABELS, /* An array of struct named_text with a count, encoded as an object. */
-                 WIRE_PARAMS, /* Like WIRE_LABELS, but numbers and booleans are accepted and converted to strings. */
-                 WIRE_STRINGS, /* An array of strings with a count. */
-                 WIRE_LIST, /* An array of structs with a count. */
-                 WIRE_OBJECT, /* A nested struct. It counts as present if the first field in its table is set. */
+/* The C type and JSON encoding of a struct member. */
+enum wire_kind {
+    WIRE_STRING, /* A const char * string. */
+    WIRE_NAME, /* A string that must satisfy text_is_name. */
+    WIRE_TRUNCATED, /* A string that is truncated to WIRE_ERROR_BYTES_MAX when read. */
+    WIRE_U64,
+    WIRE_U32,
+    WIRE_BOOL,
+    WIRE_STATE, /* An enum run_state, encoded by name. */
+    /* A uint64_t in milliseconds, encoded as seconds for peers that do not read the millisecond field. */
+    WIRE_SECONDS,
+    WIRE_LABELS, /* An array of struct named_text with a count, encoded as an object. */
+    WIRE_PARAMS, /* Like WIRE_LABELS, but numbers and booleans are accepted and converted to strings. */
+    WIRE_STRINGS, /* An array of strings with a count. */
+    WIRE_LIST, /* An array of structs with a count. */
+    WIRE_OBJECT, /* A nested struct. It counts as present if the first field in its table is set. */
 };
 enum wire_presence {
     WIRE_OPTIONAL, /* Omitted when it has the default value. A missing field is read as the default. */

@@ -657,8 +657,8 @@ static bool check_idempotency_key(struct request *req)
         request_wait(req, req->deadline_ms - DUPLICATE_RESERVE_MS, poll_original_request);
     } else {
         key->is_executing = true;
-        key->is_response_stored =
-            is_response_stored; /* If set, the response was too large to store, and the handler rebuilds it. */
+        /* A stored response only gets here if its body was too large to keep. The handler rebuilds the body. */
+        key->is_response_stored = is_response_stored;
         if (is_response_stored) request_header(req, "idempotency-replayed", "true");
         if (record != NULL) key->subject = request_copy(req, record->subject);
         if (record != NULL) key->claimed_at_ms = record->at_ms;

@@ -20,10 +20,11 @@ enum command_kind {
     COMMAND_KIND_COUNT
 };
 
-enum state_disk { /* Whether a joining worker stores pipeline state on disk. */
-                  STATE_DISK_UNSPECIFIED, /* Keep the previous setting. */
-                  STATE_DISK_NONE,
-                  STATE_DISK_PERSISTENT
+/* Whether a joining worker stores pipeline state on disk. */
+enum state_disk {
+    STATE_DISK_UNSPECIFIED, /* Keep the previous setting. */
+    STATE_DISK_NONE,
+    STATE_DISK_PERSISTENT
 };
 
 /* Generates a struct for each list item (such as command_move) and each command (such as command_worker_lost). */

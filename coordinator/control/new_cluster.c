@@ -4,9 +4,8 @@
 #include "coordinator/control/machine.h"
 #include "coordinator/control/snapshot_fields.h"
 
-#define EPOCHS_SKIPPED \
-    1000000u /* More epochs than the old cluster can have used for one pipeline since the backup. \
-              */
+/* More epochs than the old cluster can have used for one pipeline since the backup. */
+#define EPOCHS_SKIPPED 1000000u
 
 static void clear_members(struct control *c)
 {

@@ -10,9 +10,8 @@
 #include "common/base/mem.h"
 #include "coordinator/control/planner.h"
 
-#define PROMPT_MS \
-    1000u /* An instance that started within this time of its assignment did not wait for a connector. \
-           */
+/* An instance that started within this time of its assignment did not wait for a connector. */
+#define PROMPT_MS 1000u
 #define RECOVERY_MS 2000u /* Pause after a connector recovers. Twice the workers' maximum reconnect delay. */
 
 struct reach { /* Reachability of a connector from one worker. */

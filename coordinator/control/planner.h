@@ -31,8 +31,8 @@ void planner_move(struct planner *p, struct command *cmd, const struct instance 
 /* Adds a move to the best eligible candidate in `allowed`, for an instance that cannot reach `connector`. */
 void planner_move_among(struct planner *p, struct command *cmd, const struct instance *instance, const bool *allowed,
                         const char *connector);
-bool planner_can_add_move(const struct planner *p,
-                          const struct command *cmd); /* True if another move fits into `cmd`. */
+/* True if another move fits into `cmd`. */
+bool planner_can_add_move(const struct planner *p, const struct command *cmd);
 /* Adds a move to `target` without checking capacity. The move uses the previous program if it interrupts an update. */
 void planner_move_to(struct planner *p, struct command *cmd, const struct instance *instance,
                      const struct worker *target, enum move_reason reason);

@@ -39,8 +39,8 @@ struct cluster {
     uint32_t workers;
     uint32_t fail_percent; /* Percentage of pipeline starts that fail. */
     bool has_state; /* True if the pipelines are stateful. */
-    const char
-        *unreachable_source; /* Programs with this source text use a second broker that is unreachable. May be NULL. */
+    /* Programs with this source text use a second broker that is unreachable. May be NULL. */
+    const char *unreachable_source;
     struct cluster_pipeline pipelines[CLUSTER_PIPELINES_MAX];
     uint32_t pipelines_count;
 };

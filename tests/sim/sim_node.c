@@ -11,9 +11,8 @@
 #include "tests/sim/sim_wire.h"
 
 #define SIM_LOG_FILE_BYTES 8192u /* Log files are small so that they rotate often. */
-#define DISK_CALLS_PER_BATCH \
-    6u /* Approximate number of disk operations in a write batch that starts a new log file. \
-        */
+/* Approximate number of disk operations in a write batch that starts a new log file. */
+#define DISK_CALLS_PER_BATCH 6u
 #define PROPOSAL_MS 5000u
 
 static struct sim *sim_of(const struct sim_node *node)

@@ -79,9 +79,8 @@ void wire_reset(const struct sim_actor *a, const struct sim_actor *b); /* Closes
 /* Returns true if a partition is blocking data that the stream has sent. */
 bool wire_is_stuck(const struct wire_stream *stream);
 struct wire_stream *wire_stream_at(int at);
-#define WIRE_FIRST_FD \
-    (1 << 24) /* uv_tcp_open() treats the descriptor WIRE_FIRST_FD + i as the stream with index i. \
-               */
+/* uv_tcp_open() treats the descriptor WIRE_FIRST_FD + i as the stream with index i. */
+#define WIRE_FIRST_FD (1 << 24)
 
 struct wire_port {
     struct list node;

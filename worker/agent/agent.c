@@ -11,7 +11,7 @@
 #define HANDOVER_MS_MAX 6000u /* Stopping can take another 3 s, and Docker kills the process after 10 s. */
 #define MEMORY_WATCH_MS 20u /* Poll often, because memory can run out quickly. */
 
-/* ---- sockets ---- */
+/* ---- Sockets ---- */
 static struct agent_socket *socket_of(struct agent *agent, uint32_t link)
 {
     for (struct agent_socket *socket = agent->sockets; socket != NULL; socket = socket->next)
@@ -63,7 +63,7 @@ static void on_close(void *self, struct websocket *websocket UNUSED, unsigned co
     agent_free_if_idle(agent);
 }
 
-/* ---- follow-up events ---- */
+/* ---- Follow-up events ---- */
 static void queue_followup(struct agent *agent, struct agent_followup followup)
 {
     if (agent->followups_count == agent->followups_capacity) {
@@ -86,7 +86,7 @@ static struct session_event event_of(const struct agent_followup *followup, stru
                                   .report = report};
 }
 
-/* ---- effects ---- */
+/* ---- Effects ---- */
 static void dial(struct agent *agent, const struct session_effect *effect)
 {
     struct http_header key = {.name = "x-api-key", .value = agent->api_key};
@@ -222,7 +222,7 @@ static void perform(struct agent *agent, struct session_effect *effect)
     UNREACHABLE();
 }
 
-/* ---- driving the session ---- */
+/* ---- Driving the session ---- */
 static void on_timer(void *arg)
 {
     struct agent *agent = arg;
@@ -323,7 +323,7 @@ static void watch_memory(struct agent *agent)
         agent->memory_timer = net_timer_start(agent->loop, MEMORY_WATCH_MS, MEMORY_WATCH_MS, on_memory_timer, agent);
 }
 
-/* ---- startup ---- */
+/* ---- Startup ---- */
 static void on_start(void *arg)
 {
     struct agent *agent = arg;
@@ -375,7 +375,7 @@ void agent_report(struct agent *agent, const struct run_report *report, bool nee
                (struct session_event){.kind = SESSION_INSTANCE, .report = report, .needs_confirm = needs_confirm});
 }
 
-/* ---- shutdown ---- */
+/* ---- Shutdown ---- */
 /* Measures the remaining handover work as stateful instances plus unfetched state bytes. Returns 0 when the handover is
  * complete. */
 static uint64_t work_left(const struct agent *agent)

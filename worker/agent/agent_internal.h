@@ -18,8 +18,8 @@ struct agent_socket { /* A WebSocket to a coordinator. Freed in its on_close cal
     struct websocket_handler handler;
 };
 
-struct agent_followup { /* An event caused by performing an effect. It is passed to the session after the current step.
-                         */
+/* An event caused by performing an effect. It is passed to the session after the current step. */
+struct agent_followup {
     enum session_event_kind kind; /* SESSION_INSTANCE or SESSION_LINK_CLOSED. */
     uint32_t link;
     char *pipeline_id;

@@ -11,7 +11,7 @@
 #define FILE_BYTES_MAX 4096
 #define NO_LIMIT_BYTES (UINT64_C(1) << 60) /* cgroup v1 represents "unlimited" as a number close to 2^63. */
 
-/* ---- parsing ---- */
+/* ---- Parsing ---- */
 bool memory_limit_path(const char *groups, bool is_v1, struct text_builder *out)
 {
     struct text rest = text_of(groups), line, id, controllers, path;
@@ -55,7 +55,7 @@ struct memory_use memory_use_of(const struct memory_limits *limits, const char *
     return tightest;
 }
 
-/* ---- reading limits and usage ---- */
+/* ---- Reading limits and usage ---- */
 static bool read_file(const char *path, char *out)
 {
     int fd = open(path, O_RDONLY | O_CLOEXEC);

@@ -24,7 +24,7 @@ bool memory_limits_any(const struct memory_limits *limits);
 /* Reads the current usage from /proc, which takes a few microseconds. */
 struct memory_use memory_use_now(const struct memory_limits *limits);
 
-/* ---- parsing (no I/O) ---- */
+/* ---- Parsing (no I/O) ---- */
 /* Computes the usage from the content of /proc/self/statm, whose values are in pages. */
 struct memory_use memory_use_of(const struct memory_limits *limits, const char *statm, uint64_t page_bytes);
 /* Appends the path of the cgroup v1 or v2 memory limit file. `groups` is the content of /proc/self/cgroup. Returns

@@ -81,7 +81,7 @@ void session_free(struct session *s)
     free(s);
 }
 
-/* ---- shutdown and event dispatch ---- */
+/* ---- Shutdown and event dispatch ---- */
 static void finish(struct session *s)
 {
     session_links_close_all(s, WS_CLOSE_GOING_AWAY, "going away");

@@ -27,7 +27,7 @@ struct session_options { /* Copied by session_new. */
 struct session *session_new(const struct session_options *options);
 void session_free(struct session *session);
 
-/* ---- events ---- */
+/* ---- Events ---- */
 /* X(NAME, "word"). The fields of struct session_event that each event uses are listed in parentheses. */
 #define SESSION_EVENTS(X) \
     X(START, "start") /* The first event, passed exactly once. */ \
@@ -66,7 +66,7 @@ struct session_event { /* All pointers are borrowed for the duration of session_
     bool needs_confirm;
 };
 
-/* ---- effects ---- */
+/* ---- Effects ---- */
 /* The actions that the caller must perform, with the fields of struct session_effect in parentheses.
  * The caller adds the address, labels and counters to Identify and Heartbeat frames.
  * CLOSE with WS_CLOSE_LOST aborts the socket without a Bye. No event may be passed for a link after CLOSE. */
@@ -124,7 +124,7 @@ void session_step(struct session *session, const struct session_event *event, st
 /* Returns the time of the next TICK, or UINT64_MAX if none is needed. */
 uint64_t session_wakeup_ms(const struct session *session);
 
-/* ---- status ---- */
+/* ---- Status ---- */
 enum session_transport { SESSION_TRANSPORT_NONE, SESSION_TRANSPORT_WS, SESSION_TRANSPORT_REST };
 
 struct session_view { /* Valid until the next session_step. */

@@ -7,7 +7,7 @@
 
 #define COUNTERS_EVERY_MS 1000u
 
-/* ---- links ---- */
+/* ---- Links ---- */
 static struct link *link_of(struct session *s, uint32_t id)
 {
     if (s->current.state != LINK_NONE && s->current.id == id) return &s->current;
@@ -53,7 +53,7 @@ void session_links_set_connected(struct session *s, bool is_up)
     s->is_link_up = is_up;
 }
 
-/* ---- connection rounds ---- */
+/* ---- Connection rounds ---- */
 static void begin_round(struct session *s, uint32_t first)
 {
     s->url_next = first % s->urls_count;
@@ -114,7 +114,7 @@ void session_links_redial(struct session *s)
     dial_next(s);
 }
 
-/* ---- identifying ---- */
+/* ---- Identifying ---- */
 struct ws_frame session_links_identify(struct session *s)
 {
     struct ws_frame frame = {.kind = WS_FRAME_IDENTIFY};
@@ -219,7 +219,7 @@ static void on_acknowledged(struct session *s, struct link *link, const struct w
     if (link == &s->current) activate_link(s);
 }
 
-/* ---- connection failures ---- */
+/* ---- Connection failures ---- */
 static uint32_t index_after(const struct session *s, const char *url)
 {
     for (uint32_t i = 0; i < s->urls_count; i++)
@@ -315,7 +315,7 @@ void session_links_stale(struct session *s, uint64_t incarnation, const char *ur
     s->incarnation = (incarnation > s->incarnation ? incarnation : s->incarnation) + 1;
 }
 
-/* ---- messages ---- */
+/* ---- Messages ---- */
 static void on_error(struct session *s, struct link *link, const struct ws_error *error)
 {
     if (strcmp(error->code, "stale_incarnation") == 0) {
@@ -402,7 +402,7 @@ void session_links_frame(struct session *s, const struct session_event *event)
     if (event->kind == SESSION_FRAME) on_frame(s, link, event->frame);
 }
 
-/* ---- timeouts ---- */
+/* ---- Timeouts ---- */
 static uint64_t silence_deadline_ms(const struct session *s, const struct link *link)
 {
     return link->received_ms + (uint64_t)s->ping_interval_ms * s->ping_misses;

@@ -13,7 +13,7 @@ static bool is_live(const struct instance *instance)
     return instance->epoch > 0 && instance->state != RUN_STOPPED && instance->state != RUN_DRAINED;
 }
 
-/* ---- instance table ---- */
+/* ---- Instance table ---- */
 static void instance_free(struct instance *instance)
 {
     if (instance == NULL) return;
@@ -56,7 +56,7 @@ void session_work_free(struct session *s)
     free(s->reports);
 }
 
-/* ---- reports ---- */
+/* ---- Reports ---- */
 static void send_report(struct session *s, const struct run_report *report)
 {
     if (s->rest.state == REST_ON) {
@@ -153,7 +153,7 @@ void session_work_tick(struct session *s)
     if (!s->is_stopping) request_confirmation(s);
 }
 
-/* ---- commands ---- */
+/* ---- Commands ---- */
 static void start_instance(struct session *s, struct instance *instance, const struct run_assignment *assignment)
 {
     instance->epoch_seen = instance->epoch = assignment->epoch;
@@ -294,7 +294,7 @@ void session_work_revoke(struct session *s, const struct ws_revoke *revoke)
     send_report(s, &report);
 }
 
-/* ---- instance status changes ---- */
+/* ---- Instance status changes ---- */
 void session_work_instance(struct session *s, const struct run_report *report, bool needs_confirm)
 {
     struct instance *instance = map_get_cstr(&s->instances, report->pipeline_id);
@@ -317,7 +317,7 @@ void session_work_instance(struct session *s, const struct run_report *report, b
     send_report(s, &sent);
 }
 
-/* ---- change of cluster id ---- */
+/* ---- Change of cluster id ---- */
 void session_work_cluster(struct session *s, const char *cluster_id)
 {
     if (*cluster_id == '\0') return;
@@ -333,7 +333,7 @@ void session_work_cluster(struct session *s, const char *cluster_id)
     session_emit(s, SESSION_EFFECT_FORGET_EPOCHS);
 }
 
-/* ---- shutdown ---- */
+/* ---- Shutdown ---- */
 void session_work_stop_all(struct session *s)
 {
     MAP_EACH (entry, &s->instances) {

@@ -28,7 +28,7 @@ static const struct route handlers[] = {
 #undef X
 };
 
-/* ---- responses ---- */
+/* ---- Responses ---- */
 void call_count(const struct call *call, unsigned status)
 {
     const char *route = call->route == NULL ? "none" : call->route->pattern;
@@ -97,7 +97,7 @@ bool call_pipeline(struct call *call, struct host_view *out)
     return false;
 }
 
-/* ---- asynchronous pipeline operations ---- */
+/* ---- Asynchronous pipeline operations ---- */
 static void on_wait_timeout(void *arg)
 {
     call_fail(arg, 503, "overloaded",
@@ -124,7 +124,7 @@ bool call_resume(struct call *call)
     return false;
 }
 
-/* ---- validation and dispatch ---- */
+/* ---- Validation and dispatch ---- */
 /* Checks the API key. On failure, responds with 401 and returns false. */
 static bool call_check_key(struct call *call)
 {
@@ -263,7 +263,7 @@ static void on_refuse(void *self, struct http_request *request, struct text_buil
     api_append_cors(extra_headers, site_policy_cors_origin(&api->sites, request));
 }
 
-/* ---- lifecycle ---- */
+/* ---- Lifecycle ---- */
 static void on_lag_tick(void *arg)
 {
     struct worker_api *api = arg;

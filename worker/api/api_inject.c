@@ -9,7 +9,7 @@
 #define STREAM_UNSENT_BYTES_MAX (1u << 20)
 #define STREAM_COMMENT_MS 15000u
 
-/* ---- event injection ---- */
+/* ---- Event injection ---- */
 /* Responds with 400 and returns false if the body contains an unknown field. */
 static bool has_known_fields(struct call *call, const char *known, const char *known_event_fields)
 {
@@ -135,7 +135,7 @@ void worker_api_pipeline_events(struct call *call)
     free(events);
 }
 
-/* ---- live outputs ---- */
+/* ---- Live outputs ---- */
 static void stream_send(struct call *call, const struct text_builder *text)
 {
     http_stream_send(call->http, text_builder_view(text));
@@ -220,7 +220,7 @@ void worker_api_pipeline_logs(struct call *call)
     http_stream_begin(call->http, call->headers.items, call->headers.count, "text/event-stream");
 }
 
-/* ---- traces ---- */
+/* ---- Traces ---- */
 void worker_api_pipeline_trace(struct call *call)
 {
     struct host_view pipeline;

@@ -14,7 +14,7 @@ static void call_status(const struct call *call, struct worker_status *out)
     call->api->backend.status(call->api->backend.self, out);
 }
 
-/* ---- health checks ---- */
+/* ---- Health checks ---- */
 void worker_api_health(struct call *call)
 {
     struct worker_status status;
@@ -74,7 +74,7 @@ void worker_api_readyz(struct call *call)
     checks_respond(call, "ready", "not_ready", checks, ARRAY_COUNT(checks));
 }
 
-/* ---- metrics ---- */
+/* ---- Metrics ---- */
 void worker_api_metrics(struct call *call)
 {
     struct worker_api *api = call->api;

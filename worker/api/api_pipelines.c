@@ -25,7 +25,7 @@ static void put_pipeline(struct json_writer *w, const struct host_view *p)
     json_end_object(w);
 }
 
-/* ---- list and get ---- */
+/* ---- List and get ---- */
 struct listing {
     struct json_writer *writer;
     struct api_page page;
@@ -63,7 +63,7 @@ void worker_api_pipeline_get(struct call *call)
     call_respond_json(call, 200);
 }
 
-/* ---- create, reload and delete (standalone only) ---- */
+/* ---- Create, reload and delete (standalone only) ---- */
 /* Responds with 422 and returns false if the program does not compile. */
 static bool source_compiles(struct call *call, struct text source)
 {

@@ -9,7 +9,7 @@
 
 #define CHECKPOINT_VERSION 2u
 
-/* ---- requests from other workers, authorized by a ticket from a coordinator ---- */
+/* ---- Requests from other workers, authorized by a ticket from a coordinator ---- */
 static bool has_ticket(const struct call *call, const struct host_state_request *request)
 {
     char ticket[TICKET_BYTES];
@@ -75,7 +75,7 @@ void worker_api_pipeline_standby(struct call *call)
     }
 }
 
-/* ---- checkpoints ---- */
+/* ---- Checkpoints ---- */
 static void on_checkpoint(void *arg, const struct pipeline_checkpoint *checkpoint)
 {
     struct call *call = arg;

@@ -19,7 +19,7 @@ struct worker_backend { /* Borrowed until worker_api_free. */
     struct host *host;
     void (*status)(void *self, struct worker_status *out);
     void (*collect_metrics)(void *self); /* Updates the metrics that are computed at scrape time. */
-    /* ---- standalone only ---- */
+    /* ---- Standalone only ---- */
     /* Starts a program that is known to compile. If `id` is NULL, creates a pipeline and writes its id to id_out.
      * Otherwise restarts that pipeline with a new epoch. Returns ERR_NOT_FOUND for an unknown id, or ERR_FULL if the
      * worker is at capacity. */

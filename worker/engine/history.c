@@ -60,7 +60,7 @@ static bool prev_on_event(struct pipeline *p, struct stage *stage, const struct 
 }
 const struct operator_class prev_class = {.open = prev_open, .close = prev_close, .on_event = prev_on_event};
 
-/* ---- changed ---- */
+/* ---- Changed ---- */
 /* Describes the last forwarded event and follows its values in the cell head. `changed` compares with that event rather
  * than with the previous one, so that slow drift is detected. */
 struct forwarded {
@@ -152,7 +152,7 @@ static bool changed_validate(struct pipeline *p, const struct stage *stage, stru
 const struct operator_class changed_class = {
     .open = changed_open, .on_event = changed_on_event, .validate = changed_validate};
 
-/* ---- distinct, with one cell per partition and value ---- */
+/* ---- Distinct, with one cell per partition and value ---- */
 /* Returns the event's non-null fields as a map, so that null and missing fields produce the same key. */
 static struct value present_fields(struct work *work, const struct event *event)
 {
@@ -179,7 +179,7 @@ static bool distinct_on_event(struct pipeline *p, struct stage *stage, const str
 }
 const struct operator_class distinct_class = {.on_event = distinct_on_event};
 
-/* ---- limit ---- */
+/* ---- Limit ---- */
 static void limit_open(struct stage *stage, struct store_layout *form)
 {
     (void)stage;
@@ -201,7 +201,7 @@ static bool limit_validate(struct pipeline *p, const struct stage *stage, struct
 }
 const struct operator_class limit_class = {.open = limit_open, .on_event = limit_on_event, .validate = limit_validate};
 
-/* ---- debounce and throttle, which buffer the latest event per partition ---- */
+/* ---- Debounce and throttle, which buffer the latest event per partition ---- */
 static void pending_open(struct stage *stage, struct store_layout *form)
 {
     (void)stage;

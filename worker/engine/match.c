@@ -257,8 +257,8 @@ static inline void compute_prefilter(struct offer *offer, const struct match *m,
     const struct program_condition *condition = &next->condition;
     struct prefilter *prefilter = &m->prefilters[at];
     offer->prefilters_ready |= UINT64_C(1) << at;
-    if (m->step_plans[at]
-            .shares_prefilter) { /* Eager prefilters are computed in step order, so the previous one is ready. */
+    /* Eager prefilters are computed in step order, so the previous one is ready. */
+    if (m->step_plans[at].shares_prefilter) {
         /* Copy field by field. A vector load of freshly written fields would stall the CPU. */
         *prefilter = (struct prefilter){prefilter[-1].low, prefilter[-1].high, prefilter[-1].is_exact};
         return;

@@ -33,8 +33,8 @@ struct prefilter { /* A range check, computed from the current event, that quick
 struct match {
     const struct program_match *program;
     struct step_plan *step_plans;
-    struct prefilter
-        *prefilters; /* One per step, for the current event. A prefilter passes all runs until it is computed. */
+    /* One per step, for the current event. A prefilter passes all runs until it is computed. */
+    struct prefilter *prefilters;
     /* Values captured from the current event. Equivalent captures use the slot of the first one. */
     struct retained *shared;
     /* Bitmap of the steps whose only transition is to the next step (no loop, optional step or negation). */

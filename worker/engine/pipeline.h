@@ -127,11 +127,12 @@ enum pipeline_outcome {
     PIPELINE_UNROUTED, /* No stream reads this event type from this source. */
     PIPELINE_FAILED, /* Produced no output because of a limit or an invalid output topic. */
 };
-enum pipeline_sequence_status { /* Result of reading the field named by the `sequence` parameter of `.from`. */
-                                PIPELINE_SEQUENCE_UNUSED, /* The source has no `sequence` parameter. */
-                                PIPELINE_SEQUENCE_FOUND,
-                                PIPELINE_SEQUENCE_MISSING, /* The field is absent or is not an integer from 0 to
-                                                              PIPELINE_SEQUENCE_MAX. */
+/* Result of reading the field named by the `sequence` parameter of `.from`. */
+enum pipeline_sequence_status {
+    PIPELINE_SEQUENCE_UNUSED, /* The source has no `sequence` parameter. */
+    PIPELINE_SEQUENCE_FOUND,
+    /* The field is absent or is not an integer from 0 to PIPELINE_SEQUENCE_MAX. */
+    PIPELINE_SEQUENCE_MISSING,
 };
 struct pipeline_result {
     enum pipeline_outcome outcome;

@@ -18,8 +18,8 @@ struct pool_size_class {
     uint32_t released; /* Chunks that were returned to the system and not yet allocated again. */
 };
 struct pool { /* A zeroed pool is ready for use. */
-    struct pool_size_class
-        *sizes; /* POOL_SIZES entries. Allocated on first use because most operators never need them. */
+    /* POOL_SIZES entries. Allocated on first use because most operators never need them. */
+    struct pool_size_class *sizes;
     uint32_t release_cursor; /* Round-robin cursor that selects the size class to shrink. */
     size_t free_bytes;
     size_t used_bytes; /* Memory currently allocated to operators. */

@@ -33,8 +33,8 @@ struct cell { /* Keep this struct small, because stores with a million cells are
     uint64_t created_tick; /* Store tick at creation. Breaks ties between timers. */
     uint64_t access_tick; /* Store tick at the last access, for LRU eviction. */
     int64_t due_ms;
-    struct retained
-        head[]; /* Followed by the head's raw bytes, struct cell_rows (if the layout has rows) and the key. */
+    /* Followed by the head's raw bytes, struct cell_rows (if the layout has rows) and the key. */
+    struct retained head[];
 };
 struct cell_rows {
     char *data;

@@ -185,8 +185,8 @@ struct source {
     bool has_earlier_copy;
     /* The current event has this source's type and format. Updated only with per-source rules or event time. */
     bool is_accepting;
-    struct source
-        *canonical; /* The first equivalent source, possibly this one. It holds the counters for all of them. */
+    /* The first equivalent source, possibly this one. It holds the counters for all of them. */
+    struct source *canonical;
     _Atomic uint64_t events_in; /* Counted only with event time. Excludes late events. */
     _Atomic uint64_t events_out, events_late;
     struct mismatch mismatch;

@@ -3,9 +3,8 @@
 
 #include "common/base/mem.h"
 
-#define STACK_VALUES_MAX \
-    65536u /* 1 MiB. A call that needs more stack fails as if it exceeded the call depth limit. \
-            */
+/* 1 MiB. A call that needs more stack fails as if it exceeded the call depth limit. */
+#define STACK_VALUES_MAX 65536u
 
 /* ---- Creation and destruction ---- */
 static struct value constant_value(struct vm *vm, uint32_t index)

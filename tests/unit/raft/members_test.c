@@ -122,8 +122,8 @@ TEST(cluster_grows_from_one_to_five_members_and_removes_the_first)
         for (unsigned i = 0; i < 10; i++, number++) CHECK_INT(node_propose(first, &number, sizeof number, NULL), 0);
         CHECK(wait_voters(&cluster, count));
     }
-    set_desired_members(&cluster, 5,
-                        1); /* Node 1 is the leader, so it must transfer leadership before it is removed. */
+    /* Node 1 is the leader, so it must transfer leadership before it is removed. */
+    set_desired_members(&cluster, 5, 1);
     CHECK(cluster_wait(&cluster, has_left, first));
     node_close(first); /* A removed node is not notified. It only logs that its connections are rejected. */
     CHECK(wait_voters(&cluster, 4));

@@ -71,8 +71,8 @@ TEST(protocol_violations_map_to_close_codes)
     CHECK_INT(VIOLATION_CODE("\x09\x81"), 1002); /* Fragmented ping. */
     CHECK_INT(VIOLATION_CODE("\x89\xfe"), 1002); /* Ping longer than 125 bytes. */
     CHECK_INT(VIOLATION_CODE("\x80\x81"), 1002); /* Continuation frame without an initial frame. */
-    CHECK_INT(VIOLATION_CODE("\x01\x80\0\0\0\0\x01\x80"),
-              1002); /* New message before the previous message is complete. */
+    /* New message before the previous message is complete. */
+    CHECK_INT(VIOLATION_CODE("\x01\x80\0\0\0\0\x01\x80"), 1002);
     CHECK_INT(VIOLATION_CODE("\x82\x81"), 1003); /* Binary frames are not supported. */
     CHECK_INT(VIOLATION_CODE("\x81\x81\0\0\0\0\xff"), 1007);
     CHECK_INT(VIOLATION_CODE("\x81\xfe\x03\xe9\0\0\0\0"), 1009); /* 1001 bytes exceeds the size limit. */

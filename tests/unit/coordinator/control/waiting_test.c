@@ -426,8 +426,8 @@ TEST(long_outage_with_a_failover_records_one_waiting_event)
         const struct history_event *event = control_history(w.control, i);
         event_count += event->subject_type == SUBJECT_PIPELINE || event->subject_type == SUBJECT_MIGRATION;
     }
-    CHECK_INT(event_count,
-              4); /* The events are the assignment, the wait, and the start and completion of the failover. */
+    /* The events are the assignment, the wait, and the start and completion of the failover. */
+    CHECK_INT(event_count, 4);
     world_free(&w);
 }
 

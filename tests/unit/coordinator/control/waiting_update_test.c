@@ -142,8 +142,8 @@ TEST(update_that_cannot_connect_after_replacing_the_program_is_rolled_back_early
     start(&w);
     world_advance(&w, w.policy.outage_ms + 1);
     CHECK(strstr(world_plan(&w), "ROLLOUT_FAILED") == NULL); /* Program "a" is still running. */
-    CHECK_INT(world_report_waiting(&w, "w1", "g", "p0", 2, "refused", 0),
-              0); /* The worker no longer runs program "a". */
+    /* The worker no longer runs program "a". */
+    CHECK_INT(world_report_waiting(&w, "w1", "g", "p0", 2, "refused", 0), 0);
     CHECK(!instance_is_running(p0(&w)) && instance_running_version(p0(&w)) == 2);
     world_advance(&w, w.policy.outage_ms - 1);
     CHECK(strstr(world_plan(&w), "ROLLOUT_FAILED") == NULL);

@@ -117,8 +117,8 @@ TEST(worker_id_in_use_is_granted_only_to_a_successor_process)
     CHECK_STR(try_join(&fixture, &other, 200), ""); /* The same process is switching to another coordinator. */
     other.incarnation = 6;
     CHECK_STR(try_join(&fixture, &other, 1099), "worker_in_use");
-    CHECK_STR(try_join(&fixture, &other, 1100),
-              ""); /* The old process has timed out, so its machine may have failed. */
+    /* The old process has timed out, so its machine may have failed. */
+    CHECK_STR(try_join(&fixture, &other, 1100), "");
     liveness_closed(&fixture.liveness, "w-1", worker->session, 1, WORKER_REASON_CLOSED, 300);
     CHECK_STR(try_join(&fixture, &other, 300), "");
     fixture_free(&fixture);

@@ -54,8 +54,8 @@ TEST(savepoint_is_available_after_stop_and_to_one_successor_only)
     CHECK_INT(read_savepoint(&rig, 5, 6, &chunk), ERR_NOT_FOUND);
     CHECK_INT(read_savepoint(&rig, 4, 5, &chunk), 0);
     CHECK(chunk.total > 0 && chunk.bytes.length == chunk.total);
-    CHECK_INT(read_savepoint(&rig, 4, 5, &chunk),
-              0); /* The same successor may retry, for example after a lost response. */
+    /* The same successor may retry, for example after a lost response. */
+    CHECK_INT(read_savepoint(&rig, 4, 5, &chunk), 0);
     CHECK_INT(read_savepoint(&rig, 4, 6, &chunk), ERR_CONFLICT); /* The state was already transferred to epoch 5. */
     rig_close(&rig);
 }

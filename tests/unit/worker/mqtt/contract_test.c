@@ -166,8 +166,8 @@ TEST_EACH_CLIENT(stalled_sink_applies_backpressure_without_loss)
     struct scene scene;
     scene_open(&scene, "");
     struct rig_start start = start_of(&scene, 1);
-    start.response_timeout_ms =
-        "60000"; /* Avoid a response timeout, because reconnecting to the sink would cause duplicates. */
+    /* Avoid a response timeout, because reconnecting to the sink would cause duplicates. */
+    start.response_timeout_ms = "60000";
     CHECK(scene_start(&scene, start));
     CHECK(send_numbers(&scene, 0, 100));
     broker_freeze(&scene.sink, true);

@@ -71,8 +71,8 @@ struct rig_start {
     uint32_t replica, replicas;
     const char *partition_key;
     struct run_barrier rescale;
-    const char
-        *previous_source; /* Source of the previous version. May be NULL if there is none or if this host ran it. */
+    /* Source of the previous version. May be NULL if there is none or if this host ran it. */
+    const char *previous_source;
     const struct broker *previous_broker; /* Broker of `mq` in the previous version. NULL if unchanged. */
 };
 int rig_start(struct rig *rig, const struct rig_start *start);
