@@ -10,7 +10,10 @@ mode=${1:-auto}
 docker image inspect "$image" >/dev/null 2>&1 && exit 0
 if [ "$mode" != make ] && timeout 60 docker pull -q "$image" >/dev/null 2>&1; then exit 0; fi
 [ "$mode" = pull ] && { echo "cannot pull $image" >&2; exit 1; }
-command -v mmdebstrap >/dev/null || { apt-get update -qq && DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends mmdebstrap >/dev/null; }
+command -v mmdebstrap >/dev/null || {
+    apt-get update -qq &&
+        DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends mmdebstrap >/dev/null
+}
 folder=$(mktemp -d)
 trap 'rm -rf "$folder"' EXIT
 echo "building $image with mmdebstrap"
@@ -20,12 +23,25 @@ for file in /etc/apt/apt.conf.d/*; do
     if grep -qiE "proxy|verify|check-" "$file" 2>/dev/null; then settings+=("--aptopt=$file"); fi
 done
 # force-unsafe-io disables fsync in dpkg and stays enabled in the image. This is safe because layers are atomic.
-mmdebstrap --variant=minbase --dpkgopt=force-unsafe-io "${settings[@]}" bookworm "$folder" ${mirror:+"$mirror"} >"$folder.log" 2>&1 ||
+mmdebstrap --variant=minbase --dpkgopt=force-unsafe-io "${settings[@]}" bookworm "$folder" ${mirror:+"$mirror"} \
+    >"$folder.log" 2>&1 ||
     { tail -n 20 "$folder.log" >&2; exit 1; }
 printf '#!/bin/sh\nexit 101\n' >"$folder/usr/sbin/policy-rc.d" && chmod +x "$folder/usr/sbin/policy-rc.d"
-printf 'path-exclude /usr/share/doc/*\npath-exclude /usr/share/man/*\npath-exclude /usr/share/locale/*\npath-include /usr/share/doc/*/copyright\n' >"$folder/etc/dpkg/dpkg.cfg.d/01-slim"
-printf 'APT::Install-Recommends "false";\nAcquire::Languages "none";\nDir::Cache::pkgcache "";\nDir::Cache::srcpkgcache "";\nDPkg::Post-Invoke { "rm -f /var/cache/apt/archives/*.deb"; };\n' \
-    >"$folder/etc/apt/apt.conf.d/01-slim"
-rm -rf "$folder"/usr/share/{doc,man,locale,info}/* "$folder"/var/lib/apt/lists/* "$folder"/var/cache/apt/archives/*.deb "$folder"/var/cache/apt/*.bin
-tar -C "$folder" -c . | docker import --change 'CMD ["/bin/bash"]' --change 'LABEL local.base=mmdebstrap' - "$image" >/dev/null
+cat >"$folder/etc/dpkg/dpkg.cfg.d/01-slim" <<'EOF'
+path-exclude /usr/share/doc/*
+path-exclude /usr/share/man/*
+path-exclude /usr/share/locale/*
+path-include /usr/share/doc/*/copyright
+EOF
+cat >"$folder/etc/apt/apt.conf.d/01-slim" <<'EOF'
+APT::Install-Recommends "false";
+Acquire::Languages "none";
+Dir::Cache::pkgcache "";
+Dir::Cache::srcpkgcache "";
+DPkg::Post-Invoke { "rm -f /var/cache/apt/archives/*.deb"; };
+EOF
+rm -rf "$folder"/usr/share/{doc,man,locale,info}/* "$folder"/var/lib/apt/lists/* \
+    "$folder"/var/cache/apt/archives/*.deb "$folder"/var/cache/apt/*.bin
+tar -C "$folder" -c . |
+    docker import --change 'CMD ["/bin/bash"]' --change 'LABEL local.base=mmdebstrap' - "$image" >/dev/null
 rm -f "$folder.log"

@@ -23,15 +23,18 @@ keyring=/usr/share/keyrings/debian-archive-keyring.gpg
 echo "deb ${signed:-} $mirror ${COMPOSE_V2_SUITE:-trixie} main" >"$work/sources.list"
 cat >"$work/apt.conf" <<END
 Dir::State "$work"; Dir::State::status "/var/lib/dpkg/status"; Dir::Cache "$work";
-Dir::Etc::sourcelist "$work/sources.list"; Dir::Etc::sourceparts "/dev/null"; Dir::Etc::preferences "/dev/null"; Dir::Etc::preferencesparts "/dev/null";
-Acquire::Languages "none"; Acquire::IndexTargets::deb::DEP-11::DefaultEnabled "false"; Acquire::Retries "1"; Acquire::http::Timeout "10";
+Dir::Etc::sourcelist "$work/sources.list"; Dir::Etc::sourceparts "/dev/null";
+Dir::Etc::preferences "/dev/null"; Dir::Etc::preferencesparts "/dev/null";
+Acquire::Languages "none"; Acquire::IndexTargets::deb::DEP-11::DefaultEnabled "false";
+Acquire::Retries "1"; Acquire::http::Timeout "10";
 APT::Sandbox::User "root"; APT::Default-Release ""; APT::Update::Error-Mode "any";
 #clear APT::Update::Post-Invoke; #clear APT::Update::Post-Invoke-Success;
 END
 cd "$work"
 apt_error() { grep -E '^(E|W): ' "$work/log" | head -n 1 || echo "timed out after 90 s"; }
 timeout 90 apt-get -c "$work/apt.conf" update >"$work/log" 2>&1 || fail "apt-get update: $(apt_error)"
-timeout 90 apt-get -c "$work/apt.conf" download docker-compose >"$work/log" 2>&1 || fail "apt-get download: $(apt_error)"
+timeout 90 apt-get -c "$work/apt.conf" download docker-compose >"$work/log" 2>&1 ||
+    fail "apt-get download: $(apt_error)"
 dpkg-deb -x docker-compose_*.deb "$work/package"
 plugin=$(find "$work/package" -path '*/cli-plugins/docker-compose' -type f | head -n 1)
 [ -n "$plugin" ] || fail "the package contains no Docker plugin"

@@ -6,6 +6,7 @@ set -euo pipefail
 [ "$ID" = debian ] && command -v apt-get >/dev/null || exit 0
 # The Origin field is available only after the first apt-get update, so fall back to a looser filter.
 for filter in "Origin: Debian" "Component: main"; do
-    apt-get indextargets --format '$(REPO_URI)' "Created-By: Packages" "Component: main" "Release: $VERSION_CODENAME" "$filter" | head -n 1 | grep . && exit 0
+    apt-get indextargets --format '$(REPO_URI)' "Created-By: Packages" "Component: main" \
+        "Release: $VERSION_CODENAME" "$filter" | head -n 1 | grep . && exit 0
 done
 exit 0

@@ -136,7 +136,9 @@ export function describeEffect(c, plan, workersOf) {
 }
 
 export const details = c =>
-  html`${c.settings.map(text => html`<p class="why"><code>${text}</code></p>`)}${c.lines.some(l => l[0] !== ' ') ? renderDiff(c.lines) : ''}`;
+  html`${c.settings.map(text => html`<p class="why"><code>${text}</code></p>`)}${
+    c.lines.some(l => l[0] !== ' ') ? renderDiff(c.lines) : ''
+  }`;
 
 // Returns a sentence with the number of pipelines that the change does not affect.
 export function describeUnaffected(plan) {

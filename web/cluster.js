@@ -8,16 +8,24 @@ const REJOIN_HINT = 'This node rejoins automatically when its process is running
 function summary(s) {
   const leader = s.members.find(m => m.is_leader),
     voters = s.members.filter(m => m.role === 'voter').length;
-  return html`<section class="verdict ${leader ? '' : 'warn'}"><h1>${icon(leader ? 'run' : 'wait')}${leader ? `Coordinator ${leader.node_id} is the leader. ${faultTolerance(s)}` : 'The cluster has no leader'}</h1>
-    <p>Configuration changes require ${s.quorum} of ${plural(voters, 'coordinator')}. Running pipelines do not depend on the coordinators. ${versions(s) || `All nodes run version ${s.members[0]?.version}.`}</p></section>`;
+  return html`<section class="verdict ${leader ? '' : 'warn'}">
+    <h1>${icon(leader ? 'run' : 'wait')}${
+      leader ? `Coordinator ${leader.node_id} is the leader. ${faultTolerance(s)}` : 'The cluster has no leader'
+    }</h1>
+    <p>Configuration changes require ${s.quorum} of ${plural(voters, 'coordinator')}.
+    Running pipelines do not depend on the coordinators. ${
+      versions(s) || `All nodes run version ${s.members[0]?.version}.`
+    }</p></section>`;
 }
 
 function coordinator(m) {
   const [mark, label, lag] = memberStatus(m, state.term),
     isUnreachable = m.status === 'UNREACHABLE';
   const hint = html`${REJOIN_HINT} To remove it permanently, run <code>perun members remove ${m.node_id}</code>`;
-  return html`<tr class="row" data-key="m${m.node_id}"><td>${icon(mark)}</td><td><b>${m.node_id}</b> <small>${m.address}</small></td>
-    <td>${label}${m.role === 'spare' ? ' (spare)' : ''}</td><td>${lag}</td><td>${m.version || 'unknown'}</td><td class="why">${isUnreachable ? hint : ''}</td></tr>`;
+  return html`<tr class="row" data-key="m${m.node_id}"><td>${icon(mark)}</td>
+    <td><b>${m.node_id}</b> <small>${m.address}</small></td>
+    <td>${label}${m.role === 'spare' ? ' (spare)' : ''}</td><td>${lag}</td><td>${m.version || 'unknown'}</td>
+    <td class="why">${isUnreachable ? hint : ''}</td></tr>`;
 }
 
 const WORKER = {
@@ -31,8 +39,10 @@ const WORKER = {
 function worker(w) {
   const [mark, label] = WORKER[w.status] || ['wait', w.status],
     isDown = /unhealthy|dead/.test(w.status);
-  return html`<tr class="row" data-key="w${w.id}"><td>${icon(mark)}</td><td><a href="#/pipelines/${encodeURIComponent(`worker:${w.id}`)}"><b>${w.id}</b></a>
-    <small>${w.address}</small></td><td>${label}${isDown ? ` (${ago(w.status_since)})` : ''}</td><td>${count(w.pipelines_running)} of ${count(w.max_pipelines)} pipelines</td>
+  return html`<tr class="row" data-key="w${w.id}"><td>${icon(mark)}</td>
+    <td><a href="#/pipelines/${encodeURIComponent(`worker:${w.id}`)}"><b>${w.id}</b></a>
+    <small>${w.address}</small></td><td>${label}${isDown ? ` (${ago(w.status_since)})` : ''}</td>
+    <td>${count(w.pipelines_running)} of ${count(w.max_pipelines)} pipelines</td>
     <td>${w.version || 'unknown'}</td><td class="why">${
       isDown
         ? REJOIN_HINT
@@ -54,8 +64,21 @@ export function mount(root) {
       root,
       html`${summary(state)}
     <h2>Coordinators</h2>${table('parts', ['ID', 'Status', 'Raft log', 'Version', ''], state.members.map(coordinator))}
-    ${state.workers.length ? html`<h2>Workers</h2>${table('parts', ['Name', 'Status', 'Load', 'Version', ''], state.workers.toSorted(order).slice(0, WORKERS_MAX).map(worker))}` : ''}
-    ${state.workers.length > WORKERS_MAX ? html`<p class="why">${count(state.workers.length - WORKERS_MAX)} more workers are not shown. Press <kbd>/</kbd> to search for a worker.</p>` : ''}`,
+    ${
+      state.workers.length
+        ? html`<h2>Workers</h2>${table(
+            'parts',
+            ['Name', 'Status', 'Load', 'Version', ''],
+            state.workers.toSorted(order).slice(0, WORKERS_MAX).map(worker),
+          )}`
+        : ''
+    }
+    ${
+      state.workers.length > WORKERS_MAX
+        ? html`<p class="why">${count(state.workers.length - WORKERS_MAX)} more workers are not shown.
+          Press <kbd>/</kbd> to search for a worker.</p>`
+        : ''
+    }`,
     );
   update();
   return watch(update);

@@ -28,14 +28,18 @@ export const title = ([group, name]) => (group ? `Edit ${group}/${name}` : 'Depl
 
 // ---- Panels next to the editor ----
 const step = (mark, name, end, rest) =>
-  html`<section id="${name.toLowerCase()}"><h2>${icon(mark)}${name}<span class="end">${end}</span></h2>${rest}</section>`;
+  html`<section id="${name.toLowerCase()}">
+    <h2>${icon(mark)}${name}<span class="end">${end}</span></h2>${rest}</section>`;
 const stripBackticks = text => text.replaceAll('`', '');
 
 function problem(d) {
   const fix = d.fix?.text,
     hint = d.hint ? html`. <em>${fix ? `Use ${fix}` : stripBackticks(d.hint)}</em>` : '';
-  return html`<button type="button" data-line="${d.line}" data-column="${d.column}" data-end="${d.end_column || d.column}" data-fix="${fix || ''}">
-    ${icon(d.severity === 'error' ? 'fail' : 'wait')}<span>Line ${d.line}: ${stripBackticks(d.message)}${hint}</span></button>`;
+  return html`<button type="button" data-line="${d.line}" data-column="${d.column}" data-end="${
+    d.end_column || d.column
+  }" data-fix="${fix || ''}">
+    ${icon(d.severity === 'error' ? 'fail' : 'wait')}<span>Line ${d.line}:
+    ${stripBackticks(d.message)}${hint}</span></button>`;
 }
 
 function checkStep(checked) {
@@ -71,7 +75,11 @@ function changeStep(plan, edited, currentWorkers, warnings) {
     'Change',
     end,
     edited
-      ? html`<p class="why">${planned ? html`${describeEffect(planned, plan, currentWorkers)}. ${describeUnaffected(plan)}` : describeChange(edited)}</p>${isNew ? '' : details(edited)}
+      ? html`<p class="why">${
+          planned
+            ? html`${describeEffect(planned, plan, currentWorkers)}. ${describeUnaffected(plan)}`
+            : describeChange(edited)
+        }</p>${isNew ? '' : details(edited)}
     <div class="problems">${warnings.map(problem)}</div>`
       : '',
   );
@@ -84,7 +92,13 @@ function testStep({ list, problem: why, isCapturing }, isRunning) {
     why ? '' : summarize(list),
     html`<textarea id="events" rows="3" spellcheck="false" aria-label="Test events, one per line: topic, space, payload"
       placeholder="${'sensors/7/reading {"event_type":"SensorReading","temperature":71.5}'}"></textarea>
-    ${isRunning ? html`<button type="button" class="chip" id="take" ${isCapturing ? html`disabled` : ''}>${isCapturing ? 'Waiting for inputs …' : 'Capture live inputs'}</button>` : ''}
+    ${
+      isRunning
+        ? html`<button type="button" class="chip" id="take" ${isCapturing ? html`disabled` : ''}>${
+            isCapturing ? 'Waiting for inputs …' : 'Capture live inputs'
+          }</button>`
+        : ''
+    }
     ${why ? html`<p class="bad" role="alert">${icon('fail')} ${why}</p>` : ''}${list.length ? rows(list) : ''}`,
   );
 }
@@ -100,7 +114,8 @@ function placementStep(plan, isValid, isNew, currentWorkers, chosen) {
         ? `will run on ${chosen.worker_id}`
         : `stays on ${currentWorkers}`;
   const candidate = c => html`<li class="${c.worker_id === chosen.worker_id ? 'chosen' : ''}">
-    ${icon(c.worker_id === chosen.worker_id ? 'out' : c.eligible ? 'skip' : 'no')}<span>${c.worker_id}</span><span class="why">${c.reason}</span></li>`;
+    ${icon(c.worker_id === chosen.worker_id ? 'out' : c.eligible ? 'skip' : 'no')}<span>${c.worker_id}</span><span
+    class="why">${c.reason}</span></li>`;
   return step(
     plan ? (chosen?.worker_id ? 'run' : 'fail') : 'skip',
     'Placement',
@@ -124,16 +139,22 @@ export function mount(root, [group = '', name = '']) {
   const trial = { list: [], problem: '', isCapturing: false };
   const draft = `draft ${group}/${name}`;
   const names = group
-    ? html`<h2>Program</h2><input id="group" type="hidden" value="${group}"><input id="name" type="hidden" value="${name}">`
-    : html`<div class="fields"><label>Group<input id="group" value="alerts"></label><label>Pipeline<input id="name" value="hot"></label></div>`;
+    ? html`<h2>Program</h2><input id="group" type="hidden" value="${group}"><input id="name" type="hidden"
+      value="${name}">`
+    : html`<div class="fields"><label>Group<input id="group" value="alerts"></label><label>Pipeline<input id="name"
+      value="hot"></label></div>`;
   render(
     root,
-    html`<p class="crumb"><a href="#/pipelines">Pipelines</a> / ${group ? html`<a href="#/g/${encodeURIComponent(group)}">${group}</a>` : 'new'}</p>
+    html`<p class="crumb"><a href="#/pipelines">Pipelines</a> / ${
+      group ? html`<a href="#/g/${encodeURIComponent(group)}">${group}</a>` : 'new'
+    }</p>
     <div class="titled"><h1>${group ? `Edit ${name}` : 'New pipeline'}</h1><span class="end" id="go"></span></div>
     <div class="two"><section class="panel"><header>${names}</header>
       <div class="editor"><pre aria-hidden="true" id="paint"></pre>
-        <textarea id="source" spellcheck="false" autocomplete="off" autocapitalize="off" aria-label="Program" aria-describedby="check"></textarea></div>
-      <div class="chips offers" id="offers" role="group" aria-label="Completions. Press Tab to accept the first one."></div></section>
+        <textarea id="source" spellcheck="false" autocomplete="off" autocapitalize="off"
+          aria-label="Program" aria-describedby="check"></textarea></div>
+      <div class="chips offers" id="offers" role="group"
+      aria-label="Completions. Press Tab to accept the first one."></div></section>
       <div class="steps" id="steps"></div></div>`,
   );
   const source = $('#source'),
@@ -148,7 +169,11 @@ export function mount(root, [group = '', name = '']) {
       at = d.column - 1,
       end = (d.end_column || d.column + 1) - 1,
       word = chars.slice(at, end).join('');
-    return html`<span class="ln ${d.severity}" data-n="${i + 1}">${highlight(chars.slice(0, at).join(''))}<span class="at">${word}</span>${highlight(chars.slice(end).join(''))}<span class="lens">${stripBackticks(d.message)}</span></span>`;
+    return html`<span
+      class="ln ${d.severity}" data-n="${i + 1}">${highlight(
+        chars.slice(0, at).join(''),
+      )}<span class="at">${word}</span>${highlight(chars.slice(end).join(''))}<span
+      class="lens">${stripBackticks(d.message)}</span></span>`;
   };
   const paint = () => {
     if (!isMounted()) return;
@@ -159,7 +184,8 @@ export function mount(root, [group = '', name = '']) {
   const statusMessage = isSame => {
     if (loadError) return html`<span class="bad">${icon('fail')} Could not load the group: ${loadError}</span>`;
     if (result)
-      return html`<span class="${result.bad ? 'bad' : 'why'}">${icon(result.bad ? 'fail' : 'run')} ${result.text}</span>`;
+      return html`<span class="${result.bad ? 'bad' : 'why'}">${icon(result.bad ? 'fail' : 'run')}
+        ${result.text}</span>`;
     if (!checked?.valid || isSame) return '';
     if (running !== null)
       return html`<span class="why">The new version subscribes before the old version stops.</span>`;
@@ -179,11 +205,16 @@ export function mount(root, [group = '', name = '']) {
       $('#steps'),
       loadError
         ? html``
-        : html`${checkStep(checked)}${changeStep(plan, edited, currentWorkers, warnings)}${testStep(trial, !isNew && currentWorkers(value('#name')))}${placementStep(plan, checked?.valid, isNew, currentWorkers(value('#name')), chosen)}`,
+        : html`${checkStep(checked)}${changeStep(plan, edited, currentWorkers, warnings)}${testStep(
+            trial,
+            !isNew && currentWorkers(value('#name')),
+          )}${placementStep(plan, checked?.valid, isNew, currentWorkers(value('#name')), chosen)}`,
     );
     render(
       $('#go'),
-      html`${statusMessage(isSame)}<button type="button" class="button main" id="deploy" ${checked?.valid && !isSame && !busy && !loadError ? '' : html`disabled`}>
+      html`${statusMessage(isSame)}<button type="button" class="button main" id="deploy" ${
+        checked?.valid && !isSame && !busy && !loadError ? '' : html`disabled`
+      }>
       ${busy ? 'Deploying …' : isNew ? 'Deploy' : 'Deploy changes'}</button>`,
     );
   };
@@ -322,7 +353,9 @@ export function mount(root, [group = '', name = '']) {
   const renderSuggestions = () =>
     render(
       $('#offers'),
-      html`${suggestions().map(([word, rest]) => html`<button type="button" class="chip" data-rest="${rest}">${word}</button>`)}`,
+      html`${suggestions().map(
+        ([word, rest]) => html`<button type="button" class="chip" data-rest="${rest}">${word}</button>`,
+      )}`,
     );
   const insert = text => {
     source.focus();

@@ -25,19 +25,23 @@ export function mount(root, [group]) {
   render(
     root,
     html`<p class="crumb"><a href="#/pipelines">Pipelines</a></p><div id="head"></div>
-    <div class="two versions"><section class="panel" id="versions"></section><section class="panel" id="difference"></section></div>
+    <div class="two versions"><section class="panel" id="versions"></section>
+    <section class="panel" id="difference"></section></div>
     <dialog id="confirm" class="ask" aria-labelledby="question"></dialog>`,
   );
   const dialog = $('#confirm'),
     names = () => history?.versions.map(v => v.version) || [];
 
   // ---- Rendering ----
-  const version =
-    v => html`<li data-key="${v.version}"><button type="button" data-version="${v.version}" aria-pressed="${v.version === to}">
+  const version = v => html`<li data-key="${v.version}"><button type="button" data-version="${v.version}"
+      aria-pressed="${v.version === to}">
     ${icon(MARK[v.state] || 'skip', v.state.replace('_', ' '))}<b>${v.version}</b><span>${v.action} by ${v.actor}</span>
-    <small>${v.version === history.current ? 'current' : v.state === 'rolled_back' ? 'rolled back' : ''}</small><time title="${v.at}">${ago(v.at)} ago</time></button></li>`;
+    <small>${v.version === history.current ? 'current' : v.state === 'rolled_back' ? 'rolled back' : ''}</small><time
+    title="${v.at}">${ago(v.at)} ago</time></button></li>`;
   const choice = (id, label, list) =>
-    html`<select id="${id}" aria-label="${label}">${list.map(n => html`<option value="${n}">${n ? `version ${n}` : 'empty group'}</option>`)}</select>`;
+    html`<select id="${id}" aria-label="${label}">${list.map(
+      n => html`<option value="${n}">${n ? `version ${n}` : 'empty group'}</option>`,
+    )}</select>`;
   const truncatedList = (list, renderItem) =>
     html`${list.slice(0, limit).map(renderItem)}${
       list.length > limit
@@ -68,9 +72,17 @@ export function mount(root, [group]) {
       <p class="facts">${truncatedList(
         pipelines.sort((a, b) => (a.state === 'run') - (b.state === 'run')),
         p =>
-          html`<a href="#/p/${encodeURIComponent(group)}/${encodeURIComponent(p.name)}">${icon(p.state, STATE_LABELS[p.state])} ${p.name}</a>`,
+          html`<a href="#/p/${encodeURIComponent(group)}/${encodeURIComponent(p.name)}">${icon(
+            p.state,
+            STATE_LABELS[p.state],
+          )} ${p.name}</a>`,
       )}</p>
-      ${outcome ? html`<p class="${outcome.bad ? 'reason' : 'why'}" role="status">${icon(outcome.bad ? 'fail' : 'run')} ${outcome.text}</p>` : ''}`,
+      ${
+        outcome
+          ? html`<p class="${outcome.bad ? 'reason' : 'why'}" role="status">${icon(outcome.bad ? 'fail' : 'run')}
+            ${outcome.text}</p>`
+          : ''
+      }`,
     );
     render(
       $('#versions'),
@@ -88,7 +100,11 @@ export function mount(root, [group]) {
       !to
         ? html``
         : html`<header><h2>Changes</h2>${choice('from', 'From', [...names(), 0])} to ${choice('to', 'To', names())}
-      <span class="end">${to === history.current ? '' : html`<button type="button" class="button" id="back">Roll back to version ${to} …</button>`}</span></header>${difference()}`,
+      <span class="end">${
+        to === history.current
+          ? ''
+          : html`<button type="button" class="button" id="back">Roll back to version ${to} …</button>`
+      }</span></header>${difference()}`,
     );
     // Set the values directly, because a user's selection overrides the markup.
     for (const [id, n] of [
@@ -151,9 +167,12 @@ export function mount(root, [group]) {
       dialog,
       html`<h2 id="question">Roll back to version ${to} of ${group}?</h2>
       <ul>${list.map(text => html`<li>${text}</li>`)}${list.length ? '' : html`<li>No pipelines will change.</li>`}</ul>
-      <p class="why">${plan ? describeUnaffected(plan) : `Could not determine which pipelines will restart: ${why}.`} The rollback creates a new version, so you can undo it.
+      <p class="why">${
+        plan ? describeUnaffected(plan) : `Could not determine which pipelines will restart: ${why}.`
+      } The rollback creates a new version, so you can undo it.
         If a pipeline fails to start, the rollback is reverted automatically.</p>
-      <p class="fields"><button type="button" class="button main" id="sure">Roll back to version ${to}</button><button type="button" class="button" id="stay">Cancel</button></p>`,
+      <p class="fields"><button type="button" class="button main" id="sure">Roll back to version ${to}</button><button
+      type="button" class="button" id="stay">Cancel</button></p>`,
     );
     dialog.showModal();
   };
@@ -173,7 +192,9 @@ export function mount(root, [group]) {
       const isBad = g.rollout?.state === 'rolled_back' || g.status === 'failed',
         why = g.rollout?.error || g.placements.find(p => p.error)?.error;
       outcome = {
-        text: `Version ${target} restored as version ${g.version}, ${g.status.replace('_', ' ')}${why ? `: ${why}` : ''}`,
+        text: `Version ${target} restored as version ${g.version}, ${g.status.replace('_', ' ')}${
+          why ? `: ${why}` : ''
+        }`,
         bad: isBad,
       };
       if (g.rollout?.state === 'rolled_back')

@@ -39,7 +39,8 @@ function showLoadError() {
   render(
     main,
     html`<h1>This screen cannot be loaded</h1>
-    <p class="why">${location.host} is not serving the dashboard files, or the browser is blocking them. Retrying …</p>`,
+    <p class="why">${location.host} is not serving the dashboard files, or the browser is blocking them.
+    Retrying …</p>`,
   );
   async function retry() {
     const isServed =
@@ -83,7 +84,9 @@ function nav(name) {
     $('#nav'),
     html`${SCREENS.filter(s => s[1]).map(
       ([path, label], i) => html`<a href="#/${path}" data-key="${path}"
-    ${path === current ? html`aria-current="page"` : ''} aria-keyshortcuts="${i + 1}">${label}${path === 'pipelines' && waiting ? badge : ''}</a>`,
+    ${path === current ? html`aria-current="page"` : ''} aria-keyshortcuts="${i + 1}">${label}${
+      path === 'pipelines' && waiting ? badge : ''
+    }</a>`,
     )}`,
   );
 }
@@ -95,7 +98,8 @@ function renderHeader() {
     $('#link'),
     state.downSince || state.denied
       ? html`${icon('fail')}<span>${state.denied ? 'key rejected' : 'disconnected'}</span>`
-      : html`${icon('run')}<span title="Connected to ${currentCoordinator()}">${currentCoordinator().replace(/^https?:\/\//, '')}</span>`,
+      : html`${icon('run')}<span
+        title="Connected to ${currentCoordinator()}">${currentCoordinator().replace(/^https?:\/\//, '')}</span>`,
   );
   $('#link').className = `link ${state.downSince || state.denied ? 'bad' : 'ok'}`;
   document.body.classList.toggle('stale', Boolean(state.downSince || state.staleSince || state.denied));
@@ -108,10 +112,16 @@ function renderHeader() {
       ? html`<p class="notice bad">${icon('fail')}<span><b>Your API key was rejected.</b>
       Showing the last known status. <a href="./">Enter another key</a></span></p>`
       : state.downSince && Date.now() - state.downSince > 1200
-        ? html`<p class="notice bad">${icon('fail')}<span><b>No coordinator has responded for ${ago(state.downSince)}.</b>
-        ${state.ready ? 'Showing the last known status. Running pipelines do not depend on the coordinators.' : `Tried ${currentCoordinator()}: ${state.why}.`} Retrying …</span></p>`
+        ? html`<p class="notice bad">${icon('fail')}<span><b>No coordinator has responded for
+          ${ago(state.downSince)}.</b>
+        ${
+          state.ready
+            ? 'Showing the last known status. Running pipelines do not depend on the coordinators.'
+            : `Tried ${currentCoordinator()}: ${state.why}.`
+        } Retrying …</span></p>`
         : hasNoLeader
-          ? html`<p class="notice warn">${icon('wait')}<span><b>No leader.</b> Pipelines keep running, but changes are blocked until ${
+          ? html`<p class="notice warn">${icon('wait')}<span><b>No leader.</b> Pipelines keep running, but changes are
+            blocked until ${
               isMajority
                 ? 'a leader is elected, which usually takes less than a second'
                 : `a majority of the coordinators is available (${up.length} of ${state.members.length} reachable)`
@@ -164,7 +174,8 @@ function paint() {
     ${STATE_LABELS[kind] ? icon(kind) : html`<i></i>`}<b>${name}</b><span>${note}</span></a></li>`;
   render(
     palette,
-    html`<input data-key="q" type="text" role="combobox" aria-expanded="true" aria-controls="hits" aria-activedescendant="hit${choice}"
+    html`<input data-key="q" type="text" role="combobox" aria-expanded="true" aria-controls="hits"
+      aria-activedescendant="hit${choice}"
       placeholder="Search pipelines, workers and connectors" autocomplete="off" spellcheck="false">
     <ul id="hits" role="listbox">${list.map(hit)}${list.length ? '' : html`<li class="none">No results.</li>`}</ul>
     <p class="keys"><kbd>↑</kbd><kbd>↓</kbd> select <kbd>Enter</kbd> open <kbd>Esc</kbd> close</p>`,
@@ -230,8 +241,10 @@ for (await refresh(); !state.ready; await refresh()) {
     render(
       main,
       html`<form class="key"><h1>This cluster requires an API key</h1>
-      <p class="why">A key with the viewer role is enough for read-only access. The key is stored only in this browser tab.</p>
-      <p class="fields"><input type="password" name="key" aria-label="API key" autocomplete="off" required><button class="button main">Sign in</button></p>
+      <p class="why">A key with the viewer role is enough for read-only access. The key is stored only in this browser
+      tab.</p>
+      <p class="fields"><input type="password" name="key" aria-label="API key" autocomplete="off" required><button
+      class="button main">Sign in</button></p>
       ${sessionStorage['perun key'] ? html`<p class="why">${icon('fail')} Invalid API key.</p>` : ''}</form>`,
     );
     $('input', main).focus();

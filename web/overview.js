@@ -15,7 +15,8 @@ export const faultTolerance = s =>
     ? `The cluster can tolerate ${plural(s.tolerated, 'coordinator failure')}.`
     : 'The cluster cannot tolerate a coordinator failure.';
 const nodeSummary = (s, unreachable) =>
-  `${plural(s.workers.filter(w => w.status === 'ready').length, 'worker')} and ${plural(s.members.length - unreachable, 'coordinator')} are up. ${faultTolerance(s)}`;
+  `${plural(s.workers.filter(w => w.status === 'ready').length, 'worker')} and ` +
+  `${plural(s.members.length - unreachable, 'coordinator')} are up. ${faultTolerance(s)}`;
 
 // Returns a reminder of an unfinished upgrade, or "" if all nodes run the same version.
 export function versions(s) {
@@ -29,7 +30,8 @@ export function versions(s) {
   const format = ([version, names]) =>
     `${version} on ${names.slice(0, 4).join(', ')}${names.length > 4 ? ` and ${names.length - 4} more` : ''}`;
   return nodesByVersion.size > 1
-    ? `${nodesByVersion.size} versions are running: ${[...nodesByVersion].map(format).join('; ')}. New features become available once all nodes are upgraded.`
+    ? `${nodesByVersion.size} versions are running: ${[...nodesByVersion].map(format).join('; ')}. ` +
+        'New features become available once all nodes are upgraded.'
     : '';
 }
 
@@ -51,7 +53,8 @@ function dataLosses(s) {
     ],
     sessionsLost && [
       'Inputs may be lost',
-      `The broker lost the sessions of ${plural(sessionsLost, 'pipeline')}. Messages published before they resubscribed were not received.`,
+      `The broker lost the sessions of ${plural(sessionsLost, 'pipeline')}. ` +
+        'Messages published before they resubscribed were not received.',
     ],
     stateResets && [
       `State reset in ${plural(stateResets, 'pipeline')}`,
@@ -68,7 +71,8 @@ function healthSummary(s) {
     return [
       'warn',
       `No leader for ${ago(s.staleSince)}: pipeline status is unknown`,
-      `Last known status: ${count(s.pipelines.length - notRunning)} of ${all} running. Pipelines cannot fail over until a leader is elected.`,
+      `Last known status: ${count(s.pipelines.length - notRunning)} of ${all} running. ` +
+        'Pipelines cannot fail over until a leader is elected.',
     ];
   if (!s.workers.length)
     return [
@@ -97,7 +101,9 @@ function healthSummary(s) {
     return [
       'bad',
       losses[0][0],
-      `${explanation} ${notRunning ? `${count(s.pipelines.length - notRunning)} of ${all} running. ` : ''}${failoverNote}${rest}`,
+      `${explanation} ${
+        notRunning ? `${count(s.pipelines.length - notRunning)} of ${all} running. ` : ''
+      }${failoverNote}${rest}`,
     ];
   if (notRunning === s.pipelines.length) return ['warn', 'No pipelines running', failoverNote + rest];
   if (notRunning) return ['warn', `${count(s.pipelines.length - notRunning)} of ${all} running`, failoverNote + rest];
@@ -113,14 +119,18 @@ function pipelineProblem([cause, list]) {
   const href = isOne
     ? `#/p/${encodeURIComponent(first.group)}/${encodeURIComponent(first.name)}`
     : `#/pipelines/${encodeURIComponent(cause)}`;
-  return html`<li data-key="${cause}"><a href="${href}">${icon(first.state)}<b>${isOne ? first.path : plural(list.length, 'pipeline')}</b>
+  return html`<li data-key="${cause}"><a href="${href}">${icon(first.state)}<b>${
+    isOne ? first.path : plural(list.length, 'pipeline')
+  }</b>
     <span>${STATE_LABELS[first.state]}: ${cause}</span><em>${isOne ? 'Details' : 'Show all'}</em></a></li>`;
 }
 
 function coordinatorProblem(m, tolerated) {
   const what = m.status === 'UNREACHABLE' ? 'is unreachable' : `is catching up (${count(m.lag)} log entries behind)`;
   return html`<li data-key="m${m.node_id}"><a href="#/cluster">${icon('fail')}<b>Coordinator ${m.node_id}</b>
-    <span>${what}. ${tolerated ? '' : 'The cluster cannot tolerate another coordinator failure until it recovers.'}</span><em>Details</em></a></li>`;
+    <span>${what}. ${
+      tolerated ? '' : 'The cluster cannot tolerate another coordinator failure until it recovers.'
+    }</span><em>Details</em></a></li>`;
 }
 
 function problemList(s) {
@@ -149,7 +159,8 @@ function spark(values, i) {
 const figures = s => html`<dl class="figures">
   <div><dt>In</dt><dd>${rate(s.in)}<small>/s</small></dd>${spark(s.history, 0)}</div>
   <div><dt>Out</dt><dd>${rate(s.out)}<small>/s</small></dd>${spark(s.history, 1)}</div>
-  <div class="${dataLosses(s).length ? 'bad' : ''}"><dt>Lost</dt><dd>${count(s.lost + s.undelivered)}${s.losses.length ? '+' : ''}</dd>
+  <div class="${dataLosses(s).length ? 'bad' : ''}"><dt>Lost</dt>
+  <dd>${count(s.lost + s.undelivered)}${s.losses.length ? '+' : ''}</dd>
     <p>${s.losses.length ? 'the actual number may be higher' : 'missing or undelivered events'}</p></div>
   <div><dt>Duplicates</dt><dd>${count(s.duplicates)}</dd><p>redelivered inputs (upper bound)</p></div>
   <div><dt>Rejected</dt><dd>${count(s.rejected)}</dd><p>inputs that failed to decode</p></div></dl>`;
@@ -188,10 +199,19 @@ function failover(activity) {
         ? `all ${count(n)} pipelines`
         : `${count(done.length)} of ${count(n)} pipelines`;
   const bar = ([label, from, to]) => html`<li data-key="${label}"><span>${label}</span>
-    <i css="--a:${Math.min(98, (100 * from) / span)}%;--b:${Math.max(1.5, (100 * (to - from)) / span)}%"></i><b>${to}<small> ms</small></b></li>`;
+    <i css="--a:${Math.min(98, (100 * from) / span)}%;--b:${Math.max(
+      1.5,
+      (100 * (to - from)) / span,
+    )}%"></i><b>${to}<small> ms</small></b></li>`;
   return html`<div class="loss" data-key="${activity.key}">
-    <div class="big">${done.length ? html`<b>${done.at(-1)}</b> ms <span>until ${subject} resumed</span>` : html`<b>${count(n)}</b> <span>${n === 1 ? 'pipeline is' : 'pipelines are'} failing over</span>`}</div>
-    <p><b>${activity.worker}</b> was lost at ${clock(activity.at, true)}: ${activity.why}${activity.silent === undefined ? '' : ` (detected ${count(activity.silent)} ms after its last message)`}</p>
+    <div class="big">${
+      done.length
+        ? html`<b>${done.at(-1)}</b> ms <span>until ${subject} resumed</span>`
+        : html`<b>${count(n)}</b> <span>${n === 1 ? 'pipeline is' : 'pipelines are'} failing over</span>`
+    }</div>
+    <p><b>${activity.worker}</b> was lost at ${clock(activity.at, true)}: ${activity.why}${
+      activity.silent === undefined ? '' : ` (detected ${count(activity.silent)} ms after its last message)`
+    }</p>
     <ol class="phases">${phases(n, chosen, done).map(bar)}</ol>
     ${
       pending.length && done.length
@@ -200,7 +220,8 @@ function failover(activity) {
             .map(m => m.path)
             .join(
               ', ',
-            )}${pending.length > 2 ? ` and ${pending.length - 2} more` : ''} ${pending.length === 1 ? 'is' : 'are'} still waiting</p>`
+            )}${pending.length > 2 ? ` and ${pending.length - 2} more` : ''} ${pending.length === 1 ? 'is' : 'are'}
+            still waiting</p>`
         : ''
     }</div>`;
 }
@@ -236,26 +257,36 @@ function sidebar(s, list) {
     losses.length > 1
       ? html`<p class="before">Earlier failovers: ${losses.slice(1, 4).map(slowest).join(', ')}</p>`
       : '';
-  return html`<section><h2>Coordinators</h2><ul class="members">${s.members.map(m => member(m, s.term))}</ul>${versions(s) ? html`<p class="before">${versions(s)}</p>` : ''}</section>
+  return html`<section><h2>Coordinators</h2>
+    <ul class="members">${s.members.map(m => member(m, s.term))}</ul>${
+      versions(s) ? html`<p class="before">${versions(s)}</p>` : ''
+    }</section>
     <section><h2>Last failover</h2>${
       losses.length
         ? html`${failover(losses[0])}${before}`
-        : html`<p class="empty">No failovers yet. When a worker fails, this panel shows how long its pipelines were interrupted.</p>`
+        : html`<p class="empty">No failovers yet. When a worker fails, this panel shows how long its pipelines were
+          interrupted.</p>`
     }</section>`;
 }
 
 function activityRow(activity) {
   const [head, rest] = describeActivity(activity);
-  return html`<li data-key="${activity.key}" class="${activity.tone}"><time>${ago(activity.at)}</time><span><b>${head}</b> ${rest}</span></li>`;
+  return html`<li data-key="${activity.key}"
+    class="${activity.tone}"><time>${ago(activity.at)}</time><span><b>${head}</b> ${rest}</span></li>`;
 }
 
 function top(s) {
   const [tone, head, sub] = healthSummary(s),
     first = s.members[0]?.address || location.origin;
-  return html`<section class="verdict ${tone}"><h1>${icon({ ok: 'run', warn: 'wait', bad: 'fail', plain: 'skip' }[tone])}${head}</h1><p>${sub}</p></section>
+  return html`<section class="verdict ${tone}">
+    <h1>${icon({ ok: 'run', warn: 'wait', bad: 'fail', plain: 'skip' }[tone])}${head}</h1><p>${sub}</p></section>
     ${problemList(s)}
     ${s.workers.length ? '' : html`<pre class="hint">perun worker --worker-id w1 --coordinator ${first}</pre>`}
-    ${s.workers.length && !s.pipelines.length ? html`<p class="begin"><a class="button main" href="#/deploy">Create a pipeline</a></p>` : ''}
+    ${
+      s.workers.length && !s.pipelines.length
+        ? html`<p class="begin"><a class="button main" href="#/deploy">Create a pipeline</a></p>`
+        : ''
+    }
     ${s.pipelines.length ? figures(s) : ''}`;
 }
 
@@ -263,7 +294,8 @@ export function mount(root) {
   render(
     root,
     html`<div id="top"></div><div class="cols">
-    <div><section id="workers" aria-labelledby="hw"><h2 id="hw">Workers <span class="legend" id="legend"></span></h2><div id="board" data-own></div></section>
+    <div><section id="workers" aria-labelledby="hw"><h2 id="hw">Workers <span class="legend" id="legend"></span></h2>
+    <div id="board" data-own></div></section>
       <section id="now"></section></div><aside id="side"></aside></div>`,
   );
   const drawBoard = board($('#board'));
@@ -274,7 +306,8 @@ export function mount(root) {
     render($('#side'), sidebar(state, list));
     render(
       $('#now'),
-      html`<h2>Recent activity <a href="#/events">All events</a></h2><ol class="brief">${list.slice(0, 6).map(activityRow)}</ol>`,
+      html`<h2>Recent activity <a href="#/events">All events</a></h2>
+        <ol class="brief">${list.slice(0, 6).map(activityRow)}</ol>`,
     );
   };
   let frameId = 0,

@@ -27,41 +27,55 @@ function cause(p) {
   const [connector] = [...(state.health || [])].find(([, health]) => health.waiting.includes(p.path)) || [];
   const next =
     p.state === 'wait'
-      ? `${p.worker_id || 'The cluster'} keeps retrying, and the pipeline starts automatically once the problem is fixed. Messages in its broker session stay queued.`
+      ? `${p.worker_id || 'The cluster'} keeps retrying, and the pipeline starts automatically ` +
+        'once the problem is fixed. Messages in its broker session stay queued.'
       : 'The pipeline is retried with exponential backoff, from 1 s up to 30 s.';
-  return html`<div class="reason"><b>Why this pipeline is not running</b><ul><li>${p.error || 'The pipeline was just assigned to a worker.'}${
-    connector ? html`. <a href="#/connectors/${encodeURIComponent(connector)}">Connector ${connector}</a>` : ''
-  }</li>
-    ${others ? html`<li>Other workers cannot reach the connector either (${describeActivity(others)[1]}).</li>` : ''}<li>${next}</li></ul></div>`;
+  return html`<div class="reason"><b>Why this pipeline is not running</b><ul>
+    <li>${p.error || 'The pipeline was just assigned to a worker.'}${
+      connector ? html`. <a href="#/connectors/${encodeURIComponent(connector)}">Connector ${connector}</a>` : ''
+    }</li>
+    ${others ? html`<li>Other workers cannot reach the connector either (${describeActivity(others)[1]}).</li>` : ''}
+    <li>${next}</li></ul></div>`;
 }
 
 function siblings(p) {
   const all = replicas(p.group, p.base);
-  const link =
-    r => html`<a href="#/p/${encodeURIComponent(r.group)}/${encodeURIComponent(r.name)}" ${r === p ? html`aria-current="page"` : ''}>
+  const link = r => html`<a href="#/p/${encodeURIComponent(r.group)}/${encodeURIComponent(r.name)}" ${
+    r === p ? html`aria-current="page"` : ''
+  }>
     ${icon(r.state, STATE_LABELS[r.state])} ${r.name} on ${r.worker_id || 'no worker'}, ${rate(r.inRate)}/s</a>`;
   return all.length < 2
     ? ''
-    : html`<p class="facts" id="replicas"><span>All <b>${all.length}</b> replicas: <b>${count(total(all, 'in'))}</b> in (counted once per receiving replica),
+    : html`<p class="facts" id="replicas"><span>All <b>${all.length}</b> replicas: <b>${count(total(all, 'in'))}</b>
+      in (counted once per receiving replica),
     <b>${count(total(all, 'out'))}</b> out</span>${all.map(link)}</p>`;
 }
 
 function head(p, { base, version, refused }) {
   const others = state.workers.filter(w => w.status === 'ready' && w.id !== p.worker_id);
-  return html`<p class="crumb"><a href="#/pipelines">Pipelines</a> / <a href="#/g/${encodeURIComponent(p.group)}" title="Version history and rollback">${p.group}</a></p>
-    <div class="titled"><h1>${p.name}</h1><span class="state">${icon(p.state)}${STATE_LABELS[p.state]}${p.worker_id ? ` on ${p.worker_id}` : ', unassigned'}</span>
+  return html`<p class="crumb"><a href="#/pipelines">Pipelines</a> / <a href="#/g/${encodeURIComponent(p.group)}"
+    title="Version history and rollback">${p.group}</a></p>
+    <div class="titled"><h1>${p.name}</h1>
+    <span class="state">${icon(p.state)}${STATE_LABELS[p.state]}${
+      p.worker_id ? ` on ${p.worker_id}` : ', unassigned'
+    }</span>
       <span class="end">
-        <select class="button" id="target" aria-label="Move to another worker"><option value="">Move to …</option>${others.map(w => html`<option>${w.id}</option>`)}</select>
-        <a class="button" href="#/deploy/${encodeURIComponent(p.group)}/${encodeURIComponent(base)}">Edit</a></span></div>
+        <select class="button" id="target" aria-label="Move to another worker">
+        <option value="">Move to …</option>${others.map(w => html`<option>${w.id}</option>`)}</select>
+        <a class="button"
+        href="#/deploy/${encodeURIComponent(p.group)}/${encodeURIComponent(base)}">Edit</a></span></div>
     <p class="facts"><span><b>${rate(p.inRate)}</b>/s in</span><span><b>${rate(p.outRate)}</b>/s out</span>
       <span><b>${count(p.in || 0)}</b> in, <b>${count(p.out || 0)}</b> out since starting on this worker</span>
       ${
         p.filtered >= 0
-          ? html`<span><b>${count(p.filtered)}</b> without output</span><span class="${p.errors ? 'bad' : ''}"><b>${count(p.errors)}</b> errors</span>
+          ? html`<span><b>${count(p.filtered)}</b> without output</span><span
+            class="${p.errors ? 'bad' : ''}"><b>${count(p.errors)}</b> errors</span>
         <span><b>${count(p.rejected)}</b> rejected</span><span><b>${count(p.duplicates)}</b> possible duplicates</span>`
           : ''
       }<span><a href="#/g/${encodeURIComponent(p.group)}">version ${version}</a>, epoch ${p.epoch}</span></p>
-    ${siblings(p)}${refused ? html`<p class="reason" role="alert">${icon('fail')} Could not move the pipeline: ${refused}</p>` : ''}
+    ${siblings(p)}${
+      refused ? html`<p class="reason" role="alert">${icon('fail')} Could not move the pipeline: ${refused}</p>` : ''
+    }
     ${p.state === 'run' || p.state === 'move' ? '' : cause(p)}`;
 }
 
@@ -128,7 +142,9 @@ function code(rows, { ended, flowing }) {
   )}</div>`;
 }
 const program = (rows, counts, problem) =>
-  html`<header><h2>Program</h2></header>${rows ? code(rows, counts) : html`<p class="empty pad">${problem || 'Loading …'}</p>`}`;
+  html`<header><h2>Program</h2></header>${
+    rows ? code(rows, counts) : html`<p class="empty pad">${problem || 'Loading …'}</p>`
+  }`;
 
 export function mount(root, [group, name]) {
   const path = `${group}/${name}`,
@@ -144,7 +160,8 @@ export function mount(root, [group, name]) {
   render(
     root,
     html`<div id="head"></div><div class="two"><section class="panel" id="program"></section>
-    <section class="panel" id="live"></section><section><h2>History</h2><ol class="brief" id="past"></ol></section></div>`,
+    <section class="panel" id="live"></section><section><h2>History</h2><ol class="brief" id="past"></ol></section>
+    </div>`,
   );
 
   // Finds this group's event in an activity, which may cover several groups.
@@ -170,7 +187,8 @@ export function mount(root, [group, name]) {
       $('#head'),
       !isDeleted && p
         ? head(p, shown)
-        : html`<p class="crumb"><a href="#/pipelines">Pipelines</a></p><h1>${path}</h1><p class="empty">${problem || 'Loading …'}</p>`,
+        : html`<p class="crumb"><a href="#/pipelines">Pipelines</a></p><h1>${path}</h1>
+          <p class="empty">${problem || 'Loading …'}</p>`,
     );
     $('.two', root).hidden = isDeleted;
     render($('#program'), program(rows, counts, problem));

@@ -15,13 +15,18 @@ export const describeOutcome = t => `${outcomeLabel(t.outcome)}${t.text ? `: ${t
 const moved = m =>
   m.why === 'restarted'
     ? `Restarted on ${m.worker_id}, version ${m.version}`
-    : `${m.why === 'lost' ? `${m.from} was lost` : `Moved from ${m.from}`}. Resumed on ${m.worker_id}${m.after_ms === null ? '' : ` after ${m.after_ms} ms`}`;
+    : `${m.why === 'lost' ? `${m.from} was lost` : `Moved from ${m.from}`}. Resumed on ${m.worker_id}${
+        m.after_ms === null ? '' : ` after ${m.after_ms} ms`
+      }`;
 
 // Renders one trace entry. The payload is absent for users with the viewer role.
 const row = t =>
   t.note
     ? html`<li data-key="${t.serial}"><time>${clock(t.at)}</time>${icon(t.icon)}<b>${t.note}</b></li>`
-    : html`<li data-key="${t.serial}" class="outcome-${t.outcome}"><time>${clock(t.at)}</time>${icon(ICONS[t.outcome] || 'skip')}<b>${describeOutcome(t)}</b>
+    : html`<li data-key="${t.serial}"
+      class="outcome-${t.outcome}"><time>${clock(t.at)}</time>${icon(
+        ICONS[t.outcome] || 'skip',
+      )}<b>${describeOutcome(t)}</b>
   <code title="${t.payload}">${t.topic}  ${t.payload}${t.truncated ? '…' : ''}</code></li>`;
 
 // Merges identical filter reasons into one entry. The entry tracks the range of the first field's values, which shows
@@ -58,8 +63,10 @@ export function mount(root, [group, name], onReasons) {
     frameId = 0;
   render(
     root,
-    html`<header><h2>Live inputs</h2><span class="end" id="holding"></span></header><div class="chips" id="outcomes"></div>
-    <ul class="reasons" id="reasons"></ul><ol class="trace" id="trace" tabindex="0" aria-label="Live inputs, newest first"></ol>`,
+    html`<header><h2>Live inputs</h2><span class="end" id="holding"></span></header>
+      <div class="chips" id="outcomes"></div>
+    <ul class="reasons" id="reasons"></ul>
+    <ol class="trace" id="trace" tabindex="0" aria-label="Live inputs, newest first"></ol>`,
   );
   const rows = $('#trace', root);
 
@@ -74,19 +81,20 @@ export function mount(root, [group, name], onReasons) {
     const missed = serial - (drawn[0]?.serial || 0);
     render(
       $('#holding', root),
-      html`${missed ? `${missed} new` : ''}<button type="button" class="chip" id="hold" aria-pressed="${isPaused}">${isPaused ? 'Resume' : 'Pause'}</button>`,
+      html`${missed ? `${missed} new` : ''}<button type="button" class="chip" id="hold" aria-pressed="${isPaused}">${
+        isPaused ? 'Resume' : 'Pause'
+      }</button>`,
     );
     render(
       $('#outcomes', root),
       html`${[['', all], ...seen].map(
-        ([
-          outcome,
-          n,
-        ]) => html`<button type="button" class="chip" data-outcome="${outcome}" aria-pressed="${outcome === outcomeFilter}">
+        ([outcome, n]) => html`<button type="button" class="chip" data-outcome="${outcome}"
+          aria-pressed="${outcome === outcomeFilter}">
       ${outcome ? icon(ICONS[outcome]) : ''}${outcome ? outcomeLabel(outcome) : 'all'} <b>${count(n)}</b></button>`,
       )}${
         lineFilter
-          ? html`<button type="button" class="chip" id="line" aria-pressed="true" title="Clear the line filter">line ${lineFilter}</button>`
+          ? html`<button type="button" class="chip" id="line" aria-pressed="true" title="Clear the line filter">line
+            ${lineFilter}</button>`
           : ''
       }`,
     );
@@ -184,4 +192,5 @@ export function mount(root, [group, name], onReasons) {
 }
 
 export const stoppedButton = (n, line) => html`<button type="button" class="count" data-line="${line}"
-  title="${plural(n, 'traced input')} stopped at this line. Click to filter the trace.">${count(n)} stopped here</button>`;
+  title="${plural(n, 'traced input')} stopped at this line. Click to filter the trace.">${count(n)} stopped
+  here</button>`;

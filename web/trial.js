@@ -64,6 +64,9 @@ export const rows = list =>
     .toSorted((a, b) => isDifferent(b) - isDifferent(a))
     .map(
       t => html`
-  <li class="${isDifferent(t) ? 'other' : ''} outcome-${t.now[0]?.outcome}">${icon(ICONS[t.now[0]?.outcome] || 'skip')}<b>${describeResults(t.now, t.payload)}</b>
-  ${isDifferent(t) ? html`<em>Deployed version: ${describeResults(t.before, t.payload)}</em>` : ''}<code title="${t.payload}">${t.topic}  ${t.payload}</code></li>`,
+  <li class="${isDifferent(t) ? 'other' : ''} outcome-${t.now[0]?.outcome}">${icon(
+    ICONS[t.now[0]?.outcome] || 'skip',
+  )}<b>${describeResults(t.now, t.payload)}</b>
+  ${isDifferent(t) ? html`<em>Deployed version: ${describeResults(t.before, t.payload)}</em>` : ''}<code
+  title="${t.payload}">${t.topic}  ${t.payload}</code></li>`,
     )}</ol>`;

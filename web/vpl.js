@@ -1,9 +1,22 @@
 // Syntax highlighting and completion for VPL programs.
 import { html, raw } from './dom.js';
-const TOKEN =
-  /(#[^\n]*|\/\*[\s\S]*?\*\/)|("(?:[^"\\]|\\[\s\S])*"?)|(\d+(?:\.\d+)?(?:ns|us|ms|[smhd])?\b)|([A-Za-z_]\w*)|(\s+)|([\s\S])/g;
-const KEYWORD =
-  /^(stream|event|connector|type|let|const|var|fn|pattern|import|and|or|not|in|is|if|then|else|true|false|null|return|for|while|emit|extends)$/;
+const TOKEN = new RegExp(
+  [
+    /(#[^\n]*|\/\*[\s\S]*?\*\/)/,
+    /("(?:[^"\\]|\\[\s\S])*"?)/,
+    /(\d+(?:\.\d+)?(?:ns|us|ms|[smhd])?\b)/,
+    /([A-Za-z_]\w*)/,
+    /(\s+)/,
+    /([\s\S])/,
+  ]
+    .map(part => part.source)
+    .join('|'),
+  'g',
+);
+const KEYWORD = new RegExp(
+  '^(stream|event|connector|type|let|const|var|fn|pattern|import|' +
+    'and|or|not|in|is|if|then|else|true|false|null|return|for|while|emit|extends)$',
+);
 
 export function highlight(text) {
   let out = '',
@@ -31,7 +44,8 @@ export function highlight(text) {
 }
 
 export const OPERATORS =
-  `from where to emit select window aggregate partition_by having distinct changed debounce throttle limit first lookup on within not filter
+  `from where to emit select window aggregate partition_by having distinct changed debounce throttle
+  limit first lookup on within not filter
   print log process allowed_lateness watermark context`.split(/\s+/);
 
 // Returns completions as [word, text to insert]. It suggests operators after a dot, and connectors after ".from(" or

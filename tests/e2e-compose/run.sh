@@ -40,7 +40,8 @@ if [ -n "$is_built" ]; then
 fi
 sweep "$project"  # Remove anything left by an interrupted run.
 code=0
-PROJECT=$project RESULTS=$results COMPOSE=$compose setsid /usr/bin/python3 "$root/tests/e2e-compose/driver.py" "${flags[@]}" &
+PROJECT=$project RESULTS=$results COMPOSE=$compose \
+    setsid /usr/bin/python3 "$root/tests/e2e-compose/driver.py" "${flags[@]}" &
 driver=$!
 wait "$driver" || code=$?
 driver=""

@@ -72,8 +72,10 @@ fi
 compose up --no-start --no-build --no-recreate >>"$results/compose.log" 2>&1
 code=0
 docker run --rm --name "$project-driver" --network "${project}_default" -v "$socket:/var/run/docker.sock" \
-    -v "$root/tests:/perun/tests:ro" -v "$results:/results" -e "PROJECT=$project" -e "BEGAN_MS=$began_ms" -e "TOPOLOGY=${TOPOLOGY:-}" -e PERUN_IMAGE_TAG \
-    -e RESULTS=/results -e "COMPOSE=$compose $($compose version --short)" -e "PERUN_COMMIT=$(git -C "$root" rev-parse --short HEAD 2>/dev/null || true)" \
+    -v "$root/tests:/perun/tests:ro" -v "$results:/results" -e "PROJECT=$project" -e "BEGAN_MS=$began_ms" \
+    -e "TOPOLOGY=${TOPOLOGY:-}" -e PERUN_IMAGE_TAG \
+    -e RESULTS=/results -e "COMPOSE=$compose $($compose version --short)" \
+    -e "PERUN_COMMIT=$(git -C "$root" rev-parse --short HEAD 2>/dev/null || true)" \
     "perun-driver:$PERUN_IMAGE_TAG" "${driver[@]}" "${driver_flags[@]}" > >(tee "$results/driver.log") 2>&1 &
 wait $! || code=$?  # The driver runs in the background so that this shell handles signals immediately.
 docker run --rm --name "$project-driver" --network none -v "$results:/results" --entrypoint chown \
@@ -81,7 +83,8 @@ docker run --rm --name "$project-driver" --network none -v "$results:/results" -
 read -r passed failed skipped 2>/dev/null <"$results/counts" || { passed=0 failed=1 skipped=0; }
 [ "$code" = 0 ] || [ "$failed" -gt 0 ] || failed=1
 if [ -n "$keep_cluster" ]; then
-    echo "the cluster is still running; remove it with: ${DOCKER_CONFIG:+DOCKER_CONFIG=$DOCKER_CONFIG }COMPOSE_PROJECT_NAME=$project $compose -f $compose_file down -v"
+    echo "the cluster is still running; remove it with:" \
+        "${DOCKER_CONFIG:+DOCKER_CONFIG=$DOCKER_CONFIG }COMPOSE_PROJECT_NAME=$project $compose -f $compose_file down -v"
 else
     take_down
     left=$(left_over "$project" | sort -u | grep -c . || true)

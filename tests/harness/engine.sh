@@ -41,11 +41,15 @@ find_compose() {
     if [ "$wanted" = other ]; then has_v2 && wanted=v1 || wanted=v2
     elif [ -z "$wanted" ] && has_v2; then wanted=v2; fi
     case $wanted in
-        "") command -v docker-compose >/dev/null || skip "neither docker compose nor docker-compose is installed"; compose="docker-compose" ;;
+        "")
+            command -v docker-compose >/dev/null || skip "neither docker compose nor docker-compose is installed"
+            compose="docker-compose"
+            ;;
         v1) has_v1 || skip "docker-compose 1.29 is not installed"; compose="docker-compose" ;;
         v2) compose="docker compose"
             if ! has_v2; then
-                folder=$("$root/docker/compose-v2.sh" 2>"$results/compose-v2.log") || skip "$(tail -n 1 "$results/compose-v2.log")"
+                folder=$("$root/docker/compose-v2.sh" 2>"$results/compose-v2.log") ||
+                    skip "$(tail -n 1 "$results/compose-v2.log")"
                 export DOCKER_CONFIG=$folder
             fi ;;
         *) echo "PERUN_COMPOSE must be v1, v2 or other" >&2; exit 2 ;;
@@ -60,8 +64,10 @@ find_engine() {
 # profiles.
 sweep() {
     docker ps -aq --filter "label=com.docker.compose.project=$1" | xargs -r docker rm -fv >/dev/null 2>&1 || true
-    docker network ls -q --filter "label=com.docker.compose.project=$1" | xargs -r docker network rm >/dev/null 2>&1 || true
-    docker volume ls -q --filter "label=com.docker.compose.project=$1" | xargs -r docker volume rm >/dev/null 2>&1 || true
+    docker network ls -q --filter "label=com.docker.compose.project=$1" |
+        xargs -r docker network rm >/dev/null 2>&1 || true
+    docker volume ls -q --filter "label=com.docker.compose.project=$1" |
+        xargs -r docker volume rm >/dev/null 2>&1 || true
 }
 left_over() {  # Lists the remaining containers, networks and volumes of a project.
     docker ps -aq --filter "label=com.docker.compose.project=$1"
