@@ -109,12 +109,12 @@ struct program_code emit_expr_code(struct emitter *e, const struct expr *expr);
 uint32_t emit_path_of(struct emitter *e, const struct expr *expr);
 struct program_argument emit_argument(struct emitter *e, const struct expr *expr);
 /* Calls of aggregates or prev(), in source order. The operator supplies their results through OP_GIVEN. */
-struct given_calls {
+struct stateful_calls {
     struct emitter *e;
     struct expr **items;
     uint32_t count;
 };
-void emit_find_given(struct given_calls *calls, struct expr *expr);
+void emit_find_stateful_calls(struct stateful_calls *calls, struct expr *expr);
 uint32_t emit_predicate(struct emitter *e, const struct expr *expr);
 /* Converts a comparison opcode to a predicate kind, with the operands swapped if `is_mirrored`. Returns false for other
  * opcodes. */

@@ -325,16 +325,16 @@ struct program_argument emit_argument(struct emitter *e, const struct expr *expr
     return (struct program_argument){.path = emit_path_of(e, expr), .code = emit_expr_code(e, expr)};
 }
 
-static bool collect_given(void *self, struct expr *expr)
+static bool collect_stateful_call(void *self, struct expr *expr)
 {
-    struct given_calls *calls = self;
+    struct stateful_calls *calls = self;
     if (expr->kind == EXPR_CALL && expr->is_given) PUSH(calls->e->front, calls, expr);
     return true;
 }
 
-void emit_find_given(struct given_calls *calls, struct expr *expr)
+void emit_find_stateful_calls(struct stateful_calls *calls, struct expr *expr)
 {
-    expr_visit(expr, collect_given, calls);
+    expr_visit(expr, collect_stateful_call, calls);
 }
 
 /* ---- Predicates that the engine evaluates without the VM ---- */

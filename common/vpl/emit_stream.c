@@ -35,9 +35,9 @@ static struct program_aggregate aggregate_of(struct emitter *e, struct program_w
 
 static void emit_aggregates(struct emitter *e, const struct op *op, struct program_window *window)
 {
-    struct given_calls calls = {.e = e};
+    struct stateful_calls calls = {.e = e};
     for (uint32_t i = 0; i < op->args.count; i++)
-        if (!op->args.items[i].is_key) emit_find_given(&calls, op->args.items[i].value);
+        if (!op->args.items[i].is_key) emit_find_stateful_calls(&calls, op->args.items[i].value);
     struct program_argument *arguments = arena_zalloc(&e->program->arena, (2 * calls.count + 1) * sizeof *arguments);
     struct program_aggregate *aggregates = arena_zalloc(&e->program->arena, (calls.count + 1) * sizeof *aggregates);
     for (uint32_t i = 0; i < calls.count; i++) {
@@ -121,7 +121,7 @@ static uint32_t find_value(struct emitter *e, struct prev_values *prev_values, s
 
 /* Rewrites an item to reuse the value that the prev operator computed. A plain field path is left alone, because it is
  * cheap to read again. */
-static void read_given(struct emitter *e, const struct op *op, const struct expr *name, uint32_t given)
+static void read_operator_result(struct emitter *e, const struct op *op, const struct expr *name, uint32_t given)
 {
     struct arg *item = &op->args.items[name->index];
     if (emit_path_of(e, item->value) != PROGRAM_NONE) return;
@@ -133,9 +133,9 @@ static void read_given(struct emitter *e, const struct op *op, const struct expr
 /* Emits the prev operator for `op`. Returns false if `op` does not call prev(). */
 static bool emit_prev(struct emitter *e, const struct op *op, struct program_operator *out)
 {
-    struct given_calls calls = {.e = e};
+    struct stateful_calls calls = {.e = e};
     struct prev_values prev_values = {0};
-    for (uint32_t i = 0; i < op->args.count; i++) emit_find_given(&calls, op->args.items[i].value);
+    for (uint32_t i = 0; i < op->args.count; i++) emit_find_stateful_calls(&calls, op->args.items[i].value);
     if (calls.count == 0) return false;
     struct program_prev_ref *refs = arena_zalloc(&e->program->arena, calls.count * sizeof *refs);
     for (uint32_t i = 0; i < calls.count; i++) {
@@ -152,7 +152,8 @@ static bool emit_prev(struct emitter *e, const struct op *op, struct program_ope
         prev_values.histories.items[i].value = emit_argument(e, prev_values.values.items[i]);
     for (uint32_t i = 0; i < calls.count; i++) {
         const struct expr *of = calls.items[i]->operands.items[0];
-        if (of->kind == EXPR_NAME && of->resolved == RESOLVED_ITEM) read_given(e, op, of, calls.count + refs[i].value);
+        if (of->kind == EXPR_NAME && of->resolved == RESOLVED_ITEM)
+            read_operator_result(e, op, of, calls.count + refs[i].value);
     }
     struct program_prev *prev = arena_zalloc(&e->program->arena, sizeof *prev);
     *prev = (struct program_prev){.refs = refs,
@@ -531,7 +532,7 @@ static bool configures_from(const struct op *op)
     return op->info->id == OP_ID_ALLOWED_LATENESS || op->info->id == OP_ID_WATERMARK;
 }
 
-static struct program_span span_over(struct program_span first, struct program_span last)
+static struct program_span merge_spans(struct program_span first, struct program_span last)
 {
     return (struct program_span){first.line, first.column, last.end_line, last.end_column};
 }
@@ -555,7 +556,7 @@ static void emit_chain(struct emitter *e, const struct stream_decl *decl, struct
             *next = emit_operator(e, decl, op);
         next->display_name = named->info->name;
         next->line = named->name.at.line;
-        first->span = next->span = span_over(named->span, op->span);
+        first->span = next->span = merge_spans(named->span, op->span);
         if (is_rebuilding(next))
             e->reads = e->own_reads;
         else if (needs_whole_event(next) && e->reads != e->own_reads)
@@ -619,7 +620,7 @@ static void emit_stream(struct emitter *e, const struct stream_decl *decl, struc
         emit_chain(e, decl, out, inputs, operators);
     out->head = decl->source_span;
     for (uint32_t i = 0; i < decl->ops.count && decl->ops.items[i].configures_source; i++)
-        out->head = span_over(out->head, decl->ops.items[i].span);
+        out->head = merge_spans(out->head, decl->ops.items[i].span);
     for (uint32_t i = 0; i < out->operators_count; i++)
         if (operators[i].span.line == 0) operators[i].span = out->head;
 }

@@ -85,7 +85,7 @@ struct group *api_group(struct request *req)
     return group;
 }
 
-const struct instance *api_instance(struct request *req)
+const struct instance *api_find_instance(struct request *req)
 {
     const struct group *group = api_group(req);
     if (group == NULL) return NULL;

@@ -59,7 +59,7 @@ static void record_closed_sessions(struct request *req, uint32_t node)
         uint64_t session = json_u64_or(item, "session", 0), silent_ms = json_u64_or(item, "silent_ms", UINT64_MAX),
                  now = clock_monotonic_ms();
         liveness_closed(seen, json_text_or(item, "worker_id", ""), session, node, (enum worker_reason)cause, now);
-        if (silent_ms <= now) liveness_heard(seen, session, now - silent_ms);
+        if (silent_ms <= now) liveness_record_message(seen, session, now - silent_ms);
     }
     if (json_count(list) > 0) req->backend->wake(req->backend->self);
 }

@@ -83,7 +83,7 @@ static void respond_in_sandbox(struct request *req)
 {
     OWNED(text_builder) source = {0};
     const struct counts *counts = req->state;
-    const struct instance *instance = api_instance(req);
+    const struct instance *instance = api_find_instance(req);
     struct json *parsed = NULL;
     if (instance == NULL) return;
     bool has_counts = counts->json.length > 0 && instance_running_version(instance) == counts->version;
@@ -112,7 +112,7 @@ static void on_counts(void *arg, const struct http_response *response)
 
 void api_pipeline_operators(struct request *req)
 {
-    const struct instance *instance = api_instance(req);
+    const struct instance *instance = api_find_instance(req);
     if (instance == NULL) return;
     struct counts *counts = request_state(req, sizeof *counts);
     counts->version = instance_running_version(instance);

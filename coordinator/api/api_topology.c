@@ -31,7 +31,7 @@ void api_put_operators(struct json_writer *w, const struct http_response *respon
 static void respond_pipeline(void *arg, const struct http_response *response)
 {
     struct request *req = arg;
-    const struct instance *instance = api_instance(req);
+    const struct instance *instance = api_find_instance(req);
     if (instance == NULL) return;
     struct json_writer *w = request_json(req);
     json_begin_object(w);
@@ -44,7 +44,7 @@ static void respond_pipeline(void *arg, const struct http_response *response)
 
 void api_pipeline_get(struct request *req)
 {
-    const struct instance *instance = api_instance(req);
+    const struct instance *instance = api_find_instance(req);
     if (instance == NULL) return;
     const struct worker *worker = inject_runner(instance);
     if (worker == NULL)
@@ -72,7 +72,7 @@ static void on_worker_response(void *arg, const struct http_response *response)
 
 static void forward_to_worker(struct request *req, const char *verb, struct text body)
 {
-    const struct instance *instance = api_instance(req);
+    const struct instance *instance = api_find_instance(req);
     if (instance == NULL) return;
     const struct worker *worker = inject_runner(instance);
     if (worker == NULL)
@@ -207,14 +207,14 @@ static void on_released(struct request *req, uint64_t index, int result)
         request_fail_refused(req, result);
         return;
     }
-    const struct instance *instance = api_instance(req);
+    const struct instance *instance = api_find_instance(req);
     if (instance != NULL) respond_released(req, instance);
 }
 
 /* Releases a pipeline from quarantine. If it is not quarantined, responds with its current status. */
 void api_release(struct request *req)
 {
-    const struct instance *instance = api_instance(req);
+    const struct instance *instance = api_find_instance(req);
     if (instance == NULL) return;
     if (instance->status != INSTANCE_QUARANTINED) {
         respond_released(req, instance);
@@ -233,7 +233,7 @@ void api_migrate(struct request *req)
         return;
     }
     if (!api_body_text(req, "target_worker_id", &target_id)) return;
-    const struct instance *instance = api_instance(req);
+    const struct instance *instance = api_find_instance(req);
     if (instance == NULL) return;
     const struct worker *target = control_worker(backend_control(req->backend), target_id.data);
     if (target == NULL) {

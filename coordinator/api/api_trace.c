@@ -252,7 +252,7 @@ void api_pipeline_trace(struct request *req)
 {
     struct trace_filter filter;
     uint64_t seconds = 0, now_ms = clock_monotonic_ms();
-    if (!read_query(req, &filter, &seconds) || api_instance(req) == NULL || !api_stream_begin(req)) return;
+    if (!read_query(req, &filter, &seconds) || api_find_instance(req) == NULL || !api_stream_begin(req)) return;
     struct trace *trace = request_state(req, sizeof *trace);
     *trace = (struct trace){.req = req,
                             .view = {.filter = filter, .summarized_ms = now_ms},

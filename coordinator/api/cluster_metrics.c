@@ -346,7 +346,7 @@ static enum event log_event_of(enum subject_type subject, enum history_kind kind
     switch (subject) {
     case SUBJECT_WORKER:
         if (kind == HISTORY_WORKER_FLAPPING) return EVENT_WORKER_FLAPPING;
-        return kind == HISTORY_WORKER_UNHEALTHY ? EVENT_WORKER_UNHEALTHY : EVENT_WORKER_STATUS;
+        return kind == HISTORY_WORKER_UNHEALTHY ? EVENT_FAILOVER_FINISHED : EVENT_WORKER_STATUS;
     case SUBJECT_GROUP: return EVENT_GROUP_CHANGED;
     case SUBJECT_PIPELINE:
         return kind == HISTORY_PLACEMENT_QUARANTINED ? EVENT_PIPELINE_QUARANTINED : EVENT_PLACEMENT_CHANGED;

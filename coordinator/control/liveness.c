@@ -84,7 +84,7 @@ void liveness_opened(struct liveness *l, const char *worker_id, uint64_t session
     set_holding(s, LIVENESS_HELD, now_ms);
 }
 
-void liveness_heard(struct liveness *l, uint64_t session, uint64_t now_ms)
+void liveness_record_message(struct liveness *l, uint64_t session, uint64_t now_ms)
 {
     struct liveness_session *s = find(l, session);
     if (s != NULL) s->heard_ms = now_ms;

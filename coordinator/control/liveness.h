@@ -60,7 +60,8 @@ void liveness_free(struct liveness *l);
 /* ---- session events ---- */
 void liveness_opened(struct liveness *l, const char *worker_id, uint64_t session, uint32_t node,
                      enum worker_transport transport, uint64_t now_ms);
-void liveness_heard(struct liveness *l, uint64_t session, uint64_t now_ms); /* Call for every message received. */
+void liveness_record_message(struct liveness *l, uint64_t session,
+                             uint64_t now_ms); /* Call for every message received. */
 void liveness_heartbeat(struct liveness *l, uint64_t session, uint64_t events_processed, uint32_t pipelines_running,
                         uint64_t now_ms);
 void liveness_memory(struct liveness *l, uint64_t session, bool is_short);

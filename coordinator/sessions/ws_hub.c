@@ -573,7 +573,7 @@ static void on_message(void *self, struct websocket *socket, struct text message
     struct ws_frame frame;
     (void)socket;
     if (s->phase == WS_ENDED) return;
-    if (s->session != 0) liveness_heard(liveness_of(s->hub), s->session, clock_monotonic_ms());
+    if (s->session != 0) liveness_record_message(liveness_of(s->hub), s->session, clock_monotonic_ms());
     int rc = ws_frame_read(&frame, &arena, message, &why);
     if (rc != 0)
         session_error(s, rc == ERR_PARSE ? "malformed_json" : "invalid_request", "Invalid message: %s",

@@ -29,12 +29,12 @@ class Local:
         return created
 
     @staticmethod
-    def can_cut():
+    def can_partition_network():
         return bool(os.environ.get(INSIDE))
 
     @staticmethod
     def wall(cluster):
-        if not Local.can_cut():
+        if not Local.can_partition_network():
             raise Skip(NO_NAMESPACES)
         return Wall(cluster)
 
@@ -57,7 +57,7 @@ class Compose:
         return ComposeCluster(**options)
 
     @staticmethod
-    def can_cut():
+    def can_partition_network():
         return True
 
     @staticmethod

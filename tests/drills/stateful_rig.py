@@ -135,7 +135,7 @@ class StatefulRig:
         self.programs = programs
         self.random = random.Random(drill.seed)
         self.cluster = drill.runner.cluster(coordinators=3, **cluster_options)
-        self.wall = drill.runner.wall(self.cluster) if drill.runner.can_cut() else None
+        self.wall = drill.runner.wall(self.cluster) if drill.runner.can_partition_network() else None
         self.source = self.results = None
         self.losses = 0  # Number of state resets that are expected because of program updates.
 

@@ -27,7 +27,7 @@ static struct value follow_path(struct work *work, struct value value, const str
 
 /* ---- Join and match results ---- */
 /* Returns the last event of a repeated step. If `b` matched several events, `b.n` refers to the last one. */
-static struct value last_of(struct work *work, struct value part)
+static struct value last_event_of_part(struct work *work, struct value part)
 {
     uint32_t count;
     if (part.kind != VALUE_ARRAY) return part;
@@ -50,9 +50,10 @@ static struct value part_path(struct work *work, const struct event *event, cons
     const struct value *part = find_field(event->fields, event->fields_count, path->segments[0]);
     if (part != NULL && path->segments_count == 2 && text_is(path->segments[1], PROGRAM_LENGTH_MEMBER))
         return value_int(part->count);
-    if (part != NULL) return path->segments_count == 1 ? *part : follow_path(work, last_of(work, *part), path);
+    if (part != NULL)
+        return path->segments_count == 1 ? *part : follow_path(work, last_event_of_part(work, *part), path);
     for (uint32_t i = 0; i < event->fields_count; i++) {
-        struct value part_value = last_of(work, event->fields[i].value);
+        struct value part_value = last_event_of_part(work, event->fields[i].value);
         if (part_value.kind != VALUE_MAP) continue; /* Skip plain fields added by `emit(*, x: 1)`. */
         const struct value_member *members = value_members(work, part_value, &count);
         const struct value *field = find_field(members, count, path->segments[0]);

@@ -17,17 +17,17 @@ struct history { /* Context of the implicit operator that is inserted before eac
     struct value *given; /* The values that the next operator reads with OP_GIVEN. */
 };
 
-static void prev_open(struct stage *stage, struct store_layout *form)
+static void prev_open(struct stage *stage, struct store_layout *layout)
 {
     const struct program_prev *program = stage->op->prev;
     struct history *history = mem_zalloc(sizeof *history);
     history->rings = mem_zalloc_array(program->values_count, sizeof *history->rings);
     history->given = mem_zalloc_array(program->refs_count + program->values_count, sizeof *history->given);
     for (uint32_t i = 0; i < program->values_count; i++) {
-        history->rings[i] = (struct ring){.first = form->head.values, .size = program->values[i].events + 1};
-        form->head.values += history->rings[i].size;
+        history->rings[i] = (struct ring){.first = layout->head.values, .size = program->values[i].events + 1};
+        layout->head.values += history->rings[i].size;
     }
-    form->head.bytes = sizeof(uint64_t); /* Holds the number of events seen. */
+    layout->head.bytes = sizeof(uint64_t); /* Holds the number of events seen. */
     stage->context = history;
 }
 static void prev_close(struct stage *stage)
@@ -68,10 +68,10 @@ struct forwarded {
     int64_t is_set;
 };
 
-static void changed_open(struct stage *stage, struct store_layout *form)
+static void changed_open(struct stage *stage, struct store_layout *layout)
 {
     uint32_t count = stage->op->changed->values_count;
-    form->head = (struct store_record){.values = count == 0 ? 1 : count, .bytes = sizeof(struct forwarded)};
+    layout->head = (struct store_record){.values = count == 0 ? 1 : count, .bytes = sizeof(struct forwarded)};
 }
 /* Returns true if a and b differ by less than the deadband `by`.
  *
@@ -180,10 +180,10 @@ static bool distinct_on_event(struct pipeline *p, struct stage *stage, const str
 const struct operator_class distinct_class = {.on_event = distinct_on_event};
 
 /* ---- Limit ---- */
-static void limit_open(struct stage *stage, struct store_layout *form)
+static void limit_open(struct stage *stage, struct store_layout *layout)
 {
     (void)stage;
-    form->head.bytes = sizeof(int64_t);
+    layout->head.bytes = sizeof(int64_t);
 }
 static bool limit_on_event(struct pipeline *p, struct stage *stage, const struct event *event)
 {
@@ -202,10 +202,10 @@ static bool limit_validate(struct pipeline *p, const struct stage *stage, struct
 const struct operator_class limit_class = {.open = limit_open, .on_event = limit_on_event, .validate = limit_validate};
 
 /* ---- Debounce and throttle, which buffer the latest event per partition ---- */
-static void pending_open(struct stage *stage, struct store_layout *form)
+static void pending_open(struct stage *stage, struct store_layout *layout)
 {
     (void)stage;
-    form->head.values = RETAINED_EVENT_VALUES;
+    layout->head.values = RETAINED_EVENT_VALUES;
 }
 static bool has_event(const struct cell *cell)
 {

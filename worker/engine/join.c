@@ -36,11 +36,11 @@ static void store_captures(struct pipeline *p, struct stage *stage, const struct
 
 /* ---- Join ---- */
 /* A join cell holds the captured fields and the expiry time of the latest event from each side. */
-static void join_open(struct stage *stage, struct store_layout *form)
+static void join_open(struct stage *stage, struct store_layout *layout)
 {
     const struct program_join *join = stage->op->join;
-    form->head.values = join->captures_count;
-    form->head.bytes = join->sides_count * (uint32_t)sizeof(int64_t);
+    layout->head.values = join->captures_count;
+    layout->head.bytes = join->sides_count * (uint32_t)sizeof(int64_t);
     stage->context = event_slots_create(join->reads, join->reads_count);
 }
 static void join_close(struct stage *stage)
@@ -109,9 +109,9 @@ const struct operator_class join_class = {
 
 /* ---- Lookup ---- */
 /* A lookup cell holds one table row. */
-static void lookup_open(struct stage *stage, struct store_layout *form)
+static void lookup_open(struct stage *stage, struct store_layout *layout)
 {
-    form->head.values = stage->op->lookup->columns_count;
+    layout->head.values = stage->op->lookup->columns_count;
 }
 static bool read_lookup_key(struct pipeline *p, struct stage *stage, const struct program_argument *arguments,
                             const struct event *event)

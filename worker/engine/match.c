@@ -40,12 +40,12 @@ struct offer { /* An event being offered to the runs, with cached results that a
 };
 
 /* ---- Creation and destruction ---- */
-static void match_open(struct stage *stage, struct store_layout *form)
+static void match_open(struct stage *stage, struct store_layout *layout)
 {
     struct match *m = stage->context = match_create(stage->op->match);
-    form->has_split_rows = true;
-    form->row = (struct store_record){.values = m->program->captures_count,
-                                      .bytes = sizeof(struct run) + (m->has_extra ? sizeof(struct run_extra) : 0)};
+    layout->has_split_rows = true;
+    layout->row = (struct store_record){.values = m->program->captures_count,
+                                        .bytes = sizeof(struct run) + (m->has_extra ? sizeof(struct run_extra) : 0)};
 }
 static void match_close(struct stage *stage)
 {

@@ -180,7 +180,7 @@ static bool loop_next(struct vm *vm, struct value *slots, struct value *element)
     return true;
 }
 
-static bool while_next(struct vm *vm, struct value *slots)
+static bool count_while_iteration(struct vm *vm, struct value *slots)
 {
     if (slots[0].integer++ < (int64_t)LIMIT_LOOP_ITERATIONS_MAX) return true;
     (void)fault(vm, "`while` loop exceeded the iteration limit");
@@ -369,7 +369,7 @@ static struct value vm_run(struct vm *vm, const struct program_code *code, struc
             break;
         case OP_WHILE: locals[in.b] = value_int(0); break;
         case OP_WHILE_NEXT:
-            if (!while_next(vm, &locals[in.b])) at = &program->instructions[in.a];
+            if (!count_while_iteration(vm, &locals[in.b])) at = &program->instructions[in.a];
             break;
         case OP_COUNT: UNREACHABLE();
         }

@@ -33,7 +33,11 @@ DURATION_S = 60.0
 
 def possible(drill):
     """Return the faults selected with --only, or else all faults that the runner supports."""
-    names = [n for n, scenario in FAILURES.items() if drill.runner.can_cut() or not scenario.ABOUT.get("namespace")]
+    names = [
+        n
+        for n, scenario in FAILURES.items()
+        if drill.runner.can_partition_network() or not scenario.ABOUT.get("namespace")
+    ]
     missing = [n for n in drill.only if n not in names]
     assert not missing, f"faults {missing} are not available; choose from {', '.join(names)}"
     return drill.only or names
@@ -59,7 +63,7 @@ def failures(rig, names):
 
 def run(drill):
     names = possible(drill)
-    with Rig(drill, with_firewall=drill.runner.can_cut()) as rig:
+    with Rig(drill, with_firewall=drill.runner.can_partition_network()) as rig:
         drill.log(
             f"chaos for {drill.duration or DURATION_S:.0f} s, seed {drill.seed}, on {drill.runner.name}: {health(rig)}"
         )

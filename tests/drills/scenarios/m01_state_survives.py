@@ -207,7 +207,7 @@ FAULTS = {
     "kill-while-moving": kill_while_moving,
     "update": update,
 }
-NEEDS_WALL = ("cut-link", "cut-from-coordinators")
+NEEDS_FIREWALL = ("cut-link", "cut-from-coordinators")
 
 
 def gate_exactly_once(load):
@@ -229,7 +229,11 @@ def gate_exactly_once(load):
 def run(drill, only=(), inputs_each=0, gates=None, ping_flags=RELAXED_PINGS):
     """Run the drill. `only` selects the faults, `inputs_each` is the minimum number of inputs per repetition, and
     `gates` holds the recovery time limits for gate_samples()."""
-    names = list(only) or drill.only or [name for name in FAULTS if drill.runner.can_cut() or name not in NEEDS_WALL]
+    names = (
+        list(only)
+        or drill.only
+        or [name for name in FAULTS if drill.runner.can_partition_network() or name not in NEEDS_FIREWALL]
+    )
     unknown = [name for name in names if name not in FAULTS]
     assert not unknown, f"unknown faults {unknown}; choose from {', '.join(FAULTS)}"
     programs = {"totals": TOTALS, "patterns": PATTERNS}

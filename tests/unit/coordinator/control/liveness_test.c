@@ -32,7 +32,7 @@ TEST(local_worker_is_lost_on_close_silence_or_heartbeat_timeout)
     CHECK_STR(loss_cause(&s, 1999), "");
     CHECK_STR(loss_cause(&s, 2000), "pong_timeout");
     CHECK_INT(liveness_own_overdue(&s.l, 7, 2000), WORKER_REASON_PONG_TIMEOUT);
-    for (uint64_t now_ms = 1500; now_ms < 16000; now_ms += 500) liveness_heard(&s.l, 7, now_ms);
+    for (uint64_t now_ms = 1500; now_ms < 16000; now_ms += 500) liveness_record_message(&s.l, 7, now_ms);
     CHECK_STR(loss_cause(&s, 15999), "");
     CHECK_STR(loss_cause(&s, 16000), "heartbeat_timeout");
     liveness_heartbeat(&s.l, 7, 5, 1, 16000);
@@ -232,7 +232,7 @@ TEST(coordinator_stall_does_not_mark_workers_as_lost)
     liveness_poll(&s.l, 5000);
     CHECK_STR(loss_cause(&s, 5000), "");
     CHECK_INT(liveness_own_overdue(&s.l, 7, 5000), WORKER_REASON_NONE);
-    liveness_heard(&s.l, 7, 5001);
+    liveness_record_message(&s.l, 7, 5001);
     liveness_poll(&s.l, 5020);
     CHECK_STR(loss_cause(&s, 5020), "");
     liveness_poll(&s.l, 6001);
