@@ -147,15 +147,16 @@ def request_schema(expanded):
     }
 
 
-def parameters(location, names, shared):
+def parameters(location, names, shared, is_worker):
     for name in names:
         definition = DEFINITIONS["parameters"][name]
+        worker_description = definition.get("worker_description") if is_worker else None
         shared[name] = {
             "name": name,
             "in": location,
             "required": location == "path",
             "schema": schema(definition["schema"]),
-            "description": definition["description"],
+            "description": worker_description or definition["description"],
         }
     return [{"$ref": f"#/components/parameters/{name}"} for name in names]
 
@@ -222,7 +223,7 @@ def operation(route, definition, is_coordinator, shared):
                 ("query", query),
                 ("header", headers),
             ]
-            for item in parameters(location, names, shared["parameters"])
+            for item in parameters(location, names, shared["parameters"], route["handler"].startswith("worker_api_"))
         ],
     }
     if "request" in definition:

@@ -73,7 +73,8 @@ parameters:
     description: Name of a dashboard file.
   for:
     schema: Count
-    description: Duration of a trace in seconds. In requests between workers, the epoch of the requesting instance.
+    description: Duration of the trace in seconds.
+    worker_description: Epoch of the pipeline instance that makes the request.
   force:
     schema: boolean
     description: Remove a worker without draining it, or a coordinator without checking the quorum.

@@ -85,7 +85,7 @@ def compare(expected, received):
     """Returns the results that belong to each row of the report."""
     wanted, actual = collections.Counter(expected), collections.Counter(received)
     surplus = list((actual - wanted).elements())
-    # Check the order of the correct results only, so that one missing result is reported once.
+    # Check the order of the correct results only, so that a missing result is reported once.
     wanted_order, actual_order = (
         sorted((r for r in results if wanted[r] == actual[r]), key=lambda result: result.machine)
         for results in (expected, received)

@@ -70,7 +70,7 @@ void client_print_error(const struct client *client, const struct client_respons
 /* Prints one element of "diagnostics" with its severity, code, message and hint. The caller prints the source location
  * first. */
 void client_print_diagnostic(FILE *to, const struct json *diagnostic);
-/* Starts the --wait period and returns the number of seconds that one request may wait on the server. The result is
+/* Starts the --wait period and returns the number of seconds that a request may wait on the server. The result is
  * capped by the coordinator's limit and by --timeout. */
 double client_begin_wait(struct client *client);
 /* Returns true if --wait is too long for a single request and has not expired yet. */

@@ -177,11 +177,11 @@
 #define LIMIT_TIMER_EVENTS_MAX 100000 /* Catch-up events that timer(d) emits after a clock jump. */
 #define LIMIT_MATCH_RUNS_MAX 10000u /* Partial matches per partition of a sequence pattern. */
 #define LIMIT_MATCH_LOOP_EVENTS_MAX 1000u /* Events that a repeated step may collect in one partial match. */
-/* Total size of the repeated steps in all matches that one event completes. Without this limit, 10,000 matches could
+/* Total size of the repeated steps in all matches that an event completes. Without this limit, 10,000 matches could
  * hold 1,000 events each. */
 #define LIMIT_MATCH_LOOP_BYTES_MAX (16u << 20)
 #define LIMIT_LOOP_ITERATIONS_MAX 10000u
-#define LIMIT_PROCESS_EVENTS_MAX 10000u /* Events that one `.process` operator may emit per input event. */
+#define LIMIT_PROCESS_EVENTS_MAX 10000u /* Events that a `.process` operator may emit per input event. */
 #define LIMIT_EVALUATION_STEPS_MAX 1000000u /* Evaluation steps per stream for each input or timer. */
 #define LIMIT_OUTPUT_BYTES_MAX (16u << 20) /* Total output size caused by one input. */
 /* Reserve that lets each stream emit one payload after LIMIT_OUTPUT_BYTES_MAX is used up, so that a runaway stream

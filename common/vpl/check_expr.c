@@ -44,7 +44,7 @@ static void check_keys(struct checker *c, const struct op *op)
     }
 }
 
-/* ---- aggregates
+/* ---- Aggregates
  * ------------------------------------------------------------------------------------------------------ */
 static bool check_aggregated_condition(void *self, struct expr *expr)
 {
@@ -230,7 +230,7 @@ void check_named_arguments(struct checker *c)
     }
 }
 
-/* ---- sequences
+/* ---- Sequences
  * -------------------------------------------------------------------------------------------------------- */
 struct loop_names {
     const struct scope *scope;

@@ -270,7 +270,7 @@ static bool classify_window_args(struct checker *c, const struct op *op, struct 
     return is_valid;
 }
 
-/* Limits the number of window results that one event can cause. A clock jump produces all of them at once. */
+/* Limits the number of window results that an event can cause. A clock jump produces all of them at once. */
 static void limit_results(struct checker *c, struct position at, int64_t length_ms, int64_t step_ms, const char *fix)
 {
     if (length_ms / step_ms <= LIMIT_WINDOW_RESULTS_MAX) return;

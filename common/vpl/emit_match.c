@@ -10,7 +10,7 @@
 /* ==== joins and lookups =============================================================================================
  */
 
-/* ---- keys
+/* ---- Keys
  * ------------------------------------------------------------------------------------------------------------ */
 
 /* Compiles the join key `A.k` as the field `k`, for evaluation on an event of side A. */
@@ -248,7 +248,7 @@ void emit_tables(struct emitter *e, const struct path_set *found)
 /* ==== sequences =====================================================================================================
  */
 
-/* ---- captures
+/* ---- Captures
  * -------------------------------------------------------------------------------------------------------- */
 
 static uint32_t add_capture(struct emitter *e, struct matching *matching, struct program_capture capture)
@@ -307,7 +307,7 @@ static void capture_loops(struct emitter *e, struct matching *matching)
     }
 }
 
-/* ---- conditions
+/* ---- Conditions
  * ------------------------------------------------------------------------------------------------------ */
 
 struct part_search {
@@ -399,7 +399,7 @@ static void emit_conditions(struct emitter *e, const struct step *step, struct p
     if (repeat_condition != NULL) *repeat_condition = condition_of(e, &later);
 }
 
-/* ---- steps
+/* ---- Steps
  * ----------------------------------------------------------------------------------------------------------- */
 
 /* Restricts name resolution to the AND group that contains `step`. */

@@ -138,8 +138,8 @@ def test_diagnostics_point_into_the_source(api):
 
 
 def test_without_a_worker_nothing_is_stored(api):
-    assert_error(api.post("pipeline-groups", spec("nobody")), 503, "no_workers_available")
-    assert_error(api.get("pipeline-groups/nobody"), 404, "group_not_found")
+    assert_error(api.post("pipeline-groups", spec("absent")), 503, "no_workers_available")
+    assert_error(api.get("pipeline-groups/absent"), 404, "group_not_found")
 
 
 def test_put_without_workers_deploys_when_a_worker_joins(fresh_cluster, add_worker):

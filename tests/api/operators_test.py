@@ -49,7 +49,7 @@ def test_positions_match_the_source_with_masked_passwords(api):
     assert [(o["id"], o["in"], o["out"]) for o in response["operators"]] == [(n, None, None) for n in range(9)]
     assert (response["version"], response["operators_total"], response["diagnostics"]) == (1, 9, [])
     assert_error(api.get("pipelines/placed/py/operators"), 404, "pipeline_not_found")
-    assert_error(api.get("pipelines/nobody/px/operators"), 404, "group_not_found")
+    assert_error(api.get("pipelines/absent/px/operators"), 404, "group_not_found")
 
 
 def test_operator_list_is_truncated_at_1000(api):

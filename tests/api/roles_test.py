@@ -54,8 +54,8 @@ def routes(path, row):
     ]
 
 
-COORDINATOR_ROUTES = routes("coordinator/api/routes.def", r'^X\((\w+), ((?:CLUSTER )?"[^"]+"), (\w+), ([^,]+),')
-WORKER_ROUTES = routes("worker/api/routes.def", r'^X\(\w+, (\w+), ("[^"]+"), (\w+), ([^,]+),')
+COORDINATOR_ROUTES = routes("coordinator/api/routes.def", r'^X\((\w+), ((?:CLUSTER )?"[^"]+"),\s+(\w+),\s+([^,]+),')
+WORKER_ROUTES = routes("worker/api/routes.def", r'^X\(\w+, (\w+), ("[^"]+"),\s+(\w+),\s+([^,]+),')
 
 
 @pytest.fixture(scope="module")

@@ -1,4 +1,6 @@
-"""docs/operations/readiness.md: what the drills measured last. Its table of results is also where they are kept: a run replaces the rows of its own drills."""
+"""Generates docs/operations/readiness.md from drill reports.
+
+The page also stores the earlier results, so an update replaces only the rows of the drills that were run."""
 import json
 import re
 
@@ -7,10 +9,28 @@ from tests.harness.process import ROOT
 PAGE, RUNBOOKS = ROOT / "docs/operations/readiness.md", ROOT / "docs/operations/runbooks.md"
 LEVELS = {
     "1: Single failures": "D-W01 D-W02 D-W03 D-W12 D-W14 D-C01 D-B01 D-M01 D-S01 D-S02",
-    "2: Hangs, network partitions and resource exhaustion": "D-W04 D-W05 D-W06 D-W07 D-W08 D-W09 D-W10 D-W11 D-W13 D-C04 D-C05 D-C06 D-N01 D-N02 D-N05 D-N06 D-N07 "
+    "2: Hangs, network partitions and resource exhaustion": "D-W04 D-W05 D-W06 D-W07 D-W08 "
+    "D-W09 D-W10 D-W11 D-W13 "
+    "D-C04 D-C05 D-C06 D-N01 D-N02 D-N05 D-N06 D-N07 "
     "D-B02 D-B03 D-B04 D-B05 D-B06 D-B07",
     "3: Combined failures and sustained load": "D-C02 D-C09 D-C10 D-C11 D-M02 D-S03 D-L01 campaign campaign-state chaos",
     "4: Failures of stateful pipelines": " ".join(f"S-{number:02}" for number in range(1, 17)),
+}
+# Display names for measurements whose own names are unclear outside their drill.
+LABELS = {
+    "balanced": "time to rebalance",
+    "cause visible": "time to report the cause",
+    "drain gap": "output pause during drain",
+    "finished": "time to finish the migration",
+    "incident": "time to report the incident",
+    "leader after return": "election after quorum returns",
+    "move": "migration",
+    "settled": "time to converge",
+    "sigterm gap": "output pause during shutdown",
+    "taken over": "time to replace the old worker",
+    "usable": "time until the worker is usable",
+    "write": "write latency",
+    "write gap": "writes unavailable",
 }
 PROBLEM_CHARACTERS = 160
 HEAD = """# Production readiness
@@ -39,8 +59,9 @@ Each failure links to its runbook, which explains the impact, the diagnosis and 
 RESULTS = """
 ## Results by drill
 
-- Durations are given as median / 99th percentile / maximum.
-- "passed, few" means that the drill ran fewer repetitions than specified, or ran in quick mode. Quick mode checks
+- Durations are given as median / 99th percentile / maximum. Some drills use longer failure detection timeouts than
+  the defaults.
+- A short run has fewer repetitions than the drill specifies, or uses quick mode. Quick mode checks
   event counts but not time limits.
 - "not proven" means that the drill could not trigger the failure.
 - Load is the machine's load average at the end of the run. If it exceeds the number of cores, the durations mainly
@@ -52,13 +73,14 @@ RESULTS = """
 
 
 def times(drill):
-    """ "elsewhere 11 / 47 / 63 ms" for each sample that was taken."""
+    """Yield the median, p99 and maximum of each measured duration, such as "failover 11 / 47 / 63 ms"."""
     values = {f["name"]: f for f in drill["gates"] + drill["figures"]}
     for name in [name[:-4] for name in values if name.endswith(".p50")]:
         found = [values.get(f"{name}.{q}") for q in ("p50", "p99", "max")]
         if all(found) and found[0]["unit"] == "ms":
             shown = " / ".join(f"{f['value']:.0f}" if f["value"] >= 10 else f"{f['value']:.1f}" for f in found)
-            yield f"{name.removesuffix('_ms').replace('_', ' ')} {shown} ms"
+            label = name.removesuffix("_ms").replace("_", " ")
+            yield f"{LABELS.get(label, label)} {shown} ms"
 
 
 def measured(drill):
@@ -73,14 +95,17 @@ def measured(drill):
 
 
 def row(drill, about, report):
-    """None: it says nothing (skipped)."""
+    """Return the drill's table row, or None if the drill was skipped."""
     if drill["outcome"] == "SKIP":
         return None
-    is_whole = drill["n"] >= about["n"] and not drill["is_quick"]
-    word = {"PASS": "passed" if is_whole else "passed, few", "ERROR": "not proven"}.get(drill["outcome"], "**failed**")
+    is_full_run = drill["n"] >= about["n"] and not drill["is_quick"]
+    verdict = {"PASS": "passed" if is_full_run else "passed (short run)", "ERROR": "not proven"}.get(
+        drill["outcome"], "**failed**"
+    )
     machine = report["machine"]
     return (
-        f"| `{drill['id']}` {about['title']} | {word} | {measured(drill)} | {drill['n']} | {report['at'][:10]}, {machine['cores']} cores, "
+        f"| `{drill['id']}` {about['title']} | {verdict} | {measured(drill)} | {drill['n']} | "
+        f"{report['at'][:10]}, {machine['cores']} cores, "
         f"load {machine['load']}, {machine['commit']} |"
     )
 
@@ -91,36 +116,37 @@ def rows_of(page):
 
 def result(ids, rows):
     passed = sum("| passed" in rows.get(i, "") for i in ids)
-    few = any("| passed, few |" in rows.get(i, "") for i in ids)
+    has_short_run = any("| passed (short run) |" in rows.get(i, "") for i in ids)
     failed = [i for i in ids if "| **failed** |" in rows.get(i, "")]
-    word = (
+    verdict = (
         f"**no-go**: {', '.join(failed)}"
         if failed
         else "incomplete"
         if passed < len(ids)
         else "passed with reduced repetitions"
-        if few
+        if has_short_run
         else "**go**"
     )
-    return passed, word
+    return passed, verdict
 
 
 def render(rows):
     out = HEAD
     for level, ids in LEVELS.items():
-        passed, word = result(ids.split(), rows)
-        out += f"| {level} | {passed} of {len(ids.split())} | {word} |\n"
+        passed, verdict = result(ids.split(), rows)
+        out += f"| {level} | {passed} of {len(ids.split())} | {verdict} |\n"
     out += FAILURES
     for alert, what, drills in re.findall(
         r"^## (\w+)\n\n(.+?)[.:](?:\s).*?^- \*\*Drill:\*\* ([^\n]+)$", RUNBOOKS.read_text(encoding="utf-8"), re.M | re.S
     ):
         ids = re.findall(r"`([\w-]+)`", drills)
-        out += f"| [{' '.join(what.split())}](runbooks.md#{alert.lower()}) | {drills} | {result(ids, rows)[1] if ids else 'covered by the test suite'} |\n"
+        verdict = result(ids, rows)[1] if ids else "covered by the test suite"
+        out += f"| [{' '.join(what.split())}](runbooks.md#{alert.lower()}) | {drills} | {verdict} |\n"
     return out + RESULTS + "".join(rows[i] + "\n" for ids in LEVELS.values() for i in ids.split() if i in rows)
 
 
 def write(reports, scenarios, page=PAGE):
-    """Reports are files of report.write; the later one wins."""
+    """Update the page from JSON report files. If several reports contain the same drill, the last one is used."""
     rows = rows_of(page.read_text(encoding="utf-8")) if page.exists() else {}
     for path in reports:
         report = json.loads(path.read_text(encoding="utf-8"))

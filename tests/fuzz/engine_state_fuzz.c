@@ -77,7 +77,7 @@ static void feed_events(struct pipeline *p, uint32_t from, uint32_t to)
         /* The huge exponent forces sums into their wide representation. */
         const char *suffix = i % 5 == 0 ? "e200" : i % 2 == 0 ? ".5" : "";
         int length = snprintf(event, sizeof event,
-                              "{\"event_type\":\"%s\",\"k\":%u,\"v\":%u%s,\"t\":\"a text %u\",\"ts\":%" PRIu64 "}",
+                              "{\"event_type\":\"%s\",\"k\":%u,\"v\":%u%s,\"t\":\"string %u\",\"ts\":%" PRIu64 "}",
                               i % 3 == 2 ? "B" : "A", i % 4 / 2, i * 7 % 11, suffix, i % 3, now_ms - i % 3 * 700);
         pipeline_input(p, PIPELINE_INJECTED, TEXT("in"), bytes_of(event, (size_t)length), now_ms, &result);
         pipeline_batch_end(p);

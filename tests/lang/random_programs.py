@@ -52,7 +52,7 @@ class Generator:
             "(v ?? 0) %% 2 == %d" % self.pick(0, 1),
         )
 
-    # ---- aggregates ----
+    # ---- Aggregates ----
     def top(self, rank):
         """Returns a `top` call. A size of 200 makes the engine buffer all values instead of keeping a short list."""
         return "top(%d, %s%s)" % (self.pick(1, 2, 3, 4, 5, 200), rank, self.pick("", ", s", ", w", ", v"))
@@ -162,7 +162,7 @@ class Generator:
     def make_window(self, source):
         return source + self.chain()
 
-    # ---- change detection ----
+    # ---- Change detection ----
     def previous(self):
         return "prev(%s%s)" % (
             self.pick("v", "w", "w * 2", "k", "s"),
@@ -191,7 +191,7 @@ class Generator:
             + self.maybe(self.windowed(), 0.3)
         )
 
-    # ---- joins and lookups ----
+    # ---- Joins and lookups ----
     def make_join(self, _):
         sides = self.random.sample(TYPES, self.pick(2, 2, 3))
         names = ["l%d" % i if self.random.random() < 0.3 else side for i, side in enumerate(sides)]
@@ -228,7 +228,7 @@ class Generator:
             + self.pick("", result, ".window(3)" + result, ".partition_by(%s.k)" % table + self.windowed())
         )
 
-    # ---- sequences ----
+    # ---- Sequences ----
     def step_source(self):
         return self.pick("A", "B", "C", self.pick(*DERIVED_STREAMS))
 
@@ -265,7 +265,7 @@ class Generator:
             self.pick("", ".emit(k: a.k, w: a.w)"),
         )
 
-    # ---- events ----
+    # ---- Events ----
     def value(self):
         return self.pick(
             str(self.random.randrange(-3, 12)),

@@ -226,7 +226,7 @@ def check_diagnostics(perun, script):
     return passed + (script.more is not None), failures
 
 
-# ---- coverage of the VPL reference ----
+# ---- Coverage of the VPL reference ----
 
 # Maps each reference page to a pattern for the headings that count as rules.
 RULE_HEADINGS = {
@@ -294,7 +294,7 @@ def check_coverage(scripts):
     return len(codes) + len(rules), failures
 
 
-# ---- golden tests, whose expected outputs were computed by reference.py ----
+# ---- Golden tests, whose expected outputs were computed by reference.py ----
 
 
 def check_golden(perun, programs, mode):
@@ -313,7 +313,7 @@ def check_golden(perun, programs, mode):
     return int(numbers[1]), ["%s%s" % (failure, mode) for failure in failures]
 
 
-# ---- examples in the documentation ----
+# ---- Examples in the documentation ----
 
 BLOCKS = re.compile(r"^```(vpl|events|output|values)\n(.*?)^```$", re.M | re.S)
 LINE_LENGTH_MAX = 120  # Maximum line length in the documentation, except for tables.

@@ -152,7 +152,7 @@ def test_why_uses_the_state_of_a_running_pipeline_without_changing_it(single):
             "event 1: filtered: seq > 2 is false (seq = 1)\n",
         ), result
     assert perun(single, "why", "why", "p", "-", "-o", "json", stdin=pretty).returncode == 2
-    assert perun(single, "why", "why", "nobody", "-", stdin="").returncode == 1
+    assert perun(single, "why", "why", "absent", "-", stdin="").returncode == 1
     assert perun(single, "delete", "group", "why").returncode == 0
 
 
@@ -308,7 +308,7 @@ def test_duplicate_names_are_rejected_before_anything_is_applied(single, tmp_pat
 def test_apply_locates_each_error_and_continues_with_the_other_objects(single, tmp_path):
     single.add_mqtt_connector()
     (tmp_path / "good.vpl").write_text(filter_program("a", "b"))
-    (tmp_path / "odd.vpl").write_text("stream Unused = Nobody.where(x > 1)\n" + filter_program("c", "d"))
+    (tmp_path / "odd.vpl").write_text("stream Unused = Absent.where(x > 1)\n" + filter_program("c", "d"))
     (tmp_path / "bad.vpl").write_text("\nstream A = B.emt(x: 1)\n")
     groups = [
         {"name": "refused", "pipelines": [{"name": "p", "source_file": "bad.vpl"}]},
@@ -541,7 +541,7 @@ def test_exit_codes(single, tmp_path):
     assert perun(single, "get", "nonsense").returncode == 2
     assert perun(single, "nonsense").returncode == 2
     assert perun(single, "get", "workers", "--nonsense").returncode == 2
-    assert perun(single, "describe", "worker", "nobody").returncode == 1
+    assert perun(single, "describe", "worker", "absent").returncode == 1
     assert perun(single, "drain").returncode == 2
     assert perun(single, "--version").stdout.startswith("perun ")
     for command in ["coordinator", "server", "run", "check", "simulate", "apply", "get", "drain", "top", "events"]:

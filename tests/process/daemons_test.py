@@ -85,7 +85,7 @@ def test_help_and_version_everywhere(command):
         ["coordinator", "--raft-election-ms", "100"],
         ["coordinator", "--raft-join"],
         ["coordinator", "--raft-bind", "here"],
-        ["members", "nobody"],
+        ["members", "absent"],
         ["coordinator", "--join", "http://127.0.0.1:1", "--raft-join"],
         ["members", "add"],
         ["coordinator", "--raft-node-id", "7", "--raft-peers", "http://127.0.0.1:1"],

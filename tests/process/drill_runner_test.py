@@ -64,7 +64,7 @@ def test_a_report_replaces_the_results_of_its_own_drills(tmp_path):
         "| passed | 0 of 1,000 events lost; elsewhere 1.0 / 1.0 / 1.0 ms | 300 |" in rows["D-W01"]
         and "0 of 5 events lost" in rows["D-W02"]
     )
-    assert "| passed, few |" in run(lost=0, n=20)["D-W01"]
+    assert "| passed (short run) |" in run(lost=0, n=20)["D-W01"]
     assert (
         "| **failed** | **lost: 3 events**; 3 of 1,000 events lost" in run(lost=3, n=300)["D-W01"]
         and "**no-go**: D-W01" in page.read_text()

@@ -354,7 +354,7 @@ def test_pending_outputs_are_transferred_in_a_migration(tmp_path):
     sink.stop()
 
 
-IDLE = 'stream Idle = Nobody.from(mq, topic: "in/none").window(5).aggregate(n: count()).to(mq, topic: "out/none")\n'
+IDLE = 'stream Idle = Absent.from(mq, topic: "in/none").window(5).aggregate(n: count()).to(mq, topic: "out/none")\n'
 STATELESS = 'stream Hot = SensorReading.from(mq, topic: "in/0").where(temperature > 50.0).to(mq, topic: "out/hot")\n'
 
 

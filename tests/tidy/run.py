@@ -84,8 +84,8 @@ LAYERS = {
 }
 # (folder, dependency) -> the only files of the dependency that the folder may include.
 ONLY_FILES = {
-    ("cli", "coordinator"): {"coordinator/node.h", "coordinator/options.def", "coordinator/options.h"},
-    ("cli", "worker"): {"worker/node.h", "worker/options.def", "worker/options.h"},
+    ("cli", "coordinator"): {"coordinator/node.h", "coordinator/options.def"},
+    ("cli", "worker"): {"worker/node.h", "worker/options.def"},
     ("coordinator/sessions", "raft"): {"raft/status.h"},
     ("coordinator", "worker/engine"): {"worker/engine/explanation.h"},
     ("worker/api", "worker/host"): {"worker/host/host.h"},

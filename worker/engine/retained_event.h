@@ -6,14 +6,16 @@
 
 /* Indexes of the retained values that represent one event. All values are null if no event is stored. */
 enum retained_event {
-    /* The payload of an original event, the JSON fields of an injected event, or the field map of a built event. */
+    /* The event's content: the payload of an input message, the JSON fields of an injected event, or the field map of
+     * an event that an operator created. */
     RETAINED_EVENT_TEXT,
     RETAINED_EVENT_TYPE,
     RETAINED_EVENT_TIME,
     RETAINED_EVENT_TOPIC,
-    /* For a built event, the has_parts flag. For an original event, this value specifies how to parse it again:
-     * - null means that the payload is an envelope.
-     * - true means that the payload is a flat object.
+    /* Specifies how to reconstruct the event. If an operator created the event, this is a bool that is true for a join
+     * or sequence result (event.has_parts). If the event came from an input message:
+     * - null means that the payload is an envelope, with the fields nested under "data".
+     * - true means that the fields are at the top level of the payload.
      * - A string is the JSON text to parse instead of the payload. */
     RETAINED_EVENT_SOURCE,
     RETAINED_EVENT_LOOKUPS, /* The event's lookup results. */

@@ -27,7 +27,7 @@ TEST(p3_logic)
                 "stream M = E.where(not flag).emit(id: id)\n"
                 "stream I = E.where(c not in [\"y\", \"z\"]).emit(id: id)\n"
                 "stream T = E.where(if a > 5 then flag else c == \"x\").emit(id: id)\n"
-                "stream D = E.where((a ?? 0) + (b ?? 0) >= 3).emit(id: id, who: o.name ?? \"nobody\")\n",
+                "stream D = E.where((a ?? 0) + (b ?? 0) >= 3).emit(id: id, who: o.name ?? \"absent\")\n",
                 "W031 1:12");
 }
 

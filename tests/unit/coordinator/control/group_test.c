@@ -244,7 +244,7 @@ TEST(invalid_group_put_is_rejected_without_side_effects)
     stale->group_put.version = 3;
     CHECK_INT(world_apply(&w, stale), ERR_STALE);
     struct command *unknown = put_of(&w, TWO, group(&w));
-    unknown->group_put.id = command_text(unknown, TEXT("nobody"));
+    unknown->group_put.id = command_text(unknown, TEXT("absent"));
     CHECK_INT(world_apply(&w, unknown), ERR_NOT_FOUND);
     struct command *renamed = put_of(&w, "{'name':'h','pipelines':[{'name':'p0','source':'a'}]}", group(&w));
     CHECK_INT(world_apply(&w, renamed), ERR_INVALID);

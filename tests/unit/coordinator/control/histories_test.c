@@ -352,8 +352,8 @@ static void report_all_running(struct history *h)
 }
 
 /* ---- Random steps ---- */
-/* Clears the expected program of failed instances. A program that was not running before an update need not run during
- * it. */
+/* Clears the expected program of failed instances. If a program was not running before an update, it may stay
+ * down while the update is in progress. */
 static void clear_failed_programs(struct history *h)
 {
     MAP_EACH (entry, &h->world.control->instances)

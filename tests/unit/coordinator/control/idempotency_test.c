@@ -60,7 +60,7 @@ TEST(command_and_its_key_are_applied_atomically_and_only_once)
     CHECK_INT(world_apply(&w, connector_of(&w, "ci", "k", "b")), ERR_REPEATED);
     CHECK(control_connector(w.control, "b") == NULL);
     CHECK_INT(world_apply(&w, connector_of(&w, "other", "k", "b")), 0);
-    CHECK(find_record(&w, "nobody", "k") == NULL);
+    CHECK(find_record(&w, "absent", "k") == NULL);
     world_free(&w);
 }
 

@@ -183,7 +183,7 @@ TEST(released_pipeline_is_placed_again_with_a_reset_oom_count)
     cmd->placement_released.pipeline_id = command_text(cmd, text_of(world_instance(&w, "p0")->pipeline_id));
     CHECK_INT(world_apply(&w, cmd), ERR_STALE);
     cmd = world_command(&w, COMMAND_PLACEMENT_RELEASED);
-    cmd->placement_released.pipeline_id = command_text(cmd, TEXT("nobody"));
+    cmd->placement_released.pipeline_id = command_text(cmd, TEXT("absent"));
     CHECK_INT(world_apply(&w, cmd), ERR_NOT_FOUND);
     for (uint32_t i = 0; i < QUARANTINE_OOM_COUNT; i++) crash_oom_and_restart(&w, worker_of(&w, "p0"));
     CHECK_STR(instance_status_name(world_instance(&w, "p0")->status), "Quarantined");

@@ -130,7 +130,7 @@ TEST(update_resumes_immediately_if_the_previous_program_cannot_connect)
     start(&w);
     world_close(&w, "w1");
     world_run(&w);
-    CHECK_INT(world_report_waiting(&w, "w2", "g", "p0", 3, "its own broker is away", 0), 0);
+    CHECK_INT(world_report_waiting(&w, "w2", "g", "p0", 3, "broker unreachable", 0), 0);
     CHECK_STR(source(&w), "b");
     CHECK_INT(p0(&w)->last_epoch, 4);
     world_free(&w);

@@ -51,7 +51,7 @@ static void run(struct pipeline *pipeline, unsigned events)
         "not json %u %u",
         "{\"type\":\"Unknown\",\"v\":%u,\"w\":%u}",
         "{\"type\":\"E\",\"v\":%u,\"more\":%u,\"shapes\":1}",
-        "{\"type\":\"E\",\"v\":%u,\"than\":%u,\"remembered\":2}",
+        "{\"type\":\"E\",\"v\":%u,\"than\":%u,\"last_field\":2}",
     };
     for (unsigned i = 0; i < events; i++) {
         char event[128];

@@ -155,7 +155,7 @@ TEST(injected_events_match_every_source_and_are_serialized)
     CHECK_STR(send_input(&rig, PIPELINE_INJECTED, "ignored", "{\"x\":2}"), "publish S 0:s q1 o {\"x\":2} {\"x\":2}\n");
     pipeline_inject(rig.pipeline, TEXT("E"), bytes_of(NULL, 0), rig.now_ms, &rig.result);
     CHECK_INT(rig.result.outcome, PIPELINE_PASSED);
-    pipeline_inject(rig.pipeline, TEXT("Nobody"), bytes_of("{}", 2), rig.now_ms, &rig.result);
+    pipeline_inject(rig.pipeline, TEXT("Absent"), bytes_of("{}", 2), rig.now_ms, &rig.result);
     CHECK_INT(rig.result.outcome, PIPELINE_UNROUTED);
     pipeline_inject(rig.pipeline, TEXT("E"), bytes_of("[]", 2), rig.now_ms, &rig.result);
     CHECK_INT(rig.result.outcome, PIPELINE_REJECTED);

@@ -13,7 +13,7 @@ static struct pool pool;
 
 static struct value random_rank(struct rng *rng)
 {
-    static const char *const texts[] = {"", "a", "b", "a text that needs a piece of memory"};
+    static const char *const texts[] = {"", "a", "b", "a string too long to be kept inline"};
     switch (rng_below(rng, 12)) {
     case 0: return value_null();
     case 1:
