@@ -6,6 +6,7 @@
 #include "common/base/clock.h"
 #include "common/base/file.h"
 #include "common/base/text.h"
+#include "common/base/utf8.h"
 
 #define LOG_LINE_BYTES 4096
 #define LOG_QUOTE_BYTES 512
@@ -44,21 +45,37 @@ bool log_is_on(enum log_level level)
     return level <= settings.level;
 }
 
-/* Appends `source` with JSON escaping, truncating it if `out` is nearly full. */
+/* Appends `source` with JSON escaping, truncating it between characters if `out` is nearly full. Malformed UTF-8
+ * becomes
+ * `?`. */
 static size_t escape_json(char *out, size_t at, size_t size, const char *source, size_t length)
 {
     for (size_t i = 0; i < length && at + TEXT_ESCAPED_BYTES < size;) {
         unsigned char c = (unsigned char)source[i];
-        size_t control_bytes = text_escape_control(text_slice(source + i, length - i), out + at);
-        if (control_bytes > 0)
+        size_t bytes = utf8_length(source + i, source + length);
+        if (text_escape_control(text_slice(source + i, length - i), out + at) > 0) {
             at += strlen(out + at);
-        else if (c == '"' || c == '\\' || c < 0x20)
+        } else if (c == '"' || c == '\\' || c < 0x20) {
             at += text_escape_json(out + at, c).length;
-        else
-            out[at++] = (char)c;
-        i += control_bytes > 0 ? control_bytes : 1;
+        } else if (bytes == 0) {
+            out[at++] = '?';
+        } else {
+            memcpy(out + at, source + i, bytes);
+            at += bytes;
+        }
+        i += bytes > 0 ? bytes : 1;
     }
     return at;
+}
+
+/* Returns the length of the quoted value at `value`, including its quotes, or 0 if it is unquoted or truncated. */
+static size_t quoted_length(const char *value)
+{
+    size_t length = 1;
+    if (*value != '"') return 0;
+    for (; value[length] != '\0' && value[length] != '"'; length++)
+        if (value[length] == '\\' && value[length + 1] != '\0') length++;
+    return value[length] == '"' ? length + 1 : 0;
 }
 
 /* Converts `key=value key="quoted value"` pairs to JSON fields. Quoted values are already valid JSON strings. */
@@ -70,14 +87,15 @@ static size_t fields_to_json(char *out, size_t at, size_t size, const char *fiel
         if (fields[key_length] != '=') break;
         at += (size_t)snprintf(out + at, size - at, ",\"%.*s\":", (int)(key_length > 40 ? 40 : key_length), fields);
         fields += key_length + 1;
-        size_t length = 0;
-        if (*fields == '"') {
-            for (length = 1; fields[length] != '\0' && fields[length] != '"'; length++)
-                if (fields[length] == '\\' && fields[length + 1] != '\0') length++;
-            length += fields[length] == '"';
-            if (at + length + 8 >= size) break;
+        size_t length = quoted_length(fields);
+        if (length > 0 && at + length < size) {
             memcpy(out + at, fields, length);
             at += length;
+        } else if (*fields == '"') { /* The value is truncated or does not fit, so it ends the line. */
+            out[at++] = '"';
+            at = escape_json(out, at, size, fields + 1, length > 0 ? length - 2 : strlen(fields + 1));
+            out[at++] = '"';
+            break;
         } else {
             length = strcspn(fields, " ");
             out[at++] = '"';
