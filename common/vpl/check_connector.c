@@ -244,8 +244,9 @@ static void check_param(struct checker *c, const struct connector_decl *connecto
         check_unknown_param(c, kind, arg->name, &suggest);
     } else if (connector_param_is_masked(value_text(c, arg->value)) && connects) {
         report(c->front, E034, arg->value->at,
-               "enter the secret again; \"***\" keeps the stored secret only if the connector declaration is unchanged",
-               "invalid value for parameter `%.*s`", TEXT_ARGS(name));
+               "enter the secret again; \"***\" keeps the stored secret only if the connector declaration is unchanged"
+               " and uses no constants",
+               "parameter `%.*s` contains the mask \"***\" instead of a secret", TEXT_ARGS(name));
     } else if (problem != NULL || !satisfies_rule(c, arg, rule)) {
         const char *hint = front_format(c->front, "must be %s", problem != NULL ? problem : rule->expected);
         report(c->front, E034, arg->value->at, hint, "invalid value for parameter `%.*s`", TEXT_ARGS(name));

@@ -91,6 +91,31 @@ static void check_aggregate_of_join(struct checker *c, const struct stream_state
     }
 }
 
+/* ---- Pitfalls of topic() ---- */
+static bool warn_of_null_topic(void *self, struct expr *expr)
+{
+    struct checker *c = self;
+    if (is_call(expr, "topic") && map_get(&c->functions, expr->name) == NULL)
+        report(c->front, W035, expr->at, "keep the topic in a field: `.aggregate(room: last(topic(1)), ...)`",
+               "`topic()` is always null for the result of a time or session window");
+    return true;
+}
+static void check_topic_after_window(struct checker *c, const struct stream_state *state, const struct op *op)
+{
+    if (state->window == NULL || state->aggregates == 0) return;
+    if (state->window->window.kind != PROGRAM_WINDOW_TIME && state->window->window.kind != PROGRAM_WINDOW_SESSION)
+        return;
+    for (uint32_t i = 0; i < op->args.count; i++) {
+        /* The arguments of aggregate functions are evaluated for each input event, which has a topic. */
+        if (is_op(op, OP_ID_AGGREGATE))
+            (void)warn_of_null_topic(c, op->args.items[i].value);
+        else
+            expr_visit(op->args.items[i].value, warn_of_null_topic, c);
+    }
+    for (uint32_t i = 0; is_op(op, OP_ID_TO) && i < op->sink.pieces.count; i++)
+        expr_visit(op->sink.pieces.items[i].expr, warn_of_null_topic, c);
+}
+
 /* ---- Pitfalls of prev() ---- */
 /* Warns about `v: v ?? prev(v)`. It reads the previous input field, so the result is null when two consecutive events
  * lack `v`. */
@@ -116,6 +141,7 @@ void check_pitfalls(struct checker *c, struct stream_state *state, const struct 
 {
     bool is_built = is_op(op, OP_ID_SELECT) || is_op(op, OP_ID_EMIT);
     check_keys(c, op);
+    check_topic_after_window(c, state, op);
     if (is_op(op, OP_ID_AGGREGATE)) check_aggregate_of_join(c, state, op);
     for (uint32_t i = 0; i < op->args.count; i++) {
         if (is_op(op, OP_ID_AGGREGATE)) expr_visit(op->args.items[i].value, check_aggregated_condition, c);
@@ -382,6 +408,11 @@ static void check_reading_input(struct checker *c, struct scope *scope, const st
         report(c->front, E041, call->at, NULL, "a global cannot call `%.*s()`", TEXT_ARGS(call->name));
     if (scope->function != NULL && scope->function->reads == NULL)
         scope->function->reads = front_format(c->front, "%.*s()", TEXT_ARGS(call->name));
+}
+
+bool check_is_builtin(struct text name)
+{
+    return find_builtin(name) != NULL;
 }
 
 bool check_is_function(const struct checker *c, struct text name)

@@ -84,7 +84,7 @@ static struct program_operator emit_window(struct emitter *e, const struct strea
     *window = op->window; /* For an .aggregate without a window, this is zeroed, which means PROGRAM_WINDOW_ALL. */
     window->has_aggregate = aggregate != NULL;
     for (uint32_t i = 0; window->kind == PROGRAM_WINDOW_WHILE && i < op->args.count; i++)
-        window->value = emit_argument(e, op->args.items[i].value);
+        if (text_is(op->args.items[i].name.text, "while")) window->value = emit_argument(e, op->args.items[i].value);
     if (aggregate != NULL) {
         emit_aggregates(e, aggregate, window);
         if (aggregate->group != NULL) window->group = emit_argument(e, aggregate->group);

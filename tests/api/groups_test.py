@@ -364,6 +364,7 @@ def test_passwords_in_programs_are_masked_and_survive_a_round_trip(fresh_cluster
         api.put("pipeline-groups/plant", named),
     ):
         assert "enter the secret again" in assert_error(response, 422, "invalid_vpl")["diagnostics"][0]["hint"]
+        assert 'contains the mask "***"' in response.json["error"]
 
 
 def test_cycles_across_groups_produce_a_warning(api):

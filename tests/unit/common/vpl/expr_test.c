@@ -90,6 +90,7 @@ TEST(is_requires_null)
 TEST(method_calls_suggest_function_syntax)
 {
     CHECK_CODES("fn f(a): a.len()", "E050 1:12");
+    CHECK(strstr(messages_of("fn f(a): a.toFixed()"), "VPL has no methods") != NULL);
     CHECK_STR(messages_of("fn f(a): a.b.len(1, (2))\nlet x = 1"),
               "f:1:14: error E050: cannot call `.len` as a method (write `len(x)`, not `x.len()`)\n");
 }
