@@ -289,7 +289,7 @@ static int open_api(struct node *node)
     return rc == 0 ? 0 : cannot_start("api", err_text(rc));
 }
 
-static int open_server(struct node *node, struct http_server **out, uint16_t port)
+static int open_server(struct node *node, struct http_server **out, uint16_t port, const struct http_handler *handler)
 {
     const struct worker_options *o = node->options;
     struct http_server_options options = {.bind = o->bind,
@@ -297,7 +297,7 @@ static int open_server(struct node *node, struct http_server **out, uint16_t por
                                           .tls_cert_file = is_set(o->tls_cert) ? o->tls_cert : NULL,
                                           .tls_key_file = is_set(o->tls_key) ? o->tls_key : NULL};
     OWNED(text_builder) why = {0};
-    int rc = http_server_open(out, node->loop, &options, worker_api_handler(node->api), &why);
+    int rc = http_server_open(out, node->loop, &options, handler, &why);
     if (rc != 0) rc = cannot_start("listener", why.length > 0 ? text_builder_cstr(&why) : err_text(rc));
     if (rc != 0) return rc;
     log_event(EVENT_LISTENING, "address=%s port=%u", o->bind, http_server_port(*out));
@@ -359,9 +359,10 @@ static void warn_if_unauthenticated(const struct node *node)
 static int open_components(struct node *node)
 {
     int rc = open_api(node);
-    if (rc == 0) rc = open_server(node, &node->server, (uint16_t)node->options->port);
+    if (rc == 0) rc = open_server(node, &node->server, (uint16_t)node->options->port, worker_api_handler(node->api));
     if (rc == 0 && node->options->metrics)
-        rc = open_server(node, &node->metrics_server, (uint16_t)node->options->metrics_port);
+        rc = open_server(node, &node->metrics_server, (uint16_t)node->options->metrics_port,
+                         worker_api_metrics_handler(node->api));
     if (rc != 0) return rc;
     worker_api_set_server(node->api, node->server);
     net_loop_on_signal(node->loop, on_signal, node);

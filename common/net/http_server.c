@@ -86,6 +86,16 @@ static size_t body_limit(struct http_connection *hc)
     return handler->body_bytes_max(handler->self, hc->request->head.method, hc->request->path);
 }
 
+/* A large body requires an API key. A sealed call is authenticated by its grant instead. */
+static bool may_buffer_body(const struct http_connection *hc)
+{
+    const struct http_handler *handler = hc->server->handler;
+    struct text key = TEXT("");
+    if (hc->request->head.length <= LIMIT_BODY_BYTES_MAX || handler->has_valid_key == NULL) return true;
+    (void)http_request_header(hc->request, "x-api-key", &key);
+    return hc->request->is_sealed || is_seal_step(hc, SEAL_CALL_PATH) || handler->has_valid_key(handler->self, key);
+}
+
 /* Checks a parsed head against shutdown, overload and the body size limit. Returns false if the request was refused. */
 static bool check_head(struct http_connection *hc)
 {
@@ -99,7 +109,8 @@ static bool check_head(struct http_connection *hc)
         (server->handler->may_use_reserve == NULL || !server->handler->may_use_reserve(server->handler->self, request)))
         return refuse(hc, 503, "overloaded", "too many connections");
     uint64_t limit = body_limit(hc);
-    if (request->head.length <= limit) return true;
+    if (request->head.length <= limit)
+        return may_buffer_body(hc) || refuse(hc, 401, "invalid_api_key", "a valid API key is required");
     struct http_problem too_large = {
         .status = 413, .code = "body_too_large", .text = "the request body exceeds the size limit"};
     http_refuse(hc, &too_large, limit);
@@ -190,6 +201,10 @@ static bool read_body(struct http_connection *hc)
         bytes_buffer_consume(&hc->in, length);
         hc->body_left -= length;
     }
+    if (hc->body_left > 0 && is_seal_step(hc, SEAL_CALL_PATH) &&
+        !seal_may_continue(&hc->server->seal, hc->server->handler->seal_keys, clock_monotonic_ms(),
+                           bytes_buffer_view(&request->body)))
+        return refuse(hc, 401, "invalid_api_key", "the call is forged, expired or replayed");
     if (hc->body_left > 0) return false;
     request->received_ns = clock_monotonic_ns();
     hc->state = HTTP_RESPONDING;

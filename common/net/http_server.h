@@ -33,6 +33,8 @@ struct http_handler { /* Borrowed until the server is closed. */
     /* Returns the body size limit for a route, in bytes. Called only if Content-Length exceeds the default limit,
      * LIMIT_BODY_BYTES_MAX. May be NULL. */
     size_t (*body_bytes_max)(void *self, enum http_method method, struct text path);
+    /* Checks the x-api-key header before a body larger than LIMIT_BODY_BYTES_MAX is buffered. May be NULL. */
+    bool (*has_valid_key)(void *self, struct text key);
     /* The path that accepts WebSocket upgrades, or NULL. A plain GET for this path is also passed to on_request. */
     const char *websocket_path;
     /* Called instead of on_request when the server rejects a request. The callback may append `name: value\r\n` lines

@@ -127,7 +127,9 @@ bool seal_request(struct seal_client *client, struct bytes reply, struct bytes_b
     if (memcmp(grant.nonce, client->nonce, sizeof grant.nonce) != 0) return false;
     if (!derive_message_keys(&client->keys, &grant, key, client->response_key)) return false;
     seal_encrypt(key, message);
-    bytes_buffer_append(message, &grant, sizeof grant);
+    bytes_buffer_append(message, &grant, sizeof grant); /* Grows the buffer. The grant goes in front. */
+    memmove(message->data + sizeof grant, message->data, message->length - sizeof grant);
+    memcpy(message->data, &grant, sizeof grant);
     return true;
 }
 
@@ -165,15 +167,20 @@ bool seal_grant(struct seal_server *server, const struct seal_keys *keys, struct
     return true;
 }
 
-static bool redeem(struct seal_server *server, const struct grant *grant, uint64_t now_ms)
+static bool is_redeemable(const struct seal_server *server, const struct grant *grant, uint64_t now_ms)
 {
-    uint8_t *unused = &server->unused_grants[grant->serial % SEAL_WINDOW_GRANTS / 8];
-    uint8_t bit = (uint8_t)(1u << grant->serial % 8);
     if (memcmp(grant->instance, server->instance, sizeof grant->instance) != 0) return false;
     if (now_ms > grant->expires_ms || server->grants_count - grant->serial > SEAL_WINDOW_GRANTS) return false;
-    if ((*unused & bit) == 0) return false;
-    *unused ^= bit;
-    return true;
+    return (server->unused_grants[grant->serial % SEAL_WINDOW_GRANTS / 8] & 1u << grant->serial % 8) != 0;
+}
+
+bool seal_may_continue(const struct seal_server *server, const struct seal_keys *keys, uint64_t now_ms,
+                       struct bytes start)
+{
+    struct grant grant;
+    uint8_t unused[SEAL_KEY_BYTES];
+    if (!bytes_take(&start, &grant, sizeof grant)) return true;
+    return is_redeemable(server, &grant, now_ms) && derive_message_keys(keys, &grant, unused, unused);
 }
 
 bool seal_open_request(struct seal_server *server, const struct seal_keys *keys, uint64_t now_ms,
@@ -181,6 +188,10 @@ bool seal_open_request(struct seal_server *server, const struct seal_keys *keys,
 {
     struct grant grant;
     uint8_t key[SEAL_KEY_BYTES];
-    return take_trailer(message, &grant, sizeof grant) && derive_message_keys(keys, &grant, key, response_key) &&
-           decrypt(key, message) && redeem(server, &grant, now_ms);
+    struct bytes start = bytes_buffer_view(message);
+    if (!bytes_take(&start, &grant, sizeof grant) || !is_redeemable(server, &grant, now_ms)) return false;
+    bytes_buffer_consume(message, sizeof grant);
+    if (!derive_message_keys(keys, &grant, key, response_key) || !decrypt(key, message)) return false;
+    server->unused_grants[grant.serial % SEAL_WINDOW_GRANTS / 8] ^= (uint8_t)(1u << grant.serial % 8);
+    return true;
 }

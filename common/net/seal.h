@@ -3,7 +3,7 @@
  *
  *   SEAL_HELLO_PATH   client: nonce, HMAC("hello", nonce) for each of its keys
  *                     server: grant = nonce, challenge, HMAC("grant", nonce, challenge)
- *   SEAL_CALL_PATH    client: encrypted request, grant
+ *   SEAL_CALL_PATH    client: grant, encrypted request
  *                     server: encrypted response
  *
  * The client sends its request only after the server has proved that it holds a key. A grant is valid once, for a
@@ -61,6 +61,9 @@ struct seal_server {
 /* Appends a grant to *reply. Returns false if the hello matches none of the keys. */
 MUST_CHECK bool seal_grant(struct seal_server *server, const struct seal_keys *keys, struct bytes hello,
                            uint64_t now_ms, struct bytes_buffer *reply);
+/* Checks the start of a message that is still arriving. Returns false if it contains an invalid grant. */
+bool seal_may_continue(const struct seal_server *server, const struct seal_keys *keys, uint64_t now_ms,
+                       struct bytes start);
 /* Decrypts *message in place. Returns false if it is forged, expired or replayed. */
 MUST_CHECK bool seal_open_request(struct seal_server *server, const struct seal_keys *keys, uint64_t now_ms,
                                   struct bytes_buffer *message, uint8_t response_key[SEAL_KEY_BYTES]);

@@ -178,6 +178,13 @@ static void on_gone(void *self, struct http_request *http)
     if (req->on_gone != NULL) req->on_gone(req);
 }
 
+static bool has_valid_key(void *self, struct text key)
+{
+    const struct api *api = self;
+    const char *actor;
+    return api_role_of(api->backend->keys.items, api->backend->keys.count, key, &actor) != API_ROLE_NONE;
+}
+
 static size_t body_bytes_max(void *self, enum http_method method, struct text path)
 {
     struct api_match match;
@@ -219,6 +226,7 @@ struct api *api_new(const struct api_options *options)
                                               .on_request = on_request,
                                               .on_gone = on_gone,
                                               .body_bytes_max = body_bytes_max,
+                                              .has_valid_key = has_valid_key,
                                               .websocket_path = WS_PATH,
                                               .on_refuse = on_refuse,
                                               .seal_keys = &api->backend->peer_keys};

@@ -1,6 +1,7 @@
 """Tests that an eavesdropper cannot read or replay a coordinator's internal requests, or forge their responses."""
 import contextlib
 import http.server
+import socket
 import threading
 
 import pytest
@@ -74,3 +75,16 @@ def test_a_forged_refusal_is_not_trusted(tapped):
     leader.tap.forged_path = None
     assert_error(response, 503, "outcome_unknown")
     assert leader.api.get("connectors/once").status == 200
+
+
+def test_a_large_unauthenticated_body_is_refused_before_it_arrives():
+    with Cluster(coordinators=1, workers=1, broker=False, key=KEY) as cluster:
+        for node, batch_path in (
+            (cluster.coordinators[0], "/api/v1/cluster/pipeline-groups/g/inject-batch"),
+            (cluster.workers[0], "/api/v1/pipelines/p/events-batch"),
+        ):
+            for path in CALL_PATH, batch_path:
+                with socket.create_connection(("127.0.0.1", node.port), timeout=5) as client:
+                    head = f"POST {path} HTTP/1.1\r\nhost: localhost\r\ncontent-length: 16000000\r\n\r\n"
+                    client.sendall(head.encode() + bytes(100))
+                    assert client.recv(12) == b"HTTP/1.1 401"

@@ -33,7 +33,7 @@ def sealed_status(api, secret, method, path, outer_headers=None):
         return grant.status
     context = grant.body[:-PROOF_BYTES]
     request = f"{method} {path} HTTP/1.1\r\nhost: peer\r\nx-perun-forwarded: 2\r\ncontent-length: 0\r\n\r\n"
-    message = b"".join(encrypt(derive(key, b"request", context), request.encode())) + grant.body
+    message = grant.body + b"".join(encrypt(derive(key, b"request", context), request.encode()))
     response = api.post(CALL_PATH, message, headers=outer_headers)
     assert response.status == 200, response
     return int(encrypt(derive(key, b"response", context), response.body[:-TAG_BYTES])[0].split()[1])

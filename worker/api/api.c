@@ -233,6 +233,13 @@ static void on_request(void *self, struct http_request *request)
     else
         call_fail_no_route(call, found, &match);
 }
+static void on_metrics_request(void *self, struct http_request *request)
+{
+    if (text_is(http_request_path(request), "/metrics"))
+        on_request(self, request);
+    else
+        call_fail(call_new(self, request), 404, "not_found", "this port serves only /metrics");
+}
 static void on_gone(void *self, struct http_request *request)
 {
     struct worker_api *api = self;
@@ -244,6 +251,12 @@ static void on_gone(void *self, struct http_request *request)
         api->streams--;
         call_free(call);
     }
+}
+static bool has_valid_key(void *self, struct text key)
+{
+    const struct worker_api *api = self;
+    const char *actor;
+    return api_role_of(&api->key, api->keys_count, key, &actor) != API_ROLE_NONE;
 }
 static size_t body_bytes_max(void *self, enum http_method method, struct text path)
 {
@@ -279,8 +292,11 @@ int worker_api_open(struct worker_api **out, struct net_loop *loop, const struct
                                          .on_request = on_request,
                                          .on_gone = on_gone,
                                          .body_bytes_max = body_bytes_max,
+                                         .has_valid_key = has_valid_key,
                                          .on_refuse = on_refuse,
                                          .seal_keys = &api->seal_keys};
+    api->metrics_handler = (struct http_handler){
+        .self = api, .on_request = on_metrics_request, .on_gone = on_gone, .on_refuse = on_refuse};
     api->backend = *options->backend;
     api->metrics = options->metrics;
     api->worker_id = mem_strdup(options->worker_id);
@@ -311,6 +327,10 @@ int worker_api_open(struct worker_api **out, struct net_loop *loop, const struct
 const struct http_handler *worker_api_handler(struct worker_api *api)
 {
     return &api->handler;
+}
+const struct http_handler *worker_api_metrics_handler(struct worker_api *api)
+{
+    return &api->metrics_handler;
 }
 void worker_api_set_server(struct worker_api *api, const struct http_server *server)
 {

@@ -25,8 +25,10 @@ struct worker_api_options {
 /* The caller owns *out. */
 MUST_CHECK int worker_api_open(struct worker_api **out, struct net_loop *loop,
                                const struct worker_api_options *options);
-/* Returns the handler to pass to http_server_open. Several servers may share it. Valid until worker_api_free. */
+/* Returns the handler to pass to http_server_open. Valid until worker_api_free. */
 const struct http_handler *worker_api_handler(struct worker_api *api);
+/* Like worker_api_handler, but serves only /metrics. */
+const struct http_handler *worker_api_metrics_handler(struct worker_api *api);
 /* Selects the server whose connection and certificate metrics are exported. */
 void worker_api_set_server(struct worker_api *api, const struct http_server *server);
 /* Notifies waiting requests that the status of a pipeline has changed. */

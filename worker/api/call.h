@@ -20,7 +20,7 @@ enum route_flag {
 struct call;
 struct worker_api {
     struct net_loop *loop;
-    struct http_handler handler;
+    struct http_handler handler, metrics_handler;
     struct worker_backend backend;
     struct metrics *metrics;
     const struct http_server *server; /* NULL until worker_api_set_server is called. */
