@@ -123,10 +123,11 @@
 
 /* ---- VPL programs ---- */
 #define LIMIT_VPL_NESTING_MAX 64u
-/* Programs of other groups that are checked for feedback loops. Compiling them takes on the order of 10 ms. */
+/* Programs of other groups that are checked for feedback loops. */
 #define LIMIT_FEEDBACK_PROGRAMS_MAX 256u
-/* Expanded source of other groups in the feedback loop check. Keeps those groups from exhausting the compile limits. */
-#define LIMIT_FEEDBACK_SOURCE_BYTES_MAX (1u << 20)
+/* Total size of the outlines of those programs (coordinator/api/outline.h). */
+#define LIMIT_FEEDBACK_OUTLINE_BYTES_MAX (512u << 10)
+#define LIMIT_GROUP_OUTLINE_BYTES_MAX (128u << 10) /* Total size of the outlines stored for one group. */
 /* Steps in one search for feedback loops, which compares every sink with every source. */
 #define LIMIT_FEEDBACK_STEPS_MAX 2000000u
 #define LIMIT_VPL_DIAGNOSTICS_MAX 20u

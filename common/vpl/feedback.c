@@ -6,6 +6,8 @@
 #include "common/base/topic.h"
 #include "common/base/url.h"
 
+#define TOPIC_BYTES_PER_STEP 64u /* Comparing long topics counts as several steps. */
+
 struct node { /* A stream, with edges to the streams that receive its output directly or through a broker. */
     uint32_t program; /* index into programs */
     const struct program_stream *stream;
@@ -136,9 +138,15 @@ static struct types types_of_sink(struct graph *graph, const struct node *node, 
     return walk.types;
 }
 
-/* Appends a filter that matches every topic the sink's template can produce. An inserted value never contains `/`, so
- * each level with a placeholder becomes `+`. */
-static void append_filter(struct text_builder *out, const struct program_sink *sink)
+struct text *feedback_sink_types(const struct program *program, const struct program_stream *stream, uint32_t at,
+                                 uint32_t *count)
+{
+    struct types types = types_of_sink(&(struct graph){.programs = &program}, &(struct node){.stream = stream}, at);
+    *count = types.count;
+    return types.items;
+}
+
+void feedback_append_filter(struct text_builder *out, const struct program_sink *sink)
 {
     size_t level = 0;
     bool is_open = false;
@@ -219,8 +227,10 @@ struct publication {
 };
 
 /* True if the broker can deliver the publication to `input`, whatever its type. */
-static bool receives(const struct program *program, const struct program_input *input, const struct publication *sent)
+static bool receives(struct graph *graph, const struct program *program, const struct program_input *input,
+                     const struct publication *sent)
 {
+    graph->steps += (input->from.topic.length + sent->filter.length) / TOPIC_BYTES_PER_STEP;
     return input->kind == PROGRAM_INPUT_FROM && topic_filters_overlap(input->from.topic, sent->filter) &&
            is_same_broker(&program->connectors[input->from.connector], sent->connector);
 }
@@ -240,7 +250,7 @@ static bool add_sources(struct graph *graph, uint32_t program, const struct prog
     graph->steps += type->feeds_count;
     for (uint32_t i = 0; i < type->feeds_count; i++) {
         const struct program_input *input = &p->streams[type->feeds[i].stream].inputs[type->feeds[i].input];
-        if (!receives(p, input, sent)) continue;
+        if (!receives(graph, p, input, sent)) continue;
         *is_delivered = true;
         if (!is_type && has_default_typing(&input->from)) continue;
         is_accepted = true;
@@ -268,7 +278,7 @@ static struct receivers receivers_of_sink(struct graph *graph, const struct node
     struct receivers receivers = {0};
     OWNED(text_builder) filter = {0};
     const struct program *program = graph->programs[node->program];
-    append_filter(&filter, sink);
+    feedback_append_filter(&filter, sink);
     struct types types = types_of_sink(graph, node, at);
     for (uint32_t i = 0; sink->pieces_count > 0 && i < types.count; i++) {
         struct publication sent = {.connector = &program->connectors[sink->connector],
@@ -414,7 +424,7 @@ static void add_outputs(struct mismatch_search *search, uint32_t index, uint32_t
     struct publication sent = {.connector = &search->graph.programs[node->program]->connectors[sink->connector]};
     struct types types = types_of_sink(&search->graph, node, at);
     OWNED(text_builder) filter = {0};
-    append_filter(&filter, sink);
+    feedback_append_filter(&filter, sink);
     sent.filter = arena_text(&search->arena, text_builder_view(&filter));
     for (uint32_t i = 0; i < types.count && !is_over_budget(&search->graph); i++) {
         sent.type = types.items[i];
@@ -435,7 +445,7 @@ static bool reads_by_name(struct graph *graph, const struct program *program, co
     for (const struct program_type *type = program->types; type < program->types + program->types_count; type++) {
         for (uint32_t i = 0; i < type->feeds_count && text_equal(type->name, sent->type); i++, graph->steps++) {
             const struct program_input *input = &program->streams[type->feeds[i].stream].inputs[type->feeds[i].input];
-            if (input->kind == PROGRAM_INPUT_TYPE || receives(program, input, sent)) return true;
+            if (input->kind == PROGRAM_INPUT_TYPE || receives(graph, program, input, sent)) return true;
         }
     }
     return false;
@@ -450,7 +460,8 @@ static const struct output *find_ignored(struct mismatch_search *search, const s
         uint32_t producer = graph->nodes[o->node].program;
         if (reader->program >= search->own_count && producer >= search->own_count) break;
         if (producer == reader->program && graph->programs_count > 1) continue;
-        if (receives(program, reader->stream->inputs, &o->sent) && !reads_by_name(graph, program, &o->sent)) return o;
+        if (receives(graph, program, reader->stream->inputs, &o->sent) && !reads_by_name(graph, program, &o->sent))
+            return o;
     }
     return NULL;
 }
@@ -464,7 +475,7 @@ static bool depends_on_type_routing(struct mismatch_search *search, uint32_t rea
     const struct program_input *input = graph->nodes[reader].stream->inputs;
     for (uint32_t i = 0; i < graph->nodes_count; i++, graph->steps++) graph->nodes[i].seen = 0;
     for (const struct output *o = search->outputs; o != NULL && !is_over_budget(graph); o = o->next, graph->steps++) {
-        if (!receives(program, input, &o->sent)) continue;
+        if (!receives(graph, program, input, &o->sent)) continue;
         if (text_equal(o->sent.type, program->types[input->type].name)) return true;
         if (leads_to(graph, reader, o->node, search->open)) return true;
     }

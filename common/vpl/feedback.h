@@ -37,3 +37,11 @@ uint32_t feedback_find_mismatches(const struct program *const *programs, uint32_
  * either "" or a phrase such as " in pipeline g/p". */
 void feedback_describe_mismatch(const struct feedback_mismatch *found, const char *reader_place,
                                 const char *producer_place, struct text_builder *message, struct text_builder *hint);
+
+/* Returns the event types that the `.to` at index `at` publishes. An empty name means any type. The caller frees the
+ * array. */
+struct text *feedback_sink_types(const struct program *program, const struct program_stream *stream, uint32_t at,
+                                 uint32_t *count);
+/* Appends a filter that matches every topic the sink's template can produce. An inserted value never contains `/`, so
+ * each level with a placeholder becomes `+`. */
+void feedback_append_filter(struct text_builder *out, const struct program_sink *sink);

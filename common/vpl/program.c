@@ -61,7 +61,6 @@ static struct program *compile(struct front *front)
     check_run(front, ast);
     if (front->errors > 0) return NULL;
     struct program *program = emit_run(front, ast);
-    program->expanded_bytes = front->source.length;
     warn_of_feedback(front, ast, program);
     warn_of_mismatches(front, ast, program);
     return program;

@@ -605,7 +605,6 @@ struct program {
     uint32_t streams_count;
     uint32_t statements_count; /* Number of top-level statements, reported by `perun check`. */
     struct arena arena; /* Owns all of the program's memory, including this struct. */
-    size_t expanded_bytes; /* length of the source after expanding loops and imports */
 };
 
 /* ---- Compiling ------------------------------------------------------------------------------------------------------

@@ -48,9 +48,9 @@ struct api {
     bool is_stopping;
     uint64_t history_seen; /* Log index of the last history event that was logged and counted. */
     uint64_t round_robin; /* Counter that distributes injected events over replicas. */
-    /* Monotonic time at which readers will be back within their share of event loop time. Index 1 is for viewers, and
-     * index 0 is for requests without a key. */
-    uint64_t readers_debt_until_us[2];
+    /* Monotonic time at which readers will be back within their share of event loop time. Index 0 is for requests
+     * without a key, 1 for viewers and 2 for operators. */
+    uint64_t readers_debt_until_us[3];
     uint64_t loop_lag_ms; /* How late the last tick ran. */
     uint64_t tick_due_ms; /* Monotonic time at which the next tick is due. */
     uint64_t next_transfer_ms; /* Earliest monotonic time of the next leadership transfer because of a full disk. */

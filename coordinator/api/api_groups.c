@@ -8,11 +8,27 @@
 #include "coordinator/api/cluster_metrics.h"
 
 #define ATTEMPTS_MAX 5u /* Limit on attempts when concurrent writes invalidate the plan. */
+#define MASK_SLICE_BYTES (256u << 10) /* Source text that a list request masks in one loop iteration. */
 
 /* ---- Reading groups ---- */
 static void put_group(struct json_writer *w, const void *item, const struct request *req)
 {
     view_group(w, backend_control(req->backend), item);
+}
+
+/* Masks a slice of the page's sources that are not cached yet. Returns true if none remain. */
+static bool mask_slice(void *const *groups, size_t count, struct api_page page)
+{
+    size_t page_bytes = 0, masked_bytes = 0;
+    for (uint64_t i = page.offset; i < count && api_page_includes(&page, i, page_bytes); i++) {
+        const struct group *group = groups[i];
+        for (uint32_t k = 0; k < group->spec->pipelines.count; k++) {
+            if (masked_bytes >= MASK_SLICE_BYTES) return false;
+            if (k >= group->spec->masked_sources.count) masked_bytes += strlen(group->spec->pipelines.items[k].source);
+            page_bytes += strlen(view_masked_source(group, k));
+        }
+    }
+    return true;
 }
 
 void api_groups_list(struct request *req)
@@ -21,7 +37,10 @@ void api_groups_list(struct request *req)
     if (!api_query_page(req, &page)) return;
     size_t count;
     void **groups = view_sorted(&backend_control(req->backend)->groups_by_name, &count);
-    api_respond_page(req, "pipeline_groups", groups, count, page, put_group);
+    if (mask_slice(groups, count, page))
+        api_respond_page(req, "pipeline_groups", groups, count, page, put_group);
+    else
+        request_yield(req);
     free((void *)groups);
 }
 
@@ -174,7 +193,10 @@ void api_restore_secrets(struct spec *spec, const struct group *group)
         const struct spec_pipeline *stored = spec_pipeline_find(group->spec, text_of(pipeline->name));
         struct text_builder source = {0};
         if (stored == NULL || strstr(pipeline->source, CONNECTOR_MASK) == NULL) continue;
-        vpl_append_restored(&source, text_of(pipeline->source), text_of(stored->source));
+        if (strcmp(pipeline->source, view_masked_source(group, (uint32_t)(stored - group->spec->pipelines.items))) == 0)
+            text_append_cstr(&source, stored->source);
+        else
+            vpl_append_restored(&source, text_of(pipeline->source), text_of(stored->source));
         free(pipeline->source);
         pipeline->source = text_builder_take(&source);
     }
@@ -187,6 +209,13 @@ struct put { /* Parameters of a create, update or rollback. */
     unsigned status;
     bool needs_worker; /* Respond with 503 if no instance can be placed. */
 };
+
+static void add_outlines(struct command *command, const char *const *outlines, uint32_t count)
+{
+    char **items = command_items(command, count, sizeof *items);
+    for (uint32_t i = 0; i < count; i++) items[i] = arena_strndup(&command->memory, outlines[i], strlen(outlines[i]));
+    command->group_put.outlines = (struct text_list){items, count};
+}
 
 static void propose_put(struct request *req, const struct put *put)
 {
@@ -205,6 +234,7 @@ static void propose_put(struct request *req, const struct put *put)
                      put->spec->name);
         return;
     }
+    add_outlines(command, compiled->outlines, put->spec->pipelines.count);
     request_claim(req, command, command->group_put.id);
     begin_deploy(req, command->group_put.id, command->group_put.version, wait_ms, put->status);
     request_propose(req, command, on_put);

@@ -6,6 +6,7 @@
 #include "common/vpl/feedback.h"
 #include "common/vpl/program_key.h"
 #include "coordinator/api/inject.h"
+#include "coordinator/api/outline.h"
 
 /* ---- Feedback loops and mismatches between pipelines ---- */
 
@@ -14,10 +15,10 @@ struct program_set {
     const struct program **programs;
     struct other_program {
         const char *group, *pipeline;
-        struct program *program;
     } * others;
     uint32_t count, own_count;
-    size_t others_bytes; /* Total size of the expanded source compiled for other groups. */
+    size_t others_bytes; /* Total size of the outlines read for other groups. */
+    struct arena arena; /* Owns the programs of other groups. */
 };
 
 static bool uses_one_of(const struct program_set *set, const struct text_list *connectors)
@@ -29,19 +30,26 @@ static bool uses_one_of(const struct program_set *set, const struct text_list *c
     return false;
 }
 
+static struct text_list active_outlines(const struct group *group)
+{
+    for (uint32_t i = 0; i < group->versions.count; i++)
+        if (group->versions.items[i].version == group->version) return group->versions.items[i].outlines;
+    return (struct text_list){0};
+}
+
 static void add_group(struct program_set *set, const struct group *group, const struct vpl_options *options)
 {
-    for (uint32_t i = 0; i < group->spec->pipelines.count; i++) {
+    struct text_list outlines = active_outlines(group);
+    for (uint32_t i = 0; i < group->spec->pipelines.count && i < outlines.count; i++) {
         if (set->count == set->own_count + LIMIT_FEEDBACK_PROGRAMS_MAX) return;
-        if (set->others_bytes >= LIMIT_FEEDBACK_SOURCE_BYTES_MAX) return;
         if (!uses_one_of(set, &group->connectors[i])) continue;
-        const struct spec_pipeline *pipeline = &group->spec->pipelines.items[i];
-        OWNED(diag_list) ignored = {0};
-        struct program *program = NULL;
-        int rc = vpl_compile(&program, text_of(pipeline->source), options, &ignored);
-        set->others_bytes += rc == 0 ? program->expanded_bytes : LIMIT_VPL_SOURCE_BYTES_MAX;
-        if (rc != 0) continue;
-        set->others[set->count - set->own_count] = (struct other_program){group->name, pipeline->name, program};
+        struct text outline = text_of(outlines.items[i]);
+        if (set->others_bytes + outline.length > LIMIT_FEEDBACK_OUTLINE_BYTES_MAX) continue;
+        set->others_bytes += outline.length;
+        const struct program *program = outline_read(&set->arena, outline, options);
+        if (program == NULL) continue;
+        set->others[set->count - set->own_count] =
+            (struct other_program){group->name, group->spec->pipelines.items[i].name};
         set->programs[set->count++] = program;
     }
 }
@@ -131,7 +139,7 @@ static void put_feedback(struct json_writer *w, const struct control *control, c
         set.count == 1 ? 0 : feedback_find(set.programs, set.own_count, set.count, found, ARRAY_COUNT(found));
     for (uint32_t i = 0; i < count; i++)
         if (!is_already_reported(set.programs[found[i].program], &found[i])) put_loop_warning(w, spec, &set, &found[i]);
-    for (uint32_t i = 0; i < set.count - set.own_count; i++) program_free(others[i].program);
+    arena_free(&set.arena);
     free((void *)set.programs);
 }
 
@@ -394,6 +402,16 @@ static int check_dead_letter(const struct control *control, const struct spec *s
     return fail_spec(why, "The dead letter connector '%s' does not exist", spec->dead_letter_connector);
 }
 
+static void collect_outlines(struct compiled *out, struct program *const *programs)
+{
+    size_t left_bytes = LIMIT_GROUP_OUTLINE_BYTES_MAX;
+    out->outlines = arena_alloc(&out->arena, (out->pipelines_count + 1) * sizeof *out->outlines);
+    for (uint32_t i = 0; i < out->pipelines_count; i++) {
+        out->outlines[i] = out->uses[i].count == 0 ? "" : outline_write(&out->arena, programs[i], left_bytes);
+        left_bytes -= strlen(out->outlines[i]);
+    }
+}
+
 int compile_group(struct compiled *out, const struct control *control, const struct spec *spec,
                   struct compile_failure *why)
 {
@@ -409,6 +427,7 @@ int compile_group(struct compiled *out, const struct control *control, const str
     json_begin_array(&w);
     for (uint32_t i = 0; rc == 0 && i < spec->pipelines.count; i++)
         rc = compile_pipeline(out, control, i, spec, &options, &w, why, &programs[i]);
+    if (rc == 0) collect_outlines(out, programs);
     if (rc == 0) put_feedback(&w, control, spec, (const struct program *const *)programs, &options);
     for (uint32_t i = 0; i < spec->pipelines.count; i++) program_free(programs[i]);
     free(programs);

@@ -8,6 +8,7 @@
 struct compiled { /* Free with compiled_free. */
     struct arena arena;
     struct plan_use *uses; /* The connectors that each pipeline uses. */
+    const char **outlines; /* One per pipeline (outline.h). Empty if the pipeline uses no cluster connector. */
     bool *loses_state; /* For each pipeline, true if this update discards some of its state. */
     uint32_t pipelines_count;
     char *diagnostics; /* Warnings and notes as a JSON array, or NULL. */

@@ -681,12 +681,13 @@ static void dispatch_read(struct request *req)
         read_body_and_handle(req);
 }
 
-/* Throttles clients without write permission to a share of the event loop's time. One loop iteration handles all
+/* Throttles reads to a share of the event loop's time. One loop iteration handles all
  * pending requests and sends no Raft heartbeat meanwhile, so a few hundred list requests could trigger an election.
- * Viewers and clients without a key have separate shares. */
+ * Operators, viewers and clients without a key have separate shares. */
 static bool poll_throttle(struct request *req, bool is_late)
 {
-    uint64_t *debt_until_us = &req->api->readers_debt_until_us[req->role == API_ROLE_VIEWER],
+    uint64_t *debt_until_us =
+                 &req->api->readers_debt_until_us[(req->role >= API_ROLE_VIEWER) + (req->role >= API_ROLE_OPERATOR)],
              started_us = clock_monotonic_ns() / 1000;
     uint64_t debt_ms = *debt_until_us > started_us ? (*debt_until_us - started_us) / 1000 : 0,
              allowed_ms = (READERS_SHARE - 1) * LIMIT_READERS_BURST_MS;
@@ -706,7 +707,13 @@ static bool poll_throttle(struct request *req, bool is_late)
 
 bool request_is_throttled(const struct request *req)
 {
-    return req->role < API_ROLE_OPERATOR && (req->handler->flags & (ROUTE_UNLIMITED | ROUTE_WRITE)) == 0;
+    if ((req->handler->flags & (ROUTE_UNLIMITED | ROUTE_WRITE | ROUTE_PEER)) != 0) return false;
+    return req->role < API_ROLE_OPERATOR || req->method == HTTP_GET || req->method == HTTP_HEAD;
+}
+
+void request_yield(struct request *req)
+{
+    request_retry(req, 1, clock_monotonic_ms() + LIMIT_READERS_WAIT_MS, poll_throttle);
 }
 
 static void handle_read(struct request *req)

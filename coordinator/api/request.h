@@ -120,8 +120,8 @@ struct request {
 struct request *request_new(struct api *api, struct http_request *http);
 /* Reads the idempotency-key header. If it is malformed, responds with 400 and returns false. */
 bool request_read_idempotency_key(struct request *req);
-/* Returns true if the request is subject to reader throttling, which applies to clients without write permission. The
- * body of such a request is not parsed until its handler is allowed to run. */
+/* Returns true if the request is subject to reader throttling, which applies to GET requests and to clients
+ * without write permission. The body of such a request is not parsed until its handler is allowed to run. */
 bool request_is_throttled(const struct request *req);
 /* Dispatches the request to its handler. Writes and strongly consistent reads go to the leader, and other requests run
  * locally. */
@@ -160,6 +160,8 @@ char *request_copy(struct request *req, const char *text);
 void request_wait(struct request *req, uint64_t until_ms, request_poll_fn poll);
 /* Like request_wait, but delays the first call by after_ms. Use it after a failed attempt. */
 void request_retry(struct request *req, uint64_t after_ms, uint64_t until_ms, request_poll_fn poll);
+/* Runs the handler of a GET request again in a later loop iteration. */
+void request_yield(struct request *req);
 uint64_t request_left_ms(const struct request *req); /* Returns the time remaining until the deadline. */
 /* Polls all waiting requests. */
 void requests_wake(struct api *api);

@@ -162,6 +162,22 @@ static void put_rollout(struct json_writer *w, const struct rollout *rollout)
     json_end_object(w);
 }
 
+const char *view_masked_source(const struct group *group, uint32_t pipeline)
+{
+    struct spec *spec = group->spec;
+    struct text_list *cache = &spec->masked_sources;
+    if (cache->items == NULL) cache->items = mem_zalloc_array(spec->pipelines.count, sizeof *cache->items);
+    while (cache->count <= pipeline) {
+        OWNED(text_builder) masked = {0};
+        const char *source = spec->pipelines.items[cache->count].source;
+        vpl_append_masked(&masked, text_of(source));
+        /* An empty entry means that the source has no secrets, which saves a copy. */
+        cache->items[cache->count++] =
+            mem_strdup(text_is(text_builder_view(&masked), source) ? "" : text_builder_cstr(&masked));
+    }
+    return cache->items[pipeline][0] == '\0' ? spec->pipelines.items[pipeline].source : cache->items[pipeline];
+}
+
 void view_group(struct json_writer *w, const struct control *control, const struct group *group)
 {
     json_begin_object(w);
@@ -174,11 +190,8 @@ void view_group(struct json_writer *w, const struct control *control, const stru
     for (uint32_t i = 0; i < group->instances.count; i++) put_placement(w, control, group->instances.items[i]);
     json_end_array(w);
     json_field_object(w, "sources");
-    for (uint32_t i = 0; i < group->spec->pipelines.count; i++) {
-        OWNED(text_builder) masked = {0};
-        vpl_append_masked(&masked, text_of(group->spec->pipelines.items[i].source));
-        json_field_cstr(w, group->spec->pipelines.items[i].name, text_builder_cstr(&masked));
-    }
+    for (uint32_t i = 0; i < group->spec->pipelines.count; i++)
+        json_field_cstr(w, group->spec->pipelines.items[i].name, view_masked_source(group, i));
     json_end_object(w);
     put_rollout(w, &group->rollout);
     json_field_raw(w, "diagnostics", group->diagnostics == NULL ? TEXT("[]") : text_of(group->diagnostics));

@@ -22,3 +22,5 @@ void view_history(struct json_writer *w, const struct group *group);
 void view_version(struct json_writer *w, const struct group_version *version, bool with_spec);
 /* Returns the map's values sorted by key, which gives pagination a stable order. The caller frees the array. */
 void **view_sorted(const struct map *map, size_t *count);
+/* Returns the source of a pipeline with its secrets masked. The result is cached in the group's spec. */
+const char *view_masked_source(const struct group *group, uint32_t pipeline);

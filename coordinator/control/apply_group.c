@@ -184,6 +184,18 @@ static void evict_version(struct group *group)
     memmove(oldest, oldest + 1, (size_t)(--group->versions.count - is_base) * sizeof *oldest);
 }
 
+/* Stores the outlines of the new version, and frees those of versions that a failed rollout cannot return to. */
+static void store_outlines(struct group *group, struct text_list *to, const struct text_list *from)
+{
+    for (uint32_t i = 0; i < group->versions.count; i++) {
+        struct group_version *old = &group->versions.items[i];
+        bool is_base = group->base != NULL && old->version == group->base->version;
+        if (!is_base && old->version != group->version) text_list_free(&old->outlines);
+    }
+    to->items = mem_zalloc_array(from->count, sizeof *to->items);
+    for (uint32_t i = 0; i < from->count; i++) to->items[to->count++] = mem_strdup(from->items[i]);
+}
+
 static void add_version(struct put *put)
 {
     struct group *group = put->group;
@@ -198,6 +210,7 @@ static void add_version(struct put *put)
     version->actor = mem_strdup(cmd->actor == NULL ? "system" : cmd->actor);
     mem_replace(&version->request_id, cmd->request_id);
     version->spec = mem_strdup(put->cmd->spec); /* Already in normal form. */
+    store_outlines(group, &version->outlines, &put->cmd->outlines);
 }
 
 static void take_spec(struct put *put)

@@ -164,6 +164,7 @@ const struct fields *group_version_fields(void)
         TEXT_FIELD(request_id),
         U64_FIELD(at_ms),
         JSON_FIELD(spec),
+        {"outlines", FIELD_TEXTS, offsetof(self, outlines), NULL, NULL},
     };
     static const struct fields table = {list, ARRAY_COUNT(list), sizeof(self)};
     return &table;

@@ -394,6 +394,7 @@ void spec_free(struct spec *spec)
     for (uint32_t i = 0; i < spec->routes.count; i++) free_route(&spec->routes.items[i]);
     free(spec->pipelines.items);
     free(spec->routes.items);
+    text_list_free(&spec->masked_sources);
     free(spec->dead_letter_connector);
     free(spec->dead_letter_topic);
     free(spec->name);

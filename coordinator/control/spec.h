@@ -46,6 +46,7 @@ struct spec { /* Owns all of its fields. Free it with spec_free. */
     } routes;
     char *dead_letter_connector; /* NULL if no dead letter topic is configured. */
     char *dead_letter_topic;
+    struct text_list masked_sources; /* A local cache for the first pipelines, filled by the API. Not replicated. */
 };
 
 /* Parses and validates a spec, which the caller then owns. `path_name` is the name from the URL of a PUT. If it is

@@ -237,6 +237,7 @@ struct group_version {
     char *request_id;
     uint64_t at_ms;
     char *spec; /* The spec in normal form. Also stored for the active version. */
+    struct text_list outlines; /* One per pipeline (coordinator/api/outline.h). Empty for old versions. */
 };
 
 struct rollout {

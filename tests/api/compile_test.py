@@ -59,3 +59,40 @@ def test_concurrent_deployments_are_queued(coordinator):
 
     with concurrent.futures.ThreadPoolExecutor(12) as pool:
         assert list(pool.map(deploy, range(12))) == [201] * 12
+
+
+def deploy_sources(coordinator, name, *sources):
+    pipelines = [{"name": f"p{n}", "source": source} for n, source in enumerate(sources)]
+    response = coordinator.api.put(f"pipeline-groups/{name}?wait=0", {"pipelines": pipelines}, timeout=60)
+    assert response.status in (200, 201), response
+    return [d["code"] for d in response.json["diagnostics"]]
+
+
+def test_other_groups_do_not_count_against_the_limits(coordinator):
+    """Together, these groups need more memory than one compilation may use."""
+    heavy = 'const K = "' + "${a+b}" * 150 + '"\nfor i in 0..250:\n    stream S{i} = E.from(mq, topic: "in/{i}")'
+    for n in range(16):
+        deploy_sources(coordinator, f"g{n}", heavy + ".to(mq, topic: K)" * 2)
+
+
+def test_loop_detection_uses_the_active_version_of_other_groups(coordinator):
+    there = 'stream A = E.from(mq, topic: "a")\nstream B = A.emit(x).to(mq, topic: "%s/${x}")'
+    for topic, warnings in ("b", ["W040"]), ("c", []), ("b", ["W040"]):
+        deploy_sources(coordinator, "there", there % topic)
+        assert deploy_sources(coordinator, "back", 'stream S = B.from(mq, topic: "b/1").to(mq, topic: "a")') == warnings
+        coordinator.api.delete("pipeline-groups/back")
+
+
+def test_sources_are_masked_once(coordinator):
+    def list_groups():
+        """Returns the CPU time of the event loop, which does not depend on the machine's load."""
+        schedstat = pathlib.Path(f"/proc/{coordinator.process.pid}/schedstat")
+        before = int(schedstat.read_text().split()[0])
+        wait_until(lambda: coordinator.api.get("pipeline-groups", timeout=60).body.count(b"***") == 12, 60, "the list")
+        return int(schedstat.read_text().split()[0]) - before
+
+    deploy_sources(coordinator, "g", *['stream A = B\n# connector c = mqtt(password: "p") ' + "," * 62000] * 12)
+    coordinator.process.terminate()
+    coordinator.start()
+    wait_until(lambda: coordinator.api.get("pipeline-groups/g/history").status == 200, 30, "the restart")
+    assert list_groups() > 2 * list_groups()

@@ -1,0 +1,12 @@
+/* An outline describes the sources and sinks of a program and the routes between its streams. It is stored at
+ * deployment, so that later deployments can check for feedback loops (common/vpl/feedback.h) without compiling other
+ * groups. Connector secrets are masked. */
+#pragma once
+
+#include "common/vpl/program.h"
+
+/* Returns the outline, allocated in `arena`, or "" if it would exceed bytes_max. */
+const char *outline_write(struct arena *arena, const struct program *program, size_t bytes_max);
+/* Builds a program in `arena` that is valid only for feedback.h. The parameters of cluster connectors are borrowed from
+ * `options`. Returns NULL if the outline is empty or malformed. */
+const struct program *outline_read(struct arena *arena, struct text outline, const struct vpl_options *options);
