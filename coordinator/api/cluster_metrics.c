@@ -112,7 +112,7 @@ static void export_trouble(struct api *api, uint32_t *series_count, const char *
     metric_labels(&labels, "worker", worker == NULL ? "" : worker->id);
     metric_labels(&labels, "group", instance == NULL ? "" : instance->group->name);
     metric_labels(&labels, "pipeline", instance == NULL ? "" : instance->name);
-    metric_set(metrics_gauge(api->metrics, NAME("trouble"),
+    metric_set(metrics_gauge(api->metrics, NAME("problem"),
                              "1 for each worker or pipeline that currently has a problem", text_builder_cstr(&labels)),
                1);
 }
@@ -121,7 +121,7 @@ static void collect_troubles(struct api *api)
 {
     const struct control *control = backend_control(api->backend);
     uint32_t series_count = 0;
-    metrics_remove_named(api->metrics, NAME("trouble"));
+    metrics_remove_named(api->metrics, NAME("problem"));
     MAP_EACH (entry, &control->workers) {
         const struct worker *worker = entry->value;
         if (worker->status == WORKER_UNHEALTHY) export_trouble(api, &series_count, "worker_unhealthy", worker, NULL);
@@ -164,7 +164,7 @@ static void collect_objects(struct api *api)
     gauge(api, NAME("connectors"), "Connectors", counts.connectors);
     gauge(api, NAME("ws_connections"), "Identified worker WebSocket connections on this coordinator",
           ws_hub_connections(api->hub));
-    gauge(api, NAME("sessions_held"), "WebSocket and REST worker sessions on this coordinator",
+    gauge(api, NAME("worker_sessions"), "WebSocket and REST worker sessions on this coordinator",
           liveness_held(api->backend->liveness(api->backend->self)));
     http_server_update_metrics(api->server, api->metrics);
 }
