@@ -245,7 +245,8 @@ static void on_marks(struct client *client, bool is_added, struct bytes body)
     uint32_t count = 0;
     for (size_t at = 3; at < body.length; at += 2u + body.data[at + 1] + is_added)
         response[5 + count++] = on_mark(b, is_added, body.data[at + 1 + body.data[at + 1]]);
-    bool is_check = !is_added && count == 1, is_fence = is_added && count > 1,
+    /* A fence check removes one mark and the two control topics. */
+    bool is_check = !is_added && count == 3, is_fence = is_added && count > 1,
          is_lost = is_check && b->responses_to_drop > 0;
     if (is_check || is_fence)
         sim_trace(wire_sim(), "broker", "%s %s", client->stream->peer->actor->name,
