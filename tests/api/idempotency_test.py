@@ -5,7 +5,7 @@ import time
 
 import pytest
 
-from conftest import SOURCE, assert_error, spec, unique, wait_status
+from conftest import SOURCE, assert_error, spec, unique
 from tests.harness.process import wait_until
 
 CONNECTOR = {"name": "mq", "connector_type": "console", "description": "first"}

@@ -2,7 +2,6 @@
 and controlled through the Docker API."""
 import os
 import socket
-import time
 
 from . import engine
 from .http import Api

@@ -300,8 +300,8 @@ def commands(page, title):
 class CommandRunner:
     """Runs documented commands, mapping each address 10.0.0.N to a local port."""
 
-    def __init__(self, folder):
-        self.folder, self.ports, self.daemons = folder, {}, []
+    def __init__(self, directory):
+        self.folder, self.ports, self.daemons = directory, {}, []
 
     def __enter__(self):
         return self

@@ -179,8 +179,8 @@ def test_trace_follows_a_failover_and_prints_a_summary():
         assert re.fullmatch(r"6 inputs in \d+ s, 6 shown: 1 out, 3 filtered, 1 unmatched, 1 rejected", summary[0])
         assert summary[1:] == [
             "    3  line 2  celsius > 80 is false; celsius was 60 to 70, or not a number",
-            "    1          no stream reads event type Heartbeat",
             "    1          invalid JSON at byte 13; sent to dead/in",
+            "    1          no stream reads event type Heartbeat",
             "a worker or coordinator stopped responding, so some inputs may be missing from this trace",
         ]
 
@@ -453,7 +453,7 @@ def test_trace_follows_a_rescale_and_exits_when_the_group_is_deleted(tmp_path):
                 perun(cluster, "why", "g", f"p#{replica}", str(event), "--api-key", "secret").stderr
                 for replica in (0, 1)
             )
-            assert whys == ["event 1: unmatched: handled by another replica\n", "event 1: out: out/a\n"], whys
+            assert whys == ["event 1: out: out/a\n", "event 1: unmatched: handled by another replica\n"], whys
             response = cluster.api().put(
                 "pipeline-groups/g?wait=9", {"name": "g", "pipelines": [{"name": "p", "source": program}]}
             )

@@ -13,7 +13,6 @@ import pathlib
 import signal
 import socket
 import threading
-import time
 
 import paho.mqtt.publish as publish
 
