@@ -13,9 +13,8 @@
 #define LIMIT_BODY_TIMEOUT_MS 10000u
 #define LIMIT_KEEPALIVE_TIMEOUT_MS 60000u
 #define LIMIT_CONNECTIONS_MAX 4096u /* Per process. */
-#define LIMIT_CONNECTIONS_RESERVED \
-    256u /* The part of LIMIT_CONNECTIONS_MAX that is reserved for workers and peers. \
-          */
+/* The part of LIMIT_CONNECTIONS_MAX that is reserved for workers and peers. */
+#define LIMIT_CONNECTIONS_RESERVED 256u
 #define LIMIT_CONNECTIONS_PER_IP_MAX 256u
 /* Open response streams per worker. On a coordinator this is the limit per API key, and a key must leave as many
  * streams free as it uses. */
@@ -41,9 +40,8 @@
 /* How long viewer requests may occupy the event loop without a break. Well below the election timeout. */
 #define LIMIT_READERS_BURST_MS 50u
 #define LIMIT_READERS_WAIT_MS 5000u /* How long a viewer request may wait in the queue. */
-#define LIMIT_TRIAL_MEMORY_BYTES \
-    (64u << 20) /* Memory for a trial run, in addition to the coordinator's own memory. \
-                 */
+/* Memory for a trial run, in addition to the coordinator's own memory. */
+#define LIMIT_TRIAL_MEMORY_BYTES (64u << 20)
 /* Results per program in a trial run. A single message can contain thousands of events. */
 #define LIMIT_TRIAL_RESULTS_MAX 1000u
 /* No more trial results are added beyond this size, because the event loop has to encode and send them. */
@@ -64,7 +62,7 @@
 #define LIMIT_JSON_NODES_MAX 100000u
 #define LIMIT_JSON_NODES_BATCH_MAX 4000000u /* For bodies up to LIMIT_BODY_BATCH_BYTES_MAX. */
 
-/* ---- names and objects ---- */
+/* ---- Names and objects ---- */
 #define LIMIT_CONNECTOR_NAME_BYTES_MAX 64u
 #define LIMIT_NAME_BYTES_MAX 128u /* Names of groups, pipelines, workers and keys. */
 #define LIMIT_REQUEST_ID_BYTES_MAX 128u
@@ -84,8 +82,8 @@
 #define LIMIT_CONNECTOR_PARAMS_MAX 32u
 #define LIMIT_CONNECTOR_PARAM_BYTES_MAX 4096u
 #define LIMIT_LABELS_MAX 32u
-#define LIMIT_STATE_RECIPIENTS_MAX \
-    4u /* Workers tracked per instance that may have fetched its state without ever running it. */
+/* Workers tracked per instance that may have fetched its state without ever running it. */
+#define LIMIT_STATE_RECIPIENTS_MAX 4u
 #define LIMIT_UNREACHABLE_CONNECTORS_MAX 100u /* Unreachable connectors tracked per worker. */
 #define LIMIT_CHECKPOINT_BYTES_MAX (11u << 20) /* The base64 encoding must fit into LIMIT_BODY_BATCH_BYTES_MAX. */
 /* Buffered reports for instances that are not yet in the coordinator's state. Further reports are dropped. */
@@ -125,10 +123,11 @@
 
 /* ---- VPL programs ---- */
 #define LIMIT_VPL_NESTING_MAX 64u
-/* Programs of other groups that are checked for feedback loops. Compiling them takes on the order of 10 ms. */
+/* Programs of other groups that are checked for feedback loops. */
 #define LIMIT_FEEDBACK_PROGRAMS_MAX 256u
-/* Expanded source of other groups in the feedback loop check. Keeps those groups from exhausting the compile limits. */
-#define LIMIT_FEEDBACK_SOURCE_BYTES_MAX (1u << 20)
+/* Total size of the outlines of those programs (coordinator/api/outline.h). */
+#define LIMIT_FEEDBACK_OUTLINE_BYTES_MAX (512u << 10)
+#define LIMIT_GROUP_OUTLINE_BYTES_MAX (128u << 10) /* Total size of the outlines stored for one group. */
 /* Steps in one search for feedback loops, which compares every sink with every source. */
 #define LIMIT_FEEDBACK_STEPS_MAX 2000000u
 #define LIMIT_VPL_DIAGNOSTICS_MAX 20u
@@ -150,7 +149,7 @@
 #define LIMIT_SEQUENCE_TOPICS_MAX 10000u /* Topics per connection whose sequence numbers are checked for gaps. */
 #define LIMIT_VPL_IDENTIFIER_BYTES_MAX 128u
 
-/* ---- event processing ---- */
+/* ---- Event processing ---- */
 #define LIMIT_PAYLOAD_BYTES_MAX (1u << 20)
 #define LIMIT_PAYLOAD_DEPTH_MAX 64u
 #define LIMIT_PAYLOAD_FIELDS_MAX 1024u
@@ -179,11 +178,11 @@
 #define LIMIT_TIMER_EVENTS_MAX 100000 /* Catch-up events that timer(d) emits after a clock jump. */
 #define LIMIT_MATCH_RUNS_MAX 10000u /* Partial matches per partition of a sequence pattern. */
 #define LIMIT_MATCH_LOOP_EVENTS_MAX 1000u /* Events that a repeated step may collect in one partial match. */
-/* Total size of the repeated steps in all matches that one event completes. Without this limit, 10,000 matches could
+/* Total size of the repeated steps in all matches that an event completes. Without this limit, 10,000 matches could
  * hold 1,000 events each. */
 #define LIMIT_MATCH_LOOP_BYTES_MAX (16u << 20)
 #define LIMIT_LOOP_ITERATIONS_MAX 10000u
-#define LIMIT_PROCESS_EVENTS_MAX 10000u /* Events that one `.process` operator may emit per input event. */
+#define LIMIT_PROCESS_EVENTS_MAX 10000u /* Events that a `.process` operator may emit per input event. */
 #define LIMIT_EVALUATION_STEPS_MAX 1000000u /* Evaluation steps per stream for each input or timer. */
 #define LIMIT_OUTPUT_BYTES_MAX (16u << 20) /* Total output size caused by one input. */
 /* Reserve that lets each stream emit one payload after LIMIT_OUTPUT_BYTES_MAX is used up, so that a runaway stream

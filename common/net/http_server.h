@@ -33,6 +33,8 @@ struct http_handler { /* Borrowed until the server is closed. */
     /* Returns the body size limit for a route, in bytes. Called only if Content-Length exceeds the default limit,
      * LIMIT_BODY_BYTES_MAX. May be NULL. */
     size_t (*body_bytes_max)(void *self, enum http_method method, struct text path);
+    /* Checks the x-api-key header before a body larger than LIMIT_BODY_BYTES_MAX is buffered. May be NULL. */
+    bool (*has_valid_key)(void *self, struct text key);
     /* The path that accepts WebSocket upgrades, or NULL. A plain GET for this path is also passed to on_request. */
     const char *websocket_path;
     /* Called instead of on_request when the server rejects a request. The callback may append `name: value\r\n` lines
@@ -72,7 +74,7 @@ void http_server_drain(struct http_server *server);
 /* Closes all connections, frees the server and then calls `done`. */
 void http_server_close(struct http_server *server, void (*done)(void *arg), void *arg);
 
-/* ---- request accessors (returned strings are valid until the response is sent) ---- */
+/* ---- Request accessors (returned strings are valid until the response is sent) ---- */
 enum http_method http_request_method(const struct http_request *request);
 const char *http_method_name(enum http_method method);
 /* Returns the percent-decoded path, without the query. */
@@ -105,7 +107,7 @@ void http_request_set_user(struct http_request *request, void *user);
 struct http_request *http_request_take(struct http_request *request);
 void http_request_free(struct http_request *taken); /* Frees the result of http_request_take. Accepts NULL. */
 
-/* ---- responses ---- */
+/* ---- Responses ---- */
 /* Sends a response and frees the request. Adds the Content-Length, Date and Connection headers. `headers` may be NULL.
  * `body` is copied, and is omitted for HEAD requests. */
 void http_respond(struct http_request *request, unsigned status, const struct http_header *headers,

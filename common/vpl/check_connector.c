@@ -80,7 +80,7 @@ static uint8_t check_default_qos(const struct checker *c, uint32_t use)
     return text_is(qos, "2") ? 2 : !text_is(qos, "0");
 }
 
-/* ---- templates ------------------------------------------------------------------------------------------------------
+/* ---- Templates ------------------------------------------------------------------------------------------------------
  */
 
 static size_t name_length(struct text text)
@@ -162,7 +162,7 @@ static bool check_template(struct checker *c, struct scope *scope, struct text t
     return is_valid;
 }
 
-/* ---- connectors -----------------------------------------------------------------------------------------------------
+/* ---- Connectors -----------------------------------------------------------------------------------------------------
  */
 static void append_json_text(struct text_builder *out, struct text text)
 {
@@ -244,8 +244,9 @@ static void check_param(struct checker *c, const struct connector_decl *connecto
         check_unknown_param(c, kind, arg->name, &suggest);
     } else if (connector_param_is_masked(value_text(c, arg->value)) && connects) {
         report(c->front, E034, arg->value->at,
-               "enter the secret again; \"***\" keeps the stored secret only if the connector declaration is unchanged",
-               "invalid value for parameter `%.*s`", TEXT_ARGS(name));
+               "enter the secret again; \"***\" keeps the stored secret only if the connector declaration is unchanged"
+               " and uses no constants",
+               "parameter `%.*s` contains the mask \"***\" instead of a secret", TEXT_ARGS(name));
     } else if (problem != NULL || !satisfies_rule(c, arg, rule)) {
         const char *hint = front_format(c->front, "must be %s", problem != NULL ? problem : rule->expected);
         report(c->front, E034, arg->value->at, hint, "invalid value for parameter `%.*s`", TEXT_ARGS(name));
@@ -457,15 +458,17 @@ static void check_filter(struct checker *c, struct text filter, struct position 
         report(c->front, E033, at, "for a shared subscription, write `topic: \"t\", share: \"group\"`",
                "topic filter must not start with `$share/`");
     else if (!topic_is_filter(filter))
-        report_topic_error(c, at, "invalid topic filter",
-                           "a filter must not be empty, each wildcard must be a whole level, and `#` must come last");
+        report_topic_error(
+            c, at, "invalid topic filter",
+            "a filter must be printable text, each wildcard must be a whole level, and `#` must come last");
 }
 
 static bool check_plain_topic(struct checker *c, const struct arg *arg, struct text *out)
 {
     if (!check_param_text(c, arg, out)) return false;
     if (topic_is_valid(*out)) return true;
-    report_topic_error(c, arg->value->at, "invalid topic", "a topic must not be empty or contain `+`, `#` or NUL");
+    report_topic_error(c, arg->value->at, "invalid topic",
+                       "a topic must not be empty or contain `+`, `#` or control characters");
     return false;
 }
 
@@ -657,7 +660,8 @@ static void check_to_topic(struct checker *c, struct stream_state *state, struct
                            struct position at)
 {
     if (check_template(c, &state->scope, topic, at, &op->sink) && !is_valid_topic(&op->sink))
-        report_topic_error(c, at, "invalid topic", "a topic must not be empty or contain `+`, `#` or NUL");
+        report_topic_error(c, at, "invalid topic",
+                           "a topic must not be empty or contain `+`, `#` or control characters");
 }
 
 static void check_to_param(struct checker *c, struct stream_state *state, struct op *op, const struct arg *arg)

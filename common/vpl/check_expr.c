@@ -24,7 +24,7 @@ static bool is_condition(const struct expr *expr)
     return opcode == OP_AND || opcode == OP_OR || (opcode >= OP_EQUAL && opcode <= OP_NOT_IN);
 }
 
-/* ---- keys -----------------------------------------------------------------------------------------------------------
+/* ---- Keys -----------------------------------------------------------------------------------------------------------
  */
 static void check_key(struct checker *c, const struct expr *key)
 {
@@ -44,7 +44,7 @@ static void check_keys(struct checker *c, const struct op *op)
     }
 }
 
-/* ---- aggregates
+/* ---- Aggregates
  * ------------------------------------------------------------------------------------------------------ */
 static bool check_aggregated_condition(void *self, struct expr *expr)
 {
@@ -91,6 +91,31 @@ static void check_aggregate_of_join(struct checker *c, const struct stream_state
     }
 }
 
+/* ---- Pitfalls of topic() ---- */
+static bool warn_of_null_topic(void *self, struct expr *expr)
+{
+    struct checker *c = self;
+    if (is_call(expr, "topic") && map_get(&c->functions, expr->name) == NULL)
+        report(c->front, W035, expr->at, "keep the topic in a field: `.aggregate(room: last(topic(1)), ...)`",
+               "`topic()` is always null for the result of a time or session window");
+    return true;
+}
+static void check_topic_after_window(struct checker *c, const struct stream_state *state, const struct op *op)
+{
+    if (state->window == NULL || state->aggregates == 0) return;
+    if (state->window->window.kind != PROGRAM_WINDOW_TIME && state->window->window.kind != PROGRAM_WINDOW_SESSION)
+        return;
+    for (uint32_t i = 0; i < op->args.count; i++) {
+        /* The arguments of aggregate functions are evaluated for each input event, which has a topic. */
+        if (is_op(op, OP_ID_AGGREGATE))
+            (void)warn_of_null_topic(c, op->args.items[i].value);
+        else
+            expr_visit(op->args.items[i].value, warn_of_null_topic, c);
+    }
+    for (uint32_t i = 0; is_op(op, OP_ID_TO) && i < op->sink.pieces.count; i++)
+        expr_visit(op->sink.pieces.items[i].expr, warn_of_null_topic, c);
+}
+
 /* ---- Pitfalls of prev() ---- */
 /* Warns about `v: v ?? prev(v)`. It reads the previous input field, so the result is null when two consecutive events
  * lack `v`. */
@@ -116,6 +141,7 @@ void check_pitfalls(struct checker *c, struct stream_state *state, const struct 
 {
     bool is_built = is_op(op, OP_ID_SELECT) || is_op(op, OP_ID_EMIT);
     check_keys(c, op);
+    check_topic_after_window(c, state, op);
     if (is_op(op, OP_ID_AGGREGATE)) check_aggregate_of_join(c, state, op);
     for (uint32_t i = 0; i < op->args.count; i++) {
         if (is_op(op, OP_ID_AGGREGATE)) expr_visit(op->args.items[i].value, check_aggregated_condition, c);
@@ -230,7 +256,7 @@ void check_named_arguments(struct checker *c)
     }
 }
 
-/* ---- sequences
+/* ---- Sequences
  * -------------------------------------------------------------------------------------------------------- */
 struct loop_names {
     const struct scope *scope;
@@ -384,6 +410,11 @@ static void check_reading_input(struct checker *c, struct scope *scope, const st
         scope->function->reads = front_format(c->front, "%.*s()", TEXT_ARGS(call->name));
 }
 
+bool check_is_builtin(struct text name)
+{
+    return find_builtin(name) != NULL;
+}
+
 bool check_is_function(const struct checker *c, struct text name)
 {
     return map_get(&c->functions, name) != NULL || find_builtin(name) != NULL;
@@ -412,7 +443,7 @@ static enum vpl_kind check_call(struct checker *c, struct scope *scope, struct e
     return kind_of_builtin(call->builtin);
 }
 
-/* ---- expressions ----------------------------------------------------------------------------------------------------
+/* ---- Expressions ----------------------------------------------------------------------------------------------------
  */
 static const struct local *find_local(const struct scope *scope, struct text name)
 {
@@ -527,7 +558,7 @@ static enum vpl_kind check_name(struct checker *c, struct scope *scope, struct e
     return global->kind;
 }
 
-/* ---- operators ------------------------------------------------------------------------------------------------------
+/* ---- Operators ------------------------------------------------------------------------------------------------------
  */
 
 static const char *symbol_of(enum opcode opcode)
@@ -637,7 +668,7 @@ static enum vpl_kind check_unary(struct checker *c, struct scope *scope, struct 
     return KIND_UNKNOWN;
 }
 
-/* ---- access ---------------------------------------------------------------------------------------------------------
+/* ---- Access ---------------------------------------------------------------------------------------------------------
  */
 
 /* Converts a string index on an event name, such as `R["switch:0"]`, to a field access like `R.f`. */
@@ -815,7 +846,7 @@ bool check_fold(const struct checker *c, struct expr *expr, struct constant *out
 /* Globals are checked in source order, before functions. These checks also allocate local slots and validate
  * assignments. */
 
-/* ---- globals --------------------------------------------------------------------------------------------------------
+/* ---- Globals --------------------------------------------------------------------------------------------------------
  */
 
 static void check_assignment(struct checker *c, const struct global_decl *global, const struct global_info *info)
@@ -888,7 +919,7 @@ static void check_global_calls(struct checker *c)
     }
 }
 
-/* ---- functions ------------------------------------------------------------------------------------------------------
+/* ---- Functions ------------------------------------------------------------------------------------------------------
  */
 
 static uint32_t allocate_slots(struct scope *scope, uint32_t count)

@@ -72,7 +72,7 @@ static void emit_map(struct emitter *e, const struct expr *expr)
     emit_op(e, OP_MAP, count, has_repeats, 1 - 2 * (int32_t)count);
 }
 
-/* ---- names and access -----------------------------------------------------------------------------------------------
+/* ---- Names and access -----------------------------------------------------------------------------------------------
  */
 
 static void emit_event_name(struct emitter *e, struct text name)
@@ -183,7 +183,7 @@ static void emit_access(struct emitter *e, const struct expr *expr)
     for (; at < expr->suffixes.count; at++) emit_suffix(e, &expr->suffixes.items[at]);
 }
 
-/* ---- operators ------------------------------------------------------------------------------------------------------
+/* ---- Operators ------------------------------------------------------------------------------------------------------
  */
 
 /* Emits `and`, `or` or `??`. Each operand except the last can short-circuit to the end of the chain. */
@@ -325,16 +325,16 @@ struct program_argument emit_argument(struct emitter *e, const struct expr *expr
     return (struct program_argument){.path = emit_path_of(e, expr), .code = emit_expr_code(e, expr)};
 }
 
-static bool collect_given(void *self, struct expr *expr)
+static bool collect_stateful_call(void *self, struct expr *expr)
 {
-    struct given_calls *calls = self;
+    struct stateful_calls *calls = self;
     if (expr->kind == EXPR_CALL && expr->is_given) PUSH(calls->e->front, calls, expr);
     return true;
 }
 
-void emit_find_given(struct given_calls *calls, struct expr *expr)
+void emit_find_stateful_calls(struct stateful_calls *calls, struct expr *expr)
 {
-    expr_visit(expr, collect_given, calls);
+    expr_visit(expr, collect_stateful_call, calls);
 }
 
 /* ---- Predicates that the engine evaluates without the VM ---- */
@@ -603,7 +603,7 @@ static void emit_block(struct emitter *e, const struct block *block, bool is_tai
     }
 }
 
-/* ---- functions and globals ------------------------------------------------------------------------------------------
+/* ---- Functions and globals ------------------------------------------------------------------------------------------
  */
 
 /* Adds the paths read by each function to its callers until a fixed point is reached. */

@@ -61,7 +61,6 @@ static struct program *compile(struct front *front)
     check_run(front, ast);
     if (front->errors > 0) return NULL;
     struct program *program = emit_run(front, ast);
-    program->expanded_bytes = front->source.length;
     warn_of_feedback(front, ast, program);
     warn_of_mismatches(front, ast, program);
     return program;
@@ -142,7 +141,7 @@ const struct program_stream *program_stream_find(const struct program *program, 
     return NULL;
 }
 
-/* ---- subscriptions ---- */
+/* ---- Subscriptions ---- */
 static struct program_subscription subscription_of(const struct program_from *from)
 {
     return (struct program_subscription){

@@ -37,7 +37,7 @@ void api_stream_end(struct request *req); /* Closes the stream and frees req. */
 
 /* Each of these returns the object named in the path, or responds with 404 and returns NULL. */
 struct group *api_group(struct request *req);
-const struct instance *api_instance(struct request *req);
+const struct instance *api_find_instance(struct request *req);
 struct worker *api_worker(struct request *req);
 void api_respond_group(struct request *req, unsigned status, const struct group *group);
 /* Checks the if-match header against the group's version. `group` is NULL if the group does not exist. On failure,
@@ -55,6 +55,7 @@ struct spec *api_read_spec(struct request *req, const char *path_name);
 void api_restore_secrets(struct spec *spec, const struct group *group);
 struct api_compiled { /* Owned by the request. */
     const struct plan_use *uses; /* The connectors that each pipeline uses. */
+    const char **outlines; /* One per pipeline (outline.h). */
     const char *diagnostics; /* A JSON array. */
 };
 /* Compiles the spec of a write. On NULL the handler must return without touching req. The request then either fails, or

@@ -40,12 +40,12 @@ struct offer { /* An event being offered to the runs, with cached results that a
 };
 
 /* ---- Creation and destruction ---- */
-static void match_open(struct stage *stage, struct store_layout *form)
+static void match_open(struct stage *stage, struct store_layout *layout)
 {
     struct match *m = stage->context = match_create(stage->op->match);
-    form->has_split_rows = true;
-    form->row = (struct store_record){.values = m->program->captures_count,
-                                      .bytes = sizeof(struct run) + (m->has_extra ? sizeof(struct run_extra) : 0)};
+    layout->has_split_rows = true;
+    layout->row = (struct store_record){.values = m->program->captures_count,
+                                        .bytes = sizeof(struct run) + (m->has_extra ? sizeof(struct run_extra) : 0)};
 }
 static void match_close(struct stage *stage)
 {
@@ -257,8 +257,8 @@ static inline void compute_prefilter(struct offer *offer, const struct match *m,
     const struct program_condition *condition = &next->condition;
     struct prefilter *prefilter = &m->prefilters[at];
     offer->prefilters_ready |= UINT64_C(1) << at;
-    if (m->step_plans[at]
-            .shares_prefilter) { /* Eager prefilters are computed in step order, so the previous one is ready. */
+    /* Eager prefilters are computed in step order, so the previous one is ready. */
+    if (m->step_plans[at].shares_prefilter) {
         /* Copy field by field. A vector load of freshly written fields would stall the CPU. */
         *prefilter = (struct prefilter){prefilter[-1].low, prefilter[-1].high, prefilter[-1].is_exact};
         return;
