@@ -46,6 +46,7 @@ static int host_start_threads(struct host *host, uint32_t count)
     for (; host->threads_count < count; host->threads_count++) {
         int rc = data_thread_start(&host->threads[host->threads_count]);
         if (rc != 0) return rc;
+        host->threads[host->threads_count]->spill_dir = host->state_dir;
     }
     return 0;
 }

@@ -278,7 +278,7 @@ static bool client_awaits_response(const struct mqtt_client *c, uint32_t ignored
 }
 bool client_is_read_blocked(const struct mqtt_client *c)
 {
-    return c->rx.length > CLIENT_PAUSED_BYTES_MAX && !client_awaits_response(c, c->blocked_pings) &&
+    return c->rx.length + c->spill.bytes > CLIENT_PAUSED_BYTES_MAX && !client_awaits_response(c, c->blocked_pings) &&
            !client_is_full(&c->base) && !client_is_at_input_limit(c);
 }
 static void client_update_deadline(struct mqtt_client *c)
@@ -337,6 +337,8 @@ static void client_drop_link(struct mqtt_client *c)
     c->link = NULL;
     c->generation++;
     c->rx.length = 0;
+    spill_free(&c->spill);
+    c->overflow_error = 0;
     c->skip_bytes = 0;
     c->is_subscribing = c->is_unsubscribing = c->is_last_check = false;
     c->pings = c->blocked_pings = 0;
@@ -646,7 +648,10 @@ static void on_timer(uv_timer_t *timer)
         return;
     case CLIENT_IDLE:
     case CLIENT_CLOSED: return;
-    case CLIENT_UP: client_check_deadlines(c); return;
+    case CLIENT_UP:
+        client_check_deadlines(c);
+        client_check_overflow(c);
+        return;
     }
 }
 static void client_write_subscribe(struct mqtt_client *c, const struct connection_filter *filters, size_t count)

@@ -6,6 +6,7 @@
 
 #include "worker/connector/connector.h"
 #include "worker/connector/outbox.h"
+#include "worker/connector/spill.h"
 #include "worker/connector/tcp_link.h"
 #include "worker/connectors/mqtt/publish_limits.h"
 #include "worker/connectors/mqtt/codec.h"
@@ -18,6 +19,7 @@
 /* Limit on the input bytes buffered under backpressure. It fits the default `inflight` number of maximum-size messages.
  * See client_is_read_blocked. */
 #define CLIENT_PAUSED_BYTES_MAX (32u << 20)
+#define CLIENT_MEMORY_BYTES_MAX (2u << 20) /* Buffered inputs beyond this size go to the spill queue. */
 /* Packet ids of subscription requests. Publications use ids up to 1000 and from QOS2_FIRST_ID. RabbitMQ numbers its own
  * messages starting at the SUBSCRIBE id. After the highest id it wraps to 1, even if that id is in flight. */
 #define CLIENT_SUBSCRIBE_ID 1001u
@@ -139,7 +141,11 @@ struct mqtt_client {
     uint32_t free_ids_count;
     uint64_t added, written; /* Publications queued and written since connecting. */
     uint64_t pinged; /* Value of `written` at the last ping. */
-    struct bytes_buffer rx; /* Buffers an incomplete packet, and all inputs while paused. */
+    struct bytes_buffer rx; /* Buffers an incomplete packet, and the oldest inputs while paused. */
+    struct spill spill; /* The inputs that follow those in rx. The client stays paused until this queue is empty. */
+    /* If nonzero, the errno that made the spill queue overflow. The client then ignores new inputs, finishes the
+     * buffered ones and reconnects, so that the broker redelivers the rest. */
+    int overflow_error;
     size_t skip_bytes; /* Bytes of an oversized packet that remain to be skipped. */
     size_t used_bytes; /* While paused, the number of processed bytes at the front of rx. */
     size_t waiting_bytes; /* While paused, the offset in rx at which the complete buffered inputs end. */
@@ -192,7 +198,7 @@ static inline uint64_t client_now_ms(const struct mqtt_client *c)
 bool client_is_full(const struct connection *connection);
 /* True if the input buffer is so full that reading must stop. Reading never stops while a response is needed, because
  * the response follows the queued inputs in the stream. Excess QoS 0 inputs are dropped in that case. Other inputs are
- * limited by `inflight`, provided that the broker honors it. */
+ * limited by `inflight`, but Mosquitto ignores that limit when it resumes a session and sends its whole queue. */
 bool client_is_read_blocked(const struct mqtt_client *c);
 /* Drops the connection and calls on_ended. During a close, advances the close instead. */
 void client_end(struct mqtt_client *c, enum connection_end end, const char *why);
@@ -219,4 +225,5 @@ void client_wake(struct mqtt_client *c);
 
 /* ---- client_read.c ---- */
 void client_on_bytes(void *self, struct bytes bytes); /* Implements tcp_link_events.on_bytes. */
+void client_check_overflow(struct mqtt_client *c); /* See mqtt_client.overflow_error. */
 void client_process_buffered(struct mqtt_client *c); /* Processes the buffered inputs after backpressure ends. */

@@ -433,6 +433,34 @@ static int client_truncate_packet(struct mqtt_client *c, size_t at, struct mqtt_
     frame->body_bytes = BUFFERED_PACKET_BYTES_MAX;
     return 0;
 }
+/* Spills or drops an input that arrived while paused. Returns false if the input stays in rx, where `queued_bytes` of
+ * inputs precede it. */
+static bool client_divert_input(struct mqtt_client *c, struct bytes packet, size_t queued_bytes)
+{
+    bool is_at_most_once = (packet.data[0] >> 1 & 3u) == 0;
+    bool is_full = queued_bytes + c->spill.bytes > CLIENT_PAUSED_BYTES_MAX && !client_is_read_blocked(c);
+    if (is_full && !is_at_most_once && c->spill.tail.length > CLIENT_PAUSED_BYTES_MAX)
+        c->overflow_error = c->spill.error;
+    /* Dropped QoS 1 and 2 inputs are redelivered on the next connection. */
+    if (c->overflow_error != 0 || (is_full && (is_at_most_once || c->phase == CLIENT_DRAINING))) {
+        atomic_fetch_add_explicit(&c->base.options.stats->messages_received, is_at_most_once, memory_order_relaxed);
+        atomic_fetch_add_explicit(&c->base.options.stats->messages_dropped, is_at_most_once, memory_order_relaxed);
+        return true;
+    }
+    if (c->spill.bytes == 0 && queued_bytes <= CLIENT_MEMORY_BYTES_MAX) return false;
+    spill_push(&c->spill, c->base.options.thread->spill_dir, packet);
+    return true;
+}
+void client_check_overflow(struct mqtt_client *c)
+{
+    if (c->overflow_error == 0 || c->phase != CLIENT_UP || c->waiting_bytes > c->used_bytes || c->spill.bytes > 0)
+        return;
+    if (c->unacked + c->incomplete > 0 || !outbox_is_empty(&c->outbox)) return;
+    OWNED(text_builder) why = {0};
+    text_append_format(&why, "reconnecting because the backlog cannot be buffered on disk (%s); check --state-dir",
+                       strerror(c->overflow_error));
+    client_end(c, CONNECTION_LOST, text_builder_cstr(&why));
+}
 /* While paused, processes the control packets between the buffered inputs and removes them from rx. */
 static void client_process_control_packets(struct mqtt_client *c)
 {
@@ -447,16 +475,10 @@ static void client_process_control_packets(struct mqtt_client *c)
         if (rc == 0) rest.length = c->rx.length - from;
         if (rc == ERR_BUSY || (rc == 0 && rest.length - frame.head_bytes < frame.body_bytes)) break;
         size_t length = rc == 0 ? frame.head_bytes + frame.body_bytes : 0;
-        bool is_input = rc == 0 && mqtt_frame_type(&frame) == MQTT_PUBLISH,
-             is_at_most_once = is_input && (frame.first >> 1 & 3u) == 0;
-        bool is_buffer_full = is_input && to - c->used_bytes > CLIENT_PAUSED_BYTES_MAX && !client_is_read_blocked(c);
-        /* QoS 1 and 2 inputs that are dropped during a close will be redelivered. */
-        if (is_buffer_full && (is_at_most_once || c->phase == CLIENT_DRAINING)) {
-            atomic_fetch_add_explicit(&c->base.options.stats->messages_received, is_at_most_once, memory_order_relaxed);
-            atomic_fetch_add_explicit(&c->base.options.stats->messages_dropped, is_at_most_once, memory_order_relaxed);
-        } else if (is_input) {
-            if (to != from) memmove(c->rx.data + to, rest.data, length);
-            to += length;
+        if (rc == 0 && mqtt_frame_type(&frame) == MQTT_PUBLISH) {
+            size_t kept = client_divert_input(c, bytes_of(rest.data, length), to - c->used_bytes) ? 0 : length;
+            if (to != from) memmove(c->rx.data + to, rest.data, kept);
+            to += kept;
         } else {
             if (rc == 0) rc = client_on_packet(c, &frame, bytes_of(rest.data + frame.head_bytes, frame.body_bytes));
             if (rc != 0 && c->link == link) client_on_protocol_error(c);
@@ -521,8 +543,9 @@ void client_on_bytes(void *self, struct bytes bytes)
     if (c->link == link && c->phase != CLIENT_DISCONNECTING)
         client_process_bytes(c, bytes_of(bytes.data + first, bytes.length - first));
     if (c->link == link && c->is_paused) client_process_control_packets(c);
+    if (c->link == link) client_check_overflow(c);
     if (c->link == link) client_pace(c, bytes.length);
-    if (c->rx.length == 0 && c->rx.capacity > 65536) bytes_buffer_free(&c->rx);
+    if (!c->is_paused && c->rx.length == 0 && c->rx.capacity > 65536) bytes_buffer_free(&c->rx);
     client_end_batch(c);
     client_close_step(c);
 }
@@ -537,6 +560,22 @@ static void client_consume(struct mqtt_client *c, size_t used)
     c->waiting_bytes = c->is_paused ? c->waiting_bytes - c->used_bytes : 0;
     c->used_bytes = 0;
 }
+/* Moves spilled inputs into rx, in front of the incomplete packet that rx may contain. */
+static void client_refill(struct mqtt_client *c)
+{
+    struct bytes_buffer inputs = {0};
+    if (spill_pop(&c->spill, &inputs) != 0) {
+        bytes_buffer_free(&inputs);
+        client_end(c, CONNECTION_LOST, "cannot read the backlog that was buffered on disk");
+        return;
+    }
+    c->waiting_bytes = inputs.length;
+    bytes_buffer_append(&inputs, c->rx.data, c->rx.length);
+    bytes_buffer_free(&c->rx);
+    c->rx = inputs;
+    c->is_paused = true;
+    client_wake(c);
+}
 void client_process_buffered(struct mqtt_client *c)
 {
     const struct tcp_link *link = c->link;
@@ -545,6 +584,8 @@ void client_process_buffered(struct mqtt_client *c)
     size_t used = client_process_packets(c, bytes_of(c->rx.data + c->used_bytes, c->rx.length - c->used_bytes));
     if (c->link != link) return;
     client_consume(c, used);
+    if (!c->is_paused && c->spill.bytes > 0) client_refill(c);
+    c->is_paused |= c->overflow_error != 0;
     if (c->is_paused) client_process_control_packets(c);
     if (c->link == link && !client_is_read_blocked(c)) tcp_link_resume(c->link);
 }
