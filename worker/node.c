@@ -149,6 +149,8 @@ static void on_host_closed(void *arg)
 {
     struct node *node = arg;
     node->host = NULL;
+    watchdog_close(node->watchdog);
+    node->watchdog = NULL;
     if (node->server != NULL) http_server_drain(node->server); /* Requests cannot be served without the host. */
     if (node->metrics_server != NULL) http_server_drain(node->metrics_server);
     close_metrics_server(node);
@@ -252,6 +254,15 @@ static int persist_worker_id(struct node *node)
     return configure_log(node);
 }
 
+static void on_crash(void *self, const struct activity_owner *owner, const char *cause)
+{
+    struct node *node = self;
+    struct run_report report = {
+        .pipeline_id = owner->pipeline_id, .epoch = owner->epoch, .state = RUN_CRASHED, .error = cause};
+    if (node->agent != NULL) agent_report(node->agent, &report, false);
+    if (node->is_standalone) standalone_record_crash(node, owner->pipeline_id);
+}
+
 static int open_host(struct node *node)
 {
     struct host_options options = {
@@ -269,6 +280,12 @@ static int open_host(struct node *node)
             .self = node, .on_state = node_on_state, .fetch_state = node->is_standalone ? NULL : node_fetch_state}};
     int rc = host_open(&node->host, net_loop_uv(node->loop), &options);
     if (rc != 0) return cannot_start("pipelines", err_text(rc));
+    node->watchdog = watchdog_open(&(struct watchdog_options){.loop = node->loop,
+                                                              .threads = host_threads(node->host),
+                                                              .threads_count = options.threads,
+                                                              .timeout_s = node->options->watchdog_timeout,
+                                                              .self = node,
+                                                              .on_crash = on_crash});
     if (!node->is_standalone) host_warm_up(node->host);
     return 0;
 }

@@ -13,12 +13,14 @@
 #include "worker/api/api.h"
 #include "worker/host/host.h"
 #include "worker/node.h"
+#include "worker/watchdog.h"
 
 struct standalone_pipeline {
     char *id;
     char *name;
     char *source;
     uint64_t epoch;
+    uint64_t crashes; /* Worker crashes attributed to the pipeline since it was last deployed. */
 };
 
 struct node {
@@ -33,6 +35,7 @@ struct node {
     struct net_loop *loop;
     int state_dir_fd; /* Holds the lock on --state-dir, or is -1. */
     struct host *host;
+    struct watchdog *watchdog;
     struct worker_backend backend;
     struct worker_api *api;
     struct http_server *server;
@@ -63,4 +66,5 @@ struct worker_backend node_backend(struct node *node);
 MUST_CHECK int standalone_restore(struct node *node, struct text_builder *why);
 int standalone_start(void *self, const char *id, const char *name, struct text source, char id_out[RNG_UUID_BYTES]);
 bool standalone_stop(void *self, const char *id);
+void standalone_record_crash(struct node *node, const char *id);
 void standalone_free(struct node *node);

@@ -158,6 +158,7 @@ static void on_status(void *self, struct worker_status *out)
                                   .transport = transports[session.transport],
                                   .is_identified = node->is_standalone || session.transport != SESSION_TRANSPORT_NONE,
                                   .has_desired = session.has_desired,
+                                  .is_stuck = watchdog_is_stuck(node->watchdog),
                                   .events_processed = counts.events_in,
                                   .outputs_emitted = host_outputs(&counts)};
     host_each(node->host, add_streams, &out->streams_count);

@@ -11,6 +11,7 @@
 
 #define STATE_FILE "pipelines.json"
 #define STATE_FILE_BYTES_MAX (64u << 20)
+#define QUARANTINE_CRASHES 2u
 
 static bool has_state_dir(const struct node *node)
 {
@@ -42,6 +43,7 @@ static void write_document(const struct node *node, struct text_builder *out)
         json_field_cstr(&w, "id", pipeline->id);
         json_field_cstr(&w, "name", pipeline->name);
         json_field_u64(&w, "epoch", pipeline->epoch);
+        if (pipeline->crashes > 0) json_field_u64(&w, "crashes", pipeline->crashes);
         json_field_cstr(&w, "source", pipeline->source);
         json_end_object(&w);
     }
@@ -62,13 +64,17 @@ static void save(const struct node *node)
 /* ---- Starting and stopping ---- */
 static int start_from(struct node *node, const struct standalone_pipeline *pipeline, const struct run_origin *origin)
 {
-    return host_start(node->host, &(struct run_assignment){.pipeline_id = pipeline->id,
-                                                           .group = "",
-                                                           .name = pipeline->name,
-                                                           .replicas = 1,
-                                                           .epoch = pipeline->epoch,
-                                                           .source = pipeline->source,
-                                                           .origin = *origin});
+    struct run_assignment assignment = {.pipeline_id = pipeline->id,
+                                        .group = "",
+                                        .name = pipeline->name,
+                                        .replicas = 1,
+                                        .epoch = pipeline->epoch,
+                                        .source = pipeline->source,
+                                        .origin = *origin};
+    if (pipeline->crashes < QUARANTINE_CRASHES) return host_start(node->host, &assignment);
+    host_add_failed(node->host, &assignment,
+                    "quarantined because it crashed this worker twice; reload it to run it again");
+    return 0;
 }
 
 static int start(struct node *node, const struct standalone_pipeline *pipeline)
@@ -121,9 +127,14 @@ int standalone_start(void *self, const char *id, const char *name, struct text s
         if (pipeline == NULL) return ERR_NOT_FOUND;
         free(pipeline->source);
         pipeline->source = mem_strndup(source.data, source.length);
+        /* The state of a quarantined pipeline is only on disk. */
+        struct run_origin origin = {0};
+        if (pipeline->crashes >= QUARANTINE_CRASHES)
+            origin = (struct run_origin){.epoch = pipeline->epoch, .has_state = true};
+        pipeline->crashes = 0;
         pipeline->epoch++;
         if (id_out != NULL) snprintf(id_out, RNG_UUID_BYTES, "%s", id);
-        rc = start(node, pipeline);
+        rc = start_from(node, pipeline, &origin);
     }
     save(node);
     return rc;
@@ -140,6 +151,14 @@ bool standalone_stop(void *self, const char *id)
     return true;
 }
 
+void standalone_record_crash(struct node *node, const char *id)
+{
+    struct standalone_pipeline *pipeline = map_get_cstr(&node->standalone, id);
+    if (pipeline == NULL) return;
+    pipeline->crashes++;
+    save(node);
+}
+
 void standalone_free(struct node *node)
 {
     MAP_EACH (entry, &node->standalone) drop(entry->value);
@@ -153,7 +172,8 @@ static int restore_one(struct node *node, const struct json *object)
                *source = json_text_or(object, "source", "");
     if (!text_is_name(text_of(id), RNG_UUID_BYTES - 1) || *name == '\0' || map_get_cstr(&node->standalone, id) != NULL)
         return ERR_CORRUPT;
-    const struct standalone_pipeline *pipeline = add(node, id, name, text_of(source), json_u64_or(object, "epoch", 1));
+    struct standalone_pipeline *pipeline = add(node, id, name, text_of(source), json_u64_or(object, "epoch", 1));
+    pipeline->crashes = json_u64_or(object, "crashes", 0);
     return start_from(node, pipeline, &(struct run_origin){.epoch = pipeline->epoch, .has_state = true});
 }
 

@@ -11,10 +11,18 @@
 #define MADV_COLLAPSE 25 /* Added in Linux 6.1. Older kernels reject it. */
 #endif
 
+static _Thread_local volatile bool has_failed;
+
+bool mem_has_failed(void)
+{
+    return has_failed;
+}
+
 static void *checked(void *memory)
 {
-    if (memory == NULL) panic_at(__FILE__, __LINE__, "out of memory");
-    return memory;
+    if (memory != NULL) return memory;
+    has_failed = true;
+    panic_at(__FILE__, __LINE__, "out of memory");
 }
 
 void *mem_alloc(size_t size_bytes)

@@ -2,6 +2,7 @@
  * not recover to a consistent state. Release memory with free(). */
 #pragma once
 
+#include <stdbool.h>
 #include <stddef.h>
 #include <stdint.h>
 #include <stdlib.h>
@@ -24,6 +25,8 @@ void mem_replace(char **at, const char *source);
 /* Returns unused heap pages to the operating system. This takes milliseconds, so call it only after freeing a lot of
  * memory. */
 void mem_trim(void);
+/* True if this thread is aborting because an allocation failed. Safe in a signal handler. */
+bool mem_has_failed(void);
 #define MEM_HUGE_PAGE_BYTES (2u << 20)
 /* Asks the kernel to collapse a region into one huge page, which copies the data but speeds up random access. `number`
  * is the address divided by MEM_HUGE_PAGE_BYTES. Failure is ignored. */

@@ -13,14 +13,15 @@
     X(FENCED, "fenced") /* Another client took over the broker session. */ \
     X(PREPARED, "prepared") /* A paused assignment is ready to connect. */ \
     X(DRAINED, "drained") /* Stopped permanently after emptying and deleting its broker sessions. */ \
-    X(STALE, "stale") /* Never published. It is a fenced standby or, with an error, its state is elsewhere. */
+    X(STALE, "stale") /* Never published. It is a fenced standby or, with an error, its state is elsewhere. */ \
+    X(CRASHED, "crashed") /* The instance crashed its worker, which is about to exit. */
 
 enum run_state {
 #define X(name, word) RUN_##name,
     RUN_STATES(X)
 #undef X
 };
-enum { RUN_STATES_COUNT = RUN_STALE + 1 };
+enum { RUN_STATES_COUNT = RUN_CRASHED + 1 };
 static const char *const run_state_words[] = {
 #define X(name, word) word,
     RUN_STATES(X)

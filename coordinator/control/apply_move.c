@@ -203,6 +203,7 @@ static void owner_reported(struct change *change, struct instance *instance, con
     case RUN_DRAINED:
     case RUN_STALE:
     case RUN_FENCED: handle_failure(change, instance, report); return;
+    case RUN_CRASHED:
     case RUN_PREPARED: return;
     }
     UNREACHABLE();
@@ -310,6 +311,10 @@ static void report_apply(struct change *change, const struct command_report *rep
 int apply_reported(struct change *change, const struct command_reported *cmd)
 {
     for (uint32_t i = 0; i < cmd->reports.count; i++) {
+        if (cmd->reports.items[i].state == RUN_CRASHED) {
+            quarantine_record_crash(change, &cmd->reports.items[i]);
+            continue;
+        }
         report_apply(change, &cmd->reports.items[i]);
         struct instance *instance = control_instance(change->c, cmd->reports.items[i].pipeline_id);
         if (instance != NULL) rollout_resume(change, instance);

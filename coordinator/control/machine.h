@@ -174,6 +174,8 @@ void idempotency_free(struct control *c);
 /* Counts an out-of-memory crash against each instance on the worker, and quarantines the cause if it can be identified.
  * Call before the failover. */
 void quarantine_record_oom(struct change *change, struct worker *worker);
+/* Applies a RUN_CRASHED report. May free the instance. */
+void quarantine_record_crash(struct change *change, const struct command_report *report);
 /* Resets the instance's out-of-memory count. */
 void quarantine_reset(struct change *change, struct instance *instance);
 

@@ -1,4 +1,7 @@
-/* Identifies pipelines that make workers run out of memory. A single crash does not reveal the cause, so all instances
+/* Stops pipelines that take down workers. A worker that crashes or hangs in a pipeline's code reports that pipeline
+ * before it exits. The second such report quarantines the instance.
+ *
+ * An out-of-memory crash does not reveal the cause, so all instances
  * on the worker become suspects. Placement spreads them over different workers until one stands out.
  *
  * - Each out-of-memory crash increments the count of every instance on the worker. The count resets after an instance
@@ -8,7 +11,7 @@
  *   time, so the next crash identifies the cause.
  * - Quarantining an instance resets the counts of all others.
  *
- * Crashes with other causes are ignored. An instance leaves quarantine when an operator releases it or its program
+ * Other worker losses are ignored. An instance leaves quarantine when an operator releases it or its program
  * changes. */
 #include "common/base/mem.h"
 #include "coordinator/control/machine.h"
@@ -35,6 +38,8 @@ static void set_oom_count(struct change *change, struct instance *instance, uint
 void quarantine_reset(struct change *change, struct instance *instance)
 {
     set_oom_count(change, instance, 0);
+    instance->crashed_epoch = 0;
+    instance->cleared_epoch = instance->last_epoch;
 }
 
 struct verdict {
@@ -62,10 +67,8 @@ static bool ran_here(const struct instance *instance)
            !instance_is_source_gone(instance);
 }
 
-static void isolate(struct change *change, struct instance *instance)
+static void isolate(struct change *change, struct instance *instance, const char *why)
 {
-    static const char why[] =
-        "workers repeatedly ran out of memory while running this pipeline; update it, or release it from quarantine";
     if (rollout_failed(change, instance, why)) return;
     handover_step(change, instance, HANDOVER_ABORTED);
     instance_end_move(change, instance, why);
@@ -91,7 +94,23 @@ void quarantine_record_oom(struct change *change, struct worker *worker)
                                                                   : NULL;
     if (culprit == NULL) return;
     MAP_EACH (entry, &change->c->instances) set_oom_count(change, entry->value, 0);
-    isolate(change, culprit);
+    isolate(
+        change, culprit,
+        "workers repeatedly ran out of memory while running this pipeline; update it, or release it from quarantine");
+}
+
+void quarantine_record_crash(struct change *change, const struct command_report *report)
+{
+    struct instance *instance = control_instance(change->c, report->pipeline_id);
+    if (instance == NULL || !instance_crash_is_new(instance, report->epoch)) return;
+    if (instance->crashed_epoch == 0) {
+        instance->crashed_epoch = report->epoch;
+        return;
+    }
+    OWNED(text_builder) why = {0};
+    text_append_format(&why, "this pipeline crashed a worker twice (%s: %s); update it, or release it from quarantine",
+                       report->worker_id, report->error == NULL ? "unknown cause" : report->error);
+    isolate(change, instance, text_builder_cstr(&why));
 }
 
 int apply_placement_released(struct change *change, const struct command_placement_released *cmd)

@@ -265,6 +265,8 @@ const struct fields *instance_fields(void)
         U32_FIELD(failures),
         U64_FIELD(retry_at_ms),
         U32_FIELD(oom_count),
+        U64_FIELD(crashed_epoch),
+        U64_FIELD(cleared_epoch),
         ENUM_FIELD(roll, roll),
         BOOL_FIELD(is_unsubscribed),
         BOOL_FIELD(was_down),

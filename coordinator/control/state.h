@@ -213,6 +213,8 @@ struct instance {
     uint32_t failures; /* Number of consecutive failures. */
     uint64_t retry_at_ms; /* Earliest time for the next attempt, or 0. */
     uint32_t oom_count; /* Consecutive out-of-memory crashes of workers that ran this instance. */
+    uint64_t crashed_epoch; /* The epoch that first crashed a worker, or 0. */
+    uint64_t cleared_epoch; /* Crashes up to this epoch precede the last update or release and do not count. */
     struct rescale_record rescale; /* Used only in replica 0. */
     enum roll roll;
     bool is_unsubscribed; /* The replica was asked to unsubscribe and has not been reactivated. */
@@ -405,6 +407,12 @@ const struct spec_pipeline *instance_spec(const struct instance *instance);
 /* Out-of-memory crashes that lead to quarantine, and the run time that resets the count (see quarantine.c). */
 #define QUARANTINE_OOM_COUNT 3u
 #define QUARANTINE_CLEAR_MS 10000u
+/* True if a RUN_CRASHED report for this epoch has yet to be counted. It counts even after the worker was lost. */
+static inline bool instance_crash_is_new(const struct instance *instance, uint64_t epoch)
+{
+    return epoch > instance->cleared_epoch && epoch <= instance->last_epoch && epoch != instance->crashed_epoch &&
+           instance->status != INSTANCE_QUARANTINED && instance->status != INSTANCE_STOPPED;
+}
 /* True if the instance's worker ran out of memory and the instance has not run for QUARANTINE_CLEAR_MS since. */
 bool instance_is_suspect(const struct instance *instance, uint64_t now_ms);
 /* True if a suspect's crash count plus `pending_ooms` reaches QUARANTINE_OOM_COUNT. Two such instances must not share a

@@ -65,16 +65,18 @@ static void pending_free(struct reports *reports, struct pending *pending)
     free(pending);
 }
 
-static struct pending *pending_of(struct reports *reports, const char *worker_id, const char *pipeline_id)
+static struct pending *pending_of(struct reports *reports, const char *worker_id, const struct run_report *report)
 {
     OWNED(text_builder) key = {0};
-    text_append_format(&key, "%s/%s", worker_id, pipeline_id);
+    text_append_format(&key, "%s/%s", worker_id, report->pipeline_id);
+    /* A crash report has its own key, so that later reports do not replace it. */
+    if (report->state == RUN_CRASHED) text_append_format(&key, "!%" PRIu64, report->epoch);
     struct pending *pending = map_get_cstr(&reports->by_key, text_builder_cstr(&key));
     if (pending == NULL) {
         pending = mem_zalloc(sizeof *pending);
         pending->key = mem_strdup(text_builder_cstr(&key));
         pending->worker_id = mem_strdup(worker_id);
-        pending->pipeline_id = mem_strdup(pipeline_id);
+        pending->pipeline_id = mem_strdup(report->pipeline_id);
         (void)map_put_cstr(&reports->by_key, pending->key, pending);
         list_init(&pending->node);
     }
@@ -121,14 +123,14 @@ static void rekey_by_epoch(struct reports *reports, struct pending *pending)
 void reports_add(struct reports *reports, const char *worker_id, uint64_t session, const struct run_report *report,
                  uint64_t now_ms)
 {
-    struct pending *pending = pending_of(reports, worker_id, report->pipeline_id);
+    struct pending *pending = pending_of(reports, worker_id, report);
     if (is_outdated(pending, report)) {
         reports->counts.stale++;
         return;
     }
     if (report->epoch > pending->epoch && has_unrecorded_loss(reports, pending)) {
         rekey_by_epoch(reports, pending);
-        pending = pending_of(reports, worker_id, report->pipeline_id);
+        pending = pending_of(reports, worker_id, report);
     }
     pending->epoch = report->epoch;
     pending->state = report->state;
@@ -218,6 +220,10 @@ static enum verdict evaluate(const struct control *control, const struct pending
     if (instance == NULL && pending->state == RUN_STOPPED) return VERDICT_DROP; /* The pipeline was deleted. */
     if (instance == NULL || worker == NULL || instance->last_epoch < pending->epoch)
         return is_recent ? VERDICT_EARLY : VERDICT_DROP;
+    if (pending->state == RUN_CRASHED) {
+        if (!instance_crash_is_new(instance, pending->epoch)) return VERDICT_DROP;
+        return now_ms >= pending->send_at_ms ? VERDICT_SEND : VERDICT_WAIT;
+    }
     /* A worker reports its pipelines as soon as it connects. Wait until its new session is registered, because until
      * then the loss of its old session may still be applied and make these reports necessary. */
     if (worker->session != pending->session && is_recent) return VERDICT_WAIT;

@@ -84,7 +84,7 @@ groups:
         expr: max by (group, pipeline) (perun_cluster_problem{kind="quarantined"}) > 0
         labels: { severity: critical }
         annotations:
-          summary: "{{ $labels.group }}/{{ $labels.pipeline }} is quarantined because its workers ran out of memory."
+          summary: "{{ $labels.group }}/{{ $labels.pipeline }} is quarantined because it crashed workers."
           runbook: docs/operations/runbooks.md#perunpipelinequarantined
       - alert: PerunPipelineNotRunning
         expr: max by (group, pipeline) (perun_cluster_problem{kind="not_running"}) > 0

@@ -78,3 +78,8 @@ def no_netlink():
     """Returns an environment that hides network interface changes from Chromium. Otherwise, starting or stopping a
     container can abort a page load."""
     return {"LD_PRELOAD": _build_library("no_netlink.c")}
+
+
+def faulty_sin():
+    """Returns an environment in which sin(1) crashes, sin(2) aborts and sin(3) hangs."""
+    return {"LD_PRELOAD": _build_library("faulty_sin.c")}

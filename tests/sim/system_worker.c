@@ -13,6 +13,7 @@
 /* ---- Link-time replacements for threads and the clock ---- */
 int __wrap_data_thread_start(struct data_thread **out);
 void __wrap_data_thread_join(struct data_thread *thread);
+struct watchdog *__wrap_watchdog_open(const struct watchdog_options *options);
 int __wrap_mailbox_open(struct mailbox **out, uv_loop_t *loop, void (*on_item)(void *self, struct mailbox_item *item),
                         void *self);
 void __wrap_mailbox_post(struct mailbox *mailbox, struct mailbox_item *item);
@@ -72,6 +73,11 @@ int __wrap_data_thread_start(struct data_thread **out)
     rng_init(&thread->rng, rng_next(sim_rng(wire_sim())));
     thread->loop.data = wire_newest_loop();
     return __wrap_mailbox_open(&thread->mailbox, &thread->loop, thread_task_run, thread);
+}
+/* Simulated workers share one thread and its signal handlers, so they have no watchdog. */
+struct watchdog *__wrap_watchdog_open(const struct watchdog_options *options UNUSED)
+{
+    return NULL;
 }
 /* Runs pending calls before freeing the thread, because closing handles still point to its loop. */
 void __wrap_data_thread_join(struct data_thread *thread)

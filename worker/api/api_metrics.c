@@ -70,6 +70,7 @@ void worker_api_readyz(struct call *call)
         {"coordinator", status.is_identified, call->api->is_standalone ? "standalone" : status.coordinator},
         {"desired", status.has_desired, status.has_desired ? "received" : "not received"},
         {"stopping", !call->api->is_stopping, call->api->is_stopping ? "stopping" : "running"},
+        {"data_threads", !status.is_stuck, status.is_stuck ? "stuck" : "running"},
     };
     checks_respond(call, "ready", "not_ready", checks, ARRAY_COUNT(checks));
 }

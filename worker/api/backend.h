@@ -9,6 +9,7 @@ struct worker_status {
     const char *transport; /* "ws", "rest" or "none". */
     bool is_identified; /* A coordinator has accepted this worker. Always true when standalone. */
     bool has_desired; /* The assignments have been received. Always true when standalone. */
+    bool is_stuck; /* A data thread is making no progress. */
     uint32_t streams_count;
     uint64_t events_processed;
     uint64_t outputs_emitted;

@@ -4,6 +4,9 @@
 #include <signal.h>
 
 #include "common/base/mem.h"
+#include "worker/connector/activity.h"
+
+_Thread_local struct activity thread_activity;
 
 void thread_task_run(void *self, struct mailbox_item *item)
 {

@@ -8,7 +8,9 @@ const char *const pipeline_reject_reasons[PIPELINE_REJECT_REASONS] = {
 /* ---- Matching and delivery ---- */
 static inline void catch_up(struct pipeline *p, uint64_t now_ms)
 {
-    if (UNLIKELY((int64_t)now_ms >= p->due_ms)) pipeline_advance(p, now_ms);
+    if (LIKELY((int64_t)now_ms < p->due_ms)) return;
+    do pipeline_advance(p, now_ms);
+    while (p->event_time == NULL && (int64_t)now_ms >= p->due_ms);
 }
 
 static inline void begin_input(struct pipeline *p, uint64_t now_ms, struct pipeline_result *result)
@@ -587,6 +589,31 @@ void pipeline_next(struct pipeline *p, struct pipeline_result *result)
         read_value(p, p->pending_events.payload, result);
     }
     end_input(p, result);
+}
+
+struct pipeline_bookmark pipeline_suspend(struct pipeline *p)
+{
+    struct pipeline_bookmark bookmark = {p->vm.work.output_bytes_left, p->pending_events.elements_count,
+                                         p->pending_events.has_value};
+    p->pending_events = (struct pending_events){0};
+    return bookmark;
+}
+
+bool pipeline_seek(struct pipeline *p, uint32_t route, struct text topic, struct bytes payload, uint64_t now_ms,
+                   struct pipeline_bookmark bookmark)
+{
+    struct pending_events *pending = &p->pending_events;
+    struct text source = text_slice((const char *)payload.data, payload.length);
+    struct scan_value skipped;
+    if (!input_match(p, route, topic)) return false;
+    *pending = (struct pending_events){.payload = source, .has_value = bookmark.has_value != 0 && p->has_source_rules};
+    if (text_starts_with(source, BYTE_ORDER_MARK)) source = text_slice(source.data + 3, source.length - 3);
+    if (bookmark.elements_left > 0) (void)open_array(p, source);
+    while (pending->elements_count > bookmark.elements_left && scan_next_element(&pending->elements, &skipped))
+        pending->elements_count--;
+    p->counters.last_event_ms = now_ms;
+    p->vm.work.output_bytes_left = bookmark.output_bytes_left;
+    return pending->elements_count > 0 || pending->has_value;
 }
 
 void pipeline_set_replicas(struct pipeline *p, uint32_t replicas)

@@ -84,6 +84,8 @@ struct pipeline_options {
      * the limit, the clock pauses and new events are buffered until pipeline_advance() has caught up. 0 means no
      * limit. */
     uint32_t outputs_per_advance;
+    /* Pauses an advance of either clock between two timers once it has spent this many steps. 0 means no limit. */
+    uint32_t steps_per_advance;
     uint64_t seed; /* Hash seed for partition keys. Use a random value to prevent crafted collisions. */
 };
 
@@ -180,6 +182,27 @@ void pipeline_prefetch(struct pipeline *pipeline, struct bytes payload);
 /* Processes the next event of the last message as a separate input. Call it only if the last result had `has_more` set.
  * The topic and payload must still be valid. */
 void pipeline_next(struct pipeline *pipeline, struct pipeline_result *result);
+
+/* ---- Yielding ---- */
+/* Returns the evaluation steps spent so far. The steps for an input depend only on the program and its state. */
+uint64_t pipeline_steps(const struct pipeline *pipeline);
+/* Fires the timers that precede an input at `now_ms`. Returns false if it paused at steps_per_advance. Otherwise the
+ * input would fire them all at once. */
+bool pipeline_catch_up(struct pipeline *pipeline, uint64_t now_ms);
+struct pipeline_bookmark { /* A position between two events of a message. */
+    uint64_t output_bytes_left;
+    uint32_t elements_left;
+    uint32_t has_value;
+};
+/* Releases the current message and returns the position of its next event. Call it only if the last result had
+ * `has_more` set. */
+struct pipeline_bookmark pipeline_suspend(struct pipeline *pipeline);
+/* Returns to a position in a message, so that pipeline_next() continues there. The bookmark may come from another
+ * pipeline and is validated. Returns false if the message has no event at that position. */
+bool pipeline_seek(struct pipeline *pipeline, uint32_t route, struct text topic, struct bytes payload, uint64_t now_ms,
+                   struct pipeline_bookmark bookmark);
+
+/* ---- Injection ---- */
 /* Processes an event given as a type and a JSON object of fields. Empty `fields` means {}. The event is serialized like
  * a built event when it is published. */
 void pipeline_inject(struct pipeline *pipeline, struct text event_type, struct bytes fields, uint64_t now_ms,
@@ -189,7 +212,7 @@ void pipeline_inject(struct pipeline *pipeline, struct text event_type, struct b
  * memory. Returns 0 if the pipeline is behind and INT64_MAX if nothing is scheduled. Event-time timers are not
  * included. */
 int64_t pipeline_due_ms(const struct pipeline *pipeline);
-/* Returns true if the event-time clock has paused at the outputs_per_advance limit. */
+/* Returns true if the event-time clock has paused at outputs_per_advance or steps_per_advance. */
 bool pipeline_is_behind(const struct pipeline *pipeline);
 /* Advances the clock to `now_ms` and fires the due timers in order, each at its scheduled time. Every input does this
  * first. With event time, the clock only resumes a paused advance. */

@@ -60,16 +60,18 @@ int64_t pipeline_due_ms(const struct pipeline *p)
     return due_ms;
 }
 
-/* Fires all timers up to `to_ms`. Returns false if it paused at the output limit. */
+/* Fires all timers up to `to_ms`. Returns false if it paused at the output or step limit. */
 __attribute__((noinline)) static bool fire_due_timers(struct pipeline *p, int64_t to_ms)
 {
     struct stage *stage;
     uint64_t outputs_max = p->event_time == NULL || p->options.outputs_per_advance == 0
                                ? UINT64_MAX
                                : outputs_of(p) + p->options.outputs_per_advance;
+    uint64_t steps_max =
+        p->options.steps_per_advance == 0 ? UINT64_MAX : pipeline_steps(p) + p->options.steps_per_advance;
     while (p->due_ms <= to_ms && (stage = next_due(p, &p->due_ms)) != NULL && p->due_ms <= to_ms) {
         int64_t due_ms = p->due_ms;
-        if (outputs_of(p) >= outputs_max) return false;
+        if (outputs_of(p) >= outputs_max || pipeline_steps(p) >= steps_max) return false;
         if (needs_start(stage)) {
             stage->class->start(p, stage, to_ms);
             continue;
@@ -103,6 +105,18 @@ void pipeline_advance(struct pipeline *p, uint64_t now_ms)
         clock_advance(p, (int64_t)now_ms);
     else if (pipeline_is_behind(p))
         clock_advance(p, p->event_time->target_ms);
+}
+
+bool pipeline_catch_up(struct pipeline *p, uint64_t now_ms)
+{
+    if (LIKELY((int64_t)now_ms < p->due_ms) || p->event_time != NULL) return true;
+    pipeline_advance(p, now_ms);
+    return (int64_t)now_ms < p->due_ms;
+}
+
+uint64_t pipeline_steps(const struct pipeline *p)
+{
+    return work_steps_spent(&p->vm.work);
 }
 
 /* Stops the timer() sources after the last event. They would otherwise fire forever. */

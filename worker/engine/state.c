@@ -419,12 +419,12 @@ int pipeline_import_share(struct pipeline *p, struct bytes state, struct pipelin
     return 0;
 }
 
-/* The output limit is lifted here because the state is not a valid snapshot until the clock has fully advanced. */
+/* The limits are lifted here because the state is not a valid snapshot until the clock has fully advanced. */
 void pipeline_finish_import(struct pipeline *p)
 {
-    uint32_t outputs_per_advance = p->options.outputs_per_advance;
-    p->options.outputs_per_advance = 0;
+    struct pipeline_options options = p->options;
+    p->options.outputs_per_advance = p->options.steps_per_advance = 0;
     if (p->imported_clock_ms > p->vm.now_ms) clock_advance(p, p->imported_clock_ms);
-    p->options.outputs_per_advance = outputs_per_advance;
+    p->options = options;
     p->imported_clock_ms = 0;
 }

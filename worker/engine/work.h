@@ -49,6 +49,7 @@ struct work {
     uint64_t steps_left; /* Remaining budget of the current stream. */
     /* Equals steps_left until a step is charged for this input. Until then, switching streams needs no bookkeeping. */
     uint64_t steps_untouched;
+    uint64_t steps_granted; /* All steps spent since the pipeline started, plus steps_left. */
     uint32_t stream; /* The current stream, or WORK_NO_STREAM. */
     uint32_t refills; /* Number of budget refills during this input. */
     uint32_t generation; /* Incremented on each rewind, which invalidates parse results cached in the arena. */
@@ -66,10 +67,21 @@ struct work {
     struct work_fault fault; /* The most recent fault. */
 };
 
+static inline uint64_t work_steps_spent(const struct work *work)
+{
+    return work->steps_granted - work->steps_left;
+}
+/* Replaces the current budget without changing work_steps_spent(). */
+static inline void work_grant(struct work *work, uint64_t steps)
+{
+    work->steps_granted = work_steps_spent(work) + steps;
+    work->steps_left = steps;
+}
 /* Resets the budgets for a new input. */
 static inline void work_begin(struct work *work)
 {
-    work->steps_left = work->steps_untouched = LIMIT_EVALUATION_STEPS_MAX;
+    work_grant(work, LIMIT_EVALUATION_STEPS_MAX);
+    work->steps_untouched = LIMIT_EVALUATION_STEPS_MAX;
     work->output_bytes_left = LIMIT_OUTPUT_BYTES_MAX + LIMIT_OUTPUT_RESERVE_BYTES;
     work->refills = 0;
     work->has_raised_output_budget = false;
@@ -102,7 +114,7 @@ static inline void work_refill(struct work *work)
 {
     if (work->refills == WORK_REFILLS_MAX) return;
     work->refills++;
-    if (work->steps_left < WORK_STEPS_PER_REFILL) work->steps_left = WORK_STEPS_PER_REFILL;
+    if (work->steps_left < WORK_STEPS_PER_REFILL) work_grant(work, WORK_STEPS_PER_REFILL);
 }
 /* Like work_refill(), but also raises the output budget once per input. Buffered events come from earlier inputs, which
  * had output budgets of their own. */

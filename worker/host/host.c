@@ -50,6 +50,10 @@ static int host_start_threads(struct host *host, uint32_t count)
     }
     return 0;
 }
+struct data_thread *const *host_threads(const struct host *host)
+{
+    return host->threads;
+}
 int host_open(struct host **out, uv_loop_t *control_loop, const struct host_options *options)
 {
     struct host *host = mem_zalloc(sizeof *host);
@@ -321,6 +325,12 @@ static void slot_apply_assignment(struct pipeline_slot *slot, const struct run_a
     mem_replace(&slot->error, NULL);
     slot_stop_preflight(slot);
     slot_drop_next(slot); /* Discard a successor that was superseded before it opened. */
+}
+void host_add_failed(struct host *host, const struct run_assignment *spec, const char *error)
+{
+    struct pipeline_slot *slot = slot_new(host, spec->pipeline_id);
+    slot_apply_assignment(slot, spec);
+    slot_set_state(slot, RUN_FAILED, error, NULL, false);
 }
 int host_start(struct host *host, const struct run_assignment *spec)
 {
