@@ -281,8 +281,7 @@ static int open_host(struct node *node)
     int rc = host_open(&node->host, net_loop_uv(node->loop), &options);
     if (rc != 0) return cannot_start("pipelines", err_text(rc));
     node->watchdog = watchdog_open(&(struct watchdog_options){.loop = node->loop,
-                                                              .threads = host_threads(node->host),
-                                                              .threads_count = options.threads,
+                                                              .host = node->host,
                                                               .timeout_s = node->options->watchdog_timeout,
                                                               .self = node,
                                                               .on_crash = on_crash});

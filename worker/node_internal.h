@@ -13,7 +13,7 @@
 #include "worker/api/api.h"
 #include "worker/host/host.h"
 #include "worker/node.h"
-#include "worker/watchdog.h"
+#include "worker/host/watchdog.h"
 
 struct standalone_pipeline {
     char *id;

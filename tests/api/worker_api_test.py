@@ -300,7 +300,12 @@ def test_managed_worker_rejects_direct_deployment(managed):
         "ws",
         "w1",
     )
-    assert [c["name"] for c in worker_api.get("/readyz").json["checks"]] == ["coordinator", "desired", "stopping"]
+    assert [c["name"] for c in worker_api.get("/readyz").json["checks"]] == [
+        "coordinator",
+        "desired",
+        "stopping",
+        "data_threads",
+    ]
 
 
 def test_a_worker_that_finds_no_coordinator_is_alive_but_not_ready(tmp_path):
@@ -318,6 +323,7 @@ def test_a_worker_that_finds_no_coordinator_is_alive_but_not_ready(tmp_path):
             ("coordinator", False),
             ("desired", False),
             ("stopping", True),
+            ("data_threads", True),
         ]
         assert (
             disconnected.api.get("/livez").status == 200 and disconnected.api.get("/health").json["transport"] == "none"

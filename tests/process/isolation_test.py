@@ -31,11 +31,11 @@ def deploy(cluster, **sources):
     return Results(cluster.broker.port, qos=2)
 
 
-def publish(cluster, topic, *messages):
+def publish(cluster, topic, *messages, qos=1):
     device = new_client("device")
     device.connect(cluster.broker.host, cluster.broker.port)
     device.loop_start()
-    [device.publish(topic, json.dumps(message), 1) for message in messages][-1].wait_for_publish()
+    [device.publish(topic, json.dumps(message), qos) for message in messages][-1].wait_for_publish()
     device.disconnect()
     device.loop_stop()
 
@@ -103,7 +103,7 @@ def test_an_expensive_rule_lets_its_neighbor_run(operators, messages):
     """An event for the neighbor must overtake the remaining results of the expensive rule."""
     with Cluster(coordinators=1, workers=1) as cluster:
         results = deploy(cluster, p=program(operators + EXPENSIVE).replace("qos: 2", "qos: 0"), a=RELAY)
-        publish(cluster, "in", *messages)
+        publish(cluster, "in", *messages, qos=0)
         received(results, 2)
         publish(cluster, "relay", {"seq": -1})
         order = received(results, len(EVENTS) + 1)
@@ -123,7 +123,8 @@ def test_an_expensive_injection_returns_all_outputs():
 
 
 @pytest.mark.parametrize(
-    "operators, workers, stop", [(PAIRS, 2, "kill"), (PAIRS, 2, "terminate"), (PAIRS, 1, "kill"), (PAIRS, 1, "terminate"), ("", 1, "terminate")]
+    "operators, workers, stop",
+    [(PAIRS, 2, "kill"), (PAIRS, 2, "terminate"), (PAIRS, 1, "kill"), (PAIRS, 1, "terminate"), ("", 1, "terminate")],
 )
 def test_a_half_processed_array_is_finished_exactly_once(tmp_path, operators, workers, stop):
     events = EVENTS if operators else EVENTS[:20]

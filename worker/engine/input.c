@@ -611,7 +611,7 @@ bool pipeline_seek(struct pipeline *p, uint32_t route, struct text topic, struct
     if (bookmark.elements_left > 0) (void)open_array(p, source);
     while (pending->elements_count > bookmark.elements_left && scan_next_element(&pending->elements, &skipped))
         pending->elements_count--;
-    p->counters.last_event_ms = now_ms;
+    p->counters.last_event_ms = p->event_time == NULL ? (uint64_t)p->vm.now_ms : now_ms;
     p->vm.work.output_bytes_left = bookmark.output_bytes_left;
     return pending->elements_count > 0 || pending->has_value;
 }

@@ -50,10 +50,6 @@ static int host_start_threads(struct host *host, uint32_t count)
     }
     return 0;
 }
-struct data_thread *const *host_threads(const struct host *host)
-{
-    return host->threads;
-}
 int host_open(struct host **out, uv_loop_t *control_loop, const struct host_options *options)
 {
     struct host *host = mem_zalloc(sizeof *host);

@@ -67,8 +67,6 @@ MUST_CHECK int host_open(struct host **out, uv_loop_t *control_loop, const struc
 /* Builds and discards a dummy pipeline to start the thread pool and page in the compiler. This saves about 1 ms on the
  * first real pipeline, which on a spare worker is a failover. Call at most once. */
 void host_warm_up(struct host *host);
-/* Returns the data threads, which are valid until host_close completes. */
-struct data_thread *const *host_threads(const struct host *host);
 /* Lists a new pipeline as failed without running it. host_start with a higher epoch starts it. */
 void host_add_failed(struct host *host, const struct run_assignment *spec, const char *error);
 /* Stops all pipelines, joins the threads, frees the host and then calls `done` on the control loop. Broker sessions are

@@ -26,6 +26,8 @@
 /* How long acknowledgement batching is disabled after a batch timed out. The broker may be waiting for the
  * acknowledgements. */
 #define BATCH_PAUSE_MS 1000u
+#define UNSENT_BYTES_MAX (4u << 20) /* Inputs pause while more than this is queued for a standby that has caught up. \
+                                     */
 #define LAG_BYTES_MAX (64u << 20) /* With more lag than this, a new snapshot is cheaper. */
 
 struct primary {
@@ -62,6 +64,18 @@ struct primary {
 static void connect_to_standby(struct primary *p);
 
 /* ---- Progress ---- */
+uint64_t primary_sent(const struct replication *replication)
+{
+    return replication->primary == NULL ? 0 : replication->primary->sent;
+}
+
+bool primary_is_ahead(const struct replication *replication, uint64_t records)
+{
+    const struct primary *p = replication->primary;
+    return primary_has_unacked(replication) &&
+           (p->acked < records || tcp_link_unsent_bytes(p->link) > UNSENT_BYTES_MAX);
+}
+
 bool primary_has_unacked(const struct replication *replication)
 {
     const struct primary *p = replication->primary;

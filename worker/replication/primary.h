@@ -38,6 +38,10 @@ void primary_close(struct replication *replication);
 enum replication_phase primary_phase(const struct replication *replication);
 uint64_t primary_standby_epoch(const struct replication *replication); /* 0 without a standby. */
 bool primary_has_unacked(const struct replication *replication); /* True if an acknowledgement is expected. */
+uint64_t primary_sent(const struct replication *replication); /* The number of records so far. */
+/* True if the primary should wait for its standby, which has applied fewer than `records` or has too much left to read.
+ */
+bool primary_is_ahead(const struct replication *replication, uint64_t records);
 
 static inline bool primary_is_deferring(const struct replication *replication)
 {

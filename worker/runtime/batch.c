@@ -1,4 +1,5 @@
-/* Applies backpressure, runs time-driven work and finishes each batch of inputs. */
+/* Applies backpressure, runs time-driven work and finishes each batch of inputs. An instance that has used up its slice
+ * yields: it pauses its inputs and continues from a timer, after the other pipelines of the thread have run. */
 #include "common/base/clock.h"
 #include "worker/runtime/trace.h"
 #include "worker/runtime/runtime.h"
@@ -26,9 +27,17 @@ static bool instance_has_capacity(const struct instance *instance)
     return true;
 }
 
+static bool must_yield(const struct instance *instance)
+{
+    const struct instance_data *data = instance->data;
+    return data->slice.is_yielding || data->suspended.channel != NULL ||
+           pipeline_steps(instance->pipeline) - data->slice.first_step >= SLICE_STEPS;
+}
+
 bool channel_can_take(void *self)
 {
     const struct channel *channel = self;
+    if (must_yield(channel->instance) && !instance_is_closing(channel->instance)) return false;
     return !pipeline_is_behind(channel->instance->pipeline) && instance_has_capacity(channel->instance);
 }
 
@@ -44,16 +53,27 @@ static void instance_set_due(struct instance *instance, uint64_t due_ms)
         (void)uv_timer_start(&instance->data->due, on_due, timer_wait_ms(due_ms, now_ms), 0);
 }
 
+static void start_slice(struct instance *instance)
+{
+    instance->data->slice = (struct slice){.first_step = pipeline_steps(instance->pipeline),
+                                           .loop_ms = uv_now(&instance->thread->loop),
+                                           .previous_records = primary_sent(instance->replication)};
+}
+
 static void instance_schedule_due(struct instance *instance)
 {
-    int64_t due_ms = pipeline_due_ms(instance->pipeline);
+    struct slice *slice = &instance->data->slice;
+    slice->is_yielding = must_yield(instance) || pipeline_is_behind(instance->pipeline) ||
+                         instance->data->pending_injection != NULL || primary_is_ahead(instance->replication, 0);
+    if (!slice->is_yielding && slice->loop_ms != uv_now(&instance->thread->loop)) start_slice(instance);
+    int64_t due_ms = slice->is_yielding ? 0 : pipeline_due_ms(instance->pipeline);
     instance_set_due(instance, due_ms == INT64_MAX ? UINT64_MAX : (uint64_t)due_ms);
 }
 
 void instance_resume_inputs(struct instance *instance)
 {
     /* The timer finishes the pending work first and then resumes the inputs. */
-    if (pipeline_is_behind(instance->pipeline)) {
+    if (instance->data->slice.is_yielding && !instance_is_closing(instance)) {
         instance_set_due(instance, 0);
         return;
     }
@@ -62,21 +82,57 @@ void instance_resume_inputs(struct instance *instance)
             instance->channels[i].class->source->resume(instance->channels[i].data->connection);
 }
 
+static void continue_injection(struct instance *instance)
+{
+    struct injection *injection = instance->data->pending_injection;
+    if (instance_inject_slice(instance, injection)) instance->data->pending_injection = injection->next;
+    instance_batch_end(instance);
+    if (instance->data->pending_injection == injection) return;
+    injection->task.run = injection->on_done;
+    if (primary_is_deferring(instance->replication))
+        defer_response(instance, &injection->task);
+    else
+        mailbox_post(instance->control, &injection->task.item);
+}
+
+void instance_finish_injection(struct instance *instance)
+{
+    while (instance->data->pending_injection != NULL) continue_injection(instance);
+}
+
+void instance_inject(struct instance *instance, struct injection *injection)
+{
+    struct injection **last = &instance->data->pending_injection;
+    while (*last != NULL) last = &(*last)->next;
+    *last = injection;
+    if (instance->data->pending_injection == injection) continue_injection(instance);
+    if (instance_is_closing(instance)) instance_finish_injection(instance);
+}
+
 static void on_due(uv_timer_t *timer)
 {
     struct instance *instance = timer->data;
     uint64_t now_ms = clock_event_ms();
     instance->data->due_ms = UINT64_MAX;
     if (instance_is_closing(instance)) return;
-    bool was_behind = pipeline_is_behind(instance->pipeline);
-    if (!instance_has_capacity(instance)) {
+    bool was_yielding = instance->data->slice.is_yielding, is_injecting = instance->data->pending_injection != NULL;
+    /* Stay at most two slices ahead of the standby, which applies each batch of records without yielding. */
+    if (was_yielding && primary_is_ahead(instance->replication, instance->data->slice.previous_records)) {
+        instance_set_due(instance, 0);
+        return;
+    }
+    if (!is_injecting && !instance_has_capacity(instance)) {
         instance_set_due(instance, now_ms + DUE_RETRY_MS);
         return;
     }
-    replication_append(instance->replication, &(struct input_record){.kind = INPUT_CLOCK, .number = now_ms});
-    pipeline_advance(instance->pipeline, now_ms);
-    instance_batch_end(instance);
-    if (was_behind && !pipeline_is_behind(instance->pipeline)) instance_resume_inputs(instance);
+    start_slice(instance);
+    if (is_injecting) {
+        continue_injection(instance);
+    } else {
+        instance_advance(instance, now_ms);
+        instance_batch_end(instance);
+    }
+    if (was_yielding) instance_resume_inputs(instance);
 }
 
 static void report_has_state(struct instance *instance)

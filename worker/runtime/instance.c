@@ -19,6 +19,7 @@ static void instance_check_drained(struct instance *instance)
             instance->channels[i].data->drain != DRAIN_DONE)
             return;
     /* Process the buffered events now. They are acknowledged and would otherwise be lost. */
+    instance_finish_input(instance);
     pipeline_drain_reorder_buffer(instance->pipeline);
     instance_batch_end(instance);
     instance_report_kind(instance, REPORT_DRAINED);
@@ -54,11 +55,28 @@ static void instance_log_undelivered(const struct instance *instance)
                   dropped, instance->data->outputs_undelivered);
 }
 
+/* A stateful pipeline passes its suspended input on with the state. */
+static bool has_input_to_finish(const struct instance *instance)
+{
+    return instance->data->suspended.channel != NULL && !instance->is_stateful &&
+           instance->data->phase == INSTANCE_SETTLING && instance->handoff.how == CONNECTION_KEEP_SESSION;
+}
+
+static void on_closing_slice(uv_timer_t *timer)
+{
+    struct instance *instance = timer->data;
+    if (!has_input_to_finish(instance)) return;
+    instance_advance(instance, instance->data->suspended.now_ms);
+    instance_batch_end(instance);
+    (void)uv_timer_start(timer, on_closing_slice, 1, 0);
+    instance_check_settled(instance);
+}
+
 /* True if a close has nothing left to wait for. The standby must acknowledge the final delivery records, or it would
  * publish those outputs again. */
 static bool has_settled(const struct instance *instance)
 {
-    return !primary_has_unacked(instance->replication) &&
+    return !has_input_to_finish(instance) && !primary_has_unacked(instance->replication) &&
            (instance->data->channels_open == 0 || !instance_has_waiting_acks(instance));
 }
 
@@ -128,6 +146,7 @@ static void on_closed(void *self)
 void instance_close(struct instance *instance, enum connection_close how)
 {
     if (instance_is_closing(instance)) return;
+    instance_finish_injection(instance);
     if (instance->data->fence.phase == FENCE_STALE) instance->handoff.is_handed_over = false;
     /* Release the deferred outputs, because no successor will publish them. */
     if (!instance->handoff.is_handed_over) instance_set_standby(instance, &(struct standby_config){0});
@@ -137,6 +156,7 @@ void instance_close(struct instance *instance, enum connection_close how)
     primary_stop_batching(instance->replication);
     (void)uv_timer_stop(&instance->data->barrier.timer);
     start_settling(instance, INSTANCE_SETTLING);
+    if (has_input_to_finish(instance)) (void)uv_timer_start(&instance->data->due, on_closing_slice, 1, 0);
     instance_check_settled(instance);
 }
 
@@ -148,6 +168,8 @@ static void end_settling(struct instance *instance)
         instance_end(instance);
         return;
     }
+    /* An unfinished input can be left to the next instance only if the source will redeliver it. */
+    if (has_input_to_finish(instance) && !instance->data->suspended.message.is_durable) instance_finish_input(instance);
     instance_enter(instance, INSTANCE_CLOSING);
     if (instance->handoff.is_handed_over) instance_release_all_acks(instance);
     instance_close_step(instance);
@@ -230,6 +252,7 @@ void instance_open(struct instance *instance)
     open_timer(instance, &data->due);
     open_timer(instance, &data->barrier.timer);
     data->due_ms = UINT64_MAX;
+    data->slice.first_step = pipeline_steps(instance->pipeline);
     data->channel_events = &channel_events;
     for (uint32_t i = 0; i < instance->channels_count; i++)
         if (!instance->channels[i].is_retired) channel_open(&instance->channels[i]);

@@ -67,6 +67,7 @@ struct shared_counts { /* Updated after each batch under a seqlock. `sequence` i
 
 /* ---- Injections. The same object carries the request and its result. ---- */
 struct injection {
+    struct injection *next; /* The next pending injection of the instance. */
     struct thread_task task; /* Posted to the data thread, then back to the control loop. */
     struct instance *instance;
     void (*on_done)(struct thread_task *task);

@@ -65,6 +65,7 @@ static int make_program(struct build_context *build)
                                                 .replica = spec->replica,
                                                 .replicas = build->instance->partition_replicas,
                                                 .outputs_per_advance = OUTPUTS_AT_ONCE,
+                                                .steps_per_advance = SLICE_STEPS,
                                                 .seed = rng_seed_from_system()};
     int rc = vpl_compile(&build->instance->program, text_of(spec->source), &options, &diagnostics);
     if (rc == 0)
@@ -387,6 +388,7 @@ static void make_identity(struct instance *instance, const struct instance_spec 
     instance->is_load_balanced = spec->replicas > 1 && spec->partition_key == NULL;
     text_append_format(&label, "%s%s%s", spec->group, spec->group[0] == '\0' ? "" : "/", spec->name);
     instance->label = text_builder_take(&label);
+    instance->data->owner = (struct activity_owner){instance->pipeline_id, instance->label, spec->epoch};
     *instance->replication = (struct replication){.events = &instance_replication_events,
                                                   .self = instance,
                                                   .pipeline_id = instance->pipeline_id,
@@ -457,6 +459,7 @@ void instance_free(struct instance *instance)
     pipeline_free(instance->pipeline);
     program_free(instance->program);
     text_builder_free(&instance->data->scratch);
+    bytes_buffer_free(&instance->data->suspended.copy);
     bytes_buffer_free(&instance->data->pending_outputs);
     free(instance->pipeline_id);
     free(instance->group);

@@ -51,9 +51,14 @@ static int apply_record(void *self, const struct input_record *record, struct te
                               &(struct connection_publication){record->topic, record->payload, record->delivery,
                                                                record->retain, record->number});
         return 0;
-    case INPUT_CLOCK: pipeline_advance(instance->pipeline, now_ms); return 0;
-    case INPUT_EVENT: pipeline_inject(instance->pipeline, record->topic, record->payload, now_ms, &result); return 0;
+    case INPUT_CLOCK: instance_advance(instance, now_ms); return 0;
+    case INPUT_EVENT:
+        activity_begin(&instance->data->owner);
+        pipeline_inject(instance->pipeline, record->topic, record->payload, now_ms, &result);
+        activity_end();
+        return 0;
     case INPUT_MESSAGE:
+        instance_finish_input(instance); /* Another version of perun may have needed fewer slices. */
         (void)channel_process(channel,
                               &(struct connection_message){.topic = record->topic,
                                                            .payload = record->payload,

@@ -2,6 +2,7 @@
  * call order: a file calls the files of earlier sections. */
 #pragma once
 
+#include "worker/connector/activity.h"
 #include "worker/connector/outbox.h"
 #include "worker/engine/gap_watch.h"
 #include "worker/replication/primary.h"
@@ -85,6 +86,25 @@ struct output_buffer { /* One channel's outputs, oldest first, in the format of 
     uint64_t recovery_hint; /* The last value received from the primary. */
 };
 
+/* Evaluation steps after which a pipeline yields to the others on its thread. This takes about 10 ms. */
+#define SLICE_STEPS 1000000u
+
+struct slice { /* The work of an instance between two yields. See batch.c. */
+    uint64_t first_step; /* pipeline_steps() at the start. */
+    uint64_t loop_ms; /* Loop time at the start. */
+    uint64_t previous_records; /* Number of records that were replicated before the start. */
+    bool is_yielding; /* Inputs are paused until the `due` timer starts the next slice. */
+};
+
+struct suspended_input { /* A message that needs another slice. It is part of the state. */
+    struct channel *channel; /* NULL if there is no such message. */
+    struct connection_message message; /* The topic and payload point into `copy`. */
+    struct bytes_buffer copy;
+    uint64_t now_ms;
+    struct pipeline_bookmark bookmark; /* Zeroed if the first event still waits for earlier timers. */
+    bool needs_ack; /* False if another instance received the message. */
+};
+
 struct channel_data {
     struct channel *channel; /* Set by channel_open. */
     struct connection *connection; /* NULL before opening and after closing. */
@@ -137,6 +157,10 @@ struct instance_data {
     struct deferred_queue deferred;
     struct fence fence;
     struct barrier barrier;
+    struct slice slice;
+    struct suspended_input suspended;
+    struct activity_owner owner;
+    struct injection *pending_injection; /* The oldest injection that needs another slice, or NULL. */
     uint64_t consumed; /* Number of inputs so far, including the current one. */
     uint64_t cause; /* Ordinal of the input whose outputs or acknowledgement are being sent. */
     uint64_t errors_publish, taps_skipped;
@@ -244,11 +268,29 @@ void channel_log_refused(const struct channel *channel, struct text topic, const
 /* Publishes the dead letters that channel_on_refused queued. */
 void instance_send_dead_letters(struct instance *instance);
 
+/* ---- evaluate.c ---- */
+
+/* Runs a message through the engine, and suspends it if it exceeds a slice. Returns false if it was skipped as a
+ * duplicate. */
+bool channel_process(struct channel *channel, const struct connection_message *message, uint64_t now_ms);
+/* Stores a copy of the message as the suspended input. */
+void channel_suspend(struct channel *channel, const struct connection_message *message, uint64_t now_ms,
+                     struct pipeline_bookmark bookmark);
+/* Acknowledges an input once it is replicated and its outputs are sent. */
+void channel_ack_when_safe(struct channel *channel, uint64_t ack, bool is_duplicate);
+/* Runs one slice of the suspended input, or of the due timers if there is none. */
+void instance_advance(struct instance *instance, uint64_t now_ms);
+void instance_finish_input(struct instance *instance); /* Completes the suspended input without yielding. */
+void instance_drop_input(struct instance *instance);
+/* Injects the next events for one slice. Returns true if none remain. */
+bool instance_inject_slice(struct instance *instance, struct injection *injection);
+
 /* ---- batch.c ---- */
 
 bool channel_can_take(void *self);
 void channel_on_batch_end(void *self);
 void instance_batch_end(struct instance *instance);
+void instance_finish_injection(struct instance *instance); /* Completes pending injections without yielding. */
 void instance_resume_inputs(struct instance *instance); /* Call when backpressure may have ended. */
 
 /* ---- takeover.c ---- */
@@ -280,8 +322,6 @@ void channel_close_retired(struct channel *channel, enum connection_close how);
 void channel_on_message(void *self, const struct connection_message *message);
 void channel_on_lookahead(void *self, struct bytes payload);
 void channel_on_acks_confirmed(void *self, uint64_t unconfirmed_count);
-/* Runs a message through the engine. Returns false if it was skipped as a duplicate. */
-bool channel_process(struct channel *channel, const struct connection_message *message, uint64_t now_ms);
 void instance_check_settled(struct instance *instance); /* Continues a close if nothing is outstanding. */
 
 /* ---- replay.c ---- */

@@ -1,6 +1,7 @@
 /* Serializes the state of an instance as a sequence of sections. Each section has a kind, a version and a length, and
  * the section of the engine is the last. A checksum follows it. A snapshot with an unknown kind or version is refused.
  */
+#include "common/base/clock.h"
 #include "worker/runtime/runtime.h"
 
 enum section_kind {
@@ -10,18 +11,25 @@ enum section_kind {
     SECTION_FENCE, /* replication.fence_unchecked. */
     SECTION_MARKER, /* rescale.last_input, if the instance stopped at the marker. */
     SECTION_RESCALED, /* rescale.completed_to. */
+    SECTION_SUSPENDED, /* A struct suspended_head, then the session id, the topic and the payload. */
     SECTION_KINDS,
 };
 
 /* Increment a section's version when its layout changes. */
 static const uint32_t versions[SECTION_KINDS] = {
-    [SECTION_ENGINE] = 1, [SECTION_PENDING_OUTPUTS] = 1, [SECTION_CHANNEL] = 1,
-    [SECTION_FENCE] = 1,  [SECTION_MARKER] = 1,          [SECTION_RESCALED] = 1,
+    [SECTION_ENGINE] = 1, [SECTION_PENDING_OUTPUTS] = 1, [SECTION_CHANNEL] = 1,   [SECTION_FENCE] = 1,
+    [SECTION_MARKER] = 1, [SECTION_RESCALED] = 1,        [SECTION_SUSPENDED] = 1,
 };
 
 struct section_head {
     uint32_t kind, version;
     uint64_t length;
+};
+
+struct suspended_head {
+    struct pipeline_bookmark bookmark;
+    uint64_t now_ms, subscription;
+    uint32_t session_bytes, topic_bytes;
 };
 
 /* ---- Writing ---- */
@@ -65,6 +73,18 @@ static void write_channel(struct bytes_buffer *out, const struct channel *channe
     end_section(out, body_at);
 }
 
+static void write_suspended(struct bytes_buffer *out, const struct suspended_input *input)
+{
+    const char *session = input->channel->data->session.id;
+    struct suspended_head head = {input->bookmark, input->now_ms, input->message.subscription,
+                                  (uint32_t)strlen(session), (uint32_t)input->message.topic.length};
+    size_t body_at = begin_section(out, SECTION_SUSPENDED);
+    bytes_buffer_append(out, &head, sizeof head);
+    bytes_buffer_append(out, session, head.session_bytes);
+    bytes_buffer_append(out, input->copy.data, input->copy.length);
+    end_section(out, body_at);
+}
+
 void instance_write_state(const struct instance *instance, struct bytes_buffer *out)
 {
     size_t begin = out->length;
@@ -74,6 +94,8 @@ void instance_write_state(const struct instance *instance, struct bytes_buffer *
     if (instance->data->barrier.phase == BARRIER_REACHED)
         write_number(out, SECTION_MARKER, instance->rescale.last_input);
     write_number(out, SECTION_RESCALED, instance->rescale.completed_to);
+    if (instance->is_stateful && instance->data->suspended.channel != NULL)
+        write_suspended(out, &instance->data->suspended);
     size_t body_at = begin_section(out, SECTION_ENGINE);
     pipeline_write_state(instance->pipeline, out);
     end_section(out, body_at);
@@ -110,12 +132,32 @@ static bool read_channel(struct instance *instance, struct bytes body)
     return true;
 }
 
+static bool read_suspended(struct instance *instance, struct bytes body)
+{
+    struct suspended_head head;
+    struct bytes id, topic;
+    if (!bytes_take(&body, &head, sizeof head) || !bytes_cut(&body, head.session_bytes, &id) ||
+        !bytes_cut(&body, head.topic_bytes, &topic) || head.now_ms > (uint64_t)CLOCK_MS_MAX)
+        return false;
+    struct connection_message message = {.topic = text_slice((const char *)topic.data, topic.length),
+                                         .payload = body,
+                                         .subscription = (uint32_t)head.subscription};
+    for (uint32_t i = 0; i < instance->channels_count; i++) {
+        struct channel *channel = &instance->channels[i];
+        if (channel->class->source != NULL &&
+            text_is(text_slice((const char *)id.data, id.length), channel->data->session.id))
+            channel_suspend(channel, &message, head.now_ms, head.bookmark);
+    }
+    return true;
+}
+
 static bool read_section(struct instance *instance, enum section_kind kind, struct bytes body)
 {
     uint64_t number;
     switch (kind) {
     case SECTION_PENDING_OUTPUTS: return instance_load_pending_outputs(instance, body);
     case SECTION_CHANNEL: return read_channel(instance, body);
+    case SECTION_SUSPENDED: return read_suspended(instance, body);
     case SECTION_FENCE: return read_number(body, &number) && replication_restore_fence(instance->replication, number);
     case SECTION_RESCALED:
         if (!read_number(body, &number)) return false;
@@ -149,11 +191,15 @@ static bool read_sections(struct instance *instance, struct bytes *in, uint64_t 
 int instance_read_state(struct instance *instance, struct bytes in, struct text_builder *reset_streams)
 {
     uint64_t last_input;
+    instance_drop_input(instance);
+    activity_begin(&instance->data->owner);
     bool is_read = read_sections(instance, &in, &last_input);
     int rc = !is_read                                 ? ERR_CORRUPT
              : pipeline_has_state(instance->pipeline) ? pipeline_replace_state(instance->pipeline, in)
                                                       : pipeline_read_state(instance->pipeline, in, reset_streams);
+    activity_end();
     if (rc == 0) return 0;
+    instance_drop_input(instance);
     bytes_buffer_free(&instance->data->pending_outputs);
     for (uint32_t i = 0; i < instance->channels_count; i++)
         (void)load_progress(&instance->channels[i], (struct bytes){0});

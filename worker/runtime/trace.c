@@ -189,10 +189,13 @@ __attribute__((noinline)) static void explain_message(struct instance *instance,
         if (instance->partition_replicas > 0) pipeline_set_replicas(t->pipeline, message->subscription);
         pipeline_input(t->pipeline, channel->index, message->topic, message->payload, now_ms, &result);
         queue_report(t, message->topic, payload, now_ms, &result);
-        while (result.has_more) {
+        /* Tracing cannot yield, so it explains only the first slice of an expensive array. */
+        uint64_t first_step = pipeline_steps(t->pipeline);
+        while (result.has_more && pipeline_steps(t->pipeline) - first_step < SLICE_STEPS) {
             pipeline_next(t->pipeline, &result);
             queue_report(t, message->topic, payload, now_ms, &result);
         }
+        if (result.has_more) (void)pipeline_suspend(t->pipeline);
         pipeline_batch_end(t->pipeline);
     }
     charge_budget(t, message->received_ns, began_ns);

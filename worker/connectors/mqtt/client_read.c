@@ -262,6 +262,7 @@ static void client_on_publish(struct mqtt_client *c, const struct mqtt_publish *
         .position.offset = publish->id,
         .is_duplicate = publish->is_duplicate,
         .has_new_id = c->has_new_ids,
+        .is_durable = publish->qos > 0 && !c->mqtt.is_clean,
         .is_retained = publish->is_retained,
         .subscription = c->has_subscription_ids ? publish->subscription : c->subscription};
     if (publish->is_duplicate && c->has_new_ids && client_was_fresh(&c->eviction, publish))

@@ -108,7 +108,7 @@ TEST(readiness_depends_on_the_coordinator_connection)
     reply = rig_get(&rig, "/readyz");
     CHECK_INT(reply.status, 503);
     CHECK_STR(json_text_or(reply.json, "status", ""), "not_ready");
-    CHECK_INT(json_count(json_get(reply.json, "checks")), 3);
+    CHECK_INT(json_count(json_get(reply.json, "checks")), 4);
     rig_reply_free(&reply);
     rig.status = (struct worker_status){.coordinator = "http://c1:9100",
                                         .transport = "ws",

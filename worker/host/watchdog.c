@@ -3,15 +3,17 @@
  *
  * A thread that crashes in pipeline code waits in its signal handler while the control loop reports the pipeline. The
  * wait is bounded, because the crash may have damaged the control loop too. The signal then takes its normal effect. */
-#include "worker/watchdog.h"
+#include "worker/host/watchdog.h"
 
 #include <inttypes.h>
 #include <poll.h>
 #include <signal.h>
+#include <stdio.h>
 #include <unistd.h>
 
 #include "common/base/log.h"
 #include "common/base/mem.h"
+#include "worker/host/host_internal.h"
 
 #define TICK_MS 1000u
 #define STUCK_TICKS 5u
@@ -40,6 +42,7 @@ struct watched_thread {
 struct watchdog {
     struct watchdog_options options;
     struct watched_thread *threads;
+    uint32_t threads_count;
     struct net_timer *timer;
     uv_async_t crashed;
     pid_t process;
@@ -124,7 +127,8 @@ static void on_ping(struct thread_task *task)
 /* A thread cannot be stopped safely, so only the end of the process frees its other pipelines. */
 static void abort_process(void *arg UNUSED)
 {
-    panic_at(__FILE__, __LINE__, "a data thread made no progress within --watchdog-timeout");
+    fputs("perun: aborting because a data thread made no progress within --watchdog-timeout\n", stderr);
+    abort();
 }
 
 static void check_thread(struct watchdog *watchdog, struct watched_thread *watched)
@@ -151,12 +155,12 @@ static void check_thread(struct watchdog *watchdog, struct watched_thread *watch
 static void on_tick(void *arg)
 {
     struct watchdog *watchdog = arg;
-    for (uint32_t i = 0; i < watchdog->options.threads_count; i++) check_thread(watchdog, &watchdog->threads[i]);
+    for (uint32_t i = 0; i < watchdog->threads_count; i++) check_thread(watchdog, &watchdog->threads[i]);
 }
 
 bool watchdog_is_stuck(const struct watchdog *watchdog)
 {
-    for (uint32_t i = 0; watchdog != NULL && i < watchdog->options.threads_count; i++)
+    for (uint32_t i = 0; watchdog != NULL && i < watchdog->threads_count; i++)
         if (watchdog->threads[i].stuck_ticks >= STUCK_TICKS) return true;
     return false;
 }
@@ -168,9 +172,10 @@ struct watchdog *watchdog_open(const struct watchdog_options *options)
     struct sigaction action = {.sa_sigaction = on_fatal_signal, .sa_flags = SA_SIGINFO | SA_ONSTACK};
     watchdog->options = *options;
     watchdog->process = getpid();
-    watchdog->threads = mem_zalloc_array(options->threads_count, sizeof *watchdog->threads);
-    for (uint32_t i = 0; i < options->threads_count; i++) {
-        watchdog->threads[i].thread = options->threads[i];
+    watchdog->threads_count = options->host->threads_count;
+    watchdog->threads = mem_zalloc_array(watchdog->threads_count, sizeof *watchdog->threads);
+    for (uint32_t i = 0; i < watchdog->threads_count; i++) {
+        watchdog->threads[i].thread = options->host->threads[i];
         watchdog->threads[i].ping.run = on_ping;
         watchdog->threads[i].signal_stack = mem_alloc(SIGNAL_STACK_BYTES);
     }
@@ -185,7 +190,7 @@ struct watchdog *watchdog_open(const struct watchdog_options *options)
 static void on_closed(uv_handle_t *handle)
 {
     struct watchdog *watchdog = container_of((uv_async_t *)(void *)handle, struct watchdog, crashed);
-    for (uint32_t i = 0; i < watchdog->options.threads_count; i++) free(watchdog->threads[i].signal_stack);
+    for (uint32_t i = 0; i < watchdog->threads_count; i++) free(watchdog->threads[i].signal_stack);
     free(watchdog->threads);
     free(watchdog);
 }

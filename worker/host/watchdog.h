@@ -4,13 +4,12 @@
 
 #include "common/net/loop.h"
 #include "worker/connector/activity.h"
-#include "worker/connector/data_thread.h"
+#include "worker/host/host.h"
 
 struct watchdog;
 struct watchdog_options {
     struct net_loop *loop;
-    struct data_thread *const *threads;
-    uint32_t threads_count;
+    const struct host *host;
     uint64_t timeout_s; /* Abort the process if a thread makes no progress for this long. 0 means never. */
     void *self;
     /* Called at most once, when a pipeline has crashed or blocked its thread. The process dies shortly afterwards. */
@@ -20,5 +19,5 @@ struct watchdog_options {
 struct watchdog *watchdog_open(const struct watchdog_options *options);
 /* True if a data thread has made no progress for several seconds. Accepts NULL. */
 bool watchdog_is_stuck(const struct watchdog *watchdog);
-/* Call directly after the data threads were joined. */
+/* Call from the callback of host_close. */
 void watchdog_close(struct watchdog *watchdog);

@@ -1,0 +1,198 @@
+/* Runs the engine in slices of about SLICE_STEPS. A slice ends between two events or timers. Steps are deterministic,
+ * and each further slice is replicated as an INPUT_CLOCK record, so a standby stops at the same events as its primary.
+ */
+#include <inttypes.h>
+
+#include "common/base/clock.h"
+#include "common/base/log.h"
+#include "worker/runtime/runtime.h"
+#include "worker/runtime/trace.h"
+
+#define GAP_LINE_EVERY_MS 1000u
+
+/* ---- Inputs ---- */
+/* Returns the index of the connector that a message belongs to, since connectors can share a channel. A retired channel
+ * can match any connector. */
+static uint32_t channel_connector(const struct channel *channel, struct text topic)
+{
+    const struct instance *instance = channel->instance;
+    uint32_t first = PROGRAM_NONE;
+    for (uint32_t i = 0; i < instance->program->connectors_count; i++) {
+        if (instance->channel_of_connector[i] != channel->first && !channel->is_retired) continue;
+        if (pipeline_is_subscribed(instance->pipeline, i, topic)) return i;
+        if (first == PROGRAM_NONE) first = i;
+    }
+    return first;
+}
+/* Logs a sequence gap, at most once per second and pipeline. The metric counts all gaps. */
+static void log_gap(struct instance *instance, struct text topic, uint64_t number, uint64_t missing, uint64_t now_ms)
+{
+    if (instance->replication->standby != NULL ||
+        (instance->data->last_gap_line_ms != 0 && now_ms - instance->data->last_gap_line_ms < GAP_LINE_EVERY_MS))
+        return;
+    instance->data->last_gap_line_ms = now_ms;
+    text_builder_clear(&instance->data->scratch);
+    text_append(&instance->data->scratch, topic);
+    log_event(EVENT_INPUT_GAP, "pipeline=%s topic=%s missing=%" PRIu64 " before=%" PRIu64 " fix=%s",
+              log_quote(instance->label), log_quote(text_builder_cstr(&instance->data->scratch)), missing, number,
+              log_quote("check the device, and the broker's queue limit and message expiry"));
+}
+static void channel_check_sequence(struct channel *channel, const struct connection_message *message,
+                                   const struct pipeline_result *result, uint64_t now_ms)
+{
+    if (result->sequence_status == PIPELINE_SEQUENCE_UNUSED || channel->instance->is_load_balanced) return;
+    if (result->sequence_status == PIPELINE_SEQUENCE_MISSING) {
+        channel->data->sequence.counts.unnumbered++;
+        return;
+    }
+    uint64_t missing =
+        gap_watch_record(&channel->data->sequence, message->topic, result->sequence_number, message->is_duplicate);
+    if (missing > 0) log_gap(channel->instance, message->topic, result->sequence_number, missing, now_ms);
+}
+static void channel_handle_result(struct channel *channel, const struct connection_message *message,
+                                  const struct pipeline_result *result, uint64_t now_ms)
+{
+    channel->data->redelivered += message->is_duplicate;
+    channel_check_sequence(channel, message, result, now_ms);
+    if (result->outcome == PIPELINE_REJECTED)
+        instance_dead_letter(channel->instance, channel_connector(channel, message->topic), message->topic, result,
+                             now_ms);
+}
+
+/* Processes a message from *bookmark for one slice. Returns false and updates the bookmark if work remains. */
+static inline bool evaluate(struct channel *channel, const struct connection_message *message, uint64_t now_ms,
+                            struct pipeline_bookmark *bookmark)
+{
+    struct instance *instance = channel->instance;
+    struct pipeline *pipeline = instance->pipeline;
+    struct pipeline_result result;
+    if (instance->partition_replicas > 0) pipeline_set_replicas(pipeline, message->subscription);
+    instance->data->input = channel;
+    activity_begin(&instance->data->owner);
+    bool is_started = bookmark->elements_left > 0 || bookmark->has_value != 0;
+    bool is_ready = is_started || !instance->is_stateful || pipeline_catch_up(pipeline, now_ms);
+    result.has_more =
+        is_started && pipeline_seek(pipeline, channel->index, message->topic, message->payload, now_ms, *bookmark);
+    if (LIKELY(is_ready && !is_started)) {
+        if (instance->data->tracer != NULL) trace_message(instance, channel, message, now_ms);
+        pipeline_input(pipeline, channel->index, message->topic, message->payload, now_ms, &result);
+        channel_handle_result(channel, message, &result, now_ms);
+    }
+    uint64_t first_step = result.has_more ? pipeline_steps(pipeline) : 0;
+    while (result.has_more && pipeline_steps(pipeline) - first_step < SLICE_STEPS) {
+        pipeline_next(pipeline, &result);
+        channel_handle_result(channel, message, &result, now_ms);
+    }
+    if (result.has_more) *bookmark = pipeline_suspend(pipeline);
+    activity_end();
+    instance->data->input = NULL;
+    return is_ready && !result.has_more;
+}
+
+void channel_suspend(struct channel *channel, const struct connection_message *message, uint64_t now_ms,
+                     struct pipeline_bookmark bookmark)
+{
+    struct suspended_input *input = &channel->instance->data->suspended;
+    instance_drop_input(channel->instance);
+    *input = (struct suspended_input){.channel = channel, .message = *message, .now_ms = now_ms, .bookmark = bookmark};
+    (void)bytes_buffer_reserve(&input->copy, message->topic.length + message->payload.length + 1);
+    bytes_buffer_append(&input->copy, message->topic.data, message->topic.length);
+    bytes_buffer_append(&input->copy, message->payload.data, message->payload.length);
+    input->message.topic.data = (const char *)input->copy.data;
+    input->message.payload.data = input->copy.data + message->topic.length;
+}
+
+bool channel_process(struct channel *channel, const struct connection_message *message, uint64_t now_ms)
+{
+    struct instance *instance = channel->instance;
+    struct pipeline_bookmark bookmark = {0};
+    if (instance->is_stateful && !channel->class->source->progress->advance(channel->data->progress, message))
+        return false;
+    if (replication_is_logging(instance->replication))
+        replication_append(instance->replication,
+                           &(struct input_record){.kind = INPUT_MESSAGE,
+                                                  .channel = (uint16_t)channel->index,
+                                                  .position = message->position,
+                                                  .number = now_ms,
+                                                  .subscription = (uint16_t)message->subscription,
+                                                  .topic = message->topic,
+                                                  .payload = message->payload});
+    if (!evaluate(channel, message, now_ms, &bookmark)) channel_suspend(channel, message, now_ms, bookmark);
+    return true;
+}
+
+void channel_ack_when_safe(struct channel *channel, uint64_t ack, bool is_duplicate)
+{
+    if (primary_is_deferring(channel->instance->replication))
+        defer_ack(channel, ack, is_duplicate);
+    else if (is_duplicate)
+        channel_acknowledge_duplicate(channel, ack);
+    else
+        channel_acknowledge(channel, ack);
+}
+
+static void resume_input(struct instance *instance)
+{
+    struct suspended_input *input = &instance->data->suspended;
+    if (!evaluate(input->channel, &input->message, input->now_ms, &input->bookmark)) return;
+    if (instance->data->has_dead_letters) instance_send_dead_letters(instance);
+    if (input->needs_ack && input->channel->data->connection != NULL)
+        channel_ack_when_safe(input->channel, input->message.ack, false);
+    instance_drop_input(instance);
+}
+
+void instance_advance(struct instance *instance, uint64_t now_ms)
+{
+    if (instance->replication->standby == NULL)
+        replication_append(instance->replication, &(struct input_record){.kind = INPUT_CLOCK, .number = now_ms});
+    if (instance->data->suspended.channel != NULL) {
+        resume_input(instance);
+        return;
+    }
+    activity_begin(&instance->data->owner);
+    pipeline_advance(instance->pipeline, now_ms);
+    activity_end();
+}
+
+void instance_finish_input(struct instance *instance)
+{
+    while (UNLIKELY(instance->data->suspended.channel != NULL))
+        instance_advance(instance, instance->data->suspended.now_ms);
+}
+
+void instance_drop_input(struct instance *instance)
+{
+    bytes_buffer_free(&instance->data->suspended.copy);
+    instance->data->suspended = (struct suspended_input){0};
+}
+
+/* ---- Injection ---- */
+bool instance_inject_slice(struct instance *instance, struct injection *injection)
+{
+    uint64_t start_ns = clock_monotonic_ns();
+    instance->data->injection = injection;
+    uint64_t first_step = pipeline_steps(instance->pipeline);
+    size_t i = injection->accepted + injection->unrouted + injection->failed;
+    for (; i < injection->events_count && pipeline_steps(instance->pipeline) - first_step < SLICE_STEPS; i++) {
+        struct pipeline_result result;
+        struct text fields = injection->events[i].fields;
+        struct input_record event = {.kind = INPUT_EVENT,
+                                     .number = clock_event_ms(),
+                                     .topic = injection->events[i].type,
+                                     .payload = bytes_of(fields.data, fields.length)};
+        replication_append(instance->replication, &event);
+        activity_begin(&instance->data->owner);
+        if (instance->data->tracer != NULL) trace_event(instance, event.topic, event.payload, event.number);
+        pipeline_inject(instance->pipeline, event.topic, event.payload, event.number, &result);
+        activity_end();
+        if (result.outcome == PIPELINE_REJECTED || result.outcome == PIPELINE_FAILED)
+            injection->failed++;
+        else if (result.outcome == PIPELINE_UNROUTED)
+            injection->unrouted++;
+        else
+            injection->accepted++;
+    }
+    instance->data->injection = NULL;
+    injection->processing_us += (clock_monotonic_ns() - start_ns) / 1000;
+    return i == injection->events_count;
+}
