@@ -99,15 +99,15 @@ void cluster_metrics_open(struct api *api)
 }
 
 /* ---- Metrics computed at each scrape ---- */
-#define TROUBLES_MAX 1000u /* Limit on perun_cluster_problem series. The aggregate gauges still count every object. */
+#define PROBLEMS_MAX 1000u /* Limit on perun_cluster_problem series. The aggregate gauges still count every object. */
 
 /* Exports a series that lets an alert name the affected worker or pipeline. A label that does not apply is empty, which
  * Prometheus treats as absent. */
-static void export_trouble(struct api *api, uint32_t *series_count, const char *kind, const struct worker *worker,
+static void export_problem(struct api *api, uint32_t *series_count, const char *kind, const struct worker *worker,
                            const struct instance *instance)
 {
     OWNED(text_builder) labels = {0};
-    if ((*series_count)++ >= TROUBLES_MAX) return;
+    if ((*series_count)++ >= PROBLEMS_MAX) return;
     metric_labels(&labels, "kind", kind);
     metric_labels(&labels, "worker", worker == NULL ? "" : worker->id);
     metric_labels(&labels, "group", instance == NULL ? "" : instance->group->name);
@@ -117,15 +117,15 @@ static void export_trouble(struct api *api, uint32_t *series_count, const char *
                1);
 }
 
-static void collect_troubles(struct api *api)
+static void collect_problems(struct api *api)
 {
     const struct control *control = backend_control(api->backend);
     uint32_t series_count = 0;
     metrics_remove_named(api->metrics, NAME("problem"));
     MAP_EACH (entry, &control->workers) {
         const struct worker *worker = entry->value;
-        if (worker->status == WORKER_UNHEALTHY) export_trouble(api, &series_count, "worker_unhealthy", worker, NULL);
-        if (worker_is_flapping(worker)) export_trouble(api, &series_count, "worker_flapping", worker, NULL);
+        if (worker->status == WORKER_UNHEALTHY) export_problem(api, &series_count, "worker_unhealthy", worker, NULL);
+        if (worker_is_flapping(worker)) export_problem(api, &series_count, "worker_flapping", worker, NULL);
     }
     MAP_EACH (entry, &control->groups) {
         const struct group *group = entry->value;
@@ -133,13 +133,13 @@ static void collect_troubles(struct api *api)
         for (uint32_t i = 0; i < group->instances.count; i++) {
             const struct instance *instance = group->instances.items[i];
             if (instance->status == INSTANCE_RUNNING) continue;
-            export_trouble(api, &series_count, instance->status == INSTANCE_QUARANTINED ? "quarantined" : "not_running",
+            export_problem(api, &series_count, instance->status == INSTANCE_QUARANTINED ? "quarantined" : "not_running",
                            instance->current.worker, instance);
         }
     }
     LIST_EACH (node, &control->standbys_wanted) {
         const struct instance *instance = container_of(node, struct instance, standby.wanted);
-        export_trouble(api, &series_count, "standby_missing", instance->current.worker, instance);
+        export_problem(api, &series_count, "standby_missing", instance->current.worker, instance);
     }
 }
 
@@ -265,7 +265,7 @@ void cluster_metrics_collect(struct api *api)
 {
     struct replog_status status = backend_status(api->backend);
     collect_objects(api);
-    collect_troubles(api);
+    collect_problems(api);
     collect_reports(api);
     collect_members(api, &status);
     collect_raft(api, &status);
