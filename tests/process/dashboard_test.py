@@ -823,7 +823,7 @@ PICTURES = os.environ.get("PERUN_PICTURES")
 SCREENS = [
     ("", "failed over in", ("overview", 1400, 760)),
     ("pipelines", "running\n6", None),
-    ("p/ovens/hot", "celsius was", ("inputs", 1200, 640)),
+    ("p/ovens/hot", "celsius was", ("inputs", 1400, 640)),
     ("p/audit/doors", "Connector gatehouse", None),
     ("g/ovens", "Pipeline hot: added", None),
     ("deploy/ovens/hot", "a different outcome", ("change", 1200, 640)),
