@@ -111,7 +111,8 @@ def test_install_start_upgrade_and_purge(tmp_path):
         assert "_perun" in machine(
             "bash", "-c", "source /usr/share/bash-completion/completions/perun && complete -p perun"
         )
-        enable, status_command = re.findall(r"^(?:systemctl|perun) .*", (ROOT / "deploy/README.md").read_text(), re.M)
+        install_commands = (ROOT / "deploy/README.md").read_text().split("```")[1]
+        enable, status_command = re.findall(r"^(?:systemctl|perun) .*", install_commands, re.M)
         machine(*enable.split())
         wait_until(lambda: "ready" in machine.output_of(*status_command.split()), 30, "the worker to be ready")
         assert machine("ps", "-o", "user=", "-C", "perun").split() == ["perun", "perun"]
