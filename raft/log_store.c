@@ -141,9 +141,11 @@ int log_store_load(struct log_store *s, struct log_loaded *out, struct text_buil
 
 void log_store_explain(const struct log_store *s, struct text_builder *out)
 {
-    text_append_format(
-        out, "the log ends at %" PRIu64 ".%" PRIu64 ", but %" PRIu64 ".%" PRIu64 " was acknowledged (%s)", s->last.term,
-        s->last.index, s->acknowledged.term, s->acknowledged.index, text_builder_cstr(&s->problems));
+    text_append_format(out,
+                       "the log ends at index %" PRIu64 " (term %" PRIu64 "), but index %" PRIu64 " (term %" PRIu64
+                       ") was acknowledged (%s)",
+                       s->last.index, s->last.term, s->acknowledged.index, s->acknowledged.term,
+                       text_builder_cstr(&s->problems));
 }
 
 /* The term is written last. After a crash before that point, the store counts as unused and is bootstrapped again. */

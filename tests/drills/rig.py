@@ -434,8 +434,8 @@ class Rig:
         return per_fault
 
     def lost_per_fault(self, result):
-        """Return fault number -> lost event count. An event is attributed to the last fault up to 0.5 s after it was
-        sent."""
+        """Return the number of lost events per fault. An event belongs to the latest fault that occurred by its send
+        time plus 0.5 s."""
         per_fault = {}
         for _, _, ns in result["lost"]:
             number = sum(1 for fault in self.faults if fault[0] <= ns + 500_000_000)

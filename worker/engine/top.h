@@ -13,7 +13,7 @@ struct top { /* The highest-ranked events so far. A zeroed struct is empty. */
     struct retained ranks; /* List of ranks in descending order. */
     struct retained output; /* The output value for each rank. Empty if the ranks themselves are the output. */
 };
-/* Adds an event. `output` is NULL if the rank itself is the output. */
+/* Adds an event with sort key `rank`. If `output` is NULL, the sort key is also the output value. */
 void top_add(struct pool *pool, struct top *top, uint32_t n, struct work *work, struct value rank,
              const struct value *output);
 /* Merges `later` into `top`. The events in `later` must be newer than those in `top`. */
