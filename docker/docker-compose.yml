@@ -21,7 +21,6 @@ x-coordinator: &coordinator
   environment:
     PERUN_RAFT_PEERS: http://coordinator-1:9100,http://coordinator-2:9100,http://coordinator-3:9100
     PERUN_CLUSTER_SECRET_FILE: /secret/cluster  # The first coordinator to start creates this file.
-    PERUN_STATE_WAIT: "60"  # Containers can restart many seconds apart.
 x-worker: &worker
   <<: *hardened
   tmpfs: [ "/tmp" ]

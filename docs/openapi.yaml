@@ -295,7 +295,7 @@ coordinator:
     errors: [group_not_found, pipeline_not_found, worker_not_found, worker_draining, worker_not_ready, worker_full,
              move_in_progress]
   release:
-    summary: Release a pipeline from quarantine
+    summary: End a pipeline's quarantine or its wait for state
     responses: {200: {properties: {pipeline: string, group_id: string, status: {enum: instance_status}}}}
     errors: [group_not_found, pipeline_not_found]
   migrations_list: {summary: List migrations (newest first), responses: {200: {page: migrations, of: Migration}}}
@@ -450,7 +450,7 @@ worker:
   worker_api_pipeline_state:
     summary: Download the state of a stopped pipeline (used between workers)
     responses: {200: application/octet-stream}
-    errors: [invalid_api_key, pipeline_not_found, state_transferred, not_ready]
+    errors: [invalid_api_key, pipeline_not_found, not_ready]
   worker_api_pipeline_standby:
     summary: Open a replication connection to a standby (used between workers)
     responses: {101: null}
@@ -591,7 +591,7 @@ schemas:
       worker_selector: [{additionalProperties: string}, "null"]
       replicas: [{type: integer, minimum: 0, maximum: LIMIT_REPLICAS_MAX}, "null"]
       partition_key: [string, "null"]
-      state: [{properties: {disk: [{enum: [lazy, sync, "off"]}, "null"]}, optional: [disk]}, "null"]
+      state: [{properties: {disk: [{enum: [lazy, sync, "off"]}, "null"], wait: [integer, string, "null"]}, optional: [disk, wait]}, "null"]
     optional: [worker_affinity, worker_selector, replicas, partition_key, state]
   Route: {properties: {from_pipeline: string, to_pipeline: string, event_types: {items: string, minItems: 1}}}
   Group:
@@ -744,6 +744,8 @@ schemas:
       epoch: integer
       error: [string, "null"]
       standby: [Standby, "null"]
+      state_lost: string
+    optional: [state_lost]
   Migration:
     properties:
       id: string

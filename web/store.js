@@ -110,6 +110,7 @@ const STATES = {
   Deploying: 'wait',
   Failed: 'fail',
   Quarantined: 'stop',
+  WaitingForState: 'wait',
   Stopped: 'no',
 };
 const displayState = p => (p.status === 'Migrating' && p.error ? 'wait' : STATES[p.status] || 'wait');

@@ -20,6 +20,7 @@
 
 #define EXIT_CANNOT_START 1
 #define EXIT_USAGE 2
+#define UNNAMED_WORKERS_MAX 1000u /* Workers without --worker-id that can share one working directory. */
 
 static bool is_set(const char *option)
 {
@@ -221,18 +222,56 @@ static int open_loop(struct node *node)
     return rc == 0 ? 0 : cannot_start("loop", err_text(rc));
 }
 
-/* Locks the state directory so that two workers cannot overwrite each other's state. The lock is released when the
- * process exits. */
-static int lock_state_dir(struct node *node)
+/* Locks a state directory so that two workers cannot overwrite each other's state. The lock is released when the
+ * process exits. Returns 0 or an errno value. */
+static int lock_state_dir(struct node *node, const char *path)
 {
-    const char *path = node->options->state_dir;
-    if (!is_set(path)) return 0;
-    if (mkdir(path, 0700) != 0 && errno != EEXIST) return cannot_start(path, strerror(errno));
-    node->state_dir_fd = open(path, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
-    if (node->state_dir_fd < 0) return cannot_start(path, strerror(errno));
-    return flock(node->state_dir_fd, LOCK_EX | LOCK_NB) == 0
-               ? 0
-               : cannot_start(path, "the directory is in use by another worker; give each worker its own --state-dir");
+    if (mkdir(path, 0700) != 0 && errno != EEXIST) return errno;
+    int fd = open(path, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
+    if (fd < 0) return errno;
+    if (access(path, W_OK) != 0 || flock(fd, LOCK_EX | LOCK_NB) != 0) {
+        int error = errno;
+        (void)close(fd);
+        return error;
+    }
+    node->state_dir_fd = fd;
+    node->state_dir = mem_strdup(path);
+    return 0;
+}
+
+/* Each worker has its own folder. A worker without --worker-id takes the first free one, and the id stored in it. */
+static int lock_default_state_dir(struct node *node, struct text_builder *path)
+{
+    OWNED(text_builder) parent = {0};
+    bool has_id = is_set(node->options->worker_id);
+    int error = EWOULDBLOCK;
+    text_append_format(&parent, "%s/perun-state", node->options->workdir);
+    (void)mkdir(text_builder_cstr(&parent), 0700);
+    for (uint32_t i = 1; error == EWOULDBLOCK && i <= (has_id ? 1 : UNNAMED_WORKERS_MAX); i++) {
+        text_builder_clear(path);
+        if (has_id)
+            text_append_format(path, "%s/%s", text_builder_cstr(&parent), node->worker_id);
+        else
+            text_append_format(path, "%s/_%u", text_builder_cstr(&parent), i);
+        error = lock_state_dir(node, text_builder_cstr(path));
+    }
+    return error;
+}
+
+static int open_state_dir(struct node *node)
+{
+    const char *given = node->options->state_dir;
+    if (is_set(given) ? strcmp(given, "off") == 0 : node->is_standalone) return 0;
+    OWNED(text_builder) message = {0};
+    int error = is_set(given) ? lock_state_dir(node, given) : lock_default_state_dir(node, &message);
+    if (error == 0) return 0;
+    const char *why = error == EWOULDBLOCK
+                          ? "the directory is in use by another worker; give each worker its own --state-dir"
+                          : strerror(error);
+    if (is_set(given)) return cannot_start(given, why);
+    text_append_format(&message, ": %s; pipeline state is kept only in memory until --state-dir is set", why);
+    log_event(EVENT_CONFIG_WARNING, "cause=%s", log_quote(text_builder_cstr(&message)));
+    return 0;
 }
 
 /* Coordinators find state by worker id, so a generated id is stored with the state and reused after a restart. */
@@ -242,7 +281,7 @@ static int persist_worker_id(struct node *node)
     OWNED(text_builder) path = {0};
     OWNED(text_builder) stored = {0};
     OWNED(text_builder) why = {0};
-    text_append_format(&path, "%s/worker-id", node->options->state_dir);
+    text_append_format(&path, "%s/worker-id", node->state_dir);
     const char *file = text_builder_cstr(&path);
     int rc = file_read(open(file, O_RDONLY | O_CLOEXEC), sizeof node->worker_id, &stored, &why);
     if (rc == ERR_NOT_FOUND)
@@ -270,7 +309,7 @@ static int open_host(struct node *node)
         .worker_id = node->worker_id,
         .workdir = node->options->workdir,
         .secrets_dir = node->options->secrets_dir,
-        .state_dir = is_set(node->options->state_dir) ? node->options->state_dir : NULL,
+        .state_dir = node->state_dir,
         .is_state_synced = node->options->state_sync,
         .link = node->is_standalone ? HOST_LINK_STANDALONE : HOST_LINK_DOWN,
         .silence_ms = (uint32_t)(node->options->ping_interval_ms * node->options->ping_misses),
@@ -343,7 +382,7 @@ static void open_agent(struct node *node)
         .labels_count = node->labels_count,
         .cpu_cores = cores < 1 ? 1 : (uint32_t)cores,
         .max_pipelines = (uint32_t)o->max_pipelines,
-        .keeps_state = is_set(o->state_dir),
+        .keeps_state = node->state_dir != NULL,
         .version = version_text(),
         .metrics = node->metrics,
         .work = node_work(node),
@@ -390,7 +429,7 @@ static int open_components(struct node *node)
 int worker_node_open(struct node *node)
 {
     int rc = read_options(node);
-    if (rc == 0) rc = lock_state_dir(node);
+    if (rc == 0) rc = open_state_dir(node);
     if (rc == 0) rc = persist_worker_id(node);
     if (rc != 0) return rc;
     log_event(EVENT_STARTED, "version=%s commit=%s role=worker", version_text(), version_commit());
@@ -413,6 +452,7 @@ void worker_node_free(struct node *node)
         free((void *)(uintptr_t)node->labels[i].value);
     }
     free(node->labels);
+    free(node->state_dir);
     metrics_free(node->metrics);
     if (node->state_dir_fd >= 0) (void)close(node->state_dir_fd);
     free(node);

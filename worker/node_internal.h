@@ -34,6 +34,7 @@ struct node {
     struct tls_files peers; /* TLS files for connections to coordinators and other workers. */
     struct net_loop *loop;
     int state_dir_fd; /* Holds the lock on --state-dir, or is -1. */
+    char *state_dir; /* The directory in use, or NULL if the worker has no disk. */
     struct host *host;
     struct watchdog *watchdog;
     struct worker_backend backend;
@@ -58,7 +59,7 @@ void worker_node_free(struct node *node);
 struct agent_work node_work(struct node *node);
 void node_on_state(void *self, const struct run_report *report, bool needs_confirm);
 /* node_state.c */
-void node_fetch_state(void *self, const char *pipeline_id, const struct run_origin *from);
+void node_fetch_state(void *self, const char *pipeline_id, const char *url);
 void node_cancel_fetches(struct node *node);
 struct worker_backend node_backend(struct node *node);
 /* standalone.c */

@@ -11,58 +11,37 @@
 #define RETRY_DELAY_MS 10u /* Delay between attempts while the previous worker is stopping the pipeline. */
 /* Stopping a pipeline takes up to 6 s, and serializing a large state adds more time. */
 #define BUSY_TIMEOUT_MS 10000u
-#define UNREACHABLE_TIMEOUT_MS 1000u /* This timeout is short because an unreachable worker has usually exited. */
 
 struct fetch {
     struct list node; /* Link in node->fetches. */
     struct node *owner;
     char *pipeline_id;
-    char *urls; /* Space-separated URLs of the workers that may have the state. They are tried in order. */
-    struct text remaining_urls; /* The URLs after the current `url`. */
-    struct text url;
-    uint64_t retry_timeout_ms; /* The URL list is retried until this long after started_ms. */
-    uint64_t unreachable_timeout_ms; /* Retry timeout that applies if a worker is unreachable. */
-    const char *error; /* The first failure, which is reported if no worker provides the state. */
+    char *url;
     struct bytes_buffer state;
     uint64_t started_ms;
     struct http_client_request *request; /* NULL while waiting to retry. */
     struct net_timer *timer;
 };
 
-static void fetch_end(struct fetch *fetch, const char *error)
+static void fetch_end(struct fetch *fetch, int rc, const char *error)
 {
     list_remove(&fetch->node);
     net_timer_stop(&fetch->timer);
-    host_take_state(fetch->owner->host, fetch->pipeline_id, &fetch->state, error);
+    host_take_state(fetch->owner->host, fetch->pipeline_id, &fetch->state, rc, error);
     free(fetch->pipeline_id);
-    free(fetch->urls);
+    free(fetch->url);
     free(fetch);
 }
 
 static void request_chunk(void *arg);
-static void try_first_url(void *arg)
-{
-    struct fetch *fetch = arg;
-    (void)text_cut(text_of(fetch->urls), ' ', &fetch->url, &fetch->remaining_urls);
-    fetch->retry_timeout_ms = 0;
-    request_chunk(fetch);
-}
 
-/* Moves on after a worker failed to provide the state. retry_timeout_ms is how long that worker is worth retrying. */
-static void try_next_url(struct fetch *fetch, uint64_t retry_timeout_ms, const char *error)
+static void retry(struct fetch *fetch)
 {
-    if (fetch->error == NULL) fetch->error = error;
-    if (retry_timeout_ms > fetch->retry_timeout_ms) fetch->retry_timeout_ms = retry_timeout_ms;
     fetch->state.length = 0;
-    if (fetch->remaining_urls.length > 0) {
-        (void)text_cut(fetch->remaining_urls, ' ', &fetch->url, &fetch->remaining_urls);
-        request_chunk(fetch);
-    } else if (fetch->owner->is_closing ||
-               net_loop_now_ms(fetch->owner->loop) - fetch->started_ms >= fetch->retry_timeout_ms) {
-        fetch_end(fetch, fetch->error);
-    } else {
-        fetch->timer = net_timer_start(fetch->owner->loop, RETRY_DELAY_MS, 0, try_first_url, fetch);
-    }
+    if (fetch->owner->is_closing || net_loop_now_ms(fetch->owner->loop) - fetch->started_ms >= BUSY_TIMEOUT_MS)
+        fetch_end(fetch, ERR_BUSY, "the previous worker did not release the state in time");
+    else
+        fetch->timer = net_timer_start(fetch->owner->loop, RETRY_DELAY_MS, 0, request_chunk, fetch);
 }
 
 static void receive_chunk(struct fetch *fetch, const struct http_response *response)
@@ -74,9 +53,9 @@ static void receive_chunk(struct fetch *fetch, const struct http_response *respo
         text_parse_u64(total, LIMIT_STATE_SERIALIZED_BYTES_MAX, &bytes) == 0 && fetch->state.length <= bytes;
     bool is_chunk_valid = response->body.length >= CHUNK_BYTES_MIN || fetch->state.length == bytes;
     if (!is_total_valid || !is_chunk_valid)
-        fetch_end(fetch, "the previous worker sent an invalid response");
+        fetch_end(fetch, ERR_PROTOCOL, "the previous worker sent an invalid response");
     else if (fetch->state.length == bytes)
-        fetch_end(fetch, NULL);
+        fetch_end(fetch, 0, NULL);
     else
         request_chunk(fetch);
 }
@@ -85,22 +64,18 @@ static void on_done(void *arg, const struct http_response *response)
 {
     struct fetch *fetch = arg;
     fetch->request = NULL;
-    bool has_others = strchr(fetch->urls, ' ') != NULL;
     if (response->error == ERR_TIMEOUT)
-        try_next_url(fetch, 0, "the previous worker did not respond in time");
+        fetch_end(fetch, ERR_BUSY, "the previous worker did not respond in time");
     else if (response->error != 0)
-        try_next_url(fetch, fetch->unreachable_timeout_ms, "the previous worker could not be reached");
+        fetch_end(fetch, ERR_BUSY, "the previous worker could not be reached");
     else if (response->status == 503)
-        try_next_url(fetch, BUSY_TIMEOUT_MS, "the previous worker did not release the state in time");
-    else if (response->status == 409)
-        try_next_url(fetch, has_others ? UNREACHABLE_TIMEOUT_MS : 0,
-                     "the previous worker transferred the state to another worker");
+        retry(fetch);
     else if (response->status == 200)
         receive_chunk(fetch, response);
     else if (response->status == 413)
-        fetch_end(fetch, "the state was too large to transfer");
+        fetch_end(fetch, ERR_TOO_BIG, "the state was too large to transfer");
     else
-        try_next_url(fetch, 0, "the previous worker no longer has the state");
+        fetch_end(fetch, ERR_NOT_FOUND, "the previous worker no longer has the state");
 }
 
 static void request_chunk(void *arg)
@@ -108,7 +83,7 @@ static void request_chunk(void *arg)
     struct fetch *fetch = arg;
     OWNED(text_builder) url = {0};
     net_timer_stop(&fetch->timer);
-    text_append_format(&url, "%.*s&from=%zu", TEXT_ARGS(fetch->url), fetch->state.length);
+    text_append_format(&url, "%s&from=%zu", fetch->url, fetch->state.length);
     fetch->request = http_client_start(fetch->owner->loop, &(struct http_call){.method = HTTP_GET,
                                                                                .url = text_builder_cstr(&url),
                                                                                .timeout_ms = CHUNK_TIMEOUT_MS,
@@ -116,17 +91,16 @@ static void request_chunk(void *arg)
                                                                                .arg = fetch});
 }
 
-void node_fetch_state(void *self, const char *pipeline_id, const struct run_origin *from)
+void node_fetch_state(void *self, const char *pipeline_id, const char *url)
 {
     struct node *node = self;
     struct fetch *fetch = mem_zalloc(sizeof *fetch);
     *fetch = (struct fetch){.owner = node,
                             .pipeline_id = mem_strdup(pipeline_id),
-                            .urls = mem_strdup(from->urls),
-                            .started_ms = net_loop_now_ms(node->loop),
-                            .unreachable_timeout_ms = from->has_synced_standby ? 0 : UNREACHABLE_TIMEOUT_MS};
+                            .url = mem_strdup(url),
+                            .started_ms = net_loop_now_ms(node->loop)};
     list_append(&node->fetches, &fetch->node);
-    try_first_url(fetch);
+    request_chunk(fetch);
 }
 
 void node_cancel_fetches(struct node *node)
@@ -136,6 +110,6 @@ void node_cancel_fetches(struct node *node)
         if (fetch->request != NULL)
             http_client_cancel(fetch->request);
         else
-            fetch_end(fetch, "the worker is shutting down");
+            fetch_end(fetch, ERR_BUSY, "the worker is shutting down");
     }
 }

@@ -29,6 +29,12 @@ static bool on_stop(void *self, const char *pipeline_id, uint64_t epoch, bool is
     return host_stop(node->host, pipeline_id, epoch, is_undeployed);
 }
 
+static void on_release_copy(void *self, const struct run_copy *copy)
+{
+    const struct node *node = self;
+    host_release_copy(node->host, copy);
+}
+
 static void on_link(void *self, bool is_up)
 {
     struct node *node = self;
@@ -123,6 +129,8 @@ static void on_fill_heartbeat(void *self, struct arena *arena, struct wire_heart
     heartbeat->pipelines_running = host_running_count(node->host);
     heartbeat->pipelines = f.pipelines;
     heartbeat->pipelines_count = f.count;
+    uint32_t copies = host_list_copies(node->host, arena, &heartbeat->copies);
+    heartbeat->copies_count = copies < WIRE_COPIES_MAX ? copies : WIRE_COPIES_MAX;
 }
 
 struct agent_work node_work(struct node *node)
@@ -132,6 +140,7 @@ struct agent_work node_work(struct node *node)
                                .confirm = on_confirm,
                                .drain = on_drain,
                                .stop = on_stop,
+                               .release_copy = on_release_copy,
                                .set_link = on_link,
                                .reset_epochs = on_reset_epochs,
                                .fill_heartbeat = on_fill_heartbeat,

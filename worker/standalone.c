@@ -15,13 +15,13 @@
 
 static bool has_state_dir(const struct node *node)
 {
-    return node->options->state_dir != NULL && *node->options->state_dir != '\0';
+    return node->state_dir != NULL;
 }
 
 static char *path_of(const struct node *node, const char *name)
 {
     struct text_builder path = {0};
-    text_append_format(&path, "%s/%s", node->options->state_dir, name);
+    text_append_format(&path, "%s/%s", node->state_dir, name);
     return text_builder_take(&path);
 }
 
@@ -129,8 +129,7 @@ int standalone_start(void *self, const char *id, const char *name, struct text s
         pipeline->source = mem_strndup(source.data, source.length);
         /* The state of a quarantined pipeline is only on disk. */
         struct run_origin origin = {0};
-        if (pipeline->crashes >= QUARANTINE_CRASHES)
-            origin = (struct run_origin){.epoch = pipeline->epoch, .has_state = true};
+        if (pipeline->crashes >= QUARANTINE_CRASHES) origin = (struct run_origin){.epoch = pipeline->epoch};
         pipeline->crashes = 0;
         pipeline->epoch++;
         if (id_out != NULL) snprintf(id_out, RNG_UUID_BYTES, "%s", id);
@@ -174,7 +173,7 @@ static int restore_one(struct node *node, const struct json *object)
         return ERR_CORRUPT;
     struct standalone_pipeline *pipeline = add(node, id, name, text_of(source), json_u64_or(object, "epoch", 1));
     pipeline->crashes = json_u64_or(object, "crashes", 0);
-    return start_from(node, pipeline, &(struct run_origin){.epoch = pipeline->epoch, .has_state = true});
+    return start_from(node, pipeline, &(struct run_origin){.epoch = pipeline->epoch});
 }
 
 static int restore(struct node *node, struct text content)

@@ -385,10 +385,14 @@ static void check_pipeline(struct doctor *d, const char *group, const struct jso
                *error = json_text_or(p, "error", NULL);
     const struct json *standby = json_get(p, "standby");
     d->pipelines++;
+    const char *reset = json_text_or(p, "state_lost", NULL);
+    if (reset != NULL) add_finding(d, FOUND_STATE_LOST, path, reset);
     if (strcmp(status, "Running") != 0) {
         bool has_worker = json_text_or(p, "worker_id", "")[0] != '\0', is_waiting = strcmp(status, "Deploying") == 0;
         if (strcmp(status, "Quarantined") == 0)
             add_finding(d, FOUND_PIPELINE_QUARANTINED, path, error);
+        else if (strcmp(status, "WaitingForState") == 0)
+            add_finding(d, FOUND_WAITING_FOR_STATE, path, error);
         else if (strcmp(status, "Migrating") == 0 || (error == NULL && is_waiting))
             add_finding(d, FOUND_PIPELINE_STARTING, path, NULL);
         else

@@ -1,5 +1,5 @@
 /* Implements `perun drain`, `perun migrate` and `perun rebalance`, which start migrations and wait for them to finish.
- * Also implements `perun release`, which takes a pipeline out of quarantine. */
+ * Also implements `perun release`, which ends a pipeline's quarantine or its wait for state. */
 
 #include "cli/client/migrations.h"
 #include "common/base/mem.h"

@@ -67,7 +67,8 @@ static enum view_state state_of(const struct json *pipeline, bool has_moved)
 {
     const char *status = json_text_or(pipeline, "status", "");
     if (strcmp(status, "Running") == 0) return has_moved ? VIEW_MIGRATING : VIEW_RUNNING;
-    if (strcmp(status, "Failed") == 0 || strcmp(status, "Quarantined") == 0) return VIEW_FAILED;
+    if (strcmp(status, "Failed") == 0 || strcmp(status, "Quarantined") == 0 || strcmp(status, "WaitingForState") == 0)
+        return VIEW_FAILED;
     return strcmp(status, "Migrating") == 0 && json_text_or(pipeline, "error", NULL) == NULL ? VIEW_MIGRATING
                                                                                              : VIEW_WAITING;
 }

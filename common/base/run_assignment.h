@@ -20,22 +20,57 @@ struct run_dead_letter {
     const char *topic;
 };
 
-struct run_origin { /* Describes where to get the operator state that the assigned epoch resumes from. */
-    uint64_t epoch; /* The last epoch that ran, or 0. */
-    /* Space-separated download URLs on the workers that may have the state. NULL if the state is on the assigned worker
-     * or its worker is gone. */
-    const char *urls;
-    bool has_state; /* There is state to restore. */
-    /* The previous primary has a fully synchronized standby, which is preferred over a state reset. */
-    bool has_synced_standby;
-    /* Another worker has the state on disk. A worker that cannot fetch it reports RUN_STALE with an error. */
-    bool is_on_other_disk;
+/* The copy of the state that an assignment starts from (docs/internals/adr/0016-state-copies.md). */
+struct run_origin {
+    /* The copy must have been held at this epoch or a later one. With 0, the pipeline starts empty. */
+    uint64_t epoch;
+    /* The copy must be intact and of this generation. With 0, any copy is accepted and starts a new generation. */
+    uint64_t generation;
+    /* The copy is on the assigned worker. Otherwise the worker must claim the state before it processes an input. */
+    bool is_local;
+    const char *url; /* Where to download a copy that is not local. NULL if its worker is unavailable. */
+};
+/* True if the Raft log names the assigned worker as the primary of the current generation. */
+static inline bool run_origin_is_primary(const struct run_origin *origin)
+{
+    return origin->is_local && origin->generation != 0;
+}
+
+/* Describes one worker's copy of a pipeline's state. */
+struct run_copy {
+    const char *pipeline_id;
+    const char *cluster_id; /* The cluster that assigned the pipeline. Optional. */
+    uint64_t held_epoch; /* The assignment under which the worker last received or changed the copy. */
+    uint64_t generation; /* The epoch of the first start or of the latest reset. */
+    /* The version: the epoch of the primary that wrote the copy, and its input index. 0 for an unreadable copy. */
+    uint64_t epoch, index;
+    uint64_t barrier; /* If not 0, this is the additional copy taken at the rescale barrier with this id. */
+    bool is_intact; /* The copy has every input that its worker acknowledged. */
+    bool is_on_disk;
+    bool is_changing; /* The pipeline is still stopping, so the other fields are not final. */
+};
+static inline bool run_copy_matches(const struct run_copy *copy, const struct run_origin *origin)
+{
+    if (copy->epoch == 0 || copy->held_epoch < origin->epoch) return false;
+    return origin->generation == 0 || (copy->is_intact && copy->generation == origin->generation);
+}
+
+/* The result of a worker's attempt to get the state that its assignment names. */
+enum run_claim {
+    RUN_CLAIM_NONE,
+    RUN_CLAIM_READY, /* The worker has stored its own copy and waits to be named primary. */
+    /* The remaining values accompany RUN_STALE. */
+    RUN_CLAIM_FENCED, /* The copy comes from a standby, has never run, and may lack inputs of the previous primary. */
+    RUN_CLAIM_NO_COPY, /* The copy is missing or damaged, or could not be downloaded. */
+    RUN_CLAIM_NO_SHARE, /* Another replica's copy at the rescale barrier could not be downloaded. */
 };
 
 /* The standby, a second worker that replicates the pipeline's state and takes over if the primary fails. */
 struct run_standby {
     uint64_t epoch; /* The epoch that the standby would use after a takeover. 0 if there is no standby. */
-    const char *url; /* The standby's replication endpoint, including the ticket. */
+    /* The standby's replication endpoint, including the ticket. NULL if the standby has stopped. Its copy then stays
+     * in sync until the primary reports it as lost. */
+    const char *url;
     bool may_fence; /* the primary may fence this standby at the broker */
 };
 
@@ -55,7 +90,7 @@ struct run_barrier {
     uint32_t from, to;
     const char *topic; /* Topic of the barrier message. */
     /* In RUN_BARRIER_REACHED, the space-separated URLs of each replica's state at the barrier. "-" marks a replica
-     * whose worker is gone. */
+     * whose state is lost. */
     const char *urls;
 };
 static inline uint32_t run_barrier_replicas(const struct run_barrier *barrier)
@@ -65,6 +100,7 @@ static inline uint32_t run_barrier_replicas(const struct run_barrier *barrier)
 
 struct run_assignment {
     const char *pipeline_id; /* UUID of the instance. */
+    const char *cluster_id; /* Stored with each copy of the state. Optional. */
     const char *group;
     const char *name; /* Display name of the instance, such as "px", or "py#1" for a replica. */
     uint32_t replica; /* From 0 to replicas - 1. */
@@ -103,7 +139,8 @@ struct run_report {
     uint64_t sessions_lost; /* Broker sessions lost during this epoch, together with their queued messages. */
     bool is_stateful; /* The pipeline has stateful operators, so its state must be passed to the next worker. */
     bool has_state; /* The operators have held state at some point in this epoch. */
-    const char *state_lost; /* The reason for a state reset. Optional. */
+    const char *state_lost; /* Why an update or a rescale discarded state at the start of this epoch. Optional. */
+    uint32_t claim; /* enum run_claim */
     bool is_previous_running; /* The previous version keeps running on this worker while this version is starting. */
     /* Epoch of the fully synchronized standby, or 0. That standby has the state behind every published output. */
     uint64_t standby;

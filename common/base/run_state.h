@@ -13,7 +13,7 @@
     X(FENCED, "fenced") /* Another client took over the broker session. */ \
     X(PREPARED, "prepared") /* A paused assignment is ready to connect. */ \
     X(DRAINED, "drained") /* Stopped permanently after emptying and deleting its broker sessions. */ \
-    X(STALE, "stale") /* Never published. It is a fenced standby or, with an error, its state is elsewhere. */ \
+    X(STALE, "stale") /* Declined to run because the worker has no in-sync copy of the state. */ \
     X(CRASHED, "crashed") /* The instance crashed its worker, which is about to exit. */
 
 enum run_state {

@@ -75,4 +75,4 @@ void wire_write(struct json_writer *w, const struct wire_fields *fields, const v
 void wire_write_object(struct json_writer *w, const struct wire_fields *fields, const void *from);
 
 extern const struct wire_fields wire_identity_fields, wire_welcome_fields, wire_heartbeat_fields, wire_report_fields,
-    wire_assignment_fields, wire_desired_fields;
+    wire_assignment_fields, wire_desired_fields, wire_released_fields;

@@ -33,6 +33,9 @@ struct wire_pipeline_metrics {
     uint32_t health_count;
 };
 
+/* Limit per heartbeat. A list of this length may be incomplete. */
+#define WIRE_COPIES_MAX 2000u
+
 struct wire_heartbeat {
     uint64_t events_processed;
     uint32_t pipelines_running;
@@ -44,6 +47,9 @@ struct wire_heartbeat {
      * size and memory_limit_bytes is 0. */
     uint64_t memory_used_bytes;
     uint64_t memory_limit_bytes;
+    /* The worker's copies of pipelines that it does not run or replicate. Sent together with desired_index. */
+    const struct run_copy *copies;
+    uint32_t copies_count;
     /* The remaining fields are used only over REST. */
     uint64_t incarnation; /* 0 if not provided. */
     bool has_running; /* `running` is present. Each of its entries is handled like a Report message. */
@@ -63,10 +69,16 @@ static inline bool wire_memory_is_low(uint64_t used_bytes, uint64_t limit_bytes)
     return limit_bytes > 0 && used_bytes / WIRE_MEMORY_LOW_PERCENT >= limit_bytes / 100u;
 }
 
+struct wire_released { /* The listed copies that the worker must delete, unless it has held them again since. */
+    const struct run_copy *copies;
+    uint32_t copies_count;
+};
+
 struct wire_heartbeat_response { /* Response to a REST heartbeat. */
     uint64_t desired_index;
     bool has_desired; /* Set if the assignments are newer than the index that the worker sent. */
     struct wire_desired desired;
+    struct wire_released released;
 };
 
 MUST_CHECK int wire_heartbeat_read(struct wire_heartbeat *out, struct arena *arena, const struct json *object,

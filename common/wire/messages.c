@@ -19,6 +19,7 @@ static const struct wire_field report_rows[] = {
     {.key = "is_stateful", WIRE_BOOL, AT(run_report, is_stateful)},
     {.key = "has_state", WIRE_BOOL, AT(run_report, has_state)},
     {.key = "state_lost", WIRE_TRUNCATED, AT(run_report, state_lost)},
+    {.key = "claim", WIRE_U32, AT(run_report, claim), .max = RUN_CLAIM_NO_SHARE},
     {.key = "previous_running", WIRE_BOOL, AT(run_report, is_previous_running)},
     {.key = "standby", WIRE_U64, AT(run_report, standby)},
     {.key = "standby_lost", WIRE_U64, AT(run_report, standby_lost)},
@@ -49,16 +50,15 @@ static const struct wire_fields previous_fields = WIRE_FIELDS(run_previous, prev
 
 static const struct wire_field origin_rows[] = {
     {.key = "epoch", WIRE_U64, AT(run_origin, epoch), WIRE_REQUIRED, .min = 1},
-    {.key = "url", WIRE_STRING, AT(run_origin, urls), .max = (LIMIT_STATE_RECIPIENTS_MAX + 1) * LIMIT_URL_BYTES_MAX},
-    {.key = "has_state", WIRE_BOOL, AT(run_origin, has_state)},
-    {.key = "followed", WIRE_BOOL, AT(run_origin, has_synced_standby)},
-    {.key = "on_other_disk", WIRE_BOOL, AT(run_origin, is_on_other_disk)},
+    {.key = "generation", WIRE_U64, AT(run_origin, generation)},
+    {.key = "local", WIRE_BOOL, AT(run_origin, is_local)},
+    {.key = "url", WIRE_STRING, AT(run_origin, url), .max = 2 * LIMIT_URL_BYTES_MAX},
 };
 static const struct wire_fields origin_fields = WIRE_FIELDS(run_origin, origin_rows);
 
 static const struct wire_field standby_rows[] = {
     {.key = "epoch", WIRE_U64, AT(run_standby, epoch), WIRE_REQUIRED, .min = 1},
-    {.key = "url", WIRE_STRING, AT(run_standby, url), WIRE_REQUIRED, .max = LIMIT_URL_BYTES_MAX},
+    {.key = "url", WIRE_STRING, AT(run_standby, url), .max = LIMIT_URL_BYTES_MAX},
     {.key = "fence", WIRE_BOOL, AT(run_standby, may_fence)},
 };
 static const struct wire_fields standby_fields = WIRE_FIELDS(run_standby, standby_rows);
@@ -121,6 +121,7 @@ static const struct wire_field assignment_rows[] = {
     {.key = "partition_key", WIRE_STRING, AT(run_assignment, partition_key), .max = LIMIT_CONNECTOR_PARAM_BYTES_MAX},
     {.key = "dead_letter", WIRE_OBJECT, AT(run_assignment, dead_letter), .inner = &dead_letter_fields},
     {.key = "state_disk", WIRE_STRING, AT(run_assignment, state_disk), .max = LIMIT_NAME_BYTES_MAX},
+    {.key = "cluster_id", WIRE_STRING, AT(run_assignment, cluster_id), .max = LIMIT_NAME_BYTES_MAX},
     {.key = "hold", WIRE_BOOL, AT(run_assignment, is_paused)},
     {.key = "follow", WIRE_BOOL, AT(run_assignment, is_standby)},
     {.key = "must_reach", WIRE_BOOL, AT(run_assignment, must_reach_brokers)},
@@ -290,6 +291,25 @@ static const struct wire_field pipeline_rows[] = {
 };
 static const struct wire_fields pipeline_fields = WIRE_FIELDS(wire_pipeline_metrics, pipeline_rows);
 
+static const struct wire_field copy_rows[] = {
+    {.key = "pipeline_id", WIRE_NAME, AT(run_copy, pipeline_id), WIRE_REQUIRED},
+    {.key = "cluster_id", WIRE_STRING, AT(run_copy, cluster_id), .max = LIMIT_NAME_BYTES_MAX},
+    {.key = "held_epoch", WIRE_U64, AT(run_copy, held_epoch)},
+    {.key = "generation", WIRE_U64, AT(run_copy, generation)},
+    {.key = "epoch", WIRE_U64, AT(run_copy, epoch)},
+    {.key = "index", WIRE_U64, AT(run_copy, index)},
+    {.key = "barrier", WIRE_U64, AT(run_copy, barrier)},
+    {.key = "intact", WIRE_BOOL, AT(run_copy, is_intact)},
+    {.key = "on_disk", WIRE_BOOL, AT(run_copy, is_on_disk)},
+    {.key = "changing", WIRE_BOOL, AT(run_copy, is_changing)},
+};
+static const struct wire_fields copy_fields = WIRE_FIELDS(run_copy, copy_rows);
+
+static const struct wire_field released_rows[] = {
+    {.key = "released", WIRE_LIST, ENTRIES(wire_released, copies), .max = WIRE_COPIES_MAX, .inner = &copy_fields},
+};
+const struct wire_fields wire_released_fields = WIRE_FIELDS(wire_released, released_rows);
+
 static const struct wire_field heartbeat_rows[] = {
     {.key = "events_processed", WIRE_U64, AT(wire_heartbeat, events_processed), WIRE_REQUIRED},
     {.key = "pipelines_running", WIRE_U32, AT(wire_heartbeat, pipelines_running), WIRE_REQUIRED},
@@ -305,6 +325,7 @@ static const struct wire_field heartbeat_rows[] = {
      .present_offset = AT(wire_heartbeat, has_desired_index)},
     {.key = "memory_used_bytes", WIRE_U64, AT(wire_heartbeat, memory_used_bytes)},
     {.key = "memory_limit_bytes", WIRE_U64, AT(wire_heartbeat, memory_limit_bytes)},
+    {.key = "copies", WIRE_LIST, ENTRIES(wire_heartbeat, copies), .max = WIRE_COPIES_MAX, .inner = &copy_fields},
     {.key = "incarnation", WIRE_U64, AT(wire_heartbeat, incarnation)},
     {.key = "running",
      WIRE_LIST,
@@ -336,6 +357,7 @@ uint32_t wire_heartbeat_part(const struct wire_heartbeat *whole, uint32_t from, 
     part->pipelines = whole->pipelines + from;
     part->pipelines_count = at - from;
     part->has_desired_index = whole->has_desired_index && from == 0;
+    if (from > 0) part->copies_count = 0;
     return at;
 }
 
@@ -346,6 +368,11 @@ static const struct wire_field response_rows[] = {
      AT(wire_heartbeat_response, desired),
      .present_offset = AT(wire_heartbeat_response, has_desired),
      .inner = &wire_desired_fields},
+    {.key = "released",
+     WIRE_LIST,
+     ENTRIES(wire_heartbeat_response, released.copies),
+     .max = WIRE_COPIES_MAX,
+     .inner = &copy_fields},
 };
 static const struct wire_fields response_fields = WIRE_FIELDS(wire_heartbeat_response, response_rows);
 

@@ -66,7 +66,8 @@ static const struct wire_fields *fields_of(enum ws_frame_kind kind)
     case WS_FRAME_ASSIGN: return &assign_fields;
     case WS_FRAME_REVOKE: return &revoke_fields;
     case WS_FRAME_REPORT: return &wire_report_fields;
-    case WS_FRAME_HEARTBEAT_ACK:
+    case WS_FRAME_HEARTBEAT_ACK: return &wire_released_fields;
+    case WS_FRAME_LIST_COPIES:
     case WS_FRAME_PING:
     case WS_FRAME_PONG:
     case WS_FRAME_LEAVING:

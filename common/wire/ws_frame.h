@@ -34,6 +34,7 @@ enum ws_close {
     X(ASSIGN, "Assign") \
     X(REVOKE, "Revoke") \
     X(REPORT, "Report") \
+    X(LIST_COPIES, "ListCopies") /* Requests a heartbeat, which lists the copies. */ \
     X(LEAVING, "Leaving")
 
 enum ws_frame_kind {
@@ -69,6 +70,7 @@ struct ws_frame {
         struct wire_identity identify;
         struct wire_welcome identify_ack;
         struct wire_heartbeat heartbeat;
+        struct wire_released heartbeat_ack;
         struct ws_bye bye;
         struct ws_error error;
         struct wire_desired desired;

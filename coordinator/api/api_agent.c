@@ -176,6 +176,9 @@ static void respond_heartbeat(struct request *req, const struct worker *worker, 
     if (response.has_desired)
         push_desired(backend_control(req->backend), worker, heartbeat->running, heartbeat->running_count, &arena,
                      &response.desired);
+    bool is_current = heartbeat->desired_index == worker->desired_index;
+    if (is_current && worker->transport == TRANSPORT_REST && worker->coordinator == req->backend->node_id)
+        response.released = ws_hub_take_listing(req->api->hub, worker, heartbeat, &arena);
     wire_heartbeat_response_write(w, &response);
     request_respond_json(req, 200);
 }

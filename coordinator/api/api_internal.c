@@ -66,8 +66,8 @@ static void record_closed_sessions(struct request *req, uint32_t node)
 
 static bool is_allowed(enum command_kind kind)
 {
-    bool is_session_command =
-        kind == COMMAND_WORKER_JOINED || kind == COMMAND_WORKER_SILENT || kind == COMMAND_WORKER_DRAINING;
+    bool is_session_command = kind == COMMAND_WORKER_JOINED || kind == COMMAND_WORKER_SILENT ||
+                              kind == COMMAND_COPIES_LISTED || kind == COMMAND_WORKER_DRAINING;
     return is_session_command || kind == COMMAND_REPORTED || kind == COMMAND_MEMBER_PUT;
 }
 

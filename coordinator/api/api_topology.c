@@ -211,12 +211,12 @@ static void on_released(struct request *req, uint64_t index, int result)
     if (instance != NULL) respond_released(req, instance);
 }
 
-/* Releases a pipeline from quarantine. If it is not quarantined, responds with its current status. */
+/* Ends a pipeline's quarantine or its wait for state. Otherwise responds with its current status. */
 void api_release(struct request *req)
 {
     const struct instance *instance = api_find_instance(req);
     if (instance == NULL) return;
-    if (instance->status != INSTANCE_QUARANTINED) {
+    if (instance->status != INSTANCE_QUARANTINED && instance->status != INSTANCE_WAITING_FOR_STATE) {
         respond_released(req, instance);
         return;
     }

@@ -8,6 +8,8 @@
 #include "common/base/version.h"
 #include "coordinator/control/liveness.h"
 #include "coordinator/sessions/ws_hub.h"
+#include "common/base/clock.h"
+#include "coordinator/control/copies.h"
 
 #define NAME(suffix) "perun_cluster_" suffix
 
@@ -129,11 +131,15 @@ static void collect_problems(struct api *api)
     }
     MAP_EACH (entry, &control->groups) {
         const struct group *group = entry->value;
-        if (group->status_counts[INSTANCE_RUNNING] == group->instances.count) continue;
         for (uint32_t i = 0; i < group->instances.count; i++) {
             const struct instance *instance = group->instances.items[i];
+            if (instance_recent_reset(instance, clock_wall_ms()) != NULL)
+                export_problem(api, &series_count, "state_lost", NULL, instance);
             if (instance->status == INSTANCE_RUNNING) continue;
-            export_problem(api, &series_count, instance->status == INSTANCE_QUARANTINED ? "quarantined" : "not_running",
+            export_problem(api, &series_count,
+                           instance->status == INSTANCE_QUARANTINED         ? "quarantined"
+                           : instance->status == INSTANCE_WAITING_FOR_STATE ? "waiting_for_state"
+                                                                            : "not_running",
                            instance->current.worker, instance);
         }
     }

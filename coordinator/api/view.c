@@ -4,6 +4,8 @@
 #include "common/base/mem.h"
 #include "common/base/url.h"
 #include "common/vpl/secrets.h"
+#include "common/base/clock.h"
+#include "coordinator/control/copies.h"
 
 /* ---- Sorting ---- */
 static int compare_entries(const void *a, const void *b)
@@ -314,6 +316,8 @@ static void put_topology_group(struct json_writer *w, const struct control *cont
         json_field_cstr(w, "status", instance_status_name(instance->status));
         json_field_u64(w, "epoch", instance->current.epoch);
         json_field_cstr(w, "error", view_reason(instance));
+        const char *reset = instance_recent_reset(instance, clock_wall_ms());
+        if (reset != NULL) json_field_cstr(w, "state_lost", reset);
         put_standby(w, control, instance);
         json_end_object(w);
     }

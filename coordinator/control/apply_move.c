@@ -24,8 +24,7 @@ static bool is_switching_to_standby(const struct instance *instance)
     return instance->target_was_standby && !worker_is_lost(instance->target.worker);
 }
 
-/* True if the standby took over after this move was planned. Any new epoch, even on the same worker, would start
- * without the standby's state. */
+/* True if the standby took over after this move was planned. A new epoch would only delay the takeover. */
 static bool has_been_taken_over(const struct instance *instance, enum move_reason reason)
 {
     bool predates_takeover =
@@ -34,7 +33,7 @@ static bool has_been_taken_over(const struct instance *instance, enum move_reaso
     bool has_not_tried = instance->target.waiting.error == NULL;
     predates_takeover |= reason == MOVE_CONNECTOR_FAILURE && has_not_tried;
     bool is_arriving = instance->target.worker != NULL && instance_is_source_gone(instance) &&
-                       instance->ran_epoch == instance->target.epoch;
+                       instance->copies.primary.epoch == instance->target.epoch;
     return predates_takeover && is_arriving && !worker_is_lost(instance->target.worker);
 }
 
@@ -167,8 +166,6 @@ static void target_reported(struct change *change, struct instance *instance, co
 {
     if (report->state == RUN_RUNNING)
         switch_over(change, instance);
-    else if (instance_target_lacks_state(instance, report->state, report->error))
-        standby_force_takeover(change, instance, NULL);
     else if (report->state == RUN_PREPARED)
         handover_step(change, instance, HANDOVER_IS_PREPARED);
     else if (report->state == RUN_STARTING)
@@ -257,7 +254,7 @@ static void session_reported(struct change *change, struct instance *instance, c
                          "the broker lost the pipeline's session and the messages published while it was disconnected");
 }
 
-/* Records state resets and which worker has the latest state, so that the next owner can fetch it. */
+/* Records claims, and state that an update or a rescale has discarded. */
 static void state_reported(struct change *change, struct instance *instance, const struct worker *worker,
                            const struct command_report *report)
 {
@@ -268,14 +265,8 @@ static void state_reported(struct change *change, struct instance *instance, con
         instance->has_state = false;
         history_add_instance(change, HISTORY_STATE_LOST, instance, report->state_lost);
     }
-    if ((!report->has_state && report->state != RUN_RUNNING) || report->epoch < instance->ran_epoch) return;
-    bool is_new_epoch = report->epoch > instance->ran_epoch;
-    instance->has_state = report->has_state || (instance->has_state && !is_new_epoch);
-    instance->is_stateful = report->is_stateful;
-    standby_update_wanted(change->c, instance);
-    instance->ran_epoch = report->epoch;
-    instance_prune_later_owners(instance, report->epoch);
-    mem_replace(&instance->ran_on, worker->id);
+    instance->has_state |= report->has_state;
+    copies_reported(change, instance, worker, report);
 }
 
 static void report_apply(struct change *change, const struct command_report *report)
@@ -296,10 +287,8 @@ static void report_apply(struct change *change, const struct command_report *rep
                                .is_previous_running = report->is_previous_running};
     if (!instance_report_changes_state(instance, worker, view)) return;
     if (report->state == RUN_DRAINED && draining_ended(change, instance)) return;
-    if (report->state == RUN_STALE && report->error != NULL)
-        instance_return_to_state_holder(change, instance);
-    else if (report->state == RUN_STALE && instance->ran_before_on != NULL)
-        standby_revert_takeover(change, instance);
+    if (report->state == RUN_STALE)
+        copies_declined(change, instance, worker, report);
     else if (instance->target.worker == worker && report->epoch == instance->target.epoch)
         target_reported(change, instance, report);
     else if (instance->target.worker != NULL || instance_awaits_target(instance))

@@ -156,20 +156,11 @@ static int check_join(const struct change *change, const struct worker *worker, 
     return incarnation == worker->incarnation && cmd->session == worker->superseded_session ? ERR_STALE : 0;
 }
 
-static const char *wait_reason(const struct change *change, const struct instance *instance, const char *otherwise)
-{
-    const struct worker *holder = instance_state_holder(change->c, instance);
-    return holder == NULL || !worker_is_lost(holder)
-               ? otherwise
-               : "waiting for the lost worker that has the pipeline's state on disk";
-}
-
-/* True if the instance is moving but only `worker` has its state. The target would start with empty state. */
-static bool move_would_lose_state(const struct change *change, const struct instance *instance,
-                                  const struct worker *worker)
+/* True if the instance is moving and its target has yet to download the state from `worker`. */
+static bool move_needs_state_of(const struct instance *instance, const struct worker *worker)
 {
     return instance->target.worker != NULL && !instance->target_was_standby && !instance_is_source_gone(instance) &&
-           instance_state_holder(change->c, instance) == worker;
+           copy_role_is(&instance->copies.primary, worker->id);
 }
 
 /* True if the instance can restart in place. Otherwise the planner chooses a worker. */
@@ -186,23 +177,20 @@ static void restart_instances(struct change *change, struct worker *worker)
     LIST_EACH (node, &worker->assigned) {
         struct instance *instance = container_of(node, struct instance, current.node);
         const struct label_list *selector = &instance_spec_for_move(instance)->worker_selector;
-        const struct worker *holder = instance_state_holder(change->c, instance);
-        /* Prefer the worker's own disk to the standby. The worker may have continued without the standby while no
-         * coordinator was reachable. */
-        bool has_usable_target =
-            instance_has_usable_target(instance) && !move_would_lose_state(change, instance, worker);
-        bool has_next = (instance->standby.is_in_sync && holder != worker) || has_usable_target;
-        /* Another worker ran the instance more recently and has newer state. */
-        bool awaits_another = !has_next && holder != NULL && holder != worker && worker_is_lost(holder);
-        if (!has_next && !awaits_another && may_restart_on(worker, instance, holder) &&
+        const struct worker *holder = copies_source(change->c, instance);
+        bool has_usable_target = instance_has_usable_target(instance) && !move_needs_state_of(instance, worker);
+        /* The standby may be down too, so the worker's own disk goes first. A standby on disk remains the fallback. */
+        bool prefers_standby = instance->standby.is_in_sync &&
+                               (holder != worker || !instance_is_on_disk_of(instance, instance->standby.worker));
+        bool has_state = !copies_are_needed(instance) || holder == worker;
+        if (!prefers_standby && !has_usable_target && has_state && may_restart_on(worker, instance, holder) &&
             labels_match(&worker->labels, selector)) {
             rollout_postpone(change, instance);
             instance->current.is_running = false;
             instance_assign(change, instance, worker, MOVE_RETRY, NULL);
             continue;
         }
-        instance_lose_source(change, instance, wait_reason(change, instance, "its worker was restarted"));
-        if (awaits_another) instance_place(change, instance, NULL);
+        instance_lose_source(change, instance, "its worker was restarted");
     }
     LIST_EACH (node, &worker->incoming) {
         struct instance *instance = container_of(node, struct instance, target.node);
@@ -219,8 +207,8 @@ static void resume_instances(struct change *change, struct worker *worker)
 {
     LIST_EACH (node, &worker->assigned) {
         struct instance *instance = container_of(node, struct instance, current.node);
-        if (instance->status != INSTANCE_FAILED || instance->retry_at_ms != 0 || instance_is_source_gone(instance))
-            continue;
+        bool is_down = instance->status == INSTANCE_FAILED || instance->status == INSTANCE_WAITING_FOR_STATE;
+        if (!is_down || instance->retry_at_ms != 0 || instance_is_source_gone(instance)) continue;
         instance->assigned_at_ms = change->cmd->at_ms;
         if (instance->current.seq > 0) instance->current.seq--; /* Accept a repeat of the worker's last report. */
         instance_set_status(change, instance, INSTANCE_DEPLOYING, NULL);
@@ -244,7 +232,8 @@ static void rejoin(struct change *change, struct worker *worker, const struct co
     if (is_new_process) {
         worker->drain = WORKER_REASON_NONE;
         worker->drain_deadline_ms = 0;
-        worker->is_drained = false;
+        worker->is_drained = worker->is_leaving = false;
+        holders_lose_worker(change, worker, true);
         worker->superseded_session = 0;
         worker->desired_index = change->index;
     }
@@ -264,6 +253,17 @@ static void rejoin(struct change *change, struct worker *worker, const struct co
     worker_check_empty(change, worker);
 }
 
+/* A lost worker has exited if another process listens at its address. */
+static void note_reused_address(struct change *change, const struct command_worker_joined *cmd)
+{
+    MAP_EACH (entry, &change->c->workers) {
+        const struct worker *other = entry->value;
+        bool is_reused = cmd->address != NULL && text_is(text_of(other->address), cmd->address);
+        if (is_reused && worker_is_lost(other) && strcmp(other->id, cmd->id) != 0)
+            holders_lose_worker(change, other, true);
+    }
+}
+
 int apply_worker_joined(struct change *change, const struct command_worker_joined *cmd)
 {
     struct worker *worker = control_worker(change->c, cmd->id);
@@ -271,6 +271,7 @@ int apply_worker_joined(struct change *change, const struct command_worker_joine
     uint64_t incarnation = cmd->incarnation == 0 ? known : cmd->incarnation;
     int rc = check_join(change, worker, cmd, incarnation);
     if (rc != 0) return rc;
+    note_reused_address(change, cmd);
     if (worker != NULL) {
         rejoin(change, worker, cmd, incarnation);
         return 0;
@@ -294,8 +295,8 @@ static void drop_incoming(struct change *change, struct worker *worker, bool wit
     LIST_EACH (node, &worker->incoming) {
         struct instance *instance = container_of(node, struct instance, target.node);
         if (!with_gone_sources && (instance_is_source_gone(instance) || instance->current.worker == NULL)) continue;
-        instance_abort(change, instance, wait_reason(change, instance, "the target worker was lost"), false);
-        bool is_holder = with_gone_sources && instance_state_holder(change->c, instance) == worker;
+        instance_abort(change, instance, "the target worker was lost", false);
+        bool is_holder = with_gone_sources && copy_role_is(&instance->copies.primary, worker->id);
         /* Unassign the source too, because it could return with older state. */
         if (is_holder) instance_place(change, instance, NULL);
     }
@@ -306,8 +307,8 @@ static void release_moving(struct change *change, struct worker *worker)
     LIST_EACH (node, &worker->assigned) {
         struct instance *instance = container_of(node, struct instance, current.node);
         if (instance->target.worker != NULL && standby_take_over(change, instance, NULL)) continue;
-        if (move_would_lose_state(change, instance, worker))
-            instance_abort(change, instance, wait_reason(change, instance, "its worker was lost"), false);
+        if (move_needs_state_of(instance, worker))
+            instance_abort(change, instance, "its worker was lost", false);
         else if (instance->target.worker != NULL)
             handover_step(change, instance, HANDOVER_SOURCE_GONE);
     }
@@ -318,7 +319,7 @@ static void fail_waiting(struct change *change, struct worker *worker)
     LIST_EACH (node, &worker->assigned) {
         struct instance *instance = container_of(node, struct instance, current.node);
         if (instance->target.worker != NULL) continue;
-        const char *why = wait_reason(change, instance, "its worker was lost and no other worker is available");
+        const char *why = "its worker was lost and no other worker is available";
         if (instance->status != INSTANCE_FAILED) instance_abort(change, instance, why, false);
         instance->retry_at_ms = 0;
     }
@@ -365,6 +366,7 @@ int apply_worker_lost(struct change *change, const struct command_worker_lost *c
     moves_apply(change, cmd->moves.items, cmd->moves.count);
     drop_incoming(change, worker, true);
     fail_waiting(change, worker);
+    if (worker->is_leaving) holders_lose_worker(change, worker, true);
     worker_check_empty(change, worker);
     return 0;
 }
@@ -413,6 +415,7 @@ int apply_worker_draining(struct change *change, const struct command_worker_dra
     if (worker == NULL) return ERR_NOT_FOUND;
     if (cmd->reason != WORKER_REASON_DRAIN && cmd->reason != WORKER_REASON_DELETE) return ERR_INVALID;
     bool was_draining = worker->drain != WORKER_REASON_NONE;
+    worker->is_leaving |= cmd->is_leaving;
     if (worker->drain != WORKER_REASON_DELETE) worker->drain = cmd->reason;
     worker->drain_deadline_ms = worker->drain == WORKER_REASON_DELETE ? 0 : cmd->deadline_ms;
     if (!worker_is_lost(worker)) set_connected_status(change, worker);
@@ -465,6 +468,9 @@ int apply_worker_removed(struct change *change, const struct command_worker_remo
     if (worker == NULL) return ERR_NOT_FOUND;
     if (cmd->must_be_empty && worker_pipelines(worker) > 0) return ERR_BUSY;
     evict(change, worker);
+    /* The automatic removal of a long-lost worker does not end the wait for its copies. */
+    bool is_requested = !cmd->must_be_empty || worker->drain == WORKER_REASON_DELETE;
+    if (is_requested) holders_lose_worker(change, worker, false);
     add_event(change, HISTORY_WORKER_REMOVED, worker, "");
     add_tombstone(change->c, worker);
     map_remove_cstr(&change->c->workers, worker->id);

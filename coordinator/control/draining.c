@@ -18,6 +18,7 @@ static void retire(struct change *change, struct instance *instance, const char 
     if (group->rollout.state == ROLLOUT_ROLLING) {
         instance_unplace(change, instance, INSTANCE_STOPPED, why);
         instance->has_run = false; /* The replica's broker sessions no longer exist. */
+        holders_release_all(change, instance, instance->last_epoch + 1);
         return;
     }
     for (uint32_t i = 0; i < group->instances.count; i++)

@@ -136,7 +136,8 @@ void history_put_failover(struct json_writer *w, const struct control *c, const 
         const struct migration *move = map_get_cstr(&moves, instance->pipeline_id);
         if (move != NULL && move->error == NULL && instance->current.waiting.error == NULL)
             after_ms[moved++] = move->finished_at_ms - lost->lost_at_ms;
-        else if (move != NULL || (instance->current.worker == NULL && text_is(text_of(instance->ran_on), lost->id)))
+        else if (move != NULL ||
+                 (instance->current.worker == NULL && text_is(text_of(instance->last_worker), lost->id)))
             waiting[waiting_count++] = instance;
     }
     qsort(after_ms, moved, sizeof *after_ms, compare_ms);

@@ -114,6 +114,7 @@ void instance_place(struct change *change, struct instance *instance, struct wor
     if (worker != NULL) {
         list_append(&worker->assigned, &instance->current.node);
         worker->assigned_count++;
+        mem_replace(&instance->last_worker, worker->id);
     }
     if (old != NULL) worker_check_empty(change, old);
 }
@@ -200,29 +201,6 @@ static void start_move(struct change *change, struct instance *instance, struct 
         history_add_instance(change, HISTORY_PLACEMENT_ASSIGNED, instance, move_reason_name(reason));
 }
 
-/* ---- later owners that may have fetched the state ---- */
-void instance_prune_later_owners(struct instance *instance, uint64_t until_epoch)
-{
-    uint32_t removed = 0;
-    while (removed < instance->later_owners.count && instance->later_owners.items[removed].epoch <= until_epoch)
-        free(instance->later_owners.items[removed++].worker);
-    instance->later_owners.count -= removed;
-    if (removed > 0)
-        memmove(instance->later_owners.items, instance->later_owners.items + removed,
-                instance->later_owners.count * sizeof *instance->later_owners.items);
-}
-static void add_later_owner(const struct control *c, struct instance *instance, const struct worker *worker,
-                            uint64_t epoch)
-{
-    if (instance->ran_epoch == 0) return;
-    while (instance->later_owners.count >= c->retention.later_owners)
-        instance_prune_later_owners(instance, instance->later_owners.items[0].epoch);
-    instance->later_owners.items = mem_realloc_array(instance->later_owners.items, instance->later_owners.count + 1,
-                                                     sizeof *instance->later_owners.items);
-    instance->later_owners.items[instance->later_owners.count++] =
-        (struct later_owner){.worker = mem_strdup(worker->id), .epoch = epoch};
-}
-
 /* Allocates a new epoch. This drops any standby, whose epoch would no longer be the highest. */
 static uint64_t next_epoch(struct change *change, struct instance *instance)
 {
@@ -234,7 +212,9 @@ void instance_assign(struct change *change, struct instance *instance, struct wo
                      const char *migration_id)
 {
     uint64_t epoch = standby_stays(instance, target, reason) ? ++instance->last_epoch : next_epoch(change, instance);
-    add_later_owner(change->c, instance, target, epoch);
+    const struct worker *source = copies_source(change->c, instance);
+    if (source != NULL && !copy_role_is(&instance->copies.primary, source->id)) holders_promote_standby(instance);
+    holders_forget_listings(instance);
     instance->assigned_at_ms = change->cmd->at_ms;
     if (instance->program == NULL) instance->version = instance->group->version;
     if (is_direct(instance, target, reason))
@@ -285,7 +265,6 @@ static void return_from_update(struct change *change, struct instance *instance,
     if (was_stopped) {
         instance->current.epoch = next_epoch(change, instance);
         instance->current.seq = 0;
-        add_later_owner(change->c, instance, instance->current.worker, instance->current.epoch);
         handover_step(change, instance, HANDOVER_OVER);
         instance->current.is_running = false;
         mark_desired_changed(change, instance->current.worker);

@@ -2,6 +2,7 @@
 #pragma once
 
 #include "coordinator/control/apply.h"
+#include "coordinator/control/copies.h"
 
 struct change { /* Context for applying one command. */
     struct control *c;
@@ -51,7 +52,6 @@ void instance_set_status(struct change *change, struct instance *instance, enum 
 void instance_place(struct change *change, struct instance *instance, struct worker *worker);
 /* Sets the target of a move. Pass NULL and 0 to clear it. */
 void instance_set_target(struct change *change, struct instance *instance, struct worker *target, uint64_t epoch);
-void instance_prune_later_owners(struct instance *instance, uint64_t until_epoch);
 void instance_assign(struct change *change, struct instance *instance, struct worker *target, enum move_reason reason,
                      const char *migration_id);
 /* Aborts the current move or start attempt. The instance falls back to its source or standby if possible, and fails
@@ -100,13 +100,6 @@ void standby_end_all(struct change *change, struct worker *worker, const char *w
 #define STANDBY_PAUSE_MS 20000u
 /* Drops the newest standbys of a worker until it is within max_pipelines. */
 void standby_evict_excess(struct change *change, struct worker *worker);
-/* Undoes the takeover by a stale standby. The previous primary becomes the state holder again. */
-void standby_revert_takeover(struct change *change, struct instance *instance);
-/* The assigned worker could not fetch the state. Unassigns the instance, so that the planner returns it to its state
- * holder. */
-void instance_return_to_state_holder(struct change *change, struct instance *instance);
-/* Records that the latest state is now on `worker`, at `epoch`. */
-void standby_record_takeover(struct instance *instance, const struct worker *worker, uint64_t epoch);
 /* Fails over to the standby after the current worker has stopped running the instance. Returns false if there is no
  * usable standby. */
 bool standby_take_over(struct change *change, struct instance *instance, const char *migration_id);
@@ -135,6 +128,38 @@ void standby_primary_reported(struct change *change, struct instance *instance, 
 /* Updates the instance's membership in control.standbys_wanted. Call after a change to its status, statefulness or
  * standby. */
 void standby_update_wanted(struct control *c, struct instance *instance);
+
+/* ---- holders.c ---- */
+struct holder *holders_add(struct instance *instance, const struct worker *worker); /* Adds or refreshes a holder. */
+void holders_remove(struct change *change, struct instance *instance, struct holder *holder);
+/* Makes the worker's copy a spare. */
+void holders_demote(struct change *change, struct instance *instance, const char *worker_id);
+void holders_forget_listings(struct instance *instance); /* Call when a copy may change. */
+/* Records for all instances that a worker's process has ended. With `keeps_disk`, its copies on disk remain. */
+void holders_lose_worker(struct change *change, const struct worker *worker, bool keeps_disk);
+/* Releases all copies held before an epoch, because the instance no longer has state. */
+void holders_release_all(struct change *change, struct instance *instance, uint64_t before_epoch);
+/* Names a worker primary and makes all other copies spares. Starts a generation if there is none. */
+void holders_name_primary(struct change *change, struct instance *instance, const struct worker *worker,
+                          uint64_t epoch);
+/* Records that the assigned standby is in sync, and releases the spares. */
+void holders_confirm_standby(struct change *change, struct instance *instance);
+/* Makes the standby's copy a spare, which allows the primary to continue without it. */
+void holders_drop_standby(struct change *change, struct instance *instance);
+void holders_promote_standby(struct instance *instance); /* Names the confirmed standby primary, if there is one. */
+void holders_revert_promotion(struct instance *instance); /* Names the previous primary again, if there is one. */
+/* Ends the generation. Returns the holder of the newest reachable copy, which starts the next one, or NULL. */
+const struct holder *holders_reset(struct change *change, struct instance *instance);
+
+/* ---- apply_copies.c ---- */
+/* Handles a claim in a report for the current or target assignment. A running pipeline claims implicitly. */
+void copies_reported(struct change *change, struct instance *instance, const struct worker *worker,
+                     const struct command_report *report);
+/* Handles a RUN_STALE report. */
+void copies_declined(struct change *change, struct instance *instance, const struct worker *worker,
+                     const struct command_report *report);
+/* Ends the wait for state. If there is still no reachable in-sync copy, resets the state and records the loss. */
+void copies_end_wait(struct change *change, struct instance *instance);
 
 /* ---- waiting.c ---- */
 void waiting_begin(struct change *change, struct instance *instance, struct waiting *waiting,
@@ -238,6 +263,8 @@ int apply_group_put(struct change *change, const struct command_group_put *cmd);
 int apply_group_deleted(struct change *change, const struct command_group_deleted *cmd);
 int apply_assigned(struct change *change, const struct command_assigned *cmd);
 int apply_reported(struct change *change, const struct command_reported *cmd);
+int apply_copies_listed(struct change *change, const struct command_copies_listed *cmd);
+int apply_state_awaited(struct change *change, const struct command_state_awaited *cmd);
 int apply_request_recorded(struct change *change, const struct command_request_recorded *cmd);
 int apply_rollout_failed(struct change *change, const struct command_rollout_failed *cmd);
 int apply_migration_finished(struct change *change, const struct command_migration_finished *cmd);

@@ -30,6 +30,10 @@ static void unplace(struct change *change, struct instance *instance)
     rollout_postpone(change, instance);
     instance_unplace(change, instance, stays ? instance->status : INSTANCE_DEPLOYING,
                      "the cluster was restored from a backup");
+    /* The pipeline may have moved since the backup, so none of its copies is known to be in sync. */
+    for (uint32_t i = 0; i < instance->copies.holders.count; i++)
+        holders_demote(change, instance, instance->copies.holders.items[i].worker);
+    holders_forget_listings(instance);
     instance->last_epoch += EPOCHS_SKIPPED;
     instance->failures = 0;
     instance->retry_at_ms = 0;

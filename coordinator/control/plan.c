@@ -36,49 +36,15 @@ static bool is_loss_planned(const struct planner *p, const struct worker *worker
     return placement_find(&p->placement, worker)->is_loss_planned;
 }
 
-/* Downtime of the whole cluster does not count as waiting for a state holder. Otherwise the first worker to return
- * would start every pipeline with empty state. */
-static bool is_starting_up(const struct planner *p)
-{
-    uint64_t wait_ms = p->in->policy->state_wait_ms;
-    if (p->in->now_ms < p->in->liveness->leader_since_ms + wait_ms) return true;
-    MAP_EACH (entry, &p->in->control->workers) {
-        const struct worker *worker = entry->value;
-        if (worker_is_ready(worker) && is_due(p, worker->joined_at_ms, wait_ms)) return false;
-    }
-    return true;
-}
-
-static bool is_in_state_wait(const struct planner *p, uint64_t since_ms)
-{
-    return p->is_starting_up || !is_due(p, since_ms, p->in->policy->state_wait_ms);
-}
-
-/* True if the planner should wait for a lost state holder. Starting the instance elsewhere would reset its state. */
-static bool is_awaited(const struct planner *p, const struct worker *holder)
-{
-    if (holder == NULL || p->in->policy->state_wait_ms == 0) return false;
-    if (worker_is_lost(holder)) return is_in_state_wait(p, holder->lost_at_ms);
-    return p->has_placement && placement_is_excluded(&p->placement, holder);
-}
-
-static bool awaits_state_holder(const struct planner *p, const struct instance *instance)
-{
-    const struct worker *holder = instance_state_holder(p->in->control, instance);
-    if (is_awaited(p, holder)) return true;
-    /* A draining state holder that failed to transfer the state has probably exited, but is not marked as lost yet. */
-    bool is_draining = holder != NULL && !worker_is_lost(holder) && holder->drain != WORKER_REASON_NONE;
-    return is_draining && instance->declined_epoch == instance->ran_epoch && is_in_state_wait(p, instance->since_ms);
-}
-
 /* Fails over to the in-sync standby unless its worker was declared lost earlier in this plan. If that worker is
- * declared lost later in the plan, a second failover moves the instance again. */
+ * declared lost later in the plan, the instance waits for it. Without a standby, the next plan places a
+ * stateful instance, because the losses decide which of its copies are reachable. */
 static void add_failover(struct planner *p, struct command *cmd, const struct instance *instance)
 {
     const struct standby *standby = &instance->standby;
     if (standby->is_in_sync && !is_loss_planned(p, standby->worker))
         planner_move_to(p, cmd, instance, standby->worker, MOVE_FAILOVER);
-    else if (!awaits_state_holder(p, instance))
+    else if (!copies_are_needed(instance))
         planner_move(p, cmd, instance, instance->target.worker, NULL, MOVE_FAILOVER);
 }
 
@@ -88,16 +54,9 @@ static void add_failover_moves(struct planner *p, struct command *cmd, const str
         const struct instance *instance = container_of(node, struct instance, current.node);
         if (instance->target.worker == NULL || instance_is_update_preparing(instance)) add_failover(p, cmd, instance);
     }
-    LIST_EACH (node, &worker->standbys) {
-        const struct instance *instance = container_of(node, struct instance, standby.node);
-        bool was_next = instance->standby.is_in_sync && is_loss_planned(p, instance->current.worker);
-        bool will_be_awaited = instance_is_on_disk_of(instance, worker) && is_awaited(p, worker);
-        if (was_next && !will_be_awaited) planner_move(p, cmd, instance, NULL, NULL, MOVE_FAILOVER);
-    }
     LIST_EACH (node, &worker->incoming) {
         const struct instance *instance = container_of(node, struct instance, target.node);
-        if (moves_with_target(p, instance) || !lost_its_source(p, instance) || awaits_state_holder(p, instance))
-            continue;
+        if (moves_with_target(p, instance) || !lost_its_source(p, instance) || copies_are_needed(instance)) continue;
         planner_move(p, cmd, instance, NULL, NULL, MOVE_FAILOVER);
     }
 }
@@ -163,9 +122,8 @@ static void abort_migration(struct planner *p, const struct instance *instance, 
 /* Places an instance that is not running anywhere, preferring the worker that has its state. */
 static void plan_return(struct planner *p, const struct instance *instance, enum move_reason reason)
 {
-    if (awaits_state_holder(p, instance)) return;
     const struct worker *holder =
-        instance_is_prime_suspect(instance, 0, p->in->wall_ms) ? NULL : instance_state_holder(p->in->control, instance);
+        instance_is_prime_suspect(instance, 0, p->in->wall_ms) ? NULL : copies_source(p->in->control, instance);
     planner_placement(p);
     planner_move(p, planner_moves(p), instance, holder, NULL, reason);
 }
@@ -175,12 +133,14 @@ static void plan_failed(struct planner *p, const struct instance *instance)
     if (!may_retry(p, instance)) return;
     const struct worker *worker = instance->current.worker;
     bool is_lost = worker != NULL && worker_is_lost(worker);
-    if (is_lost || worker == NULL) {
+    const struct worker *source = copies_source(p->in->control, instance);
+    if (is_lost || worker == NULL || (source != NULL && source != worker)) {
         plan_return(p, instance, is_lost ? MOVE_FAILOVER : MOVE_RETRY);
         return;
     }
     bool is_prime_suspect = instance_is_prime_suspect(instance, 0, p->in->wall_ms);
-    bool stays = !is_prime_suspect && !worker_is_flapping(worker) && instance->failures <= STAY_FAILURES_MAX;
+    bool may_be_at_fault = worker_is_flapping(worker) || instance->failures > STAY_FAILURES_MAX;
+    bool stays = !is_prime_suspect && (!may_be_at_fault || instance->copies.lacks_share);
     planner_placement(p);
     planner_move(p, planner_moves(p), instance, stays ? worker : NULL, worker, MOVE_RETRY);
 }
@@ -292,7 +252,7 @@ static void plan_attention(struct planner *p)
         if (p->has_placement &&
             (placement_is_excluded(&p->placement, worker) || placement_is_excluded(&p->placement, target)))
             continue;
-        if (plan_rollout(p, instance)) continue;
+        if (plan_rollout(p, instance) || plan_state_wait(p, instance)) continue;
         if (instance->status == INSTANCE_FAILED)
             plan_failed(p, instance);
         else
@@ -389,7 +349,6 @@ static void plan_prune(struct planner *p)
 void control_plan(const struct plan_input *in, struct command_list *out)
 {
     struct planner p = {.in = in, .out = out};
-    p.is_starting_up = is_starting_up(&p);
     plan_losses(&p);
     plan_attention(&p);
     MAP_EACH (entry, &in->control->workers) plan_worker(&p, entry->value);

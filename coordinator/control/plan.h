@@ -20,8 +20,7 @@ struct plan_policy {
     /* Time allowed for the source of a move to stop. Must exceed the worker's own limit of 3 s. */
     uint64_t handover_ms;
     uint64_t waiting_ms; /* A pipeline that cannot reach a connector for this long is tried on another worker. */
-    /* How long to wait for a lost worker that has a pipeline's state on disk. With 0, the pipeline restarts elsewhere
-     * immediately with empty state. */
+    /* How long to wait for lost workers that may have a pipeline's state, unless the pipeline sets state.wait. */
     uint64_t state_wait_ms;
     uint64_t balance_after_ms; /* Rebalance automatically after this long without changes. 0 disables it. */
     uint32_t moves_max; /* Maximum moves per command. */
@@ -33,7 +32,7 @@ struct plan_policy {
                           .outage_ms = 5000, \
                           .handover_ms = 3500, \
                           .waiting_ms = 300, \
-                          .state_wait_ms = 5000, \
+                          .state_wait_ms = 120000, \
                           .balance_after_ms = 300000, \
                           .moves_max = 2000})
 

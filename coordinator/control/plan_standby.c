@@ -21,7 +21,7 @@ static void place_standby(struct planner *p, const struct instance *instance)
     struct placement_candidate *source = placement_find(&p->placement, instance->current.worker);
     bool is_busy =
         source->syncs_from >= PLACEMENT_SYNCS_MAX || source->is_excluded || source->worker->drain != WORKER_REASON_NONE;
-    if (is_busy || instance->is_unsubscribed ||
+    if (is_busy || instance->is_unsubscribed || instance->copies.standby.worker != NULL ||
         !planner_is_past(p, instance->standby.retry_at_ms, 2 * PLANNER_RETRY_MS_MAX))
         return;
     if (planner_standby(p, instance)) source->syncs_from++;

@@ -1,6 +1,7 @@
 /* The state and helpers used while building one plan. Private to the plan*.c files. */
 #pragma once
 
+#include "coordinator/control/copies.h"
 #include "coordinator/control/plan.h"
 
 struct planner {
@@ -8,9 +9,9 @@ struct planner {
     struct command_list *out;
     struct placement placement; /* Initialized on first use. */
     bool has_placement;
-    bool is_starting_up; /* True until both the leader and a ready worker have been up for state_wait_ms. */
     uint32_t pending_ooms; /* Out-of-memory crashes not yet counted for the instances being moved. */
     struct command *moves; /* The ASSIGNED command that collects moves, or NULL. */
+    struct command *waits; /* The STATE_AWAITED command of this plan, or NULL. */
     struct map reachability; /* Caches each connector's reachability per candidate. */
     struct map longest_waiting; /* Caches each connector's longest-waiting instance per candidate. */
 };
@@ -46,6 +47,10 @@ void planner_finish(struct planner *p);
 /* ---- plan_balance.c ---- */
 /* Moves a few pipelines to workers that have been underloaded for a long time. */
 void plan_balance(struct planner *p);
+
+/* ---- plan_copies.c ---- */
+/* Starts, updates or ends the instance's wait for state. Returns true if no other rule should handle the instance. */
+bool plan_state_wait(struct planner *p, const struct instance *instance);
 
 /* ---- plan_standby.c ---- */
 /* Assigns standbys to stateful instances that lack one. */

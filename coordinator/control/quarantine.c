@@ -117,6 +117,10 @@ int apply_placement_released(struct change *change, const struct command_placeme
 {
     struct instance *instance = control_instance(change->c, cmd->pipeline_id);
     if (instance == NULL) return ERR_NOT_FOUND;
+    if (instance->status == INSTANCE_WAITING_FOR_STATE) {
+        copies_end_wait(change, instance);
+        return 0;
+    }
     if (instance->status != INSTANCE_QUARANTINED) return ERR_STALE;
     quarantine_reset(change, instance);
     mem_replace(&instance->logged_error, NULL);

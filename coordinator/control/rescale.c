@@ -7,6 +7,7 @@
  * The rescale record is stored in replica 0, which always exists. */
 #include <string.h>
 
+#include "common/base/mem.h"
 #include "coordinator/control/machine.h"
 
 static bool are_siblings(const struct instance *a, const struct instance *b)
@@ -49,6 +50,12 @@ bool rescale_is_pending(const struct instance *instance)
            (first->rescale.phase == RUN_BARRIER_PENDING || first->rescale.phase == RUN_BARRIER_REACHED);
 }
 
+/* A replica that is down still has its state and its broker session. The barrier waits until it runs again. */
+static bool can_reach_barrier(const struct instance *instance)
+{
+    return instance->status == INSTANCE_RUNNING || (instance->has_run && instance->status != INSTANCE_QUARANTINED);
+}
+
 bool rescale_preserves_state(const struct instance *first, const struct spec_pipeline *next)
 {
     const struct spec_pipeline *now = instance_spec(first);
@@ -57,8 +64,7 @@ bool rescale_preserves_state(const struct instance *first, const struct spec_pip
     if (first->rescale.phase == RUN_BARRIER_PENDING) return true;
     for (uint32_t i = 0; i < now->replicas; i++) {
         const struct instance *instance = subscriber(first, i);
-        if (instance == NULL || instance->status != INSTANCE_RUNNING ||
-            instance_spec(instance)->replicas != now->replicas)
+        if (instance == NULL || !can_reach_barrier(instance) || instance_spec(instance)->replicas != now->replicas)
             return false;
     }
     return first->rescale.phase != RUN_BARRIER_REACHED && instance_is_stateful(first);
@@ -98,14 +104,27 @@ void rescale_plan(struct change *change, struct group *group)
 
 /* True if all replicas are running. A replica that is being removed and cannot run is ignored. The other replicas then
  * report its state as lost. */
-static bool are_all_running(const struct instance *first, uint32_t staying)
+static bool are_all_running(const struct control *c, const struct instance *first, uint32_t staying)
 {
     for (uint32_t i = 0, end = siblings_end(first); i < end; i++) {
         const struct instance *instance = subscriber(first, i);
         if (instance == NULL || instance->status == INSTANCE_RUNNING) continue;
-        if (i < staying || (instance->status != INSTANCE_FAILED && instance->current.worker != NULL)) return false;
+        bool is_returning =
+            copies_are_needed(instance) && instance->status != INSTANCE_QUARANTINED &&
+            (instance->failures == 0 || instance->copies.lacks_share || copies_are_unreachable(c, instance));
+        if (i < staying || is_returning || (instance->status != INSTANCE_FAILED && instance->current.worker != NULL))
+            return false;
     }
     return true;
+}
+
+/* Each replica's primary stops at the barrier and keeps that copy until the rescale is complete. */
+static void record_barrier_holders(const struct instance *first)
+{
+    for (uint32_t i = 0, end = siblings_end(first); i < end; i++) {
+        struct instance *instance = instance_sibling(first, i);
+        if (instance != NULL) mem_replace(&instance->copies.barrier_holder, instance->copies.primary.worker);
+    }
 }
 
 void rescale_advance(struct change *change, const struct group *group)
@@ -116,7 +135,7 @@ void rescale_advance(struct change *change, const struct group *group)
             first->rescale.phase == RUN_BARRIER_PASSED)
             continue;
         const struct spec_pipeline *pipeline = &group->spec->pipelines.items[first->pipeline];
-        if (!are_all_running(first, pipeline->replicas)) continue;
+        if (!are_all_running(change->c, first, pipeline->replicas)) continue;
         if (first->rescale.phase == RUN_BARRIER_REACHED) {
             first->rescale.phase = RUN_BARRIER_PASSED;
         } else if (pipeline->partition_key == NULL || pipeline->replicas == first->rescale.from) {
@@ -124,6 +143,7 @@ void rescale_advance(struct change *change, const struct group *group)
         } else {
             first->rescale.phase = RUN_BARRIER_REACHED;
             first->rescale.to = pipeline->replicas;
+            record_barrier_holders(first);
             renew_from(change, first, 0);
         }
     }

@@ -121,6 +121,7 @@ const struct fields *worker_fields(void)
         ENUM_FIELD(worker_reason, drain),
         U64_FIELD(drain_deadline_ms),
         BOOL_FIELD(is_drained),
+        BOOL_FIELD(is_leaving),
     };
     static const struct fields table = {list, ARRAY_COUNT(list), sizeof(self)};
     return &table;
@@ -204,13 +205,23 @@ const struct fields *rollout_base_fields(void)
     return &table;
 }
 
-static const struct fields *later_owner_fields(void)
+static const struct fields *holder_fields(void)
 {
-    typedef struct later_owner self;
-    static const struct field list[] = {TEXT_FIELD(worker), U64_FIELD(epoch)};
+    typedef struct holder self;
+    static const struct field list[] = {
+        TEXT_FIELD(worker),    BOOL_FIELD(is_on_disk), BOOL_FIELD(is_listed),
+        U64_FIELD(held_epoch), U64_FIELD(epoch),       U64_FIELD(index),
+    };
     static const struct fields table = {list, ARRAY_COUNT(list), sizeof(self)};
     return &table;
 }
+
+#define COPIES_FIELDS \
+    U64_FIELD(copies.generation), TEXT_FIELD(copies.primary.worker), U64_FIELD(copies.primary.epoch), \
+        TEXT_FIELD(copies.standby.worker), U64_FIELD(copies.standby.epoch), TEXT_FIELD(copies.previous.worker), \
+        U64_FIELD(copies.previous.epoch), TEXT_FIELD(copies.barrier_holder), \
+        LIST_FIELD(holder_fields, copies.holders), U64_FIELD(copies.released_in_memory), \
+        U64_FIELD(copies.released_on_disk), TEXT_FIELD(copies.damage), BOOL_FIELD(copies.lacks_share)
 
 #define RESCALE_FIELD(name, kind) \
     { \
@@ -239,21 +250,19 @@ const struct fields *instance_fields(void)
         {"target_seq", FIELD_U64, offsetof(self, target.seq), NULL, NULL},
         U64_FIELD(sessions_lost),
         U64_FIELD(sessions_lost_epoch),
-        TEXT_FIELD(ran_on),
-        U64_FIELD(ran_epoch),
-        TEXT_FIELD(ran_before_on),
-        U64_FIELD(ran_before_epoch),
-        U64_FIELD(declined_epoch),
+        TEXT_FIELD(last_worker),
+        COPIES_FIELDS,
         RESCALE_FIELD(phase, FIELD_U32),
         RESCALE_FIELD(from, FIELD_U32),
         RESCALE_FIELD(to, FIELD_U32),
         RESCALE_FIELD(id, FIELD_U64),
-        LIST_FIELD(later_owner_fields, later_owners),
         BOOL_FIELD(is_stateful),
         BOOL_FIELD(target_was_standby),
         BOOL_FIELD(has_state),
         U64_FIELD(states_lost),
         U64_FIELD(state_lost_epoch),
+        TEXT_FIELD(reset_cause),
+        U64_FIELD(reset_at_ms),
         ENUM_FIELD(handover, handover),
         U64_FIELD(handover_at_ms),
         {"is_running", FIELD_BOOL, offsetof(self, current.is_running), NULL, NULL},

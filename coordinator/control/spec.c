@@ -117,11 +117,41 @@ static int check_pipeline_name(struct reader *r, const struct spec_pipeline *pip
     return 0;
 }
 
+/* Accepts "forever", a number of seconds, or a whole number with a unit, such as "90s". */
+static bool parse_wait(const struct json *value, uint64_t *out_ms)
+{
+    static const struct {
+        char suffix;
+        uint64_t ms;
+    } units[] = {{'s', 1000}, {'m', 60000}, {'h', 3600000}, {'d', 86400000}};
+    struct text text;
+    uint64_t count = 0, unit_ms = 1000;
+    if (json_as_text(value, &text) != 0) {
+        if (json_as_u64(value, &count) != 0) return false;
+    } else if (text_is(text, "forever")) {
+        *out_ms = UINT64_MAX;
+        return true;
+    } else {
+        struct text digits = text;
+        for (size_t i = 0; text.length > 0 && i < ARRAY_COUNT(units); i++) {
+            if (text.data[text.length - 1] != units[i].suffix) continue;
+            unit_ms = units[i].ms;
+            digits.length--;
+        }
+        if (text_parse_u64(digits, UINT32_MAX, &count) != 0) return false;
+    }
+    *out_ms = count * unit_ms;
+    return count <= UINT32_MAX && *out_ms / 1000 <= UINT32_MAX;
+}
+
 static int read_state(struct reader *r, const struct json *item, struct spec_pipeline *out)
 {
     const struct json *state = field_of(item, "state");
     if (state == NULL) return 0;
     if (!json_is(state, JSON_OBJECT)) return reject(r, ERR_TYPE, "state", "must be an object");
+    out->has_state_wait = field_of(state, "wait") != NULL;
+    if (out->has_state_wait && !parse_wait(field_of(state, "wait"), &out->state_wait_ms))
+        return reject(r, ERR_INVALID, "state.wait", "must be a number of seconds, a duration such as 10m, or forever");
     if (field_of(state, "disk") == NULL) return 0;
     const char *disk = json_text_or(state, "disk", "");
     if (breaks_rule(r, strcmp(disk, "lazy") != 0 && strcmp(disk, "sync") != 0 && strcmp(disk, "off") != 0))
@@ -311,7 +341,7 @@ static int check_state_fields(const struct json *pipelines, struct text_builder 
     for (const struct json *item = json_first(pipelines); item != NULL && rc == 0; item = json_next(item)) {
         char where[48];
         (void)snprintf(where, sizeof where, "pipelines[%u].state.", at++);
-        rc = known_fields_check(json_get(item, "state"), "disk", where, why);
+        rc = known_fields_check(json_get(item, "state"), "disk wait", where, why);
     }
     return rc;
 }

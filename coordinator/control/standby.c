@@ -40,7 +40,8 @@ static bool may_get_standby(const struct instance *instance)
 {
     bool is_settled =
         instance->target.worker == NULL && !instance->is_unsubscribed && instance->current.program == NULL;
-    return is_settled && instance->standby.worker == NULL && !list_is_empty(&instance->standby.wanted);
+    return is_settled && instance->standby.worker == NULL && instance->copies.standby.worker == NULL &&
+           !list_is_empty(&instance->standby.wanted);
 }
 
 static void place(struct change *change, struct instance *instance, struct worker *worker)
@@ -60,6 +61,7 @@ bool standby_begin(struct change *change, struct instance *instance, struct work
     standby->epoch = ++instance->last_epoch;
     standby->seq = 0;
     standby->since_ms = change->cmd->at_ms;
+    (void)holders_add(instance, worker);
     place(change, instance, worker);
     return true;
 }
@@ -97,6 +99,9 @@ void standby_end(struct change *change, struct instance *instance, const char *w
     if (is_failure) count_failure(change, standby);
     if (is_failure && !is_logged) history_add_instance(change, HISTORY_STANDBY_FAILED, instance, why);
     mem_replace(&standby->error, why);
+    /* The primary may have failed too. A copy on disk therefore stays in sync until the primary reports its loss. */
+    bool has_primary = control_connected_worker(change->c, instance->copies.primary.worker) != NULL;
+    if (has_primary && !instance_is_on_disk_of(instance, standby->worker)) holders_drop_standby(change, instance);
     release(change, instance);
 }
 
@@ -116,15 +121,6 @@ void standby_evict_excess(struct change *change, struct worker *worker)
                     "the standby was evicted because its worker is full", false);
 }
 
-void standby_record_takeover(struct instance *instance, const struct worker *worker, uint64_t epoch)
-{
-    mem_replace(&instance->ran_before_on, instance->ran_on);
-    instance->ran_before_epoch = instance->ran_epoch;
-    instance_prune_later_owners(instance, epoch);
-    instance->ran_epoch = epoch;
-    mem_replace(&instance->ran_on, worker->id);
-}
-
 void standby_force_takeover(struct change *change, struct instance *instance, const char *migration_id)
 {
     struct worker *worker = instance->standby.worker;
@@ -132,23 +128,8 @@ void standby_force_takeover(struct change *change, struct instance *instance, co
     bool has_previous = instance_standby_has_previous(instance);
     release(change, instance);
     if (has_previous) rollout_postpone(change, instance);
-    standby_record_takeover(instance, worker, epoch);
+    holders_promote_standby(instance);
     instance_fail_over(change, instance, worker, epoch, migration_id);
-}
-
-/* The primary was declared lost, but had already fenced its standby and continued (see worker/runtime/fence.h). The
- * primary has the latest state. Any state obtained from the standby is outdated. */
-void standby_revert_takeover(struct change *change, struct instance *instance)
-{
-    static const char why[] = "the standby was stale because the primary had continued without it";
-    instance_prune_later_owners(instance, instance->last_epoch);
-    mem_replace(&instance->ran_on, instance->ran_before_on);
-    instance->ran_epoch = instance->ran_before_epoch;
-    instance->has_state = true;
-    history_add_instance(change, HISTORY_STANDBY_FAILED, instance, why);
-    standby_end(change, instance, NULL, false);
-    instance_unplace(change, instance, INSTANCE_DEPLOYING, why);
-    instance_set_status(change, instance, INSTANCE_FAILED, why);
 }
 
 /* The standby cannot take over after the source of a move has stopped, because the target may already be running. */
@@ -235,6 +216,7 @@ void standby_after_update(struct change *change, struct instance *instance, cons
     standby->since_ms = before->since_ms;
     standby->is_in_sync = true;
     place(change, instance, before->worker);
+    holders_confirm_standby(change, instance);
 }
 
 /* ---- unresponsive workers ---- */
@@ -283,8 +265,10 @@ void standby_reported(struct change *change, struct instance *instance, const st
 bool instance_standby_report_is_new(const struct instance *instance, const struct worker *worker, uint64_t epoch,
                                     uint64_t standby, uint64_t standby_lost)
 {
-    bool is_from_primary =
-        instance->standby.worker != NULL && instance->current.worker == worker && instance->current.epoch == epoch;
+    if (instance->standby.worker == NULL)
+        return standby_lost != 0 && standby_lost == instance->copies.standby.epoch &&
+               copy_role_is(&instance->copies.primary, worker->id) && instance_desired_epoch(instance, worker) == epoch;
+    bool is_from_primary = instance->current.worker == worker && instance->current.epoch == epoch;
     return is_from_primary && (standby_lost == instance->standby.epoch ||
                                (standby == instance->standby.epoch && !instance->standby.is_in_sync));
 }
@@ -294,7 +278,8 @@ void standby_primary_reported(struct change *change, struct instance *instance, 
 {
     struct standby *standby = &instance->standby;
     if (!instance_standby_report_is_new(instance, worker, report->epoch, report->standby, report->standby_lost)) return;
-    if (report->standby_lost == standby->epoch) {
+    if (standby->worker == NULL || report->standby_lost == standby->epoch) {
+        holders_drop_standby(change, instance);
         /* During an update, a report without an error means that the worker is ready to replace the previous
          * program. */
         if (instance_standby_has_previous(instance) && report->error == NULL)
@@ -306,39 +291,9 @@ void standby_primary_reported(struct change *change, struct instance *instance, 
     standby->is_in_sync = true;
     standby->since_ms = change->cmd->at_ms;
     mem_replace(&standby->error, NULL);
+    holders_confirm_standby(change, instance);
     history_add_instance(change, HISTORY_STANDBY_IN_SYNC, instance, "");
     standby_update_wanted(change->c, instance);
-}
-
-/* ---- state holder ---- */
-
-bool instance_is_on_disk_of(const struct instance *instance, const struct worker *worker)
-{
-    const char *disk = instance_spec_for_move(instance)->state_disk;
-    return worker->keeps_state && (disk == NULL || strcmp(disk, "off") != 0);
-}
-
-const struct worker *instance_state_holder(const struct control *c, const struct instance *instance)
-{
-    const struct worker *worker = instance_is_stateful(instance) ? control_worker(c, instance->ran_on) : NULL;
-    /* The primary outlived a stale standby, so it may only be partitioned and still have the state in memory. */
-    bool continued_alone = instance->ran_before_epoch == instance->ran_epoch;
-    return worker != NULL && (instance_is_on_disk_of(instance, worker) || continued_alone) ? worker : NULL;
-}
-
-bool instance_is_on_other_disk(const struct control *c, const struct instance *instance, const struct worker *worker)
-{
-    const struct worker *holder = instance_state_holder(c, instance);
-    if (holder == NULL || holder == worker || instance->declined_epoch == instance->ran_epoch) return false;
-    return instance_is_on_disk_of(instance, holder);
-}
-
-void instance_return_to_state_holder(struct change *change, struct instance *instance)
-{
-    static const char why[] = "the state could not be fetched; waiting for the worker that has it on disk";
-    instance->declined_epoch = instance->ran_epoch;
-    instance_unplace(change, instance, INSTANCE_DEPLOYING, why);
-    instance_set_status(change, instance, INSTANCE_FAILED, why);
 }
 
 /* ---- reasons for a missing standby ---- */

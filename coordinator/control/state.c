@@ -351,16 +351,9 @@ static bool source_report_changes_state(const struct instance *instance, struct 
     return is_source || status != INSTANCE_FAILED;
 }
 
-bool instance_target_lacks_state(const struct instance *instance, enum run_state state, const char *error)
-{
-    return state == RUN_PREPARED && error != NULL && instance_is_source_gone(instance) && instance->standby.is_in_sync;
-}
-
 static bool target_report_changes_state(const struct instance *instance, struct report_view report)
 {
-    if (report.state == RUN_PREPARED)
-        return instance->handover == HANDOVER_PREPARING ||
-               instance_target_lacks_state(instance, report.state, report.error);
+    if (report.state == RUN_PREPARED) return instance->handover == HANDOVER_PREPARING;
     return report.state != RUN_STARTING || is_new_error(&instance->target.waiting, report.error);
 }
 
@@ -403,7 +396,9 @@ bool instance_is_running(const struct instance *instance)
 
 const char *instance_error(const struct instance *instance)
 {
-    if (instance->status == INSTANCE_FAILED || instance->status == INSTANCE_QUARANTINED) return instance->error;
+    if (instance->status == INSTANCE_FAILED || instance->status == INSTANCE_QUARANTINED ||
+        instance->status == INSTANCE_WAITING_FOR_STATE)
+        return instance->error;
     if (instance->target.waiting.error != NULL) return instance->target.waiting.error;
     if (instance_awaits_target(instance))
         return "no ready worker has free capacity and matching labels for the new version; the previous version keeps "

@@ -58,11 +58,6 @@ struct unreachable_connector { /* Records that a pipeline could not reach a conn
     uint64_t at_ms;
 };
 
-struct later_owner { /* A worker that was assigned an instance after its last run and may have fetched its state. */
-    char *worker;
-    uint64_t epoch;
-};
-
 struct worker {
     char *id;
     char *address; /* NULL while registering */
@@ -71,7 +66,7 @@ struct worker {
     struct label_list labels;
     uint32_t cpu_cores; /* at least 1 */
     uint32_t max_pipelines;
-    bool keeps_state; /* The worker stores pipeline state on disk (see instance_state_holder). */
+    bool keeps_state; /* The worker stores pipeline state on disk. */
     enum worker_status status;
     enum worker_reason reason; /* Shown as status_reason in the API. */
     uint64_t status_since_ms;
@@ -93,6 +88,7 @@ struct worker {
     enum worker_reason drain; /* The requested drain: WORKER_REASON_NONE, _DRAIN or _DELETE. */
     uint64_t drain_deadline_ms; /* 0 if there is no deadline. */
     bool is_drained; /* The drain has completed and is recorded in the history. */
+    bool is_leaving; /* The process has announced that it is shutting down. */
     uint32_t assigned_count;
     uint32_t incoming_count;
     uint32_t standbys_count;
@@ -169,6 +165,36 @@ struct rescale_record {
     uint64_t id; /* Raft index of the entry that planned the rescale. */
 };
 
+struct holder { /* A worker that may have a copy of an instance's state. */
+    char *worker;
+    bool is_on_disk;
+    bool is_listed; /* The worker has described its copy since it last changed. The fields below are then valid. */
+    uint64_t held_epoch, epoch, index; /* See struct run_copy. */
+};
+
+struct copy_role {
+    char *worker; /* The id of a holder, or NULL. */
+    uint64_t epoch; /* The copy is valid only if the worker has held it at this epoch or a later one. */
+};
+
+/* Records where the copies of an instance's state are (see copies.h). It is independent of the assignments. */
+struct copies {
+    uint64_t generation; /* 0 before the first start and during a reset. */
+    /* The copy that the next start uses. If it is gone, only the epoch is set. An epoch of 0 means an empty start. */
+    struct copy_role primary;
+    struct copy_role standby; /* The confirmed standby, which may have stopped since. */
+    struct copy_role previous; /* The primary before the latest promotion of a standby. */
+    struct {
+        struct holder *items;
+        uint32_t count;
+    } holders; /* The primary, the standby and the spares. */
+    /* A worker that is not a holder must delete a copy that it held before these epochs. */
+    uint64_t released_in_memory, released_on_disk;
+    char *damage; /* Why an in-sync copy was found unusable since the instance last ran, or NULL. */
+    char *barrier_holder; /* The worker that has this replica's copy at the rescale barrier. */
+    bool lacks_share; /* The last start failed because another replica's copy at the barrier was unavailable. */
+};
+
 /* One replica of one pipeline. */
 struct instance {
     char *pipeline_id; /* UUID that stays the same across moves and versions. */
@@ -186,22 +212,16 @@ struct instance {
     uint64_t last_epoch; /* Highest epoch assigned so far. */
     uint64_t sessions_lost; /* Last reported number of lost broker sessions. */
     uint64_t sessions_lost_epoch; /* The epoch that sessions_lost refers to. */
-    char *ran_on; /* The last worker that ran the instance or reported having its state, or NULL. */
-    uint64_t ran_epoch; /* Epoch of the run on `ran_on`. */
-    char *ran_before_on; /* Value of ran_on before the last standby takeover, or NULL. */
-    /* Value of ran_epoch before the last standby takeover. The two are equal if that standby was stale. */
-    uint64_t ran_before_epoch;
-    uint64_t declined_epoch; /* Value of ran_epoch when a worker last declined to start without the state. */
-    struct {
-        struct later_owner *items;
-        uint32_t count;
-    } later_owners; /* Assignments after ran_epoch, oldest first. */
+    char *last_worker; /* The latest current worker, or NULL. It attributes an unplaced instance to a worker's loss. */
+    struct copies copies;
     /* The pipeline has stateful operators. This is reported up front because no coordinator may be reachable when the
      * first input arrives. */
     bool is_stateful;
     bool has_state; /* The operators hold state. */
     uint64_t states_lost; /* Number of state resets. */
     uint64_t state_lost_epoch; /* Epoch of the last state reset. */
+    char *reset_cause; /* Describes the last reset that a failure caused, or NULL. */
+    uint64_t reset_at_ms;
     enum handover handover;
     uint64_t handover_at_ms; /* Start of the current handover phase, or 0. */
     struct migration *migration; /* Record of the move in progress, or NULL. */
@@ -477,8 +497,6 @@ bool instance_report_changes_state(const struct instance *instance, const struct
                                    struct report_view report);
 /* True if a standby that reports this state has stopped replicating. */
 bool standby_has_ended(enum run_state state);
-/* True if the target of a move reports that it could not fetch the state, and an in-sync standby can take over. */
-bool instance_target_lacks_state(const struct instance *instance, enum run_state state, const char *error);
 /* True if the standby status in the primary's report would change the state. */
 bool instance_standby_report_is_new(const struct instance *instance, const struct worker *worker, uint64_t epoch,
                                     uint64_t standby, uint64_t standby_lost);
@@ -489,14 +507,6 @@ bool worker_is_in_standby_pair(const struct worker *worker);
 bool instance_standby_has_previous(const struct instance *instance);
 /* True if the instance is stateful and therefore needs a standby. */
 bool instance_is_stateful(const struct instance *instance);
-/* Returns the worker that has the instance's latest state, normally on disk, or NULL. The worker may be lost. Without
- * it or an in-sync standby, the state is reset. */
-const struct worker *instance_state_holder(const struct control *c, const struct instance *instance);
-/* True if `worker` must decline the pipeline instead of starting it with empty state. This happens at most once per
- * ran_epoch, so the pipeline still starts if its state holder cannot run it. */
-bool instance_is_on_other_disk(const struct control *c, const struct instance *instance, const struct worker *worker);
-/* True if `worker` would store this instance's state on disk as primary or standby. */
-bool instance_is_on_disk_of(const struct instance *instance, const struct worker *worker);
 /* Returns the reason why a stateful instance has no standby. Returns NULL if it has one or needs none. */
 const char *instance_standby_obstacle(const struct control *c, const struct instance *instance);
 /* True if a report contains broker session losses that are not recorded yet. The count restarts at 0 in each epoch. */

@@ -6,6 +6,7 @@
 
 #include "common/base/mem.h"
 #include "common/net/ticket.h"
+#include "coordinator/control/copies.h"
 
 /* The program's connectors plus the dead letter connector. */
 #define CONNECTORS_OF_INSTANCE_MAX (LIMIT_VPL_CONNECTORS_MAX + 1u)
@@ -26,10 +27,22 @@ static bool is_standby(const struct instance *instance, uint64_t epoch)
     return epoch == instance->standby.epoch;
 }
 
-/* Returns true if `epoch` is a migration target and a third worker has an in-sync standby. */
-static bool has_other_standby(const struct instance *instance, uint64_t epoch)
+/* Returns the origin of an assignment without its URL. A standby uses only the generation. */
+static struct run_origin origin_of(const struct instance *instance, uint64_t epoch)
 {
-    return instance->standby.is_in_sync && epoch == instance->target.epoch;
+    const struct copies *copies = &instance->copies;
+    const struct worker *worker = epoch == instance->target.epoch ? instance->target.worker : instance->current.worker;
+    return (struct run_origin){.epoch = copies->primary.epoch,
+                               .generation = copies->generation,
+                               .is_local = !is_standby(instance, epoch) && copy_role_is(&copies->primary, worker->id)};
+}
+
+/* Returns the epoch of the standby that an assignment must not continue without, or 0. */
+static uint64_t standby_epoch_of(const struct instance *instance, uint64_t epoch)
+{
+    if (instance->standby.worker != NULL) return epoch == instance->current.epoch ? instance->standby.epoch : 0;
+    bool is_waiting_target = instance_is_target_paused(instance) && epoch == instance->target.epoch;
+    return origin_of(instance, epoch).is_local && !is_waiting_target ? instance->copies.standby.epoch : 0;
 }
 
 static bool is_paused(const struct instance *instance, uint64_t epoch)
@@ -96,65 +109,41 @@ static void append_url(const struct instance *instance, const struct worker *wor
                        urls->length == 0 ? "" : " ", TEXT_ARGS(address), instance->pipeline_id, endpoint, from, to,
                        ticket);
 }
-static bool is_duplicate_source(const struct instance *instance, uint32_t i)
-{
-    for (uint32_t k = i + 1; k < instance->later_owners.count; k++)
-        if (strcmp(instance->later_owners.items[k].worker, instance->later_owners.items[i].worker) == 0) return true;
-    return strcmp(instance->later_owners.items[i].worker, instance->ran_on) == 0;
-}
-/* Returns the space-separated URLs from which the pipeline's state may be fetched, or NULL. The candidates are the
- * worker that last ran the pipeline, and later assignees that may have fetched the state but never started. Lost
- * workers are skipped. A restarted worker reports that it has no state. */
-static const char *state_urls(const struct control *control, const struct instance *instance,
-                              const struct worker *worker, uint64_t epoch, struct arena *arena)
-{
-    OWNED(text_builder) urls = {0};
-    for (uint32_t i = instance->later_owners.count + 1; i > 0; i--) {
-        bool is_heir = i > 1;
-        const struct later_owner *heir = is_heir ? &instance->later_owners.items[i - 2] : NULL;
-        if (is_heir && (heir->epoch >= epoch || is_duplicate_source(instance, i - 2))) continue;
-        const struct worker *previous = control_worker(control, is_heir ? heir->worker : instance->ran_on);
-        bool can_fetch =
-            previous != NULL && previous != worker && !worker_is_lost(previous) && previous->address != NULL;
-        if (can_fetch) append_url(instance, previous, "state", instance->ran_epoch, epoch, &urls);
-    }
-    return urls.length == 0 ? NULL : arena_text(arena, text_builder_view(&urls)).data;
-}
 
-static struct run_origin origin_of(const struct control *control, const struct instance *instance, uint64_t epoch,
-                                   struct arena *arena)
+/* Returns the URL from which `epoch` downloads the primary's copy, or NULL if the primary is unavailable. */
+static const char *state_url(const struct control *control, const struct instance *instance, uint64_t epoch,
+                             struct arena *arena)
 {
-    const struct worker *worker = epoch == instance->target.epoch ? instance->target.worker : instance->current.worker;
-    bool gets_state_from_primary = is_standby(instance, epoch);
-    if (instance->ran_epoch == 0 || instance->ran_epoch >= epoch || gets_state_from_primary)
-        return (struct run_origin){0};
-    return (struct run_origin){.epoch = instance->ran_epoch,
-                               .has_state = instance->has_state,
-                               .has_synced_standby = has_other_standby(instance, epoch),
-                               .is_on_other_disk = instance_is_on_other_disk(control, instance, worker),
-                               .urls = state_urls(control, instance, worker, epoch, arena)};
+    const struct worker *primary = control_connected_worker(control, instance->copies.primary.worker);
+    if (primary == NULL || primary->address == NULL) return NULL;
+    OWNED(text_builder) url = {0};
+    append_url(instance, primary, "state", instance->copies.primary.epoch, epoch, &url);
+    return arena_text(arena, text_builder_view(&url)).data;
 }
 
 /* Describes the standby to the primary. Returns a zeroed struct for any other assignment. */
 static struct run_standby standby_of(const struct instance *instance, uint64_t epoch, struct arena *arena)
 {
     const struct standby *standby = &instance->standby;
-    if (standby->worker == NULL || epoch != instance->current.epoch) return (struct run_standby){0};
+    if (standby->worker == NULL || epoch != instance->current.epoch)
+        return (struct run_standby){.epoch = standby_epoch_of(instance, epoch)};
     OWNED(text_builder) url = {0};
     append_url(instance, standby->worker, "standby", epoch, standby->epoch, &url);
     return (struct run_standby){
         .epoch = standby->epoch, .url = arena_text(arena, text_builder_view(&url)).data, .may_fence = true};
 }
 
-/* Returns one URL per replica for fetching its state at the rescale barrier, or "-" for an unavailable replica. These
+/* Returns one URL per replica for fetching its state at the rescale barrier, or "-" if that state is lost. These
  * URLs identify the state by barrier id instead of by epoch. */
-static const char *barrier_state_urls(const struct instance *first, uint32_t count, struct arena *arena)
+static const char *barrier_state_urls(const struct control *control, const struct instance *first, uint32_t count,
+                                      struct arena *arena)
 {
     OWNED(text_builder) urls = {0};
     for (uint32_t i = 0; i < count; i++) {
         const struct instance *instance = instance_sibling(first, i);
-        const struct worker *worker = instance == NULL ? NULL : instance->current.worker;
-        if (worker != NULL && !worker_is_lost(worker) && worker->address != NULL)
+        const struct worker *worker =
+            instance == NULL ? NULL : control_worker(control, instance->copies.barrier_holder);
+        if (worker != NULL && worker->address != NULL)
             append_url(instance, worker, "state", first->rescale.id, 0, &urls);
         else
             text_append_cstr(&urls, i == 0 ? "-" : " -");
@@ -162,8 +151,8 @@ static const char *barrier_state_urls(const struct instance *first, uint32_t cou
     return arena_text(arena, text_builder_view(&urls)).data;
 }
 
-static struct run_barrier barrier_of(const struct instance *instance, const struct spec_pipeline *pipeline,
-                                     struct arena *arena)
+static struct run_barrier barrier_of(const struct control *control, const struct instance *instance,
+                                     const struct spec_pipeline *pipeline, struct arena *arena)
 {
     const struct instance *first = pipeline->partition_key == NULL ? NULL : instance_sibling(instance, 0);
     if (first == NULL || first->rescale.phase == RUN_BARRIER_NONE) return (struct run_barrier){0};
@@ -177,7 +166,7 @@ static struct run_barrier barrier_of(const struct instance *instance, const stru
     uint32_t members = barrier.from > barrier.to ? barrier.from : barrier.to;
     /* This replica belongs to a superseded update and never owned a partition. */
     if (barrier.phase == RUN_BARRIER_REACHED && instance->replica >= members) barrier.phase = RUN_BARRIER_PASSED;
-    if (barrier.phase == RUN_BARRIER_REACHED) barrier.urls = barrier_state_urls(first, members, arena);
+    if (barrier.phase == RUN_BARRIER_REACHED) barrier.urls = barrier_state_urls(control, first, members, arena);
     return barrier;
 }
 
@@ -197,6 +186,7 @@ static struct run_assignment assignment_of(const struct control *control, const 
     const struct connector_def *connectors = connectors_of(control, program, arena, &count);
     struct run_assignment assignment = {
         .pipeline_id = instance->pipeline_id,
+        .cluster_id = control->cluster_id,
         .group = instance->group->name,
         .name = name_of(pipeline, instance->replica, arena),
         .replica = instance->replica,
@@ -212,11 +202,13 @@ static struct run_assignment assignment_of(const struct control *control, const 
         .is_paused = is_paused(instance, epoch),
         .must_reach_brokers = is_paused(instance, epoch) && instance_must_reach(instance),
         .is_draining = program.is_draining,
-        .origin = origin_of(control, instance, epoch, arena),
+        .origin = origin_of(instance, epoch),
         .is_standby = is_standby(instance, epoch),
         .standby = standby_of(instance, epoch, arena),
-        .barrier = barrier_of(instance, pipeline, arena),
+        .barrier = barrier_of(control, instance, pipeline, arena),
     };
+    if (!assignment.origin.is_local && !assignment.is_standby)
+        assignment.origin.url = state_url(control, instance, epoch, arena);
     add_previous_programs(control, instance, pipeline, arena, &assignment);
     return assignment;
 }
@@ -275,7 +267,7 @@ void push_desired(const struct control *control, const struct worker *worker, co
 struct sent_assignment {
     uint64_t epoch;
     uint64_t standby; /* The standby's epoch, or 0 if there is no standby. */
-    bool is_paused, is_draining, has_standby;
+    bool is_paused, is_draining, is_primary, has_standby_url;
     uint64_t index; /* The worker's desired_index when this pipeline was last seen among its assignments. */
 };
 
@@ -289,7 +281,8 @@ static void record_sent(struct map *records, const char *pipeline_id, struct sen
 static bool is_same(const struct sent_assignment *a, const struct sent_assignment *b)
 {
     return a->epoch == b->epoch && a->standby == b->standby && a->is_paused == b->is_paused &&
-           a->is_draining == b->is_draining && a->has_standby == b->has_standby;
+           a->is_draining == b->is_draining && a->is_primary == b->is_primary &&
+           a->has_standby_url == b->has_standby_url;
 }
 
 static void free_records(struct map *records)
@@ -313,7 +306,8 @@ static void send_full_set(struct push *push, const struct control *control, cons
         const struct run_assignment *sent = &desired.assignments[i];
         record_sent(&push->sent, sent->pipeline_id,
                     (struct sent_assignment){sent->epoch, sent->standby.epoch, sent->is_paused, sent->is_draining,
-                                             sent->origin.has_synced_standby, worker->desired_index});
+                                             run_origin_is_primary(&sent->origin), sent->standby.url != NULL,
+                                             worker->desired_index});
     }
     ws_desired_send(&desired, sink);
     free_records(&before);
@@ -341,12 +335,14 @@ static void send_frame(const struct difference *difference, const struct ws_fram
 static void assign_if_new(void *arg, const struct instance *instance, uint64_t epoch)
 {
     struct difference *difference = arg;
-    uint64_t standby = epoch == instance->current.epoch ? instance->standby.epoch : 0;
+    uint64_t standby = standby_epoch_of(instance, epoch);
+    struct run_origin origin = origin_of(instance, epoch);
     struct sent_assignment sent_assignment = {epoch,
                                               standby,
                                               is_paused(instance, epoch),
                                               instance_program_at(instance, epoch).is_draining,
-                                              has_other_standby(instance, epoch),
+                                              run_origin_is_primary(&origin),
+                                              standby != 0 && instance->standby.worker != NULL,
                                               difference->worker->desired_index};
     struct sent_assignment *stored = map_get_cstr(&difference->push->sent, instance->pipeline_id);
     if (stored != NULL && is_same(stored, &sent_assignment)) {

@@ -5,6 +5,7 @@
 
 #include "common/base/clock.h"
 #include "common/base/mem.h"
+#include "coordinator/control/copies.h"
 
 #define REPORTS_PER_COMMAND_MAX 1000u
 #define REPORT_BYTES 512u /* Estimated size of a report, excluding its error message. */
@@ -31,6 +32,7 @@ struct pending {
     uint64_t sessions_lost;
     bool is_stateful, has_state;
     char *state_lost;
+    uint32_t claim;
     bool is_previous_running;
     uint64_t standby, standby_lost;
     bool is_early; /* The report is counted in counts.pending_early. */
@@ -138,6 +140,7 @@ void reports_add(struct reports *reports, const char *worker_id, uint64_t sessio
     pending->sessions_lost = report->sessions_lost;
     pending->is_stateful = report->is_stateful;
     pending->has_state = report->has_state;
+    pending->claim = report->claim;
     pending->is_previous_running = report->is_previous_running;
     pending->standby = report->standby;
     pending->standby_lost = report->standby_lost;
@@ -185,7 +188,8 @@ static bool needs_commit(const struct instance *instance, const struct worker *w
         instance_standby_report_is_new(instance, worker, pending->epoch, pending->standby, pending->standby_lost))
         return true;
     if (instance_report_changes_state(instance, worker, view_of(pending))) return true;
-    bool is_informative = pending->state != RUN_STARTING || pending->error != NULL;
+    bool is_informative = pending->state != RUN_STARTING || pending->error != NULL ||
+                          (pending->claim == RUN_CLAIM_READY && copies_may_claim(instance, worker, pending->epoch));
     return is_informative && seq != NULL && *seq < pending->seq && !worker_is_lost(worker);
 }
 
@@ -272,6 +276,7 @@ static void fill(struct command *command, struct command_report *item, const str
     item->sessions_lost = pending->sessions_lost;
     item->is_stateful = pending->is_stateful;
     item->has_state = pending->has_state;
+    item->claim = pending->claim;
     item->is_previous_running = pending->is_previous_running;
     item->standby = pending->standby;
     item->standby_lost = pending->standby_lost;

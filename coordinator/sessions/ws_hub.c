@@ -5,6 +5,7 @@
 #include "common/base/log.h"
 #include "common/base/mem.h"
 #include "coordinator/control/liveness.h"
+#include "coordinator/sessions/listings.h"
 #include "coordinator/sessions/push.h"
 #include "coordinator/sessions/telemetry.h"
 #include "coordinator/sessions/ws_join.h"
@@ -39,6 +40,7 @@ struct ws_session {
     uint64_t incarnation;
     uint64_t opened_ms;
     uint64_t sent_ms; /* When the last message was sent to the worker. */
+    uint64_t listing_requested_ms; /* When the worker was last asked to list its copies. */
     uint64_t sent_members_hash; /* Hash of the coordinator addresses last sent to the worker. */
     struct command *join; /* The registration command, or NULL once it has completed. */
     bool is_join_in_flight;
@@ -368,7 +370,7 @@ static void on_joined(void *arg, int status, int result)
     }
 }
 
-static struct command *command_copy(const struct command *command)
+static struct command *command_listing(const struct command *command)
 {
     OWNED(bytes_buffer) encoded = {0};
     struct command *copy = NULL;
@@ -412,7 +414,7 @@ static void session_step(struct ws_session *s, uint64_t members, uint64_t now)
     }
     if (s->join != NULL && !s->is_join_in_flight && now >= s->join_retry_ms) {
         s->is_join_in_flight = true;
-        leader_rpc_propose(s->hub->leader_rpc, command_copy(s->join), on_joined, s);
+        leader_rpc_propose(s->hub->leader_rpc, command_listing(s->join), on_joined, s);
     }
     if (is_registered && ws_hub_can_confirm(s->hub) && websocket_unsent_bytes(s->socket) <= PUSH_UNSENT_BYTES_MAX)
         push_step(&s->push, backend_control(s->hub->backend), worker,
@@ -506,6 +508,16 @@ static void rest_check(struct ws_hub *hub, struct rest_session *rest, uint64_t n
     rest_session_free(hub, rest);
 }
 
+static void request_listing(void *arg, const struct worker *worker)
+{
+    const struct ws_hub *hub = arg;
+    struct ws_session *s = map_get_cstr(&hub->by_worker, worker->id);
+    uint64_t now = clock_monotonic_ms();
+    if (s == NULL || s->phase != WS_JOINED || now - s->listing_requested_ms < hub->ping_interval_ms) return;
+    s->listing_requested_ms = now;
+    session_send(s, &(struct ws_frame){.kind = WS_FRAME_LIST_COPIES});
+}
+
 static void on_tick(void *arg)
 {
     struct ws_hub *hub = arg;
@@ -515,9 +527,19 @@ static void on_tick(void *arg)
     liveness_poll(liveness_of(hub), now);
     LIST_EACH (node, &hub->sessions) session_check(container_of(node, struct ws_session, node), now);
     MAP_EACH (entry, &hub->rest) rest_check(hub, entry->value, now);
+    listings_each_awaited(backend_control(hub->backend), request_listing, hub);
 }
 
 /* ---- Receiving messages ---- */
+struct wire_released ws_hub_take_listing(struct ws_hub *hub, const struct worker *worker,
+                                         const struct wire_heartbeat *heartbeat, struct arena *arena)
+{
+    const struct control *control = backend_control(hub->backend);
+    struct command *command = listings_command(control, worker, heartbeat, hub->backend->node_id);
+    if (command != NULL) leader_rpc_propose(hub->leader_rpc, command, on_proposed, hub);
+    return listings_released(control, worker, heartbeat, arena);
+}
+
 static void on_heartbeat(struct ws_session *s, const struct wire_heartbeat *heartbeat)
 {
     uint64_t now = clock_monotonic_ms();
@@ -526,7 +548,12 @@ static void on_heartbeat(struct ws_session *s, const struct wire_heartbeat *hear
                     wire_memory_is_low(heartbeat->memory_used_bytes, heartbeat->memory_limit_bytes));
     telemetry_heartbeat(s->hub->backend->telemetry, s->worker_id, s->hub->backend->node_id, heartbeat, now);
     if (heartbeat->has_desired_index) push_heartbeat(&s->push, heartbeat->desired_index);
-    session_send(s, &(struct ws_frame){.kind = WS_FRAME_HEARTBEAT_ACK});
+    OWNED(arena) arena = {0};
+    struct ws_frame ack = {.kind = WS_FRAME_HEARTBEAT_ACK};
+    const struct worker *worker = control_worker(backend_control(s->hub->backend), s->worker_id);
+    if (worker != NULL && worker->session == s->session)
+        ack.heartbeat_ack = ws_hub_take_listing(s->hub, worker, heartbeat, &arena);
+    session_send(s, &ack);
 }
 
 static void on_first_frame(struct ws_session *s, struct ws_frame *frame)
@@ -547,6 +574,7 @@ static void drain(struct ws_session *s)
     struct command *command = command_new(COMMAND_WORKER_DRAINING, clock_wall_ms(), s->hub->backend->node_id);
     command->worker_draining.id = command_text(command, text_of(s->worker_id));
     command->worker_draining.reason = WORKER_REASON_DRAIN;
+    command->worker_draining.is_leaving = true;
     leader_rpc_propose(s->hub->leader_rpc, command, on_proposed, s);
 }
 

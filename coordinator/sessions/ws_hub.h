@@ -63,3 +63,6 @@ void ws_hub_rest_heartbeat(struct ws_hub *hub, const char *worker_id, uint64_t s
 /* Builds the response to a worker's registration. The list is allocated in `arena`. The strings are borrowed from the
  * replicated state and are valid for this loop iteration only. */
 void ws_hub_welcome(struct ws_hub *hub, const struct worker *worker, struct arena *arena, struct wire_welcome *out);
+/* Records the copies in a heartbeat of a worker whose session is on this node. Returns those that it must delete. */
+struct wire_released ws_hub_take_listing(struct ws_hub *hub, const struct worker *worker,
+                                         const struct wire_heartbeat *heartbeat, struct arena *arena);

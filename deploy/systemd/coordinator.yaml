@@ -8,7 +8,7 @@ port: 9100
 data-dir: /var/lib/perun/coordinator
 
 # Seconds that a pipeline waits for the worker with the only copy of its state. Allow enough time for a reboot.
-state-wait: 60
+state-wait: 120
 
 # To tolerate a failure, run three coordinators with the same raft-peers list. Set raft-node-id to this
 # coordinator's position in the list.

@@ -86,6 +86,19 @@ groups:
         annotations:
           summary: "{{ $labels.group }}/{{ $labels.pipeline }} is quarantined because it crashed workers."
           runbook: docs/operations/runbooks.md#perunpipelinequarantined
+      - alert: PerunWaitingForState
+        expr: max by (group, pipeline) (perun_cluster_problem{kind="waiting_for_state"}) > 0
+        for: 10s
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.group }}/{{ $labels.pipeline }} is waiting for a worker that has its state. Run `perun get pipelines` for its name."
+          runbook: docs/operations/runbooks.md#perunwaitingforstate
+      - alert: PerunStateLost
+        expr: max by (group, pipeline) (perun_cluster_problem{kind="state_lost"}) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: "The state of {{ $labels.group }}/{{ $labels.pipeline }} was reset. Run `perun doctor` to see what may be missing."
+          runbook: docs/operations/runbooks.md#perunstatelost
       - alert: PerunPipelineNotRunning
         expr: max by (group, pipeline) (perun_cluster_problem{kind="not_running"}) > 0
         for: 10s

@@ -151,7 +151,7 @@ def test_desired_replaces_all_assignments_unless_its_index_is_stale(fake_coordin
     [
         (b"", 100, "the previous worker sent an invalid response"),
         (b"x", 100, "the previous worker sent an invalid response"),
-        (b"x" * 100, 100, "corrupt"),
+        (b"x" * 100, 100, "not usable"),
     ],
 )
 def test_invalid_state_from_the_previous_worker_is_fetched_only_once(fake_coordinator, worker, body, total, why):
@@ -174,7 +174,7 @@ def test_invalid_state_from_the_previous_worker_is_fetched_only_once(fake_coordi
         one, origin = some_id(), {
             "epoch": 1,
             "url": f"http://127.0.0.1:{previous.server_address[1]}/state?epoch=1&for=2",
-            "has_state": True,
+            "generation": 1,
         }
         fake_coordinator.send(
             {
@@ -183,10 +183,9 @@ def test_invalid_state_from_the_previous_worker_is_fetched_only_once(fake_coordi
                 "assignment": assignment(one, 2, source="stream A = B.limit(1)\n", origin=origin),
             }
         )
-        report = fake_coordinator.wait("Report", pipeline_id=one, epoch=2, state="running")
+        report = fake_coordinator.wait("Report", pipeline_id=one, epoch=2, state="stale")
         previous.shutdown()
-    assert why in report["state_lost"] and len(requests) == 1, (report, requests)
-    worker.process.wait_line("state_lost")
+    assert why in report["error"] and len(requests) == 1, (report, requests)
 
 
 def test_pipeline_survives_a_disconnect_and_is_reported_on_reconnect(fake_coordinator, worker):

@@ -24,6 +24,11 @@ PROGRAM = """stream Fives = Reading.from(mq, topic: "in/#")
 BATCH = 100  # Default number of input events per publish() call.
 
 
+def own_copy(epoch=1):
+    """Returns the origin that names the assigned worker as the primary."""
+    return {"epoch": epoch, "generation": 1, "local": True}
+
+
 class ManagedWorker:
     """A worker with its own scripted coordinator."""
 
@@ -61,6 +66,7 @@ class ManagedWorker:
         self.index = 1
 
     def assign(self, pipeline, epoch, broker, **more):
+        more.setdefault("origin", own_copy())
         self.index += 1
         connector = {
             "name": "mq",
@@ -76,8 +82,9 @@ class ManagedWorker:
         )
 
     def run(self, pipeline, epoch, broker):
-        self.assign(pipeline, epoch, broker)
+        self.assign(pipeline, epoch, broker, origin=own_copy() if epoch > 1 else None)
         self.coordinator.wait("Report", pipeline_id=pipeline, epoch=epoch, state="running")
+        self.assign(pipeline, epoch, broker)  # Confirms the claim of a first start.
 
     def stop(self):
         self.process.stop()
@@ -113,7 +120,7 @@ class Traffic(Sink):
 def rig(tmp_path):
     broker = new_broker(tmp_path)
     broker.start()
-    workers = [ManagedWorker(tmp_path, f"w-{i}") for i in (1, 2)]
+    workers = [ManagedWorker(tmp_path, f"w-{i}", ["--state-dir", "off"]) for i in (1, 2)]
     traffic = Traffic(broker.port)
     yield broker, workers, traffic
     traffic.close()
@@ -198,26 +205,15 @@ def test_redelivered_inputs_do_not_wait_for_a_standby_ack(rig):
     bridge.cut()
 
 
-def test_primary_continues_without_standby_when_no_coordinator_is_reachable(rig):
-    broker, (one, two), traffic = rig
-    running_pair(broker, (one, two))
-    one.coordinator.disconnect()
-    one.process.wait_line("agent_unreachable")
-    two.process.kill()
-    traffic.publish()
-    one.process.wait_line("standby_abandoned")
-    traffic.check()
-
-
 def test_standby_loss_is_reported_when_the_coordinators_return(rig):
-    """The coordinators still assign the old standby. Without the report, they could promote it with stale state."""
+    """Without a fence, the primary stalls until the coordinators have removed the standby."""
     broker, (one, two), traffic = rig
     pipeline = running_pair(broker, (one, two))
     one.coordinator.disconnect()
     one.process.wait_line("agent_unreachable")
     two.process.freeze()
     traffic.publish()
-    one.process.wait_line("standby_abandoned")
+    one.process.wait_line(" standby_lost ")
     two.process.thaw()
     one.coordinator.listen_again()
     one.coordinator.wait_sessions(2)
@@ -228,7 +224,8 @@ def test_standby_loss_is_reported_when_the_coordinators_return(rig):
     one.coordinator.listen_again()
     one.coordinator.wait_sessions(3)
     known = [r for m in one.coordinator.received[since:] if m["type"] == "Identify" for r in m["running"]]
-    assert [r.get("standby_lost") for r in known] == [2]
+    assert [r.get("standby_lost") for r in known] == [2] and traffic.results == []
+    one.assign(pipeline, 1, broker)
     traffic.publish()
     traffic.check()
 
@@ -360,7 +357,7 @@ def test_standby_writes_a_large_snapshot_to_disk_before_acknowledging(rig, tmp_p
     three = ManagedWorker(tmp_path, "w-3", ["--state-dir", tmp_path / "state"])
     workers.append(three)
     three.program = two.program
-    three.assign(pipeline, 3, broker, origin={"epoch": 2, "has_state": True})
+    three.assign(pipeline, 3, broker, origin=own_copy(2))
     traffic.publish(BATCH - 3)
     traffic.check()
 
@@ -402,13 +399,13 @@ def test_fenced_standby_reports_stale_and_publishes_nothing(rig, tmp_path, is_re
     if is_restarted:
         two.process.kill()
         workers.append(two := ManagedWorker(tmp_path, "w-3", ["--state-dir", tmp_path / "state"]))
-    epoch, origin = (3, {"origin": {"epoch": 2, "has_state": True}}) if is_restarted else (2, {})
+    epoch, origin = (3, {"origin": own_copy(2)}) if is_restarted else (2, {})
     two.assign(pipeline, epoch, broker, **origin)
     two.coordinator.wait("Report", pipeline_id=pipeline, epoch=epoch, state="stale")
     assert "the previous primary set a fence at the broker" in two.process.wait_line(" standby_stale ")
-    assert series(two, "events_out_total") == [0] and list((tmp_path / "state").glob("*.journal")) == []
+    assert series(two, "events_out_total") == [0] and len(list((tmp_path / "state").glob("*.journal"))) == 1
     one.process.thaw()
-    one.assign(pipeline, 4, broker, origin={"epoch": 1, "has_state": True})
+    one.assign(pipeline, 4, broker, origin=own_copy(1))
     traffic.publish(BATCH - 3)
     traffic.check()
 
@@ -448,17 +445,14 @@ def test_source_of_an_interrupted_migration_resumes_from_its_journal(rig, tmp_pa
     url = f"{source.url}/api/v1/pipelines/{pipeline}/state?epoch=1&for=2"
     if not is_fetched:
         source.process.terminate()
-    target.assign(pipeline, 2, broker, origin={"epoch": 1, "has_state": True, "url": url, "on_other_disk": True})
-    target.coordinator.wait("Report", pipeline_id=pipeline, epoch=2, state="running" if is_fetched else "stale")
+    target.assign(pipeline, 2, broker, origin={"epoch": 1, "generation": 1, "url": url})
+    target.coordinator.wait("Report", pipeline_id=pipeline, epoch=2, claim=1 if is_fetched else 3)
     target.process.kill()
     source.process.stop()
     workers.append(source := ManagedWorker(tmp_path, "w-3", flags))
-    source.assign(pipeline, 3, broker, origin={"epoch": 1, "has_state": True})
-    if is_fetched:
-        assert "interrupted migration" in source.process.wait_line(" state_lost ")
-    else:
-        traffic.publish(2)
-        traffic.check()
+    source.assign(pipeline, 3, broker, origin=own_copy(1))
+    traffic.publish(2)
+    traffic.check()
 
 
 def test_takeover_from_a_live_primary_does_not_trigger_fencing(rig):
@@ -590,17 +584,17 @@ def test_diverged_standby_is_dropped(rig, tampered, corruption, cause):
     if corruption == "ack":
         one.assign(pipeline, 1, broker)
         traffic.check()
-    else:  # If the coordinators promote the diverged standby first, it must report the state loss.
+    else:  # If the coordinators promote the diverged standby first, it must decline.
         two.assign(pipeline, 2, broker)
         two.coordinator.wait(
-            "Report", pipeline_id=pipeline, epoch=2, state_lost="the standby had diverged from the primary"
+            "Report", pipeline_id=pipeline, epoch=2, state="stale", error="the standby had diverged from the primary"
         )
 
 
 def test_missing_state_directory_is_logged(rig):
     broker, (one, _), traffic = rig
     pipeline = str(uuid.uuid4())
-    one.assign(pipeline, 1, broker, state_disk="sync")
+    one.assign(pipeline, 1, broker, state_disk="sync", origin=None)
     one.coordinator.wait("Report", pipeline_id=pipeline, epoch=1, state="running")
     assert "start it with --state-dir" in one.process.wait_line(" state_dir_missing ")
 
@@ -625,8 +619,8 @@ def test_full_disk_is_logged_and_does_not_stop_the_pipeline(rig, tmp_path):
     shutil.copytree(inside / "state", tmp_path / "state")
     one.process.kill()
     workers.append(one := ManagedWorker(tmp_path, "w-3", ["--state-dir", tmp_path / "state"]))
-    one.assign(pipeline, 2, broker, origin={"epoch": 1, "has_state": True})
-    assert "the journal could not be written" in one.process.wait_line(" state_lost ")
+    one.assign(pipeline, 2, broker, origin=own_copy(1))
+    assert "the journal could not be written" in one.coordinator.wait("Report", epoch=2, state="stale")["error"]
 
 
 def test_standby_with_disk_off_removes_the_previous_journal(rig, tmp_path):

@@ -1,8 +1,8 @@
 #!/usr/bin/env python3
-"""Verifies the standby and journal protocol models with Spin. Each model must pass, and must fail when any one of its
+"""Verifies the standby and copies protocol models with Spin. Each model must pass, and must fail when any one of its
 rules is disabled.
 
-usage: tests/models/run.py [--long] [--show] [standby] [journal]
+usage: tests/models/run.py [--long] [--show] [standby] [copies]
 
 --long combines more faults, which takes minutes and up to 1 GB of memory.
 --show prints the sequence of events that leads to each failure."""
@@ -26,24 +26,31 @@ SHORT = {
         ("INPUTS=1 SUSPICIONS=1", []),
         ("INPUTS=1 CRASHES=1", [1, 2, 3, 4, 7]),
         ("INPUTS=1 SUSPICIONS=1", [5, 6, 9, 10]),
-        ("INPUTS=1 CRASHES=1 DISCONNECTS=1 OUTAGES=1", [11]),
         ("INPUTS=1 SUSPICIONS=1 UPDATES=1", [12]),
         ("INPUTS=1 SUSPICIONS=1 DISCONNECTS=1", [13]),
         ("INPUTS=1 SUSPICIONS=1 FENCES=2", [0, 14, 15, 17]),
         ("INPUTS=1 CRASHES=1 DISCONNECTS=1 FENCES=1", [19]),
     ],
-    "journal": [
-        ("INPUTS=2 CRASHES=2", []),
-        ("INPUTS=2 CRASHES=1", [1, 3]),
-        ("INPUTS=2 CRASHES=2", [2, 4, 5]),
-        ("INPUTS=2 CRASHES=2 WAIT_TIMEOUTS=1", [6, 7, 21]),
-        ("INPUTS=2 CRASHES=2 DISCONNECTS=1 OUTAGES=1", [20]),
+    "copies": [
+        ("INPUTS=1 FAULTS=1 ASSIGNMENTS=1 DISKS=7 FENCE=1 EXPIRE=1", []),
+        ("INPUTS=1 ASSIGNMENTS=2 DISKS=7 FENCE=1", [1, 20]),
+        ("INPUTS=1 ASSIGNMENTS=1 DISKS=7 FENCE=1", [2, 4, 21]),
+        ("INPUTS=1 ASSIGNMENTS=1 DISKS=7", [3, 12, 15]),
+        ("INPUTS=1 ASSIGNMENTS=3 DISKS=7 FENCE=1", [5]),
+        ("INPUTS=1 FAULTS=1 ASSIGNMENTS=1 DISKS=7", [6, 11, 14]),
+        ("INPUTS=1 FAULTS=2 ASSIGNMENTS=2 DISKS=7", [7]),
+        ("INPUTS=1 FAULTS=2 ASSIGNMENTS=1 DISKS=7", [8]),
+        ("INPUTS=1 FAULTS=1 ASSIGNMENTS=1", [9]),
+        ("INPUTS=1 ASSIGNMENTS=3 DISKS=7", [10, 19]),
+        ("INPUTS=1 FAULTS=1 ASSIGNMENTS=2 DISKS=7", [13, 16]),
+        ("INPUTS=1 ASSIGNMENTS=2 DISKS=7", [17]),
+        ("INPUTS=1 ASSIGNMENTS=2 DISKS=1", [18]),
+        ("INPUTS=1 ASSIGNMENTS=2 DISKS=7 FENCE=1 EXPIRE=1", [22]),
+        ("INPUTS=1 ASSIGNMENTS=3 DISKS=7 FENCE=1 EXPIRE=1", [23]),
     ],
 }
 LONG = {
     "standby": [
-        ("INPUTS=1 CRASHES=1 DISCONNECTS=1 OUTAGES=1", [20]),
-        ("INPUTS=1 SUSPICIONS=1 OUTAGES=1", [21]),
         ("INPUTS=1 SUSPICIONS=1 DISCONNECTS=1", [0]),
         ("INPUTS=1 CRASHES=1 SUSPICIONS=1 DISCONNECTS=1 OUTAGES=1", []),
         ("INPUTS=2 CRASHES=1 DISCONNECTS=1", []),
@@ -55,10 +62,12 @@ LONG = {
         ("INPUTS=1 CRASHES=1 DISCONNECTS=1 OUTAGES=1 FENCES=1", []),
         ("INPUTS=1 SUSPICIONS=1 OUTAGES=1 FENCES=1", []),
     ],
-    "journal": [
-        ("INPUTS=2 CRASHES=3", []),
-        ("INPUTS=2 CRASHES=3 DISCONNECTS=1 WAIT_TIMEOUTS=1", []),
-        ("INPUTS=2 CRASHES=2 DISCONNECTS=1 OUTAGES=1", []),
+    "copies": [
+        ("INPUTS=1 FAULTS=1 ASSIGNMENTS=2 DISKS=7 FENCE=1 EXPIRE=1", []),
+        ("INPUTS=1 ASSIGNMENTS=3 DISKS=7 FENCE=1 EXPIRE=1", []),
+        ("INPUTS=1 FAULTS=2 ASSIGNMENTS=2 FENCE=1 EXPIRE=1", []),
+        ("INPUTS=1 FAULTS=1 ASSIGNMENTS=2 DISKS=1 FENCE=1 EXPIRE=1", []),
+        ("INPUTS=1 FAULTS=2 ASSIGNMENTS=2 DISKS=7 EXPIRE=1", []),
     ],
 }
 
@@ -66,7 +75,12 @@ LONG = {
 def build(model, directory, is_long):
     """Compiles the model's verifier. Optimization takes half a minute, so it is used only for long runs."""
     (directory / model).write_text((HERE / model).read_text())
-    subprocess.run(["spin", "-a", model], cwd=directory, check=True, stdout=subprocess.DEVNULL)
+    subprocess.run(
+        ["spin", *(["-o2"] if model == "copies.pml" else []), "-a", model],
+        cwd=directory,
+        check=True,
+        stdout=subprocess.DEVNULL,
+    )
     subprocess.run(
         [
             "gcc",

@@ -44,10 +44,8 @@ inline read_options() {
 #define RULE_COMPLETED (without != 8)
 /* A duplicate input is acknowledged immediately if the standby has confirmed all records. */
 #define RULE_DUPLICATE_ACK (without != 9)
-/* The primary continues without a standby or fence only if no coordinator is reachable. */
+/* The primary continues without its standby only after a commit or behind the fence. */
 #define RULE_ALONE (without != 10)
-/* The primary does not reconnect to a lost standby until the loss is committed. */
-#define RULE_LOSS_COMMITTED (without != 11)
 /* An update takes effect only after the removal of the old standby is committed. */
 #define RULE_UPDATE (without != 12)
 /* After reconnecting to the broker, the primary publishes nothing until the standby has responded again. */
@@ -64,11 +62,6 @@ inline read_options() {
 #define RULE_MARKS (without != 18)
 /* Old marks are removed before fencing is announced to a new standby. */
 #define RULE_CLEAR (without != 19)
-/* ---- Assumptions that the implementation relies on but cannot enforce ---- */
-/* After an outage, the coordinators receive the report of a lost standby before they declare its primary failed. */
-#define ASSUMED_LOSS_REPORTED (without != 20)
-/* A promoted standby takes over the broker session before the old primary continues alone. */
-#define ASSUMED_CONNECTED (without != 21)
 
 #define NO_WORKER WORKERS
 #define at(x, n) ((x) * INPUTS + (n))
@@ -315,7 +308,6 @@ inline resume_alone(x) { /* The primary stops waiting for the coordinators. */
     /* Models fence_set_best_effort(). */
     if :: fence_announced_at[x] > 0 && fence_pending[x] == 0 && IS_CONNECTED(x) -> is_clear[x] = 0; send_fence_request(x, FENCE_SETTING, 0) :: else fi;
     phase[x] = REPLICATION_NONE;
-    if :: RULE_LOSS_COMMITTED :: else -> replication_epoch[x] = 0 fi;
     release_deferred(x, 255)
 }
 inline start_primary(x) { /* Makes worker x the primary. It publishes its pending outputs after connecting. */
@@ -329,8 +321,7 @@ inline suspend(x) { printf("%d stops and retains its state\n", x); close(x); rol
 #define IS_STANDBY_READY(s)   (!is_dead[s] && role[s] == STANDBY && replication_epoch[s] == replication_epoch[me])
 #define IS_FREE(x)      (!is_dead[x] && current != (x))
 #define HAS_STANDBY(x)  (primary_of[0] == x || primary_of[1] == x || primary_of[WORKERS - 1] == x)
-#define IS_ALONE(x)     (reports_lost[x] && phase[x] == REPLICATION_NONE && !is_fenced[x] && RULE_UPDATE)
-#define IS_LOSS_REPORTED(x)     (!reports_lost[x] || (IS_ALONE(x) && !ASSUMED_LOSS_REPORTED))
+#define IS_LOSS_REPORTED(x)     (!reports_lost[x])
 #define CAN_PRIMARY_REPORT  (!is_outage && !is_dead[current] && role[current] == PRIMARY && standby != NO_WORKER && replication_epoch[current] == epoch)
 
 
@@ -359,8 +350,7 @@ end:
     :: atomic { !is_dead[me] && IS_REPLICATING(me) && standby_ack[me] > acked[me] -> on_standby_ack(me); CLEAR_SCRATCH }
     :: atomic { !is_dead[me] && IS_REPLICATING(me) && !HAS_STANDBY(me) -> fail_link(me); CLEAR_SCRATCH }
     :: atomic { !is_dead[me] && IS_REPLICATING(me) && HAS_STANDBY(me) && disconnects > 0 -> disconnects--; fail_link(me); CLEAR_SCRATCH }
-    :: atomic { !is_dead[me] && phase[me] == REPLICATION_LOST &&
-                (!RULE_ALONE || (is_outage && IS_CONNECTED(me) && (current == me || !ASSUMED_CONNECTED))) -> resume_alone(me); CLEAR_SCRATCH }
+    :: atomic { !is_dead[me] && phase[me] == REPLICATION_LOST && !RULE_ALONE -> resume_alone(me); CLEAR_SCRATCH }
     /* Manage the fence. The implementation sets the fence in fewer situations than the model. */
     :: atomic { fences && IS_CONNECTED(me) && phase[me] == REPLICATION_IN_SYNC && !is_muted[me] && !is_clear[me] && fence_pending[me] == 0 -> send_fence_request(me, FENCE_CLEARING, 0) }
     :: atomic { IS_CONNECTED(me) && phase[me] == REPLICATION_IN_SYNC && is_clear[me] && fence_announced_at[me] == 0 -> replicate(me, INPUT_FENCE, 0, 0); fence_announced_at[me] = sent[me] }
@@ -421,7 +411,7 @@ end:
     :: atomic { CAN_PRIMARY_REPORT && reports_in_sync[current] && !is_in_sync -> printf("log: the standby is in sync\n"); is_in_sync = 1 }
     /* Promote the standby. */
     :: atomic { !is_outage && standby != NO_WORKER && (is_in_sync || !RULE_IN_SYNC) && !is_dead[standby] &&
-                (is_dead[current] || (suspicions > 0 && (!IS_ALONE(current) || !ASSUMED_LOSS_REPORTED))) ->
+                (is_dead[current] || suspicions > 0) ->
         if :: is_dead[current] :: else -> suspicions-- fi;
         printf("log: %d takes over\n", standby);
         previous_primary = (fences -> current : NO_WORKER); current = standby; standby = NO_WORKER; is_in_sync = 0 }

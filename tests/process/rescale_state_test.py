@@ -211,7 +211,7 @@ def check_state_reset(sums, events):
 
 
 def cluster_rejecting_barriers(workers, allowed=""):
-    cluster = Cluster(coordinators=1, workers=workers)
+    cluster = Cluster(coordinators=1, workers=workers, coordinator_flags=["--state-wait", "0"])
     (cluster.broker.folder / "acl").write_text("topic readwrite in/#\ntopic readwrite out/#\n" + allowed)
     with cluster.broker.config.open("a") as config:
         config.write(f"acl_file {cluster.broker.folder}/acl\n")

@@ -4,6 +4,7 @@ At QoS 1, outputs that were in flight during a crash may be duplicated. PERUN_KI
 4)."""
 import json
 import os
+import shutil
 import threading
 
 import pytest
@@ -218,10 +219,11 @@ def test_pipeline_restarts_without_state_after_state_wait_expires(tmp_path):
         wait_until(lambda: placement_field(cluster, "has_state")["p"], 30, "the pipeline to report state")
         standby_worker, primary = cluster.worker(wait_in_sync(cluster)), cluster.worker(placement_of(cluster)[0])
         standby_worker.kill()
+        shutil.rmtree(tmp_path / standby_worker.id)
         wait_until(lambda: standby(cluster)["worker_id"] is None, 30, "the standby to be removed")
         primary.kill()
         standby_worker.start()
-        why = "waiting for the lost worker that has the pipeline's state on disk"
+        why = f"waiting for workers that may have the pipeline's state: {primary.id}"
         wait_until(
             lambda: cluster.api().get("pipeline-groups/g").json["placements"][0]["error"] == why,
             30,
@@ -235,7 +237,9 @@ def test_pipeline_restarts_without_state_after_state_wait_expires(tmp_path):
         source.publish(12).close()
         assert results.wait_distinct(4)
         results.close()
-        assert [e["why"] for e in cluster.events_of("state_lost")] == ["the worker that had the state is unavailable"]
+        assert [e["why"] for e in cluster.events_of("state_lost")] == [
+            f"workers that may have the state did not return ({primary.id}); the pipeline restarts with empty state"
+        ]
 
 
 def test_primary_that_ran_alone_is_preferred_over_its_stale_standby(tmp_path):
@@ -270,7 +274,7 @@ def test_primary_that_ran_alone_is_preferred_over_its_stale_standby(tmp_path):
 def test_pipeline_returns_from_a_stale_standby_to_the_previous_primary():
     """The coordinator is down while the primary fences its standby, and later assigns the pipeline to that standby. No
     worker has a state directory."""
-    with Cluster(coordinators=1, workers=2, coordinator_flags=["--state-wait", "600"]) as cluster:
+    with Cluster(coordinators=1, workers=2, worker_flags=["--state-dir", "off"]) as cluster:
         deploy(cluster, SUMS.replace('fives")', 'fives", qos: 2)'))
         results, source = Results(cluster.broker.port, qos=2), Source(cluster.broker.port, ["in/0"])
         standby_worker, primary = cluster.worker(wait_in_sync(cluster)), cluster.worker(placement_of(cluster)[0])
@@ -373,7 +377,9 @@ def test_power_failure_loses_state_only_without_sync(tmp_path, flags, disk, cuts
         if disk == "sync" or (flags and not disk):
             assert differences(deduplicated(results.results), expected) == [] and lost == []
         else:
-            assert lost == ["the machine restarted; up to 1 s of inputs may be missing"] * cuts
+            assert [why.split("; the pipeline continues")[0] for why in lost] == [
+                "the machine restarted; up to 1 s of inputs may be missing"
+            ] * cuts
 
 
 def test_pipeline_with_disk_off_relies_on_its_standby(tmp_path):
@@ -402,9 +408,10 @@ def test_pipeline_with_disk_off_relies_on_its_standby(tmp_path):
         ]
         wait_moved(cluster, primary.id)
         cluster.worker(placement_of(cluster)[0]).kill()
-        primary.start()
+        for worker in cluster.workers:
+            worker.start()
         assert [e["why"] for e in wait_until(lambda: cluster.events_of("state_lost"), 30, "the state reset")] == [
-            "the worker that had the state is unavailable"
+            "no worker has a copy of the state that is known to be complete; the pipeline restarts with empty state"
         ]
 
 

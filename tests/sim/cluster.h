@@ -24,6 +24,7 @@ struct cluster_pipeline { /* The actual status of a pipeline, which may differ f
     uint64_t program; /* Hash of the program that the session holder runs. */
     uint64_t last_epoch; /* Highest epoch that any coordinator has applied. */
     uint64_t newest_epoch; /* Highest epoch that has run. */
+    uint64_t generation; /* Generation of the state that ran last. */
     uint64_t acknowledged; /* Number of the last acknowledged input. Inputs are numbered from 1. */
     uint32_t states_lost;
     /* Number of times a worker took the session from another connected worker. A planned move without faults causes

@@ -19,14 +19,15 @@ struct run {
     struct model *model;
     uint64_t last_input; /* Number of the last input included in the state. */
     bool is_standby, was_standby;
-    char origin[160]; /* Space-separated URLs of the workers that may have the state. */
-    uint64_t origin_epoch; /* Epoch whose state is to be fetched. */
+    struct run_origin origin; /* The URL is not stored. */
+    char origin_on[8]; /* The worker in the origin's URL, or "". */
+    struct run_copy copy; /* Describes last_input. Zeroed until the instance has a state. */
+    enum run_claim claim;
     enum link link; /* Status of the replication link to the standby. */
     uint64_t standby; /* Epoch of the standby, or 0 if there is none. */
     char standby_on[8];
     /* While syncing, the ticks until the sync completes. Once in sync, the consecutive ticks without a response. */
     uint32_t link_ticks;
-    char *state_lost;
     char pipeline_id[40];
     uint64_t epoch, seq;
     uint64_t program; /* Hash of the assigned program. */
@@ -40,7 +41,8 @@ struct run {
     struct net_timer *timer; /* Set while the instance is starting or stopping. */
 };
 struct savepoint { /* The final state of an instance that stopped on this worker. */
-    uint64_t epoch, last_input;
+    struct run_copy copy;
+    uint64_t last_input;
 };
 struct model {
     struct cluster *cluster;
@@ -73,18 +75,19 @@ static bool is_replacing(const struct run *run)
 }
 static void report(struct run *run, enum run_state state, bool needs_confirm)
 {
-    struct run_report message = {.pipeline_id = run->pipeline_id,
-                                 .epoch = run->epoch,
-                                 .state = state,
-                                 .is_previous_running = is_replacing(run),
-                                 .error = state == RUN_FAILED                               ? "broken"
-                                          : state == RUN_STARTING && run->link != LINK_LOST ? "away"
-                                                                                            : NULL,
-                                 .is_stateful = run->model->cluster->has_state,
-                                 .has_state = run->last_input > 0,
-                                 .state_lost = run->state_lost,
-                                 .standby = run->link == LINK_IN_SYNC ? run->standby : 0,
-                                 .standby_lost = run->link == LINK_LOST ? run->standby : 0};
+    struct run_report message = {
+        .pipeline_id = run->pipeline_id,
+        .epoch = run->epoch,
+        .state = state,
+        .is_previous_running = is_replacing(run),
+        .error = state == RUN_FAILED                                                               ? "broken"
+                 : state == RUN_STARTING && run->link != LINK_LOST && run->claim == RUN_CLAIM_NONE ? "away"
+                                                                                                   : NULL,
+        .is_stateful = run->model->cluster->has_state,
+        .has_state = run->last_input > 0,
+        .claim = run->claim,
+        .standby = run->link == LINK_IN_SYNC ? run->standby : 0,
+        .standby_lost = run->link == LINK_LOST ? run->standby : 0};
     run->state = state;
     agent_report(run->model->agent, &message, needs_confirm);
 }
@@ -92,17 +95,39 @@ static void report(struct run *run, enum run_state state, bool needs_confirm)
 /* ---- Pipeline state ---- */
 static void leave_savepoint(const struct run *run)
 {
+    if (run->copy.epoch == 0) return;
     struct savepoint *savepoint = mem_zalloc(sizeof *savepoint);
-    *savepoint = (struct savepoint){.epoch = run->epoch, .last_input = run->last_input};
+    *savepoint = (struct savepoint){.copy = run->copy, .last_input = run->last_input};
     free(map_put_cstr(&run->model->savepoints, run->pipeline_id, savepoint));
 }
-static void fetch_savepoint(struct run *run, const char *worker)
+static bool load_state(struct run *run)
 {
     struct sim *sim = run->model->cluster->sim;
-    const struct model *model = sim_can_communicate(sim, run->model->name, worker) ? sim_model(sim, worker) : NULL;
-    const struct savepoint *savepoint = model == NULL ? NULL : map_get_cstr(&model->savepoints, run->pipeline_id);
-    if (savepoint != NULL && savepoint->epoch == run->origin_epoch && savepoint->last_input > run->last_input)
+    const char *worker = run->origin.is_local ? run->model->name : run->origin_on;
+    if (run->origin.epoch != 0) {
+        bool is_reachable =
+            run->origin.is_local || (*worker != '\0' && sim_can_communicate(sim, run->model->name, worker));
+        const struct model *model = is_reachable ? sim_model(sim, worker) : NULL;
+        const struct savepoint *savepoint = model == NULL ? NULL : map_get_cstr(&model->savepoints, run->pipeline_id);
+        if (savepoint == NULL || !run_copy_matches(&savepoint->copy, &run->origin)) return false;
         run->last_input = savepoint->last_input;
+    }
+    run->copy = (struct run_copy){.held_epoch = run->epoch,
+                                  .epoch = run->epoch,
+                                  .is_intact = true,
+                                  .generation = run->origin.generation != 0 ? run->origin.generation : run->epoch};
+    return true;
+}
+/* Returns true if the instance may run. Otherwise it has declined or has claimed the state. */
+static bool acquire_state(struct run *run)
+{
+    bool has_copy = run->copy.epoch != 0 || load_state(run);
+    run->claim = RUN_CLAIM_NONE;
+    if (has_copy && run_origin_is_primary(&run->origin)) return true;
+    run->claim = has_copy ? RUN_CLAIM_READY : RUN_CLAIM_NO_COPY;
+    run->is_waiting = has_copy;
+    report(run, has_copy ? RUN_STARTING : RUN_STALE, false);
+    return false;
 }
 /* Extracts the host name from a URL such as "http://w2:9000/path". */
 static void copy_host(char to[8], const char *url)
@@ -124,16 +149,13 @@ static void restore_state(struct run *run)
     if (run->was_standby && run->last_input < pipeline->acknowledged)
         cluster_violation(run->model->cluster, "a standby took over without all acknowledged inputs", run->pipeline_id,
                           run->epoch);
-    fetch_savepoint(run, run->model->name);
-    for (const char *url = run->origin; *url != '\0'; url += strcspn(url, " "), url += strspn(url, " ")) {
-        char host[8];
-        copy_host(host, url);
-        fetch_savepoint(run, host);
-    }
+    bool is_reset = run->copy.generation > pipeline->generation;
+    pipeline->generation = run->copy.generation;
     if (run->last_input >= pipeline->acknowledged) return;
     pipeline->states_lost++;
     run->last_input = pipeline->acknowledged;
-    run->state_lost = "the worker that had the state was lost";
+    if (!is_reset)
+        cluster_violation(run->model->cluster, "state was lost without a reset", run->pipeline_id, run->epoch);
 }
 
 /* ---- Starting ---- */
@@ -146,6 +168,7 @@ static void take_session(struct run *run)
         report(run, RUN_FAILED, false);
         return;
     }
+    if (cluster->has_state && !acquire_state(run)) return;
     pipeline->takeovers += pipeline->holder[0] != '\0' && strcmp(pipeline->holder, run->model->name) != 0;
     if (cluster->has_state) restore_state(run);
     cluster_note_runner(cluster, run->pipeline_id, run->epoch, run->model->name, run->model->incarnation);
@@ -183,12 +206,18 @@ static void remove_run(struct run *run)
     map_remove_cstr(&run->model->runs, run->pipeline_id);
     free(run);
 }
+static void set_origin(struct run *run, const struct run_origin *origin)
+{
+    run->origin = *origin;
+    run->origin_on[0] = '\0';
+    if (origin->url != NULL) copy_host(run->origin_on, origin->url);
+}
 static void set_standby(struct run *run, const struct run_standby *standby)
 {
     if (standby->epoch == run->standby) return;
     run->link = LINK_NONE;
     run->standby = standby->epoch;
-    if (standby->epoch != 0) copy_host(run->standby_on, standby->url);
+    if (standby->url != NULL) copy_host(run->standby_on, standby->url);
 }
 static int on_run(void *self, const struct run_assignment *assignment)
 {
@@ -209,8 +238,7 @@ static int on_run(void *self, const struct run_assignment *assignment)
                                               strcmp(assignment->source, m->cluster->unreachable_source) == 0};
     (void)snprintf(run->pipeline_id, sizeof run->pipeline_id, "%s", assignment->pipeline_id);
     run->is_standby = assignment->is_standby;
-    run->origin_epoch = assignment->origin.epoch;
-    if (assignment->origin.urls != NULL) (void)snprintf(run->origin, sizeof run->origin, "%s", assignment->origin.urls);
+    set_origin(run, &assignment->origin);
     set_standby(run, &assignment->standby);
     map_put_cstr(&m->runs, run->pipeline_id, run);
     run->timer = net_timer_start(m->loop, random_ms(m, 5, 60), 0, on_built, run);
@@ -225,6 +253,7 @@ static void on_confirm(void *self, const struct run_assignment *assignment)
     run->is_paused = false;
     run->was_standby |= run->is_standby;
     run->is_standby = false;
+    set_origin(run, &assignment->origin);
     set_standby(run, &assignment->standby);
     if (may_connect && run->timer == NULL) run->timer = net_timer_start(m->loop, 1, 0, on_built, run);
 }
@@ -280,8 +309,23 @@ static uint64_t on_states_left(void *self)
 }
 static void on_fill_heartbeat(void *self, struct arena *arena, struct wire_heartbeat *heartbeat)
 {
-    (void)arena;
-    heartbeat->pipelines_running = (uint32_t)((struct model *)self)->runs.count;
+    const struct model *m = self;
+    struct run_copy *copies = arena_alloc(arena, (m->savepoints.count + 1) * sizeof *copies);
+    heartbeat->pipelines_running = (uint32_t)m->runs.count;
+    heartbeat->copies = copies;
+    MAP_EACH (entry, &m->savepoints) {
+        struct run_copy *copy = &copies[heartbeat->copies_count++];
+        *copy = ((const struct savepoint *)entry->value)->copy;
+        copy->pipeline_id = entry->key;
+        copy->is_changing = map_get_cstr(&m->runs, entry->key) != NULL;
+    }
+}
+static void on_release_copy(void *self, const struct run_copy *copy)
+{
+    struct model *m = self;
+    const struct savepoint *savepoint = map_get_cstr(&m->savepoints, copy->pipeline_id);
+    if (savepoint != NULL && savepoint->copy.held_epoch == copy->held_epoch)
+        free(map_remove_cstr(&m->savepoints, copy->pipeline_id));
 }
 static void on_exit_code(void *self, int exit_code)
 {
@@ -309,6 +353,8 @@ static void advance_sync(struct run *run, struct run *standby, bool has_responde
         run->link_ticks = (uint32_t)random_ms(run->model, 1, 10);
     } else if (--run->link_ticks == 0) {
         standby->last_input = run->last_input;
+        standby->copy = run->copy;
+        standby->copy.held_epoch = standby->epoch;
         run->link = LINK_IN_SYNC;
         report(run, RUN_RUNNING, false);
     }
@@ -406,6 +452,7 @@ static void *model_create(struct sim *sim, const char *name, void *arg)
                                                            .set_link = on_link,
                                                            .reset_epochs = on_forget_epochs,
                                                            .pending_state_bytes = on_states_left,
+                                                           .release_copy = on_release_copy,
                                                            .fill_heartbeat = on_fill_heartbeat,
                                                            .on_exit = on_exit_code}});
     return m;

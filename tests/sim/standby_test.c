@@ -31,10 +31,10 @@ TEST(standby_takes_over_from_a_killed_worker)
     sim_trace_clear(cluster->sim);
     sim_kill_worker(cluster->sim, "w1");
     CHECK(sim_run_until(cluster->sim, cluster_is_converged, cluster, 1000));
-    CHECK_TRACE(cluster->sim, "[1590] c1 worker_lost w1\n"
-                              "[1590] c1 migration_started p0 w1>w2@2 failover\n"
-                              "[1607] c1 migration_completed p0 w1>w2@2\n"
-                              "[1607] c1 worker_unhealthy w1\n");
+    CHECK_TRACE(cluster->sim, "[1816] c1 worker_lost w1\n"
+                              "[1816] c1 migration_started p0 w1>w2@2 failover\n"
+                              "[1832] c1 migration_completed p0 w1>w2@2\n"
+                              "[1832] c1 worker_unhealthy w1\n");
     CHECK_INT(states_lost(cluster), 0);
     cluster_free(cluster);
 }
@@ -72,7 +72,7 @@ TEST(killing_primary_and_standby_together_reports_a_state_loss)
     (void)snprintf(standby, sizeof standby, "%s", instance->standby.worker->id);
     sim_kill_worker(cluster->sim, "w1");
     sim_kill_worker(cluster->sim, standby);
-    CHECK(sim_run_until(cluster->sim, cluster_is_converged, cluster, 5000));
+    CHECK(sim_run_until(cluster->sim, cluster_is_converged, cluster, 20000)); /* Includes the wait for state. */
     CHECK_INT(states_lost(cluster), 1);
     CHECK_INT(group_instance(control_group(cluster_state(cluster), "g"), "p0")->states_lost, 1);
     cluster_free(cluster);

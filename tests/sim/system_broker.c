@@ -84,7 +84,7 @@ static void require_replicated(const struct system_broker *b, uint64_t number)
     if (group == NULL || (b->has_mark['1'] && b->mark_mode == SYSTEM_KEEPS_MARKS)) return;
     const struct instance *instance = group->instances.items[0];
     bool is_promoted = instance->target.worker != NULL &&
-                       (instance->target_was_standby || instance->ran_epoch == instance->target.epoch);
+                       (instance->target_was_standby || instance->copies.primary.epoch == instance->target.epoch);
     if (is_promoted) require_replicated_to(b, instance, instance->target.worker, instance->target.epoch, number);
     if (instance->standby.is_in_sync && !instance_is_source_gone(instance))
         require_replicated_to(b, instance, instance->standby.worker, instance->standby.epoch, number);

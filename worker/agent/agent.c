@@ -208,6 +208,7 @@ static void perform(struct agent *agent, struct session_effect *effect)
     case SESSION_EFFECT_CONFIRM: agent->work.confirm(agent->work.self, effect->assignment); return;
     case SESSION_EFFECT_DRAIN: agent->work.drain(agent->work.self, effect->pipeline_id, effect->epoch); return;
     case SESSION_EFFECT_END: stop_instance(agent, effect); return;
+    case SESSION_EFFECT_RELEASE: agent->work.release_copy(agent->work.self, effect->copy); return;
     case SESSION_EFFECT_FORGET_EPOCHS: agent->work.reset_epochs(agent->work.self); return;
     case SESSION_EFFECT_LINK_UP: agent->work.set_link(agent->work.self, true); return;
     case SESSION_EFFECT_LINK_DOWN: agent->work.set_link(agent->work.self, false); return;

@@ -20,11 +20,13 @@ struct agent_work { /* Callbacks that control pipelines. They must remain valid 
     /* Stops an instance and reports the result later. Returns false if nothing is running, in which case the instance
      * counts as stopped. */
     bool (*stop)(void *self, const char *pipeline_id, uint64_t epoch, bool is_undeployed);
+    /* Deletes a copy that fill_heartbeat has listed. */
+    void (*release_copy)(void *self, const struct run_copy *copy);
     void (*set_link)(void *self, bool is_up);
     void (*reset_epochs)(void *self);
     /* Returns the size of the state of stopped instances that their new workers have not fetched yet. */
     uint64_t (*pending_state_bytes)(void *self);
-    /* Fills in the counters and connector health. Referenced data must be allocated from `arena`. */
+    /* Fills in the counters, connector health and copies. Referenced data must be allocated from `arena`. */
     void (*fill_heartbeat)(void *self, struct arena *arena, struct wire_heartbeat *heartbeat);
     /* The session has ended and its instances are stopped. The owner must now close the agent. */
     void (*on_exit)(void *self, int exit_code);

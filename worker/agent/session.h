@@ -81,6 +81,7 @@ struct session_event { /* All pointers are borrowed for the duration of session_
     X(CONFIRM, "confirm") /* Confirm that this worker owns an instance (pipeline_id, epoch, assignment). */ \
     X(DRAIN, "drain") /* Unsubscribe, drain the broker session, then pass INSTANCE (pipeline_id, epoch). */ \
     X(END, "end") /* Stop an instance, then pass INSTANCE (pipeline_id, epoch, is_undeployed). */ \
+    X(RELEASE, "release") /* Delete a copy of a pipeline's state (copy). */ \
     X(FORGET_EPOCHS, "forget-epochs") /* Discard all epochs, because the cluster id has changed. */ \
     X(LINK_UP, "link-up") /* A coordinator is reachable. */ \
     X(LINK_DOWN, "link-down") /* No coordinator is reachable. */ \
@@ -108,6 +109,7 @@ struct session_effect { /* All pointers are valid until the next session_step. *
     uint64_t epoch;
     bool is_undeployed;
     const struct run_assignment *assignment;
+    const struct run_copy *copy;
     struct ws_frame frame;
 };
 

@@ -61,6 +61,7 @@ struct instance {
     uint64_t sessions_lost; /* Broker sessions lost during this epoch. */
     bool is_stateful, has_state; /* See struct run_report. */
     char *state_lost;
+    enum run_claim claim;
     bool is_previous_running;
     uint64_t standby, standby_lost;
     uint64_t stopped_ms;
@@ -161,6 +162,7 @@ void session_rest_heartbeat_done(struct session *s, const struct session_event *
 void session_work_desired(struct session *s, const struct wire_desired *desired);
 void session_work_assign(struct session *s, const struct ws_assign *assign);
 void session_work_revoke(struct session *s, const struct ws_revoke *revoke);
+void session_work_release(struct session *s, const struct wire_released *released);
 void session_work_instance(struct session *s, const struct run_report *report, bool needs_confirm);
 void session_work_report_all(struct session *s);
 void session_work_cluster(struct session *s, const char *cluster_id);

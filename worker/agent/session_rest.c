@@ -94,6 +94,7 @@ void session_rest_heartbeat_done(struct session *s, const struct session_event *
     s->rest.is_waiting = false;
     if (event->http_status == 200 && event->response != NULL) {
         if (event->response->has_desired) session_work_desired(s, &event->response->desired);
+        session_work_release(s, &event->response->released);
         if (s->rest.is_dirty) s->rest.heartbeat_at_ms = s->now_ms;
     } else if (event->http_status == 404) {
         post_register(s);

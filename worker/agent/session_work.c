@@ -79,6 +79,7 @@ static struct run_report report_of(const struct instance *instance)
                                .is_stateful = instance->is_stateful,
                                .has_state = instance->has_state,
                                .state_lost = instance->state_lost,
+                               .claim = instance->claim,
                                .is_previous_running = instance->is_previous_running,
                                .standby = instance->standby,
                                .standby_lost = instance->standby_lost};
@@ -164,6 +165,7 @@ static void start_instance(struct session *s, struct instance *instance, const s
     mem_free_at(&instance->connector);
     instance->is_stateful = instance->has_state = instance->is_previous_running = false;
     instance->standby = instance->standby_lost = 0;
+    instance->claim = RUN_CLAIM_NONE;
     mem_free_at(&instance->state_lost);
     set_needs_confirm(s, instance, false);
     session_emit(s, SESSION_EFFECT_RUN)->assignment = assignment;
@@ -294,6 +296,12 @@ void session_work_revoke(struct session *s, const struct ws_revoke *revoke)
     send_report(s, &report);
 }
 
+void session_work_release(struct session *s, const struct wire_released *released)
+{
+    for (uint32_t i = 0; i < released->copies_count; i++)
+        session_emit(s, SESSION_EFFECT_RELEASE)->copy = &released->copies[i];
+}
+
 /* ---- Instance status changes ---- */
 void session_work_instance(struct session *s, const struct run_report *report, bool needs_confirm)
 {
@@ -306,6 +314,7 @@ void session_work_instance(struct session *s, const struct run_report *report, b
     instance->has_state |= report->has_state;
     instance->is_previous_running = report->is_previous_running;
     instance->standby = report->standby;
+    instance->claim = (enum run_claim)report->claim;
     instance->standby_lost = report->standby_lost;
     if (report->state_lost != NULL) mem_replace(&instance->state_lost, report->state_lost);
     instance->seq = ++s->seq;

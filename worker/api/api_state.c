@@ -42,9 +42,6 @@ void worker_api_pipeline_state(struct call *call)
     switch (host_read_savepoint(call->api->backend.host, call->id, &request, &chunk)) {
     case 0: respond_chunk(call, &chunk); return;
     case ERR_BUSY: call_fail(call, 503, "not_ready", "the pipeline is still running on this worker"); return;
-    case ERR_CONFLICT:
-        call_fail(call, 409, "state_transferred", "the state was already transferred to another worker");
-        return;
     case ERR_TOO_BIG: call_fail(call, 413, "body_too_large", "the state is too large to transfer"); return;
     default:
         call_fail(call, 404, "pipeline_not_found", "this worker has no state of pipeline %s for that epoch", call->id);

@@ -6,17 +6,17 @@
 #include "common/base/log.h"
 #include "common/base/mem.h"
 #include "worker/host/host_internal.h"
-#include "worker/replication/journal.h"
 
 /* ---- Opening ---- */
 static void slot_free(struct pipeline_slot *slot)
 {
     slot_metrics_drop(slot);
-    slot_drop_state(slot);
+    slot_reset_restore(slot);
     instance_free(slot->previous);
     slot_trace_free(slot);
     free(slot->state_lost);
-    free(slot->origin_urls);
+    free(slot->origin_url);
+    free(slot->cluster_id);
     free(slot->assigned_standby_url);
     free(slot->pipeline_id);
     free(slot->group);
@@ -30,6 +30,7 @@ static void host_free(struct host *host)
     for (uint32_t i = 0; i < host->threads_count; i++) data_thread_join(host->threads[i]);
     MAP_EACH (at, &host->slots) slot_free(at->value);
     map_free(&host->slots);
+    copy_store_free(&host->copies);
     free(host->threads);
     free(host->loads);
     free(host->views);
@@ -58,7 +59,7 @@ int host_open(struct host **out, uv_loop_t *control_loop, const struct host_opti
     host->workdir = mem_strdup(options->workdir == NULL ? "." : options->workdir);
     host->secrets_dir = mem_strdup(options->secrets_dir == NULL ? "" : options->secrets_dir);
     host->state_dir = options->state_dir == NULL ? NULL : mem_strdup(options->state_dir);
-    if (host->state_dir != NULL) journal_remove_unfinished(host->state_dir);
+    copy_store_open(&host->copies, host->state_dir);
     host->is_state_synced = options->is_state_synced;
     host->is_local = options->is_local;
     host->files = options->files;
@@ -75,7 +76,6 @@ int host_open(struct host **out, uv_loop_t *control_loop, const struct host_opti
         return rc;
     }
     host_builder_open(host);
-    host_savepoint_open(host);
     *out = host;
     return 0;
 }
@@ -148,23 +148,18 @@ static void slot_list_stopped(struct pipeline_slot *slot)
     slot->previous = NULL;
     host_evict_stopped(slot->host);
 }
-/* Warns if a required state directory is missing. If this version writes no journal, removes the old journal, which
- * would become stale. */
-static void slot_check_journal(const struct pipeline_slot *slot, const struct instance *instance)
-{
-    if (instance->is_state_dir_missing) log_event(EVENT_STATE_DIR_MISSING, "pipeline=%s", log_quote(instance->label));
-    if (instance->replication->state_dir == NULL && slot->host->state_dir != NULL)
-        journal_remove(slot->host->state_dir, slot->pipeline_id);
-}
 static void slot_open_next(struct pipeline_slot *slot)
 {
     slot_stop_preflight(slot);
-    if (slot_request_standby_removal(slot)) slot_set_state(slot, RUN_STARTING, NULL, NULL, false);
-    if (slot->previous_standby != 0 || slot->standby_session != NULL || slot_awaits_state(slot)) return;
+    if (slot->standby_session != NULL || slot_awaits_state(slot)) return;
+    if (slot_request_standby_removal(slot)) {
+        slot_set_state(slot, RUN_STARTING, NULL, NULL, false);
+        return;
+    }
     struct instance *instance = slot->next;
     struct host *host = slot->host;
-    slot_consume_savepoint(slot);
-    slot_check_journal(slot, instance);
+    slot_finish_restore(slot);
+    if (instance->is_state_dir_missing) log_event(EVENT_STATE_DIR_MISSING, "pipeline=%s", log_quote(instance->label));
     slot->next = NULL;
     slot->instance = instance;
     slot->is_instance_closing = false;
@@ -213,15 +208,21 @@ void slot_try_open(struct pipeline_slot *slot)
 {
     if (!slot->is_paused && slot->next != NULL && slot->instance == NULL) slot_open_next(slot);
 }
-static void on_resume_task(struct thread_task *task)
+static void on_advance_task(struct thread_task *task)
 {
-    slot_try_open(slot_of_task(task));
+    struct pipeline_slot *slot = slot_of_task(task);
+    slot_try_open(slot);
+    if (slot->needs_report) slot_refresh_state(slot);
+}
+void slot_advance_later(struct pipeline_slot *slot)
+{
+    slot_post(slot, on_advance_task);
 }
 void slot_resume(struct pipeline_slot *slot)
 {
     slot->is_paused = false;
     slot_stop_standby(slot);
-    if (slot->next != NULL && slot->instance == NULL) slot_post(slot, on_resume_task);
+    if (slot->next != NULL && slot->instance == NULL) slot_advance_later(slot);
 }
 static void slot_close_instance(struct pipeline_slot *slot, bool delete_session)
 {
@@ -253,7 +254,7 @@ static void slot_inherit(struct pipeline_slot *slot)
 static void slot_on_stopped(struct pipeline_slot *slot)
 {
     slot_taps_end(slot, "the pipeline stopped");
-    slot_retire_journal(slot);
+    slot_delete_if_undeployed(slot);
     slot_set_state(slot, slot->is_drained ? RUN_DRAINED : RUN_STOPPED, NULL, NULL, false);
     slot_list_stopped(slot);
 }
@@ -291,6 +292,22 @@ void slot_on_built(struct pipeline_slot *slot, const struct build_result *made)
 }
 
 /* ---- Starting and stopping ---- */
+static void slot_set_origin(struct pipeline_slot *slot, const struct run_origin *origin)
+{
+    mem_replace(&slot->origin_url, origin->url);
+    slot->origin = *origin;
+    slot->origin.url = slot->origin_url;
+}
+void host_set_origin(struct host *host, const char *pipeline_id, uint64_t epoch, const struct run_origin *origin)
+{
+    struct pipeline_slot *slot = host_slot(host, pipeline_id);
+    if (slot == NULL || slot->epoch != epoch || slot->is_stopped) return;
+    bool is_granted = !slot->is_paused && run_origin_is_primary(origin) && !run_origin_is_primary(&slot->origin);
+    slot_set_origin(slot, origin);
+    if (!is_granted) return;
+    slot_configure_replication(slot);
+    slot_advance_later(slot);
+}
 static void slot_apply_assignment(struct pipeline_slot *slot, const struct run_assignment *spec)
 {
     const struct instance *last = slot->instance != NULL ? slot->instance : slot->previous;
@@ -298,6 +315,7 @@ static void slot_apply_assignment(struct pipeline_slot *slot, const struct run_a
     slot_unlist_stopped(slot);
     mem_replace(&slot->group, spec->group == NULL ? "" : spec->group);
     mem_replace(&slot->name, spec->name);
+    mem_replace(&slot->cluster_id, spec->cluster_id);
     free(slot->source);
     slot->source = mem_strdup(spec->source);
     slot->source_bytes = strlen(spec->source);
@@ -315,7 +333,7 @@ static void slot_apply_assignment(struct pipeline_slot *slot, const struct run_a
     slot->has_state = slot->needs_report = slot->is_previous_running = false;
     mem_free_at(&slot->state_lost);
     slot_set_origin(slot, &spec->origin);
-    slot_cancel_state_load(slot);
+    slot_reset_restore(slot);
     slot->state = RUN_STARTING;
     slot->started_wall_ms = clock_wall_ms();
     mem_replace(&slot->error, NULL);
@@ -338,7 +356,7 @@ int host_start(struct host *host, const struct run_assignment *spec)
         return ERR_STALE;
     if (spec->epoch == slot->epoch && !slot->is_stopped) {
         if (spec->is_paused) return 0;
-        slot_set_origin(slot, &spec->origin);
+        host_set_origin(host, spec->pipeline_id, spec->epoch, &spec->origin);
         host_confirm(host, spec->pipeline_id, spec->epoch);
         return 0;
     }
@@ -357,7 +375,7 @@ static void slot_stop(struct pipeline_slot *slot, bool delete_session)
     slot->is_stopped = true;
     slot->is_undeployed = delete_session;
     slot->job = NULL; /* The result of the pending build will be discarded. */
-    slot_cancel_state_load(slot);
+    slot_reset_restore(slot);
     slot_stop_preflight(slot);
     slot_drop_next(slot);
     slot_close_instance(slot, delete_session);
@@ -398,21 +416,16 @@ void host_reset_epochs(struct host *host)
         struct pipeline_slot *slot = at->value;
         if (!slot->is_stopped) continue;
         slot->epoch = 0;
-        if (slot->load_job == NULL) slot_drop_state(slot);
     }
 }
 
 /* ---- Closing ---- */
-static void on_savepoint_closed(struct host *host)
+static void on_builder_closed(struct host *host)
 {
     void (*done)(void *arg) = host->on_closed;
     void *done_arg = host->on_closed_arg;
     host_free(host);
     if (done != NULL) done(done_arg);
-}
-static void on_builder_closed(struct host *host)
-{
-    host_savepoint_close(host, on_savepoint_closed);
 }
 static void on_mailbox_closed(void *arg)
 {

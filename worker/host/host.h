@@ -9,6 +9,7 @@
 #include <stdint.h>
 #include <uv.h>
 
+#include "common/base/arena.h"
 #include "common/base/bytes.h"
 #include "common/base/diag.h"
 #include "common/base/err.h"
@@ -40,7 +41,7 @@ struct host_events { /* Callbacks run on the control loop, never inside a call t
     void (*on_state)(void *self, const struct run_report *report, bool needs_confirm);
     /* Requests a pipeline's state from another worker. The receiver must call host_take_state asynchronously. May be
      * NULL. */
-    void (*fetch_state)(void *self, const char *pipeline_id, const struct run_origin *from);
+    void (*fetch_state)(void *self, const char *pipeline_id, const char *url);
 };
 
 struct host_options {
@@ -98,12 +99,16 @@ void host_set_link(struct host *host, enum host_link link);
 void host_reset_epochs(struct host *host);
 
 /* ---- State transfer between workers ---- */
-/* Completes fetch_state and takes ownership of *state. `error` is NULL on success. An empty buffer means that the
- * pipeline had no state. */
-void host_take_state(struct host *host, const char *pipeline_id, struct bytes_buffer *state, const char *error);
+/* Completes fetch_state and takes ownership of *state. Unless rc is 0, `error` describes the failure. ERR_BUSY means
+ * that a later attempt may succeed. */
+void host_take_state(struct host *host, const char *pipeline_id, struct bytes_buffer *state, int rc, const char *error);
+/* Lists the copies that no instance is using, and returns their number. They are valid until the next host call. */
+uint32_t host_list_copies(struct host *host, struct arena *arena, const struct run_copy **out);
+/* Deletes a listed copy, unless it has changed or is in use again. */
+void host_release_copy(struct host *host, const struct run_copy *released);
 struct host_state_request {
     uint64_t epoch; /* The oldest epoch whose state is acceptable. */
-    /* The epoch that resumes from the state. After it fetches the last chunk, other epochs are refused. If 0, `epoch`
+    /* The epoch that resumes from the state. Earlier epochs can no longer start here. If 0, `epoch`
      * is the id of a rescale barrier. */
     uint64_t for_epoch;
     size_t from; /* Byte offset. */
@@ -113,9 +118,8 @@ struct host_state_chunk { /* Valid until the next call into the host. */
     size_t total;
 };
 /* Gets one chunk of a savepoint. Errors:
- * - ERR_BUSY: the pipeline is still running here. Retry later.
+ * - ERR_BUSY: the pipeline is still running here, or its journal is being read. Retry later.
  * - ERR_NOT_FOUND: there is no matching savepoint.
- * - ERR_CONFLICT: another epoch has resumed from the savepoint.
  * - ERR_TOO_BIG: the state exceeded the size limit.
  * - ERR_INVALID: the offset is out of range. */
 MUST_CHECK int host_read_savepoint(struct host *host, const char *pipeline_id, const struct host_state_request *request,

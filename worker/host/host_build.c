@@ -6,6 +6,7 @@
 
 #include "common/base/mem.h"
 #include "worker/connectors/registry.h"
+#include "worker/host/copy_program.h"
 #include "worker/host/host_internal.h"
 
 #define FIRST_START_BURST 16u
@@ -19,8 +20,6 @@ struct build_job {
     struct pipeline_slot *slot;
     struct arena arena; /* Owns the copy of the assignment. */
     struct run_assignment spec;
-    bool is_local;
-    const struct vpl_files *files;
     struct instance *built;
     struct text_builder why;
     int rc;
@@ -61,6 +60,7 @@ static void spec_copy(struct run_assignment *to, const struct run_assignment *fr
 {
     *to = *from;
     to->pipeline_id = copy_cstr(arena, from->pipeline_id);
+    to->cluster_id = copy_cstr(arena, from->cluster_id);
     to->group = copy_cstr(arena, from->group == NULL ? "" : from->group);
     to->name = copy_cstr(arena, from->name);
     to->partition_key = copy_cstr(arena, from->partition_key);
@@ -73,45 +73,16 @@ static void spec_copy(struct run_assignment *to, const struct run_assignment *fr
                                                copy_cstr(arena, from->dead_letter.topic)};
     to->previous = copy_previous(arena, from->previous, from->previous_count);
 }
-static struct instance_spec spec_for(const struct build_job *job, const struct run_assignment *spec)
-{
-    const struct host *host = job->host;
-    return (struct instance_spec){.spec = spec,
-                                  .worker_id = host->worker_id,
-                                  .workdir = host->workdir,
-                                  .secrets_dir = host->secrets_dir,
-                                  .state_dir = host->state_dir,
-                                  .is_state_synced = host->is_state_synced,
-                                  .peers = host->peers,
-                                  .is_local = job->is_local,
-                                  .files = job->files};
-}
-/* Compiles an earlier version only to find its subscriptions. A version that fails to compile never subscribed. */
-static void inherit_previous(struct build_job *job, const struct run_previous *previous)
-{
-    OWNED(text_builder) why = {0};
-    struct run_assignment spec = job->spec;
-    struct instance *before;
-    spec.source = previous->source;
-    spec.connectors = previous->connectors;
-    spec.connectors_count = previous->connectors_count;
-    spec.partition_key = previous->partition_key;
-    spec.barrier = (struct run_barrier){0};
-    spec.has_run = previous->has_run;
-    spec.replicas = previous->replicas > spec.replica ? previous->replicas : spec.replica + 1;
-    spec.dead_letter = (struct run_dead_letter){0};
-    struct instance_spec from = spec_for(job, &spec);
-    if (instance_create(&before, &from, &why) == 0) {
-        instance_inherit(job->built, before, 0);
-        instance_free(before);
-    }
-}
 static void on_build(uv_work_t *work)
 {
     struct build_job *job = container_of(work, struct build_job, work);
-    struct instance_spec from = spec_for(job, &job->spec);
-    job->rc = instance_create(&job->built, &from, &job->why);
-    for (size_t i = 0; job->rc == 0 && i < job->spec.previous_count; i++) inherit_previous(job, &job->spec.previous[i]);
+    struct instance_spec from = host_instance_spec(job->host, &job->spec);
+    job->rc = instance_create_inheriting(&job->built, &from, &job->why);
+    if (job->rc != 0) return;
+    struct replication *replication = job->built->replication;
+    replication->copy.generation = job->spec.origin.generation;
+    if (replication->is_stateful && replication->state_dir != NULL)
+        copy_program_write(&replication->copy.program, &job->spec);
 }
 static void job_end(struct build_job *job)
 {
@@ -179,8 +150,6 @@ void slot_build(struct pipeline_slot *slot, const struct run_assignment *spec)
     list_init(&job->node);
     job->host = host;
     job->slot = slot;
-    job->is_local = host->is_local;
-    job->files = host->files;
     spec_copy(&job->spec, spec, &job->arena);
     slot->job = job;
     slot->tasks++;

@@ -3,6 +3,7 @@
 
 #include "common/base/list.h"
 #include "common/base/map.h"
+#include "worker/host/copy_store.h"
 #include "worker/host/host.h"
 #include "worker/runtime/instance.h"
 
@@ -41,10 +42,7 @@ struct host {
     struct host_connection_view *views; /* Scratch space for host_get and host_each. */
     size_t views_capacity;
     struct host_builder builder;
-    struct list savepoints; /* Slots that have a savepoint, oldest first, linked by savepoint.node. */
-    size_t savepoint_bytes;
-    uv_timer_t expiry_timer;
-    void (*on_savepoint_closed)(struct host *host);
+    struct copy_store copies;
     uint32_t jobs; /* Queued or running asynchronous jobs, which delay host_close. */
     uint32_t instances; /* Number of open instances. */
     bool is_closing;
@@ -62,17 +60,19 @@ struct slot_metrics {
     } * channels;
     uint32_t channels_count;
 };
-struct savepoint { /* The serialized state of the slot's last instance. See host_savepoint.c. */
-    struct list node; /* Node in host->savepoints. */
-    struct bytes_buffer bytes; /* Empty if there was no state. */
-    uint64_t epoch; /* Epoch of the saved instance, or 0 if there is no savepoint. */
-    uint64_t transferred_to; /* The epoch that has resumed from this savepoint, or 0. */
-    /* Id of the instance's pending rescale barrier, or 0. If set, all replicas may fetch the savepoint. */
-    uint64_t rescale_id;
-    const char *rescale_skip_reason; /* Copied from rescale.skip_reason. */
-    uint64_t transferred_bytes; /* Bytes fetched so far. */
-    uint64_t until_ms;
-    const char *error; /* The reason that the state could not be saved, or NULL. */
+enum restore_phase { /* How far `next` is in getting its state. See host_restore.c. */
+                     RESTORE_LOCATING, /* Starts empty, or downloads the copy if it is on another worker. */
+                     RESTORE_READING, /* Checks this worker's copy, and replays it if it is a journal. */
+                     RESTORE_LOADING, /* Loads the savepoint. A worker that is not the primary also stores it. */
+                     RESTORE_CLAIMING, /* Waits until the coordinators name this worker primary. */
+                     RESTORE_GATHERING, /* Collects the shares after a rescale barrier. */
+                     RESTORE_DONE,
+                     RESTORE_DECLINED,
+};
+struct restore {
+    enum restore_phase phase;
+    struct savepoint *savepoint; /* The copy being restored, or NULL. */
+    struct state_job *download; /* The job that awaits host_take_state, or NULL. */
 };
 /* The control loop's record of one pipeline_id. It outlives a stop, so that stale epochs can be rejected. */
 struct pipeline_slot {
@@ -81,11 +81,11 @@ struct pipeline_slot {
     uint32_t tasks; /* Number of pending tasks that reference this slot. */
     char *pipeline_id, *group, *name, *source;
     size_t source_bytes;
+    char *cluster_id; /* May be NULL. */
     uint32_t replica, replicas;
     uint64_t epoch; /* The highest epoch seen. */
     bool is_stopped; /* The current epoch was stopped. */
     bool is_undeployed; /* The last stop was final, so no worker needs the state. */
-    uint64_t journal_until_ms; /* Loop time at which a stopped pipeline's journal expires, or 0. */
     bool is_paused; /* The assignment may not connect yet. */
     bool must_reach; /* Report RUN_PREPARED only after the brokers prove reachable. */
     bool is_draining; /* The pipeline is draining its broker sessions. */
@@ -99,11 +99,10 @@ struct pipeline_slot {
     char *state_lost; /* The reason that this epoch started without its previous state, or NULL. */
     bool needs_report; /* Forces a report even if the run state is unchanged. */
     struct run_origin origin;
-    char *origin_urls;
-    uint64_t fetching_for; /* The epoch that is waiting for a state fetch, or 0. */
-    uint64_t fetching; /* The epoch whose state is being fetched, or 0 for another replica's state. */
-    struct state_job *load_job; /* The job that is loading state. It owns `next` in the meantime. */
-    struct savepoint savepoint;
+    char *origin_url;
+    struct restore restore;
+    enum run_claim claim;
+    uint32_t state_jobs; /* Jobs that use the pipeline's copies. No instance or standby starts until they end. */
     bool is_standby; /* The paused assignment may act as a standby. */
     struct standby_session *standby_session; /* Non-NULL while `next` acts as a standby. See host_standby.c. */
     uint64_t assigned_standby; /* Epoch of the standby that the coordinators assigned, or 0. */
@@ -132,6 +131,19 @@ struct host_tap {
     struct host_tap_events events;
 };
 
+static inline struct instance_spec host_instance_spec(const struct host *host, const struct run_assignment *spec)
+{
+    return (struct instance_spec){.spec = spec,
+                                  .worker_id = host->worker_id,
+                                  .workdir = host->workdir,
+                                  .secrets_dir = host->secrets_dir,
+                                  .state_dir = host->state_dir,
+                                  .is_state_synced = host->is_state_synced,
+                                  .peers = host->peers,
+                                  .is_local = host->is_local,
+                                  .files = host->files};
+}
+
 /* host.c */
 struct pipeline_slot *host_slot(const struct host *host, const char *pipeline_id); /* NULL if unknown */
 void slot_on_instance_closed(struct pipeline_slot *slot);
@@ -145,6 +157,7 @@ void slot_replace_now(struct pipeline_slot *slot); /* Closes `instance`, after w
 void slot_try_open(struct pipeline_slot *slot); /* Opens `next` if nothing blocks it. */
 void slot_drained(struct pipeline_slot *slot); /* Stops a drained pipeline and deletes its broker sessions. */
 void slot_resume(struct pipeline_slot *slot); /* Lets a paused assignment connect. */
+void slot_advance_later(struct pipeline_slot *slot); /* Opens `next` or reports, after the current host call. */
 void host_finish_if_closed(struct host *host);
 
 /* host_build.c */
@@ -166,22 +179,40 @@ void slot_stop_preflight(struct pipeline_slot *slot); /* Call before dropping `n
 void slot_report_waiting(struct pipeline_slot *slot);
 
 /* host_savepoint.c */
-/* Saves the state of the closed instance if needed, then calls slot_on_instance_closed, possibly asynchronously. */
-void slot_save_state(struct pipeline_slot *slot);
-void slot_drop_state(struct pipeline_slot *slot);
-/* Removes the journal of an undeployed pipeline. After any other stop the journal may be the only copy of the state,
- * so it stays until the coordinators have had time to return the pipeline. */
-void slot_retire_journal(struct pipeline_slot *slot);
-void slot_consume_savepoint(
-    struct pipeline_slot *slot); /* Call when `next` opens, which makes the savepoint obsolete. */
-void slot_set_origin(struct pipeline_slot *slot, const struct run_origin *origin);
-/* Logs and records that `next` starts without all of its previous state. */
-void slot_record_state_lost(struct pipeline_slot *slot, const char *why);
-void slot_cancel_state_load(struct pipeline_slot *slot); /* Discards the result of a state load in progress. */
-/* Starts loading the state if needed. Returns true if `next` must wait for a later slot_try_open. */
+typedef void (*state_job_fn)(struct state_job *job);
+struct state_job { /* Work on a copy of the state, which would block the control loop for too long. */
+    uv_work_t work;
+    struct thread_task task;
+    struct pipeline_slot *slot;
+    uint64_t epoch; /* The slot's epoch when the job was created. */
+    state_job_fn run, done; /* `run` is called on the thread pool, and `done` on the control loop. */
+    struct instance *instance;
+    struct savepoint *savepoint; /* Released after `done`. */
+    enum copy_kind kind;
+    bool is_claim;
+    void (*on_saved)(struct pipeline_slot *slot);
+    struct text_builder why;
+    int rc;
+};
+struct state_job *state_job_new(struct pipeline_slot *slot, state_job_fn run, state_job_fn done);
+void state_job_start(struct state_job *job);
+void state_job_end(struct state_job *job); /* Completes a job that was not started on the thread pool. */
+struct stored_copy *slot_copy(const struct pipeline_slot *slot, enum copy_kind kind); /* NULL if there is none. */
+struct stored_copy *slot_touch_copy(const struct pipeline_slot *slot, enum copy_kind kind);
+/* Saves the state of the closed instance if needed, then calls on_saved, possibly asynchronously. */
+void slot_save_state(struct pipeline_slot *slot, void (*on_saved)(struct pipeline_slot *slot));
+/* Keeps the state of a standby that will not take over, and frees the instance. */
+void slot_save_standby(struct pipeline_slot *slot, struct instance *instance);
+void slot_read_journal(struct pipeline_slot *slot, enum copy_kind kind); /* Turns a journal into a savepoint. */
+void slot_delete_if_undeployed(const struct pipeline_slot *slot);
+
+/* host_restore.c */
+void slot_reset_restore(struct pipeline_slot *slot); /* Call when the assignment ends. */
+/* Continues to get the state. Returns true if `next` must wait for a later slot_try_open. */
 bool slot_awaits_state(struct pipeline_slot *slot);
-void host_savepoint_open(struct host *host);
-void host_savepoint_close(struct host *host, void (*on_closed)(struct host *host));
+void slot_finish_restore(struct pipeline_slot *slot); /* Call just before `next` opens. */
+/* Reports that this epoch will not run. The worker keeps its copy. */
+void slot_decline(struct pipeline_slot *slot, enum run_claim claim, const char *why);
 
 /* host_standby.c */
 void slot_drop_next(struct pipeline_slot *slot); /* Frees the successor and stops its replication. */

@@ -1,14 +1,12 @@
 /* The control loop's part of replication (docs/internals/adr/0013). For a primary, it passes the assigned standby to
  * the data thread and reports the replication status. For a standby, it accepts the replication tunnel. A standby's
  * engine is already on its data thread, so a takeover only has to open the instance. */
-#include <inttypes.h>
 
-#include "common/base/log.h"
 #include "common/base/mem.h"
 #include "worker/replication/standby.h"
 #include "worker/replication/standby_link.h"
 #include "worker/host/host_internal.h"
-#include "worker/replication/journal.h"
+#include "worker/replication/journal_file.h"
 #include "worker/replication/primary.h"
 
 /* ---- Primaries on this worker ---- */
@@ -25,16 +23,22 @@ static void on_standby_task(struct thread_task *task)
     free(request->url);
     free(request);
 }
+/* True if the open instance has the copy that the coordinators regard as the primary. */
+static bool is_primary(const struct pipeline_slot *slot)
+{
+    return run_origin_is_primary(&slot->origin) && slot->instance->epoch >= slot->origin.epoch;
+}
 /* True if an instance that awaits replacement by an update should run without a standby. This does not apply if it
  * still has its standby, or if another worker has run the pipeline since. */
 static bool should_run_alone(const struct pipeline_slot *slot)
 {
-    return slot->instance->epoch != slot->epoch && slot->instance->epoch == slot->origin.epoch &&
+    return slot->instance->epoch != slot->epoch && is_primary(slot) &&
            (slot->previous_standby == 0 || slot->assigned_standby == 0);
 }
 void slot_configure_replication(struct pipeline_slot *slot)
 {
     if (slot->instance == NULL || slot->is_instance_closing) return;
+    if (is_primary(slot)) instance_post(slot->instance, instance_open_gate);
     bool is_alone = should_run_alone(slot);
     if (!is_alone && slot->instance->epoch != slot->epoch) return;
     struct standby_task *task = mem_zalloc(sizeof *task);
@@ -44,8 +48,7 @@ void slot_configure_replication(struct pipeline_slot *slot)
         .url = is_alone || slot->assigned_standby_url == NULL ? NULL : mem_strdup(slot->assigned_standby_url)};
     task->config =
         (struct standby_config){.standby = {is_alone ? 0 : slot->assigned_standby, task->url, slot->may_fence},
-                                .silence_ms = slot->host->silence_ms,
-                                .is_unconfirmed = slot->assigned_standby == 0 && slot->standby_lost != 0};
+                                .silence_ms = slot->host->silence_ms};
     data_thread_post(slot->instance->thread, &task->task);
 }
 static void note_standby(struct pipeline_slot *slot, const struct run_standby *standby)
@@ -73,10 +76,25 @@ bool slot_request_standby_removal(struct pipeline_slot *slot)
     slot->needs_report = true;
     return true;
 }
+/* The copy of a stopped standby stays in sync until this worker reports its loss. A worker without an open instance
+ * first loads its own copy, which may turn out to be damaged. */
+static void on_standby_stopped(struct pipeline_slot *slot, uint64_t standby)
+{
+    if (slot->instance == NULL || slot->instance->epoch != slot->epoch) slot->previous_standby = standby;
+    if (slot->instance == NULL || slot->standby_lost == standby) return;
+    slot->standby = 0;
+    slot->standby_lost = standby;
+    slot->needs_report = true;
+    slot_advance_later(slot);
+}
 void host_set_standby(struct host *host, const char *pipeline_id, uint64_t epoch, const struct run_standby *standby)
 {
     struct pipeline_slot *slot = host_slot(host, pipeline_id);
     if (slot == NULL || slot->epoch != epoch || slot->is_stopped) return;
+    if (standby->epoch != 0 && standby->url == NULL) {
+        on_standby_stopped(slot, standby->epoch);
+        return;
+    }
     bool ends_previous = slot->previous_standby != 0 && standby->epoch != slot->previous_standby;
     if (!ends_previous && (slot->assigned_standby == standby->epoch || slot->previous_standby != 0)) return;
     /* The coordinators have not yet recorded the loss of this standby. */
@@ -88,14 +106,6 @@ void host_set_standby(struct host *host, const char *pipeline_id, uint64_t epoch
 void slot_on_standby(struct pipeline_slot *slot, const struct instance_report *report)
 {
     if (slot->instance != report->instance || slot->assigned_standby != report->number) return;
-    if (report->kind == REPORT_STANDBY_STILL_LOST) {
-        if (slot->host->link == HOST_LINK_UP) return;
-        log_event(EVENT_STANDBY_ABANDONED, "pipeline=%s standby_epoch=%" PRIu64, log_quote(report->instance->label),
-                  report->number);
-        slot->assigned_standby = 0;
-        slot_configure_replication(slot);
-        return;
-    }
     slot->standby = report->kind == REPORT_STANDBY_IN_SYNC ? report->number : 0;
     slot->standby_lost = report->kind == REPORT_STANDBY_LOST ? report->number : 0;
     slot->needs_report = true;
@@ -118,8 +128,6 @@ struct tunnel_task {
     struct thread_task task;
     struct standby_link *link;
     struct http_tunnel tunnel;
-    const struct instance *instance;
-    const char *state_dir; /* The worker's state directory, or NULL. */
 };
 static void standby_session_free_when_done(struct standby_session *session)
 {
@@ -136,14 +144,14 @@ static void on_stopped(struct thread_task *task)
     struct pipeline_slot *slot = session->slot;
     session->is_stopped = true;
     if (session->is_dropped) {
-        instance_post(session->instance, instance_free); /* The journal must be closed on the data thread. */
-        /* The standby may have created a journal since the stop. */
-        if (slot->is_stopped) slot_retire_journal(slot);
+        slot_save_standby(slot, session->instance);
+        slot->state_jobs--;
     } else {
         const char *reason = standby_unusable_reason(session->instance->replication);
         slot->standby_session = NULL;
-        session->instance->status.is_state_settled = true;
-        if (reason != NULL) slot_record_state_lost(slot, reason);
+        slot->restore.phase = RESTORE_DONE;
+        if (!run_origin_is_primary(&slot->origin)) reason = "the standby's copy is no longer in sync";
+        if (reason != NULL) slot_decline(slot, RUN_CLAIM_FENCED, reason);
         slot_try_open(slot);
     }
     standby_session_free_when_done(session);
@@ -171,10 +179,11 @@ void slot_stop_standby(struct pipeline_slot *slot)
 void slot_drop_next(struct pipeline_slot *slot)
 {
     struct instance *next = slot->next;
+    slot->state_jobs += slot->standby_session != NULL; /* Until on_stopped saves the state. */
     if (slot->standby_session != NULL)
         slot->standby_session->is_dropped = true;
     else if (next != NULL && next->thread != NULL)
-        instance_post(next, instance_free);
+        slot_save_standby(slot, next);
     else
         instance_free(next);
     slot_stop_standby(slot);
@@ -185,10 +194,6 @@ void slot_drop_next(struct pipeline_slot *slot)
 static void on_tunnel_task(struct thread_task *task) /* Runs on the data thread. */
 {
     struct tunnel_task *request = container_of(task, struct tunnel_task, task);
-    /* If this standby writes no journal, remove the previous standby's journal. That standby ran on this thread and has
-     * finished writing. */
-    if (request->instance->replication->state_dir == NULL && request->state_dir != NULL)
-        journal_remove(request->state_dir, request->instance->pipeline_id);
     standby_link_accept(request->link, request->tunnel);
     free(request);
 }
@@ -202,11 +207,7 @@ static void on_tunnel(void *self, struct http_tunnel tunnel)
         return;
     }
     struct tunnel_task *task = mem_zalloc(sizeof *task);
-    *task = (struct tunnel_task){.task.run = on_tunnel_task,
-                                 .link = session->link,
-                                 .tunnel = tunnel,
-                                 .instance = session->instance,
-                                 .state_dir = session->slot->host->state_dir};
+    *task = (struct tunnel_task){.task.run = on_tunnel_task, .link = session->link, .tunnel = tunnel};
     data_thread_post(session->instance->thread, &task->task);
 }
 static struct standby_session *standby_session_new(struct pipeline_slot *slot)
@@ -215,6 +216,10 @@ static struct standby_session *standby_session_new(struct pipeline_slot *slot)
     *session = (struct standby_session){
         .slot = slot, .instance = slot->next, .link = standby_link_new(slot->next->replication)};
     instance_attach(session->instance, slot->host->threads[slot->thread_index], slot->host->mailbox);
+    (void)slot_touch_copy(slot, COPY_LATEST);
+    /* An update has turned the pipeline's disk off. */
+    if (slot->next->replication->state_dir == NULL && slot->host->state_dir != NULL)
+        journal_remove(slot->host->state_dir, slot->pipeline_id);
     slot->tasks++;
     slot->host->jobs++;
     return session;
@@ -223,7 +228,9 @@ int host_accept_replication(struct host *host, const char *pipeline_id, uint64_t
 {
     struct pipeline_slot *slot = host_slot(host, pipeline_id);
     if (slot == NULL || slot->epoch != epoch || !slot->is_standby) return ERR_NOT_FOUND;
-    if (host->is_closing || !slot->is_paused || slot->next == NULL || slot->state != RUN_PREPARED) return ERR_BUSY;
+    if (host->is_closing || !slot->is_paused || slot->next == NULL || slot->state != RUN_PREPARED ||
+        slot->state_jobs > 0)
+        return ERR_BUSY;
     if (slot->standby_session == NULL) slot->standby_session = standby_session_new(slot);
     slot->standby_session->openings++;
     http_tunnel_open(request, on_tunnel, slot->standby_session);

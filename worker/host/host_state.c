@@ -57,7 +57,8 @@ void slot_set_state(struct pipeline_slot *slot, enum run_state state, const char
                                 .error = slot->error,
                                 .connector = connector,
                                 .sessions_lost = sessions_lost,
-                                .is_stateful = is_stateful(slot),
+                                .is_stateful = is_stateful(slot) || slot->claim == RUN_CLAIM_READY,
+                                .claim = slot->claim,
                                 .has_state = slot->has_state,
                                 .state_lost = slot->state_lost,
                                 .is_previous_running = is_previous_running,
@@ -104,10 +105,7 @@ void slot_refresh_state(struct pipeline_slot *slot)
         return;
     }
     if (instance == NULL || slot->is_instance_closing || slot->is_stopped || instance->epoch != slot->epoch) return;
-    if (instance->status.is_stale) {
-        slot_set_state(slot, RUN_STALE, NULL, NULL, false);
-        return;
-    }
+    if (slot->restore.phase == RESTORE_DECLINED) return;
     for (uint32_t i = 0; i < instance->channels_count; i++) {
         const struct channel *channel = &instance->channels[i];
         enum run_state candidate = channel_state(channel);
@@ -254,9 +252,20 @@ static void on_has_state(struct pipeline_slot *slot, const struct instance *inst
     slot->has_state = slot->needs_report = true;
     slot_refresh_state(slot);
 }
-static void on_stale(struct pipeline_slot *slot, struct instance *instance)
+static bool is_current(const struct pipeline_slot *slot, const struct instance *instance)
 {
-    instance->status.is_stale = true;
+    return slot->instance == instance && instance->epoch == slot->epoch && !slot->is_instance_closing;
+}
+static void on_stale(struct pipeline_slot *slot, const struct instance *instance)
+{
+    if (is_current(slot, instance))
+        slot_decline(slot, RUN_CLAIM_FENCED, "the standby was stale because the primary had continued without it");
+}
+static void on_input_waiting(struct pipeline_slot *slot, const struct instance *instance)
+{
+    if (!is_current(slot, instance) || slot->state == RUN_RUNNING) return;
+    slot->claim = RUN_CLAIM_READY;
+    slot->needs_report = true;
     slot_refresh_state(slot);
 }
 void host_on_report(struct thread_task *task)
@@ -275,10 +284,10 @@ void host_on_report(struct thread_task *task)
     case REPORT_TRACED: slot_on_traced(slot, report); break;
     case REPORT_HAS_STATE: on_has_state(slot, report->instance); break;
     case REPORT_STANDBY_IN_SYNC:
-    case REPORT_STANDBY_LOST:
-    case REPORT_STANDBY_STILL_LOST: slot_on_standby(slot, report); break;
+    case REPORT_STANDBY_LOST: slot_on_standby(slot, report); break;
+    case REPORT_INPUT_WAITING: on_input_waiting(slot, report->instance); break;
     case REPORT_STALE: on_stale(slot, report->instance); break;
-    case REPORT_CLOSED: slot_save_state(slot); break;
+    case REPORT_CLOSED: slot_save_state(slot, slot_on_instance_closed); break;
     }
     text_builder_free(&report->text);
     free(report);

@@ -43,9 +43,6 @@ const char *journal_verdict_text(enum journal_verdict verdict)
     case JOURNAL_DAMAGED: return "the journal is damaged; the inputs after the damaged block are missing";
     case JOURNAL_UNREADABLE: break;
     case JOURNAL_OTHER_FORMAT: return "the journal was written by an incompatible version of perun";
-    case JOURNAL_HANDED_OVER:
-        return "resumed from the state before an interrupted migration; any inputs that the target processed are "
-               "missing";
     }
     return "the journal is damaged";
 }

@@ -18,7 +18,6 @@ enum journal_verdict {
     JOURNAL_DAMAGED, /* A block is missing or invalid. */
     JOURNAL_UNREADABLE, /* Not even the snapshot is usable. */
     JOURNAL_OTHER_FORMAT,
-    JOURNAL_HANDED_OVER, /* Another worker fetched this state and may have processed more inputs. */
 };
 const char *journal_verdict_text(enum journal_verdict verdict); /* Describes what may be missing. */
 

@@ -21,7 +21,6 @@ enum replication_phase {
 struct standby_config {
     struct run_standby standby; /* Copied. Epoch 0 means that there is no standby. */
     uint32_t silence_ms;
-    bool is_unconfirmed; /* The worker dropped the standby without a coordinator's approval. */
 };
 
 /* How soon the records that an action waits for must be sent. */

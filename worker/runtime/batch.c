@@ -36,9 +36,22 @@ static bool must_yield(const struct instance *instance)
 
 bool channel_can_take(void *self)
 {
-    const struct channel *channel = self;
-    if (must_yield(channel->instance) && !instance_is_closing(channel->instance)) return false;
-    return !pipeline_is_behind(channel->instance->pipeline) && instance_has_capacity(channel->instance);
+    struct instance *instance = ((const struct channel *)self)->instance;
+    if (must_yield(instance) && !instance_is_closing(instance)) return false;
+    if (pipeline_is_behind(instance->pipeline) || !instance_has_capacity(instance)) return false;
+    /* The input may precede the subscription's acknowledgement, so the claim cannot wait for the running state. */
+    if (instance->handoff.input_gate == GATE_CLOSED) {
+        instance->handoff.input_gate = GATE_REPORTED;
+        instance_report_kind(instance, REPORT_INPUT_WAITING);
+    }
+    return instance->handoff.input_gate == GATE_OPEN;
+}
+
+void instance_open_gate(struct instance *instance)
+{
+    if (instance->handoff.input_gate == GATE_OPEN || instance_is_closing(instance)) return;
+    instance->handoff.input_gate = GATE_OPEN;
+    instance_resume_inputs(instance);
 }
 
 /* Rearms the timer only if the deadline changed, which most batches do not cause. */

@@ -147,9 +147,8 @@ void instance_close(struct instance *instance, enum connection_close how)
 {
     if (instance_is_closing(instance)) return;
     instance_finish_injection(instance);
-    if (instance->data->fence.phase == FENCE_STALE) instance->handoff.is_handed_over = false;
     /* Release the deferred outputs, because no successor will publish them. */
-    if (!instance->handoff.is_handed_over) instance_set_standby(instance, &(struct standby_config){0});
+    if (how == CONNECTION_DELETE_SESSION) instance_set_standby(instance, &(struct standby_config){0});
     instance->handoff.how = replication_needs_fence_check(instance->replication) && how == CONNECTION_KEEP_SESSION
                                 ? CONNECTION_ABANDON
                                 : how;

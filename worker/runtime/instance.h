@@ -100,13 +100,14 @@ struct instance_shared { /* Any thread. */
 
 struct instance_status { /* Control loop only. */
     void *owner; /* The instance's pipeline slot. */
-    bool has_no_journal; /* The search for a usable journal found none. */
-    bool is_state_settled; /* The previous state was loaded or is known to be unavailable. */
-    bool is_stale; /* Set when the instance reports that it was fenced. */
 };
+
+/* An instance that starts with empty state takes no input until the coordinators have recorded its worker. */
+enum input_gate { GATE_OPEN, GATE_CLOSED, GATE_REPORTED };
 
 /* Belongs to the data thread from instance_open until REPORT_CLOSED, and otherwise to the control loop. */
 struct instance_handoff {
+    enum input_gate input_gate;
     bool has_reported_state; /* REPORT_HAS_STATE was sent or is unnecessary. */
     bool is_handed_over; /* On close, the state and pending outputs pass to the next instance. */
     enum connection_close how;
@@ -159,6 +160,9 @@ struct instance_spec {
 /* Compiles the program, resolves parameters and assigns connectors to channels. The caller owns *out. On error, *why
  * contains a message. */
 MUST_CHECK int instance_create(struct instance **out, const struct instance_spec *spec, struct text_builder *why);
+/* Like instance_create, but also inherits the broker sessions of the assignment's earlier versions. */
+MUST_CHECK int instance_create_inheriting(struct instance **out, const struct instance_spec *from,
+                                          struct text_builder *why);
 /* Starts a probe of the channel's peer. Fills in the parameters and the session id. Requires class->probe. */
 struct probe *channel_open_probe(const struct channel *channel, struct probe_request request);
 /* Returns the number of times that a broker session was missing on connect. Thread-safe. */
@@ -180,6 +184,7 @@ void instance_counts(struct instance *instance, struct host_counts *out);
 /* ---- Data thread ---- */
 
 void instance_open(struct instance *instance);
+void instance_open_gate(struct instance *instance); /* Does nothing if the input gate is already open. */
 void instance_allow_reconnect(struct instance *instance); /* Lets the disconnected channels reconnect. */
 /* Probes the broker of each disconnected channel and sends REPORT_RECOVERED when it is reachable. */
 void instance_await_brokers(struct instance *instance);
@@ -194,6 +199,8 @@ void instance_close(struct instance *instance, enum connection_close how); /* Co
 
 /* ---- Snapshots. These functions require exclusive access to the instance. ---- */
 
+/* Turns a standby's buffered outputs into pending outputs, so that instance_write_state includes them. */
+void instance_keep_buffered(struct instance *instance);
 void instance_write_state(const struct instance *instance, struct bytes_buffer *out);
 /* Loads a serialized state. Errors and reset_streams are the same as for pipeline_read_state. */
 MUST_CHECK int instance_read_state(struct instance *instance, struct bytes in, struct text_builder *reset_streams);

@@ -471,3 +471,32 @@ void instance_free(struct instance *instance)
     free(instance->data);
     free(instance);
 }
+
+/* Compiles an earlier version only to find its subscriptions. A version that fails to compile never subscribed. */
+static void inherit_previous(struct instance *next, struct instance_spec from, const struct run_previous *previous)
+{
+    OWNED(text_builder) why = {0};
+    struct run_assignment spec = *from.spec;
+    struct instance *before;
+    spec.source = previous->source;
+    spec.connectors = previous->connectors;
+    spec.connectors_count = previous->connectors_count;
+    spec.partition_key = previous->partition_key;
+    spec.barrier = (struct run_barrier){0};
+    spec.has_run = previous->has_run;
+    spec.replicas = previous->replicas > spec.replica ? previous->replicas : spec.replica + 1;
+    spec.dead_letter = (struct run_dead_letter){0};
+    from.spec = &spec;
+    if (instance_create(&before, &from, &why) == 0) {
+        instance_inherit(next, before, 0);
+        instance_free(before);
+    }
+}
+
+int instance_create_inheriting(struct instance **out, const struct instance_spec *from, struct text_builder *why)
+{
+    int rc = instance_create(out, from, why);
+    for (uint32_t i = 0; rc == 0 && i < from->spec->previous_count; i++)
+        inherit_previous(*out, *from, &from->spec->previous[i]);
+    return rc;
+}

@@ -110,6 +110,14 @@ void channel_trim_buffered(const struct channel *channel, const struct input_rec
     buffer->from = 0;
 }
 
+void instance_keep_buffered(struct instance *instance)
+{
+    instance->handoff.is_handed_over = true;
+    for (uint32_t i = 0; i < instance->channels_count; i++)
+        channel_each_buffered(&instance->channels[i], channel_on_undelivered, &instance->channels[i]);
+    instance_drop_buffered(instance);
+}
+
 void instance_drop_buffered(struct instance *instance)
 {
     for (uint32_t i = 0; i < instance->channels_count; i++) {

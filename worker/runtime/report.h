@@ -21,8 +21,8 @@ enum report_kind {
     REPORT_STANDBY_IN_SYNC, /* The standby with epoch `number` is in sync. */
     /* The standby with epoch `number` was lost. Outputs are deferred until it is removed or fenced. */
     REPORT_STANDBY_LOST,
-    REPORT_STANDBY_STILL_LOST, /* Repeated periodically while a lost standby still blocks outputs. */
-    REPORT_STALE, /* The instance was fenced. It stops processing and hands over no state. */
+    REPORT_INPUT_WAITING, /* The first input has arrived while the input gate is closed. */
+    REPORT_STALE, /* The instance was fenced. It never processes an input. */
     REPORT_CLOSED, /* The data thread no longer uses the instance. */
 };
 

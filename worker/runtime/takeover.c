@@ -64,11 +64,6 @@ void instance_set_standby(struct instance *instance, const struct standby_config
 {
     struct fence *fence = &instance->data->fence;
     if (instance_is_closing(instance) || primary_standby_epoch(instance->replication) == config->standby.epoch) return;
-    /* The primary continues regardless of the result, but a fence lets the standby detect its stale state later. */
-    if (config->is_unconfirmed && primary_phase(instance->replication) == REPLICATION_LOST &&
-        fence->announced_at != 0 && (fence->phase == FENCE_IDLE || fence->phase == FENCE_ARMED) &&
-        can_request(fence_channel(instance)))
-        (void)send_request(fence_channel(instance), FENCE_SET, 0);
     fence->is_allowed = config->standby.may_fence;
     fence->announced_at = fence->target_epoch = 0;
     primary_configure(instance->replication, config);
@@ -154,7 +149,7 @@ void takeover_on_still_lost(struct instance *instance)
     for (uint32_t i = 0; i < instance->channels_count; i++)
         if (instance->channels[i].data->session.filters_count > 0 && instance->channels[i].data->phase != CHANNEL_READY)
             return;
-    if (!set_fence(instance)) report_standby(instance, REPORT_STANDBY_STILL_LOST);
+    (void)set_fence(instance);
 }
 
 static void on_set(struct instance *instance)
@@ -252,9 +247,8 @@ static void mark_stale(struct instance *instance, const char *cause)
     fence_enter(&instance->data->fence, FENCE_STALE);
     log_event(EVENT_STANDBY_STALE, "pipeline=%s epoch=%" PRIu64 " cause=%s", log_quote(instance->label),
               instance->epoch, log_quote(cause));
-    journal_close(instance->replication);
-    if (instance->replication->state_dir != NULL)
-        journal_remove(instance->replication->state_dir, instance->pipeline_id);
+    /* The copy is kept for a possible reset, but any later check of it must fail too. */
+    record_unchecked(instance->replication, 1);
     instance_report_kind(instance, REPORT_STALE);
 }
 
@@ -262,7 +256,7 @@ static const char *start_check(const struct channel *channel)
 {
     struct replication *replication = channel->instance->replication;
     if (replication->fence_unchecked == 1) {
-        mark_stale(channel->instance, "the broker did not respond to any fence check");
+        mark_stale(channel->instance, "no fence check has succeeded");
         return NULL;
     }
     /* Journal the attempt first, because a crash could lose the response after the attempt is used up. */

@@ -10,7 +10,7 @@ existingSecret: ""
 coordinators:
   replicas: 3  # Must be 1, 3, 5 or 7. Three replicas tolerate one failure, and five tolerate two.
   settings:  # Flags for `perun coordinator`, without the leading dashes.
-    state-wait: 60  # Seconds to wait for a failed worker pod to restart before its pipelines' state is reset.
+    state-wait: 120  # Seconds to wait for a failed worker pod to restart before its pipelines' state is reset.
   # Also detect terminated workers through the Kubernetes API. This is useful if a proxy blocks the workers' WebSocket
   # connections. Enabling it creates a Role that can watch pods.
   watchPods: false

@@ -221,7 +221,7 @@ spec:
             - --data-dir=/data/coordinator
             - --api-keys=/secret/api-keys.json
             - --cluster-secret-file=/secret/cluster-secret
-            - "--state-wait=60"
+            - "--state-wait=120"
           env:
             - name: PERUN_RAFT_PEERS
               value: http://perun-coordinator-1.perun-coordinator:9100

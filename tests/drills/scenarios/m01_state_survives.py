@@ -108,23 +108,21 @@ def cut_from_coordinators(load):
 def lose_coordinators(load):
     """Kill all coordinators and then the standby.
 
-    No coordinator can confirm the loss. The primary must continue anyway, after fencing the standby if the broker
-    supports that."""
+    No coordinator can confirm the loss. The primary must fence the standby and continue. If the broker
+    does not support that, it stalls until the coordinators return."""
     primary, standby = load.pair()
     load.pause()
     since = len(primary.process.lines)
     for coordinator in load.cluster.coordinators:
         coordinator.kill()
-    load.drill.sample("recovery without coordinators and standby", load.wait_results(kill(load, standby)))
-    log_lines = wait_until(
-        lambda: [
-            line for line in primary.process.lines[since:] if re.search(" standby_(fenced|missed) .*state/totals", line)
-        ],
-        HANG_S,
-        "the primary to log that it runs without a standby",
-    )
+    killed = kill(load, standby)
     if load.cluster.broker.has_fence:
-        load.drill.check_never("primaries that continued without fencing", " standby_abandoned " in log_lines[-1])
+        load.drill.sample("recovery without coordinators and standby", load.wait_results(killed))
+        wait_until(
+            lambda: any(re.search(" standby_fenced .*state/totals", line) for line in primary.process.lines[since:]),
+            HANG_S,
+            "the primary to fence its standby",
+        )
     for coordinator in load.cluster.coordinators:
         coordinator.start(wait=False)
     load.cluster.wait_leader(HANG_S)

@@ -1,4 +1,4 @@
-"""D-M02: Kill the primary and the standby at the same time.
+"""D-M02: Kill the primary and the standby at the same time, without disks.
 
 The state must be reset exactly once and the loss must be reported. Later results must come from complete windows."""
 from tests.drills.stateful_rig import TOTALS, WINDOW, StatefulRig
@@ -37,7 +37,14 @@ def inject_fault(load):
 
 
 def run(drill):
-    with StatefulRig(drill, {"totals": TOTALS}, workers=3, relaxed_timeouts=drill.is_quick) as load:
+    with StatefulRig(
+        drill,
+        {"totals": TOTALS},
+        workers=3,
+        worker_flags=["--state-dir", "off"],
+        coordinator_flags=["--state-wait", "0"],
+        relaxed_timeouts=drill.is_quick,
+    ) as load:
         for _ in drill.repeat():
             load.pause()
             load.wait_in_sync()

@@ -66,6 +66,8 @@ spec:
             - --workdir=/data
             {{- if $hasDisk }}
             - --state-dir=/data/state
+            {{- else }}
+            - --state-dir=off
             {{- end }}
             - --secrets-dir=/secret
             - --metrics

@@ -14,7 +14,7 @@ patches:
       - { op: add, path: /spec/minReadySeconds, value: 30 }
       - { op: add, path: /spec/template/spec/volumes/-, value: { name: data, emptyDir: {} } }
       - { op: test, path: /spec/template/spec/containers/0/args/6, value: --state-dir=/data/state }
-      - { op: remove, path: /spec/template/spec/containers/0/args/6 }
+      - { op: replace, path: /spec/template/spec/containers/0/args/6, value: --state-dir=off }
   - target: { kind: HorizontalPodAutoscaler, name: perun-worker }
     patch: |
       - { op: replace, path: /spec/scaleTargetRef/kind, value: Deployment }

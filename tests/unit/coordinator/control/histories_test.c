@@ -185,6 +185,7 @@ static bool has_ended(const struct history *h, const struct instance *instance, 
 {
     switch (instance->status) {
     case INSTANCE_QUARANTINED: return true;
+    case INSTANCE_WAITING_FOR_STATE:
     case INSTANCE_FAILED: return instance->failures > 0 || instance->roll != ROLL_STARTED;
     case INSTANCE_DEPLOYING:
         if (instance->current.waiting.error != NULL && !instance->current.is_running) return true;
@@ -323,7 +324,8 @@ static void report_running(struct history *h, const struct instance *instance, c
     if (strcmp(instance_program_at(instance, epoch).pipeline->source, "s0") == 0)
         (void)!world_report(&h->world, worker->id, instance->group->name, instance->name, epoch, RUN_RUNNING);
     else
-        (void)!world_report_stateful(&h->world, worker->id, instance, epoch, 0, 0);
+        (void)!world_report_stateful(&h->world, worker->id, instance, epoch, 0,
+                                     instance->standby.worker == NULL ? instance->copies.standby.epoch : 0);
 }
 static void report_waiting(struct history *h, const struct instance *instance, const struct worker *worker,
                            uint64_t epoch)
@@ -356,9 +358,11 @@ static void report_all_running(struct history *h)
  * down while the update is in progress. */
 static void clear_failed_programs(struct history *h)
 {
-    MAP_EACH (entry, &h->world.control->instances)
-        if (((const struct instance *)entry->value)->status == INSTANCE_FAILED)
-            last_run_of(h, entry->value)->program = 0;
+    MAP_EACH (entry, &h->world.control->instances) {
+        const struct instance *instance = entry->value;
+        if (instance->status == INSTANCE_FAILED || instance->status == INSTANCE_WAITING_FOR_STATE)
+            last_run_of(h, instance)->program = 0;
+    }
 }
 static void put_group(struct history *h, struct rng *r)
 {
@@ -398,12 +402,11 @@ static void report(struct history *h, struct rng *r)
     enum run_state state = (enum run_state)rng_below(r, 7);
     if (worker == NULL) return;
     if (state == RUN_DRAINED && !instance_program_at(instance, epoch).is_draining) state = RUN_RUNNING;
-    bool was_standby =
-        instance->ran_before_on != NULL && epoch >= instance->ran_epoch && epoch > instance->ran_before_epoch;
+    bool was_standby = instance->copies.previous.worker != NULL && epoch >= instance->copies.primary.epoch;
     if (was_standby && (state == RUN_FENCED || state == RUN_FAILED) &&
         (!is_target || instance_is_source_gone(instance)))
         state = RUN_STALE;
-    if (is_target && instance_target_lacks_state(instance, state, "")) {
+    if (is_target && state == RUN_PREPARED && instance_is_source_gone(instance) && instance->standby.is_in_sync) {
         text_append_format(&h->trace, "%s reports that it could not fetch the state of %s/%s\n", worker->id,
                            instance->group->name, instance->name);
         (void)!world_report_missing_state(&h->world, instance);

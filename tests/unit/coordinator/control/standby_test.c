@@ -123,9 +123,9 @@ TEST(standby_that_is_not_in_sync_does_not_take_over)
     setup(&w);
     CHECK_INT(world_run(&w), 1);
     world_close(&w, "w1");
-    CHECK_INT(world_run(&w), 1);
-    CHECK_STR(world_show(&w, "p0"), "p0 Migrating w1@1>w3@3");
-    CHECK_STR(world_events(&w), "worker_lost migration_started");
+    CHECK_INT(world_run(&w), 2);
+    CHECK_STR(world_show(&w, "p0"), "p0 WaitingForState w1@1");
+    CHECK_STR(world_events(&w), "placement_waiting");
     teardown(&w);
 }
 
@@ -192,8 +192,8 @@ TEST(standby_is_removed_when_its_worker_is_lost_drained_or_restarted)
     teardown(&w);
 }
 
-/* The pipeline moves to the third worker, regardless of which loss is applied first. */
-TEST(losing_primary_and_standby_together_causes_one_failover)
+/* The pipeline waits, regardless of which loss is applied first. */
+TEST(losing_primary_and_standby_together_starts_a_wait)
 {
     static const char *const ids[][2] = {{"w1", "w2"}, {"w2", "w1"}};
     for (size_t i = 0; i < ARRAY_COUNT(ids); i++) {
@@ -208,8 +208,8 @@ TEST(losing_primary_and_standby_together_causes_one_failover)
         CHECK_INT(world_join(&w, "w3", 1), 0);
         world_close(&w, "w1");
         world_close(&w, "w2");
-        CHECK_INT(world_run(&w), 2);
-        CHECK_STR(world_show(&w, "p0"), "p0 Migrating w1@1>w3@3");
+        CHECK_INT(world_run(&w), 3);
+        CHECK_INT(world_instance(&w, "p0")->status, INSTANCE_WAITING_FOR_STATE);
         teardown(&w);
     }
 }
@@ -366,11 +366,11 @@ TEST(planned_move_to_the_standby_is_a_switchover)
     CHECK(instance->target_was_standby && instance_is_target_paused(instance));
     /* The source's assignment is revoked immediately. */
     CHECK_INT(instance_desired_epoch(instance, control_worker(w.control, "w1")), 0);
-    CHECK_STR(instance->ran_on, "w1");
+    CHECK_STR(instance->copies.primary.worker, "w1");
     CHECK_INT(world_report(&w, "w1", "g", "p0", 1, RUN_STOPPED), 0);
     CHECK(!instance_is_target_paused(instance));
-    CHECK_STR(instance->ran_on, "w2");
-    CHECK_INT(instance->ran_epoch, 2);
+    CHECK_STR(instance->copies.primary.worker, "w2");
+    CHECK_INT(instance->copies.primary.epoch, 2);
     CHECK_INT(world_report(&w, "w2", "g", "p0", 2, RUN_RUNNING), 0);
     CHECK_STR(world_show(&w, "p0"), "p0 Running w2@2");
     teardown(&w);
@@ -379,7 +379,7 @@ TEST(planned_move_to_the_standby_is_a_switchover)
     CHECK_INT(world_run(&w), 1);
     CHECK_INT(world_lose(&w, "w2"), 0);
     CHECK_STR(world_show(&w, "p0"), "p0 Deploying w1@3");
-    CHECK_STR(world_instance(&w, "p0")->ran_on, "w1");
+    CHECK_STR(world_instance(&w, "p0")->copies.primary.worker, "w1");
     teardown(&w);
     setup_in_sync(&w); /* The source fails, and its failover was planned before the move started. */
     struct command *cmd = loss_command(&w, "w2");
@@ -394,7 +394,7 @@ TEST(planned_move_to_the_standby_is_a_switchover)
     CHECK_INT(world_run(&w), 1);
     CHECK_INT(world_lose(&w, "w1"), 0);
     CHECK(!instance_is_target_paused(world_instance(&w, "p0")));
-    CHECK_STR(world_instance(&w, "p0")->ran_on, "w2");
+    CHECK_STR(world_instance(&w, "p0")->copies.primary.worker, "w2");
     teardown(&w);
 }
 
@@ -403,13 +403,13 @@ static void setup_stale(struct world *w)
 {
     setup_in_sync(w);
     CHECK_INT(world_lose(w, "w1"), 0);
-    CHECK_INT(world_report(w, "w2", "g", "p0", 2, RUN_STALE), 0);
+    CHECK_INT(world_claim(w, RUN_CLAIM_FENCED), 0);
     CHECK(strstr(world_events(w), "standby_failed") != NULL);
-    CHECK_STR(world_instance(w, "p0")->ran_on, "w1");
-    CHECK_INT(world_instance(w, "p0")->ran_epoch, 1);
+    CHECK_STR(world_instance(w, "p0")->copies.primary.worker, "w1");
+    CHECK_INT(world_instance(w, "p0")->copies.primary.epoch, 1);
     CHECK(world_survives_snapshot(w));
     (void)world_run(w);
-    CHECK_STR(world_show(w, "p0"), "p0 Failed -@1");
+    CHECK_STR(world_show(w, "p0"), "p0 WaitingForState -@1");
 }
 
 TEST(pipeline_returns_to_the_previous_primary_if_the_standby_was_stale)
@@ -419,22 +419,6 @@ TEST(pipeline_returns_to_the_previous_primary_if_the_standby_was_stale)
     CHECK_INT(world_join(&w, "w1", 1), 0);
     (void)world_run(&w);
     CHECK_STR(world_show(&w, "p0"), "p0 Deploying w1@3");
-    teardown(&w);
-}
-
-TEST(wait_for_the_previous_primary_of_a_stale_standby_times_out)
-{
-    struct world w;
-    setup_stale(&w);
-    world_advance(&w, 4999);
-    (void)world_run(&w);
-    CHECK_STR(world_show(&w, "p0"), "p0 Failed -@1");
-    world_advance(&w, 1);
-    (void)world_run(&w);
-    const struct instance *instance = world_instance(&w, "p0");
-    CHECK_INT(instance->status, INSTANCE_DEPLOYING);
-    /* The state is still recorded, so the new worker will report its loss. */
-    CHECK(instance->has_state && instance->ran_epoch == 1);
     teardown(&w);
 }
 
@@ -470,7 +454,7 @@ TEST(move_is_aborted_to_wait_for_the_disk_state_of_a_lost_source)
     CHECK_STR(world_show(&w, "p0"), "p0 Migrating w1@1>w3@2");
     CHECK_INT(world_lose(&w, "w1"), 0);
     CHECK_STR(world_show(&w, "p0"), "p0 Failed w1@1");
-    CHECK_STR(world_plan(&w), "");
+    CHECK_STR(world_plan(&w), "STATE_AWAITED\n");
     CHECK_INT(world_join(&w, "w1", 2), 0);
     CHECK_STR(world_show(&w, "p0"), "p0 Deploying w1@3");
     teardown(&w);
@@ -618,9 +602,9 @@ static void lose_both(struct world *w)
     world_close(w, "w2");
     CHECK_STR(world_plan(w), "WORKER_LOST w1 closed p0@3>w2 failover\nWORKER_LOST w2 closed\n");
     (void)world_run(w);
-    CHECK_STR(world_show(w, "p0"), "p0 Failed -@1");
+    CHECK_STR(world_show(w, "p0"), "p0 WaitingForState -@1");
     CHECK_STR(instance_error(world_instance(w, "p0")),
-              "waiting for the lost worker that has the pipeline's state on disk");
+              "waiting for workers that may have the pipeline's state: w1, w2");
     CHECK_STR(world_plan(w), "");
 }
 
@@ -629,82 +613,14 @@ TEST(a_pipeline_waits_for_the_worker_that_has_its_state_on_disk)
     struct world w;
     lose_both(&w);
     CHECK_INT(world_join(&w, "w1", 2), 0); /* The state on w1's disk is older than the state on w2's. */
-    CHECK_STR(world_plan(&w), "");
-    CHECK_INT(world_join(&w, "w2", 2), 0);
     CHECK_INT(world_run(&w), 1);
+    CHECK_STR(world_show(&w, "p0"), "p0 WaitingForState -@1");
+    CHECK_INT(world_join(&w, "w2", 2), 0);
+    CHECK_INT(world_run(&w), 2);
     CHECK_STR(world_show(&w, "p0"), "p0 Deploying w2@3");
-    CHECK_STR(world_instance(&w, "p0")->ran_on, "w2");
-    CHECK_INT(world_instance(&w, "p0")->ran_epoch, 2);
+    CHECK_STR(world_instance(&w, "p0")->copies.primary.worker, "w2");
+    CHECK_INT(world_instance(&w, "p0")->copies.primary.epoch, 2);
     teardown(&w);
-}
-
-TEST(wait_for_state_times_out_and_is_skipped_for_diskless_workers)
-{
-    struct world w;
-    lose_both(&w);
-    world_advance(&w, w.policy.state_wait_ms - 1);
-    CHECK_STR(world_plan(&w), "");
-    world_advance(&w, 1);
-    (void)world_run(&w);
-    CHECK_STR(world_show(&w, "p0"), "p0 Deploying w3@3");
-    teardown(&w);
-    setup_in_sync(&w);
-    world_close(&w, "w1");
-    world_close(&w, "w2");
-    (void)world_run(&w);
-    CHECK_STR(world_show(&w, "p0"), "p0 Migrating w1@1>w3@3");
-    teardown(&w);
-}
-
-TEST(cluster_downtime_does_not_count_as_waiting_for_state)
-{
-    for (int is_leader_new = 0; is_leader_new < 2; is_leader_new++) {
-        struct world w;
-        lose_both(&w);
-        if (!is_leader_new) CHECK_INT(world_lose(&w, "w3"), 0);
-        world_advance(&w, w.policy.state_wait_ms);
-        if (is_leader_new)
-            liveness_reset(&w.liveness, w.now_ms);
-        else
-            CHECK_INT(world_join(&w, "w3", 2), 0);
-        world_advance(&w, w.policy.state_wait_ms - 1);
-        CHECK_STR(world_plan(&w), "");
-        world_advance(&w, 1);
-        (void)world_run(&w);
-        CHECK_STR(world_show(&w, "p0"), "p0 Deploying w3@3");
-        teardown(&w);
-    }
-}
-
-TEST(declined_pipeline_returns_to_its_state_holder_or_starts_empty_after_the_wait)
-{
-    for (int returns = 0; returns < 2; returns++) {
-        struct world w;
-        setup_with(&w, true);
-        const struct instance *instance = world_instance(&w, "p0");
-        CHECK_INT(world_drain(&w, "w1", WORKER_REASON_DRAIN, 0), 0);
-        (void)world_run(&w);
-        CHECK_INT(world_report(&w, "w2", "g", "p0", 2, RUN_PREPARED), 0);
-        CHECK_INT(world_report(&w, "w1", "g", "p0", 1, RUN_STOPPED), 0);
-        CHECK(instance_is_on_other_disk(w.control, instance, instance->target.worker));
-        struct command *cmd = world_command(&w, COMMAND_REPORTED);
-        cmd->reported.reports.count = 1;
-        cmd->reported.reports.items = &(struct command_report){.worker_id = instance->target.worker->id,
-                                                               .pipeline_id = instance->pipeline_id,
-                                                               .epoch = 2,
-                                                               .state = RUN_STALE,
-                                                               .error = command_text(cmd, TEXT("unreachable"))};
-        CHECK_INT(world_apply(&w, cmd), 0);
-        CHECK_STR(world_plan(&w), "");
-        if (returns)
-            CHECK_INT(world_join(&w, "w1", 2), 0);
-        else
-            world_advance(&w, w.policy.state_wait_ms);
-        (void)world_run(&w);
-        CHECK_STR(world_show(&w, "p0"), returns ? "p0 Deploying w1@3" : "p0 Deploying w2@3");
-        CHECK(!instance_is_on_other_disk(w.control, instance, instance->current.worker));
-        teardown(&w);
-    }
 }
 
 TEST(flapping_worker_keeps_a_pipeline_whose_state_is_only_on_its_disk)

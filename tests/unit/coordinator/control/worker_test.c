@@ -444,25 +444,24 @@ static int report_state(struct world *w, const char *worker, uint64_t epoch, enu
     return world_apply(w, cmd);
 }
 
-TEST(last_worker_is_tracked_and_each_state_loss_is_recorded_once)
+TEST(first_holder_is_tracked_and_each_state_loss_is_recorded_once)
 {
     struct world w;
     world_init(&w);
     CHECK(world_join(&w, "w1", 1) == 0 && world_deploy(&w, 1) == 0);
     const struct instance *instance = world_instance(&w, "p0");
     CHECK_INT(report_state(&w, "w1", 1, RUN_STARTING, false, NULL), 0);
-    CHECK(instance->ran_epoch == 0 && !instance->has_state);
+    CHECK(instance->copies.primary.epoch == 0 && !instance->has_state);
     CHECK_INT(report_state(&w, "w1", 1, RUN_RUNNING, false, NULL), 0);
-    CHECK(instance->ran_epoch == 1 && !instance->has_state);
-    CHECK_STR(instance->ran_on, "w1");
+    CHECK(!copies_are_needed(instance));
     CHECK_INT(report_state(&w, "w1", 1, RUN_RUNNING, true, NULL), 0);
-    CHECK(instance->has_state);
-    CHECK_INT(world_join(&w, "w1", 2), 0); /* The restarted worker has lost the pipeline's state. */
+    CHECK(instance->has_state && copy_role_is(&instance->copies.primary, "w1"));
+    CHECK_INT(world_put(&w, "{'name':'g','pipelines':[{'name':'p0','source':'t'}]}", NULL), 0);
     CHECK_INT(report_state(&w, "w1", 2, RUN_STARTING, false, "gone"), 0);
-    CHECK(!instance->has_state && instance->states_lost == 1 && instance->ran_epoch == 1);
+    CHECK(!instance->has_state && instance->states_lost == 1 && instance->copies.primary.epoch == 1);
     CHECK_STR(world_events(&w), "state_lost");
     CHECK_INT(report_state(&w, "w1", 2, RUN_RUNNING, true, "gone"), 0);
-    CHECK(instance->has_state && instance->states_lost == 1 && instance->ran_epoch == 2);
+    CHECK(instance->has_state && instance->states_lost == 1 && instance->copies.primary.epoch == 2);
     CHECK_STR(world_events(&w), "placement_running");
     world_free(&w);
 }

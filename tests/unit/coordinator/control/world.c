@@ -262,8 +262,32 @@ int world_report_missing_state(struct world *w, const struct instance *instance)
 {
     struct command *cmd = world_command(w, COMMAND_REPORTED);
     struct command_report *report =
-        one_report(cmd, instance->target.worker->id, instance->pipeline_id, instance->target.epoch, RUN_PREPARED);
+        one_report(cmd, instance->target.worker->id, instance->pipeline_id, instance->target.epoch, RUN_STALE);
+    report->claim = RUN_CLAIM_NO_COPY;
     report->error = command_text(cmd, TEXT("the previous worker is unreachable"));
+    return world_apply(w, cmd);
+}
+
+int world_claim(struct world *w, enum run_claim claim)
+{
+    const struct instance *instance = world_instance(w, "p0");
+    const struct assignment *next = instance_next(instance);
+    struct command *cmd = world_command(w, COMMAND_REPORTED);
+    struct command_report *report = one_report(cmd, next->worker->id, instance->pipeline_id, next->epoch,
+                                               claim == RUN_CLAIM_READY ? RUN_STARTING : RUN_STALE);
+    report->claim = claim;
+    report->is_stateful = true;
+    return world_apply(w, cmd);
+}
+
+int world_list(struct world *w, const char *worker, struct command_listing copy)
+{
+    const struct worker *holder = control_worker(w->control, worker);
+    struct command *cmd = world_command(w, COMMAND_COPIES_LISTED);
+    copy.pipeline_id = world_instance(w, "p0")->pipeline_id;
+    copy.after_epoch = world_instance(w, "p0")->last_epoch;
+    copy.is_on_disk = holder->keeps_state;
+    cmd->copies_listed = (struct command_copies_listed){holder->id, holder->session, {&copy, 1}};
     return world_apply(w, cmd);
 }
 

@@ -3,6 +3,7 @@
 #pragma once
 
 #include "coordinator/control/apply.h"
+#include "coordinator/control/copies.h"
 #include "coordinator/control/plan.h"
 #include "coordinator/control/snapshot.h"
 
@@ -61,6 +62,10 @@ int world_move(struct world *w, const struct instance *instance, const char *tar
 /* Reports that the target of the instance's move could not fetch the state from the source, so the standby should take
  * over. */
 int world_report_missing_state(struct world *w, const struct instance *instance);
+/* Reports a claim or, for any value other than RUN_CLAIM_READY, a decline from the worker that is starting p0. */
+int world_claim(struct world *w, enum run_claim claim);
+/* Lists a worker's copy of p0. A zeroed copy means that it has none. */
+int world_list(struct world *w, const char *worker, struct command_listing copy);
 /* Reports that `worker` is running the instance with state. `standby` is the epoch of an in-sync standby and
  * `standby_lost` is the epoch of a lost standby. Use 0 for none. */
 int world_report_stateful(struct world *w, const char *worker, const struct instance *instance, uint64_t epoch,

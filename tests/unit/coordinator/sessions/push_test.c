@@ -32,7 +32,7 @@ static void on_message(void *arg, struct text message)
             text_append_format(&world->received, " standby@%u", (unsigned)list[i].standby.epoch);
     }
     text_builder_clear(&world->urls);
-    if (count > 0 && list[count - 1].origin.urls != NULL) text_append_cstr(&world->urls, list[count - 1].origin.urls);
+    if (count > 0 && list[count - 1].origin.url != NULL) text_append_cstr(&world->urls, list[count - 1].origin.url);
     if (count > 0 && list[count - 1].standby.url != NULL) text_append_cstr(&world->urls, list[count - 1].standby.url);
     for (uint32_t i = 0; frame.kind == WS_FRAME_DESIRED && i < frame.desired.undeployed_count; i++)
         text_append_format(&world->received, " without %s", frame.desired.undeployed[i]);
@@ -210,14 +210,14 @@ static void assign(struct world *world, const char *group, const char *to, uint6
     state_apply(&world->state, c);
 }
 
-/* An earlier move target may have fetched the state, so the final target must try that worker before the source. */
-TEST(assignment_lists_every_worker_that_may_have_the_state)
+/* An earlier move target may have fetched the state, but its copy counts only after its claim. */
+TEST(assignment_names_the_primary_as_the_source_of_the_state)
 {
     struct world world;
     struct push source, target = {0};
     world_init(&world);
     state_deploy(&world.state, "a");
-    report(&world, "w-1", "a", 1, RUN_RUNNING);
+    report_with_state(&world, "w-1", "a", 1, RUN_RUNNING, true, 0);
     state_join(&world.state, "w-2", 1);
     state_join(&world.state, "w-3", 1);
     migrate(&world, "a", "w-2");
@@ -227,10 +227,8 @@ TEST(assignment_lists_every_worker_that_may_have_the_state)
     source = world.push;
     world.push = target;
     CHECK_STR(step(&world, "w-3"), "Desired a/p@3\n");
-    const char *urls = text_builder_cstr(&world.urls), *first = strstr(urls, "http://w-2/"),
-               *second = strstr(urls, " http://w-1/");
-    CHECK(first == urls && second != NULL && strstr(second + 1, " ") == NULL);
-    report(&world, "w-3", "a", 3, RUN_RUNNING);
+    CHECK(text_starts_with(text_builder_view(&world.urls), "http://w-1/"));
+    report_with_state(&world, "w-3", "a", 3, RUN_RUNNING, true, 0);
     migrate(&world, "a", "w-2");
     target = world.push;
     world.push = (struct push){0};

@@ -38,7 +38,7 @@ TEST(next_epoch_keeps_the_state_unless_the_program_changes)
     rig_close(&rig);
 }
 
-TEST(savepoint_is_available_after_stop_and_to_one_successor_only)
+TEST(savepoint_is_available_after_stop_and_blocks_earlier_epochs)
 {
     struct rig rig;
     struct host_state_chunk chunk;
@@ -56,29 +56,33 @@ TEST(savepoint_is_available_after_stop_and_to_one_successor_only)
     CHECK(chunk.total > 0 && chunk.bytes.length == chunk.total);
     /* The same successor may retry, for example after a lost response. */
     CHECK_INT(read_savepoint(&rig, 4, 5, &chunk), 0);
-    CHECK_INT(read_savepoint(&rig, 4, 6, &chunk), ERR_CONFLICT); /* The state was already transferred to epoch 5. */
+    CHECK_INT(read_savepoint(&rig, 4, 7, &chunk), 0); /* Epoch 5 never claimed the state. */
+    CHECK_INT(rig_start(&rig, &(struct rig_start){.epoch = 6, .source = THREES}), ERR_STALE);
     rig_close(&rig);
 }
 
-TEST(outdated_savepoint_is_not_used_when_newer_state_is_lost)
+TEST(outdated_copy_is_declined_and_kept_until_it_is_released)
 {
     struct rig rig;
-    rig_open(&rig, HOST_LINK_STANDALONE);
+    OWNED(arena) arena = {0};
+    const struct run_copy *copies;
+    rig_open(&rig, HOST_LINK_UP);
     start(&rig, 1, THREES);
     (void)inject(&rig, "{\"n\":1}");
-    CHECK(host_stop(rig.host, "p1", 1, false));
-    CHECK(rig_until_state(&rig, RUN_STOPPED));
     struct run_assignment spec = {.pipeline_id = "p1",
                                   .group = "grp",
                                   .name = "px",
                                   .epoch = 3,
                                   .source = THREES,
-                                  .origin = {.epoch = 2, .has_state = true}};
+                                  .origin = {.epoch = 2, .generation = 1, .is_local = true}};
     CHECK_INT(host_start(rig.host, &spec), 0);
-    CHECK(rig_until_state(&rig, RUN_RUNNING));
-    CHECK_STR(rig.state_lost, "the worker that had the state is unavailable");
-    CHECK_STR(inject(&rig, "{\"n\":2}"), "");
-    CHECK_STR(inject(&rig, "{\"n\":4}"), "");
-    CHECK_STR(inject(&rig, "{\"n\":8}"), "Threes {\"sum\":14}\n");
+    CHECK(rig_until_state(&rig, RUN_STALE));
+    CHECK(host_stop(rig.host, "p1", 3, false));
+    CHECK(rig_until_state(&rig, RUN_STOPPED));
+    host_release_copy(rig.host, &(struct run_copy){.pipeline_id = "p1", .held_epoch = 2});
+    CHECK_INT(host_list_copies(rig.host, &arena, &copies), 1);
+    CHECK(copies[0].held_epoch == 1 && copies[0].generation == 1 && copies[0].epoch == 1 && copies[0].is_intact);
+    host_release_copy(rig.host, &copies[0]);
+    CHECK_INT(host_list_copies(rig.host, &arena, &copies), 0);
     rig_close(&rig);
 }

@@ -1,0 +1,155 @@
+/* Answers which copies of an instance's state may run, which are awaited and which may be deleted. */
+#include "coordinator/control/copies.h"
+
+#define RECENT_RESET_MS 86400000u
+
+bool copy_role_is(const struct copy_role *role, const char *worker_id)
+{
+    return role->worker != NULL && text_is(text_of(worker_id), role->worker);
+}
+
+struct holder *copies_holder(const struct instance *instance, const char *worker_id)
+{
+    for (uint32_t i = 0; worker_id != NULL && i < instance->copies.holders.count; i++) {
+        struct holder *holder = &instance->copies.holders.items[i];
+        if (text_is(text_of(holder->worker), worker_id)) return holder;
+    }
+    return NULL;
+}
+
+const struct worker *control_connected_worker(const struct control *c, const char *id)
+{
+    const struct worker *worker = control_worker(c, id);
+    return worker == NULL || worker_is_lost(worker) ? NULL : worker;
+}
+
+bool instance_is_on_disk_of(const struct instance *instance, const struct worker *worker)
+{
+    const char *disk = instance_spec_for_move(instance)->state_disk;
+    return worker->keeps_state && (disk == NULL || strcmp(disk, "off") != 0);
+}
+
+/* ---- Starting ---- */
+
+bool copies_are_needed(const struct instance *instance)
+{
+    return instance->copies.primary.epoch != 0;
+}
+
+const struct worker *copies_source(const struct control *c, const struct instance *instance)
+{
+    const struct worker *primary = control_connected_worker(c, instance->copies.primary.worker);
+    return primary != NULL ? primary : control_connected_worker(c, instance->copies.standby.worker);
+}
+
+bool copies_are_unreachable(const struct control *c, const struct instance *instance)
+{
+    return copies_are_needed(instance) && copies_source(c, instance) == NULL;
+}
+
+bool copies_may_claim(const struct instance *instance, const struct worker *worker, uint64_t epoch)
+{
+    bool is_paused = worker == instance->standby.worker ||
+                     (worker == instance->target.worker && instance_is_target_paused(instance));
+    bool is_primary = instance->copies.generation != 0 && copy_role_is(&instance->copies.primary, worker->id);
+    return !is_paused && !is_primary && !worker_is_lost(worker) && instance_desired_epoch(instance, worker) == epoch;
+}
+
+/* ---- Waiting ---- */
+
+bool instance_needs_worker(const struct instance *instance)
+{
+    if (instance->target.worker != NULL) return false;
+    return instance->status == INSTANCE_FAILED || instance->status == INSTANCE_WAITING_FOR_STATE ||
+           (instance->status == INSTANCE_DEPLOYING && instance->current.worker == NULL);
+}
+
+static void add_missing(struct copies_wait *wait, const char *worker_id, bool is_on_disk)
+{
+    if (wait->missing++ > 0) text_append_cstr(&wait->names, ", ");
+    text_append(&wait->names, text_of(worker_id));
+    wait->has_missing_disk |= is_on_disk;
+}
+
+static void add_missing_shares(const struct control *c, const struct instance *instance, struct copies_wait *wait)
+{
+    for (uint32_t i = 0; i < instance->group->instances.count; i++) {
+        const struct instance *other = instance->group->instances.items[i];
+        const struct worker *worker = control_worker(c, other->copies.barrier_holder);
+        if (worker != NULL && worker_is_lost(worker) && instance_sibling(instance, other->replica) == other)
+            add_missing(wait, worker->id, instance_is_on_disk_of(other, worker));
+    }
+}
+
+struct copies_wait copies_wait_of(const struct control *c, const struct instance *instance)
+{
+    struct copies_wait wait = {.is_needed = copies_are_unreachable(c, instance)};
+    for (uint32_t i = 0; wait.is_needed && i < instance->copies.holders.count; i++) {
+        const struct holder *holder = &instance->copies.holders.items[i];
+        if (control_connected_worker(c, holder->worker) == NULL)
+            add_missing(&wait, holder->worker, holder->is_on_disk);
+        else
+            wait.unlisted += !holder->is_listed;
+    }
+    if (!wait.is_needed && instance->copies.lacks_share) add_missing_shares(c, instance, &wait);
+    wait.is_needed |= wait.missing > 0;
+    return wait;
+}
+
+void copies_wait_describe(const struct copies_wait *wait, struct text_builder *out)
+{
+    if (wait->missing > 0)
+        text_append_format(out, "waiting for workers that may have the pipeline's state: %s",
+                           text_builder_cstr(&wait->names));
+    else
+        text_append_cstr(out, "waiting for the workers to list their copies of the pipeline's state");
+}
+
+void copies_wait_free(struct copies_wait *wait)
+{
+    text_builder_free(&wait->names);
+}
+
+const char *instance_recent_reset(const struct instance *instance, uint64_t wall_ms)
+{
+    return wall_ms < instance->reset_at_ms + RECENT_RESET_MS ? instance->reset_cause : NULL;
+}
+
+/* ---- Copies that workers list ---- */
+
+bool copies_may_list(const struct instance *instance, const struct worker *worker)
+{
+    bool is_down = instance->status == INSTANCE_WAITING_FOR_STATE || instance->status == INSTANCE_FAILED;
+    return is_down && copies_are_needed(instance) && instance_desired_epoch(instance, worker) == 0;
+}
+
+bool copies_role_accepts(const struct instance *instance, const struct copy_role *role, const struct run_copy *copy)
+{
+    return run_copy_matches(copy,
+                            &(struct run_origin){.epoch = role->epoch, .generation = instance->copies.generation});
+}
+
+bool copies_listing_is_new(const struct instance *instance, const struct worker *worker, const struct run_copy *copy)
+{
+    const struct holder *holder = copies_holder(instance, worker->id);
+    if (holder == NULL) return copy->epoch != 0;
+    return !holder->is_listed || holder->epoch != copy->epoch || holder->index != copy->index;
+}
+
+/* Another cluster has no record of the pipeline, so only the cluster that assigned it can tell that it was deleted. */
+bool copy_is_released(const struct control *c, const struct worker *worker, const struct run_copy *copy)
+{
+    const struct instance *instance = control_instance(c, copy->pipeline_id);
+    if (copy->is_changing) return false;
+    if (instance == NULL) return c->cluster_id != NULL && text_is(text_of(copy->cluster_id), c->cluster_id);
+    if (copy->barrier != 0) {
+        const struct instance *first = instance_sibling(instance, 0);
+        return first == NULL || first->rescale.id != copy->barrier || first->rescale.phase == RUN_BARRIER_PASSED;
+    }
+    const struct copies *copies = &instance->copies;
+    /* A standby keeps its earlier copy in memory until the new one is confirmed. */
+    if (copy_role_is(&copies->standby, worker->id))
+        return !copy->is_on_disk && copy->held_epoch < copies->standby.epoch;
+    if (copies_holder(instance, worker->id) != NULL || copies_are_unreachable(c, instance)) return false;
+    return copy->held_epoch < (copy->is_on_disk ? copies->released_on_disk : copies->released_in_memory);
+}

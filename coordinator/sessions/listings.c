@@ -1,0 +1,75 @@
+/* Compares a worker's list of copies with the replicated state. */
+#include "coordinator/sessions/listings.h"
+
+#include "common/base/clock.h"
+#include "coordinator/control/copies.h"
+
+/* Returns a zeroed copy if the worker has none, and NULL if the list does not tell. */
+static const struct run_copy *find(const struct wire_heartbeat *heartbeat, const char *pipeline_id)
+{
+    static const struct run_copy none;
+    for (uint32_t i = 0; i < heartbeat->copies_count; i++) {
+        const struct run_copy *copy = &heartbeat->copies[i];
+        if (copy->barrier == 0 && strcmp(copy->pipeline_id, pipeline_id) == 0) return copy->is_changing ? NULL : copy;
+    }
+    return heartbeat->copies_count < WIRE_COPIES_MAX ? &none : NULL;
+}
+
+static struct command *command_for(const struct worker *worker, uint32_t node)
+{
+    struct command *command = command_new(COMMAND_COPIES_LISTED, clock_wall_ms(), node);
+    command->copies_listed.worker_id = command_text(command, text_of(worker->id));
+    command->copies_listed.session = worker->session;
+    command->copies_listed.copies.items = command_items(command, WIRE_COPIES_MAX, sizeof(struct command_listing));
+    return command;
+}
+
+struct command *listings_command(const struct control *control, const struct worker *worker,
+                                 const struct wire_heartbeat *heartbeat, uint32_t node)
+{
+    struct command *command = NULL;
+    /* A worker that is behind may still run a pipeline, and then does not list its copy. */
+    if (!heartbeat->has_desired_index || heartbeat->desired_index != worker->desired_index) return NULL;
+    LIST_EACH (at, &control->attention) {
+        const struct instance *instance = container_of(at, struct instance, attention);
+        const struct run_copy *copy = copies_may_list(instance, worker) ? find(heartbeat, instance->pipeline_id) : NULL;
+        if (copy == NULL || !copies_listing_is_new(instance, worker, copy)) continue;
+        if (command == NULL) command = command_for(worker, node);
+        struct command_copies_listed *listed = &command->copies_listed;
+        listed->copies.items[listed->copies.count++] =
+            (struct command_listing){.pipeline_id = command_text(command, text_of(instance->pipeline_id)),
+                                     .after_epoch = instance->last_epoch,
+                                     .held_epoch = copy->held_epoch,
+                                     .generation = copy->generation,
+                                     .epoch = copy->epoch,
+                                     .index = copy->index,
+                                     .is_intact = copy->is_intact,
+                                     .is_on_disk = copy->is_on_disk};
+        if (listed->copies.count == WIRE_COPIES_MAX) break;
+    }
+    return command;
+}
+
+struct wire_released listings_released(const struct control *control, const struct worker *worker,
+                                       const struct wire_heartbeat *heartbeat, struct arena *arena)
+{
+    if (heartbeat->copies_count == 0) return (struct wire_released){0};
+    struct run_copy *copies = arena_alloc(arena, heartbeat->copies_count * sizeof *copies);
+    uint32_t count = 0;
+    for (uint32_t i = 0; i < heartbeat->copies_count; i++)
+        if (copy_is_released(control, worker, &heartbeat->copies[i])) copies[count++] = heartbeat->copies[i];
+    return (struct wire_released){copies, count};
+}
+
+void listings_each_awaited(const struct control *control, void (*visit)(void *arg, const struct worker *worker),
+                           void *arg)
+{
+    LIST_EACH (at, &control->attention) {
+        const struct instance *instance = container_of(at, struct instance, attention);
+        for (uint32_t i = 0; i < instance->copies.holders.count; i++) {
+            const struct holder *holder = &instance->copies.holders.items[i];
+            const struct worker *worker = holder->is_listed ? NULL : control_connected_worker(control, holder->worker);
+            if (worker != NULL && copies_may_list(instance, worker)) visit(arg, worker);
+        }
+    }
+}

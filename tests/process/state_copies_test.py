@@ -1,0 +1,182 @@
+"""A pipeline continues from a complete copy of its state, waits for one, or reports the loss (ADR 16)."""
+import subprocess
+
+import pytest
+
+from tests.harness.cluster import Cluster, binary
+from tests.harness.load import Source
+from tests.harness.process import free_port, wait_until
+from tests.process import rescale_state_test as rescaling
+from tests.process.standby_test import SUMS, wait_in_sync
+from tests.process.state_test import Results, deploy, placement_field, placement_of
+
+PROGRAM = SUMS.replace('fives")', 'fives", qos: 2)')
+
+
+class Sum:
+    """Deploys a running sum and feeds it ten events at a time."""
+
+    def __init__(self, cluster, source=PROGRAM, **fields):
+        deploy(cluster, source, **fields)
+        self.cluster = cluster
+        self.results, self.source = Results(cluster.broker.port, qos=2), Source(cluster.broker.port, ["in/0"])
+        self.feed()
+
+    def feed(self):
+        self.source.publish(10)
+        assert self.results.wait_distinct(self.source.sent)
+
+    def check(self, missing=()):
+        self.feed()
+        self.source.close()
+        self.results.close()
+        assert self.results.results["out/fives"][-1]["sum"] == sum(range(self.source.sent)) - sum(missing)
+        assert len(self.cluster.events_of("state_lost")) == (1 if missing else 0)
+
+
+def pair(cluster):
+    standby = wait_in_sync(cluster)
+    return cluster.worker(placement_of(cluster)[0]), cluster.worker(standby)
+
+
+def wait_for_state_of(cluster, worker, name="p"):
+    wait_until(
+        lambda: placement_field(cluster, "status").get(name) == "WaitingForState"
+        and placement_field(cluster, "error")[name].endswith(f": {worker.id}"),
+        what=f"the pipeline to wait for {worker.id}",
+    )
+
+
+def update(cluster, source=PROGRAM, **fields):
+    spec = {"pipelines": [{"name": "p", "source": source, **fields}]}
+    assert cluster.api().put("pipeline-groups/g?wait=0", spec).status == 200
+
+
+def cli(cluster, *words):
+    argv = [binary(), *words, "--server", cluster.coordinators[0].url]
+    return subprocess.run(argv, capture_output=True, text=True, check=False).stdout
+
+
+def journals(cluster):
+    return sorted(path.parent.name for path in cluster.folder.glob("perun-state/*/*.journal"))
+
+
+@pytest.mark.parametrize("returning", [0, 1], ids=["primary", "standby"])
+def test_either_copy_suffices_after_everything_crashed(returning):
+    with Cluster(coordinators=1, workers=2) as cluster:
+        total, workers = Sum(cluster), pair(cluster)
+        for node in [*cluster.coordinators, *workers]:
+            node.kill()
+        cluster.coordinators[0].start()
+        workers[returning].start()
+        total.check()
+
+
+def test_fenced_standby_waits_for_the_primary_after_a_restart():
+    with Cluster(coordinators=1, workers=2) as cluster:
+        total, (primary, standby) = Sum(cluster), pair(cluster)
+        total.feed()
+        total.feed()
+        cluster.coordinators[0].kill()
+        standby.kill()
+        total.feed()
+        primary.kill()
+        cluster.coordinators[0].start()
+        standby.start().process.wait_line("standby_stale")
+        wait_for_state_of(cluster, primary)
+        assert journals(cluster) == ["w1", "w2"]
+        primary.start()
+        total.check()
+
+
+def test_diskless_workers_keep_their_state_while_they_are_lost():
+    with Cluster(coordinators=1, workers=2, worker_flags=["--state-dir", "off"], relaxed_timeouts=False) as cluster:
+        total, workers = Sum(cluster), pair(cluster)
+        for worker in workers:
+            worker.process.freeze()
+        wait_until(lambda: placement_of(cluster)[1] == "WaitingForState", what="the pipeline to wait")
+        for worker in workers:
+            worker.process.thaw()
+        wait_in_sync(cluster)
+        total.check()
+
+
+@pytest.mark.parametrize("ending", ["release", "delete", "wait"])
+def test_ending_the_wait_continues_from_the_newest_spare(ending):
+    with Cluster(coordinators=1, workers=2, coordinator_flags=["--state-wait", "0"]) as cluster:
+        total, (primary, standby) = Sum(cluster, state={"wait": "forever"}), pair(cluster)
+        standby.kill()
+        total.feed()
+        primary.process.terminate()
+        standby.start()
+        wait_for_state_of(cluster, primary)
+        assert "perun release g p" in cli(cluster, "doctor")
+        if ending == "release":
+            cli(cluster, "release", "g", "p")
+        elif ending == "delete":
+            assert cluster.api().delete(f"workers/{primary.id}").status < 300
+        else:
+            update(cluster, state={"wait": 0})
+        total.feed()
+        assert f"the copy on {standby.id}" in " ".join(cli(cluster, "doctor").split())
+        primary.start()
+        assert wait_in_sync(cluster) == primary.id
+        total.check(missing=range(10, 20))
+
+
+def test_journal_is_replayed_with_its_own_program_and_has_no_secrets():
+    with Cluster(coordinators=1, workers=1) as cluster:
+        cluster.add_mqtt_connector("other", username="u", password="swordfish")
+        source = PROGRAM.replace(".to(mq", ".to(other")
+        total = Sum(cluster, source)
+        cluster.workers[0].kill()
+        assert b"swordfish" not in next(cluster.folder.glob("perun-state/w1/*.journal")).read_bytes()
+        wait_until(lambda: not placement_of(cluster)[0], what="the pipeline to lose its worker")
+        update(cluster, source + '\nstream Other = SensorReading.where(seq < 0).to(mq, topic: "other")')
+        cluster.workers[0].start()
+        total.check()
+
+
+def test_holder_that_may_not_run_the_pipeline_passes_on_its_journal():
+    with Cluster(coordinators=1, workers=2, worker_flags=["--label", "site=a"]) as cluster:
+        holder, other = cluster.workers
+        other.process.terminate()
+        total = Sum(cluster, worker_selector={"site": "a"})
+        holder.kill()
+        other.start()
+        holder.flags[-1] = "site=b"
+        holder.start()
+        total.check()
+        assert placement_of(cluster)[0] == other.id and journals(cluster) == ["w1", "w2"]
+        assert cluster.api().delete("pipeline-groups/g").status < 300
+        wait_until(lambda: journals(cluster) == [], what="all copies to be released")
+
+
+def test_pipeline_that_never_connected_does_not_wait():
+    with Cluster(coordinators=1, workers=2) as cluster:
+        cluster.add_mqtt_connector(port=free_port())
+        cluster.api().post("pipeline-groups?wait=0", {"name": "g", "pipelines": [{"name": "p", "source": PROGRAM}]})
+        wait_until(lambda: placement_field(cluster, "error")["p"], what="a connection error")
+        first = placement_of(cluster)[0]
+        cluster.worker(first).kill()
+        wait_until(lambda: placement_of(cluster)[0] not in (first, ""), what="a failover")
+        assert cluster.events_of("state_lost") == []
+
+
+def test_replica_waits_for_its_share_of_a_rescale():
+    unreachable = ["--advertise-address", f"http://127.0.0.1:{free_port()}"]
+    with Cluster(coordinators=1, workers=2, worker_flags=unreachable) as cluster:
+        sums, events = rescaling.deploy(cluster, 1)
+        holder = cluster.worker(placement_of(cluster)[0])
+        cluster.api().put("pipeline-groups/g?wait=0", rescaling.group(2, rescaling.PROGRAM))
+        wait_until(lambda: set(placement_field(cluster, "status").values()) == {"Failed"}, what="failed downloads")
+        holder.kill()
+        wait_for_state_of(cluster, holder, "p#1")
+        for worker in cluster.workers:
+            worker.kill()
+            del worker.flags[-2:]
+            worker.start()
+        rescaling.check_exact(cluster, sums, events)
+        wait_until(
+            lambda: not list(cluster.folder.glob("perun-state/*/*@*")), what="the barrier's copies to be released"
+        )

@@ -1,0 +1,142 @@
+/* Tracks the copies in memory, and caches the headers of their journals. */
+#include "worker/host/copy_store.h"
+
+#include "common/base/clock.h"
+#include "common/base/limits.h"
+#include "common/base/mem.h"
+#include "worker/host/copy_program.h"
+#include "worker/replication/journal_file.h"
+
+#define BARRIER_SUFFIX "@barrier" /* A pipeline id cannot contain '@'. */
+#define CACHE_MS 60000u /* The next owner normally downloads a savepoint at once. */
+
+void copy_store_name(struct text_builder *out, const char *pipeline_id, enum copy_kind kind)
+{
+    text_append_format(out, "%s%s", pipeline_id, kind == COPY_AT_BARRIER ? BARRIER_SUFFIX : "");
+}
+
+struct stored_copy *copy_store_find(const struct copy_store *store, const char *pipeline_id, enum copy_kind kind)
+{
+    OWNED(text_builder) name = {0};
+    copy_store_name(&name, pipeline_id, kind);
+    return map_get(&store->copies, text_builder_view(&name));
+}
+
+struct stored_copy *copy_store_touch(struct copy_store *store, const char *pipeline_id, enum copy_kind kind,
+                                     const char *cluster_id)
+{
+    struct stored_copy *copy = copy_store_find(store, pipeline_id, kind);
+    if (copy == NULL) {
+        struct text_builder name = {0};
+        copy_store_name(&name, pipeline_id, kind);
+        copy = mem_zalloc(sizeof *copy);
+        *copy = (struct stored_copy){
+            .name = text_builder_take(&name), .pipeline_id = mem_strdup(pipeline_id), .kind = kind};
+        (void)map_put_cstr(&store->copies, copy->name, copy);
+    }
+    mem_replace(&copy->cluster_id, cluster_id);
+    copy->is_journal_known = false;
+    return copy;
+}
+
+void stored_copy_set(struct stored_copy *copy, struct savepoint *savepoint)
+{
+    (void)savepoint_retain(savepoint);
+    savepoint_release(&copy->savepoint);
+    copy->savepoint = savepoint;
+    copy->saved_ms = clock_monotonic_ms();
+}
+
+void stored_copy_reject(struct stored_copy *copy, const char *why)
+{
+    savepoint_release(&copy->savepoint);
+    mem_replace(&copy->problem, why);
+    copy->journal.epoch = 0;
+}
+
+static void note_journal(struct stored_copy *copy, const struct journal_info *info)
+{
+    const struct journal_status *status = &info->status;
+    OWNED(arena) arena = {0};
+    struct run_assignment assignment;
+    bool has_program = copy_program_read(&assignment, &arena, bytes_buffer_view(&info->program));
+    if (has_program && copy->cluster_id == NULL) copy->cluster_id = mem_strdup(assignment.cluster_id);
+    copy->journal = (struct run_copy){.held_epoch = status->held_epoch,
+                                      .generation = status->generation,
+                                      .epoch = status->version.epoch,
+                                      .index = status->version.index,
+                                      .barrier = assignment.barrier.id,
+                                      .is_intact = status->verdict == JOURNAL_INTACT,
+                                      .is_on_disk = true};
+    mem_replace(&copy->problem, copy->journal.is_intact ? NULL : journal_verdict_text(status->verdict));
+    copy->is_journal_known = true;
+}
+
+struct run_copy copy_store_describe(const struct copy_store *store, struct stored_copy *copy)
+{
+    if (copy == NULL) return (struct run_copy){0};
+    if (!copy->is_journal_known) {
+        OWNED(journal_info) info = {0};
+        copy->journal = (struct run_copy){0};
+        copy->is_journal_known = true;
+        if (store->state_dir != NULL && journal_stat(store->state_dir, copy->name, &info)) note_journal(copy, &info);
+    }
+    if (copy->savepoint != NULL && savepoint_head(copy->savepoint)->held_epoch < copy->journal.held_epoch)
+        savepoint_release(&copy->savepoint);
+    struct run_copy result = copy->savepoint != NULL ? savepoint_describe(copy->savepoint) : copy->journal;
+    uint64_t barrier = copy->savepoint != NULL ? savepoint_head(copy->savepoint)->rescale_id : copy->journal.barrier;
+    /* An unreadable copy at a barrier gets an id that no rescale has, so that it is released. */
+    result.barrier = copy->kind != COPY_AT_BARRIER ? 0 : barrier != 0 ? barrier : 1;
+    result.pipeline_id = copy->pipeline_id;
+    result.cluster_id = copy->cluster_id;
+    result.is_on_disk = copy->journal.is_on_disk;
+    return result;
+}
+
+void stored_copy_trim(struct stored_copy *copy)
+{
+    if (copy->savepoint == NULL || clock_monotonic_ms() - copy->saved_ms < CACHE_MS) return;
+    struct run_copy saved = savepoint_describe(copy->savepoint);
+    if (saved.is_intact && copy->journal.is_intact && saved.held_epoch == copy->journal.held_epoch)
+        savepoint_release(&copy->savepoint);
+}
+
+static void stored_copy_free(struct stored_copy *copy)
+{
+    savepoint_release(&copy->savepoint);
+    free(copy->name);
+    free(copy->pipeline_id);
+    free(copy->cluster_id);
+    free(copy->problem);
+    free(copy);
+}
+
+void copy_store_delete(struct copy_store *store, struct stored_copy *copy)
+{
+    if (copy == NULL) return;
+    if (store->state_dir != NULL) journal_remove(store->state_dir, copy->name);
+    stored_copy_free(map_remove_cstr(&store->copies, copy->name));
+}
+
+static void on_journal(void *store, const char *name, const struct journal_info *info)
+{
+    const char *suffix = strstr(name, BARRIER_SUFFIX);
+    char *pipeline_id = mem_strndup(name, suffix == NULL ? strlen(name) : (size_t)(suffix - name));
+    if (text_is_name(text_of(pipeline_id), LIMIT_NAME_BYTES_MAX))
+        note_journal(copy_store_touch(store, pipeline_id, suffix == NULL ? COPY_LATEST : COPY_AT_BARRIER, NULL), info);
+    free(pipeline_id);
+}
+
+void copy_store_open(struct copy_store *store, const char *state_dir)
+{
+    *store = (struct copy_store){.state_dir = state_dir};
+    if (state_dir == NULL) return;
+    journal_remove_unfinished(state_dir);
+    (void)journal_list(state_dir, on_journal, store);
+}
+
+void copy_store_free(struct copy_store *store)
+{
+    MAP_EACH (entry, &store->copies) stored_copy_free(entry->value);
+    map_free(&store->copies);
+}

@@ -1,0 +1,45 @@
+/* The copies of pipeline state on this worker. Each is a journal, a savepoint in memory, or both. A copy outlives its
+ * pipeline slot, and is deleted only on request (docs/internals/adr/0016). Control loop only. */
+#pragma once
+
+#include "common/base/map.h"
+#include "worker/host/savepoint.h"
+
+enum copy_kind {
+    COPY_LATEST,
+    COPY_AT_BARRIER, /* Taken at a rescale barrier. Other replicas still need it after this one has continued. */
+};
+
+struct stored_copy {
+    char *name; /* Names the journal. */
+    char *pipeline_id, *cluster_id;
+    enum copy_kind kind;
+    struct savepoint *savepoint; /* May be NULL. */
+    uint64_t saved_ms; /* Monotonic time at which the savepoint was stored. */
+    bool is_reading; /* A job is turning the journal into a savepoint. */
+    bool is_journal_known; /* `journal` is up to date. */
+    struct run_copy journal; /* Zeroed if there is none. */
+    char *problem; /* Why the copy is unreadable or not intact, or NULL. */
+};
+
+struct copy_store {
+    const char *state_dir; /* Borrowed. May be NULL. */
+    struct map copies; /* Maps names to struct stored_copy. */
+};
+
+void copy_store_open(struct copy_store *store, const char *state_dir); /* Finds the journals. */
+void copy_store_free(struct copy_store *store);
+void copy_store_name(struct text_builder *out, const char *pipeline_id, enum copy_kind kind);
+struct stored_copy *copy_store_find(const struct copy_store *store, const char *pipeline_id, enum copy_kind kind);
+/* Finds or adds a copy whose journal may have changed or is about to. */
+struct stored_copy *copy_store_touch(struct copy_store *store, const char *pipeline_id, enum copy_kind kind,
+                                     const char *cluster_id);
+/* Retains `savepoint` in place of the current one. NULL only releases that. */
+void stored_copy_set(struct stored_copy *copy, struct savepoint *savepoint);
+/* Makes the copy count as unreadable until it is replaced or the worker restarts. */
+void stored_copy_reject(struct stored_copy *copy, const char *why);
+/* Describes the newer of the savepoint and the journal, which must not be open. Accepts NULL. */
+struct run_copy copy_store_describe(const struct copy_store *store, struct stored_copy *copy);
+/* Frees a savepoint that is old and that the journal duplicates. Call after copy_store_describe. */
+void stored_copy_trim(struct stored_copy *copy);
+void copy_store_delete(struct copy_store *store, struct stored_copy *copy); /* Accepts NULL. */

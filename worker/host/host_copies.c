@@ -1,0 +1,113 @@
+/* Lists, releases and serves the copies of pipeline state that no instance is using. */
+#include "common/base/limits.h"
+#include "worker/host/host_internal.h"
+
+enum copy_use {
+    USE_NONE,
+    USE_ENDING, /* The copy may still change. */
+    USE_STANDBY, /* A standby owns the journal. A savepoint in memory is an older copy. */
+    USE_ASSIGNED,
+};
+
+static enum copy_use use_of(const struct host *host, const struct stored_copy *copy)
+{
+    const struct pipeline_slot *slot = host_slot(host, copy->pipeline_id);
+    if (slot == NULL) return USE_NONE;
+    if (slot->state_jobs > 0 || (slot->is_stopped && slot->instance != NULL)) return USE_ENDING;
+    if (slot->is_stopped || copy->kind == COPY_AT_BARRIER) return USE_NONE;
+    if (slot->standby_session != NULL) return USE_STANDBY;
+    return slot->instance != NULL && !slot->instance->is_stateful ? USE_NONE : USE_ASSIGNED;
+}
+
+uint32_t host_list_copies(struct host *host, struct arena *arena, const struct run_copy **out)
+{
+    struct run_copy *list = arena_alloc(arena, (host->copies.copies.count + 1) * sizeof *list);
+    uint32_t count = 0;
+    MAP_EACH (entry, &host->copies.copies) {
+        struct stored_copy *copy = entry->value;
+        enum copy_use use = use_of(host, copy);
+        if (use == USE_ENDING) {
+            list[count++] = (struct run_copy){.pipeline_id = copy->pipeline_id, .is_changing = true};
+        } else if (use == USE_STANDBY && copy->savepoint != NULL) {
+            list[count] = savepoint_describe(copy->savepoint);
+            list[count++].pipeline_id = copy->pipeline_id;
+        } else if (use == USE_NONE) {
+            list[count++] = copy_store_describe(&host->copies, copy);
+            stored_copy_trim(copy);
+        }
+    }
+    *out = list;
+    return count;
+}
+
+void host_release_copy(struct host *host, const struct run_copy *released)
+{
+    enum copy_kind kind = released->barrier != 0 ? COPY_AT_BARRIER : COPY_LATEST;
+    struct stored_copy *copy = copy_store_find(&host->copies, released->pipeline_id, kind);
+    if (copy == NULL) return;
+    enum copy_use use = use_of(host, copy);
+    if (use == USE_STANDBY && copy->savepoint != NULL &&
+        savepoint_head(copy->savepoint)->held_epoch == released->held_epoch)
+        stored_copy_set(copy, NULL);
+    if (use != USE_NONE) return;
+    struct run_copy now = copy_store_describe(&host->copies, copy);
+    if (now.held_epoch == released->held_epoch && now.is_on_disk == released->is_on_disk)
+        copy_store_delete(&host->copies, copy);
+}
+
+/* ---- Serving other workers ---- */
+
+static int check_share_request(struct host *host, const char *pipeline_id, struct stored_copy *copy, uint64_t id)
+{
+    const struct pipeline_slot *slot = host_slot(host, pipeline_id);
+    const struct rescale *rescale = slot == NULL || slot->instance == NULL ? NULL : &slot->instance->rescale;
+    if (rescale != NULL && rescale->phase == RUN_BARRIER_PENDING && rescale->id == id) return ERR_BUSY;
+    struct run_copy own = copy_store_describe(&host->copies, copy);
+    return own.epoch != 0 && own.barrier == id ? 0 : ERR_NOT_FOUND;
+}
+
+static int check_state_request(struct host *host, struct stored_copy *copy, const struct host_state_request *request)
+{
+    if (copy == NULL) return ERR_NOT_FOUND;
+    const struct pipeline_slot *slot = host_slot(host, copy->pipeline_id);
+    if (slot != NULL && slot->epoch >= request->for_epoch) return ERR_NOT_FOUND;
+    if (slot != NULL && (!slot->is_stopped || use_of(host, copy) != USE_NONE)) return ERR_BUSY;
+    struct run_copy own = copy_store_describe(&host->copies, copy);
+    return run_copy_matches(&own, &(struct run_origin){.epoch = request->epoch}) ? 0 : ERR_NOT_FOUND;
+}
+
+int host_read_savepoint(struct host *host, const char *pipeline_id, const struct host_state_request *request,
+                        struct host_state_chunk *out)
+{
+    bool is_share = request->for_epoch == 0;
+    struct stored_copy *copy = copy_store_find(&host->copies, pipeline_id, is_share ? COPY_AT_BARRIER : COPY_LATEST);
+    int rc = is_share ? check_share_request(host, pipeline_id, copy, request->epoch)
+                      : check_state_request(host, copy, request);
+    if (rc != 0) return rc;
+    /* A delayed earlier assignment must not run with a copy that another worker has downloaded. */
+    (void)host_stop(host, pipeline_id, is_share ? 0 : request->for_epoch - 1, false);
+    struct savepoint *savepoint = copy->savepoint;
+    if (savepoint == NULL) {
+        if (!copy->is_reading && !host->is_closing) slot_read_journal(host_slot(host, pipeline_id), copy->kind);
+        return ERR_BUSY;
+    }
+    if (savepoint->bytes.length > LIMIT_STATE_SERIALIZED_BYTES_MAX) return ERR_TOO_BIG;
+    if (request->from > savepoint->bytes.length) return ERR_INVALID;
+    size_t left = savepoint->bytes.length - request->from;
+    size_t length = left > LIMIT_STATE_CHUNK_BYTES ? LIMIT_STATE_CHUNK_BYTES : left;
+    *out = (struct host_state_chunk){bytes_of(savepoint->bytes.data + request->from, length), savepoint->bytes.length};
+    savepoint->sent_bytes = request->from + length;
+    return 0;
+}
+
+uint64_t host_pending_state_bytes(const struct host *host)
+{
+    uint64_t bytes = 0;
+    MAP_EACH (entry, &host->copies.copies) {
+        const struct stored_copy *copy = entry->value;
+        const struct pipeline_slot *slot = host_slot(host, copy->pipeline_id);
+        if (slot != NULL && slot->has_state && copy->savepoint != NULL)
+            bytes += copy->savepoint->bytes.length - copy->savepoint->sent_bytes;
+    }
+    return bytes;
+}

@@ -1,0 +1,41 @@
+/* A savepoint is a serialized copy of a pipeline's state, including its undelivered outputs. Unlike a journal, any
+ * version of the program can load it. Workers transfer its bytes unchanged (docs/internals/adr/0011).
+ *
+ * The functions that serialize or access files block, so they run on the thread pool. */
+#pragma once
+
+#include "worker/runtime/instance.h"
+
+struct savepoint_head { /* The start of a savepoint's bytes. See struct run_copy. */
+    uint64_t held_epoch, generation;
+    struct state_version version;
+    uint64_t rescale_id; /* The instance's pending rescale barrier, or 0. */
+    uint32_t crc; /* Covers the bytes after the head. */
+    uint16_t verdict; /* enum journal_verdict */
+    uint16_t is_reset; /* The copy starts a generation, so an earlier fence does not apply to it. */
+};
+
+struct savepoint {
+    uint32_t references; /* Control loop only. */
+    struct bytes_buffer bytes;
+    const char *rescale_skip_reason; /* Copied from rescale.skip_reason. */
+    size_t sent_bytes; /* How far another worker has downloaded it. */
+};
+
+/* Takes ownership of *bytes. Returns NULL if they are too short. */
+struct savepoint *savepoint_adopt(struct bytes_buffer *bytes);
+struct savepoint *savepoint_retain(struct savepoint *savepoint); /* Accepts NULL. */
+void savepoint_release(struct savepoint **savepoint); /* Sets the pointer to NULL. Accepts a pointer to NULL. */
+struct savepoint_head *savepoint_head(const struct savepoint *savepoint);
+struct bytes savepoint_state(const struct savepoint *savepoint); /* The bytes for instance_read_state. */
+struct run_copy savepoint_describe(const struct savepoint *savepoint);
+bool savepoint_is_valid(const struct savepoint *savepoint); /* Verifies the checksum. */
+
+/* Serializes an instance that is closed or was never opened. */
+struct savepoint *savepoint_take(struct instance *instance);
+/* Durably replaces the journal called `name` with the savepoint. Logs a failure. Does nothing if the instance's state
+ * is not stored on disk. */
+void savepoint_write(const struct savepoint *savepoint, const struct instance *instance, const char *name);
+/* Reads the journal called `name`, replaying it with the program that wrote it. `environment` supplies everything but
+ * the assignment. Returns NULL and sets *why if the journal is unusable. */
+struct savepoint *savepoint_read(struct instance_spec environment, const char *name, struct text_builder *why);
