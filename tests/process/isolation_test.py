@@ -165,3 +165,21 @@ def test_a_backlog_is_not_held_in_memory(operators, workers, has_disk):
             status = pathlib.Path(f"/proc/{worker.process.pid}/status").read_text()
             assert int(re.search(r"VmHWM:\s*(\d+)", status)[1]) * 1024 < count * size * 0.8
         results.close()
+
+
+def test_state_survives_a_quarantine(tmp_path):
+    with with_state_dirs(Cluster(coordinators=1, workers=2, env=faulty_sin()), tmp_path) as cluster:
+        results = deploy(cluster, p=program(".where(sin(x) >= 0)" + PAIRS))
+        wait_in_sync(cluster)
+        publish(cluster, "in", [{"x": 0, "seq": n} for n in (1, 2, 3)])
+        received(results, 1)
+        publish(cluster, "in", {"x": 1, "seq": 4})
+        wait_status(cluster, "Quarantined")
+        cluster.env = None
+        for worker in cluster.workers:
+            assert worker.process.wait() == -signal.SIGSEGV
+            worker.start()
+            wait_until(lambda w=worker: w.api.get("/readyz").status == 200, what="the worker to return")
+        assert cluster.api().post("pipelines/g/p/release").status == 200
+        assert received(results, 2) == [3, 7]
+        results.close()
