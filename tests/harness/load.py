@@ -27,9 +27,9 @@ def _wait_while_progressing(changed, is_done, progress, silent_s):
     return True
 
 
-def new_client(client_id, clean=True):
+def new_client(client_id, clean=True, protocol=mqtt.MQTTv311):
     version = [mqtt.CallbackAPIVersion.VERSION1] if hasattr(mqtt, "CallbackAPIVersion") else []
-    client = mqtt.Client(*version, client_id=client_id, clean_session=clean)
+    client = mqtt.Client(*version, client_id=client_id, clean_session=clean, protocol=protocol)
     # Cap the backoff, so that clients reconnect promptly after a long broker outage.
     client.reconnect_delay_set(max_delay=1)
     if kind() in LOGINS:

@@ -11,6 +11,7 @@
 
 struct record {
     uint64_t number;
+    struct output_id output_id;
     uint32_t length; /* Total size in bytes, rounded up to a multiple of 8. */
     uint32_t payload_bytes;
     uint16_t topic_bytes;
@@ -60,7 +61,8 @@ int outbox_add(struct outbox *outbox, const struct connection_publication *publi
                               .retain = publication->retain,
                               .input = input,
                               .id = id,
-                              .number = publication->number};
+                              .number = publication->number,
+                              .output_id = publication->id};
     char *topic = (char *)(record + 1);
     memcpy(topic, publication->topic.data, topic_length);
     topic[topic_length] = '\0';
@@ -81,6 +83,7 @@ void outbox_get(const struct outbox *outbox, uint64_t position, struct outbox_it
                                 .retain = record->retain,
                                 .was_sent = record->was_sent,
                                 .number = record->number,
+                                .output_id = record->output_id,
                                 .input = record->input,
                                 .id = record->id};
 }

@@ -31,6 +31,7 @@ struct outbox_item { /* Valid until the next call on the outbox. */
     bool retain;
     bool was_sent; /* Already sent on an earlier connection, so it may arrive twice. */
     uint64_t number; /* See connection_publication.number. */
+    struct output_id output_id;
     uint16_t input; /* Packet id of the input, as passed to outbox_add. */
     uint16_t id; /* QoS 2 packet id, or 0 if not yet assigned. */
 };
@@ -52,7 +53,8 @@ static inline struct connection_publication outbox_publication(const struct outb
                                            .payload = item->payload,
                                            .delivery = item->qos,
                                            .retain = item->retain,
-                                           .number = item->number};
+                                           .number = item->number,
+                                           .id = item->output_id};
 }
 /* Marks the publication from outbox_peek as sent. A nonzero `id` is reused as its packet id after a reconnect. */
 void outbox_sent(struct outbox *outbox, uint16_t id);

@@ -31,6 +31,17 @@ struct connection_message { /* Valid only during the callback. */
     bool is_retained;
 };
 
+/* Identifies an output of a stateful pipeline to its receivers. An output keeps its identity when it is sent again. */
+struct output_id {
+    uint64_t series; /* A random number. See instance_start_series. */
+    uint64_t count; /* Starts at 1 in each series. 0 if the output has no identity. */
+};
+
+#define OUTPUT_ID_BYTES_MAX 37 /* 16 hexadecimal digits, a hyphen and up to 20 decimal digits. */
+
+/* Returns the identity as receivers see it, or an empty string if there is none. The result borrows `buffer`. */
+struct text output_id_format(struct output_id id, char buffer[OUTPUT_ID_BYTES_MAX]);
+
 struct connection_publication { /* Valid only during the call. */
     struct text topic;
     struct bytes payload;
@@ -38,4 +49,5 @@ struct connection_publication { /* Valid only during the call. */
     bool retain;
     /* Increasing output number, or 0 if unnumbered. After a takeover, the same output gets the same number. */
     uint64_t number;
+    struct output_id id;
 };

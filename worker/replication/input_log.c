@@ -4,14 +4,10 @@
 #include "common/base/clock.h"
 #include "common/base/limits.h"
 
-#define FLAGS_DELIVERY 3u
-#define FLAG_RETAIN 4u
-
 struct head { /* Followed by the topic, the payload and a checksum of all three. */
     uint64_t number, offset;
     uint32_t topic_bytes, payload_bytes;
-    uint16_t partition, channel, subscription;
-    uint8_t kind, flags;
+    uint16_t partition, channel, subscription, kind;
 };
 
 void input_record_write(struct bytes_buffer *out, const struct input_record *record)
@@ -21,10 +17,9 @@ void input_record_write(struct bytes_buffer *out, const struct input_record *rec
                         .payload_bytes = (uint32_t)record->payload.length,
                         .offset = record->position.offset,
                         .partition = record->position.partition,
-                        .flags = (uint8_t)(record->delivery | (record->retain ? FLAG_RETAIN : 0)),
                         .channel = record->channel,
                         .subscription = record->subscription,
-                        .kind = (uint8_t)record->kind};
+                        .kind = (uint16_t)record->kind};
     size_t begin = out->length;
     bytes_buffer_append(out, &head, sizeof head);
     if (record->topic.length > 0) bytes_buffer_append(out, record->topic.data, record->topic.length);
@@ -38,7 +33,6 @@ enum input_found input_record_read(struct bytes *in, struct input_record *out)
     if (!bytes_take(&rest, &head, sizeof head)) return INPUT_INCOMPLETE;
     uint32_t limit = head.kind == INPUT_STATE ? LIMIT_STATE_SERIALIZED_BYTES_MAX : LIMIT_BODY_BATCH_BYTES_MAX;
     if (head.kind > INPUT_FENCE || head.topic_bytes > UINT16_MAX || head.payload_bytes > limit) return INPUT_CORRUPT;
-    if ((head.flags & ~FLAG_RETAIN) > DELIVERY_EXACTLY_ONCE) return INPUT_CORRUPT;
     if (!bytes_cut(&rest, head.topic_bytes, &topic) || !bytes_cut(&rest, head.payload_bytes, &payload) ||
         !bytes_cut(&rest, BYTES_CRC_BYTES, &crc))
         return INPUT_INCOMPLETE;
@@ -50,8 +44,6 @@ enum input_found input_record_read(struct bytes *in, struct input_record *out)
     *out = (struct input_record){.kind = (enum input_kind)head.kind,
                                  .channel = head.channel,
                                  .position = {head.offset, head.partition},
-                                 .delivery = head.flags & FLAGS_DELIVERY,
-                                 .retain = (head.flags & FLAG_RETAIN) != 0,
                                  .subscription = head.subscription,
                                  .number = head.number,
                                  .topic = text_slice((const char *)topic.data, topic.length),

@@ -19,7 +19,7 @@ enum input_kind {
     /* `payload` is a snapshot that replaces the state. Every log starts with this record. `position.offset` is the size
      * of the INPUT_PENDING records after it. The snapshot is incomplete until they have arrived too. */
     INPUT_STATE,
-    /* An output that was undelivered at the snapshot. `number` is its output number. */
+    /* `payload` is an output that was undelivered at the snapshot, as serialized by the runtime. */
     INPUT_PENDING,
     INPUT_MESSAGE,
     INPUT_CLOCK, /* Advances the clock without an input. */
@@ -30,6 +30,7 @@ enum input_kind {
     INPUT_HASH, /* `number` is the hash of all outputs since the first snapshot. Sent only to standbys. */
     INPUT_PING, /* Requests an acknowledgement. Sent only to standbys. */
     INPUT_VERSION, /* `topic` is the new struct state_version. INPUT_STATE carries the version in the same way. */
+    INPUT_SERIES, /* `number` is output_id.series for the outputs of the following records. */
     INPUT_FENCE, /* `number` is the new value of replication.fence_unchecked. */
 };
 static inline bool input_kind_has_time(enum input_kind kind) /* True for the records that run the engine. */
@@ -42,8 +43,6 @@ struct input_record { /* A decoded record borrows from the input buffer. */
     uint16_t channel; /* Channel index, for records that refer to a channel. */
     struct position position; /* For INPUT_MESSAGE. */
     uint16_t subscription; /* For INPUT_MESSAGE. See struct connection_message. */
-    uint8_t delivery; /* For INPUT_PENDING. */
-    bool retain; /* For INPUT_PENDING. */
     uint64_t number; /* Time in milliseconds, unless enum input_kind specifies otherwise. */
     struct text topic;
     struct bytes payload;

@@ -135,15 +135,21 @@ void channel_on_refused(void *self, const struct connection_publication *publica
     instance->data->outputs_refused += !was_dead_letter;
     instance->data->refused_lost += is_lost;
     if (is_lost) return; /* A refused dead letter never produces another dead letter. */
-    dead_letter_append(&channel->data->dead_letters, &(struct dead_letter){.reason = "output_refused",
-                                                                           .cause = reason,
-                                                                           .connector = channel->name,
-                                                                           .topic = publication->topic,
-                                                                           .pipeline = instance->label,
-                                                                           .worker = instance->worker_id,
-                                                                           .at_wall_ms = clock_wall_ms(),
-                                                                           .payload = publication->payload});
-    text_append_char(&channel->data->dead_letters, '\n');
+    OWNED(text_builder) letter = {0};
+    dead_letter_append(&letter, &(struct dead_letter){.reason = "output_refused",
+                                                      .cause = reason,
+                                                      .connector = channel->name,
+                                                      .topic = publication->topic,
+                                                      .pipeline = instance->label,
+                                                      .worker = instance->worker_id,
+                                                      .at_wall_ms = clock_wall_ms(),
+                                                      .payload = publication->payload});
+    /* The dead letter replaces the output, so it takes over its identity. */
+    pending_output_write(&channel->data->dead_letters, "",
+                         &(struct connection_publication){.topic = text_of(target->topic),
+                                                          .payload = bytes_of(letter.data, letter.length),
+                                                          .delivery = DELIVERY_AT_LEAST_ONCE,
+                                                          .id = publication->id});
     instance->data->has_dead_letters = true;
 }
 /* Publishes the channel's queued dead letters. channel_on_refused cannot do this, because it may run inside a publish
@@ -152,14 +158,13 @@ static void channel_send_dead_letters(struct channel *channel)
 {
     struct instance *instance = channel->instance;
     const struct dead_letter_target *target = channel->outputs_dead_letter;
-    OWNED(text_builder) dead_letters = channel->data->dead_letters;
-    channel->data->dead_letters = (struct text_builder){0};
-    struct text rest = text_builder_view(&dead_letters), line;
+    OWNED(bytes_buffer) dead_letters = channel->data->dead_letters;
+    channel->data->dead_letters = (struct bytes_buffer){0};
     struct channel *to = &instance->channels[target->channel];
-    while (text_cut(rest, '\n', &line, &rest))
-        channel_publish(to, &(struct connection_publication){.topic = text_of(target->topic),
-                                                             .payload = bytes_of(line.data, line.length),
-                                                             .delivery = DELIVERY_AT_LEAST_ONCE});
+    struct text connector;
+    struct connection_publication letter;
+    for (struct bytes left = bytes_buffer_view(&dead_letters); pending_output_read(&left, &connector, &letter);)
+        channel_publish(to, &letter);
     if (to->data->connection != NULL) to->class->sink->flush(to->data->connection);
     channel_acks_wait_for(channel, to);
 }

@@ -81,7 +81,7 @@ static void channel_free(struct channel *channel)
 {
     if (channel->data->progress != NULL) channel->class->source->progress->free(channel->data->progress);
     source_session_free(&channel->data->session);
-    text_builder_free(&channel->data->dead_letters);
+    bytes_buffer_free(&channel->data->dead_letters);
     gap_watch_free(&channel->data->sequence);
     free(channel->data);
     free(channel->name);

@@ -8,6 +8,17 @@
 #define TAPS_WAITING_MAX 1000u
 
 /* ---- Outputs ---- */
+
+/* No two primaries share a series. Identities therefore stay unique even if the state went back in time, was split by a
+ * rescale, or is still in use by a deposed primary. */
+void instance_start_series(struct instance *instance)
+{
+    if (!instance->is_stateful) return;
+    uint64_t series = rng_next(&instance->thread->rng);
+    instance->data->last_output_id = (struct output_id){.series = series};
+    replication_append(instance->replication, &(struct input_record){.kind = INPUT_SERIES, .number = series});
+}
+
 void channel_publish(struct channel *channel, const struct connection_publication *publication)
 {
     struct instance *instance = channel->instance;
@@ -29,7 +40,11 @@ void instance_publish(struct instance *instance, uint32_t channel_index, struct 
 {
     bool is_own = instance->data->input != NULL && instance->data->input->first == channel_index;
     struct channel *channel = &instance->channels[is_own ? instance->data->input->index : channel_index];
-    if (instance->is_stateful) publication->number = ++channel->data->last_output_number;
+    if (instance->is_stateful) {
+        publication->number = ++channel->data->last_output_number;
+        instance->data->last_output_id.count++;
+        publication->id = instance->data->last_output_id;
+    }
     if (instance->replication->standby != NULL)
         channel_buffer_output(channel, publication);
     else if (primary_is_deferring(instance->replication))
@@ -99,9 +114,11 @@ void instance_on_output(void *self, const struct pipeline_output *output)
         (instance->replication->primary != NULL || instance->replication->standby != NULL))
         hash_output(instance, output);
     if (output->kind == PIPELINE_OUTPUT_PUBLISH)
-        instance_publish(
-            instance, instance->channel_of_connector[output->connector],
-            &(struct connection_publication){output->topic, output->payload, output->delivery, output->retain, 0});
+        instance_publish(instance, instance->channel_of_connector[output->connector],
+                         &(struct connection_publication){.topic = output->topic,
+                                                          .payload = output->payload,
+                                                          .delivery = output->delivery,
+                                                          .retain = output->retain});
     else if (instance->terminal_channel != PROGRAM_NONE)
         instance_publish(instance, instance->terminal_channel,
                          &(struct connection_publication){.payload = output->payload});

@@ -5,6 +5,7 @@
  * the next instance publishes the output before its own. */
 struct pending_output {
     uint64_t number;
+    struct output_id id;
     uint32_t connector_bytes, topic_bytes, payload_bytes;
     uint8_t delivery, retain, padding[2];
 };
@@ -17,7 +18,8 @@ void pending_output_write(struct bytes_buffer *out, const char *connector,
                                   .payload_bytes = (uint32_t)publication->payload.length,
                                   .delivery = publication->delivery,
                                   .retain = publication->retain,
-                                  .number = publication->number};
+                                  .number = publication->number,
+                                  .id = publication->id};
     bytes_buffer_append(out, &head, sizeof head);
     bytes_buffer_append(out, connector, head.connector_bytes);
     bytes_buffer_append(out, publication->topic.data, head.topic_bytes);
@@ -33,8 +35,12 @@ bool pending_output_read(struct bytes *in, struct text *connector, struct connec
         !bytes_cut(in, head.payload_bytes, &payload))
         return false;
     *connector = text_slice((const char *)name.data, name.length);
-    *out = (struct connection_publication){text_slice((const char *)topic.data, topic.length), payload, head.delivery,
-                                           head.retain == 1, head.number};
+    *out = (struct connection_publication){text_slice((const char *)topic.data, topic.length),
+                                           payload,
+                                           head.delivery,
+                                           head.retain == 1,
+                                           head.number,
+                                           head.id};
     return true;
 }
 

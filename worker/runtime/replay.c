@@ -26,6 +26,15 @@ static int apply_state(struct instance *instance, const struct input_record *rec
     return rc;
 }
 
+static int apply_pending(const struct channel *channel, struct bytes output)
+{
+    struct text connector;
+    struct connection_publication publication;
+    if (!pending_output_read(&output, &connector, &publication)) return ERR_PROTOCOL;
+    channel_buffer_output(channel, &publication);
+    return 0;
+}
+
 static int apply_record(void *self, const struct input_record *record, struct text_builder *why)
 {
     struct instance *instance = self;
@@ -46,11 +55,8 @@ static int apply_record(void *self, const struct input_record *record, struct te
     case INPUT_PING: return 0;
     case INPUT_FENCE: return replication_restore_fence(instance->replication, record->number) ? 0 : ERR_PROTOCOL;
     case INPUT_STATE: return apply_state(instance, record, why);
-    case INPUT_PENDING:
-        channel_buffer_output(channel,
-                              &(struct connection_publication){record->topic, record->payload, record->delivery,
-                                                               record->retain, record->number});
-        return 0;
+    case INPUT_PENDING: return apply_pending(channel, record->payload);
+    case INPUT_SERIES: instance->data->last_output_id = (struct output_id){.series = record->number}; return 0;
     case INPUT_CLOCK: instance_advance(instance, now_ms); return 0;
     case INPUT_EVENT:
         activity_begin(&instance->data->owner);
@@ -106,13 +112,11 @@ struct pending {
 static void append_pending(void *arg, const struct connection_publication *publication)
 {
     const struct pending *pending = arg;
+    OWNED(bytes_buffer) output = {0};
+    pending_output_write(&output, "", publication);
     append(pending->out, &(struct input_record){.kind = INPUT_PENDING,
                                                 .channel = pending->channel,
-                                                .number = publication->number,
-                                                .delivery = publication->delivery,
-                                                .retain = publication->retain,
-                                                .topic = publication->topic,
-                                                .payload = publication->payload});
+                                                .payload = bytes_buffer_view(&output)});
 }
 static void write_snapshot(void *self, struct bytes_buffer *out)
 {

@@ -132,8 +132,8 @@ struct channel_data {
     uint64_t slow_at_ms; /* Loop time at which to report the current attempt as slow, or 0. */
     uint64_t published, settled; /* Publications passed to the connection, and those acknowledged or discarded. */
     uint64_t published_for; /* Value of instance_data.cause at the last publication. */
-    /* Dead letters for refused outputs, one per line, queued until instance_send_dead_letters. */
-    struct text_builder dead_letters;
+    /* Dead letters for refused outputs, in the format of pending_output_write. */
+    struct bytes_buffer dead_letters;
     struct gap_watch sequence; /* Tracks sequence numbers per topic. */
     uint64_t received_ns; /* Monotonic time of the last message. */
     uint64_t received_wall_ms; /* Wall-clock time of the last message. */
@@ -152,6 +152,7 @@ struct instance_data {
     uint64_t due_ms; /* Deadline of `due`, or UINT64_MAX if the timer is stopped. */
     /* Undelivered outputs that were inherited from the previous instance or are saved for the next one. */
     struct bytes_buffer pending_outputs;
+    struct output_id last_output_id;
     uint32_t channels_open;
     bool has_dead_letters; /* At least one channel has queued dead letters. */
     struct deferred_queue deferred;
@@ -235,6 +236,8 @@ void instance_drop_buffered(struct instance *instance);
 
 /* ---- output.c, deferred.c and dead_letter.c ---- */
 
+/* Starts a series of output identities. Call when the instance becomes the primary, before it runs the engine. */
+void instance_start_series(struct instance *instance);
 void instance_on_output(void *self, const struct pipeline_output *output);
 void instance_publish(struct instance *instance, uint32_t channel_index, struct connection_publication *publication);
 /* Publishes immediately, without waiting for the standby. */

@@ -7,6 +7,7 @@
 enum section_kind {
     SECTION_ENGINE,
     SECTION_PENDING_OUTPUTS,
+    SECTION_OUTPUT_ID, /* instance_data.last_output_id. */
     SECTION_CHANNEL, /* The session id, the last output number and the source's progress. */
     SECTION_FENCE, /* replication.fence_unchecked. */
     SECTION_MARKER, /* rescale.last_input, if the instance stopped at the marker. */
@@ -17,8 +18,8 @@ enum section_kind {
 
 /* Increment a section's version when its layout changes. */
 static const uint32_t versions[SECTION_KINDS] = {
-    [SECTION_ENGINE] = 1, [SECTION_PENDING_OUTPUTS] = 1, [SECTION_CHANNEL] = 1,   [SECTION_FENCE] = 1,
-    [SECTION_MARKER] = 1, [SECTION_RESCALED] = 1,        [SECTION_SUSPENDED] = 1,
+    [SECTION_ENGINE] = 1, [SECTION_PENDING_OUTPUTS] = 1, [SECTION_OUTPUT_ID] = 1, [SECTION_CHANNEL] = 1,
+    [SECTION_FENCE] = 1,  [SECTION_MARKER] = 1,          [SECTION_RESCALED] = 1,  [SECTION_SUSPENDED] = 1,
 };
 
 struct section_head {
@@ -89,6 +90,7 @@ void instance_write_state(const struct instance *instance, struct bytes_buffer *
 {
     size_t begin = out->length;
     write_section(out, SECTION_PENDING_OUTPUTS, bytes_buffer_view(&instance->data->pending_outputs));
+    write_section(out, SECTION_OUTPUT_ID, bytes_of(&instance->data->last_output_id, sizeof(struct output_id)));
     for (uint32_t i = 0; i < instance->channels_count; i++) write_channel(out, &instance->channels[i]);
     write_number(out, SECTION_FENCE, instance->replication->fence_unchecked);
     if (instance->data->barrier.phase == BARRIER_REACHED)
@@ -155,6 +157,7 @@ static bool read_section(struct instance *instance, enum section_kind kind, stru
 {
     uint64_t number;
     switch (kind) {
+    case SECTION_OUTPUT_ID: return bytes_take(&body, &instance->data->last_output_id, sizeof(struct output_id));
     case SECTION_PENDING_OUTPUTS: return instance_load_pending_outputs(instance, body);
     case SECTION_CHANNEL: return read_channel(instance, body);
     case SECTION_SUSPENDED: return read_suspended(instance, body);

@@ -204,6 +204,7 @@ void takeover_promote(struct instance *instance)
     instance_drop_buffered(instance);
     if (instance->replication->standby != NULL) pipeline_reset_counters(instance->pipeline);
     standby_stop(instance->replication);
+    instance_start_series(instance);
     pipeline_finish_import(instance->pipeline);
     if (!replication_needs_fence_check(instance->replication)) replication_claim_state(instance->replication);
     journal_open(instance->replication);

@@ -305,10 +305,12 @@ static void on_bytes(void *self, struct bytes bytes)
 /* ---- Requests ---- */
 static void sink_write(struct http_sink *sink, const struct outbox_item *item)
 {
-    char rest[96];
+    char rest[96 + OUTPUT_ID_BYTES_MAX], buffer[OUTPUT_ID_BYTES_MAX];
+    struct text id = output_id_format(item->output_id, buffer);
     const char *type = connector_payload_is_json(item->payload) ? "application/json" : "text/plain; charset=utf-8";
     struct bytes_buffer *out = tcp_link_out(sink->link);
-    int rest_bytes = snprintf(rest, sizeof rest, "%zu\r\ncontent-type: %s\r\n\r\n", item->payload.length, type);
+    int rest_bytes = snprintf(rest, sizeof rest, "%zu\r\ncontent-type: %s%s%.*s\r\n\r\n", item->payload.length, type,
+                              id.length > 0 ? "\r\nidempotency-key: " : "", (int)id.length, id.data);
     bytes_buffer_append(out, sink->head, strlen(sink->head));
     bytes_buffer_append(out, rest, (size_t)rest_bytes);
     bytes_buffer_append(out, item->payload.data, item->payload.length);

@@ -81,7 +81,9 @@ static void client_write_item(struct mqtt_client *c, const struct outbox_item *i
 static bool client_write_publication(struct mqtt_client *c, struct outbox_item *item)
 {
     const char *unsupported = publish_limits_downgrade(&c->publish_limits, item);
+    char id[OUTPUT_ID_BYTES_MAX];
     struct mqtt_publish publish = {.topic = text_of(item->topic),
+                                   .output_id = output_id_format(item->output_id, id),
                                    .payload = item->payload,
                                    .qos = item->qos,
                                    .is_duplicate = item->was_sent && item->qos > 0,

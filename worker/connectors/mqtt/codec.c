@@ -293,9 +293,15 @@ void mqtt_connect_write(struct bytes_buffer *out, const struct mqtt_connect *c)
     end(out, at);
 }
 
+static size_t publish_properties_bytes(const struct mqtt_publish *p)
+{
+    return p->output_id.length == 0 ? 0 : 1 + 2 + strlen(MQTT_OUTPUT_ID_PROPERTY) + 2 + p->output_id.length;
+}
 static size_t publish_body_bytes(const struct mqtt_publish *p, bool is_v5)
 {
-    return 2 + p->topic.length + (p->qos > 0 ? 2 : 0) + (is_v5 ? 1 : 0) + p->payload.length;
+    size_t properties = publish_properties_bytes(p);
+    return 2 + p->topic.length + (p->qos > 0 ? 2 : 0) + (is_v5 ? varint_bytes(properties) + properties : 0) +
+           p->payload.length;
 }
 size_t mqtt_publish_bytes(const struct mqtt_publish *publish, bool is_v5)
 {
@@ -308,7 +314,9 @@ void mqtt_publish_write(struct bytes_buffer *out, const struct mqtt_publish *p, 
     uint8_t *at = begin(out, (uint8_t)first, publish_body_bytes(p, is_v5));
     at = put_string(at, p->topic);
     if (p->qos > 0) at = put_u16(at, p->id);
-    if (is_v5) at = put_u8(at, 0);
+    if (is_v5) at = put_varint(at, publish_properties_bytes(p));
+    if (is_v5 && p->output_id.length > 0)
+        at = put_string(put_string(put_u8(at, 0x26), TEXT(MQTT_OUTPUT_ID_PROPERTY)), p->output_id);
     end(out, put_bytes(at, p->payload.data, p->payload.length));
 }
 

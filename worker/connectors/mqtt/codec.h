@@ -10,6 +10,8 @@
 #include "common/base/err.h"
 #include "common/base/text.h"
 
+#define MQTT_OUTPUT_ID_PROPERTY "perun-id" /* The MQTT 5 user property with the identity of an output. */
+
 enum mqtt_type {
     MQTT_CONNECT = 1,
     MQTT_CONNACK = 2,
@@ -59,6 +61,7 @@ struct mqtt_publish {
     bool is_duplicate;
     bool is_retained;
     uint32_t subscription; /* Lowest subscription identifier of a received message, or 0. */
+    struct text output_id; /* Sent as MQTT_OUTPUT_ID_PROPERTY unless empty. Never set in a received message. */
 };
 struct mqtt_suback {
     uint16_t id;

@@ -97,7 +97,11 @@ static void paho_refused(const struct paho *paho, const struct outbox_item *item
 static enum paho_send paho_send_one(struct paho *paho, struct outbox_item *item)
 {
     const char *unsupported = publish_limits_downgrade(&paho->publish_limits, item);
-    struct mqtt_publish publish = {.topic = text_of(item->topic), .payload = item->payload, .qos = item->qos};
+    char id[OUTPUT_ID_BYTES_MAX];
+    struct mqtt_publish publish = {.topic = text_of(item->topic),
+                                   .output_id = output_id_format(item->output_id, id),
+                                   .payload = item->payload,
+                                   .qos = item->qos};
     size_t bytes = mqtt_publish_bytes(&publish, paho->link.is_v5);
     if (unsupported != NULL)
         paho->base.options.events->on_downgraded(paho->base.options.self, publish.topic, unsupported);

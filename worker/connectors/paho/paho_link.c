@@ -25,6 +25,7 @@
 
 #include "common/base/clock.h"
 #include "common/base/mem.h"
+#include "worker/connectors/mqtt/codec.h"
 #include "common/base/url.h"
 
 #define CONNECT_TIMEOUT_S 5
@@ -555,6 +556,16 @@ uint64_t paho_link_slot_release(struct paho_link *link, uint32_t slot)
     link->slot_free = slot;
     return link->slots[slot].position;
 }
+static void add_output_id(MQTTProperties *properties, struct output_id id)
+{
+    char name[] = MQTT_OUTPUT_ID_PROPERTY, buffer[OUTPUT_ID_BYTES_MAX];
+    struct text value = output_id_format(id, buffer);
+    if (value.length == 0) return;
+    MQTTProperty property = {.identifier = MQTTPROPERTY_CODE_USER_PROPERTY};
+    property.value.data = (MQTTLenString){(int)strlen(name), name};
+    property.value.value = (MQTTLenString){(int)value.length, buffer + (value.data - buffer)};
+    (void)MQTTProperties_add(properties, &property);
+}
 enum paho_send paho_link_send(struct paho_link *link, const struct outbox_item *item)
 {
     if (link->slots == NULL) paho_link_slots_reset(link);
@@ -571,8 +582,10 @@ enum paho_send paho_link_send(struct paho_link *link, const struct outbox_item *
         options.onFailure = on_publish_failed;
     }
     (void)pthread_mutex_lock(&calls_lock);
+    if (link->is_v5) add_output_id(&options.properties, item->output_id);
     int rc = MQTTAsync_send(link->handle, item->topic, (int)item->payload.length, item->payload.data, item->qos,
                             item->retain, &options);
+    MQTTProperties_free(&options.properties);
     (void)pthread_mutex_unlock(&calls_lock);
     if (rc == MQTTASYNC_DISCONNECTED || rc == MQTTASYNC_MAX_BUFFERED_MESSAGES || rc == MQTTASYNC_NO_MORE_MSGIDS)
         return PAHO_SEND_LATER;

@@ -9,9 +9,9 @@
 
 static int add(struct outbox *outbox, const char *topic, const char *payload)
 {
-    return outbox_add(outbox,
-                      &(struct connection_publication){text_of(topic), bytes_of(payload, strlen(payload)), 1, false, 0},
-                      0, 0);
+    return outbox_add(
+        outbox, &(struct connection_publication){text_of(topic), bytes_of(payload, strlen(payload)), 1, false, 0, {0}},
+        0, 0);
 }
 static uint64_t send_one(struct outbox *outbox)
 {
@@ -68,8 +68,8 @@ TEST(invalid_topics_and_oversized_payloads_are_rejected)
     CHECK_INT(add(&outbox, "a\xFF", "a"), ERR_INVALID);
     (void)bytes_buffer_reserve(&large, LIMIT_PAYLOAD_BYTES_MAX + 1);
     CHECK_INT(outbox_add(&outbox,
-                         &(struct connection_publication){TEXT("t"), bytes_of(large.data, LIMIT_PAYLOAD_BYTES_MAX + 1),
-                                                          1, false, 0},
+                         &(struct connection_publication){
+                             TEXT("t"), bytes_of(large.data, LIMIT_PAYLOAD_BYTES_MAX + 1), 1, false, 0, {0}},
                          0, 0),
               ERR_TOO_BIG);
     CHECK(outbox_is_empty(&outbox));
@@ -79,8 +79,9 @@ TEST(invalid_topics_and_oversized_payloads_are_rejected)
 /* Adds a publication that was produced by the input with the packet id `input`. */
 static int add_for_input(struct outbox *outbox, const char *payload, uint16_t input)
 {
-    return outbox_add(
-        outbox, &(struct connection_publication){TEXT("t"), bytes_of(payload, strlen(payload)), 1, false, 0}, input, 0);
+    return outbox_add(outbox,
+                      &(struct connection_publication){TEXT("t"), bytes_of(payload, strlen(payload)), 1, false, 0, {0}},
+                      input, 0);
 }
 static const char *next_payload(struct outbox *outbox)
 {
@@ -211,8 +212,9 @@ TEST(released_qos2_publication_is_resent_only_after_session_loss)
     uint64_t position = 0;
     uint16_t id;
     for (uint16_t i = 1; i <= 3; i++)
-        CHECK_INT(outbox_add(&outbox, &(struct connection_publication){TEXT("t"), bytes_of("x", 1), 2, false, 0}, i, i),
-                  0);
+        CHECK_INT(
+            outbox_add(&outbox, &(struct connection_publication){TEXT("t"), bytes_of("x", 1), 2, false, 0, {0}}, i, i),
+            0);
     for (uint16_t i = 1; i <= 2; i++) {
         CHECK(outbox_peek(&outbox, &item) && item.id == i && item.input == i);
         outbox_sent(&outbox, i);
@@ -245,7 +247,8 @@ TEST(publication_numbers_settle_in_order)
     static const uint64_t numbers[] = {5, 0, 6, 9}; /* 0 means that the publication has no number. */
     for (size_t i = 0; i < 4; i++) {
         CHECK_INT(outbox_add(&outbox,
-                             &(struct connection_publication){TEXT("t"), bytes_of("x", 1), 1, false, numbers[i]}, 0, 0),
+                             &(struct connection_publication){TEXT("t"), bytes_of("x", 1), 1, false, numbers[i], {0}},
+                             0, 0),
                   0);
         CHECK(outbox_peek(&outbox, &items[i]));
         outbox_sent(&outbox, 0);

@@ -85,6 +85,31 @@ TEST(standby_buffers_outputs_until_their_delivery_is_confirmed)
     instance_free(standby);
 }
 
+TEST(snapshot_preserves_pending_identities_and_continues_the_series)
+{
+    struct instance *primary = create_instance(PROGRAM), *standby = create_instance(PROGRAM);
+    struct text connector;
+    struct connection_publication output;
+    char id[OUTPUT_ID_BYTES_MAX];
+    uint64_t applied;
+    send_snapshot(primary, standby);
+    for (uint16_t i = 1; i <= 4; i++) {
+        CHECK_INT(replicate(primary, message(i, "{\"n\":1}"), &applied), 0);
+        if (i == 2)
+            CHECK_INT(replicate(primary, (struct input_record){.kind = INPUT_SERIES, .number = 0xab}, &applied), 0);
+    }
+    send_snapshot(standby, primary);
+    for (uint16_t i = 5; i <= 6; i++) CHECK_INT(replicate(standby, message(i, "{\"n\":1}"), &applied), 0);
+    const char *expected[] = {"0000000000000000-1", "00000000000000ab-1", "00000000000000ab-2"};
+    struct bytes left = channel_buffered_outputs(&standby->channels[0]);
+    for (size_t i = 0; i < ARRAY_COUNT(expected); i++) {
+        CHECK(pending_output_read(&left, &connector, &output));
+        CHECK_TEXT(output_id_format(output.id, id), expected[i]);
+    }
+    instance_free(primary);
+    instance_free(standby);
+}
+
 TEST(new_snapshot_replaces_the_standby_state)
 {
     struct instance *primary = create_instance(PROGRAM), *standby = create_instance(PROGRAM);
