@@ -3,7 +3,7 @@ import re
 
 CYCLE_FILES_MAX = 3
 CORE = ("worker/host/", "worker/runtime/", "worker/replication/")
-ACYCLIC = ("worker/runtime/", "worker/replication/", "worker/connector/", "worker/connectors/")
+ACYCLIC = (*CORE, "worker/connector/", "worker/connectors/")
 MQTT_TERMS = re.compile(r"mqtt|qos|packet[_ ]id|pub(?:ack|rec|rel|comp)|suback|connack|paho|\$share", re.I)
 # A function or constant with external linkage.
 DEFINITION = re.compile(r"^(?!static|extern|typedef)\w[^\n;(){}=]*?\b(\w+)(?:\([^;{}]*\)\s*\n\{|(?:\[\w*\])? =)", re.M)

@@ -7,6 +7,8 @@
 #include "common/base/mem.h"
 #include "worker/host/host_internal.h"
 
+static const struct host_callbacks callbacks;
+
 /* ---- Opening ---- */
 static void slot_free(struct pipeline_slot *slot)
 {
@@ -55,6 +57,7 @@ int host_open(struct host **out, uv_loop_t *control_loop, const struct host_opti
 {
     struct host *host = mem_zalloc(sizeof *host);
     host->control_loop = control_loop;
+    host->callbacks = &callbacks;
     host->worker_id = mem_strdup(options->worker_id == NULL ? "-" : options->worker_id);
     host->workdir = mem_strdup(options->workdir == NULL ? "." : options->workdir);
     host->secrets_dir = mem_strdup(options->secrets_dir == NULL ? "" : options->secrets_dir);
@@ -96,17 +99,13 @@ static void close_and_delete_session(struct instance *instance)
 }
 
 /* ---- Pipeline slots ---- */
-struct pipeline_slot *host_slot(const struct host *host, const char *pipeline_id)
-{
-    return map_get_cstr(&host->slots, pipeline_id);
-}
 static struct pipeline_slot *slot_new(struct host *host, const char *pipeline_id)
 {
     struct pipeline_slot *slot = mem_zalloc(sizeof *slot);
     slot->host = host;
     slot->pipeline_id = mem_strdup(pipeline_id);
     slot->state = RUN_STOPPED;
-    slot->is_stopped = true;
+    slot->phase = SLOT_STOPPED;
     slot->group = mem_strdup("");
     slot->name = mem_strdup("");
     list_init(&slot->taps);
@@ -179,7 +178,7 @@ static void slot_open_next(struct pipeline_slot *slot)
 /* Called when `next` is built and the slot has no open instance. */
 static void slot_next_is_ready(struct pipeline_slot *slot)
 {
-    if (slot->is_paused)
+    if (slot->phase == SLOT_PAUSED)
         slot_prepare(slot);
     else
         slot_open_next(slot);
@@ -204,9 +203,9 @@ static struct pipeline_slot *slot_of_task(struct thread_task *task)
     free(slot_task);
     return slot;
 }
-void slot_try_open(struct pipeline_slot *slot)
+static void slot_try_open(struct pipeline_slot *slot)
 {
-    if (!slot->is_paused && slot->next != NULL && slot->instance == NULL) slot_open_next(slot);
+    if (slot->phase != SLOT_PAUSED && slot->next != NULL && slot->instance == NULL) slot_open_next(slot);
 }
 static void on_advance_task(struct thread_task *task)
 {
@@ -214,13 +213,13 @@ static void on_advance_task(struct thread_task *task)
     slot_try_open(slot);
     if (slot->needs_report) slot_refresh_state(slot);
 }
-void slot_advance_later(struct pipeline_slot *slot)
+static void slot_advance_later(struct pipeline_slot *slot)
 {
     slot_post(slot, on_advance_task);
 }
 void slot_resume(struct pipeline_slot *slot)
 {
-    slot->is_paused = false;
+    slot_enter(slot, SLOT_ACTIVE);
     slot_stop_standby(slot);
     if (slot->next != NULL && slot->instance == NULL) slot_advance_later(slot);
 }
@@ -237,7 +236,7 @@ static void slot_close_instance(struct pipeline_slot *slot, bool delete_session)
                                   : is_rescale     ? rescale_close
                                                    : close_and_hand_over);
 }
-void slot_replace_now(struct pipeline_slot *slot)
+static void slot_replace_now(struct pipeline_slot *slot)
 {
     slot_stop_preflight(slot);
     slot_close_instance(slot, false);
@@ -255,7 +254,7 @@ static void slot_on_stopped(struct pipeline_slot *slot)
 {
     slot_taps_end(slot, "the pipeline stopped");
     slot_delete_if_undeployed(slot);
-    slot_set_state(slot, slot->is_drained ? RUN_DRAINED : RUN_STOPPED, NULL, NULL, false);
+    slot_set_state(slot, slot->phase == SLOT_DRAINED ? RUN_DRAINED : RUN_STOPPED, NULL, NULL, false);
     slot_list_stopped(slot);
 }
 void slot_on_instance_closed(struct pipeline_slot *slot)
@@ -273,7 +272,7 @@ void slot_on_instance_closed(struct pipeline_slot *slot)
     slot_inherit(slot);
     if (slot->next != NULL) {
         slot_next_is_ready(slot);
-    } else if (slot->is_stopped) {
+    } else if (slot_is_stopped(slot)) {
         slot_on_stopped(slot);
     }
     host_finish_if_closed(host);
@@ -301,8 +300,9 @@ static void slot_set_origin(struct pipeline_slot *slot, const struct run_origin 
 void host_set_origin(struct host *host, const char *pipeline_id, uint64_t epoch, const struct run_origin *origin)
 {
     struct pipeline_slot *slot = host_slot(host, pipeline_id);
-    if (slot == NULL || slot->epoch != epoch || slot->is_stopped) return;
-    bool is_granted = !slot->is_paused && run_origin_is_primary(origin) && !run_origin_is_primary(&slot->origin);
+    if (slot == NULL || slot->epoch != epoch || slot_is_stopped(slot)) return;
+    bool is_granted =
+        slot->phase != SLOT_PAUSED && run_origin_is_primary(origin) && !run_origin_is_primary(&slot->origin);
     slot_set_origin(slot, origin);
     if (!is_granted) return;
     slot_configure_replication(slot);
@@ -322,13 +322,11 @@ static void slot_apply_assignment(struct pipeline_slot *slot, const struct run_a
     slot->replica = spec->replica;
     slot->replicas = spec->replicas == 0 ? 1 : spec->replicas;
     slot->epoch = spec->epoch;
-    slot->is_stopped = false;
-    slot->is_paused = spec->is_paused;
+    slot_enter(slot, spec->is_paused ? SLOT_PAUSED : SLOT_ACTIVE);
     slot->is_standby = spec->is_standby;
     slot_assign_standby(slot, &spec->standby);
     slot->must_reach = spec->must_reach_brokers;
     slot->is_draining = spec->is_draining;
-    slot->is_drained = false;
     slot->sessions_lost = 0;
     slot->has_state = slot->needs_report = slot->is_previous_running = false;
     mem_free_at(&slot->state_lost);
@@ -352,9 +350,9 @@ int host_start(struct host *host, const struct run_assignment *spec)
     if (strlen(spec->source) > LIMIT_VPL_SOURCE_BYTES_MAX) return ERR_TOO_BIG;
     struct pipeline_slot *slot = host_slot(host, spec->pipeline_id);
     if (slot == NULL) slot = slot_new(host, spec->pipeline_id);
-    if (spec->epoch < slot->epoch || (spec->epoch == slot->epoch && slot->is_stopped && slot->epoch > 0))
+    if (spec->epoch < slot->epoch || (spec->epoch == slot->epoch && slot_is_stopped(slot) && slot->epoch > 0))
         return ERR_STALE;
-    if (spec->epoch == slot->epoch && !slot->is_stopped) {
+    if (spec->epoch == slot->epoch && !slot_is_stopped(slot)) {
         if (spec->is_paused) return 0;
         host_set_origin(host, spec->pipeline_id, spec->epoch, &spec->origin);
         host_confirm(host, spec->pipeline_id, spec->epoch);
@@ -368,17 +366,16 @@ int host_start(struct host *host, const struct run_assignment *spec)
 static void on_stopped_task(struct thread_task *task)
 {
     struct pipeline_slot *slot = slot_of_task(task);
-    if (slot->is_stopped && slot->instance == NULL) slot_on_stopped(slot);
+    if (slot_is_stopped(slot) && slot->instance == NULL) slot_on_stopped(slot);
 }
-static void slot_stop(struct pipeline_slot *slot, bool delete_session)
+static void slot_stop(struct pipeline_slot *slot, enum slot_phase phase)
 {
-    slot->is_stopped = true;
-    slot->is_undeployed = delete_session;
+    slot_enter(slot, phase);
     slot->job = NULL; /* The result of the pending build will be discarded. */
     slot_reset_restore(slot);
     slot_stop_preflight(slot);
     slot_drop_next(slot);
-    slot_close_instance(slot, delete_session);
+    slot_close_instance(slot, slot_is_deleted(slot));
     if (slot->instance == NULL) slot_post(slot, on_stopped_task);
 }
 bool host_stop(struct host *host, const char *pipeline_id, uint64_t epoch, bool delete_session)
@@ -393,19 +390,18 @@ bool host_stop(struct host *host, const char *pipeline_id, uint64_t epoch, bool 
     if (slot->epoch > epoch) return false;
     slot->epoch = epoch;
     /* If the instance is still closing, the caller must wait for the RUN_STOPPED report. */
-    if (slot->is_stopped) return slot->instance != NULL;
-    slot_stop(slot, delete_session);
+    if (slot_is_stopped(slot)) return slot->instance != NULL;
+    slot_stop(slot, delete_session ? SLOT_UNDEPLOYED : SLOT_STOPPED);
     return true;
 }
 void slot_drained(struct pipeline_slot *slot)
 {
-    slot->is_drained = true;
-    slot_stop(slot, true);
+    slot_stop(slot, SLOT_DRAINED);
 }
 void host_drain(struct host *host, const char *pipeline_id, uint64_t epoch)
 {
     struct pipeline_slot *slot = host_slot(host, pipeline_id);
-    if (slot == NULL || slot->is_stopped || slot->epoch != epoch || slot->is_draining) return;
+    if (slot == NULL || slot_is_stopped(slot) || slot->epoch != epoch || slot->is_draining) return;
     slot->is_draining = true;
     bool is_current_epoch = slot->instance != NULL && slot->instance->epoch == epoch && !slot->is_instance_closing;
     if (is_current_epoch) instance_post(slot->instance, instance_drain);
@@ -414,7 +410,7 @@ void host_reset_epochs(struct host *host)
 {
     MAP_EACH (at, &host->slots) {
         struct pipeline_slot *slot = at->value;
-        if (!slot->is_stopped) continue;
+        if (!slot_is_stopped(slot)) continue;
         slot->epoch = 0;
     }
 }
@@ -431,13 +427,6 @@ static void on_mailbox_closed(void *arg)
 {
     host_builder_close(arg, on_builder_closed);
 }
-void host_finish_if_closed(struct host *host)
-{
-    if (!host->is_closing || host->jobs > 0 || host->instances > 0 || host->mailbox == NULL) return;
-    struct mailbox *mailbox = host->mailbox;
-    host->mailbox = NULL;
-    mailbox_close(mailbox, on_mailbox_closed, host);
-}
 void host_close(struct host *host, void (*done)(void *arg), void *arg)
 {
     host->is_closing = true;
@@ -445,8 +434,16 @@ void host_close(struct host *host, void (*done)(void *arg), void *arg)
     host->on_closed_arg = arg;
     MAP_EACH (at, &host->slots) {
         struct pipeline_slot *slot = at->value;
-        if (!slot->is_stopped) slot_stop(slot, false);
+        if (!slot_is_stopped(slot)) slot_stop(slot, SLOT_STOPPED);
     }
     host_builder_cancel(host);
     host_finish_if_closed(host);
 }
+
+static const struct host_callbacks callbacks = {
+    .advance = slot_try_open,
+    .advance_later = slot_advance_later,
+    .resume = slot_resume,
+    .replace = slot_replace_now,
+    .on_idle = on_mailbox_closed,
+};

@@ -13,8 +13,8 @@ static enum copy_use use_of(const struct host *host, const struct stored_copy *c
 {
     const struct pipeline_slot *slot = host_slot(host, copy->pipeline_id);
     if (slot == NULL) return USE_NONE;
-    if (slot->state_jobs > 0 || (slot->is_stopped && slot->instance != NULL)) return USE_ENDING;
-    if (slot->is_stopped || copy->kind == COPY_AT_BARRIER) return USE_NONE;
+    if (slot->state_jobs > 0 || (slot_is_stopped(slot) && slot->instance != NULL)) return USE_ENDING;
+    if (slot_is_stopped(slot) || copy->kind == COPY_AT_BARRIER) return USE_NONE;
     if (slot->standby_session != NULL) return USE_STANDBY;
     return slot->instance != NULL && !slot->instance->is_stateful ? USE_NONE : USE_ASSIGNED;
 }
@@ -71,7 +71,7 @@ static int check_state_request(struct host *host, struct stored_copy *copy, cons
     if (copy == NULL) return ERR_NOT_FOUND;
     const struct pipeline_slot *slot = host_slot(host, copy->pipeline_id);
     if (slot != NULL && slot->epoch >= request->for_epoch) return ERR_NOT_FOUND;
-    if (slot != NULL && (!slot->is_stopped || use_of(host, copy) != USE_NONE)) return ERR_BUSY;
+    if (slot != NULL && (!slot_is_stopped(slot) || use_of(host, copy) != USE_NONE)) return ERR_BUSY;
     struct run_copy own = copy_store_describe(&host->copies, copy);
     return run_copy_matches(&own, &(struct run_origin){.epoch = request->epoch}) ? 0 : ERR_NOT_FOUND;
 }

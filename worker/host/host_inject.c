@@ -58,7 +58,7 @@ static void injection_copy_events(struct injection *injection, const struct host
 int host_find_running(const struct host *host, const char *pipeline_id, struct instance **out)
 {
     const struct pipeline_slot *slot = host_slot(host, pipeline_id);
-    if (slot == NULL || slot->is_stopped) return ERR_NOT_FOUND;
+    if (slot == NULL || slot_is_stopped(slot)) return ERR_NOT_FOUND;
     if ((slot->state != RUN_RUNNING && !slot->is_previous_running) || slot->instance == NULL ||
         slot->is_instance_closing)
         return ERR_BUSY;
@@ -138,7 +138,7 @@ int host_tap_open(struct host_tap **out, struct host *host, const char *pipeline
                   const struct host_tap_events *events)
 {
     struct pipeline_slot *slot = host_slot(host, pipeline_id);
-    if (slot == NULL || slot->is_stopped) return ERR_NOT_FOUND;
+    if (slot == NULL || slot_is_stopped(slot)) return ERR_NOT_FOUND;
     struct host_tap *tap = mem_zalloc(sizeof *tap);
     tap->slot = slot;
     tap->events = *events;

@@ -21,7 +21,28 @@ struct host_builder { /* See host_build.c. */
     uv_work_t warm_up;
     void (*on_closed)(struct host *host);
 };
+/* The status of a slot's highest epoch. slot.c lists the transitions. */
+enum slot_phase {
+    SLOT_STOPPED, /* Sessions and state remain for the next owner. */
+    SLOT_UNDEPLOYED, /* Stopped for good, so no worker needs the sessions or the state. */
+    SLOT_DRAINED, /* Like SLOT_UNDEPLOYED, but the sessions were emptied first. */
+    SLOT_PAUSED, /* Assigned, but not yet allowed to connect. */
+    SLOT_ACTIVE,
+};
+
+struct pipeline_slot;
+
+/* Asynchronous work, such as a state transfer or a preflight check, returns control to host.c through these. */
+struct host_callbacks {
+    void (*advance)(struct pipeline_slot *slot); /* Opens `next` if nothing blocks it. */
+    void (*advance_later)(struct pipeline_slot *slot); /* Opens `next` or reports, after the current host call. */
+    void (*resume)(struct pipeline_slot *slot); /* Lets a paused assignment connect. */
+    void (*replace)(struct pipeline_slot *slot); /* Closes `instance`, after which `next` opens. */
+    void (*on_idle)(void *host); /* A closing host has no work left. */
+};
+
 struct host {
+    const struct host_callbacks *callbacks;
     uv_loop_t *control_loop;
     struct mailbox *mailbox; /* Receives messages from the data threads. */
     struct data_thread **threads;
@@ -84,12 +105,9 @@ struct pipeline_slot {
     char *cluster_id; /* May be NULL. */
     uint32_t replica, replicas;
     uint64_t epoch; /* The highest epoch seen. */
-    bool is_stopped; /* The current epoch was stopped. */
-    bool is_undeployed; /* The last stop was final, so no worker needs the state. */
-    bool is_paused; /* The assignment may not connect yet. */
+    enum slot_phase phase; /* Changed only by slot_enter. */
     bool must_reach; /* Report RUN_PREPARED only after the brokers prove reachable. */
     bool is_draining; /* The pipeline is draining its broker sessions. */
-    bool is_drained; /* Draining has finished. */
     enum run_state state;
     char *error;
     bool is_previous_running; /* The last reported value. */
@@ -144,8 +162,30 @@ static inline struct instance_spec host_instance_spec(const struct host *host, c
                                   .files = host->files};
 }
 
+static inline bool slot_is_deleted(const struct pipeline_slot *slot)
+{
+    return slot->phase == SLOT_UNDEPLOYED || slot->phase == SLOT_DRAINED;
+}
+
+static inline bool slot_is_stopped(const struct pipeline_slot *slot)
+{
+    return slot->phase == SLOT_STOPPED || slot_is_deleted(slot);
+}
+
+static inline bool is_same_text(const char *a, const char *b)
+{
+    return a == b || (a != NULL && b != NULL && strcmp(a, b) == 0);
+}
+
+/* slot.c */
+void slot_enter(struct pipeline_slot *slot, enum slot_phase phase);
+struct pipeline_slot *host_slot(const struct host *host, const char *pipeline_id); /* NULL if unknown. */
+/* Returns true if `next` must wait until the previous standby is removed. The next report requests the removal, and
+ * slot_on_standby_removed follows. */
+bool slot_request_standby_removal(struct pipeline_slot *slot);
+void host_finish_if_closed(struct host *host);
+
 /* host.c */
-struct pipeline_slot *host_slot(const struct host *host, const char *pipeline_id); /* NULL if unknown */
 void slot_on_instance_closed(struct pipeline_slot *slot);
 struct build_result {
     struct instance *instance; /* Ownership passes to slot_on_built. NULL on error. */
@@ -153,12 +193,8 @@ struct build_result {
     int rc;
 };
 void slot_on_built(struct pipeline_slot *slot, const struct build_result *build_result);
-void slot_replace_now(struct pipeline_slot *slot); /* Closes `instance`, after which `next` opens. */
-void slot_try_open(struct pipeline_slot *slot); /* Opens `next` if nothing blocks it. */
 void slot_drained(struct pipeline_slot *slot); /* Stops a drained pipeline and deletes its broker sessions. */
 void slot_resume(struct pipeline_slot *slot); /* Lets a paused assignment connect. */
-void slot_advance_later(struct pipeline_slot *slot); /* Opens `next` or reports, after the current host call. */
-void host_finish_if_closed(struct host *host);
 
 /* host_build.c */
 /* Builds an instance asynchronously and calls slot_on_built, unless slot->job changes in the meantime. */
@@ -169,7 +205,7 @@ void host_builder_close(struct host *host, void (*on_closed)(struct host *host))
 
 /* host_preflight.c */
 void slot_replace(
-    struct pipeline_slot *slot); /* Calls slot_replace_now once the brokers that `next` adds are reachable. */
+    struct pipeline_slot *slot); /* Calls callbacks->replace once the brokers that `next` adds are reachable. */
 /* Reports RUN_PREPARED for a paused assignment, after the reachability check if one is required. */
 void slot_prepare(struct pipeline_slot *slot);
 /* Continues an update that was waiting for previous_standby to be removed. */
@@ -208,7 +244,7 @@ void slot_delete_if_undeployed(const struct pipeline_slot *slot);
 
 /* host_restore.c */
 void slot_reset_restore(struct pipeline_slot *slot); /* Call when the assignment ends. */
-/* Continues to get the state. Returns true if `next` must wait for a later slot_try_open. */
+/* Continues to get the state. Returns true if `next` must wait for a later callbacks->advance. */
 bool slot_awaits_state(struct pipeline_slot *slot);
 void slot_finish_restore(struct pipeline_slot *slot); /* Call just before `next` opens. */
 /* Reports that this epoch will not run. The worker keeps its copy. */
@@ -216,18 +252,19 @@ void slot_decline(struct pipeline_slot *slot, enum run_claim claim, const char *
 
 /* host_standby.c */
 void slot_drop_next(struct pipeline_slot *slot); /* Frees the successor and stops its replication. */
-void slot_stop_standby(struct pipeline_slot *slot); /* Stops acknowledging replicated records. slot_try_open follows. */
+void slot_stop_standby(
+    struct pipeline_slot *slot); /* Stops acknowledging replicated records. callbacks->advance follows. */
 /* Records the standby of a new assignment. */
 void slot_assign_standby(struct pipeline_slot *slot, const struct run_standby *standby);
-/* Returns true if `next` must wait until the previous standby is removed. The next report requests the removal, and
- * slot_on_standby_removed follows. */
-bool slot_request_standby_removal(struct pipeline_slot *slot);
 void slot_configure_replication(
     struct pipeline_slot *slot); /* Sends the assigned standby to the instance's data thread. */
 void slot_on_standby(struct pipeline_slot *slot, const struct instance_report *report);
 
-/* host_state.c */
+/* host_report.c */
 void host_on_report(struct thread_task *task);
+
+/* host_state.c */
+bool channel_may_be_taken_over(const struct host *host, const struct channel *channel);
 /* Sets the run state and reports any change. `connector` names the connector that caused the error, or is NULL. */
 void slot_set_state(struct pipeline_slot *slot, enum run_state state, const char *error, const char *connector,
                     bool needs_confirm);

@@ -91,10 +91,10 @@ static void finish_preflight(struct pipeline_slot *slot)
         return;
     }
     slot_stop_preflight(slot);
-    if (slot->is_paused)
+    if (slot->phase == SLOT_PAUSED)
         slot_set_state(slot, RUN_PREPARED, NULL, NULL, false);
     else
-        slot_replace_now(slot);
+        slot->host->callbacks->replace(slot);
 }
 static void try_next(struct preflight *check)
 {
@@ -104,11 +104,11 @@ static void try_next(struct preflight *check)
         OWNED(text_builder) address = {0};
         if (!channel_server(&address, channel) || is_connected_to(slot->instance, text_builder_cstr(&address)))
             continue;
-        check->probe =
-            channel_open_probe(channel, (struct probe_request){.loop = slot->host->control_loop,
-                                                               .timeout_ms = slot->is_paused ? MIGRATION_TIMEOUT_MS : 0,
-                                                               .on_result = on_probe_result,
-                                                               .self = check});
+        check->probe = channel_open_probe(
+            channel, (struct probe_request){.loop = slot->host->control_loop,
+                                            .timeout_ms = slot->phase == SLOT_PAUSED ? MIGRATION_TIMEOUT_MS : 0,
+                                            .on_result = on_probe_result,
+                                            .self = check});
         return;
     }
     finish_preflight(slot);
@@ -127,7 +127,7 @@ void slot_on_standby_removed(struct pipeline_slot *slot)
     if (slot->preflight != NULL && slot->preflight->channel == slot->next->channels_count)
         finish_preflight(slot);
     else if (slot->instance == NULL)
-        slot_resume(slot);
+        slot->host->callbacks->resume(slot);
 }
 void slot_prepare(struct pipeline_slot *slot)
 {
@@ -147,8 +147,8 @@ static bool is_fully_connected(const struct instance *instance)
 }
 void slot_replace(struct pipeline_slot *slot)
 {
-    if (slot->next == NULL || slot->is_instance_closing || slot->is_paused)
-        slot_replace_now(slot);
+    if (slot->next == NULL || slot->is_instance_closing || slot->phase == SLOT_PAUSED)
+        slot->host->callbacks->replace(slot);
     else
         begin(slot, is_fully_connected(slot->instance) ? 0 : slot->next->channels_count);
 }

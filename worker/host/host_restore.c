@@ -15,7 +15,7 @@ static bool is_standalone(const struct pipeline_slot *slot)
 
 static bool is_current(const struct state_job *job)
 {
-    return job->slot->epoch == job->epoch && !job->slot->is_stopped;
+    return job->slot->epoch == job->epoch && !slot_is_stopped(job->slot);
 }
 
 void slot_reset_restore(struct pipeline_slot *slot)

@@ -21,7 +21,7 @@ struct stored_copy *slot_touch_copy(const struct pipeline_slot *slot, enum copy_
 
 void slot_delete_if_undeployed(const struct pipeline_slot *slot)
 {
-    if (!slot->is_stopped || !slot->is_undeployed || slot->instance != NULL || slot->state_jobs > 0) return;
+    if (!slot_is_deleted(slot) || slot->instance != NULL || slot->state_jobs > 0) return;
     copy_store_delete(&slot->host->copies, slot_copy(slot, COPY_LATEST));
     copy_store_delete(&slot->host->copies, slot_copy(slot, COPY_AT_BARRIER));
 }
@@ -48,7 +48,7 @@ void state_job_end(struct state_job *job)
     text_builder_free(&job->why);
     free(job);
     slot_delete_if_undeployed(slot);
-    slot_try_open(slot);
+    slot->host->callbacks->advance(slot);
     slot->tasks--;
     host->jobs--;
     host_finish_if_closed(host);

@@ -67,15 +67,6 @@ void slot_assign_standby(struct pipeline_slot *slot, const struct run_standby *s
     else
         note_standby(slot, standby);
 }
-/* The old standby must be removed first, or it could take over with state from before the update. */
-bool slot_request_standby_removal(struct pipeline_slot *slot)
-{
-    if (slot->previous_standby == 0) return false;
-    slot->standby = 0;
-    slot->standby_lost = slot->previous_standby;
-    slot->needs_report = true;
-    return true;
-}
 /* The copy of a stopped standby stays in sync until this worker reports its loss. A worker without an open instance
  * first loads its own copy, which may turn out to be damaged. */
 static void on_standby_stopped(struct pipeline_slot *slot, uint64_t standby)
@@ -85,12 +76,12 @@ static void on_standby_stopped(struct pipeline_slot *slot, uint64_t standby)
     slot->standby = 0;
     slot->standby_lost = standby;
     slot->needs_report = true;
-    slot_advance_later(slot);
+    slot->host->callbacks->advance_later(slot);
 }
 void host_set_standby(struct host *host, const char *pipeline_id, uint64_t epoch, const struct run_standby *standby)
 {
     struct pipeline_slot *slot = host_slot(host, pipeline_id);
-    if (slot == NULL || slot->epoch != epoch || slot->is_stopped) return;
+    if (slot == NULL || slot->epoch != epoch || slot_is_stopped(slot)) return;
     if (standby->epoch != 0 && standby->url == NULL) {
         on_standby_stopped(slot, standby->epoch);
         return;
@@ -120,7 +111,7 @@ struct standby_session {
     struct instance *instance;
     struct standby_link *link;
     uint32_t openings; /* Number of tunnels still being detached from the HTTP server. */
-    bool is_stopping, is_stopped;
+    enum { STANDBY_REPLICATING, STANDBY_STOPPING, STANDBY_STOPPED } phase;
     bool is_takeover; /* The stop is for a takeover. Read by the data thread. */
     bool is_dropped; /* The instance will be freed instead of taking over. */
 };
@@ -132,7 +123,7 @@ struct tunnel_task {
 static void standby_session_free_when_done(struct standby_session *session)
 {
     struct host *host = session->slot->host;
-    if (!session->is_stopped || session->openings > 0) return;
+    if (session->phase != STANDBY_STOPPED || session->openings > 0) return;
     session->slot->tasks--;
     host->jobs--;
     free(session);
@@ -142,7 +133,7 @@ static void on_stopped(struct thread_task *task)
 {
     struct standby_session *session = container_of(task, struct standby_session, stop);
     struct pipeline_slot *slot = session->slot;
-    session->is_stopped = true;
+    session->phase = STANDBY_STOPPED;
     if (session->is_dropped) {
         slot_save_standby(slot, session->instance);
         slot->state_jobs--;
@@ -152,7 +143,7 @@ static void on_stopped(struct thread_task *task)
         slot->restore.phase = RESTORE_DONE;
         if (!run_origin_is_primary(&slot->origin)) reason = "the standby's copy is no longer in sync";
         if (reason != NULL) slot_decline(slot, RUN_CLAIM_FENCED, reason);
-        slot_try_open(slot);
+        slot->host->callbacks->advance(slot);
     }
     standby_session_free_when_done(session);
 }
@@ -170,8 +161,8 @@ static void on_stop(struct thread_task *task) /* Runs on the data thread. */
 void slot_stop_standby(struct pipeline_slot *slot)
 {
     struct standby_session *session = slot->standby_session;
-    if (session == NULL || session->is_stopping) return;
-    session->is_stopping = true;
+    if (session == NULL || session->phase != STANDBY_REPLICATING) return;
+    session->phase = STANDBY_STOPPING;
     session->is_takeover = !session->is_dropped;
     session->stop.run = on_stop;
     data_thread_post(session->instance->thread, &session->stop);
@@ -201,7 +192,7 @@ static void on_tunnel(void *self, struct http_tunnel tunnel)
 {
     struct standby_session *session = self;
     session->openings--;
-    if (session->is_stopping) {
+    if (session->phase != STANDBY_REPLICATING) {
         http_tunnel_close(tunnel);
         standby_session_free_when_done(session);
         return;
@@ -228,7 +219,7 @@ int host_accept_replication(struct host *host, const char *pipeline_id, uint64_t
 {
     struct pipeline_slot *slot = host_slot(host, pipeline_id);
     if (slot == NULL || slot->epoch != epoch || !slot->is_standby) return ERR_NOT_FOUND;
-    if (host->is_closing || !slot->is_paused || slot->next == NULL || slot->state != RUN_PREPARED ||
+    if (host->is_closing || slot->phase != SLOT_PAUSED || slot->next == NULL || slot->state != RUN_PREPARED ||
         slot->state_jobs > 0)
         return ERR_BUSY;
     if (slot->standby_session == NULL) slot->standby_session = standby_session_new(slot);

@@ -1,19 +1,10 @@
-/* Derives a pipeline's run state from the reports of its channels, and decides when a channel may reconnect
- * (docs/internals/adr/0005).
- *
- * After a connection ends, the pipeline waits until a coordinator confirms its epoch. If no coordinator with a Raft
- * leader is available, the pipeline reconnects only if a broker outage explains the disconnect. If the broker stayed
- * reachable, another worker may now own the pipeline, and reconnecting would take over that worker's session. */
+/* Derives a pipeline's run state from the status of its channels, and reports changes. */
 #include <inttypes.h>
 
 #include "common/base/log.h"
 #include "common/base/mem.h"
 #include "worker/host/host_internal.h"
 
-static bool is_same_text(const char *a, const char *b)
-{
-    return a == b || (a != NULL && b != NULL && strcmp(a, b) == 0);
-}
 /* Also covers an instance that has just closed, because its last losses would otherwise go unreported. */
 static uint64_t slot_sessions_lost(const struct pipeline_slot *slot)
 {
@@ -67,7 +58,7 @@ void slot_set_state(struct pipeline_slot *slot, enum run_state state, const char
     host->events.on_state(host->events.self, &report, needs_confirm);
 }
 /* True if another worker may have taken the channel's session and no coordinator is available to confirm ownership. */
-static bool channel_may_be_taken_over(const struct host *host, const struct channel *channel)
+bool channel_may_be_taken_over(const struct host *host, const struct channel *channel)
 {
     return channel->status.is_waiting && host->link == HOST_LINK_DOWN &&
            channel->status.broker_status != REPORT_UNREACHABLE && channel->status.broker_status != REPORT_RECOVERED;
@@ -104,7 +95,8 @@ void slot_refresh_state(struct pipeline_slot *slot)
         slot_report_waiting(slot);
         return;
     }
-    if (instance == NULL || slot->is_instance_closing || slot->is_stopped || instance->epoch != slot->epoch) return;
+    if (instance == NULL || slot->is_instance_closing || slot_is_stopped(slot) || instance->epoch != slot->epoch)
+        return;
     if (slot->restore.phase == RESTORE_DECLINED) return;
     for (uint32_t i = 0; i < instance->channels_count; i++) {
         const struct channel *channel = &instance->channels[i];
@@ -116,179 +108,4 @@ void slot_refresh_state(struct pipeline_slot *slot)
         connector = channel->status.last_error == NULL || channel->status.is_worker_independent ? NULL : channel->name;
     }
     slot_set_state(slot, state, error, connector, is_waiting && slot->host->link == HOST_LINK_UP);
-}
-
-/* ---- Reconnecting ---- */
-static void slot_allow_reconnect(struct pipeline_slot *slot)
-{
-    for (uint32_t i = 0; i < slot->instance->channels_count; i++) slot->instance->channels[i].status.is_waiting = false;
-    instance_post(slot->instance, instance_allow_reconnect);
-}
-/* Reconnects unless a coordinator must confirm the epoch or a session may have been taken over. Without a coordinator,
- * the broker must first be reachable for a while. After a network partition, this gives the worker time to reach the
- * coordinators again. */
-static void slot_try_reconnect(struct pipeline_slot *slot)
-{
-    const struct host *host = slot->host;
-    bool is_waiting = false, is_unreachable = false;
-    for (uint32_t i = 0; i < slot->instance->channels_count; i++) {
-        const struct channel *channel = &slot->instance->channels[i];
-        if (!channel->status.is_waiting) continue;
-        if (host->link == HOST_LINK_UP || channel_may_be_taken_over(host, channel)) return;
-        is_waiting = true;
-        is_unreachable |= host->link == HOST_LINK_DOWN && channel->status.broker_status == REPORT_UNREACHABLE;
-    }
-    if (is_unreachable)
-        instance_post(slot->instance, instance_await_brokers);
-    else if (is_waiting)
-        slot_allow_reconnect(slot);
-}
-static bool slot_is_live(const struct pipeline_slot *slot)
-{
-    return slot->instance != NULL && !slot->is_instance_closing;
-}
-void host_confirm(struct host *host, const char *pipeline_id, uint64_t epoch)
-{
-    struct pipeline_slot *slot = host_slot(host, pipeline_id);
-    if (slot == NULL || slot->is_stopped || slot->epoch != epoch) return;
-    if (slot->is_paused) {
-        slot_resume(slot);
-        return;
-    }
-    if (!slot_is_live(slot)) return;
-    bool is_waiting = false;
-    for (uint32_t i = 0; i < slot->instance->channels_count; i++)
-        is_waiting |= slot->instance->channels[i].status.is_waiting;
-    if (!is_waiting) return;
-    slot->needs_confirm = false;
-    slot_allow_reconnect(slot);
-}
-struct link_task { /* Defers reports, because on_state must not run inside host_set_link. */
-    struct thread_task task;
-    struct host *host;
-};
-static void on_link_task(struct thread_task *task)
-{
-    struct link_task *link_task = container_of(task, struct link_task, task);
-    MAP_EACH (at, &link_task->host->slots) slot_refresh_state(at->value);
-    free(link_task);
-}
-void host_set_link(struct host *host, enum host_link link)
-{
-    if (host->link == link || host->is_closing) return;
-    host->link = link;
-    MAP_EACH (at, &host->slots) {
-        struct pipeline_slot *slot = at->value;
-        if (link != HOST_LINK_UP) slot->needs_confirm = false;
-        if (slot_is_live(slot)) slot_try_reconnect(slot);
-    }
-    struct link_task *task = mem_zalloc(sizeof *task);
-    task->task.run = on_link_task;
-    task->host = host;
-    mailbox_post(host->mailbox, &task->task.item);
-}
-
-/* ---- Reports from data threads ---- */
-/* Errors are warnings only in local runs. In a cluster, a coordinator warns once for all affected pipelines. */
-static void log_channel(const struct host *host, const struct channel *channel, const char *error)
-{
-    log_event_at(error == NULL    ? LOG_DEBUG
-                 : host->is_local ? LOG_WARN
-                                  : LOG_INFO,
-                 EVENT_CONNECTOR_STATE, "pipeline=%s connector=%s connected=%s error=%s",
-                 log_quote(channel->instance->label), channel->name, error == NULL ? "true" : "false",
-                 log_quote(error));
-}
-static void on_channel_report(struct pipeline_slot *slot, struct instance_report *report)
-{
-    struct channel *channel = &report->instance->channels[report->channel];
-    const char *error = report->kind == REPORT_READY ? NULL : text_builder_cstr(&report->text);
-    if (!is_same_text(channel->status.last_error, error)) log_channel(slot->host, channel, error);
-    channel->status.is_connected = report->kind == REPORT_READY;
-    mem_replace(&channel->status.last_error, error);
-    if (slot->instance != report->instance || slot->is_instance_closing) return;
-    if (report->kind == REPORT_DOWN) {
-        channel->status.end = report->end;
-        channel->status.is_worker_independent = report->is_worker_independent;
-        if (connection_end_was_up(report->end)) {
-            channel->status.is_waiting = true;
-            channel->status.broker_status = report->end == CONNECTION_TAKEN_OVER ? REPORT_TAKEN_OVER
-                                            : report->end == CONNECTION_LOST     ? REPORT_UNREACHABLE
-                                                                                 : REPORT_DOWN;
-        }
-        slot_try_reconnect(slot);
-    }
-    slot_refresh_state(slot);
-}
-static void on_broker_status(struct pipeline_slot *slot, const struct instance_report *report)
-{
-    struct channel *channel = &report->instance->channels[report->channel];
-    if (slot->instance != report->instance || slot->is_instance_closing) return;
-    channel->status.broker_status = report->kind;
-    slot_try_reconnect(slot);
-    slot_refresh_state(slot);
-}
-/* Reports a slow attempt, unless the channel already has a more informative error. */
-static void on_channel_slow(struct pipeline_slot *slot, struct instance_report *report)
-{
-    struct channel *channel = &report->instance->channels[report->channel];
-    if (channel->status.last_error != NULL || channel->status.is_connected || slot->instance != report->instance ||
-        slot->is_instance_closing)
-        return;
-    mem_replace(&channel->status.last_error, text_builder_cstr(&report->text));
-    log_channel(slot->host, channel, channel->status.last_error);
-    slot_refresh_state(slot);
-}
-static void on_drained(struct pipeline_slot *slot, const struct instance *instance)
-{
-    /* The successor that is being built will inherit the session. */
-    bool has_successor = instance->epoch != slot->epoch;
-    if (slot->instance == instance && !has_successor && !slot->is_instance_closing && !slot->is_stopped)
-        slot_drained(slot);
-}
-static void on_has_state(struct pipeline_slot *slot, const struct instance *instance)
-{
-    if (slot->instance != instance || instance->epoch != slot->epoch) return;
-    slot->has_state = slot->needs_report = true;
-    slot_refresh_state(slot);
-}
-static bool is_current(const struct pipeline_slot *slot, const struct instance *instance)
-{
-    return slot->instance == instance && instance->epoch == slot->epoch && !slot->is_instance_closing;
-}
-static void on_stale(struct pipeline_slot *slot, const struct instance *instance)
-{
-    if (is_current(slot, instance))
-        slot_decline(slot, RUN_CLAIM_FENCED, "the standby was stale because the primary had continued without it");
-}
-static void on_input_waiting(struct pipeline_slot *slot, const struct instance *instance)
-{
-    if (!is_current(slot, instance) || slot->state == RUN_RUNNING) return;
-    slot->claim = RUN_CLAIM_READY;
-    slot->needs_report = true;
-    slot_refresh_state(slot);
-}
-void host_on_report(struct thread_task *task)
-{
-    struct instance_report *report = container_of(task, struct instance_report, task);
-    struct pipeline_slot *slot = report->instance->status.owner;
-    switch (report->kind) {
-    case REPORT_READY:
-    case REPORT_DOWN: on_channel_report(slot, report); break;
-    case REPORT_TAKEN_OVER:
-    case REPORT_UNREACHABLE:
-    case REPORT_RECOVERED: on_broker_status(slot, report); break;
-    case REPORT_SLOW: on_channel_slow(slot, report); break;
-    case REPORT_DRAINED: on_drained(slot, report->instance); break;
-    case REPORT_OUTPUT: slot_on_output(slot, report); break;
-    case REPORT_TRACED: slot_on_traced(slot, report); break;
-    case REPORT_HAS_STATE: on_has_state(slot, report->instance); break;
-    case REPORT_STANDBY_IN_SYNC:
-    case REPORT_STANDBY_LOST: slot_on_standby(slot, report); break;
-    case REPORT_INPUT_WAITING: on_input_waiting(slot, report->instance); break;
-    case REPORT_STALE: on_stale(slot, report->instance); break;
-    case REPORT_CLOSED: slot_save_state(slot, slot_on_instance_closed); break;
-    }
-    text_builder_free(&report->text);
-    free(report);
 }

@@ -70,7 +70,7 @@ static void slot_view(struct pipeline_slot *slot, struct host_view *out)
 /* A stopped or stopping slot is hidden, because it exists only to record its epoch. */
 static bool slot_is_shown(const struct pipeline_slot *slot)
 {
-    return !slot->is_stopped;
+    return !slot_is_stopped(slot);
 }
 void host_each(struct host *host, void (*fn)(void *arg, const struct host_view *view), void *arg)
 {
@@ -93,7 +93,7 @@ uint32_t host_running_count(const struct host *host)
     uint32_t count = 0;
     MAP_EACH (at, &host->slots) {
         const struct pipeline_slot *slot = at->value;
-        if (!slot->is_stopped && slot->state == RUN_RUNNING) count++;
+        if (!slot_is_stopped(slot) && slot->state == RUN_RUNNING) count++;
     }
     return count;
 }

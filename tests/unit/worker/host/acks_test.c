@@ -1,0 +1,35 @@
+/* Tests when an input is acknowledged if its output uses the same connection. */
+#include "tests/unit/test.h"
+#include "worker/runtime/runtime.h"
+
+static uint32_t acks;
+
+static void count_ack(struct connection *connection UNUSED, uint64_t ack UNUSED)
+{
+    acks++;
+}
+
+static void flush(struct connection *connection UNUSED)
+{
+}
+
+TEST(ack_waits_for_its_output_unless_the_sink_orders_them)
+{
+    for (uint32_t orders_acks = 0; orders_acks <= 1; orders_acks++) {
+        struct connection_class class = {.source = &(struct source_ops){.ack = count_ack},
+                                         .sink = &(struct sink_ops){.flush = flush, .orders_acks = orders_acks}};
+        struct channel_data data = {.connection = &(struct connection){0}, .published = 1, .published_for = 1};
+        struct channel channel = {.class = &class, .data = &data};
+        struct instance instance = {
+            .channels = &channel, .channels_count = 1, .data = &(struct instance_data){.cause = 1}};
+        channel.instance = &instance;
+        acks = 0;
+        channel_acknowledge(&channel, 7);
+        instance_release_acks(&instance);
+        CHECK_INT(acks, orders_acks);
+        data.settled = 1;
+        instance_release_acks(&instance);
+        CHECK_INT(acks, 1);
+        channel_drop_acks(&channel);
+    }
+}
