@@ -7,6 +7,7 @@ import threading
 
 import pytest
 
+from tests.harness.broker import Broker
 from tests.harness.cluster import Cluster
 from tests.harness.load import Sink, Source
 from tests.harness.process import free_port, wait_until
@@ -486,3 +487,27 @@ def test_server_unreachable_from_all_workers_causes_no_migration_or_duplicates()
         copies.close()
         source.close()
         server.stop()
+
+
+@pytest.mark.parametrize("failing", ["hook", 'locked, topic: "out"'])
+def test_refused_sink_retries_without_migration_or_duplicates(failing, tmp_path):
+    server, locked = Server(respond=lambda seq, number: 401), Broker(
+        tmp_path, extra="allow_anonymous false\nlog_type all\n"
+    )
+    locked.start()
+    with Cluster(coordinators=1, workers=2) as cluster:
+        cluster.add_mqtt_connector("locked", port=str(locked.port))
+        program = f'stream All = SensorReading.from(mq, topic: "in/0").to(mq, topic: "out/0").to({failing})'
+        deploy(cluster, server, program)
+        copies = Sink(cluster.broker.port, ["out/0"])
+        source = Source(cluster.broker.port, ["in/0"]).publish(1)
+        copies.wait_distinct(1)
+        attempts = lambda: len(server.bodies) + sum("not authorised" in line for line in locked.process.lines)
+        wait_until(lambda: attempts() >= 3, 60, "three attempts")
+        placement = cluster.api().get("pipeline-groups/g").json["placements"][0]
+        assert (placement["epoch"], placement["status"], copies.count) == (1, "Deploying", 1)
+        assert "authorized" in placement["error"]
+        copies.close()
+        source.close()
+    locked.stop()
+    server.stop()

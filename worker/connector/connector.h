@@ -179,7 +179,7 @@ struct connection { /* The first member of each implementation's struct. */
     uint32_t lookahead;
     uint8_t delivery_max; /* Highest enum delivery that the peer grants. Valid in on_subscribed. */
     bool is_muted; /* Set by the owner to stop sending and releasing publications. Call `resume` after clearing it. */
-    bool was_reached; /* Valid in on_ended. The peer is reachable but failing, so a failover would not help. */
+    bool was_reached; /* The latest attempt reached the peer, so a failover would not help. */
 };
 
 /* False if an output is plain text, such as the result of `payload: "ON"`. Scans the whole payload. */

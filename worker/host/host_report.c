@@ -98,6 +98,7 @@ static void on_channel_report(struct pipeline_slot *slot, struct instance_report
     channel->status.is_connected = report->kind == REPORT_READY;
     mem_replace(&channel->status.last_error, error);
     if (slot->instance != report->instance || slot->is_instance_closing) return;
+    if (report->kind == REPORT_SLOW) channel->status.is_worker_independent |= report->is_worker_independent;
     if (report->kind == REPORT_DOWN) {
         channel->status.end = report->end;
         channel->status.is_worker_independent = report->is_worker_independent;

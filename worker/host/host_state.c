@@ -63,11 +63,13 @@ bool channel_may_be_taken_over(const struct host *host, const struct channel *ch
     return channel->status.is_waiting && host->link == HOST_LINK_DOWN &&
            channel->status.broker_status != REPORT_UNREACHABLE && channel->status.broker_status != REPORT_RECOVERED;
 }
-static enum run_state channel_state(const struct channel *channel)
+static enum run_state channel_state(const struct host *host, const struct channel *channel)
 {
     if (channel->status.is_connected) return RUN_RUNNING;
     if (channel->status.last_error == NULL) return RUN_STARTING;
-    if (channel->status.end == CONNECTION_REFUSED) return RUN_FAILED;
+    /* The coordinators restart a failed pipeline on another worker. */
+    bool must_stay = channel->status.is_worker_independent && host->link != HOST_LINK_STANDALONE;
+    if (channel->status.end == CONNECTION_REFUSED && !must_stay) return RUN_FAILED;
     if (channel->status.end == CONNECTION_TAKEN_OVER && channel->status.is_waiting) return RUN_FENCED;
     return RUN_STARTING;
 }
@@ -100,7 +102,7 @@ void slot_refresh_state(struct pipeline_slot *slot)
     if (slot->restore.phase == RESTORE_DECLINED) return;
     for (uint32_t i = 0; i < instance->channels_count; i++) {
         const struct channel *channel = &instance->channels[i];
-        enum run_state candidate = channel_state(channel);
+        enum run_state candidate = channel_state(slot->host, channel);
         is_waiting |= channel->status.is_waiting;
         if (ranks[candidate] <= ranks[state] || (channel->is_retired && channel->status.last_error != NULL)) continue;
         state = candidate;

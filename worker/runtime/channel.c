@@ -23,13 +23,30 @@
 #define RETIRED_SESSION_MS 3600000u /* The default of the session_expiry parameter. */
 
 /* ---- Reports ---- */
+/* True if the instance can publish to other sinks while this channel is down. Restarting the instance would repeat
+ * those outputs, because their inputs are still unacknowledged. */
+static bool others_can_continue(const struct channel *channel)
+{
+    const struct instance *instance = channel->instance;
+    for (uint32_t i = 0; instance->has_several_sinks && i < instance->channels_count; i++)
+        if (instance->channels[i].first != channel->first && instance->channels[i].data->session.filters_count > 0)
+            return true;
+    return channel->data->session.filters_count == 0;
+}
+
+/* True if the channel should keep retrying on this worker, instead of causing a restart or a migration. */
+static bool is_worker_independent(const struct channel *channel, enum connection_end end)
+{
+    if (channel->data->connection == NULL) return false;
+    if (channel->data->connection->was_reached || end == CONNECTION_PUBLISH_REJECTED) return true;
+    if (end == CONNECTION_REFUSED || end == CONNECTION_BUSY) return others_can_continue(channel);
+    return end == CONNECTION_CLOSED && channel->data->takeover.consecutive > 0;
+}
+
 static void channel_report(struct channel *channel, enum report_kind kind, enum connection_end end, const char *text)
 {
     struct instance_report *report = mem_zalloc(sizeof *report);
-    bool was_reached =
-        kind == REPORT_DOWN && channel->data->connection != NULL && channel->data->connection->was_reached;
-    report->is_worker_independent = was_reached || end == CONNECTION_PUBLISH_REJECTED ||
-                                    (end == CONNECTION_CLOSED && channel->data->takeover.consecutive > 0);
+    report->is_worker_independent = is_worker_independent(channel, end);
     report->kind = kind;
     report->channel = channel->index;
     report->end = end;
