@@ -980,7 +980,7 @@ def test_run_logs_output_write_errors(tmp_path, broker):
     running.wait_line("running", 20)
     listener = Listener(broker, ["none"])
     listener.client.publish("in", b'{"value":1}', qos=1).wait_for_publish(10)
-    assert 'connector=stdout topic="" reason="No space left on device"' in running.wait_line("output refused", 20)
+    assert "connector=stdout connected=false" in running.wait_line("file stdout: No space left on device", 20)
     running.signal(signal.SIGINT)
     assert running.wait(20) == 0
     listener.close()

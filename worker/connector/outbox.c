@@ -46,10 +46,9 @@ static void outbox_reserve(struct outbox *outbox, size_t needed)
     outbox->data = mem_realloc_array(outbox->data, capacity, 1);
     outbox->capacity = capacity;
 }
-int outbox_add(struct outbox *outbox, const struct connection_publication *publication, uint16_t input, uint16_t id)
+static void add_record(struct outbox *outbox, const struct connection_publication *publication, uint16_t input,
+                       uint16_t id)
 {
-    if (!topic_is_valid(publication->topic)) return ERR_INVALID;
-    if (publication->payload.length > LIMIT_PAYLOAD_BYTES_MAX) return ERR_TOO_BIG;
     size_t topic_length = publication->topic.length, payload_length = publication->payload.length;
     size_t length = (sizeof(struct record) + topic_length + 1 + payload_length + 7u) & ~(size_t)7u;
     outbox_reserve(outbox, length);
@@ -70,7 +69,17 @@ int outbox_add(struct outbox *outbox, const struct connection_publication *publi
     outbox->end += length;
     outbox->waiting++;
     outbox->waiting_bytes += length;
+}
+int outbox_add(struct outbox *outbox, const struct connection_publication *publication, uint16_t input, uint16_t id)
+{
+    if (!topic_is_valid(publication->topic)) return ERR_INVALID;
+    if (publication->payload.length > LIMIT_PAYLOAD_BYTES_MAX) return ERR_TOO_BIG;
+    add_record(outbox, publication, input, id);
     return 0;
+}
+void outbox_append(struct outbox *outbox, const struct connection_publication *publication)
+{
+    add_record(outbox, publication, 0, 0);
 }
 void outbox_get(const struct outbox *outbox, uint64_t position, struct outbox_item *out)
 {

@@ -43,6 +43,8 @@ struct outbox_item { /* Valid until the next call on the outbox. */
  * UTF-8, or contains NUL or a wildcard. */
 MUST_CHECK int outbox_add(struct outbox *outbox, const struct connection_publication *publication, uint16_t input,
                           uint16_t id);
+/* Like outbox_add, for a sink without topics or packet ids. The topic must be empty. The payload is not checked. */
+void outbox_append(struct outbox *outbox, const struct connection_publication *publication);
 /* Gets the next publication to send. Returns false if there is none. */
 bool outbox_peek(const struct outbox *outbox, struct outbox_item *out);
 /* Gets the publication at `position`, which must be unsettled. */

@@ -1,70 +1,52 @@
 /* The console and file sinks for local runs. They write one output per line, with one write call per batch. The write
- * blocks on a full pipe, as is usual for command-line tools. */
+ * blocks on a full pipe, as is usual for command-line tools. After a write error, the outputs stay queued, and
+ * the next connection attempt continues at the first unwritten byte. */
 #include <errno.h>
 #include <fcntl.h>
 #include <unistd.h>
 
-#include "common/base/file.h"
+#include "common/base/limits.h"
 #include "common/base/mem.h"
+#include "worker/connector/outbox.h"
 #include "worker/connectors/file/file_sink.h"
 
-enum sink_event { SINK_EVENT_CONNECTED = 1, SINK_EVENT_ENDED = 2, SINK_EVENT_PUBLISHED = 4, SINK_EVENT_CLOSED = 8 };
+#define FULL_BYTES (1u << 20)
+
+enum file_phase {
+    FILE_IDLE,
+    FILE_CONNECTING, /* The next wake-up opens the file and writes the queued outputs. */
+    FILE_UP,
+    FILE_FAILED, /* The next wake-up reports `error`. */
+    FILE_CLOSED, /* The next wake-up frees the sink. */
+};
 
 struct sink {
     struct connection base;
+    enum file_phase phase;
+    const char *path; /* NULL for the console. */
     int fd; /* -1 if not open. */
-    bool is_owned;
-    struct bytes_buffer lines;
-    struct bytes_buffer lengths; /* One size_t per output in `lines`, because plain text may contain line breaks. */
-    uint32_t lines_count;
-    uint32_t published, failed; /* Not yet reported through on_settled. */
-    unsigned pending_events; /* Bit set of enum sink_event. */
-    bool is_posted;
-    struct thread_task task;
-    char *error;
+    int error; /* The errno of the last failure. */
+    struct outbox outbox;
+    struct bytes_buffer lines; /* The payloads in the outbox, each followed by a line break. */
+    size_t written; /* Bytes of `lines` that are already in the file. */
+    bool is_awake;
+    struct thread_task wake;
 };
 
 static struct sink *sink_of(struct connection *connection)
 {
     return container_of(connection, struct sink, base);
 }
-static void sink_notify(struct sink *sink, enum sink_event event)
+static void sink_wake(struct sink *sink)
 {
-    sink->pending_events |= event;
-    if (sink->is_posted) return;
-    sink->is_posted = true;
-    data_thread_post(sink->base.options.thread, &sink->task);
+    if (sink->is_awake) return;
+    sink->is_awake = true;
+    data_thread_post(sink->base.options.thread, &sink->wake);
 }
-static void sink_free(struct sink *sink)
+static void sink_fail(struct sink *sink, int error)
 {
-    const struct connection_events *events = sink->base.options.events;
-    void *self = sink->base.options.self;
-    if (sink->is_owned && sink->fd >= 0) (void)close(sink->fd);
-    bytes_buffer_free(&sink->lines);
-    bytes_buffer_free(&sink->lengths);
-    free(sink->error);
-    free(sink);
-    events->on_closed(self);
-}
-static void on_pending_events(struct thread_task *task)
-{
-    struct sink *sink = container_of(task, struct sink, task);
-    const struct connection_events *events = sink->base.options.events;
-    void *self = sink->base.options.self;
-    unsigned pending_events = sink->pending_events;
-    sink->pending_events = 0;
-    sink->is_posted = false;
-    if ((pending_events & SINK_EVENT_CLOSED) == 0 && (pending_events & SINK_EVENT_CONNECTED) != 0)
-        events->on_connected(self, false);
-    if ((pending_events & SINK_EVENT_CLOSED) == 0 && (pending_events & SINK_EVENT_ENDED) != 0)
-        events->on_ended(self, CONNECTION_REFUSED, sink->error);
-    if ((pending_events & SINK_EVENT_PUBLISHED) != 0) {
-        uint32_t published = sink->published, failed = sink->failed;
-        sink->published = sink->failed = 0;
-        sink->base.settled += published + failed;
-        events->on_settled(self, failed);
-    }
-    if ((pending_events & SINK_EVENT_CLOSED) != 0) sink_free(sink);
+    sink->error = error;
+    sink->phase = FILE_FAILED;
 }
 
 /* ---- Writing ---- */
@@ -99,110 +81,143 @@ static int sink_publish(struct connection *connection, const struct connection_p
         append_without_blanks(&sink->lines, payload);
     else
         bytes_buffer_append(&sink->lines, payload.data, payload.length);
-    bytes_buffer_append(&sink->lengths, &(size_t){sink->lines.length - start}, sizeof(size_t));
     bytes_buffer_append(&sink->lines, "\n", 1);
-    sink->lines_count++;
+    struct connection_publication line = *publication;
+    line.topic = TEXT("");
+    line.payload = bytes_of(sink->lines.data + start, sink->lines.length - start - 1);
+    outbox_append(&sink->outbox, &line);
     return 0;
 }
-static void sink_refuse_lines(const struct sink *sink, const char *why)
+/* Writes as much as possible, and settles the outputs whose lines are complete. */
+static void sink_write(struct sink *sink)
 {
-    for (size_t i = 0, at = 0, length; i < sink->lines_count; i++, at += length + 1) {
-        memcpy(&length, sink->lengths.data + i * sizeof length, sizeof length);
-        struct connection_publication line = {.topic = TEXT(""), .payload = bytes_of(sink->lines.data + at, length)};
-        sink->base.options.events->on_refused(sink->base.options.self, &line, why);
+    while (sink->written < sink->lines.length && sink->phase != FILE_FAILED) {
+        ssize_t count = write(sink->fd, sink->lines.data + sink->written, sink->lines.length - sink->written);
+        if (count > 0)
+            sink->written += (size_t)count;
+        else if (count == 0 || errno != EINTR)
+            sink_fail(sink, count == 0 ? EIO : errno);
     }
+    size_t complete = 0;
+    struct outbox_item item;
+    while (outbox_peek(&sink->outbox, &item) && complete + item.payload.length < sink->written) {
+        complete += item.payload.length + 1;
+        outbox_sent(&sink->outbox, 0);
+        outbox_done(&sink->outbox, item.position);
+    }
+    if (complete > 0) bytes_buffer_consume(&sink->lines, complete);
+    sink->written -= complete;
 }
 static void sink_flush(struct connection *connection)
 {
     struct sink *sink = sink_of(connection);
-    if (sink->lines_count == 0 || sink->fd < 0) return;
-    if (file_write(sink->fd, sink->lines.data, sink->lines.length)) {
-        sink->published += sink->lines_count;
-    } else {
-        sink_refuse_lines(sink, strerror(errno));
-        sink->failed += sink->lines_count;
-    }
-    sink->lines.length = sink->lengths.length = 0;
-    sink->lines_count = 0;
-    sink_notify(sink, SINK_EVENT_PUBLISHED);
+    if (sink->phase != FILE_UP || sink->lines.length == 0) return;
+    sink_write(sink);
+    sink_wake(sink);
 }
 static bool sink_is_full(const struct connection *connection)
 {
-    (void)connection;
-    return false;
+    const struct sink *sink = container_of(connection, const struct sink, base);
+    return sink->phase != FILE_UP &&
+           (sink->outbox.waiting > LIMIT_SINK_BACKLOG_MAX || sink->lines.length >= FULL_BYTES);
 }
 
 /* ---- Lifecycle ---- */
-static int sink_open(struct connection **out, const struct connection_options *options,
-                     const struct connection_class *class)
+static void sink_open_file(struct sink *sink)
+{
+    OWNED(text_builder) full = {0};
+    if (sink->path[0] != '/') text_append_format(&full, "%s/", sink->base.options.workdir);
+    text_append_cstr(&full, sink->path);
+    sink->fd = open(text_builder_cstr(&full), O_WRONLY | O_CREAT | O_APPEND | O_CLOEXEC, 0644);
+    if (sink->fd < 0) sink_fail(sink, errno);
+}
+static void sink_try_connect(struct sink *sink)
+{
+    const struct connection_options *options = &sink->base.options;
+    if (sink->fd < 0) sink_open_file(sink);
+    sink_write(sink);
+    if (sink->phase == FILE_FAILED) return;
+    sink->phase = FILE_UP;
+    options->events->on_connected(options->self, false);
+    options->events->on_capacity(options->self);
+}
+static void sink_report_failure(struct sink *sink)
+{
+    OWNED(text_builder) reason = {0};
+    text_append_format(&reason, "file %s: %s", sink->path == NULL ? "stdout" : sink->path, strerror(sink->error));
+    sink->phase = FILE_IDLE;
+    sink->base.options.events->on_ended(sink->base.options.self, sink->fd < 0 ? CONNECTION_REFUSED : CONNECTION_BUSY,
+                                        text_builder_cstr(&reason));
+}
+static void sink_free(struct sink *sink)
+{
+    struct connection_options options = sink->base.options;
+    if (sink->path != NULL && sink->fd >= 0) (void)close(sink->fd);
+    outbox_close(&sink->outbox, options.events, options.self);
+    bytes_buffer_free(&sink->lines);
+    free(sink);
+    options.events->on_closed(options.self);
+}
+static void on_wake(struct thread_task *task)
+{
+    struct sink *sink = container_of(task, struct sink, wake);
+    sink->is_awake = false;
+    if (sink->phase == FILE_CONNECTING) sink_try_connect(sink);
+    if (sink->base.settled != sink->outbox.settled) {
+        sink->base.settled = sink->outbox.settled;
+        sink->base.options.events->on_settled(sink->base.options.self, 0);
+    }
+    if (sink->phase == FILE_FAILED) sink_report_failure(sink);
+    /* If a callback above closed the sink, another wake-up is already queued. */
+    if (sink->phase == FILE_CLOSED && !sink->is_awake) sink_free(sink);
+}
+static struct connection *sink_new(const struct connection_options *options, const char *path)
 {
     struct sink *sink = mem_zalloc(sizeof *sink);
-    sink->base = (struct connection){.class = class, .options = *options};
-    sink->fd = -1;
-    sink->task.run = on_pending_events;
-    *out = &sink->base;
-    return 0;
+    sink->base = (struct connection){
+        .class = path == NULL ? &console_class : &file_class, .outbox = &sink->outbox, .options = *options};
+    sink->path = path;
+    sink->fd = path == NULL ? STDOUT_FILENO : -1;
+    sink->wake.run = on_wake;
+    return &sink->base;
 }
-static int console_open(struct connection **out, const struct connection_options *options, struct text_builder *why)
+static int console_open(struct connection **out, const struct connection_options *options,
+                        struct text_builder *why UNUSED)
 {
-    (void)why;
-    return sink_open(out, options, &console_class);
+    *out = sink_new(options, NULL);
+    return 0;
 }
 static int file_open(struct connection **out, const struct connection_options *options, struct text_builder *why)
 {
-    if (connector_param(options->params, "path", "")[0] == '\0') {
+    const char *path = connector_param(options->params, "path", "");
+    if (path[0] == '\0') {
         text_append_cstr(why, "parameter path is missing");
         return ERR_INVALID;
     }
-    return sink_open(out, options, &file_class);
+    *out = sink_new(options, path);
+    return 0;
 }
-static void console_connect(struct connection *connection)
+static void sink_connect(struct connection *connection)
 {
-    sink_of(connection)->fd = STDOUT_FILENO;
-    sink_notify(sink_of(connection), SINK_EVENT_CONNECTED);
-}
-static void file_connect(struct connection *connection)
-{
-    struct sink *sink = sink_of(connection);
-    const char *path = connector_param(connection->options.params, "path", "");
-    OWNED(text_builder) full = {0};
-    if (path[0] != '/') text_append_format(&full, "%s/", connection->options.workdir);
-    text_append_cstr(&full, path);
-    sink->is_owned = true;
-    sink->fd = open(text_builder_cstr(&full), O_WRONLY | O_CREAT | O_APPEND | O_CLOEXEC, 0644);
-    if (sink->fd >= 0) {
-        sink_notify(sink, SINK_EVENT_CONNECTED);
-    } else {
-        struct text_builder error = {0};
-        text_append_format(&error, "file %s: %s", path, strerror(errno));
-        free(sink->error);
-        sink->error = text_builder_take(&error);
-        sink_notify(sink, SINK_EVENT_ENDED);
-    }
+    sink_of(connection)->phase = FILE_CONNECTING;
+    sink_wake(sink_of(connection));
 }
 static void sink_disconnect(struct connection *connection)
 {
-    struct sink *sink = sink_of(connection);
-    if (sink->is_owned && sink->fd >= 0) (void)close(sink->fd);
-    sink->fd = -1;
+    sink_of(connection)->phase = FILE_IDLE;
 }
-static void sink_close(struct connection *connection, enum connection_close how, uint32_t timeout_ms)
+static void sink_close(struct connection *connection, enum connection_close how, uint32_t timeout_ms UNUSED)
 {
-    (void)how;
-    (void)timeout_ms;
-    sink_flush(connection);
-    sink_notify(sink_of(connection), SINK_EVENT_CLOSED);
+    if (how != CONNECTION_ABANDON) sink_flush(connection);
+    sink_of(connection)->phase = FILE_CLOSED;
+    sink_wake(sink_of(connection));
 }
 
 static const struct sink_ops sink_ops = {.publish = sink_publish, .is_full = sink_is_full, .flush = sink_flush};
 
-#define SINK_METHODS .sink = &sink_ops, .disconnect = sink_disconnect, .close = sink_close
+#define SINK_MEMBERS \
+    .client = "", .is_local_only = true, .sink = &sink_ops, .connect = sink_connect, .disconnect = sink_disconnect, \
+    .close = sink_close
 
-const struct connection_class console_class = {.type = "console",
-                                               .client = "",
-                                               .is_local_only = true,
-                                               .open = console_open,
-                                               .connect = console_connect,
-                                               SINK_METHODS};
-const struct connection_class file_class = {
-    .type = "file", .client = "", .is_local_only = true, .open = file_open, .connect = file_connect, SINK_METHODS};
+const struct connection_class console_class = {.type = "console", .open = console_open, SINK_MEMBERS};
+const struct connection_class file_class = {.type = "file", .open = file_open, SINK_MEMBERS};

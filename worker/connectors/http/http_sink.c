@@ -113,7 +113,6 @@ static void sink_finish(struct http_sink *sink)
 static void sink_report_refused(const struct http_sink *sink, const struct outbox_item *item, const char *why)
 {
     struct connection_publication publication = outbox_publication(item);
-    publication.topic = text_of(""); /* Remove the placeholder topic that sink_publish added. */
     sink->base.options.events->on_refused(sink->base.options.self, &publication, why);
 }
 /* Discards `item`, which must be the next unsent output in the outbox. */
@@ -251,7 +250,6 @@ static bool sink_on_response(struct http_sink *sink, unsigned status)
     sink->is_request_in_flight = false;
     sink->is_used = true;
     sink->tries = sink->discarded = 0;
-    (void)uv_timer_stop(&sink->timer);
     return true;
 }
 /* Consumes one response header. Returns false if the header is incomplete or the request failed. */
@@ -285,6 +283,10 @@ static void sink_set_connected(struct http_sink *sink)
     sink->phase = HTTP_UP;
     sink->base.options.events->on_connected(sink->base.options.self, false);
 }
+static bool sink_awaits_response(const struct http_sink *sink)
+{
+    return sink->is_request_in_flight || sink->skip_bytes > 0;
+}
 static void on_bytes(void *self, struct bytes bytes)
 {
     struct http_sink *sink = self;
@@ -297,6 +299,7 @@ static void on_bytes(void *self, struct bytes bytes)
         if (sink->in.length > 0) should_continue = sink_take_head(sink);
     }
     if (sink->phase == HTTP_IDLE || sink->phase == HTTP_CLOSED) return;
+    if (!sink_awaits_response(sink)) (void)uv_timer_stop(&sink->timer);
     if (sink->outbox.sent == 0) sink_set_connected(sink);
     sink_send_next(sink);
     sink_notify(sink);
@@ -322,7 +325,7 @@ static void sink_write(struct http_sink *sink, const struct outbox_item *item)
 static void on_open(void *self)
 {
     struct http_sink *sink = self;
-    sink->is_open = true;
+    sink->is_open = sink->base.was_reached = true;
     if (outbox_is_empty(&sink->outbox)) {
         (void)uv_timer_stop(&sink->timer);
         sink_set_connected(sink);
@@ -345,6 +348,11 @@ static const struct tcp_link_events link_events = {.on_open = on_open, .on_bytes
 static void on_timeout(uv_timer_t *timer)
 {
     struct http_sink *sink = container_of(timer, struct http_sink, timer);
+    if (sink->skip_bytes > 0) { /* The status already settled the output, and only the body is late. */
+        sink_drop_link(sink);
+        sink_send_next(sink);
+        return;
+    }
     sink_end(sink, sink->phase == HTTP_CONNECTING ? CONNECTION_UNREACHABLE : CONNECTION_LOST, "no response");
 }
 static void sink_open_link(struct http_sink *sink)
@@ -357,8 +365,7 @@ static void sink_open_link(struct http_sink *sink)
 static void sink_send_next(struct http_sink *sink)
 {
     struct outbox_item item;
-    if (sink->is_request_in_flight || sink->skip_bytes > 0 || sink->phase == HTTP_IDLE || sink->phase == HTTP_CLOSED)
-        return;
+    if (sink_awaits_response(sink) || sink->phase == HTTP_IDLE || sink->phase == HTTP_CLOSED) return;
     if (!outbox_peek(&sink->outbox, &item)) {
         if (sink->phase == HTTP_DRAINING) sink_finish(sink);
         return;
@@ -377,13 +384,14 @@ static int sink_publish(struct connection *connection, const struct connection_p
     struct http_sink *sink = sink_of(connection);
     struct connection_publication request = *publication;
     struct outbox_item oldest;
+    if (publication->payload.length > LIMIT_PAYLOAD_BYTES_MAX) return ERR_TOO_BIG;
     while (sink_is_down(sink) && sink->outbox.sent + sink->outbox.waiting >= QUEUED_WHILE_DOWN &&
            outbox_peek(&sink->outbox, &oldest))
         sink_discard(sink, &oldest);
-    request.topic = TEXT("http"); /* A placeholder, because the outbox requires a valid topic. */
-    int rc = outbox_add(&sink->outbox, &request, 0, 0);
-    if (rc == 0 && sink_is_full(connection)) sink->was_full = true;
-    return rc;
+    request.topic = TEXT("");
+    outbox_append(&sink->outbox, &request);
+    sink->was_full |= sink_is_full(connection);
+    return 0;
 }
 static void sink_flush(struct connection *connection)
 {
@@ -411,6 +419,8 @@ static void sink_close(struct connection *connection, enum connection_close how,
         return;
     }
     if (sink->timeout_ms > timeout_ms) sink->timeout_ms = timeout_ms;
+    if (uv_is_active((uv_handle_t *)&sink->timer) && uv_timer_get_due_in(&sink->timer) > timeout_ms)
+        (void)uv_timer_start(&sink->timer, on_timeout, timeout_ms, 0);
     sink->phase = HTTP_DRAINING;
     sink_wake(sink);
 }
