@@ -12,7 +12,7 @@ struct connection_filter {
 };
 
 struct source_session { /* Owns its strings. A zeroed struct is empty. */
-    char *id; /* Stays the same across workers and versions of the pipeline. */
+    char *id; /* Stays the same across workers and versions of the pipeline. Unique only per peer. */
     /* Hashes of the address, and of the address plus user name. 0 if the channel is not a source. */
     uint32_t address, broker;
     bool is_persistent; /* The peer queues messages while no client is connected. */

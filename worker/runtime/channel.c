@@ -209,11 +209,20 @@ static struct takeover_others channel_others(const struct channel *channel)
     return (struct takeover_others){.up = breaker_others_up(&channel->data->breaker),
                                     .losses = breaker_others_lost(&channel->data->breaker)};
 }
+static const char *takeover_fix(const struct channel *channel)
+{
+    for (uint32_t i = 0; i < channel->instance->channels_count; i++)
+        if (i != channel->index &&
+            channel_has_session_id(&channel->instance->channels[i], text_of(channel->data->session.id)))
+            return "if two connectors of this pipeline lead to one broker, give each its own client_id";
+    return "reserve the client id for the workers with a broker ACL";
+}
 static void channel_log_takeover(struct channel *channel)
 {
     uint64_t times = atomic_fetch_add_explicit(&channel->shared.takeovers, 1, memory_order_relaxed) + 1;
-    log_event(EVENT_SESSION_TAKEN_OVER, "pipeline=%s connector=%s client_id=%s times=%" PRIu64,
-              log_quote(channel->instance->label), channel->name, log_quote(channel->data->session.id), times);
+    log_event(EVENT_SESSION_TAKEN_OVER, "pipeline=%s connector=%s client_id=%s times=%" PRIu64 " fix=%s",
+              log_quote(channel->instance->label), channel->name, log_quote(channel->data->session.id), times,
+              log_quote(takeover_fix(channel)));
 }
 
 /* ---- Connection callbacks ---- */
@@ -226,7 +235,8 @@ static void instance_open_retired(struct instance *instance)
         if (!instance->channels[i].is_retired && instance->channels[i].data->phase != CHANNEL_READY) return;
     for (uint32_t i = 0; i < instance->channels_count; i++) {
         struct channel *channel = &instance->channels[i];
-        if (channel->is_retired && channel->data->connection == NULL && channel->data->phase == CHANNEL_DOWN)
+        if (channel->is_retired && channel->data->drain != DRAIN_DONE && channel->data->connection == NULL &&
+            channel->data->phase == CHANNEL_DOWN)
             channel_open(channel);
     }
 }
@@ -277,6 +287,23 @@ static void channel_check_session(struct channel *channel, bool has_session)
               log_quote(channel->instance->label), channel->name, log_quote(channel->data->session.id), times,
               log_quote("enable session persistence at the broker, and set a session expiry longer than any outage"));
 }
+/* A new address may lead to the broker of a retired channel with the same session id. Draining that channel would then
+ * delete the current session. Only the absence of a persistent session shows that the brokers differ. */
+static void channel_adopt_retired(struct channel *channel, bool has_session)
+{
+    struct source_session *session = &channel->data->session;
+    for (uint32_t i = 0; channel->data->is_new_address && i < channel->instance->channels_count; i++) {
+        struct channel *retired = &channel->instance->channels[i];
+        const struct source_session *old = &retired->data->session;
+        if (!retired->is_retired || !channel_has_session_id(retired, text_of(session->id))) continue;
+        if (!has_session && session->is_persistent && old->is_persistent) continue;
+        for (uint32_t k = 0; k < old->previous_filters_count; k++)
+            source_session_add_previous_filter(session, old->previous_filters[k]);
+        retired->data->drain = DRAIN_DONE;
+        channel_report(retired, REPORT_READY, CONNECTION_LOST, "");
+    }
+    channel->data->is_new_address = false;
+}
 static void channel_check_delivery(struct channel *channel)
 {
     uint8_t requested = 0, granted = channel->data->connection->delivery_max;
@@ -294,6 +321,7 @@ void channel_on_connected(void *self, bool has_session)
     struct channel *channel = self;
     if (channel->data->phase != CHANNEL_CONNECTING) return;
     channel_check_session(channel, has_session);
+    channel_adopt_retired(channel, has_session);
     if (channel->data->progress != NULL) channel->class->source->progress->on_connected(channel->data->progress);
     const char *unusable_reason = takeover_on_connected(channel);
     if (unusable_reason != NULL) {

@@ -2,14 +2,41 @@
 #include "common/base/mem.h"
 #include "worker/runtime/runtime.h"
 
-/* Returns the channel with the same session id as `before`, or adds a retired channel. The address is ignored, because
- * two addresses may lead to the same broker and therefore to the same session. */
+bool channel_has_session_id(const struct channel *channel, struct text id)
+{
+    return channel->class->source != NULL && text_is(id, channel->data->session.id);
+}
+
+struct channel *instance_find_session(const struct instance *instance, struct text id, uint32_t address)
+{
+    for (uint32_t i = 0; i < instance->channels_count; i++) {
+        const struct source_session *session = &instance->channels[i].data->session;
+        if (text_is(id, session->id) && session->address == address) return &instance->channels[i];
+    }
+    return NULL;
+}
+
+/* Returns NULL unless exactly one current channel has this session id. */
+static struct channel *only_channel_with_id(const struct instance *instance, struct text id)
+{
+    struct channel *found = NULL;
+    for (uint32_t i = 0; i < instance->channels_count; i++) {
+        if (instance->channels[i].is_retired || !channel_has_session_id(&instance->channels[i], id)) continue;
+        if (found != NULL) return NULL;
+        found = &instance->channels[i];
+    }
+    return found;
+}
+
+/* Returns the channel that continues the session of `before`, or adds a retired channel. If both versions use the
+ * session id only once, a new address is assumed to lead to the same broker. */
 static struct channel *channel_with_session(struct instance *instance, const struct channel *before)
 {
-    for (uint32_t i = 0; i < instance->channels_count; i++)
-        if (instance->channels[i].class->source != NULL &&
-            strcmp(instance->channels[i].data->session.id, before->data->session.id) == 0)
-            return &instance->channels[i];
+    struct text id = text_of(before->data->session.id);
+    struct channel *found = instance_find_session(instance, id, before->data->session.address);
+    if (found == NULL && only_channel_with_id(before->instance, id) == before)
+        found = only_channel_with_id(instance, id);
+    if (found != NULL) return found;
     struct channel *channel =
         channel_add(instance, before->class, connector_params_copy(&before->params), text_of(before->name));
     channel->data->session.id = mem_strdup(before->data->session.id);
@@ -91,6 +118,16 @@ static uint32_t origin_of(const struct instance *next, const struct instance *be
     return successor == NULL ? from->origin : successor->data->session.broker;
 }
 
+static void mark_new_addresses(struct instance *next, const struct instance *before)
+{
+    for (uint32_t i = 0; i < next->channels_count; i++) {
+        struct channel_data *data = next->channels[i].data;
+        const struct channel *from = instance_find_session(before, text_of(data->session.id), data->session.address);
+        if (!next->channels[i].is_retired)
+            data->is_new_address |= from == NULL || from->is_retired || from->data->is_new_address;
+    }
+}
+
 void instance_inherit(struct instance *next, const struct instance *before, uint64_t sessions_reported)
 {
     uint64_t lost = instance_sessions_lost(before);
@@ -115,5 +152,6 @@ void instance_inherit(struct instance *next, const struct instance *before, uint
         for (uint32_t i = 0; i < from->data->session.previous_filters_count; i++)
             source_session_add_previous_filter(&channel->data->session, from->data->session.previous_filters[i]);
     }
+    mark_new_addresses(next, before);
     instance_set_origins(next);
 }

@@ -114,6 +114,8 @@ struct channel_data {
     struct source_session session;
     /* The session id was used at another address, which may or may not be the same broker. Cleared on connect. */
     bool may_abandon_session;
+    bool is_new_address; /* An update added this address, and the channel has not connected since. */
+    bool has_own_snapshot; /* A snapshot contained this session at this address. */
     bool has_logged_downgrade;
     uint64_t redelivered; /* Inputs that were processed although the broker flagged them as duplicates. */
     struct connect_permit permit;
@@ -197,6 +199,10 @@ static inline bool instance_is_settling(const struct instance *instance)
 void instance_enter(struct instance *instance, enum instance_phase phase);
 void channel_enter(struct channel *channel, enum channel_phase phase);
 void fence_enter(struct fence *fence, enum fence_phase phase);
+
+/* ---- inherit.c ---- */
+bool channel_has_session_id(const struct channel *channel, struct text id);
+struct channel *instance_find_session(const struct instance *instance, struct text id, uint32_t address); /* Or NULL. */
 
 /* ---- counters.c ---- */
 

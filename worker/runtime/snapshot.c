@@ -8,7 +8,7 @@ enum section_kind {
     SECTION_ENGINE,
     SECTION_PENDING_OUTPUTS,
     SECTION_OUTPUT_ID, /* instance_data.last_output_id. */
-    SECTION_CHANNEL, /* The session id, the last output number and the source's progress. */
+    SECTION_CHANNEL, /* The session id and address, the last output number and the source's progress. */
     SECTION_FENCE, /* replication.fence_unchecked. */
     SECTION_MARKER, /* rescale.last_input, if the instance stopped at the marker. */
     SECTION_RESCALED, /* rescale.completed_to. */
@@ -69,6 +69,7 @@ static void write_channel(struct bytes_buffer *out, const struct channel *channe
     uint32_t length = (uint32_t)strlen(data->session.id);
     bytes_buffer_append(out, &length, sizeof length);
     bytes_buffer_append(out, data->session.id, length);
+    bytes_buffer_append(out, &data->session.address, sizeof data->session.address);
     bytes_buffer_append(out, &data->last_output_number, sizeof data->last_output_number);
     if (data->progress != NULL) channel->class->source->progress->save(data->progress, out);
     end_section(out, body_at);
@@ -116,20 +117,26 @@ static bool load_progress(const struct channel *channel, struct bytes saved)
     return channel->data->progress == NULL || channel->class->source->progress->load(channel->data->progress, saved);
 }
 
-/* Skips a session that this version of the pipeline does not use. */
+/* Skips a session that this version of the pipeline does not use. If no current channel has the saved address,
+ * the session may continue at any new address. */
 static bool read_channel(struct instance *instance, struct bytes body)
 {
-    uint32_t length;
+    uint32_t length, address;
     uint64_t number;
     struct bytes id;
     if (!bytes_take(&body, &length, sizeof length) || !bytes_cut(&body, length, &id) ||
-        !bytes_take(&body, &number, sizeof number))
+        !bytes_take(&body, &address, sizeof address) || !bytes_take(&body, &number, sizeof number))
         return false;
+    struct text session_id = text_slice((const char *)id.data, length);
+    const struct channel *owner = instance_find_session(instance, session_id, address);
+    if (owner != NULL) owner->data->has_own_snapshot = true;
     for (uint32_t i = 0; i < instance->channels_count; i++) {
         const struct channel *channel = &instance->channels[i];
-        if (!text_is(text_slice((const char *)id.data, length), channel->data->session.id)) continue;
+        bool may_continue = (owner == NULL || owner->is_retired) && !channel->data->has_own_snapshot &&
+                            channel_has_session_id(channel, session_id);
+        if (channel != owner && !may_continue) continue;
         channel->data->last_output_number = number;
-        return load_progress(channel, body);
+        if (!load_progress(channel, body)) return false;
     }
     return true;
 }

@@ -17,12 +17,26 @@ static void add_filter(struct source_session *session, struct text filter, struc
 /* A broker identifies a session by its client id and allows one connection per id. The id is derived from the pipeline
  * id, so that later versions find the session on any worker, even if connectors are renamed.
  *
- * If a program needs several sessions, a hash of the address and user is appended, because two addresses may lead to
- * one broker. Sessions with the same address and user are distinguished by a hash of their filters. Messages queued for
- * one filter then cannot reach the streams of another. */
+ * Sessions at different brokers have the same id, so that adding or removing a broker does not affect the others. If a
+ * program reads from one broker with several listeners or users, a hash of the address and user is appended. Sessions
+ * with the same address and user are distinguished by a hash of their filters. Messages queued for one filter then
+ * cannot reach the streams of another. */
 struct session_key { /* All hashes are 0 if the channel is not a source. */
-    uint32_t address, broker, filters;
+    uint32_t address, broker, filters, host;
+    uint16_t port;
+    bool is_tls, is_websocket;
 };
+
+/* Two ports of one host are taken for listeners of one broker if they use different transports. */
+static bool is_same_server(const struct session_key *a, const struct session_key *b)
+{
+    return a->host == b->host && (a->port == b->port || a->is_tls != b->is_tls || a->is_websocket != b->is_websocket);
+}
+
+static const char *canonical_host(const char *host)
+{
+    return text_starts_with(text_of(host), "127.") || strcmp(host, "::1") == 0 ? "localhost" : host;
+}
 
 static uint32_t hash_of(struct text_builder *text)
 {
@@ -34,27 +48,34 @@ static uint32_t hash_of(struct text_builder *text)
 static struct session_key session_key_of(const struct session_request *request)
 {
     OWNED(mqtt_options) options = {0};
-    struct text_builder address = {0}, broker = {0}, filters = {0};
+    struct text_builder address = {0}, broker = {0}, filters = {0}, host = {0};
     if (request->session == NULL || request->session->filters_count == 0) return (struct session_key){0};
     if (mqtt_options_read(&options, request->params, &broker) == 0) {
+        text_append_cstr(&host, canonical_host(options.host));
         text_append_cstr(&address, options.address);
         text_append_format(&broker, "%s %s", options.address, options.username == NULL ? "" : options.username);
     }
     for (uint32_t i = 0; i < request->session->filters_count; i++)
         text_append_format(&filters, "%s ", request->session->filters[i].filter);
-    return (struct session_key){hash_of(&address), hash_of(&broker), hash_of(&filters)};
+    return (struct session_key){.address = hash_of(&address),
+                                .broker = hash_of(&broker),
+                                .filters = hash_of(&filters),
+                                .host = hash_of(&host),
+                                .port = options.port,
+                                .is_tls = options.is_tls,
+                                .is_websocket = options.websocket_path != NULL};
 }
 
 static void append_session(struct text_builder *id, const struct session_key *keys, uint32_t count, uint32_t index)
 {
-    uint32_t at_others = 0, at_this = 0, same_before = 0;
+    uint32_t other_logins = 0, at_this = 0, same_before = 0;
     for (uint32_t i = 0; i < count; i++) {
         bool is_same_broker = keys[i].broker == keys[index].broker;
-        at_others += keys[i].broker != 0 && !is_same_broker;
+        other_logins += !is_same_broker && is_same_server(&keys[i], &keys[index]);
         at_this += is_same_broker;
         same_before += is_same_broker && i < index && keys[i].filters == keys[index].filters;
     }
-    if (at_others > 0) text_append_format(id, "-%08x", keys[index].broker);
+    if (other_logins > 0) text_append_format(id, "-%08x", keys[index].broker);
     if (at_this > 1) text_append_format(id, "-%08x", keys[index].filters);
     if (same_before > 0) text_append_format(id, "-%u", same_before + 1);
 }
