@@ -860,7 +860,8 @@ schemas:
       messages_received: integer
       seconds_since_last_message: integer
       unsupported_feature: string
-    optional: [unsupported_feature]
+      late_redeliveries: integer
+    optional: [unsupported_feature, late_redeliveries]
   ScalingPolicy:
     properties: &scaling_policy
       min_workers: integer

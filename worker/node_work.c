@@ -88,6 +88,7 @@ static struct wire_connector_health health_of(const struct heartbeat_builder *f,
         .is_connected = connection->is_connected,
         .last_error = copy(f->arena, connection->last_error),
         .unsupported_feature = connection->unsupported_feature,
+        .late_redeliveries = connection->late_redeliveries,
         .messages_received = connection->messages_received,
         .seconds_since_last_message = f->now_wall_ms > last_ms ? (f->now_wall_ms - last_ms) / 1000 : 0,
     };

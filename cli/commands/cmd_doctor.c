@@ -434,6 +434,7 @@ static void check_counters(struct doctor *d)
              health = json_next(health)) {
             const char *unsupported = json_text_or(health, "unsupported_feature", NULL);
             if (unsupported != NULL) add_finding(d, FOUND_OUTPUT_DOWNGRADED, path, unsupported);
+            add_counted_finding(d, FOUND_LATE_REDELIVERY, path, json_u64_or(health, "late_redeliveries", 0), "input");
         }
     }
 }

@@ -12,6 +12,7 @@ struct wire_connector_health {
     /* Describes the features that outputs were published without because the broker does not support them. May be
      * NULL. */
     const char *unsupported_feature;
+    uint64_t late_redeliveries; /* Redeliveries to a stateful pipeline that arrived after newer inputs. */
     uint64_t messages_received;
     uint64_t seconds_since_last_message;
 };

@@ -257,6 +257,7 @@ static const struct wire_field health_rows[] = {
     {.key = "connected", WIRE_BOOL, AT(wire_connector_health, is_connected), WIRE_REQUIRED},
     {.key = "last_error", WIRE_TRUNCATED, AT(wire_connector_health, last_error)},
     {.key = "unsupported_feature", WIRE_TRUNCATED, AT(wire_connector_health, unsupported_feature)},
+    {.key = "late_redeliveries", WIRE_U64, AT(wire_connector_health, late_redeliveries)},
     {.key = "messages_received", WIRE_U64, AT(wire_connector_health, messages_received), WIRE_REQUIRED},
     {.key = "seconds_since_last_message",
      WIRE_U64,

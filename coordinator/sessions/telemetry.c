@@ -77,6 +77,7 @@ static void health_write(struct json_writer *w, const struct wire_connector_heal
     json_field_bool(w, "connected", health->is_connected);
     json_field_cstr(w, "last_error", health->last_error);
     if (health->unsupported_feature != NULL) json_field_cstr(w, "unsupported_feature", health->unsupported_feature);
+    if (health->late_redeliveries > 0) json_field_u64(w, "late_redeliveries", health->late_redeliveries);
     json_field_u64(w, "messages_received", health->messages_received);
     json_field_u64(w, "seconds_since_last_message", health->seconds_since_last_message);
     json_end_object(w);

@@ -1,14 +1,15 @@
-"""Tests worker failover on ejabberd and RabbitMQ with default settings. PERUN_KILLS sets the number of kills (default
-3)."""
+"""Tests worker failover on ejabberd, RabbitMQ and nats-server. PERUN_KILLS sets the number of kills (default 3)."""
 import os
 import pathlib
+import shutil
 
 import pytest
 
 from tests.harness.broker import PACKAGES
 from tests.harness.cluster import Cluster
 from tests.harness.load import Sink, Source, compare
-from tests.harness.process import wait_until
+from tests.harness.process import Process, free_port, wait_until
+from tests.process.doctor_test import wait_for
 from tests.process.standby_test import standby, wait_in_sync
 from tests.process.state_test import PROGRAM, Results, expected, deduplicated
 
@@ -78,3 +79,36 @@ def test_every_event_counts_once_across_worker_crashes(broker):
             assert filtered["duplicates"] == [] and results.results == wanted
         results.close()
         hot.close()
+
+
+@pytest.mark.skipif(shutil.which("nats-server") is None, reason="nats-server is not installed; see tests/README.md")
+def test_late_redelivery_by_nats_server_is_reported(tmp_path):
+    port = free_port()
+    (tmp_path / "nats.conf").write_text(
+        f'server_name: n\nlisten: 127.0.0.1:{free_port()}\njetstream {{ store_dir: "store" }}\n'
+        f'mqtt {{ listen: 127.0.0.1:{port}, ack_wait: "8s" }}\n'
+    )
+    nats = Process("nats", ["nats-server", "-c", "nats.conf"], tmp_path, cwd=tmp_path).start()
+    try:
+        nats.wait_line("Server is ready")
+        with Cluster(coordinators=1, workers=2) as cluster:
+            cluster.add_mqtt_connector(port=str(port))
+            spec = {"name": "g", "pipelines": [{"name": "state", "source": PROGRAM}]}
+            assert cluster.api().post("pipeline-groups?wait=9", spec).json["status"] == "running"
+            source = Source(port, ["in/0"]).publish(5)
+            wait_in_sync(cluster, "state")
+            victim = cluster.worker(cluster.placements()["g/state"][0])
+            victim.process.freeze()
+            source.publish(5).wait_acked()
+            victim.kill()
+            (survivor,) = (worker.process for worker in cluster.workers if worker is not victim)
+
+            def is_logged():
+                source.publish(1)
+                return any(" late_redelivery " in line for line in survivor.lines)
+
+            wait_until(is_logged, 60, "a late redelivery")
+            source.close()
+            assert wait_for(cluster.peer_urls, "late_redelivery")[1]["late_redelivery"]["subjects"] == ["g/state"]
+    finally:
+        nats.stop()

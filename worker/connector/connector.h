@@ -108,6 +108,8 @@ struct connection_stats { /* Written by the connection. Any thread may read. */
     _Atomic uint64_t last_message_wall_ms;
     _Atomic uint64_t inflight_messages;
     _Atomic uint64_t window_exceeded; /* Inputs that the broker sent in excess of the client's Receive Maximum. */
+    /* Redeliveries to a stateful pipeline that arrived after newer inputs. */
+    _Atomic uint64_t late_redeliveries;
 };
 struct connection_options { /* All pointers must stay valid until on_closed. */
     struct data_thread *thread;

@@ -142,6 +142,7 @@ struct host_connection_view { /* The source of connector health and of the conne
     const char *last_error; /* May be NULL. */
     /* A feature that outputs were sent without because the broker does not support it, or NULL. */
     const char *unsupported_feature;
+    uint64_t late_redeliveries; /* Redeliveries to a stateful pipeline that arrived after newer inputs. */
     uint64_t messages_received;
     uint64_t last_message_wall_ms; /* 0 before the first message. */
     uint64_t inflight_messages; /* Outputs that the broker has not acknowledged yet. */

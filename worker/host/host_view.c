@@ -24,6 +24,7 @@ static void channel_add_to(const struct channel *channel, struct host_connection
     out->reconnects += stat_read(&channel->shared.reconnects);
     out->session_takeovers += stat_read(&channel->shared.takeovers);
     out->sessions_lost += stat_read(&channel->shared.sessions_lost);
+    out->late_redeliveries += stat_read(&channel->shared.stats.late_redeliveries);
     out->window_exceeded += stat_read(&channel->shared.stats.window_exceeded);
 }
 /* A connector is shown once, even if its filters need several connections. */

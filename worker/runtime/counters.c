@@ -140,6 +140,16 @@ static void log_dropped(struct instance *instance)
               log_quote(fix));
 }
 
+static void log_late_redeliveries(struct instance *instance)
+{
+    uint64_t count = 0;
+    for (uint32_t i = 0; i < instance->channels_count; i++)
+        count += atomic_load_explicit(&instance->channels[i].shared.stats.late_redeliveries, memory_order_relaxed);
+    if (!should_log(instance, &instance->data->redelivery_log, count)) return;
+    log_event(EVENT_LATE_REDELIVERY, "pipeline=%s inputs=%" PRIu64 " fix=%s", log_quote(instance->label), count,
+              log_quote("use a broker that redelivers as soon as a client reconnects"));
+}
+
 static void log_late(struct instance *instance)
 {
     const struct pipeline_counters *c = pipeline_counters(instance->pipeline);
@@ -170,4 +180,5 @@ void instance_log_counts(struct instance *instance)
     log_late(instance);
     log_mismatches(instance);
     log_dropped(instance);
+    log_late_redeliveries(instance);
 }

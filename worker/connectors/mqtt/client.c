@@ -347,6 +347,7 @@ static void client_drop_link(struct mqtt_client *c)
     c->deferred_response = (struct client_response){0};
     c->drain = (struct client_drain){0};
     c->confirmation = (struct client_confirmation){0};
+    c->has_fresh_input = false;
     c->marking = (struct client_marking){0};
     c->eviction.phase = EVICTION_NONE;
     c->unacked = c->acks_unsent = 0;

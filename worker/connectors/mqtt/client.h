@@ -120,6 +120,7 @@ struct mqtt_client {
     uint64_t inputs; /* Number of PUBLISH packets processed. */
     struct client_confirmation confirmation;
     uint32_t unacked; /* Processed QoS 1 and 2 inputs that are not yet acknowledged. */
+    bool has_fresh_input; /* A QoS 1 or 2 input without the DUP flag has arrived on this connection. */
     bool is_flow_controlled; /* A QoS 1 or 2 input has arrived, so the `inflight` window limits the broker. */
     bool has_new_ids; /* The broker appears to assign new packet ids on each connection, as RabbitMQ does. */
     uint32_t acks_unsent; /* Acknowledgements that are buffered but not yet flushed. */

@@ -218,6 +218,15 @@ static void client_requeue_withheld(struct mqtt_client *c)
 {
     if (c->outbox.withheld > 0) c->added += outbox_requeue_withheld(&c->outbox);
 }
+/* MQTT requires a broker to redeliver at the start of a connection. nats-server redelivers on a timer instead. Newer
+ * inputs have then been processed, and the dedup window may have been trimmed. */
+static void client_check_order(struct mqtt_client *c, const struct mqtt_publish *publish)
+{
+    if (!publish->is_duplicate)
+        c->has_fresh_input = true;
+    else if (c->has_fresh_input && c->base.options.is_stateful)
+        atomic_fetch_add_explicit(&c->base.options.stats->late_redeliveries, 1, memory_order_relaxed);
+}
 /* Counts an input. Some brokers exceed the Receive Maximum after a reconnect, which is tolerated and counted in
  * window_exceeded. Returns ERR_PROTOCOL if more inputs are unacknowledged than there are packet ids. */
 static int client_note_input(struct mqtt_client *c, const struct mqtt_publish *publish)
@@ -226,6 +235,7 @@ static int client_note_input(struct mqtt_client *c, const struct mqtt_publish *p
     if (publish->qos == 0) return 0;
     if (!c->is_flow_controlled) c->has_new_ids = publish->id == 1 || publish->id == CLIENT_SUBSCRIBE_ID;
     c->is_flow_controlled = true;
+    client_check_order(c, publish);
     if (++c->unacked > UINT16_MAX) return ERR_PROTOCOL;
     if (c->is_v5 && c->unacked + c->acks_unsent > c->mqtt.inflight)
         atomic_fetch_add_explicit(&c->base.options.stats->window_exceeded, 1, memory_order_relaxed);
