@@ -1,5 +1,5 @@
 perun_library(worker_engine engine HOT common_vpl common_json)
-perun_library(worker_connector connector HOT LTO common_net common_json Threads::Threads)
+perun_library(worker_connector connector HOT LTO common_catalog common_net common_json Threads::Threads)
 perun_library(worker_mqtt connectors/mqtt HOT LTO worker_connector)
 perun_library(worker_paho connectors/paho HOT LTO worker_mqtt ${PAHO_LIBRARY})
 perun_library(worker_http connectors/http HOT LTO worker_connector)

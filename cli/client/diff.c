@@ -2,7 +2,7 @@
 #include "cli/client/diff.h"
 
 #include "cli/ui/line_diff.h"
-#include "common/base/connector_params.h"
+#include "common/catalog/connector_params.h"
 #include "common/base/mem.h"
 #include "common/vpl/secrets.h"
 

@@ -3,7 +3,7 @@
  * strings are NULL when absent. */
 #pragma once
 
-#include "common/base/connector_params.h"
+#include "common/base/connector_def.h"
 #include "common/base/run_state.h"
 
 struct run_previous { /* An earlier version of the pipeline that may have used the same broker sessions. */

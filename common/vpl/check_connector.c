@@ -1,18 +1,24 @@
 /* Checks connector declarations and the parameters of .from, .to and .log, including topics and topic filters. */
-#include "common/base/connector_params.h"
+#include "common/catalog/connector_params.h"
 #include "common/base/topic.h"
+#include "common/catalog/connector_type.h"
 #include "common/vpl/check.h"
 #include "common/vpl/parser.h"
 
-static bool check_use_param(const struct checker *c, uint32_t use, const char *param, struct text *value)
+static bool get_use_param(const void *use, const char *param, struct text *value)
 {
-    const struct connector_use *connector = &c->ast->uses.items[use];
+    const struct connector_use *connector = use;
     for (uint32_t i = 0; i < connector->params.count; i++) {
         if (!text_is(connector->params.items[i].name, param)) continue;
         *value = connector->params.items[i].value;
         return true;
     }
     return false;
+}
+
+static bool check_use_param(const struct checker *c, uint32_t use, const char *param, struct text *value)
+{
+    return get_use_param(&c->ast->uses.items[use], param, value);
 }
 
 /* ==== parameters and connectors =====================================================================================
@@ -291,7 +297,7 @@ static void check_param_combination(struct checker *c, const struct connector_de
 
 static void check_connector(struct checker *c, const struct connector_decl *connector)
 {
-    bool has_rules = connector_has_rules(connector->kind.text);
+    bool has_rules = connector_type_find(connector->kind.text) != NULL;
     OWNED(map) seen = {0};
     for (uint32_t i = 0; i < connector->params.count; i++) {
         check_unique_name(c, &seen, &connector->params.items[i].name);
@@ -390,13 +396,13 @@ static uint32_t unknown_connector(struct checker *c, const struct expr *name)
 static uint32_t check_kind(struct checker *c, const struct expr *name, uint32_t use, bool is_source, bool *has_topics)
 {
     struct text kind = c->ast->uses.items[use].kind;
-    bool is_local = text_is(kind, "console") || text_is(kind, "file");
+    bool is_local = connector_has_capability(kind, NULL, CONNECTOR_LOCAL);
     enum vpl_mode mode = c->front->options->mode;
-    bool is_running = mode == VPL_RUN || mode == VPL_DEPLOY, is_sink = is_local || text_is(kind, "http");
-    *has_topics = text_is(kind, "mqtt");
+    bool is_running = mode == VPL_RUN || mode == VPL_DEPLOY, is_sink = connector_type_find(kind) != NULL;
+    *has_topics = connector_has_capability(kind, NULL, CONNECTOR_TOPICS);
     if (is_local && mode == VPL_DEPLOY)
         report(c->front, E035, name->at, NULL, "`%.*s` is not available in a deployed pipeline", TEXT_ARGS(kind));
-    else if (*has_topics || (is_running && is_sink && !is_source))
+    else if (connector_has_capability(kind, NULL, CONNECTOR_SOURCE) || (is_running && is_sink && !is_source))
         return use;
     else if (is_running)
         report(c->front, E032, name->at, NULL, "connector type `%.*s` is not supported%s", TEXT_ARGS(kind),
@@ -603,9 +609,10 @@ void check_lateness(struct checker *c, struct stream_state *state, struct op *op
 static void check_source_client(struct checker *c, const struct program_from *from, struct position at)
 {
     struct connector_use *use = &c->ast->uses.items[from->connector];
-    struct text client;
-    bool is_paho = check_use_param(c, from->connector, "client", &client) && text_is(client, "paho");
-    if (!is_paho || from->delivery == 0 || use->has_loss_warning) return;
+    struct connector_param_source params = {use, get_use_param};
+    if (!connector_has_capability(use->kind, &params, CONNECTOR_ACKS_EARLY) || from->delivery == 0 ||
+        use->has_loss_warning)
+        return;
     use->has_loss_warning = true;
     report(c->front, W036, at, NULL,
            "connector `%.*s`: `client: \"paho\"` acknowledges inputs on receipt, so a worker failure can lose events",

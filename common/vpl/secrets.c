@@ -1,7 +1,7 @@
 /* Masks connector secrets. This works on tokens, so it also handles programs that do not compile. */
 #include "common/vpl/secrets.h"
 
-#include "common/base/connector_params.h"
+#include "common/catalog/connector_params.h"
 #include "common/base/map.h"
 #include "common/vpl/lexer.h"
 

@@ -1,6 +1,6 @@
 /* Masks and restores connector secrets in VPL source text.
  *
- * Secrets are replaced by "***" under the same rules as for cluster connectors (common/base/connector_params.h).
+ * Secrets are replaced by "***" under the same rules as for cluster connectors (common/catalog/connector_params.h).
  * Masking also covers globals that supply a secret and connectors that are commented out. The functions are
  * thread-safe. */
 #pragma once

@@ -1,7 +1,7 @@
 /* The handler for GET /backup, and the masking of secrets in backups. */
 #include "coordinator/api/api_backup.h"
 
-#include "common/base/connector_params.h"
+#include "common/catalog/connector_params.h"
 #include "common/base/log.h"
 #include "common/base/mem.h"
 #include "common/base/url.h"

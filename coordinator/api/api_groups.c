@@ -3,6 +3,7 @@
 
 #include "common/base/clock.h"
 #include "common/base/mem.h"
+#include "common/catalog/connector_params.h"
 #include "common/vpl/secrets.h"
 #include "coordinator/api/api_common.h"
 #include "coordinator/api/cluster_metrics.h"

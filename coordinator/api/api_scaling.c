@@ -1,7 +1,7 @@
 /* Handlers for cluster-wide statistics, the scaling policy and scaling advice. */
 
 #include "common/base/clock.h"
-#include "common/base/connector_params.h"
+#include "common/catalog/connector_params.h"
 #include "common/base/mem.h"
 #include "common/base/url.h"
 #include "common/net/http_client.h"

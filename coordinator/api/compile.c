@@ -3,6 +3,7 @@
 
 #include "common/base/mem.h"
 #include "common/base/topic.h"
+#include "common/catalog/connector_type.h"
 #include "common/vpl/feedback.h"
 #include "common/vpl/program_key.h"
 #include "coordinator/api/inject.h"
@@ -159,22 +160,18 @@ static bool has_same_partitioning(const struct spec_pipeline *a, const struct sp
     return a->replicas == b->replicas && strcmp(a->partition_key, b->partition_key) == 0;
 }
 
-static bool has_persistent_session(const struct program_connector *connector)
-{
-    for (uint32_t i = 0; i < connector->params_count; i++) {
-        struct text name = connector->params[i].name, value = connector->params[i].value;
-        bool is_on = text_is(value, "true") || text_is(value, "1") || text_is(value, "yes");
-        if ((text_is(name, "client") && text_is(value, "paho")) || (text_is(name, "clean") && is_on)) return false;
-    }
-    return true;
-}
-
 /* Returns the parameter's value, or an empty string if it is not set. */
 static struct text param_of(const struct program_connector *connector, struct text name)
 {
     for (uint32_t i = 0; i < connector->params_count; i++)
         if (text_equal(connector->params[i].name, name)) return connector->params[i].value;
     return TEXT("");
+}
+
+static bool get_param(const void *connector, const char *name, struct text *value)
+{
+    *value = param_of(connector, text_of(name));
+    return value->length > 0;
 }
 
 /* Returns true if `a` has the same type as `b` and all of b's connection parameters. */
@@ -216,7 +213,8 @@ static struct session session_of(const struct program *program)
     struct session session = {0};
     if (is_one_connection(program, all, count)) {
         session.connector = &program->connectors[all[0].connector];
-        session.is_ordered = has_persistent_session(session.connector);
+        struct connector_param_source params = {session.connector, get_param};
+        session.is_ordered = connector_has_capability(session.connector->kind, &params, CONNECTOR_RESCALE);
         for (uint32_t i = 0; i < count; i++) session.is_ordered &= all[i].delivery > 0 && all[i].share.length == 0;
     }
     free(all);

@@ -3,7 +3,7 @@
 
 #include <stdlib.h>
 
-#include "common/base/connector_params.h"
+#include "common/catalog/connector_params.h"
 #include "common/json/value.h"
 #include "common/vpl/feedback.h"
 

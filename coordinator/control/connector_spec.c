@@ -1,22 +1,14 @@
-/* Connector parsing and validation. The parameters of each type are defined in common/base/connector_params.def. */
+/* Connector parsing and validation. The parameters of each type are defined in common/catalog. */
 #include "coordinator/control/connector_spec.h"
 
 #include <ctype.h>
 #include <stdlib.h>
 
-#include "common/base/connector_params.h"
+#include "common/catalog/connector_params.h"
 #include "common/base/limits.h"
 #include "common/base/mem.h"
+#include "common/catalog/connector_type.h"
 #include "common/json/known_fields.h"
-
-static const char *const types[] = {"mqtt", "http", "file", "console"};
-
-static bool is_known_type(const char *name)
-{
-    for (size_t i = 0; i < ARRAY_COUNT(types); i++)
-        if (name != NULL && strcmp(types[i], name) == 0) return true;
-    return false;
-}
 
 /* ---- reading ---- */
 
@@ -62,10 +54,10 @@ static int read_name(struct connector_spec *out, const struct json *body, const 
 static int read_type(struct connector_spec *out, const struct json *body, struct text_builder *why)
 {
     int rc = read_text(body, "connector_type", true, why, &out->type);
-    if (rc != 0 || is_known_type(out->type)) return rc;
+    if (rc != 0 || connector_type_find(text_of(out->type)) != NULL) return rc;
     text_builder_clear(why);
-    text_append_format(why, "connector_type \"%.64s\" is unknown; valid types are", out->type);
-    for (size_t i = 0; i < ARRAY_COUNT(types); i++) text_append_format(why, "%s %s", i == 0 ? "" : ",", types[i]);
+    text_append_format(why, "connector_type \"%.64s\" is unknown; valid types are ", out->type);
+    connector_append_types(why);
     return ERR_INVALID;
 }
 
@@ -122,10 +114,9 @@ static int read_params(struct connector_spec *out, const struct json *body, stru
  * NULL. */
 static const char *find_destination_change(const struct connector_spec *spec, const struct connector_spec *stored)
 {
-    static const char *const names[] = {"host",    "port",      "url",      "tls",    "ca",
-                                        "ca_file", "cert_file", "key_file", "client", "websocket"};
+    const char *const *names = connector_type_find(text_of(spec->type))->endpoint;
     if (strcmp(spec->type, stored->type) != 0) return "connector_type";
-    for (size_t i = 0; i < ARRAY_COUNT(names); i++)
+    for (size_t i = 0; names != NULL && names[i] != NULL; i++)
         if (!text_equal(text_of(label_get(&spec->params, names[i])), text_of(label_get(&stored->params, names[i]))))
             return names[i];
     return NULL;

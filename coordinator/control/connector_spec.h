@@ -6,7 +6,7 @@
 
 struct connector_spec { /* The user-supplied part of a connector. Free it with connector_spec_free. */
     char *name;
-    char *type; /* "mqtt", "http", "file", "console" */
+    char *type; /* A type in common/catalog. */
     struct label_list params; /* Sorted by key. All values are strings. */
     char *description; /* May be NULL. */
 };

@@ -19,12 +19,13 @@ PAGE_COLUMNS_MAX = 120
 # The folders that each folder may include, in addition to itself.
 LAYERS = {
     "common/base": [],
+    "common/catalog": ["common/base"],
     "common/json": ["common/base"],
-    "common/vpl": ["common/base"],
+    "common/vpl": ["common/catalog", "common/base"],
     "common/wire": ["common/json", "common/base"],
     "common/net": ["common/json", "common/base"],
     "raft": ["common/base"],
-    "coordinator/control": ["common/json", "common/base"],
+    "coordinator/control": ["common/json", "common/catalog", "common/base"],
     "coordinator/sessions": ["coordinator/control", "raft", "common/wire", "common/net", "common/json", "common/base"],
     "coordinator/api": [
         "coordinator/control",
@@ -33,6 +34,7 @@ LAYERS = {
         "common/vpl",
         "common/net",
         "common/json",
+        "common/catalog",
         "common/base",
     ],
     "coordinator": [
@@ -48,7 +50,7 @@ LAYERS = {
     ],
     "worker/engine": ["common/vpl", "common/json", "common/base"],
     "worker/agent": ["common/wire", "common/net", "common/json", "common/base"],
-    "worker/connector": ["common/net", "common/json", "common/base"],
+    "worker/connector": ["common/net", "common/json", "common/catalog", "common/base"],
     "worker/connectors/mqtt": ["worker/connector", "common/catalog", "common/net", "common/json", "common/base"],
     "worker/connectors/paho": [
         "worker/connectors/mqtt",
@@ -89,6 +91,7 @@ LAYERS = {
         "common/vpl",
         "common/net",
         "common/json",
+        "common/catalog",
         "common/base",
     ],
     "worker/api": ["worker/host", "worker/engine", "common/vpl", "common/net", "common/json", "common/base"],
@@ -112,6 +115,7 @@ LAYERS = {
         "common/net",
         "common/wire",
         "common/json",
+        "common/catalog",
         "common/base",
     ],
 }
@@ -156,7 +160,7 @@ FOREIGN = {
     "MQTTClientPersistence.h": {"worker/connectors/paho"},
     "cjson/cJSON.h": {"common/json"},
 }
-PURE = ["common/json", "common/vpl", "common/wire", "coordinator/control", "worker/engine"]
+PURE = ["common/catalog", "common/json", "common/vpl", "common/wire", "coordinator/control", "worker/engine"]
 PURE_FILES = {"worker/agent/session.c", "worker/agent/session.h"}
 PURE_BANNED_INCLUDES = {
     "time.h",

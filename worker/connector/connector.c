@@ -3,8 +3,9 @@
 
 #include <stdlib.h>
 
-#include "common/base/connector_params.h"
+#include "common/catalog/connector_params.h"
 #include "common/base/mem.h"
+#include "common/catalog/connector_type.h"
 #include "common/json/scan.h"
 
 const char *connector_param(const struct connector_params *params, const char *name, const char *fallback)

@@ -150,7 +150,6 @@ struct connection_class {
     const struct fence_ops *fence; /* If NULL, a primary that loses its standby waits for the coordinators. */
     const struct probe_ops *probe; /* NULL if there is no remote peer. */
     const struct connection_metrics *metrics; /* May be NULL. */
-    bool is_local_only; /* Available only in local runs. */
     /* Creates an unconnected connection. Returns ERR_INVALID with a message in *why if a parameter is invalid. Never
      * frees anything in `options`. */
     int (*open)(struct connection **out, const struct connection_options *options, struct text_builder *why);

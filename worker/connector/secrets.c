@@ -6,7 +6,7 @@
 #include <fcntl.h>
 #include <stdlib.h>
 
-#include "common/base/connector_params.h"
+#include "common/catalog/connector_params.h"
 #include "common/base/file.h"
 #include "common/base/limits.h"
 #include "common/base/mem.h"

@@ -26,10 +26,3 @@ const struct connection_class *connector_class_stdout(void)
 {
     return &console_class;
 }
-
-void connector_append_types(struct text_builder *out)
-{
-    text_append_cstr(out, classes[0]->type);
-    for (size_t i = 1; i < ARRAY_COUNT(classes); i++)
-        if (strcmp(classes[i]->type, classes[i - 1]->type) != 0) text_append_format(out, ", %s", classes[i]->type);
-}

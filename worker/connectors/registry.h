@@ -7,4 +7,3 @@
 const struct connection_class *connector_class_find(struct text type, const char *client);
 const struct connection_class *connector_class_default(void); /* A class that is both a source and a sink. */
 const struct connection_class *connector_class_stdout(void); /* Prints the terminal streams of a local run. */
-void connector_append_types(struct text_builder *out); /* Appends the type names, separated by commas. */

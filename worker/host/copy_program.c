@@ -2,6 +2,7 @@
 #include "worker/host/copy_program.h"
 
 #include "common/base/map.h"
+#include "common/catalog/connector_params.h"
 
 #define NO_STRING UINT32_MAX
 

@@ -3,6 +3,7 @@
 
 #include "common/base/limits.h"
 #include "common/base/mem.h"
+#include "common/catalog/connector_type.h"
 #include "worker/connectors/registry.h"
 #include "worker/runtime/runtime.h"
 #include "worker/runtime/trace.h"
@@ -126,7 +127,8 @@ static int make_channel(struct build_context *build, struct text name, struct te
     for (uint32_t i = 0; i < params_count && rc == 0; i++)
         rc = connector_params_add(&resolved, params[i].name, params[i].value, build->spec->secrets_dir, build->why);
     const struct connection_class *class = connector_class_find(type, connector_param(&resolved, "client", NULL));
-    if (rc == 0 && (class == NULL || (class->is_local_only && !build->spec->is_local))) {
+    if (rc == 0 &&
+        (class == NULL || (connector_has_capability(type, NULL, CONNECTOR_LOCAL) && !build->spec->is_local))) {
         text_append_format(build->why, "type %.*s is not supported here; known types: ", TEXT_ARGS(type));
         connector_append_types(build->why);
         rc = ERR_UNSUPPORTED;

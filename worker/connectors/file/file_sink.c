@@ -216,8 +216,7 @@ static void sink_close(struct connection *connection, enum connection_close how,
 static const struct sink_ops sink_ops = {.publish = sink_publish, .is_full = sink_is_full, .flush = sink_flush};
 
 #define SINK_MEMBERS \
-    .client = "", .is_local_only = true, .sink = &sink_ops, .connect = sink_connect, .disconnect = sink_disconnect, \
-    .close = sink_close
+    .client = "", .sink = &sink_ops, .connect = sink_connect, .disconnect = sink_disconnect, .close = sink_close
 
 const struct connection_class console_class = {.type = "console", .open = console_open, SINK_MEMBERS};
 const struct connection_class file_class = {.type = "file", .open = file_open, SINK_MEMBERS};

@@ -6,18 +6,6 @@
 
 #define CONNECTOR_MASK "***"
 
-struct named_text { /* A parameter or label. The strings are borrowed. */
-    const char *name;
-    const char *value;
-};
-/* A connector declaration with borrowed strings. References ("env:NAME", "file:NAME") are not yet resolved. */
-struct connector_def {
-    const char *name;
-    const char *type; /* "mqtt", "console", "file" or "http". */
-    const struct named_text *params; /* Includes unmasked secrets. */
-    uint32_t params_count;
-};
-
 #define CONNECTOR_VARIABLE "PERUN_SECRET_" /* Parameters may reference only environment variables with this prefix. */
 
 enum connector_value {
@@ -43,7 +31,6 @@ struct connector_rule {
     const char *expected;
 };
 
-bool connector_has_rules(struct text type); /* True if `type` is a known connector type. */
 /* Returns the rule for a parameter, or NULL if the connector type has no such parameter. */
 const struct connector_rule *connector_rule_find(struct text type, struct text name);
 bool connector_param_is_file(struct text name); /* True if this parameter holds a file name in any connector type. */
@@ -56,21 +43,14 @@ bool connector_rule_allows(const struct connector_rule *rule, struct text value)
  * events and logs. */
 const char *connector_reference_problem(const struct connector_rule *rule, struct text value);
 
-/* Gives access to the parameters of one connector, regardless of how the caller stores them. */
-struct connector_param_source {
-    const void *self;
-    /* Returns false if the parameter is not set. */
-    bool (*get)(const void *self, const char *name, struct text *value);
+/* A reference names an environment variable or a file, and is resolved on the worker. */
+bool connector_param_is_reference(struct text value);
+
+struct connector_url {
+    bool is_valid, is_tls, is_websocket;
 };
-/* Returns the name of a missing required parameter, or NULL. */
-const char *connector_rules_missing(struct text type, const struct connector_param_source *params);
-/* A conflict between parameters that are individually valid. It is reported as "`name` must be `expected`" instead of
- * letting one parameter silently win. */
-struct connector_conflict {
-    const char *name, *expected;
-};
-bool connector_rules_conflict(struct text type, const struct connector_param_source *params,
-                              struct connector_conflict *out);
+/* `kind` is CONNECTOR_URL or CONNECTOR_BROKER. */
+struct connector_url connector_url_inspect(struct text value, enum connector_value kind);
 
 /* Appends a value for display. Secrets, unknown parameters and credentials in URLs are replaced with "***". References
  * are not secret and are shown unchanged. */

@@ -1,21 +1,14 @@
 /* Validates and masks connector parameters according to connector_params.def. */
-#include "common/base/connector_params.h"
+#include "common/catalog/connector_params.h"
 
 #include "common/base/topic.h"
 #include "common/base/url.h"
 
 static const struct connector_rule rules[] = {
 #define X(type, name, value, min, max, expected) {type, name, CONNECTOR_##value, min, max, expected},
-#include "common/base/connector_params.def"
+#include "common/catalog/connector_params.def"
 #undef X
 };
-
-bool connector_has_rules(struct text type)
-{
-    for (size_t i = 0; i < ARRAY_COUNT(rules); i++)
-        if (text_is(type, rules[i].type)) return true;
-    return text_is(type, "console"); /* The console connector has no parameters. */
-}
 
 const struct connector_rule *connector_rule_find(struct text type, struct text name)
 {
@@ -81,29 +74,22 @@ static bool is_host(struct text value)
            memchr(value.data, '/', value.length) == NULL;
 }
 
-enum url_use { USE_SERVER, USE_BROKER };
-
-struct url_info {
-    bool is_valid, is_tls, is_websocket;
-};
-
-static struct url_info inspect_url(struct text value, enum url_use use)
+struct connector_url connector_url_inspect(struct text value, enum connector_value kind)
 {
     OWNED(text_builder) source = {0};
     struct url url = {.target = ""};
     text_append(&source, value);
     const char *text = text_builder_cstr(&source);
-    bool is_valid = (use == USE_SERVER ? url_parse(&url, text, URL_HTTP, NULL)
-                                       : url_parse_with_user(&url, text, URL_MQTT | URL_WEBSOCKET, NULL)) == 0;
+    bool is_valid = (kind == CONNECTOR_URL ? url_parse(&url, text, URL_HTTP, NULL)
+                                           : url_parse_with_user(&url, text, URL_MQTT | URL_WEBSOCKET, NULL)) == 0;
     bool has_path = url.target[0] != '\0' && strcmp(url.target, "/") != 0;
-    struct url_info info = {.is_valid = is_valid && !(url.kind == URL_MQTT && has_path),
-                            .is_tls = url.is_tls,
-                            .is_websocket = url.kind == URL_WEBSOCKET};
+    struct connector_url info = {.is_valid = is_valid && !(url.kind == URL_MQTT && has_path),
+                                 .is_tls = url.is_tls,
+                                 .is_websocket = url.kind == URL_WEBSOCKET};
     return info;
 }
 
-/* A reference names an environment variable or a file, and is resolved on the worker. */
-static bool is_reference(struct text value)
+bool connector_param_is_reference(struct text value)
 {
     return text_starts_with(value, "env:") || text_starts_with(value, "file:");
 }
@@ -117,14 +103,14 @@ static bool allows_reference(const struct connector_rule *rule)
 const char *connector_reference_problem(const struct connector_rule *rule, struct text value)
 {
     bool has_wrong_prefix = text_starts_with(value, "env:") && !text_starts_with(value, "env:" CONNECTOR_VARIABLE);
-    if (is_reference(value) && !allows_reference(rule))
+    if (connector_param_is_reference(value) && !allows_reference(rule))
         return "a literal value (env: and file: are allowed only for secrets, user names, URLs and certificate files)";
     return has_wrong_prefix ? "env:" CONNECTOR_VARIABLE "<NAME> (workers read only variables with this prefix)" : NULL;
 }
 
 bool connector_rule_allows(const struct connector_rule *rule, struct text value)
 {
-    if (is_reference(value)) return true;
+    if (connector_param_is_reference(value)) return true;
     switch (rule->value) {
     case CONNECTOR_TEXT:
     case CONNECTOR_SECRET:
@@ -136,76 +122,10 @@ bool connector_rule_allows(const struct connector_rule *rule, struct text value)
     case CONNECTOR_RELATIVE: return is_relative_path(value);
     case CONNECTOR_HOST: return is_host(value);
     case CONNECTOR_TOPIC: return topic_is_valid(value);
-    case CONNECTOR_URL: return inspect_url(value, USE_SERVER).is_valid;
-    case CONNECTOR_BROKER: return inspect_url(value, USE_BROKER).is_valid;
+    case CONNECTOR_URL: return connector_url_inspect(value, CONNECTOR_URL).is_valid;
+    case CONNECTOR_BROKER: return connector_url_inspect(value, CONNECTOR_BROKER).is_valid;
     }
     UNREACHABLE();
-}
-
-/* ---- Combinations of parameters ---- */
-
-static bool has(const struct connector_param_source *params, const char *name)
-{
-    struct text value;
-    return params->get(params->self, name, &value);
-}
-
-const char *connector_rules_missing(struct text type, const struct connector_param_source *params)
-{
-    static const struct {
-        const char *type, *name, *alternative;
-    } needed[] = {{"mqtt", "host", "url"}, {"http", "url", "url"}, {"file", "path", "path"}};
-    for (size_t i = 0; i < ARRAY_COUNT(needed); i++)
-        if (text_is(type, needed[i].type) && !has(params, needed[i].name) && !has(params, needed[i].alternative))
-            return needed[i].name;
-    return NULL;
-}
-
-static bool set_conflict(struct connector_conflict *out, const char *name, const char *expected)
-{
-    *out = (struct connector_conflict){name, expected};
-    return true;
-}
-
-/* Rejects tls=false together with parameters that imply TLS. Otherwise a password could be sent unencrypted by
- * mistake. */
-static bool has_tls_conflict(const struct connector_param_source *params, bool has_tls_url,
-                             struct connector_conflict *out)
-{
-    static const char *const files[] = {"ca_file", "ca", "cert_file", "key_file"};
-    struct text tls;
-    bool is_off =
-        params->get(params->self, "tls", &tls) &&
-        (text_equal_ignore_case(tls, TEXT("false")) || text_equal_ignore_case(tls, TEXT("no")) || text_is(tls, "0"));
-    if (is_off && has_tls_url) return set_conflict(out, "tls", "true or omitted when the URL uses TLS");
-    for (size_t i = 0; is_off && i < ARRAY_COUNT(files); i++)
-        if (has(params, files[i])) return set_conflict(out, "tls", "true or omitted when a certificate file is set");
-    return false;
-}
-
-static bool has_broker_conflict(const struct connector_param_source *params, struct connector_conflict *out)
-{
-    struct text url, client;
-    bool has_url = params->get(params->self, "url", &url);
-    struct url_info info = has_url ? inspect_url(url, USE_BROKER) : (struct url_info){0};
-    if (has_url && has(params, "host")) return set_conflict(out, "host", "omitted when url is set");
-    if (has_url && has(params, "port"))
-        return set_conflict(out, "port", "specified in the URL, as in mqtt://host:port");
-    bool is_paho = params->get(params->self, "client", &client) && (text_is(client, "paho") || is_reference(client));
-    if ((info.is_websocket || has(params, "websocket")) && !is_paho)
-        return set_conflict(out, "client", "paho when connecting to the broker over WebSocket");
-    return has_tls_conflict(params, info.is_tls, out);
-}
-
-bool connector_rules_conflict(struct text type, const struct connector_param_source *params,
-                              struct connector_conflict *out)
-{
-    struct text url;
-    if (text_is(type, "mqtt")) return has_broker_conflict(params, out);
-    if (!text_is(type, "http") || !has(params, "ca_file") || !params->get(params->self, "url", &url) ||
-        is_reference(url))
-        return false;
-    return !inspect_url(url, USE_SERVER).is_tls && set_conflict(out, "url", "an https URL when ca_file is set");
 }
 
 /* ---- Masking secrets ---- */
@@ -213,7 +133,7 @@ bool connector_rules_conflict(struct text type, const struct connector_param_sou
 void connector_param_append_masked(struct text_builder *out, struct text type, struct text name, struct text value)
 {
     const struct connector_rule *rule = connector_rule_find(type, name);
-    if (is_reference(value))
+    if (connector_param_is_reference(value))
         text_append(out, value);
     else if (rule == NULL || rule->value == CONNECTOR_SECRET)
         text_append_cstr(out, CONNECTOR_MASK);

@@ -1,0 +1,124 @@
+/* The table of connector types, and the rules that involve several parameters. */
+#include "common/catalog/connector_type.h"
+
+#include "common/catalog/connector_params.h"
+
+/* ---- Combinations of parameters ---- */
+
+static bool has(const struct connector_param_source *params, const char *name)
+{
+    struct text value;
+    return params->get(params->self, name, &value);
+}
+
+static bool set_conflict(struct connector_conflict *out, const char *name, const char *expected)
+{
+    *out = (struct connector_conflict){name, expected};
+    return true;
+}
+
+/* Rejects tls=false together with parameters that imply TLS. Otherwise a password could be sent unencrypted by
+ * mistake. */
+static bool has_tls_conflict(const struct connector_param_source *params, bool has_tls_url,
+                             struct connector_conflict *out)
+{
+    static const char *const files[] = {"ca_file", "ca", "cert_file", "key_file"};
+    struct text tls;
+    bool is_off =
+        params->get(params->self, "tls", &tls) &&
+        (text_equal_ignore_case(tls, TEXT("false")) || text_equal_ignore_case(tls, TEXT("no")) || text_is(tls, "0"));
+    if (is_off && has_tls_url) return set_conflict(out, "tls", "true or omitted when the URL uses TLS");
+    for (size_t i = 0; is_off && i < ARRAY_COUNT(files); i++)
+        if (has(params, files[i])) return set_conflict(out, "tls", "true or omitted when a certificate file is set");
+    return false;
+}
+
+static bool has_broker_conflict(const struct connector_param_source *params, struct connector_conflict *out)
+{
+    struct text url, client;
+    bool has_url = params->get(params->self, "url", &url);
+    struct connector_url info = has_url ? connector_url_inspect(url, CONNECTOR_BROKER) : (struct connector_url){0};
+    if (has_url && has(params, "host")) return set_conflict(out, "host", "omitted when url is set");
+    if (has_url && has(params, "port"))
+        return set_conflict(out, "port", "specified in the URL, as in mqtt://host:port");
+    bool is_paho = params->get(params->self, "client", &client) &&
+                   (text_is(client, "paho") || connector_param_is_reference(client));
+    if ((info.is_websocket || has(params, "websocket")) && !is_paho)
+        return set_conflict(out, "client", "paho when connecting to the broker over WebSocket");
+    return has_tls_conflict(params, info.is_tls, out);
+}
+
+static bool has_http_conflict(const struct connector_param_source *params, struct connector_conflict *out)
+{
+    struct text url;
+    if (!has(params, "ca_file") || !params->get(params->self, "url", &url) || connector_param_is_reference(url))
+        return false;
+    return !connector_url_inspect(url, CONNECTOR_URL).is_tls &&
+           set_conflict(out, "url", "an https URL when ca_file is set");
+}
+
+static unsigned mqtt_capabilities(const struct connector_param_source *params)
+{
+    struct text client, clean;
+    if (params->get(params->self, "client", &client) && text_is(client, "paho")) return CONNECTOR_ACKS_EARLY;
+    bool is_clean = params->get(params->self, "clean", &clean) &&
+                    (text_is(clean, "true") || text_is(clean, "1") || text_is(clean, "yes"));
+    return is_clean ? 0 : CONNECTOR_RESCALE;
+}
+
+/* ---- Types ---- */
+
+#define PARAMS(...) ((const char *const[]){__VA_ARGS__, NULL})
+
+static const struct connector_type types[] = {
+    {.name = "mqtt",
+     .capabilities = CONNECTOR_SOURCE | CONNECTOR_TOPICS,
+     .required = PARAMS("host", "url"),
+     .endpoint = PARAMS("host", "port", "url", "tls", "ca", "ca_file", "cert_file", "key_file", "client", "websocket"),
+     .param_capabilities = mqtt_capabilities,
+     .has_conflict = has_broker_conflict},
+    {.name = "http",
+     .required = PARAMS("url"),
+     .endpoint = PARAMS("url", "ca_file"),
+     .has_conflict = has_http_conflict},
+    {.name = "file", .capabilities = CONNECTOR_LOCAL, .required = PARAMS("path")},
+    {.name = "console", .capabilities = CONNECTOR_LOCAL},
+};
+
+const struct connector_type *connector_type_find(struct text name)
+{
+    for (size_t i = 0; i < ARRAY_COUNT(types); i++)
+        if (text_is(name, types[i].name)) return &types[i];
+    return NULL;
+}
+
+void connector_append_types(struct text_builder *out)
+{
+    for (size_t i = 0; i < ARRAY_COUNT(types); i++) text_append_format(out, "%s%s", i == 0 ? "" : ", ", types[i].name);
+}
+
+bool connector_has_capability(struct text type, const struct connector_param_source *params,
+                              enum connector_capability capability)
+{
+    const struct connector_type *found = connector_type_find(type);
+    if (found == NULL) return false;
+    unsigned all = found->capabilities;
+    if (params != NULL && found->param_capabilities != NULL) all |= found->param_capabilities(params);
+    return (all & capability) != 0;
+}
+
+const char *connector_rules_missing(struct text type, const struct connector_param_source *params)
+{
+    const struct connector_type *found = connector_type_find(type);
+    if (found == NULL || found->required == NULL) return NULL;
+    for (const char *const *name = found->required; *name != NULL; name++)
+        if (has(params, *name)) return NULL;
+    return found->required[0];
+}
+
+bool connector_rules_conflict(struct text type, const struct connector_param_source *params,
+                              struct connector_conflict *out)
+{
+    const struct connector_type *found = connector_type_find(type);
+    return found != NULL && found->has_conflict != NULL && found->has_conflict(params, out);
+}

@@ -1,0 +1,44 @@
+/* Describes the connector types to the compiler, the coordinators and the workers. */
+#pragma once
+
+#include "common/base/text.h"
+
+/* Gives access to the parameters of one connector, regardless of how the caller stores them. */
+struct connector_param_source {
+    const void *self;
+    /* Returns false if the parameter is not set. */
+    bool (*get)(const void *self, const char *name, struct text *value);
+};
+/* Returns the name of a missing required parameter, or NULL. */
+const char *connector_rules_missing(struct text type, const struct connector_param_source *params);
+/* A conflict between parameters that are individually valid. It is reported as "`name` must be `expected`" instead of
+ * letting one parameter silently win. */
+struct connector_conflict {
+    const char *name, *expected;
+};
+bool connector_rules_conflict(struct text type, const struct connector_param_source *params,
+                              struct connector_conflict *out);
+
+enum connector_capability {
+    CONNECTOR_SOURCE = 1 << 0, /* Allowed in .from. Every type is allowed in .to. */
+    CONNECTOR_TOPICS = 1 << 1, /* Addresses messages by the topics of common/base/topic.h. */
+    CONNECTOR_LOCAL = 1 << 2, /* Not available in a deployed pipeline. */
+    CONNECTOR_ACKS_EARLY = 1 << 3, /* Acknowledges inputs on receipt, so a crash can lose them. */
+    CONNECTOR_RESCALE = 1 << 4, /* Can stop at a rescale barrier. */
+};
+
+struct connector_type {
+    const char *name;
+    unsigned capabilities; /* Those that do not depend on parameters. */
+    /* The remaining fields may be NULL. Lists end with NULL. */
+    const char *const *required; /* At least one of these parameters must be set. */
+    const char *const *endpoint; /* Parameters that determine where secrets are sent, and how they are protected. */
+    unsigned (*param_capabilities)(const struct connector_param_source *params);
+    bool (*has_conflict)(const struct connector_param_source *params, struct connector_conflict *out);
+};
+
+const struct connector_type *connector_type_find(struct text name); /* Returns NULL for an unknown type. */
+void connector_append_types(struct text_builder *out); /* Appends the type names, separated by commas. */
+/* False for an unknown type. If `params` is NULL, only capabilities that do not depend on parameters are considered. */
+bool connector_has_capability(struct text type, const struct connector_param_source *params,
+                              enum connector_capability capability);
