@@ -200,7 +200,7 @@ void instance_enter(struct instance *instance, enum instance_phase phase);
 void channel_enter(struct channel *channel, enum channel_phase phase);
 void fence_enter(struct fence *fence, enum fence_phase phase);
 
-/* ---- inherit.c ---- */
+/* ---- sessions.c ---- */
 bool channel_has_session_id(const struct channel *channel, struct text id);
 struct channel *instance_find_session(const struct instance *instance, struct text id, uint32_t address); /* Or NULL. */
 
