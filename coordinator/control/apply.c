@@ -10,11 +10,6 @@
 _Static_assert(LIMIT_RAFT_NODES_MAX == 16,
                "the range of member ids is part of the format; changing it requires a new CONTROL_FORMAT");
 
-bool is_at_limit(size_t count, uint32_t count_max)
-{
-    return count_max != 0 && count >= count_max;
-}
-
 static int apply_cluster_created(struct change *change, const struct command_cluster_created *cmd)
 {
     if (cmd->cluster_id == NULL) return ERR_INVALID;

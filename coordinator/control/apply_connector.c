@@ -4,12 +4,6 @@
 #include "common/base/mem.h"
 #include "coordinator/control/machine.h"
 
-void connector_free(struct connector *connector)
-{
-    connector_spec_free(&connector->spec);
-    free(connector);
-}
-
 static void add_event(struct change *change, enum history_kind kind, const struct connector_spec *spec)
 {
     struct text_builder detail = {0};

@@ -15,22 +15,6 @@ struct put { /* Context for applying one GROUP_PUT. */
     struct map existing; /* Maps "pipeline#replica" to the instance of the previous version. */
 };
 
-void uses_free(struct text_list *connectors, uint32_t count)
-{
-    for (uint32_t i = 0; connectors != NULL && i < count; i++) text_list_free(&connectors[i]);
-    free(connectors);
-}
-
-void group_free(struct group *group)
-{
-    if (group->spec != NULL) uses_free(group->connectors, group->spec->pipelines.count);
-    spec_free(group->spec);
-    rollout_base_free(group->base);
-    free(group->instances.items);
-    fields_free(group_fields(), group);
-    free(group);
-}
-
 static void add_event(struct change *change, enum history_kind kind, const struct group *group)
 {
     struct text_builder detail = {0};

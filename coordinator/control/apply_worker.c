@@ -8,56 +8,6 @@
 
 #define MAX_PIPELINES_DEFAULT 100u
 
-void worker_free(struct worker *worker)
-{
-    fields_free(worker_fields(), worker);
-    free(worker);
-}
-
-void removed_worker_free(struct removed_worker *removed)
-{
-    fields_free(removed_worker_fields(), removed);
-    free(removed);
-}
-
-void worker_set_status(struct change *change, struct worker *worker, enum worker_status status,
-                       enum worker_reason reason)
-{
-    if (worker->status == status && worker->reason == reason) return;
-    worker->status = status;
-    worker->reason = reason;
-    worker->status_since_ms = change->cmd->at_ms;
-}
-
-static void add_event(struct change *change, enum history_kind kind, const struct worker *worker, const char *why)
-{
-    struct text_builder detail = {0};
-    struct json_writer w = json_writer_of(&detail);
-    json_begin_object(&w);
-    json_field_u64(&w, "pipelines", worker->assigned_count);
-    json_field_cstr(&w, "status", worker_status_name(worker->status));
-    json_field_u64(&w, "incarnation", worker->incarnation);
-    json_field_u64(&w, "coordinator", worker->coordinator);
-    if (kind == HISTORY_WORKER_LOST) json_field_u64(&w, "silent_ms", change->cmd->worker_lost.silent_ms);
-    if (kind == HISTORY_WORKER_UNHEALTHY) history_put_failover(&w, change->c, worker);
-    json_end_object(&w);
-    history_add(change, kind, SUBJECT_WORKER, worker->id, why, text_builder_cstr(&detail));
-    text_builder_free(&detail);
-}
-
-void worker_check_empty(struct change *change, struct worker *worker)
-{
-    if (worker_is_lost(worker)) {
-        if (worker->status != WORKER_DRAINING || worker->assigned_count > 0) return;
-        worker_set_status(change, worker, WORKER_UNHEALTHY, worker->lost_cause);
-        add_event(change, HISTORY_WORKER_UNHEALTHY, worker, worker_reason_name(worker->lost_cause));
-        return;
-    }
-    if (worker->drain == WORKER_REASON_NONE || worker->is_drained || worker_pipelines(worker) > 0) return;
-    worker->is_drained = true;
-    add_event(change, HISTORY_WORKER_DRAINED, worker, worker_reason_name(worker->drain));
-}
-
 /* Sets the status of a connected worker. */
 static void set_connected_status(struct change *change, struct worker *worker)
 {
@@ -83,8 +33,8 @@ static void end_uptime(struct change *change, struct worker *worker)
         worker->joined_at_ms != 0 && at_ms >= worker->joined_at_ms && at_ms - worker->joined_at_ms < WORKER_STABLE_MS;
     worker->flap_count = is_short ? worker->flap_count + 1 : 0;
     if (worker->flap_count == WORKER_FLAPS)
-        add_event(change, HISTORY_WORKER_FLAPPING, worker,
-                  "the worker was lost repeatedly and gets no new pipelines until it is stable");
+        history_add_worker(change, HISTORY_WORKER_FLAPPING, worker,
+                           "the worker was lost repeatedly and gets no new pipelines until it is stable");
 }
 
 int apply_worker_stable(struct change *change, const struct command_worker_stable *cmd)
@@ -94,7 +44,7 @@ int apply_worker_stable(struct change *change, const struct command_worker_stabl
     if (worker_is_lost(worker) || !worker_is_flapping(worker) || worker->joined_at_ms != cmd->joined_at_ms)
         return ERR_STALE;
     worker->flap_count = 0;
-    add_event(change, HISTORY_WORKER_STABLE, worker, "the connection is stable again");
+    history_add_worker(change, HISTORY_WORKER_STABLE, worker, "the connection is stable again");
     return 0;
 }
 
@@ -241,10 +191,10 @@ static void rejoin(struct change *change, struct worker *worker, const struct co
     set_connected_status(change, worker);
     if (was_lost) worker->status_since_ms = change->cmd->at_ms;
     if (was_lost)
-        add_event(change, HISTORY_WORKER_RECOVERED, worker,
-                  is_new_process ? "the worker restarted" : "the same process reconnected");
+        history_add_worker(change, HISTORY_WORKER_RECOVERED, worker,
+                           is_new_process ? "the worker restarted" : "the same process reconnected");
     else if (is_new_process)
-        add_event(change, HISTORY_WORKER_REGISTERED, worker, "the worker restarted");
+        history_add_worker(change, HISTORY_WORKER_REGISTERED, worker, "the worker restarted");
     if (is_new_process) standby_end_all(change, worker, "its worker was restarted", 0);
     if (is_new_process)
         restart_instances(change, worker);
@@ -282,7 +232,7 @@ int apply_worker_joined(struct change *change, const struct command_worker_joine
     copy_registration(worker, cmd);
     begin_uptime(change, worker);
     set_connected_status(change, worker);
-    add_event(change, HISTORY_WORKER_REGISTERED, worker, "");
+    history_add_worker(change, HISTORY_WORKER_REGISTERED, worker, "");
     return 0;
 }
 
@@ -354,7 +304,7 @@ int apply_worker_lost(struct change *change, const struct command_worker_lost *c
     worker->session = 0;
     worker->coordinator = 0;
     worker->transport = TRANSPORT_NONE;
-    add_event(change, HISTORY_WORKER_LOST, worker, loss_message(cmd->cause));
+    history_add_worker(change, HISTORY_WORKER_LOST, worker, loss_message(cmd->cause));
     if (cmd->cause != WORKER_REASON_COORDINATOR_GONE) end_uptime(change, worker);
     if (cmd->cause == WORKER_REASON_OUT_OF_MEMORY) quarantine_record_oom(change, worker);
     if (cmd->cause == WORKER_REASON_OUT_OF_MEMORY)
@@ -377,7 +327,7 @@ int apply_worker_silent(struct change *change, const struct command_worker_silen
     if (worker == NULL) return ERR_NOT_FOUND;
     if (worker_is_lost(worker) || worker->session != cmd->session || !worker_is_in_standby_pair(worker))
         return ERR_STALE;
-    add_event(change, HISTORY_WORKER_SILENT, worker, "pipelines with a standby continue without this worker");
+    history_add_worker(change, HISTORY_WORKER_SILENT, worker, "pipelines with a standby continue without this worker");
     standby_exclude_worker(change, worker, cmd->seed);
     return 0;
 }
@@ -403,7 +353,7 @@ int apply_worker_dead(struct change *change, const struct command_worker_dead *c
     if (worker == NULL) return ERR_NOT_FOUND;
     if (worker->status != WORKER_UNHEALTHY || worker->lost_at_ms != cmd->lost_at_ms) return ERR_STALE;
     worker_set_status(change, worker, WORKER_DEAD, worker->lost_cause);
-    add_event(change, HISTORY_WORKER_DEAD, worker, "unreachable for too long");
+    history_add_worker(change, HISTORY_WORKER_DEAD, worker, "unreachable for too long");
     return 0;
 }
 
@@ -420,7 +370,7 @@ int apply_worker_draining(struct change *change, const struct command_worker_dra
     worker->drain_deadline_ms = worker->drain == WORKER_REASON_DELETE ? 0 : cmd->deadline_ms;
     if (!worker_is_lost(worker)) set_connected_status(change, worker);
     standby_end_all(change, worker, "its worker is being drained", 0);
-    if (!was_draining) add_event(change, HISTORY_WORKER_DRAINING, worker, worker_reason_name(cmd->reason));
+    if (!was_draining) history_add_worker(change, HISTORY_WORKER_DRAINING, worker, worker_reason_name(cmd->reason));
     worker_check_empty(change, worker);
     return 0;
 }
@@ -434,7 +384,7 @@ int apply_worker_undrained(struct change *change, const struct command_worker_un
     worker->drain_deadline_ms = 0;
     worker->is_drained = false;
     if (!worker_is_lost(worker)) set_connected_status(change, worker);
-    add_event(change, HISTORY_WORKER_UNDRAINED, worker, cmd->why == NULL ? "" : cmd->why);
+    history_add_worker(change, HISTORY_WORKER_UNDRAINED, worker, cmd->why == NULL ? "" : cmd->why);
     return 0;
 }
 
@@ -471,7 +421,7 @@ int apply_worker_removed(struct change *change, const struct command_worker_remo
     /* The automatic removal of a long-lost worker does not end the wait for its copies. */
     bool is_requested = !cmd->must_be_empty || worker->drain == WORKER_REASON_DELETE;
     if (is_requested) holders_lose_worker(change, worker, false);
-    add_event(change, HISTORY_WORKER_REMOVED, worker, "");
+    history_add_worker(change, HISTORY_WORKER_REMOVED, worker, "");
     add_tombstone(change->c, worker);
     map_remove_cstr(&change->c->workers, worker->id);
     worker_free(worker);

@@ -27,19 +27,3 @@ void handover_step(struct change *change, struct instance *instance, enum handov
     if (instance->target.worker != NULL) instance->target.worker->desired_index = change->index;
     if (phase == HANDOVER_STOPPING && instance->migration != NULL) instance->migration->status = MIGRATION_SWITCHING;
 }
-
-bool instance_is_source_gone(const struct instance *instance)
-{
-    return instance->handover == HANDOVER_RELEASED || instance->handover == HANDOVER_GONE;
-}
-
-bool handover_is_stop_requested(const struct instance *instance)
-{
-    return instance->handover == HANDOVER_STOPPING || instance->handover == HANDOVER_RELEASED;
-}
-
-bool handover_can_reverse(const struct instance *instance)
-{
-    return handover_is_stop_requested(instance) && instance->current.worker != NULL &&
-           !worker_is_lost(instance->current.worker);
-}

@@ -6,20 +6,6 @@
 #include "coordinator/control/machine.h"
 #include "coordinator/control/snapshot_fields.h"
 
-struct history_event *history_append(struct control *c)
-{
-    if (c->history_count == c->history_capacity) {
-        uint32_t capacity = c->history_capacity + c->history_capacity / 2 + 64;
-        struct history_event *ring = mem_zalloc_array(capacity, sizeof *ring);
-        for (uint32_t i = 0; i < c->history_count; i++) ring[i] = *control_history(c, i);
-        free(c->history);
-        c->history = ring;
-        c->history_capacity = capacity;
-        c->history_first = 0;
-    }
-    return &c->history[(c->history_first + c->history_count++) % c->history_capacity];
-}
-
 static struct history_event *next_slot(struct control *c)
 {
     for (; c->history_count >= c->retention.events; c->history_count--) {

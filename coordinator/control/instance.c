@@ -1,4 +1,4 @@
-/* Changes the assignments and status of an instance. All such changes go through this file, which keeps the workers'
+/* Changes the assignments and status of an instance. These functions keep the workers'
  * lists, the groups' status counts, control.attention and desired_index consistent. */
 #include <stdlib.h>
 
@@ -35,23 +35,6 @@ struct instance *instance_new(struct change *change, struct group *group, uint32
     return instance;
 }
 
-void instance_rename(struct instance *instance)
-{
-    struct text_builder name = {0};
-    spec_instance_name(&name, instance_spec(instance), instance->replica);
-    free(instance->name);
-    instance->name = text_builder_take(&name);
-}
-
-void instance_delete(struct instance *instance)
-{
-    fields_free(instance_fields(), instance);
-    free(instance->name);
-    program_copy_free(instance->program);
-    program_copy_free(instance->current.program);
-    free(instance);
-}
-
 void instance_remove(struct change *change, struct instance *instance, const char *why)
 {
     quarantine_reset(change, instance);
@@ -63,11 +46,6 @@ void instance_remove(struct change *change, struct instance *instance, const cha
     list_remove(&instance->standby.wanted);
     map_remove_cstr(&change->c->instances, instance->pipeline_id);
     instance_delete(instance);
-}
-
-bool status_needs_attention(enum instance_status status)
-{
-    return status != INSTANCE_RUNNING && status != INSTANCE_STOPPED && status != INSTANCE_QUARANTINED;
 }
 
 void instance_set_status(struct change *change, struct instance *instance, enum instance_status status,
@@ -87,13 +65,13 @@ void instance_set_status(struct change *change, struct instance *instance, enum 
     standby_update_wanted(change->c, instance);
 }
 
-static void clear_source_program(struct instance *instance)
+void instance_clear_source_program(struct instance *instance)
 {
     program_copy_free(instance->current.program);
     instance->current.program = NULL;
 }
 
-static void mark_desired_changed(struct change *change, struct worker *worker)
+void worker_mark_desired_changed(struct change *change, struct worker *worker)
 {
     worker->desired_index = change->index;
 }
@@ -101,16 +79,16 @@ static void mark_desired_changed(struct change *change, struct worker *worker)
 void instance_place(struct change *change, struct instance *instance, struct worker *worker)
 {
     struct worker *old = instance->current.worker;
-    if (worker != NULL) mark_desired_changed(change, worker);
+    if (worker != NULL) worker_mark_desired_changed(change, worker);
     if (old == worker) return;
     standby_end(change, instance, NULL, false);
     if (old != NULL) {
         list_remove(&instance->current.node);
         old->assigned_count--;
-        mark_desired_changed(change, old);
+        worker_mark_desired_changed(change, old);
     }
     instance->current.worker = worker;
-    if (worker == NULL) clear_source_program(instance);
+    if (worker == NULL) instance_clear_source_program(instance);
     if (worker != NULL) {
         list_append(&worker->assigned, &instance->current.node);
         worker->assigned_count++;
@@ -126,12 +104,12 @@ void instance_set_target(struct change *change, struct instance *instance, struc
     instance->target.epoch = epoch;
     instance->target.seq = 0;
     waiting_end(&instance->target.waiting);
-    if (target != NULL) mark_desired_changed(change, target);
+    if (target != NULL) worker_mark_desired_changed(change, target);
     if (old == target) return;
     if (old != NULL) {
         list_remove(&instance->target.node);
         old->incoming_count--;
-        mark_desired_changed(change, old);
+        worker_mark_desired_changed(change, old);
     }
     instance->target.worker = target;
     if (target != NULL) {
@@ -172,7 +150,7 @@ static void assign_directly(struct change *change, struct instance *instance, st
     instance->current.epoch = epoch;
     instance->current.seq = 0;
     waiting_end(&instance->current.waiting);
-    clear_source_program(instance);
+    instance_clear_source_program(instance);
     handover_step(change, instance, HANDOVER_OVER);
     instance_place(change, instance, target);
     instance_set_status(change, instance, INSTANCE_DEPLOYING, NULL);
@@ -189,7 +167,7 @@ static void start_move(struct change *change, struct instance *instance, struct 
         waiting_record_unreachable(change, instance, instance->target.worker, &instance->target.waiting);
     instance_set_target(change, instance, target, epoch);
     handover_step(change, instance, HANDOVER_BEGINS);
-    if (instance->current.worker != NULL) mark_desired_changed(change, instance->current.worker);
+    if (instance->current.worker != NULL) worker_mark_desired_changed(change, instance->current.worker);
     /* A probe is not shown as migrating, because the instance moves only if the target can connect. */
     bool is_probe = reason == MOVE_CONNECTOR_FAILURE && !instance_is_source_gone(instance);
     instance_set_status(change, instance, is_probe ? INSTANCE_DEPLOYING : INSTANCE_MIGRATING, NULL);
@@ -201,8 +179,7 @@ static void start_move(struct change *change, struct instance *instance, struct 
         history_add_instance(change, HISTORY_PLACEMENT_ASSIGNED, instance, move_reason_name(reason));
 }
 
-/* Allocates a new epoch. This drops any standby, whose epoch would no longer be the highest. */
-static uint64_t next_epoch(struct change *change, struct instance *instance)
+uint64_t instance_next_epoch(struct change *change, struct instance *instance)
 {
     standby_end(change, instance, NULL, false);
     return ++instance->last_epoch;
@@ -211,7 +188,8 @@ static uint64_t next_epoch(struct change *change, struct instance *instance)
 void instance_assign(struct change *change, struct instance *instance, struct worker *target, enum move_reason reason,
                      const char *migration_id)
 {
-    uint64_t epoch = standby_stays(instance, target, reason) ? ++instance->last_epoch : next_epoch(change, instance);
+    uint64_t epoch =
+        standby_stays(instance, target, reason) ? ++instance->last_epoch : instance_next_epoch(change, instance);
     const struct worker *source = copies_source(change->c, instance);
     if (source != NULL && !copy_role_is(&instance->copies.primary, source->id)) holders_promote_standby(instance);
     holders_forget_listings(instance);
@@ -248,79 +226,9 @@ uint64_t instance_backoff_ms(uint32_t failures)
     return wait_ms > BACKOFF_MS_MAX ? BACKOFF_MS_MAX : wait_ms;
 }
 
-static bool fits_its_worker(const struct instance *instance)
-{
-    return labels_match(&instance->current.worker->labels, &instance_spec(instance)->worker_selector);
-}
-
-/* Handles an aborted move that was part of an update. The update is retried on the current worker if its labels match.
- * Otherwise that worker runs the previous program until another target is found, at a new epoch if it had been
- * stopped. */
-static void return_from_update(struct change *change, struct instance *instance, bool was_stopped)
-{
-    if (fits_its_worker(instance)) {
-        instance_assign(change, instance, instance->current.worker, MOVE_RETRY, NULL);
-        return;
-    }
-    if (was_stopped) {
-        instance->current.epoch = next_epoch(change, instance);
-        instance->current.seq = 0;
-        handover_step(change, instance, HANDOVER_OVER);
-        instance->current.is_running = false;
-        mark_desired_changed(change, instance->current.worker);
-    }
-    instance_set_status(change, instance, INSTANCE_DEPLOYING, NULL);
-}
-
-void instance_abort(struct change *change, struct instance *instance, const char *error, bool is_failure)
-{
-    bool was_move = instance->target.worker != NULL, can_reverse = handover_can_reverse(instance);
-    bool can_return = was_move && instance->current.worker != NULL && !instance_is_source_gone(instance);
-    bool keeps_running = can_return && !can_reverse && !worker_is_lost(instance->current.worker);
-    if (!keeps_running && standby_take_over(change, instance, NULL)) {
-        if (is_failure) history_add_error(change, HISTORY_PLACEMENT_FAILED, instance, error);
-        return;
-    }
-    if (!keeps_running) standby_end(change, instance, NULL, false);
-    instance->failures += is_failure;
-    instance->retry_at_ms = is_failure ? change->cmd->at_ms + instance_backoff_ms(instance->failures) : 0;
-    handover_step(change, instance, HANDOVER_ABORTED);
-    instance_end_move(change, instance, error);
-    if (can_reverse) rollout_postpone(change, instance);
-    if (instance->current.program != NULL && (can_reverse || can_return)) {
-        return_from_update(change, instance, can_reverse);
-        return;
-    }
-    if (can_reverse) {
-        /* Preserve the wait record, so that other instances waiting for this connector do not repeat the probe. */
-        struct waiting waiting = instance->current.waiting;
-        instance->current.waiting = (struct waiting){0};
-        instance_assign(change, instance, instance->current.worker, MOVE_RETRY, NULL);
-        instance->current.waiting = waiting;
-        return;
-    }
-    if (can_return) {
-        instance_set_status(change, instance, instance_source_status(instance), NULL);
-        rollout_resume(change, instance);
-        return;
-    }
-    /* Keep the flag set if the retry must start with the previous program. */
-    instance->current.is_running = instance_previous_program(instance) != NULL;
-    instance_set_status(change, instance, INSTANCE_FAILED, error);
-    history_add_error(change, HISTORY_PLACEMENT_FAILED, instance, error);
-}
-
 bool instance_has_usable_target(const struct instance *instance)
 {
     return instance->target.worker != NULL && !instance_is_update_preparing(instance);
-}
-
-void instance_lose_source(struct change *change, struct instance *instance, const char *why)
-{
-    if (standby_take_over(change, instance, NULL)) return;
-    bool has_usable_target = instance_has_usable_target(instance);
-    handover_step(change, instance, HANDOVER_SOURCE_GONE);
-    if (!has_usable_target) instance_abort(change, instance, why, false);
 }
 
 void instance_take_over(struct change *change, struct instance *instance, const char *error)
@@ -328,7 +236,7 @@ void instance_take_over(struct change *change, struct instance *instance, const 
     instance->current.epoch = instance->target.epoch;
     instance->current.seq = instance->target.seq;
     instance->current.is_running = false; /* The caller sets this if the target is running. */
-    clear_source_program(instance);
+    instance_clear_source_program(instance);
     handover_step(change, instance, HANDOVER_OVER);
     migration_end(change, instance, error);
 }
@@ -357,92 +265,18 @@ void instance_unplace(struct change *change, struct instance *instance, enum ins
     instance_set_status(change, instance, status, NULL);
 }
 
-/* True if the older program assigned to the current worker has become the desired program again. */
-static bool has_desired_program(const struct instance *instance)
+/* ---- out-of-memory counts ---- */
+
+void instance_set_oom_count(struct change *change, struct instance *instance, uint32_t count)
 {
-    return instance->current.program != NULL && !worker_is_lost(instance->current.worker) &&
-           program_views_same(program_view_of(instance->current.program), instance_program(instance));
+    change->c->suspects += count > 0;
+    change->c->suspects -= instance->oom_count > 0;
+    instance->oom_count = count;
 }
 
-/* True if a rollback restored the program that the source of a move is still running or starting, so no restart is
- * needed. */
-static bool can_keep_assignment(const struct instance *instance)
+void quarantine_reset(struct change *change, struct instance *instance)
 {
-    bool is_active = instance->current.is_running || instance->current.waiting.error != NULL;
-    return is_active && instance->roll == ROLL_NONE && !instance_is_source_gone(instance) &&
-           !handover_is_stop_requested(instance) && has_desired_program(instance);
-}
-static void keep_assignment(struct change *change, struct instance *instance)
-{
-    instance->version = instance->current.program->version;
-    clear_source_program(instance);
-    handover_step(change, instance, HANDOVER_ABORTED);
-    instance_end_move(change, instance, "the group was rolled back to the running version");
-    /* No other program has subscribed in the meantime. */
-    if (instance->current.is_running) program_list_free(&instance->previous);
-    instance_set_status(change, instance, instance_source_status(instance), NULL);
-}
-
-void instance_drop_update(struct change *change, struct instance *instance)
-{
-    bool is_at_worker = instance->current.worker != NULL && !worker_is_lost(instance->current.worker) &&
-                        !instance_is_source_gone(instance);
-    waiting_end(&instance->current.waiting);
-    if (has_desired_program(instance)) clear_source_program(instance);
-    if (handover_is_stop_requested(instance)) return;
-    handover_step(change, instance, HANDOVER_ABORTED);
-    instance_end_move(change, instance, "the update is waiting for a connector; the previous version keeps running");
-    if (!is_at_worker) return;
-    instance_set_status(change, instance,
-                        instance->current.program == NULL ? instance_source_status(instance) : INSTANCE_DEPLOYING,
-                        NULL);
-}
-
-/* Handles an update for which no worker is available. A live worker keeps running the previous program. A lost worker
- * must not resume that program if it returns. */
-static void await_target(struct change *change, struct instance *instance)
-{
-    static const char why[] = "the new version cannot run on the selected worker";
-    if (instance->current.worker != NULL && worker_is_lost(instance->current.worker))
-        handover_step(change, instance, HANDOVER_SOURCE_GONE);
-    if (instance->target.worker != NULL)
-        instance_abort(change, instance, why, false);
-    else if (instance_awaits_target(instance))
-        instance_set_status(change, instance, INSTANCE_DEPLOYING, NULL);
-    else if (instance->current.worker == NULL || !worker_is_lost(instance->current.worker))
-        instance_unplace(change, instance, INSTANCE_DEPLOYING, why);
-}
-
-/* True if the pipeline's worker_affinity names `preferred`. */
-static bool has_affinity_for(const struct instance *instance, const struct worker *preferred)
-{
-    const char *affinity = instance_spec(instance)->worker_affinity;
-    return affinity != NULL && strcmp(affinity, preferred->id) == 0;
-}
-
-void instance_reassign(struct change *change, struct instance *instance, struct worker *preferred)
-{
-    quarantine_reset(change, instance);
-    mem_replace(&instance->logged_error, NULL);
-    instance->failures = 0;
-    instance->retry_at_ms = 0;
-    const struct label_list *selector = &instance_spec(instance)->worker_selector;
-    struct worker *worker = instance->current.worker;
-    bool may_stay =
-        worker != NULL && !worker_is_lost(worker) && !instance_is_source_gone(instance) && fits_its_worker(instance);
-    bool may_move =
-        preferred != NULL && worker_is_ready(preferred) && (preferred == worker || worker_has_capacity(preferred));
-    if (can_keep_assignment(instance)) {
-        keep_assignment(change, instance);
-        return;
-    }
-    if (instance->target.worker != NULL && worker_is_ready(instance->target.worker) &&
-        labels_match(&instance->target.worker->labels, selector))
-        instance_assign(change, instance, instance->target.worker, MOVE_DEPLOY, NULL);
-    else if (may_stay && !(may_move && has_affinity_for(instance, preferred)))
-        instance_assign(change, instance, worker, MOVE_DEPLOY, NULL);
-    else if (may_move)
-        instance_assign(change, instance, preferred, MOVE_DEPLOY, NULL);
-    else
-        await_target(change, instance);
+    instance_set_oom_count(change, instance, 0);
+    instance->crashed_epoch = 0;
+    instance->cleared_epoch = instance->last_epoch;
 }

@@ -3,6 +3,7 @@
 
 #include "coordinator/control/apply.h"
 #include "coordinator/control/copies.h"
+#include "coordinator/control/state_internal.h"
 
 struct change { /* Context for applying one command. */
     struct control *c;
@@ -10,14 +11,7 @@ struct change { /* Context for applying one command. */
     const struct command *cmd;
 };
 
-/* ---- apply.c ---- */
-/* True if `count` has reached the limit that the command carries (0: unlimited). The check runs during apply, so that
- * concurrent writes cannot exceed the limit together. */
-bool is_at_limit(size_t count, uint32_t count_max);
-
 /* ---- history.c ---- */
-/* Appends a slot for the caller to fill. The slot owns no memory. */
-struct history_event *history_append(struct control *c);
 /* Adds a history event and copies all strings. `detail` is a serialized JSON object, or NULL for {}. */
 void history_add(struct change *change, enum history_kind kind, enum subject_type type, const char *subject_id,
                  const char *why, const char *detail);
@@ -35,17 +29,16 @@ void migration_retarget(struct change *change, struct instance *instance);
 /* Closes the instance's migration record, if any. A NULL `error` means success. */
 void migration_end(struct change *change, struct instance *instance, const char *error);
 void migration_prune(struct control *c, uint64_t finished_before_ms);
-void migration_free(struct migration *migration);
 
 /* ---- instance.c ---- */
+void instance_clear_source_program(struct instance *instance);
+void worker_mark_desired_changed(struct change *change, struct worker *worker);
+/* Allocates a new epoch. This drops any standby, whose epoch would no longer be the highest. */
+uint64_t instance_next_epoch(struct change *change, struct instance *instance);
 struct instance *instance_new(struct change *change, struct group *group, uint32_t pipeline, uint32_t replica,
                               const char *pipeline_id);
 /* Unlinks and frees an instance. The caller must remove it from group->instances. */
 void instance_remove(struct change *change, struct instance *instance, const char *why);
-void instance_delete(struct instance *instance);
-void instance_rename(struct instance *instance); /* Recomputes the name after a spec change. */
-/* True if the planner must check instances with this status. */
-bool status_needs_attention(enum instance_status status);
 void instance_set_status(struct change *change, struct instance *instance, enum instance_status status,
                          const char *error);
 /* Sets the current worker. NULL unassigns the instance. */
@@ -54,28 +47,18 @@ void instance_place(struct change *change, struct instance *instance, struct wor
 void instance_set_target(struct change *change, struct instance *instance, struct worker *target, uint64_t epoch);
 void instance_assign(struct change *change, struct instance *instance, struct worker *target, enum move_reason reason,
                      const char *migration_id);
-/* Aborts the current move or start attempt. The instance falls back to its source or standby if possible, and fails
- * otherwise. With `is_failure`, the next attempt is delayed by backoff. */
-void instance_abort(struct change *change, struct instance *instance, const char *error, bool is_failure);
 /* Makes the target's epoch current and ends the migration with `error` (NULL for success). The caller must then call
  * instance_place. */
 void instance_take_over(struct change *change, struct instance *instance, const char *error);
 /* True if the instance has a move target that can start once the current worker stops. The target of an update does not
  * qualify until it has reached its brokers. */
 bool instance_has_usable_target(const struct instance *instance);
-/* Handles an instance that is no longer running on its current worker. */
-void instance_lose_source(struct change *change, struct instance *instance, const char *why);
 /* Ends the migration and clears the target. */
 void instance_end_move(struct change *change, struct instance *instance, const char *why);
-/* Cancels the move for a postponed update. A worker that still runs the previous program continues with it. */
-void instance_drop_update(struct change *change, struct instance *instance);
 /* Ends a move whose source is gone by placing the instance on the target, which is still waiting for a connector. */
 void instance_settle_on_target(struct change *change, struct instance *instance);
 /* Aborts any move and unassigns the instance from its worker. */
 void instance_unplace(struct change *change, struct instance *instance, enum instance_status status, const char *why);
-/* Assigns a new epoch after a change of program, settings or connectors. Uses the move target, the current worker or
- * `preferred`. */
-void instance_reassign(struct change *change, struct instance *instance, struct worker *preferred);
 /* Applies the moves that are still valid and returns their number. */
 uint32_t moves_apply(struct change *change, const struct command_move *moves, uint32_t count);
 
@@ -86,8 +69,13 @@ void instance_fail_over(struct change *change, struct instance *instance, struct
 /* Starts a planned move to the former standby `target`. The current worker stops gracefully first. */
 void instance_switch(struct change *change, struct instance *instance, struct worker *target, uint64_t epoch,
                      enum move_reason reason, const char *migration_id);
+void instance_set_oom_count(struct change *change, struct instance *instance, uint32_t count);
+/* Resets the instance's out-of-memory count. */
+void quarantine_reset(struct change *change, struct instance *instance);
 
 /* ---- standby.c ---- */
+/* Detaches the standby from its worker, either to drop it or to promote it. */
+void standby_release(struct change *change, struct instance *instance);
 /* Makes `worker` the standby. Returns false if the instance needs none or the worker is not eligible. */
 bool standby_begin(struct change *change, struct instance *instance, struct worker *worker);
 /* Drops the standby, if any. `why` may be NULL and is shown until a new standby is in sync. With `is_failure`, the next
@@ -100,6 +88,32 @@ void standby_end_all(struct change *change, struct worker *worker, const char *w
 #define STANDBY_PAUSE_MS 20000u
 /* Drops the newest standbys of a worker until it is within max_pipelines. */
 void standby_evict_excess(struct change *change, struct worker *worker);
+/* True if the instance keeps its standby during a planned move to `target`. */
+bool standby_stays(const struct instance *instance, const struct worker *target, enum move_reason reason);
+/* An update drops the standby, like any new assignment. These two functions save the standby and restore it within the
+ * same log entry if the previous program keeps running. The saved struct has no worker if there is nothing to
+ * restore. */
+struct standby standby_before_update(const struct instance *instance);
+void standby_after_update(struct change *change, struct instance *instance, const struct standby *before,
+                          const struct worker *source);
+/* Handles a report from the standby's worker. */
+void standby_reported(struct change *change, struct instance *instance, const struct command_report *report);
+/* Handles the standby status in a report from the primary. */
+void standby_primary_reported(struct change *change, struct instance *instance, const struct worker *worker,
+                              const struct command_report *report);
+
+/* ---- worker_status.c ---- */
+void worker_set_status(struct change *change, struct worker *worker, enum worker_status status,
+                       enum worker_reason reason);
+void history_add_worker(struct change *change, enum history_kind kind, const struct worker *worker, const char *why);
+/* Marks an empty worker as unhealthy if it was lost, or as drained if it was draining. Call whenever an instance leaves
+ * a worker. */
+void worker_check_empty(struct change *change, struct worker *worker);
+
+/* ---- takeover.c ---- */
+/* Promotes the in-sync standby unconditionally. Use standby_take_over unless it is certain that no move target is
+ * running the instance. */
+void standby_force_takeover(struct change *change, struct instance *instance, const char *migration_id);
 /* Fails over to the standby after the current worker has stopped running the instance. Returns false if there is no
  * usable standby. */
 bool standby_take_over(struct change *change, struct instance *instance, const char *migration_id);
@@ -107,27 +121,40 @@ bool standby_take_over(struct change *change, struct instance *instance, const c
  * so the move survives a crash of the source. */
 bool standby_switch(struct change *change, struct instance *instance, struct worker *target, enum move_reason reason,
                     const char *migration_id);
-/* True if the instance keeps its standby during a planned move to `target`. */
-bool standby_stays(const struct instance *instance, const struct worker *target, enum move_reason reason);
-/* Promotes the in-sync standby unconditionally. Use standby_take_over unless it is certain that no move target is
- * running the instance. */
-void standby_force_takeover(struct change *change, struct instance *instance, const char *migration_id);
-/* An update drops the standby, like any new assignment. These two functions save the standby and restore it within the
- * same log entry if the previous program keeps running. The saved struct has no worker if there is nothing to
- * restore. */
-struct standby standby_before_update(const struct instance *instance);
-void standby_after_update(struct change *change, struct instance *instance, const struct standby *before,
-                          const struct worker *source);
 /* Fails over the primaries on an unresponsive worker and drops the standbys that it hosts. */
 void standby_exclude_worker(struct change *change, struct worker *worker, uint64_t seed);
-/* Handles a report from the standby's worker. */
-void standby_reported(struct change *change, struct instance *instance, const struct command_report *report);
-/* Handles the standby status in a report from the primary. */
-void standby_primary_reported(struct change *change, struct instance *instance, const struct worker *worker,
-                              const struct command_report *report);
-/* Updates the instance's membership in control.standbys_wanted. Call after a change to its status, statefulness or
- * standby. */
-void standby_update_wanted(struct control *c, struct instance *instance);
+
+/* ---- recovery.c ---- */
+/* Aborts the current move or start attempt. The instance falls back to its source or standby if possible, and fails
+ * otherwise. With `is_failure`, the next attempt is delayed by backoff. */
+void instance_abort(struct change *change, struct instance *instance, const char *error, bool is_failure);
+/* Handles an instance that is no longer running on its current worker. */
+void instance_lose_source(struct change *change, struct instance *instance, const char *why);
+/* Cancels the move for a postponed update. A worker that still runs the previous program continues with it. */
+void instance_drop_update(struct change *change, struct instance *instance);
+/* Assigns a new epoch after a change of program, settings or connectors. Uses the move target, the current worker or
+ * `preferred`. */
+void instance_reassign(struct change *change, struct instance *instance, struct worker *preferred);
+
+/* ---- update.c ---- */
+/* Copies the instance's program so that changes to the group's spec do not affect it. */
+void update_pin_program(struct instance *instance);
+/* Records the program that is being replaced. Its subscriptions may remain in the broker session until the new program
+ * subscribes. */
+void update_add_previous(const struct control *c, struct instance *instance);
+/* Saves the current assignment's program before the desired program changes. An assignment must not change within its
+ * epoch. */
+void update_pin_current_program(struct change *change, struct instance *instance);
+void update_unpin_program(struct instance *instance);
+void update_assign(struct change *change, struct instance *instance);
+void update_start(struct change *change, struct instance *instance);
+/* True if the instance's rollout step has started but is waiting for the previous program to run. */
+bool update_is_postponed(const struct instance *instance);
+/* Reverts an instance to its previous program because a failover, restart or move interrupted its pending update. Does
+ * nothing if there is no previous program. */
+void rollout_postpone(struct change *change, struct instance *instance);
+/* Resumes a postponed update once the previous program is running or cannot connect. Call after each report. */
+void rollout_resume(struct change *change, struct instance *instance);
 
 /* ---- holders.c ---- */
 struct holder *holders_add(struct instance *instance, const struct worker *worker); /* Adds or refreshes a holder. */
@@ -180,20 +207,9 @@ enum handover_event {
 };
 void handover_step(struct change *change, struct instance *instance, enum handover_event event);
 
-/* ---- apply_worker.c ---- */
-/* Marks an empty worker as unhealthy if it was lost, or as drained if it was draining. Call whenever an instance leaves
- * a worker. */
-void worker_check_empty(struct change *change, struct worker *worker);
-void worker_set_status(struct change *change, struct worker *worker, enum worker_status status,
-                       enum worker_reason reason);
-void worker_free(struct worker *worker);
-void removed_worker_free(struct removed_worker *removed);
-
 /* ---- idempotency.c ---- */
 int idempotency_check(struct change *change); /* Returns ERR_REPEATED if the command's key was already used. */
 void idempotency_claim(struct change *change); /* Records the key after the command has succeeded. */
-int idempotency_restore(struct control *c, const struct json *line);
-void idempotency_free(struct control *c);
 
 /* ---- quarantine.c ---- */
 /* Counts an out-of-memory crash against each instance on the worker, and quarantines the cause if it can be identified.
@@ -201,8 +217,6 @@ void idempotency_free(struct control *c);
 void quarantine_record_oom(struct change *change, struct worker *worker);
 /* Applies a RUN_CRASHED report. May free the instance. */
 void quarantine_record_crash(struct change *change, const struct command_report *report);
-/* Resets the instance's out-of-memory count. */
-void quarantine_reset(struct change *change, struct instance *instance);
 
 /* ---- rollout.c ---- */
 /* Pins the current program of each instance that the new spec changes. Call before replacing the group's spec. */
@@ -216,17 +230,9 @@ void rollout_connector(struct change *change, struct group *group, const struct 
 /* Retries a connector change that was rolled back. Called when the stored settings are submitted again. */
 void rollout_retry_connector(struct change *change, struct group *group, const char *connector);
 void rollout_running(struct change *change, struct instance *instance);
-/* Reverts an instance to its previous program because a failover, restart or move interrupted its pending update. Does
- * nothing if there is no previous program. */
-void rollout_postpone(struct change *change, struct instance *instance);
-/* Resumes a postponed update once the previous program is running or cannot connect. Call after each report. */
-void rollout_resume(struct change *change, struct instance *instance);
 /* Rolls the group back if the instance failed during its rollout step. Returns true after a rollback, which may have
  * freed the instance. */
 bool rollout_failed(struct change *change, struct instance *instance, const char *error);
-void rollout_base_free(struct rollout_base *base);
-/* Frees per-pipeline connector lists. Defined in apply_group.c. */
-void uses_free(struct text_list *connectors, uint32_t count);
 
 /* ---- rescale.c ---- */
 void rescale_plan(struct change *change, struct group *group); /* Call when a rollout starts. */
@@ -243,10 +249,7 @@ bool draining_ended(struct change *change, struct instance *instance);
  * retried. */
 bool draining_failed(struct change *change, struct instance *instance, const char *error);
 
-/* ---- apply_group.c, apply_connector.c ---- */
-void group_free(struct group *group);
-void connector_free(struct connector *connector);
-
+/* ---- command handlers ---- */
 int apply_worker_joined(struct change *change, const struct command_worker_joined *cmd);
 int apply_worker_lost(struct change *change, const struct command_worker_lost *cmd);
 int apply_worker_settled(struct change *change, const struct command_worker_settled *cmd);

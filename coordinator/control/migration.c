@@ -29,12 +29,6 @@ static void add_event(struct change *change, enum history_kind kind, const struc
     text_builder_free(&detail);
 }
 
-void migration_free(struct migration *migration)
-{
-    fields_free(migration_fields(), migration);
-    free(migration);
-}
-
 static void remove_migration(struct control *c, struct migration *migration)
 {
     map_remove_cstr(&c->migrations, migration->id);

@@ -16,32 +16,6 @@
 #include "common/base/mem.h"
 #include "coordinator/control/machine.h"
 
-bool instance_is_suspect(const struct instance *instance, uint64_t now_ms)
-{
-    bool has_run = instance->status == INSTANCE_RUNNING && now_ms >= instance->since_ms &&
-                   now_ms - instance->since_ms >= QUARANTINE_CLEAR_MS;
-    return instance->oom_count > 0 && !has_run;
-}
-
-bool instance_is_prime_suspect(const struct instance *instance, uint32_t pending_ooms, uint64_t now_ms)
-{
-    return instance_is_suspect(instance, now_ms) && instance->oom_count + pending_ooms >= QUARANTINE_OOM_COUNT;
-}
-
-static void set_oom_count(struct change *change, struct instance *instance, uint32_t count)
-{
-    change->c->suspects += count > 0;
-    change->c->suspects -= instance->oom_count > 0;
-    instance->oom_count = count;
-}
-
-void quarantine_reset(struct change *change, struct instance *instance)
-{
-    set_oom_count(change, instance, 0);
-    instance->crashed_epoch = 0;
-    instance->cleared_epoch = instance->last_epoch;
-}
-
 struct verdict {
     struct instance *only; /* The last instance found that reached QUARANTINE_OOM_COUNT. */
     uint32_t count; /* Number of instances that reached QUARANTINE_OOM_COUNT. */
@@ -52,7 +26,8 @@ struct verdict {
 static void count_oom(struct change *change, struct instance *instance, struct verdict *verdict)
 {
     bool was_prime_suspect = instance_is_prime_suspect(instance, 0, change->cmd->at_ms);
-    set_oom_count(change, instance, instance_is_suspect(instance, change->cmd->at_ms) ? instance->oom_count + 1 : 1);
+    instance_set_oom_count(change, instance,
+                           instance_is_suspect(instance, change->cmd->at_ms) ? instance->oom_count + 1 : 1);
     if (instance->oom_count < QUARANTINE_OOM_COUNT) return;
     verdict->only = instance;
     verdict->count++;
@@ -93,7 +68,7 @@ void quarantine_record_oom(struct change *change, struct worker *worker)
                                : verdict.prime_suspect_count == 1 ? verdict.prime_suspect
                                                                   : NULL;
     if (culprit == NULL) return;
-    MAP_EACH (entry, &change->c->instances) set_oom_count(change, entry->value, 0);
+    MAP_EACH (entry, &change->c->instances) instance_set_oom_count(change, entry->value, 0);
     isolate(
         change, culprit,
         "workers repeatedly ran out of memory while running this pipeline; update it, or release it from quarantine");

@@ -10,37 +10,15 @@
 #include "common/base/mem.h"
 #include "coordinator/control/machine.h"
 
-static bool are_siblings(const struct instance *a, const struct instance *b)
-{
-    return strcmp(instance_spec(a)->name, instance_spec(b)->name) == 0;
-}
-
-struct instance *instance_sibling(const struct instance *instance, uint32_t replica)
-{
-    const struct group *group = instance->group;
-    for (uint32_t i = 0; i < group->instances.count; i++) {
-        struct instance *other = group->instances.items[i];
-        if (other->replica == replica && are_siblings(other, instance)) return other;
-    }
-    return NULL;
-}
-
 /* Returns the pipeline's highest replica number plus one. */
 static uint32_t siblings_end(const struct instance *first)
 {
     uint32_t end = 0;
     for (uint32_t i = 0; i < first->group->instances.count; i++) {
         const struct instance *other = first->group->instances.items[i];
-        if (other->replica >= end && are_siblings(other, first)) end = other->replica + 1;
+        if (other->replica >= end && instances_are_siblings(other, first)) end = other->replica + 1;
     }
     return end;
-}
-
-/* Returns the given replica, or NULL if it does not exist or has unsubscribed. */
-static struct instance *subscriber(const struct instance *first, uint32_t replica)
-{
-    struct instance *instance = instance_sibling(first, replica);
-    return instance == NULL || instance_is_draining(instance) || instance->status == INSTANCE_STOPPED ? NULL : instance;
 }
 
 bool rescale_is_pending(const struct instance *instance)
@@ -50,30 +28,10 @@ bool rescale_is_pending(const struct instance *instance)
            (first->rescale.phase == RUN_BARRIER_PENDING || first->rescale.phase == RUN_BARRIER_REACHED);
 }
 
-/* A replica that is down still has its state and its broker session. The barrier waits until it runs again. */
-static bool can_reach_barrier(const struct instance *instance)
-{
-    return instance->status == INSTANCE_RUNNING || (instance->has_run && instance->status != INSTANCE_QUARANTINED);
-}
-
-bool rescale_preserves_state(const struct instance *first, const struct spec_pipeline *next)
-{
-    const struct spec_pipeline *now = instance_spec(first);
-    if (now->partition_key == NULL || next->partition_key == NULL) return false;
-    if (strcmp(now->partition_key, next->partition_key) != 0) return false;
-    if (first->rescale.phase == RUN_BARRIER_PENDING) return true;
-    for (uint32_t i = 0; i < now->replicas; i++) {
-        const struct instance *instance = subscriber(first, i);
-        if (instance == NULL || !can_reach_barrier(instance) || instance_spec(instance)->replicas != now->replicas)
-            return false;
-    }
-    return first->rescale.phase != RUN_BARRIER_REACHED && instance_is_stateful(first);
-}
-
 static void renew_from(struct change *change, const struct instance *first, uint32_t replica)
 {
     for (uint32_t i = replica, end = siblings_end(first); i < end; i++) {
-        struct instance *instance = subscriber(first, i);
+        struct instance *instance = rescale_subscriber(first, i);
         if (instance != NULL) instance_reassign(change, instance, NULL);
     }
 }
@@ -107,7 +65,7 @@ void rescale_plan(struct change *change, struct group *group)
 static bool are_all_running(const struct control *c, const struct instance *first, uint32_t staying)
 {
     for (uint32_t i = 0, end = siblings_end(first); i < end; i++) {
-        const struct instance *instance = subscriber(first, i);
+        const struct instance *instance = rescale_subscriber(first, i);
         if (instance == NULL || instance->status == INSTANCE_RUNNING) continue;
         bool is_returning =
             copies_are_needed(instance) && instance->status != INSTANCE_QUARANTINED &&

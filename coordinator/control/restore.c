@@ -5,9 +5,9 @@
 #include <stdlib.h>
 
 #include "common/base/mem.h"
-#include "coordinator/control/machine.h"
 #include "coordinator/control/snapshot.h"
 #include "coordinator/control/snapshot_fields.h"
+#include "coordinator/control/state_internal.h"
 
 static int put_new(struct map *map, const char *key, void *value)
 {

@@ -17,15 +17,6 @@
 
 #define NOT_IN_SPEC UINT32_MAX /* Value of instance.pipeline for an instance that is not in the active spec. */
 
-void rollout_base_free(struct rollout_base *base)
-{
-    if (base == NULL) return;
-    if (base->spec != NULL) uses_free(base->connectors, base->spec->pipelines.count);
-    spec_free(base->spec);
-    fields_free(rollout_base_fields(), base);
-    free(base);
-}
-
 /* Returns the group's rollback target, creating it if needed. It records the connector settings in use, which are older
  * than the stored ones after a rollback. */
 static struct rollout_base *base_of(struct group *group)
@@ -70,48 +61,9 @@ static void index_pipelines(struct map *at, const struct spec *spec)
         map_put_cstr(at, spec->pipelines.items[i].name, &spec->pipelines.items[i]);
 }
 
-/* Copies the instance's program so that changes to the group's spec do not affect it. */
-static void pin_program(struct instance *instance)
-{
-    if (instance->program == NULL) instance->program = program_copy_of(instance_program(instance));
-}
-
-/* Records the program that is being replaced. Its subscriptions may remain in the broker session until the new program
- * subscribes. */
-static void add_previous(const struct control *c, struct instance *instance)
-{
-    if (instance->last_epoch > 0)
-        program_list_add(&instance->previous, program_copy_of(instance_program(instance)),
-                         c->retention.previous_programs);
-}
-
-/* Saves the current assignment's program before the desired program changes. An assignment must not change within its
- * epoch. */
-static void pin_current_program(struct change *change, struct instance *instance)
-{
-    if (instance->current.program != NULL || instance->current.worker == NULL) return;
-    standby_end(change, instance, NULL, false);
-    instance->current.program = program_copy_of(instance_program(instance));
-}
-
-static void unpin_program(struct instance *instance)
-{
-    program_copy_free(instance->program);
-    instance->program = NULL;
-}
-
 static bool is_unstarted(const struct instance *instance)
 {
     return instance->roll == ROLL_WAITING && instance->program == NULL;
-}
-
-bool instance_must_update(const struct instance *instance, struct program_view next)
-{
-    bool has_old_contents = instance->program != NULL && instance->program->contents.count > 0;
-    /* The subscriptions of an instance that is not running are unknown. */
-    bool is_starting = instance->program != NULL && instance->status != INSTANCE_RUNNING;
-    return instance_is_draining(instance) || has_old_contents || is_starting ||
-           !program_views_equal(instance_program(instance), next);
 }
 
 static void pin_if_changed(struct instance *instance, const struct spec *spec, const struct text_list *connectors,
@@ -124,11 +76,11 @@ static void pin_if_changed(struct instance *instance, const struct spec *spec, c
     }
     if (pipeline_index == NOT_IN_SPEC ||
         instance_must_update(instance, program_view_in(spec, connectors, pipeline_index))) {
-        pin_program(instance);
+        update_pin_program(instance);
         instance->roll = pipeline_index == NOT_IN_SPEC ? ROLL_LEAVING : ROLL_WAITING;
         return;
     }
-    unpin_program(instance);
+    update_unpin_program(instance);
     if (instance->roll != ROLL_STARTED) instance->roll = ROLL_NONE;
 }
 
@@ -144,72 +96,6 @@ void rollout_pin_changed(struct group *group, const struct spec *spec, const str
 }
 
 /* ---- steps ---- */
-
-/* True if the instance is down because of its program or connectors. Lack of a worker does not count. */
-static bool is_failing(const struct instance *instance)
-{
-    return instance->current.waiting.error != NULL || (instance->status == INSTANCE_FAILED && instance->failures > 0);
-}
-
-static void update(struct change *change, struct instance *instance)
-{
-    const struct worker *source = instance->current.worker;
-    struct standby standby = standby_before_update(instance);
-    if (instance->program != NULL) {
-        instance->was_down |= instance->previous.count == 0 && is_failing(instance);
-        add_previous(change->c, instance);
-    }
-    pin_current_program(change, instance);
-    unpin_program(instance);
-    instance->is_unsubscribed = false;
-    instance_rename(instance);
-    struct worker *preferred = control_worker(change->c, instance->preferred_worker);
-    mem_replace(&instance->preferred_worker, NULL);
-    instance_reassign(change, instance, preferred);
-    standby_after_update(change, instance, &standby, source);
-}
-
-/* True if the instance is about to start again after a failover, worker restart or move. */
-static bool is_restarting(const struct instance *instance)
-{
-    const struct assignment *next = instance_next(instance);
-    bool is_starting = next->worker != NULL && next->waiting.error == NULL && instance->status != INSTANCE_FAILED;
-    bool is_idle = handover_is_stop_requested(instance) || (instance->has_run && !instance_is_running(instance));
-    return instance->program != NULL && !instance->is_unsubscribed && is_starting && is_idle;
-}
-
-static void start(struct change *change, struct instance *instance)
-{
-    instance->roll = ROLL_STARTED;
-    instance->rolled_at_ms = change->cmd->at_ms;
-    if (!is_restarting(instance)) update(change, instance);
-}
-
-/* True if the instance's rollout step has started but is waiting for the previous program to run. */
-static bool is_postponed(const struct instance *instance)
-{
-    return instance->roll == ROLL_STARTED && instance->program != NULL && !instance->is_unsubscribed;
-}
-
-void rollout_postpone(struct change *change, struct instance *instance)
-{
-    if (instance_previous_program(instance) == NULL) return;
-    add_previous(change->c, instance);
-    pin_current_program(change, instance);
-    unpin_program(instance);
-    instance->program = program_copy_of(program_view_of(&instance->previous.items[0]));
-    instance->version = instance->program->version;
-    instance_rename(instance);
-    instance_drop_update(change, instance);
-}
-
-void rollout_resume(struct change *change, struct instance *instance)
-{
-    if (!is_postponed(instance)) return;
-    const struct waiting *waiting = &instance_next(instance)->waiting;
-    bool cannot_connect = waiting->error != NULL && !instance_is_running(instance);
-    if (instance->status == INSTANCE_RUNNING || cannot_connect) update(change, instance);
-}
 
 static bool is_complete(const struct group *group, const char *pipeline)
 {
@@ -293,7 +179,7 @@ static struct instance *must_leave_before(const struct group *group, const struc
 
 static void start_leaving(struct change *change, struct instance *instance)
 {
-    pin_current_program(change, instance);
+    update_pin_current_program(change, instance);
     instance->is_unsubscribed = true;
     instance->roll = ROLL_STARTED;
     instance->rolled_at_ms = change->cmd->at_ms;
@@ -312,7 +198,7 @@ static void step(struct change *change, struct group *group)
     if (leaving != NULL)
         start_leaving(change, leaving);
     else if (next != NULL)
-        start(change, next);
+        update_start(change, next);
     else
         finish(change, group);
 }
@@ -334,7 +220,7 @@ void rollout_begin(struct change *change, struct group *group)
 void rollout_running(struct change *change, struct instance *instance)
 {
     struct group *group = instance->group;
-    if (is_postponed(instance)) return; /* rollout_resume starts the postponed update. */
+    if (update_is_postponed(instance)) return; /* rollout_resume starts the postponed update. */
     if (instance->roll == ROLL_STARTED) {
         instance->roll = instance->is_unsubscribed ? ROLL_DRAINING : ROLL_NONE;
         group->rollout.done += !instance->is_unsubscribed;
@@ -358,11 +244,11 @@ static void connector_changes(struct change *change, struct instance *instance, 
     for (uint32_t i = 0; i < instance->previous.count; i++) pin_connector(&instance->previous.items[i], old);
     pin_connector(instance->current.program, old);
     if (is_unstarted(instance) || !program_view_uses(instance_program(instance), old->name)) return;
-    pin_program(instance);
+    update_pin_program(instance);
     connector_list_add(&instance->program->contents, old);
     if (instance->roll == ROLL_STARTED && !instance->is_unsubscribed) {
-        add_previous(change->c, instance);
-        start(change, instance);
+        update_add_previous(change->c, instance);
+        update_start(change, instance);
         return;
     }
     if (instance->roll == ROLL_NONE) instance->roll = ROLL_WAITING;
@@ -395,11 +281,6 @@ void rollout_connector(struct change *change, struct group *group, const struct 
     if (has_users || group->base != NULL) connector_list_add(&base_of(group)->contents, content_in_use(group, old));
     for (uint32_t i = 0; i < group->instances.count; i++) connector_changes(change, group->instances.items[i], old);
     if (has_users) rollout_begin(change, group);
-}
-
-bool instance_has_old_connector(const struct instance *instance, const char *connector)
-{
-    return instance->program != NULL && connector_list_find(&instance->program->contents, connector) != NULL;
 }
 
 void rollout_retry_connector(struct change *change, struct group *group, const char *connector)
@@ -446,7 +327,7 @@ static bool must_revert(const struct rollback *rollback, const struct instance *
 static void restore_program(const struct rollback *rollback, struct instance *instance)
 {
     struct program_view wanted = program_view_in(rollback->spec, rollback->connectors, instance->pipeline);
-    unpin_program(instance);
+    update_unpin_program(instance);
     instance->version = rollback->group->version;
     if (!uses_old_content(rollback, wanted)) return;
     instance->program = program_copy_of(wanted);
@@ -480,7 +361,7 @@ static void classify_instances(struct rollback *rollback)
         }
         mem_replace(&instance->preferred_worker, NULL);
         if (pipeline_index == NOT_IN_SPEC) {
-            pin_program(instance);
+            update_pin_program(instance);
             instance->roll = instance_is_draining(instance) ? ROLL_DRAINING : ROLL_LEAVING;
             instance->pipeline = NOT_IN_SPEC;
             group->instances.items[count++] = instance;
@@ -490,8 +371,8 @@ static void classify_instances(struct rollback *rollback)
                              ? ROLL_WAITING
                              : ROLL_NONE;
         if (instance->roll == ROLL_WAITING) {
-            add_previous(rollback->change->c, instance);
-            pin_current_program(rollback->change, instance);
+            update_add_previous(rollback->change->c, instance);
+            update_pin_current_program(rollback->change, instance);
         }
         instance->pipeline = pipeline_index;
         group->instances.items[count++] = instance;
@@ -537,7 +418,7 @@ static void revert_instances(struct rollback *rollback)
         if (is_reverted)
             restore_program(rollback, instance);
         else if (instance->program != NULL && instance->program->contents.count == 0)
-            unpin_program(instance);
+            update_unpin_program(instance);
         instance_rename(instance);
         if (is_reverted) instance_reassign(rollback->change, instance, NULL);
     }
@@ -564,7 +445,7 @@ bool rollout_failed(struct change *change, struct instance *instance, const char
     struct group *group = instance->group;
     if (instance->roll != ROLL_STARTED) return false;
     if (instance->was_down) {
-        if (is_postponed(instance)) update(change, instance);
+        if (update_is_postponed(instance)) update_assign(change, instance);
         /* The previous program was down too, so a rollback would not help. Continue the rollout. */
         rollout_running(change, instance);
         return false;

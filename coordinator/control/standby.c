@@ -1,4 +1,4 @@
-/* Tracks the standby of each stateful instance and decides when it takes over (docs/internals/adr/0013).
+/* Tracks the standby of each stateful instance (docs/internals/adr/0013).
  *
  * The Raft log orders these decisions. After reporting its standby as in sync, the primary publishes no output that it
  * has not replicated, until it learns that the standby was dropped. If the primary's loss is logged first, the standby
@@ -10,23 +10,9 @@
  *   state.
  * - During an in-place update, the standby replicates the previous program until the worker is ready to replace it. */
 #include "common/base/mem.h"
-#include "common/base/rng.h"
 #include "coordinator/control/machine.h"
 
 #define STEADY_MS 10000u /* The consecutive failure count restarts if a standby was in sync for this long. */
-
-bool instance_is_stateful(const struct instance *instance)
-{
-    return instance->is_stateful || instance->has_state;
-}
-
-void standby_update_wanted(struct control *c, struct instance *instance)
-{
-    struct standby *standby = &instance->standby;
-    list_remove(&standby->wanted);
-    if (!instance_is_stateful(instance) || instance->status != INSTANCE_RUNNING || standby->is_in_sync) return;
-    list_insert_before(standby->worker != NULL ? c->standbys_wanted.next : &c->standbys_wanted, &standby->wanted);
-}
 
 static void notify_workers(const struct change *change, const struct instance *instance)
 {
@@ -66,8 +52,7 @@ bool standby_begin(struct change *change, struct instance *instance, struct work
     return true;
 }
 
-/* Detaches the standby from its worker, either to drop it or to promote it. */
-static void release(struct change *change, struct instance *instance)
+void standby_release(struct change *change, struct instance *instance)
 {
     struct standby *standby = &instance->standby;
     notify_workers(change, instance);
@@ -102,7 +87,7 @@ void standby_end(struct change *change, struct instance *instance, const char *w
     /* The primary may have failed too. A copy on disk therefore stays in sync until the primary reports its loss. */
     bool has_primary = control_connected_worker(change->c, instance->copies.primary.worker) != NULL;
     if (has_primary && !instance_is_on_disk_of(instance, standby->worker)) holders_drop_standby(change, instance);
-    release(change, instance);
+    standby_release(change, instance);
 }
 
 void standby_end_all(struct change *change, struct worker *worker, const char *why, uint64_t pause_ms)
@@ -121,77 +106,15 @@ void standby_evict_excess(struct change *change, struct worker *worker)
                     "the standby was evicted because its worker is full", false);
 }
 
-void standby_force_takeover(struct change *change, struct instance *instance, const char *migration_id)
-{
-    struct worker *worker = instance->standby.worker;
-    uint64_t epoch = instance->standby.epoch;
-    bool has_previous = instance_standby_has_previous(instance);
-    release(change, instance);
-    if (has_previous) rollout_postpone(change, instance);
-    holders_promote_standby(instance);
-    instance_fail_over(change, instance, worker, epoch, migration_id);
-}
-
-/* The standby cannot take over after the source of a move has stopped, because the target may already be running. */
-bool standby_take_over(struct change *change, struct instance *instance, const char *migration_id)
-{
-    if (!instance->standby.is_in_sync || instance_is_source_gone(instance)) return false;
-    /* The standby has a previous program that can no longer be restored. */
-    if (instance_standby_has_previous(instance) && instance_previous_program(instance) == NULL) return false;
-    standby_force_takeover(change, instance, migration_id);
-    return true;
-}
-
-/* True if the instance is on a live worker and is not being updated, removed or moved. A probe that is still preparing
- * does not count as a move. */
-static bool is_in_place(const struct instance *instance)
-{
-    bool is_probing = migration_is_probe(instance->migration) && instance->handover == HANDOVER_PREPARING;
-    bool is_stable =
-        (instance->target.worker == NULL || is_probing) && instance->roll == ROLL_NONE && !instance->is_unsubscribed;
-    return is_stable && instance->current.program == NULL && !worker_is_lost(instance->current.worker);
-}
-
-static bool runs_undisturbed(const struct instance *instance)
-{
-    return instance->status == INSTANCE_RUNNING && instance->target.worker == NULL && is_in_place(instance);
-}
-
-/* True if a move may switch directly to the standby. A rebalance must not risk an outage, so its target first has to
- * reach the brokers. */
-static bool may_switch(const struct instance *instance, enum move_reason reason)
-{
-    return (reason == MOVE_MANUAL || reason == MOVE_DRAIN) && runs_undisturbed(instance);
-}
-
 bool standby_stays(const struct instance *instance, const struct worker *target, enum move_reason reason)
 {
     bool is_planned = reason == MOVE_MANUAL || reason == MOVE_DRAIN || reason == MOVE_REBALANCE;
     bool has_other_standby = instance->standby.is_in_sync && instance->standby.worker != target;
-    if (reason == MOVE_CONNECTOR_FAILURE) return has_other_standby && is_in_place(instance);
-    return is_planned && has_other_standby && runs_undisturbed(instance);
-}
-
-bool standby_switch(struct change *change, struct instance *instance, struct worker *target, enum move_reason reason,
-                    const char *migration_id)
-{
-    uint64_t epoch = instance->standby.epoch;
-    if (target == NULL || instance->standby.worker != target || !instance->standby.is_in_sync ||
-        !worker_is_ready(target))
-        return false;
-    if (!may_switch(instance, reason)) return false;
-    release(change, instance);
-    instance_switch(change, instance, target, epoch, reason, migration_id);
-    return true;
+    if (reason == MOVE_CONNECTOR_FAILURE) return has_other_standby && instance_is_in_place(instance);
+    return is_planned && has_other_standby && instance_runs_undisturbed(instance);
 }
 
 /* ---- updates ---- */
-
-bool instance_standby_has_previous(const struct instance *instance)
-{
-    return instance->standby.worker != NULL && instance->standby.epoch < instance->current.epoch &&
-           instance->previous.count > 0;
-}
 
 struct standby standby_before_update(const struct instance *instance)
 {
@@ -219,58 +142,12 @@ void standby_after_update(struct change *change, struct instance *instance, cons
     holders_confirm_standby(change, instance);
 }
 
-/* ---- unresponsive workers ---- */
-
-static bool can_fail_over(const struct instance *instance)
-{
-    return instance->standby.is_in_sync && is_in_place(instance);
-}
-
-bool worker_is_in_standby_pair(const struct worker *worker)
-{
-    LIST_EACH (node, &worker->assigned)
-        if (can_fail_over(container_of(node, struct instance, current.node))) return true;
-    LIST_EACH (node, &worker->standbys)
-        if (runs_undisturbed(container_of(node, struct instance, standby.node))) return true;
-    return false;
-}
-
-/* Acts before the worker is declared lost. A false alarm costs only a takeover or a resync, and loses no state. */
-void standby_exclude_worker(struct change *change, struct worker *worker, uint64_t seed)
-{
-    struct rng ids;
-    rng_init(&ids, seed);
-    LIST_EACH (node, &worker->standbys) {
-        struct instance *instance = container_of(node, struct instance, standby.node);
-        if (runs_undisturbed(instance)) standby_end(change, instance, "the standby's worker stopped responding", true);
-    }
-    LIST_EACH (node, &worker->assigned) {
-        struct instance *instance = container_of(node, struct instance, current.node);
-        char migration_id[RNG_UUID_BYTES];
-        if (!can_fail_over(instance)) continue;
-        rng_uuid(&ids, migration_id);
-        standby_force_takeover(change, instance, migration_id);
-        mem_replace(&instance->standby.failed_worker, worker->id);
-    }
-}
-
 /* ---- reports ---- */
 
 void standby_reported(struct change *change, struct instance *instance, const struct command_report *report)
 {
     if (standby_has_ended(report->state))
         standby_end(change, instance, report->error != NULL ? report->error : "stopped by its worker", true);
-}
-
-bool instance_standby_report_is_new(const struct instance *instance, const struct worker *worker, uint64_t epoch,
-                                    uint64_t standby, uint64_t standby_lost)
-{
-    if (instance->standby.worker == NULL)
-        return standby_lost != 0 && standby_lost == instance->copies.standby.epoch &&
-               copy_role_is(&instance->copies.primary, worker->id) && instance_desired_epoch(instance, worker) == epoch;
-    bool is_from_primary = instance->current.worker == worker && instance->current.epoch == epoch;
-    return is_from_primary && (standby_lost == instance->standby.epoch ||
-                               (standby == instance->standby.epoch && !instance->standby.is_in_sync));
 }
 
 void standby_primary_reported(struct change *change, struct instance *instance, const struct worker *worker,
@@ -294,23 +171,4 @@ void standby_primary_reported(struct change *change, struct instance *instance, 
     holders_confirm_standby(change, instance);
     history_add_instance(change, HISTORY_STANDBY_IN_SYNC, instance, "");
     standby_update_wanted(change->c, instance);
-}
-
-/* ---- reasons for a missing standby ---- */
-
-static bool has_another_worker(const struct control *c, const struct worker *excluded)
-{
-    MAP_EACH (entry, &c->workers)
-        if (entry->value != excluded && worker_is_ready(entry->value)) return true;
-    return false;
-}
-
-const char *instance_standby_obstacle(const struct control *c, const struct instance *instance)
-{
-    if (!instance_is_stateful(instance) || instance->standby.worker != NULL) return NULL;
-    if (instance->status != INSTANCE_RUNNING)
-        return instance->current.is_running ? "an update is pending" : "the pipeline is not running";
-    if (!has_another_worker(c, instance->current.worker)) return "only one worker";
-    return instance->standby.error != NULL ? instance->standby.error
-                                           : "no other worker has free capacity and matching labels";
 }

@@ -4,8 +4,8 @@
 #include <stdlib.h>
 
 #include "common/base/mem.h"
-#include "coordinator/control/machine.h"
 #include "coordinator/control/snapshot_fields.h"
+#include "coordinator/control/state_internal.h"
 
 /* ---- enum names ---- */
 #define ENUM(type) static const char *const type##_texts[] = {
@@ -46,28 +46,6 @@ struct control *control_new(void)
     list_init(&c->requests_by_age);
     list_init(&c->requests_with_body);
     return c;
-}
-
-void control_free(struct control *c)
-{
-    if (c == NULL) return;
-    MAP_EACH (entry, &c->instances) instance_delete(entry->value);
-    MAP_EACH (entry, &c->groups) group_free(entry->value);
-    MAP_EACH (entry, &c->workers) worker_free(entry->value);
-    MAP_EACH (entry, &c->connectors) connector_free(entry->value);
-    MAP_EACH (entry, &c->migrations) migration_free(entry->value);
-    MAP_EACH (entry, &c->removed_workers) removed_worker_free(entry->value);
-    for (uint32_t i = 0; i < c->history_count; i++)
-        fields_free(history_event_fields(), &c->history[(c->history_first + i) % c->history_capacity]);
-    struct map *maps[] = {&c->workers,   &c->connectors, &c->groups,         &c->groups_by_name,
-                          &c->instances, &c->migrations, &c->removed_workers};
-    for (size_t i = 0; i < ARRAY_COUNT(maps); i++) map_free(maps[i]);
-    idempotency_free(c);
-    for (uint32_t i = 0; i < c->members_count; i++) fields_free(member_fields(), &c->members[i]);
-    fields_free(scaling_policy_fields(), &c->scaling);
-    fields_free(control_fields(), c);
-    free(c->history);
-    free(c);
 }
 
 /* ---- lookups ---- */

@@ -28,34 +28,6 @@ void waiting_end(struct waiting *waiting)
 
 /* ---- unreachable connectors per worker ---- */
 
-/* True if the record applies to the instance. A cluster connector's record applies to all its users. The record of a
- * connector declared in a program applies only to that pipeline. */
-static bool applies_to(const struct unreachable_connector *record, const struct instance *instance,
-                       const char *connector)
-{
-    if (strcmp(record->connector, connector) != 0) return false;
-    if (record->declared_by == NULL) return instance_uses(instance, connector);
-    size_t group_length = strlen(instance->group->name);
-    return strncmp(record->declared_by, instance->group->name, group_length) == 0 &&
-           record->declared_by[group_length] == '/' &&
-           strcmp(record->declared_by + group_length + 1, instance_spec(instance)->name) == 0;
-}
-
-static struct unreachable_connector *find(const struct worker *worker, const struct instance *instance,
-                                          const char *connector)
-{
-    for (uint32_t i = 0; i < worker->unreachable_connectors.count; i++)
-        if (applies_to(&worker->unreachable_connectors.items[i], instance, connector))
-            return &worker->unreachable_connectors.items[i];
-    return NULL;
-}
-
-uint64_t worker_unreachable_at_ms(const struct worker *worker, const struct instance *instance, const char *connector)
-{
-    const struct unreachable_connector *record = find(worker, instance, connector);
-    return record == NULL ? 0 : record->at_ms;
-}
-
 static void remove_record(struct worker *worker, struct unreachable_connector *record)
 {
     free(record->connector);
@@ -70,7 +42,7 @@ void waiting_record_unreachable(struct change *change, const struct instance *in
                                 const struct waiting *waiting)
 {
     if (waiting->connector == NULL) return;
-    struct unreachable_connector *known = find(worker, instance, waiting->connector);
+    struct unreachable_connector *known = worker_find_unreachable(worker, instance, waiting->connector);
     if (known != NULL) remove_record(worker, known);
     while (worker->unreachable_connectors.count >= change->c->retention.unreachable_connectors)
         remove_record(worker, worker->unreachable_connectors.items);

@@ -1,0 +1,42 @@
+/* Functions of the state layer that are private to coordinator/control. */
+#pragma once
+
+#include "coordinator/control/state.h"
+
+/* ---- objects.c ---- */
+/* Appends a slot for the caller to fill. The slot owns no memory. */
+struct history_event *history_append(struct control *c);
+void instance_delete(struct instance *instance);
+void migration_free(struct migration *migration);
+void worker_free(struct worker *worker);
+void removed_worker_free(struct removed_worker *removed);
+void connector_free(struct connector *connector);
+/* Frees per-pipeline connector lists. */
+void uses_free(struct text_list *connectors, uint32_t count);
+void rollout_base_free(struct rollout_base *base);
+void group_free(struct group *group);
+void instance_rename(struct instance *instance); /* Recomputes the name after a spec change. */
+/* Updates the instance's membership in control.standbys_wanted. Call after a change to its status, statefulness or
+ * standby. */
+void standby_update_wanted(struct control *c, struct instance *instance);
+
+/* ---- queries.c ---- */
+/* True if `count` has reached the limit that the command carries (0: unlimited). The check runs during apply, so that
+ * concurrent writes cannot exceed the limit together. */
+bool is_at_limit(size_t count, uint32_t count_max);
+/* True if the planner must check instances with this status. */
+bool status_needs_attention(enum instance_status status);
+/* True if the instance is on a live worker and is not being updated, removed or moved. A probe that is still preparing
+ * does not count as a move. */
+bool instance_is_in_place(const struct instance *instance);
+bool instance_runs_undisturbed(const struct instance *instance);
+bool instance_can_fail_over(const struct instance *instance);
+bool instances_are_siblings(const struct instance *a, const struct instance *b);
+/* Returns the given replica, or NULL if it does not exist or has unsubscribed. */
+struct instance *rescale_subscriber(const struct instance *first, uint32_t replica);
+struct unreachable_connector *worker_find_unreachable(const struct worker *worker, const struct instance *instance,
+                                                      const char *connector);
+
+/* ---- idempotency.c ---- */
+int idempotency_restore(struct control *c, const struct json *line);
+void idempotency_free(struct control *c);
