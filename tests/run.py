@@ -18,6 +18,7 @@ suites (BUILD:SUITE selects a build, as in asan:unit):
   hostile  the api tests that send malicious input
   process  clusters of real processes with a real broker
   drills   fault injection under load
+  ops      random operations and faults, simulated and on real processes
   demo     the demo of ./demo.sh
   e2e      clusters of containers; requires Docker
 
@@ -45,7 +46,22 @@ COMMAND_TIMEOUT_S = 1200
 
 BUILDS = ["release", "debug", "asan", "tsan", "coverage"]
 # Jobs start in this order, so that the longest ones do not delay the end of their stage.
-SUITES = ["e2e", "drills", "process", "api", "hostile", "sim", "unit", "lang", "lint", "tidy", "models", "fuzz", "demo"]
+SUITES = [
+    "e2e",
+    "drills",
+    "ops",
+    "process",
+    "api",
+    "hostile",
+    "sim",
+    "unit",
+    "lang",
+    "lint",
+    "tidy",
+    "models",
+    "fuzz",
+    "demo",
+]
 ALL_SUITES = [
     *(suite for suite in SUITES if suite not in ("fuzz", "hostile")),
     "asan:hostile",
@@ -190,6 +206,14 @@ def suite_jobs(suite, build):
             return pytest_jobs(suite, build, TESTS.glob("process/*_test.py"))
         case "drills":
             return [Job(suite, build, {suite: [TESTS / "drills/run", "quick"]}, ["perun", "bench_load"])]
+        case "ops":
+            run = TESTS / "operations/run"
+            simulated = [run, "sim", "--steps", "60", "--keys", "500", "--rate", "10"]
+            real = [run, "processes", "--duration", "45", "--keys", "500"]
+            return [
+                cpu_job("operations, simulated", simulated, "perun", "sim_server"),
+                Job(suite, build, {"operations, processes": real}, ["perun"]),
+            ]
         case "demo":
             return [Job(suite, build, {suite: [PYTHON, TESTS / "demo.py"]}, ["perun"])]
         case "e2e":

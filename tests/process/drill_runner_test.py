@@ -24,7 +24,7 @@ def test_run_subcommand_is_optional():
         [f"D-W{n:02}" for n in range(1, 15)]
         + ["D-N05", "D-N06"]
         + [f"D-B{n:02}" for n in range(1, 8)]
-        + ["D-S01", "D-S02", "D-S03", "campaign", "S-01", "S-16"]
+        + ["D-S01", "D-S02", "D-S03", "campaign", "S-01", "S-14"]
     )
     assert code == 0 and [i for i in expected if i not in listed] == []
 

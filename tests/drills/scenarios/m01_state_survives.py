@@ -224,9 +224,8 @@ def gate_exactly_once(load):
     load.drill.check_never("missing QoS 2 support not logged", not is_logged)
 
 
-def run(drill, only=(), inputs_each=0, gates=None, ping_flags=RELAXED_PINGS):
-    """Run the drill. `only` selects the faults, `inputs_each` is the minimum number of inputs per repetition, and
-    `gates` holds the recovery time limits for gate_samples()."""
+def run(drill, only=(), gates=None, ping_flags=RELAXED_PINGS):
+    """Run the drill. `only` selects the faults, and `gates` holds the recovery time limits for gate_samples()."""
     names = (
         list(only)
         or drill.only
@@ -237,7 +236,6 @@ def run(drill, only=(), inputs_each=0, gates=None, ping_flags=RELAXED_PINGS):
     programs = {"totals": TOTALS, "patterns": PATTERNS}
     flags = {"coordinator_flags": ping_flags, "worker_flags": ping_flags}
     with StatefulRig(drill, programs, workers=3, **flags) as load:
-        rounds = 0
         for _ in drill.repeat():
             for name in load.random.sample(names, len(names)):
                 started, repeated = time.monotonic(), load.results.duplicate_count()
@@ -251,8 +249,6 @@ def run(drill, only=(), inputs_each=0, gates=None, ping_flags=RELAXED_PINGS):
                 drill.log(
                     f"{name:<26}{time.monotonic() - started:6.1f} s  {load.results.count} results, {more} duplicates"
                 )
-            rounds += 1
-            wait_until(lambda: load.source.sent >= rounds * inputs_each, HANG_S, "the inputs of this round")
         # Use the placement counters, because the event history drops its oldest entries.
         lost = sum(p["states_lost"] for p in load.placements().values())
         patterns = load.finish()

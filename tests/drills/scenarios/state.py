@@ -1,4 +1,4 @@
-"""S-01 to S-16: One drill for each fault in the documented guarantees for stateful pipelines.
+"""The S drills: recovery times of stateful pipelines, and specific faults that tests/operations does not target.
 
 Most drills repeat a fault from D-M01, some with a limit on the recovery time. The others repeat pytest tests. The quick
 suite covers the faults through D-M01."""
@@ -59,7 +59,6 @@ DRILLS = [
             20,
             faults("cut-link", "cut-from-coordinators"),
         ),
-        ("S-06", "Two successive primaries are killed", 50, faults("kill-one-after-the-other")),
         ("S-07", "The primary and the standby are killed together", 50, m02.run),
         (
             "S-08",
@@ -70,15 +69,6 @@ DRILLS = [
         ("S-09", "The standby is killed while all coordinators are down", 10, faults("lose-coordinators")),
         ("S-10", "Planned migrations and drains", 50, faults("move")),
         ("S-11", "Updates that change a comment, add a stream or resize a window", 17, faults("update")),
-        (
-            "S-12",
-            "Per-key results stay exact when rescaling 2 -> 5 -> 3 replicas",
-            20,
-            tests(
-                "tests/process/rescale_state_test.py::test_rescaling_under_load_keeps_the_state_of_every_key",
-                times="PERUN_CUTS",
-            ),
-        ),
         (
             "S-13",
             "All workers are killed or lose power",
@@ -94,13 +84,6 @@ DRILLS = [
             "The broker restarts or is killed",
             10,
             tests("tests/process/state_faults_test.py::test_windows_survive_a_broker_restart"),
-        ),
-        ("S-15", "Event-time results match an uninterrupted run", 50, faults("kill-one-after-the-other")),
-        (
-            "S-16",
-            "Session windows, joins, sequences and absence rules survive kills",
-            50,
-            faults("kill-owner", "kill-while-moving"),
         ),
     )
 ]
