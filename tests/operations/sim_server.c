@@ -23,6 +23,7 @@
 #define BROKER "w4"
 #define OPERATOR "w5"
 #define BATCH_MS 3u /* Events are collected for this long, which saves round trips to the driver. */
+#define SNAPSHOT_ENTRIES 150u /* The simulated disk of a coordinator has room for only a few small log files. */
 
 static bool has_events;
 
@@ -206,8 +207,11 @@ int main(int argc, char **argv)
 {
     static const struct sim_model model = {.create = create, .destroy = destroy};
     INVARIANT(argc == 2);
-    struct cluster *cluster = cluster_new(&(struct cluster_options){
-        .coordinators = 3, .workers = 5, .seed = strtoull(argv[1], NULL, 10), .model = &model});
+    struct cluster *cluster = cluster_new(&(struct cluster_options){.coordinators = 3,
+                                                                    .workers = 5,
+                                                                    .seed = strtoull(argv[1], NULL, 10),
+                                                                    .model = &model,
+                                                                    .snapshot_threshold = SNAPSHOT_ENTRIES});
     char *line = NULL;
     size_t capacity = 0;
     for (ssize_t length; (length = getline(&line, &capacity, stdin)) > 0;) {
