@@ -236,6 +236,9 @@ bool rollout_failed(struct change *change, struct instance *instance, const char
 
 /* ---- rescale.c ---- */
 void rescale_plan(struct change *change, struct group *group); /* Call when a rollout starts. */
+/* Call before each rollout step. Returns false if a new replica count must wait, because the replicas are still
+ * exchanging their state for the previous one. */
+bool rescale_finish_previous(struct change *change, const struct group *group);
 /* Advances pending rescales. Call when a rollout ends, or when an instance starts running outside a rollout. */
 void rescale_advance(struct change *change, const struct group *group);
 bool rescale_is_pending(const struct instance *instance); /* True if the instance's pipeline is being rescaled. */

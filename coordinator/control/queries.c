@@ -148,13 +148,13 @@ bool rescale_preserves_state(const struct instance *first, const struct spec_pip
     const struct spec_pipeline *now = instance_spec(first);
     if (now->partition_key == NULL || next->partition_key == NULL) return false;
     if (strcmp(now->partition_key, next->partition_key) != 0) return false;
-    if (first->rescale.phase == RUN_BARRIER_PENDING) return true;
+    if (first->rescale.phase == RUN_BARRIER_PENDING || first->rescale.phase == RUN_BARRIER_REACHED) return true;
     for (uint32_t i = 0; i < now->replicas; i++) {
         const struct instance *instance = rescale_subscriber(first, i);
         if (instance == NULL || !can_reach_barrier(instance) || instance_spec(instance)->replicas != now->replicas)
             return false;
     }
-    return first->rescale.phase != RUN_BARRIER_REACHED && instance_is_stateful(first);
+    return instance_is_stateful(first);
 }
 
 /* ---- quarantine and unreachable connectors ---- */

@@ -41,22 +41,23 @@ static bool is_first(const struct group *group, const struct instance *instance)
     return instance->replica == 0 && instance->pipeline < group->spec->pipelines.count;
 }
 
+static void plan_pipeline(struct change *change, struct instance *first)
+{
+    const struct spec_pipeline *next = &first->group->spec->pipelines.items[first->pipeline];
+    uint32_t now = instance_spec(first)->replicas;
+    if (first->rescale.phase != RUN_BARRIER_PENDING && now != next->replicas) {
+        struct rescale_record pending = {.phase = RUN_BARRIER_PENDING, .id = change->index, .from = now, .to = now};
+        first->rescale = rescale_preserves_state(first, next) ? pending : (struct rescale_record){0};
+    }
+    /* The rollout skips replicas that are being removed, so reassign them here. */
+    if (first->rescale.phase == RUN_BARRIER_PENDING) renew_from(change, first, next->replicas);
+}
+
 void rescale_plan(struct change *change, struct group *group)
 {
     for (uint32_t i = 0; i < group->instances.count; i++) {
         struct instance *first = group->instances.items[i];
-        if (!is_first(group, first)) continue;
-        const struct spec_pipeline *next = &group->spec->pipelines.items[first->pipeline];
-        uint32_t now = instance_spec(first)->replicas;
-        if (first->rescale.phase != RUN_BARRIER_PENDING && now != next->replicas) {
-            bool keeps_state = rescale_preserves_state(first, next);
-            first->rescale =
-                keeps_state
-                    ? (struct rescale_record){.phase = RUN_BARRIER_PENDING, .id = change->index, .from = now, .to = now}
-                    : (struct rescale_record){0};
-        }
-        /* The rollout skips replicas that are being removed, so reassign them here. */
-        if (first->rescale.phase == RUN_BARRIER_PENDING) renew_from(change, first, next->replicas);
+        if (is_first(group, first) && first->rescale.phase != RUN_BARRIER_REACHED) plan_pipeline(change, first);
     }
 }
 
@@ -105,4 +106,28 @@ void rescale_advance(struct change *change, const struct group *group)
             renew_from(change, first, 0);
         }
     }
+}
+
+/* The rollout skips a surplus replica that is wanted again with the same program, but it must watch for the barrier. */
+static void renew_reused(struct change *change, const struct instance *first)
+{
+    for (uint32_t i = 0, end = siblings_end(first); i < end; i++) {
+        struct instance *instance = rescale_subscriber(first, i);
+        if (instance != NULL && instance->roll == ROLL_NONE) instance_reassign(change, instance, NULL);
+    }
+}
+
+bool rescale_finish_previous(struct change *change, const struct group *group)
+{
+    for (uint32_t i = 0; i < group->instances.count; i++) {
+        struct instance *first = group->instances.items[i];
+        if (!is_first(group, first) || first->rescale.phase != RUN_BARRIER_REACHED ||
+            first->rescale.to == group->spec->pipelines.items[first->pipeline].replicas)
+            continue;
+        if (!are_all_running(change->c, first, first->rescale.to)) return false;
+        first->rescale.phase = RUN_BARRIER_PASSED;
+        plan_pipeline(change, first);
+        renew_reused(change, first);
+    }
+    return true;
 }

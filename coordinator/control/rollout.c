@@ -194,6 +194,7 @@ static void step(struct change *change, struct group *group)
         if (instance->roll == ROLL_STARTED) return;
         if (instance->roll == ROLL_WAITING && (next == NULL || must_update_before(instance, next))) next = instance;
     }
+    if (!rescale_finish_previous(change, group)) return;
     struct instance *leaving = next == NULL ? NULL : must_leave_before(group, next);
     if (leaving != NULL)
         start_leaving(change, leaving);
@@ -227,6 +228,8 @@ void rollout_running(struct change *change, struct instance *instance)
         step(change, group);
     } else if (group->rollout.state != ROLLOUT_ROLLING) {
         drain_removed_replicas(change, group);
+    } else if (rescale_is_pending(instance)) {
+        step(change, group);
     }
 }
 

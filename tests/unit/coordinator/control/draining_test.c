@@ -360,3 +360,29 @@ TEST(rollback_cancels_the_rescale_barrier_but_a_superseding_update_does_not)
     CHECK(rescale->phase == RUN_BARRIER_PASSED && rescale->from == 2 && rescale->to == 3);
     world_free(&w);
 }
+
+TEST(new_replica_count_waits_until_the_replicas_have_passed_the_barrier)
+{
+    const char *specs[] = {KEYED(1), KEYED(3), KEYED(4)};
+    const uint32_t counts[] = {1, 3, 4};
+    for (size_t i = 0; i < ARRAY_COUNT(specs); i++) {
+        struct world w;
+        const struct rescale_record *rescale = start_stateful(&w, KEYED(3));
+        CHECK_INT(world_put(&w, KEYED(2), NULL), 0);
+        report_running(&w, "p#1");
+        report_running(&w, "p#0");
+        report_running(&w, "p#2");
+        report_running(&w, "p#2");
+        CHECK_INT(world_put(&w, specs[i], NULL), 0);
+        CHECK(rescale->phase == RUN_BARRIER_REACHED && rescale->to == 2);
+        check_snapshot(&w);
+        report_running(&w, "p#0");
+        CHECK_INT(world_report_primary(&w, "p#0", 0, 0), 0);
+        report_running(&w, "p#1");
+        CHECK(rescale->phase == RUN_BARRIER_PENDING && rescale->from == 2);
+        CHECK(counts[i] == 4 || world_instance(&w, "p#2")->status == INSTANCE_DEPLOYING);
+        for (uint32_t step = 0; step < 6; step++) world_settle(&w);
+        CHECK(rescale->phase == RUN_BARRIER_PASSED && rescale->to == counts[i]);
+        world_free(&w);
+    }
+}
