@@ -274,7 +274,7 @@ void channel_subscribe(struct channel *channel)
  * address. */
 static void channel_check_session(struct channel *channel, bool has_session)
 {
-    if (channel->data->may_abandon_session && !has_session)
+    if (channel->data->may_abandon_session && (!has_session || channel->data->is_other_broker))
         log_event(
             EVENT_SESSION_ABANDONED, "pipeline=%s connector=%s client_id=%s fix=%s",
             log_quote(channel->instance->label), channel->name, log_quote(channel->data->session.id),

@@ -109,6 +109,7 @@ static void mark_new_addresses(struct instance *next, const struct instance *bef
     for (uint32_t i = 0; i < next->channels_count; i++) {
         struct channel_data *data = next->channels[i].data;
         const struct channel *from = instance_find_session(before, text_of(data->session.id), data->session.address);
+        data->is_other_broker |= from != NULL && from->is_retired && from->data->has_been_up;
         if (!next->channels[i].is_retired)
             data->is_new_address |= from == NULL || from->is_retired || from->data->is_new_address;
     }

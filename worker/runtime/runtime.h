@@ -114,6 +114,7 @@ struct channel_data {
     struct source_session session;
     /* The session id was used at another address, which may or may not be the same broker. Cleared on connect. */
     bool may_abandon_session;
+    bool is_other_broker; /* The previous version drained a separate session at this address. */
     bool is_new_address; /* An update added this address, and the channel has not connected since. */
     bool has_own_snapshot; /* A snapshot contained this session at this address. */
     bool has_logged_downgrade;
