@@ -82,8 +82,6 @@
 #define LIMIT_CONNECTOR_PARAMS_MAX 32u
 #define LIMIT_CONNECTOR_PARAM_BYTES_MAX 4096u
 #define LIMIT_LABELS_MAX 32u
-/* Workers tracked per instance that may have fetched its state without ever running it. */
-#define LIMIT_STATE_RECIPIENTS_MAX 4u
 #define LIMIT_UNREACHABLE_CONNECTORS_MAX 100u /* Unreachable connectors tracked per worker. */
 #define LIMIT_CHECKPOINT_BYTES_MAX (11u << 20) /* The base64 encoding must fit into LIMIT_BODY_BATCH_BYTES_MAX. */
 /* Buffered reports for instances that are not yet in the coordinator's state. Further reports are dropped. */
@@ -161,8 +159,6 @@
 #define LIMIT_STATE_BYTES_MAX (256u << 20) /* State per pipeline, divided equally among its operators. */
 /* Size of a pipeline's serialized state when it is transferred to another worker. */
 #define LIMIT_STATE_SERIALIZED_BYTES_MAX (512u << 20)
-/* Total serialized state that a worker retains for other workers to fetch. The oldest state is evicted first. */
-#define LIMIT_STATES_RETAINED_BYTES_MAX (1u << 30)
 /* Operators listed in one API response for a pipeline, and in the metrics of one worker. */
 #define LIMIT_OPERATORS_SHOWN_MAX 1000u
 /* Chunk size of a state transfer. It bounds how long the transfer delays other work. */

@@ -370,7 +370,10 @@ static void process_event(struct api *api, const struct history_event *event)
     case HISTORY_MIGRATION_COMPLETED: count_migration(api, event, true); break;
     case HISTORY_MIGRATION_FAILED: count_migration(api, event, false); break;
     case HISTORY_SESSION_LOST: metric_add(sessions_counter(api), 1); break;
-    case HISTORY_STATE_LOST: metric_add(states_counter(api), 1); break;
+    case HISTORY_STATE_LOST:
+        metric_add(states_counter(api), 1);
+        log_event(EVENT_STATE_LOST, "pipeline=%s cause=%s", log_quote(event->subject_id), log_quote(event->why));
+        return;
     default: break;
     }
     if (event->subject_type == SUBJECT_CLUSTER || event->subject_type == SUBJECT_MEMBER ||

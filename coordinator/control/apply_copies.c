@@ -15,12 +15,12 @@ void copies_reported(struct change *change, struct instance *instance, const str
     }
     if (instance_desired_epoch(instance, worker) != report->epoch) return;
     instance->is_stateful = is_stateful;
+    instance->has_state &= is_stateful;
+    if (!is_stateful) standby_end(change, instance, NULL, false);
     instance->copies.lacks_share = false;
     mem_free_at(&instance->copies.damage);
-    if (!is_stateful && instance->copies.holders.count + instance->copies.primary.epoch > 0) {
+    if (!is_stateful && (instance->copies.holders.count > 0 || copies_are_needed(instance)))
         holders_release_all(change, instance, report->epoch);
-        instance->has_state = false;
-    }
     if (is_running && copy_role_is(&instance->copies.primary, worker->id)) {
         /* An update may have changed whether the state is on disk, and has made the worker's older copies stale. */
         (void)holders_add(instance, worker);

@@ -49,10 +49,9 @@ bool copies_are_unreachable(const struct control *c, const struct instance *inst
 
 bool copies_may_claim(const struct instance *instance, const struct worker *worker, uint64_t epoch)
 {
-    bool is_paused = worker == instance->standby.worker ||
-                     (worker == instance->target.worker && instance_is_target_paused(instance));
     bool is_primary = instance->copies.generation != 0 && copy_role_is(&instance->copies.primary, worker->id);
-    return !is_paused && !is_primary && !worker_is_lost(worker) && instance_desired_epoch(instance, worker) == epoch;
+    return worker != instance->standby.worker && !is_primary && !worker_is_lost(worker) &&
+           instance_desired_epoch(instance, worker) == epoch;
 }
 
 /* ---- Waiting ---- */

@@ -32,6 +32,8 @@ class Sum:
         self.results.close()
         assert self.results.results["out/fives"][-1]["sum"] == sum(range(self.source.sent)) - sum(missing)
         assert len(self.cluster.events_of("state_lost")) == (1 if missing else 0)
+        if missing:
+            self.cluster.coordinators[0].process.wait_line(" state_lost ")
 
 
 def pair(cluster):
@@ -127,7 +129,9 @@ def test_ending_the_wait_continues_from_the_newest_spare(ending):
 def test_journal_is_replayed_with_its_own_program_and_has_no_secrets():
     with Cluster(coordinators=1, workers=1) as cluster:
         cluster.add_mqtt_connector("other", username="u", password="swordfish")
-        source = PROGRAM.replace(".to(mq", ".to(other")
+        params = {"url": f"{cluster.coordinators[0].url}/swordfish?key=swordfish", "token": "swordfish"}
+        cluster.api().post("connectors", {"name": "hook", "connector_type": "http", "params": params}).require_success()
+        source = PROGRAM.replace(".to(mq", ".to(other") + "stream Never = Sums.where(seq < 0).to(hook)"
         total = Sum(cluster, source)
         cluster.workers[0].kill()
         assert b"swordfish" not in next(cluster.folder.glob("perun-state/w1/*.journal")).read_bytes()

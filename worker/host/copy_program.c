@@ -2,6 +2,7 @@
 #include "worker/host/copy_program.h"
 
 #include "common/base/map.h"
+#include "common/base/url.h"
 #include "common/catalog/connector_params.h"
 
 #define NO_STRING UINT32_MAX
@@ -53,18 +54,36 @@ static void *code_array(struct codec *c, const void *items, uint32_t *count, siz
     return copy;
 }
 
-static const char *without_secret(struct codec *c, const char *type, const struct named_text *param)
+static void append_placeholder(struct codec *c, struct text_builder *out, struct text secret)
 {
-    OWNED(text_builder) masked = {0};
-    connector_param_append_masked(&masked, text_of(type), text_of(param->name), TEXT("x"));
-    if (!connector_param_is_masked(text_builder_view(&masked))) return param->value;
-    char *placeholder = map_get_cstr(&c->secrets, param->value);
-    if (placeholder != NULL) return placeholder;
-    text_builder_clear(&masked);
-    text_append_format(&masked, "secret: %zu", (size_t)c->secrets.count);
-    placeholder = arena_strndup(c->arena, masked.data, masked.length);
-    (void)map_put_cstr(&c->secrets, param->value, placeholder);
-    return placeholder;
+    size_t *number = map_get(&c->secrets, secret);
+    if (number == NULL) {
+        number = arena_alloc(c->arena, sizeof *number);
+        *number = c->secrets.count;
+        (void)map_put(&c->secrets, secret, number);
+    }
+    text_append_format(out, "secret%zu", *number);
+}
+
+/* A secret parameter is replaced even if it is a reference, because its file may be gone at the time of the replay. */
+static const char *without_secrets(struct codec *c, const char *type, const struct named_text *param)
+{
+    OWNED(text_builder) out = {0};
+    struct text value = text_of(param->value);
+    size_t done = 0;
+    connector_param_append_masked(&out, text_of(type), text_of(param->name), TEXT("x"));
+    struct text secret = connector_param_is_masked(text_builder_view(&out)) ? value
+                         : strstr(param->value, "://") != NULL              ? url_secret(value, 0)
+                                                                            : TEXT("");
+    text_builder_clear(&out);
+    while (secret.length > 0) {
+        text_append(&out, text_slice(value.data + done, (size_t)(secret.data - value.data) - done));
+        append_placeholder(c, &out, secret);
+        done = (size_t)(secret.data - value.data) + secret.length;
+        secret = done < value.length ? url_secret(value, done) : TEXT("");
+    }
+    text_append_cstr(&out, param->value + done);
+    return arena_text(c->arena, text_builder_view(&out)).data;
 }
 
 static const struct connector_def *code_connectors(struct codec *c, const struct connector_def *from, uint32_t *count)
@@ -76,7 +95,7 @@ static const struct connector_def *code_connectors(struct codec *c, const struct
         struct named_text *params = code_array(c, connector->params, &connector->params_count, sizeof *params);
         connector->params = params;
         for (uint32_t i = 0; i < connector->params_count; i++) {
-            if (c->out != NULL) params[i].value = without_secret(c, connector->type, &params[i]);
+            if (c->out != NULL) params[i].value = without_secrets(c, connector->type, &params[i]);
             code_string(c, &params[i].name);
             code_string(c, &params[i].value);
         }
