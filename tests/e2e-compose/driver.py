@@ -29,6 +29,9 @@ PORTS = [
 ]
 PROFILES = ["--profile", "monitoring", "--profile", "load"]
 KEYS = {"admin": "admin-key-of-the-compose-suite-0001", "worker": "worker-key-of-the-compose-suite-0002"}
+RUNNING_SUM = (
+    'stream Sum = E.from(sums, topic: "sum/in").emit(sum: (prev(sum) ?? 0) + n).to(sums, topic: "sum/out", qos: 2)'
+)
 
 
 class Project:
@@ -165,6 +168,30 @@ def window_across_crash(project):
     return inject(5).json["worker_response"]["output_events"]
 
 
+def check_state_across_restarts(project, note):
+    """Check that a running sum continues after every container, including the broker, is restarted or recreated."""
+    files = ["docker-compose.yml"]
+
+    def add(n):
+        request = ["mosquitto_rr", "-q", "1", "-t", "sum/in", "-e", "sum/out", "-W", "60", "-m", json.dumps({"n": n})]
+        return json.loads(project.compose(files, "exec", "-T", "mosquitto", *request))["sum"]
+
+    connector = {"name": "sums", "connector_type": "mqtt", "params": {"host": "mosquitto"}}
+    assert project.api().post("connectors", connector).status == 201
+    group = {"name": "sum", "pipelines": [{"name": "p", "source": RUNNING_SUM}]}
+    assert project.api().post("pipeline-groups?wait=9", group).json["status"] == "running"
+    note.equal("sum before the restart", add(1), 1)
+
+    project.compose(files, "restart")
+    wait_until(lambda: project.healthy() >= CLUSTER, 300, "the restarted services to be healthy", every=0.2)
+    note.equal("sum after `restart`", add(10), 11)
+
+    project.compose(files, *PROFILES, "down")
+    project.up(files, CLUSTER)
+    note.equal("sum after `down` and `up`", add(100), 111)
+    note.equal("state resets", project.api().get("events?kind=state_lost").json["events"], [])
+
+
 def run_tutorial(project, note):
     """Run the tutorial commands from docker/README.md, except `up`, and compare their output."""
     page = (DOCKER / "README.md").read_text().split("## Deploy a rule")[1].split("\n## ")[0]
@@ -235,11 +262,15 @@ def build(project):
         )
         note.log(f"7 targets up, {written} rules evaluated")
 
-    @suite.phase(3, "shutdown: one command removes everything")
+    @suite.phase(3, "restart: pipeline state survives a restart of every container")
+    def _(note):
+        check_state_across_restarts(project, note)
+
+    @suite.phase(4, "shutdown: one command removes everything")
     def _(note):
         project.down(note, ["docker-compose.yml"], *PROFILES)
 
-    @suite.phase(4, "single worker: window state survives a crash")
+    @suite.phase(5, "single worker: window state survives a crash")
     def _(note):
         project.clear()
         files = ["docker-compose.single.yml"]
@@ -272,7 +303,7 @@ def build(project):
         note.equal("window sum after the crash", [e["fields"]["sum"] for e in window_across_crash(project)], [15])
         project.down(note, files)
 
-    @suite.phase(5, "API keys from secret files")
+    @suite.phase(6, "API keys from secret files")
     def _(note):
         project.clear()
         files = ["docker-compose.yml", "docker-compose.secrets.yml"]
@@ -301,7 +332,7 @@ def build(project):
         note.equal("keys exposed by docker inspect", [role for role, key in KEYS.items() if key in shown], [])
         project.down(note, files)
 
-    @suite.phase(6, "an interrupted run cleans up", "slow")
+    @suite.phase(7, "an interrupted run cleans up", "slow")
     def _(note):
         other = Project(f"{project.name}-interrupted", project.results)
         environment = {
