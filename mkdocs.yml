@@ -95,3 +95,4 @@ nav:
           - internals/adr/0012-custom-raft-io.md
           - internals/adr/0013-standby-replication.md
           - internals/adr/0014-rescale-barrier.md
+          - internals/adr/0016-state-copies.md
