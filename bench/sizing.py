@@ -125,7 +125,7 @@ def run(quick):
     rows.append(row("filter_us_per_event", cpu / events * 1e6, "us", events))
     with tempfile.TemporaryDirectory() as directory:
         cpu, _, written = cost_of_events(WINDOW, events, lambda n: reading(n, 1000), ["--state-dir", directory])
-    _, rss, sent = cost_of_events(WINDOW, devices, lambda n: reading(n, devices + 100))
+    _, rss, sent = cost_of_events(WINDOW, devices, lambda n: reading(n, devices + 100), ["--state-dir", "off"])
     rows.append(row("window_us_per_event", cpu / events * 1e6, "us", events))
     rows.append(row("device_with_window_bytes", rss / devices, "B", devices))
     rows.append(row("state_dir_bytes_per_event", written / events - sent / devices, "B", events))
