@@ -3,34 +3,12 @@
  * cost per publication is constant. */
 #include "worker/connector/outbox.h"
 
-#include "common/base/limits.h"
 #include "common/base/mem.h"
-#include "common/base/topic.h"
+#include "worker/connector/outbox_record.h"
 
 #define CAPACITY_KEPT_BYTES 65536u /* A larger buffer is freed when it becomes empty. */
 
-struct record {
-    uint64_t number;
-    struct output_id output_id;
-    uint32_t length; /* Total size in bytes, rounded up to a multiple of 8. */
-    uint32_t payload_bytes;
-    uint16_t topic_bytes;
-    uint8_t qos;
-    bool retain;
-    bool was_sent;
-    bool is_done;
-    bool is_withheld;
-    bool is_moved; /* The record was replaced by a copy at the end of the queue. */
-    bool is_released;
-    uint16_t input; /* Packet id of the input, or 0 if there is no unacknowledged input. */
-    uint16_t id;
-};
-
-static struct record *record_at(const struct outbox *outbox, size_t offset)
-{
-    return (struct record *)(void *)(outbox->data + offset);
-}
-static void outbox_reserve(struct outbox *outbox, size_t needed)
+void outbox_reserve(struct outbox *outbox, size_t needed)
 {
     if (outbox->capacity - outbox->end >= needed) return;
     if (outbox->head > outbox->capacity / 2) {
@@ -46,22 +24,20 @@ static void outbox_reserve(struct outbox *outbox, size_t needed)
     outbox->data = mem_realloc_array(outbox->data, capacity, 1);
     outbox->capacity = capacity;
 }
-static void add_record(struct outbox *outbox, const struct connection_publication *publication, uint16_t input,
-                       uint16_t id)
+void outbox_append_tagged(struct outbox *outbox, const struct connection_publication *publication, uint32_t tag)
 {
     size_t topic_length = publication->topic.length, payload_length = publication->payload.length;
-    size_t length = (sizeof(struct record) + topic_length + 1 + payload_length + 7u) & ~(size_t)7u;
+    size_t length = (sizeof(struct outbox_record) + topic_length + 1 + payload_length + 7u) & ~(size_t)7u;
     outbox_reserve(outbox, length);
-    struct record *record = record_at(outbox, outbox->end);
-    *record = (struct record){.length = (uint32_t)length,
-                              .payload_bytes = (uint32_t)payload_length,
-                              .topic_bytes = (uint16_t)topic_length,
-                              .qos = publication->delivery,
-                              .retain = publication->retain,
-                              .input = input,
-                              .id = id,
-                              .number = publication->number,
-                              .output_id = publication->id};
+    struct outbox_record *record = record_at(outbox, outbox->end);
+    *record = (struct outbox_record){.length = (uint32_t)length,
+                                     .payload_bytes = (uint32_t)payload_length,
+                                     .topic_bytes = (uint16_t)topic_length,
+                                     .delivery = publication->delivery,
+                                     .retain = publication->retain,
+                                     .tag = tag,
+                                     .number = publication->number,
+                                     .output_id = publication->id};
     char *topic = (char *)(record + 1);
     memcpy(topic, publication->topic.data, topic_length);
     topic[topic_length] = '\0';
@@ -70,31 +46,19 @@ static void add_record(struct outbox *outbox, const struct connection_publicatio
     outbox->waiting++;
     outbox->waiting_bytes += length;
 }
-int outbox_add(struct outbox *outbox, const struct connection_publication *publication, uint16_t input, uint16_t id)
-{
-    if (!topic_is_valid(publication->topic)) return ERR_INVALID;
-    if (publication->payload.length > LIMIT_PAYLOAD_BYTES_MAX) return ERR_TOO_BIG;
-    add_record(outbox, publication, input, id);
-    return 0;
-}
-void outbox_append(struct outbox *outbox, const struct connection_publication *publication)
-{
-    add_record(outbox, publication, 0, 0);
-}
 void outbox_get(const struct outbox *outbox, uint64_t position, struct outbox_item *out)
 {
-    const struct record *record = record_at(outbox, (size_t)(position - outbox->base));
+    const struct outbox_record *record = record_at(outbox, (size_t)(position - outbox->base));
     const char *topic = (const char *)(record + 1);
     *out = (struct outbox_item){.position = position,
                                 .topic = topic,
                                 .payload = bytes_of(topic + record->topic_bytes + 1, record->payload_bytes),
-                                .qos = record->qos,
+                                .delivery = record->delivery,
                                 .retain = record->retain,
                                 .was_sent = record->was_sent,
                                 .number = record->number,
                                 .output_id = record->output_id,
-                                .input = record->input,
-                                .id = record->id};
+                                .tag = record->tag};
 }
 bool outbox_peek(const struct outbox *outbox, struct outbox_item *out)
 {
@@ -102,17 +66,12 @@ bool outbox_peek(const struct outbox *outbox, struct outbox_item *out)
     outbox_get(outbox, outbox->base + outbox->next, out);
     return true;
 }
-static bool should_send(const struct record *record)
+void outbox_skip_done(struct outbox *outbox)
 {
-    return !record->is_done && !record->is_withheld && !record->is_released;
-}
-/* Advances `next` past records that must not be sent. After outbox_rewind, these can be anywhere in the buffer. */
-static void outbox_skip_done(struct outbox *outbox)
-{
-    while (outbox->next < outbox->end && !should_send(record_at(outbox, outbox->next)))
+    while (outbox->next < outbox->end && !record_should_send(record_at(outbox, outbox->next)))
         outbox->next += record_at(outbox, outbox->next)->length;
 }
-static void outbox_trim(struct outbox *outbox)
+void outbox_trim(struct outbox *outbox)
 {
     while (outbox->head < outbox->next && record_at(outbox, outbox->head)->is_done) {
         outbox->settled += !record_at(outbox, outbox->head)->is_moved;
@@ -128,12 +87,11 @@ static void outbox_trim(struct outbox *outbox)
     outbox->data = NULL;
     outbox->capacity = 0;
 }
-void outbox_sent(struct outbox *outbox, uint16_t id)
+void outbox_sent(struct outbox *outbox)
 {
     INVARIANT(outbox->waiting > 0);
-    struct record *record = record_at(outbox, outbox->next);
+    struct outbox_record *record = record_at(outbox, outbox->next);
     record->was_sent = true;
-    record->id = id;
     outbox->next += record->length;
     outbox->waiting--;
     outbox->waiting_bytes -= record->length;
@@ -143,7 +101,7 @@ void outbox_sent(struct outbox *outbox, uint16_t id)
 void outbox_done(struct outbox *outbox, uint64_t position)
 {
     INVARIANT(position >= outbox->base + outbox->head && position < outbox->base + outbox->end);
-    struct record *record = record_at(outbox, (size_t)(position - outbox->base));
+    struct outbox_record *record = record_at(outbox, (size_t)(position - outbox->base));
     INVARIANT(!record->is_done && outbox->sent > 0);
     record->is_done = true;
     outbox->sent--;
@@ -152,7 +110,7 @@ void outbox_done(struct outbox *outbox, uint64_t position)
 void outbox_rewind(struct outbox *outbox)
 {
     for (size_t at = outbox->head; at < outbox->next; at += record_at(outbox, at)->length) {
-        if (!should_send(record_at(outbox, at))) continue;
+        if (!record_should_send(record_at(outbox, at))) continue;
         outbox->waiting++;
         outbox->waiting_bytes += record_at(outbox, at)->length;
         outbox->sent--;
@@ -160,102 +118,17 @@ void outbox_rewind(struct outbox *outbox)
     outbox->next = outbox->head;
     outbox_skip_done(outbox);
 }
-void outbox_released(struct outbox *outbox, uint64_t position)
-{
-    record_at(outbox, (size_t)(position - outbox->base))->is_released = true;
-}
-void outbox_requeue_released(struct outbox *outbox)
-{
-    for (size_t at = outbox->head; at < outbox->end && outbox->sent > 0; at += record_at(outbox, at)->length) {
-        struct record *record = record_at(outbox, at);
-        if (record->is_done || !record->is_released) continue;
-        record->is_released = false;
-        outbox->sent--;
-        outbox->waiting++;
-        outbox->waiting_bytes += record->length;
-    }
-    outbox->next = outbox->head;
-    outbox_skip_done(outbox);
-}
-bool outbox_next_id(const struct outbox *outbox, uint64_t *position, uint16_t *id)
-{
-    size_t at = *position > outbox->base + outbox->head ? (size_t)(*position - outbox->base) : outbox->head;
-    for (; at < outbox->end; at += record_at(outbox, at)->length) {
-        const struct record *record = record_at(outbox, at);
-        if (record->is_done || record->is_released || record->id == 0) continue;
-        *position = outbox->base + at + record->length;
-        *id = record->id;
-        return true;
-    }
-    return false;
-}
 uint64_t outbox_first_number(const struct outbox *outbox)
 {
     for (size_t at = outbox->head; at < outbox->end; at += record_at(outbox, at)->length)
         if (!record_at(outbox, at)->is_done && record_at(outbox, at)->number > 0) return record_at(outbox, at)->number;
     return 0;
 }
-void outbox_withhold(struct outbox *outbox)
-{
-    for (size_t at = outbox->head; at < outbox->end; at += record_at(outbox, at)->length) {
-        struct record *record = record_at(outbox, at);
-        if (!should_send(record) || record->input == 0) continue;
-        record->is_withheld = true;
-        outbox->withheld++;
-        outbox->waiting--;
-        outbox->waiting_bytes -= record->length;
-    }
-    outbox_skip_done(outbox);
-}
-static void record_discard(struct outbox *outbox, struct record *record)
-{
-    record->is_withheld = false;
-    record->is_done = true;
-    outbox->withheld--;
-}
-uint32_t outbox_drop_withheld(struct outbox *outbox, uint16_t input)
-{
-    uint32_t before = outbox->withheld;
-    for (size_t at = outbox->head; at < outbox->end && outbox->withheld > 0; at += record_at(outbox, at)->length) {
-        struct record *record = record_at(outbox, at);
-        if (record->is_withheld && record->input == input) record_discard(outbox, record);
-    }
-    if (outbox->withheld == before) return 0;
-    outbox_skip_done(outbox);
-    outbox_trim(outbox);
-    return before - outbox->withheld;
-}
-/* The records are copied to the end, because `next` may already have passed them. The loop uses positions instead of
- * offsets, because reserving space can compact the buffer. */
-uint32_t outbox_requeue_withheld(struct outbox *outbox)
-{
-    uint32_t released = outbox->withheld;
-    for (uint64_t at = outbox->base + outbox->head; outbox->withheld > 0;) {
-        size_t length = record_at(outbox, (size_t)(at - outbox->base))->length;
-        if (record_at(outbox, (size_t)(at - outbox->base))->is_withheld) {
-            outbox_reserve(outbox, length);
-            struct record *record = record_at(outbox, (size_t)(at - outbox->base)),
-                          *copy = record_at(outbox, outbox->end);
-            memcpy(copy, record, length);
-            record_discard(outbox, record);
-            record->is_moved = true;
-            copy->is_withheld = false;
-            copy->input = 0; /* The input will not be redelivered. */
-            outbox->end += length;
-            outbox->waiting++;
-            outbox->waiting_bytes += length;
-        }
-        at += length;
-    }
-    outbox_skip_done(outbox);
-    outbox_trim(outbox);
-    return released;
-}
 void outbox_each(const struct outbox *outbox, outbox_visit_fn visit, void *arg)
 {
     for (size_t at = outbox->head; at < outbox->end; at += record_at(outbox, at)->length) {
         struct outbox_item item;
-        if (record_at(outbox, at)->is_done || record_at(outbox, at)->is_released) continue;
+        if (record_at(outbox, at)->is_done || record_at(outbox, at)->is_received) continue;
         outbox_get(outbox, outbox->base + at, &item);
         struct connection_publication publication = outbox_publication(&item);
         visit(arg, &publication);

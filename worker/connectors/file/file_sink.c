@@ -102,7 +102,7 @@ static void sink_write(struct sink *sink)
     struct outbox_item item;
     while (outbox_peek(&sink->outbox, &item) && complete + item.payload.length < sink->written) {
         complete += item.payload.length + 1;
-        outbox_sent(&sink->outbox, 0);
+        outbox_sent(&sink->outbox);
         outbox_done(&sink->outbox, item.position);
     }
     if (complete > 0) bytes_buffer_consume(&sink->lines, complete);

@@ -120,7 +120,7 @@ static void sink_discard(struct http_sink *sink, const struct outbox_item *item)
 {
     uint64_t position = item->position;
     sink_report_refused(sink, item, sink->cause);
-    outbox_sent(&sink->outbox, 0);
+    outbox_sent(&sink->outbox);
     outbox_done(&sink->outbox, position);
     sink->failed++;
     sink_wake(sink);
@@ -319,7 +319,7 @@ static void sink_write(struct http_sink *sink, const struct outbox_item *item)
     bytes_buffer_append(out, item->payload.data, item->payload.length);
     sink->request_position = item->position;
     sink->is_request_in_flight = true;
-    outbox_sent(&sink->outbox, 0);
+    outbox_sent(&sink->outbox);
     tcp_link_flush(sink->link);
 }
 static void on_open(void *self)

@@ -57,7 +57,7 @@ static void client_discard(struct mqtt_client *c, const struct outbox_item *item
     uint64_t position = item->position;
     struct connection_publication publication = outbox_publication(item);
     c->base.options.events->on_refused(c->base.options.self, &publication, c->publish_limits.reason);
-    outbox_sent(&c->outbox, 0);
+    outbox_sent(&c->outbox);
     outbox_done(&c->outbox, position);
     c->written++;
     c->failed++;
@@ -68,10 +68,11 @@ static void client_write_item(struct mqtt_client *c, const struct outbox_item *i
         publish->id = c->free_ids[--c->free_ids_count];
         c->positions[publish->id - 1] = item->position;
     }
-    if (publish->qos == 2) publish->is_duplicate |= qos2_on_sent(&c->qos2, publish->id, item->input, item->position);
+    if (publish->qos == 2)
+        publish->is_duplicate |= qos2_on_sent(&c->qos2, publish->id, mqtt_tag_input(item->tag), item->position);
     mqtt_publish_write(tcp_link_out(c->link), publish, c->is_v5);
     uint64_t position = item->position;
-    outbox_sent(&c->outbox, publish->qos == 2 ? publish->id : 0);
+    mqtt_outbox_sent(&c->outbox, publish->qos == 2 ? publish->id : 0);
     c->written++;
     if (publish->qos > 0) return;
     outbox_done(&c->outbox, position);
@@ -85,12 +86,12 @@ static bool client_write_publication(struct mqtt_client *c, struct outbox_item *
     struct mqtt_publish publish = {.topic = text_of(item->topic),
                                    .output_id = output_id_format(item->output_id, id),
                                    .payload = item->payload,
-                                   .qos = item->qos,
-                                   .is_duplicate = item->was_sent && item->qos > 0,
+                                   .qos = item->delivery,
+                                   .is_duplicate = item->was_sent && item->delivery > 0,
                                    .is_retained = item->retain};
     size_t bytes = mqtt_publish_bytes(&publish, c->is_v5);
     if (unsupported != NULL) c->base.options.events->on_downgraded(c->base.options.self, publish.topic, unsupported);
-    if (publish.qos == 2 && (publish.id = qos2_sendable(&c->qos2, item->id)) == 0) return false;
+    if (publish.qos == 2 && (publish.id = qos2_sendable(&c->qos2, mqtt_tag_id(item->tag))) == 0) return false;
     enum publish_limits_verdict verdict =
         publish_limits_check(&c->publish_limits, item, bytes, client_awaited_outputs(c), client_now_ms(c));
     if (verdict == PUBLISH_LIMITS_WAIT) return false;
@@ -106,7 +107,8 @@ void client_release(void *self, uint16_t id)
 {
     struct mqtt_client *c = self;
     const struct qos2_output *output = qos2_output(&c->qos2, id);
-    if (output->phase != QOS2_FREE && output->position != UINT64_MAX) outbox_released(&c->outbox, output->position);
+    if (output->phase != QOS2_FREE && output->position != UINT64_MAX)
+        mqtt_outbox_released(&c->outbox, output->position);
     qos2_on_released(&c->qos2, id);
     mqtt_ack_write(tcp_link_out(c->link), MQTT_PUBREL, id);
 }
@@ -166,7 +168,7 @@ void client_on_released(struct mqtt_client *c, uint16_t id)
     bytes_buffer_append(&c->waiting_completes, &id, sizeof id);
     if (!c->qos2.is_recovering) return;
     c->incomplete++; /* A previous connection sent the PUBREC. */
-    c->settled += outbox_drop_withheld(&c->outbox, id);
+    c->settled += mqtt_outbox_drop_withheld(&c->outbox, id);
     qos2_complete_previous_input(&c->qos2, id, client_release, c);
 }
 static void client_send_waiting(struct mqtt_client *c)
@@ -210,7 +212,7 @@ static int client_publish(struct connection *connection, const struct connection
     uint16_t id = publication->delivery < 2 ? 0
                   : has_number              ? qos2_claim_number(&c->qos2, publication->number)
                                             : qos2_claim(&c->qos2, c->input, c->is_input_redelivered);
-    int rc = outbox_add(&c->outbox, publication, c->input, id);
+    int rc = mqtt_outbox_add(&c->outbox, publication, c->input, id);
     if (rc != 0) return rc;
     if (publication->delivery == 2 && !has_number) {
         c->has_unnumbered = true;
@@ -249,7 +251,7 @@ static void client_recover(struct mqtt_client *c)
     if (!client_is_recovery_due(c) || (c->is_paused && client_recovery_needs_inputs(c))) return;
     uint64_t position = 0;
     uint16_t id;
-    while (outbox_next_id(&c->outbox, &position, &id)) {
+    while (mqtt_outbox_next_id(&c->outbox, &position, &id)) {
         uint64_t superseded = qos2_is_numbered(&c->qos2, id) ? UINT64_MAX : qos2_reserve(&c->qos2, id);
         if (superseded != UINT64_MAX) client_on_done(c, superseded);
     }

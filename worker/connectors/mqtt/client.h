@@ -5,7 +5,7 @@
 #include <stdatomic.h>
 
 #include "worker/connector/connector.h"
-#include "worker/connector/outbox.h"
+#include "worker/connectors/mqtt/mqtt_outbox.h"
 #include "worker/connector/spill.h"
 #include "worker/connector/tcp_link.h"
 #include "worker/connectors/mqtt/publish_limits.h"

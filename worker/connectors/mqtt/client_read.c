@@ -41,11 +41,11 @@ static void client_on_connack(struct mqtt_client *c, const struct mqtt_connack *
     c->has_subscription_ids = connack->has_subscription_ids;
     c->base.delivery_max = connack->qos_max;
     client_reset_ids(c, connack->receive_max);
-    if (!connack->has_session) outbox_requeue_released(&c->outbox);
+    if (!connack->has_session) mqtt_outbox_requeue_released(&c->outbox);
     if (connack->has_session && !c->base.options.is_stateful)
-        outbox_withhold(&c->outbox);
+        mqtt_outbox_withhold(&c->outbox);
     else
-        (void)outbox_requeue_withheld(&c->outbox);
+        (void)mqtt_outbox_requeue_withheld(&c->outbox);
     c->added = c->outbox.waiting;
     c->written = c->pinged = 0;
     c->phase = CLIENT_UP;
@@ -216,7 +216,7 @@ static void client_on_complete(struct mqtt_client *c, uint16_t id)
 /* Requeues the withheld outputs when redelivery has finished. A broker sends all redeliveries before new messages. */
 static void client_requeue_withheld(struct mqtt_client *c)
 {
-    if (c->outbox.withheld > 0) c->added += outbox_requeue_withheld(&c->outbox);
+    if (c->outbox.withheld > 0) c->added += mqtt_outbox_requeue_withheld(&c->outbox);
 }
 /* MQTT requires a broker to redeliver at the start of a connection. nats-server redelivers on a timer instead. Newer
  * inputs have then been processed, and the dedup window may have been trimmed. */
@@ -283,7 +283,7 @@ static void client_on_publish(struct mqtt_client *c, const struct mqtt_publish *
     atomic_store_explicit(&stats->messages_received, received + 1, memory_order_relaxed);
     if (c->outbox.withheld > 0 && publish->qos > 0) {
         if (publish->is_duplicate)
-            c->settled += outbox_drop_withheld(&c->outbox, publish->id);
+            c->settled += mqtt_outbox_drop_withheld(&c->outbox, publish->id);
         else
             client_requeue_withheld(c);
     }

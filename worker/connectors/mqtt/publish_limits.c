@@ -29,9 +29,9 @@ static void report_once(const char **unsupported, bool *has_reported, const char
 const char *publish_limits_downgrade(struct publish_limits *a, struct outbox_item *item)
 {
     const char *unsupported = NULL;
-    if (item->qos > a->broker.qos_max) {
-        item->qos = a->broker.qos_max;
-        report_once(&unsupported, &a->has_reported_qos, item->qos == 0 ? "QoS 1" : "QoS 2");
+    if (item->delivery > a->broker.qos_max) {
+        item->delivery = a->broker.qos_max;
+        report_once(&unsupported, &a->has_reported_qos, item->delivery == 0 ? "QoS 1" : "QoS 2");
     }
     if (item->retain && !a->broker.has_retain) {
         item->retain = false;
@@ -43,7 +43,7 @@ const char *publish_limits_downgrade(struct publish_limits *a, struct outbox_ite
 /* ---- Suspects ---- */
 static uint64_t hash_of(const struct outbox_item *item)
 {
-    uint64_t hash = UINT64_C(14695981039346656037) ^ item->qos ^ (uint64_t)item->retain << 8; /* FNV-1a */
+    uint64_t hash = UINT64_C(14695981039346656037) ^ item->delivery ^ (uint64_t)item->retain << 8; /* FNV-1a */
     for (const char *c = item->topic; *c != '\0'; c++) hash = (hash ^ (uint8_t)*c) * UINT64_C(1099511628211);
     return hash;
 }
@@ -117,7 +117,7 @@ void publish_limits_on_sent(struct publish_limits *a, const struct outbox_item *
                             uint64_t now_ms)
 {
     a->sent_ms = now_ms;
-    if (item->qos == 0 || !a->broker.has_reason_codes) a->sent_without_code_ms = now_ms;
+    if (item->delivery == 0 || !a->broker.has_reason_codes) a->sent_without_code_ms = now_ms;
     if (!is_alone) return;
     a->is_isolated = true;
     a->isolated = (struct publish_limits_suspect){.hash = hash_of(item), .bytes = bytes};

@@ -101,7 +101,7 @@ static enum paho_send paho_send_one(struct paho *paho, struct outbox_item *item)
     struct mqtt_publish publish = {.topic = text_of(item->topic),
                                    .output_id = output_id_format(item->output_id, id),
                                    .payload = item->payload,
-                                   .qos = item->qos};
+                                   .qos = item->delivery};
     size_t bytes = mqtt_publish_bytes(&publish, paho->link.is_v5);
     if (unsupported != NULL)
         paho->base.options.events->on_downgraded(paho->base.options.self, publish.topic, unsupported);
@@ -126,7 +126,7 @@ static void paho_send_waiting(struct paho *paho)
     while (paho_can_send(paho) && paho->outbox.sent < paho->window && outbox_peek(&paho->outbox, &item)) {
         enum paho_send sent = paho_send_one(paho, &item);
         if (sent == PAHO_SEND_LATER) break;
-        outbox_sent(&paho->outbox, 0);
+        outbox_sent(&paho->outbox);
         if (sent == PAHO_SENT) continue;
         outbox_done(&paho->outbox, item.position);
         paho->failed++;
@@ -142,7 +142,7 @@ static bool paho_is_full(const struct connection *connection)
 static int paho_publish(struct connection *connection, const struct connection_publication *publication)
 {
     struct paho *paho = paho_of(connection);
-    int rc = outbox_add(&paho->outbox, publication, 0, 0);
+    int rc = mqtt_outbox_add(&paho->outbox, publication, 0, 0);
     if (paho_is_full(connection)) paho->was_full = true;
     return rc;
 }

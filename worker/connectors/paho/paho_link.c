@@ -583,7 +583,7 @@ enum paho_send paho_link_send(struct paho_link *link, const struct outbox_item *
     }
     (void)pthread_mutex_lock(&calls_lock);
     if (link->is_v5) add_output_id(&options.properties, item->output_id);
-    int rc = MQTTAsync_send(link->handle, item->topic, (int)item->payload.length, item->payload.data, item->qos,
+    int rc = MQTTAsync_send(link->handle, item->topic, (int)item->payload.length, item->payload.data, item->delivery,
                             item->retain, &options);
     MQTTProperties_free(&options.properties);
     (void)pthread_mutex_unlock(&calls_lock);

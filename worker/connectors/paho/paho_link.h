@@ -7,7 +7,7 @@
 #include <stdint.h>
 
 #include "worker/connector/connector.h"
-#include "worker/connector/outbox.h"
+#include "worker/connectors/mqtt/mqtt_outbox.h"
 #include "worker/connectors/mqtt/publish_limits.h"
 #include "worker/connectors/mqtt/options.h"
 #include "worker/connectors/paho/paho_queue.h"

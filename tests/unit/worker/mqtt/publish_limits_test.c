@@ -13,7 +13,7 @@ struct simulation {
 };
 static struct outbox_item item_of(const char *topic, uint64_t position)
 {
-    return (struct outbox_item){.topic = topic, .position = position, .qos = 1};
+    return (struct outbox_item){.topic = topic, .position = position, .delivery = 1};
 }
 static void reconnect(struct simulation *s)
 {
@@ -158,7 +158,7 @@ TEST(disconnect_is_not_attributed_to_confirmed_or_old_outputs)
     CHECK(!publish_limits_on_disconnect(&s.publish_limits, NULL, s.now_ms + 5000));
     reconnect(&s);
     struct outbox_item last = item_of("t", 2);
-    last.qos = 0;
+    last.delivery = 0;
     publish_limits_on_sent(&s.publish_limits, &last, 100, false, s.now_ms);
     /* A QoS 0 output is not acknowledged, so it remains a suspect. */
     CHECK(publish_limits_on_disconnect(&s.publish_limits, NULL, s.now_ms));
@@ -201,12 +201,12 @@ TEST(announced_broker_limits_are_applied)
     CHECK_INT(publish_limits_check(&publish_limits, &item, 2000, 5, 1), PUBLISH_LIMITS_SEND);
     CHECK_INT(publish_limits_check(&publish_limits, &item, 2001, 5, 1), PUBLISH_LIMITS_DISCARD);
     CHECK_STR(publish_limits_downgrade(&publish_limits, &item), "QoS 1");
-    CHECK(item.qos == 0 && !item.retain);
+    CHECK(item.delivery == 0 && !item.retain);
     for (int i = 0; i < 2; i++) {
         item = item_of("t", 2);
         item.retain = true;
         const char *feature = publish_limits_downgrade(&publish_limits, &item);
         CHECK_STR(feature == NULL ? "already reported" : feature, i == 0 ? "retained messages" : "already reported");
-        CHECK(item.qos == 0 && !item.retain);
+        CHECK(item.delivery == 0 && !item.retain);
     }
 }

@@ -5,11 +5,11 @@
 #include "common/base/mem.h"
 #include "common/base/rng.h"
 #include "tests/unit/test.h"
-#include "worker/connector/outbox.h"
+#include "worker/connectors/mqtt/mqtt_outbox.h"
 
 static int add(struct outbox *outbox, const char *topic, const char *payload)
 {
-    return outbox_add(
+    return mqtt_outbox_add(
         outbox, &(struct connection_publication){text_of(topic), bytes_of(payload, strlen(payload)), 1, false, 0, {0}},
         0, 0);
 }
@@ -17,7 +17,7 @@ static uint64_t send_one(struct outbox *outbox)
 {
     struct outbox_item item = {0};
     if (!outbox_peek(outbox, &item)) return UINT64_MAX;
-    outbox_sent(outbox, 0);
+    outbox_sent(outbox);
     return item.position;
 }
 TEST(unacknowledged_publications_are_resent_in_order)
@@ -37,7 +37,7 @@ TEST(unacknowledged_publications_are_resent_in_order)
     CHECK(outbox_peek(&outbox, &item));
     CHECK_STR(item.topic, "t/1");
     CHECK(item.was_sent);
-    outbox_sent(&outbox, 0);
+    outbox_sent(&outbox);
     CHECK(outbox_peek(&outbox, &item));
     CHECK_STR(item.topic, "t/3"); /* t/2 is skipped because it was already acknowledged. */
     CHECK(!item.was_sent);
@@ -67,10 +67,10 @@ TEST(invalid_topics_and_oversized_payloads_are_rejected)
     CHECK_INT(add(&outbox, "a/#", "a"), ERR_INVALID);
     CHECK_INT(add(&outbox, "a\xFF", "a"), ERR_INVALID);
     (void)bytes_buffer_reserve(&large, LIMIT_PAYLOAD_BYTES_MAX + 1);
-    CHECK_INT(outbox_add(&outbox,
-                         &(struct connection_publication){
-                             TEXT("t"), bytes_of(large.data, LIMIT_PAYLOAD_BYTES_MAX + 1), 1, false, 0, {0}},
-                         0, 0),
+    CHECK_INT(mqtt_outbox_add(&outbox,
+                              &(struct connection_publication){
+                                  TEXT("t"), bytes_of(large.data, LIMIT_PAYLOAD_BYTES_MAX + 1), 1, false, 0, {0}},
+                              0, 0),
               ERR_TOO_BIG);
     CHECK(outbox_is_empty(&outbox));
     bytes_buffer_free(&large);
@@ -79,9 +79,9 @@ TEST(invalid_topics_and_oversized_payloads_are_rejected)
 /* Adds a publication that was produced by the input with the packet id `input`. */
 static int add_for_input(struct outbox *outbox, const char *payload, uint16_t input)
 {
-    return outbox_add(outbox,
-                      &(struct connection_publication){TEXT("t"), bytes_of(payload, strlen(payload)), 1, false, 0, {0}},
-                      input, 0);
+    return mqtt_outbox_add(
+        outbox, &(struct connection_publication){TEXT("t"), bytes_of(payload, strlen(payload)), 1, false, 0, {0}},
+        input, 0);
 }
 static const char *next_payload(struct outbox *outbox)
 {
@@ -89,7 +89,7 @@ static const char *next_payload(struct outbox *outbox)
     struct outbox_item item;
     if (!outbox_peek(outbox, &item)) return "";
     (void)snprintf(payload, sizeof payload, "%.*s", (int)item.payload.length, (const char *)item.payload.data);
-    outbox_sent(outbox, 0);
+    outbox_sent(outbox);
     return payload;
 }
 TEST(outputs_are_withheld_until_input_redelivery_is_resolved)
@@ -101,22 +101,22 @@ TEST(outputs_are_withheld_until_input_redelivery_is_resolved)
     CHECK_INT(add_for_input(&outbox, "of 8", 8), 0);
     for (int i = 0; i < 3; i++) (void)send_one(&outbox);
     outbox_rewind(&outbox);
-    outbox_withhold(&outbox);
+    mqtt_outbox_withhold(&outbox);
     CHECK_INT(outbox.withheld, 3);
     CHECK_STR(next_payload(&outbox), "injected");
     CHECK_STR(next_payload(&outbox), "");
-    CHECK_INT(outbox_drop_withheld(&outbox, 9), 0);
-    CHECK_INT(outbox_drop_withheld(&outbox, 7), 2);
+    CHECK_INT(mqtt_outbox_drop_withheld(&outbox, 9), 0);
+    CHECK_INT(mqtt_outbox_drop_withheld(&outbox, 7), 2);
     CHECK_INT(add_for_input(&outbox, "of 7 again", 7), 0);
     outbox_rewind(&outbox); /* The connection is lost again while the output of input 8 is still withheld. */
-    outbox_withhold(&outbox);
+    mqtt_outbox_withhold(&outbox);
     CHECK_INT(outbox.withheld, 2);
-    CHECK_INT(outbox_requeue_withheld(&outbox), 2);
+    CHECK_INT(mqtt_outbox_requeue_withheld(&outbox), 2);
     CHECK_STR(next_payload(&outbox), "injected");
     CHECK_STR(next_payload(&outbox), "of 8");
     CHECK_STR(next_payload(&outbox), "of 7 again");
     outbox_rewind(&outbox);
-    outbox_withhold(&outbox);
+    mqtt_outbox_withhold(&outbox);
     /* Requeued outputs are not withheld again, because their inputs will not be redelivered. */
     CHECK_INT(outbox.withheld, 0);
     outbox_free(&outbox);
@@ -174,7 +174,7 @@ TEST(each_publication_completes_exactly_once_under_random_operations)
             CHECK_INT(text_parse_u64(text_of(number), COUNT, &numbers[open]), 0);
             CHECK_INT(m.states[numbers[open]], QUEUED);
             m.states[numbers[open++]] = SENT;
-            outbox_sent(&outbox, 0);
+            outbox_sent(&outbox);
         } else if (choice < 980 && open > 0) {
             uint64_t which = rng_below(&rng, open);
             outbox_done(&outbox, positions[which]);
@@ -187,15 +187,15 @@ TEST(each_publication_completes_exactly_once_under_random_operations)
             outbox_rewind(&outbox);
             open = 0;
             bool has_session = rng_below(&rng, 2) == 0;
-            if (has_session) outbox_withhold(&outbox);
+            if (has_session) mqtt_outbox_withhold(&outbox);
             model_disconnect(&m, has_session);
         } else if (choice < 990) {
             uint16_t input = (uint16_t)(1 + rng_below(&rng, INPUTS - 1));
-            uint32_t dropped = outbox_drop_withheld(&outbox, input);
+            uint32_t dropped = mqtt_outbox_drop_withheld(&outbox, input);
             finished += dropped;
             CHECK_INT(dropped, model_settle(&m, input, DONE));
         } else if (choice < 993 || m.added == COUNT) {
-            CHECK_INT(outbox_requeue_withheld(&outbox), model_settle(&m, 0, QUEUED));
+            CHECK_INT(mqtt_outbox_requeue_withheld(&outbox), model_settle(&m, 0, QUEUED));
         }
         CHECK_INT(outbox.sent, open);
     }
@@ -212,23 +212,24 @@ TEST(released_qos2_publication_is_resent_only_after_session_loss)
     uint64_t position = 0;
     uint16_t id;
     for (uint16_t i = 1; i <= 3; i++)
-        CHECK_INT(
-            outbox_add(&outbox, &(struct connection_publication){TEXT("t"), bytes_of("x", 1), 2, false, 0, {0}}, i, i),
-            0);
+        CHECK_INT(mqtt_outbox_add(
+                      &outbox, &(struct connection_publication){TEXT("t"), bytes_of("x", 1), 2, false, 0, {0}}, i, i),
+                  0);
     for (uint16_t i = 1; i <= 2; i++) {
-        CHECK(outbox_peek(&outbox, &item) && item.id == i && item.input == i);
-        outbox_sent(&outbox, i);
-        if (i == 2) outbox_released(&outbox, item.position);
+        CHECK(outbox_peek(&outbox, &item) && mqtt_tag_id(item.tag) == i && mqtt_tag_input(item.tag) == i);
+        mqtt_outbox_sent(&outbox, i);
+        if (i == 2) mqtt_outbox_released(&outbox, item.position);
     }
     outbox_rewind(&outbox);
     CHECK(outbox.sent == 1 && outbox.waiting == 2);
-    CHECK(outbox_next_id(&outbox, &position, &id) && id == 1 && outbox_next_id(&outbox, &position, &id) && id == 3);
-    CHECK(!outbox_next_id(&outbox, &position, &id));
-    outbox_requeue_released(&outbox);
+    CHECK(mqtt_outbox_next_id(&outbox, &position, &id) && id == 1 && mqtt_outbox_next_id(&outbox, &position, &id) &&
+          id == 3);
+    CHECK(!mqtt_outbox_next_id(&outbox, &position, &id));
+    mqtt_outbox_requeue_released(&outbox);
     CHECK(outbox.sent == 0 && outbox.waiting == 3);
     for (uint16_t i = 1; i <= 3; i++) {
-        CHECK(outbox_peek(&outbox, &item) && item.id == i && item.was_sent == (i < 3));
-        outbox_sent(&outbox, i);
+        CHECK(outbox_peek(&outbox, &item) && mqtt_tag_id(item.tag) == i && item.was_sent == (i < 3));
+        mqtt_outbox_sent(&outbox, i);
         outbox_done(&outbox, item.position);
     }
     CHECK(outbox_is_empty(&outbox) && outbox.settled == 3);
@@ -246,12 +247,12 @@ TEST(publication_numbers_settle_in_order)
     OWNED(text_builder) remaining = {0};
     static const uint64_t numbers[] = {5, 0, 6, 9}; /* 0 means that the publication has no number. */
     for (size_t i = 0; i < 4; i++) {
-        CHECK_INT(outbox_add(&outbox,
-                             &(struct connection_publication){TEXT("t"), bytes_of("x", 1), 1, false, numbers[i], {0}},
-                             0, 0),
+        CHECK_INT(mqtt_outbox_add(
+                      &outbox, &(struct connection_publication){TEXT("t"), bytes_of("x", 1), 1, false, numbers[i], {0}},
+                      0, 0),
                   0);
         CHECK(outbox_peek(&outbox, &items[i]));
-        outbox_sent(&outbox, 0);
+        outbox_sent(&outbox);
     }
     outbox_done(&outbox, items[2].position);
     CHECK_INT(outbox.settled_number, 0);
