@@ -59,6 +59,7 @@ static inline bool run_copy_matches(const struct run_copy *copy, const struct ru
 enum run_claim {
     RUN_CLAIM_NONE,
     RUN_CLAIM_READY, /* The worker has stored its own copy and waits to be named primary. */
+    RUN_CLAIM_PROCESSING, /* A sink is failing, but all sources are connected, so the state can change. */
     /* The remaining values accompany RUN_STALE. */
     RUN_CLAIM_FENCED, /* The copy comes from a standby, has never run, and may lack inputs of the previous primary. */
     RUN_CLAIM_NO_COPY, /* The copy is missing or damaged, or could not be downloaded. */

@@ -7,7 +7,9 @@
 void copies_reported(struct change *change, struct instance *instance, const struct worker *worker,
                      const struct command_report *report)
 {
-    bool is_running = report->state == RUN_RUNNING, is_stateful = report->is_stateful || report->has_state;
+    bool is_processing = report->state == RUN_STARTING && report->claim == RUN_CLAIM_PROCESSING;
+    bool is_running = report->state == RUN_RUNNING || is_processing;
+    bool is_stateful = report->is_stateful || report->has_state;
     if (!is_running && report->claim != RUN_CLAIM_READY) return;
     if (is_stateful && copies_may_claim(instance, worker, report->epoch)) {
         standby_end(change, instance, NULL, false);
@@ -25,6 +27,7 @@ void copies_reported(struct change *change, struct instance *instance, const str
         /* An update may have changed whether the state is on disk, and has made the worker's older copies stale. */
         (void)holders_add(instance, worker);
         instance->copies.primary.epoch = report->epoch;
+        if (is_processing) instance->processing_epoch = report->epoch;
     }
     standby_update_wanted(change->c, instance);
 }

@@ -148,11 +148,13 @@ static void handle_failure(struct change *change, struct instance *instance, con
 
 /* True if a move should complete even though its target is still waiting for a connector. This requires that the
  * instance was not running on the source either. Otherwise the planner tries other workers first (plan_unreachable.c).
- * A failed probe returns to its source. */
+ * A failed probe returns to its source. A target that is already changing the state and cannot return stays, because
+ * it needs a standby. */
 static bool should_stay_on_target(const struct instance *instance)
 {
     bool is_probe = migration_is_probe(instance->migration) && handover_can_reverse(instance);
-    return instance_is_source_gone(instance) && !is_probe && !instance->current.is_running;
+    bool needs_standby = instance->processing_epoch == instance->target.epoch && !handover_can_reverse(instance);
+    return instance_is_source_gone(instance) && !is_probe && (!instance->current.is_running || needs_standby);
 }
 
 static void handle_target_waiting(struct change *change, struct instance *instance, const struct command_report *report)
@@ -285,7 +287,9 @@ static void report_apply(struct change *change, const struct command_report *rep
                                .state = report->state,
                                .error = report->error,
                                .is_previous_running = report->is_previous_running};
-    if (!instance_report_changes_state(instance, worker, view)) return;
+    bool is_target_processing = worker == instance->target.worker && report->epoch == instance->target.epoch &&
+                                report->claim == RUN_CLAIM_PROCESSING && report->error != NULL;
+    if (!is_target_processing && !instance_report_changes_state(instance, worker, view)) return;
     if (report->state == RUN_DRAINED && draining_ended(change, instance)) return;
     if (report->state == RUN_STALE)
         copies_declined(change, instance, worker, report);

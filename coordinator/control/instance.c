@@ -253,6 +253,7 @@ void instance_settle_on_target(struct change *change, struct instance *instance)
     /* Place the instance before clearing the target, so that a draining worker never appears empty. */
     instance_place(change, instance, target);
     instance_set_target(change, instance, NULL, 0);
+    standby_update_wanted(change->c, instance);
 }
 
 void instance_unplace(struct change *change, struct instance *instance, enum instance_status status, const char *why)

@@ -111,6 +111,6 @@ void standby_update_wanted(struct control *c, struct instance *instance)
 {
     struct standby *standby = &instance->standby;
     list_remove(&standby->wanted);
-    if (!instance_is_stateful(instance) || instance->status != INSTANCE_RUNNING || standby->is_in_sync) return;
+    if (!instance_is_stateful(instance) || !instance_is_processing(instance) || standby->is_in_sync) return;
     list_insert_before(standby->worker != NULL ? c->standbys_wanted.next : &c->standbys_wanted, &standby->wanted);
 }

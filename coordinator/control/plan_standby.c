@@ -19,6 +19,7 @@ static void check_sync(struct planner *p, const struct instance *instance)
 static void place_standby(struct planner *p, const struct instance *instance)
 {
     struct placement_candidate *source = placement_find(&p->placement, instance->current.worker);
+    if (instance->target.worker != NULL || instance->current.program != NULL || worker_is_lost(source->worker)) return;
     bool is_busy =
         source->syncs_from >= PLACEMENT_SYNCS_MAX || source->is_excluded || source->worker->drain != WORKER_REASON_NONE;
     if (is_busy || instance->is_unsubscribed || instance->copies.standby.worker != NULL ||

@@ -136,14 +136,15 @@ static bool is_protected_standby(const struct search *s, const struct worker *wo
 }
 
 /* True if a candidate with unproven reachability should be tried. An instance that has no source to return to skips
- * unstable workers and those that recently failed to connect. */
+ * unstable workers and those that recently failed to connect. So does one whose state would lose its standby. */
 static bool is_probe_candidate(const struct search *s, uint32_t candidate)
 {
     const struct placement *placement = &s->planner->placement;
     const struct placement_candidate *there = &placement->candidates[candidate];
     bool is_known_unreachable =
         s->reach->by_candidate[candidate].is_unreachable && !s->reach->by_candidate[candidate].is_reachable;
-    bool can_probe = s->instance->current.worker == s->here;
+    bool costs_standby = instance_is_processing(s->instance) && s->instance->standby.worker == there->worker;
+    bool can_probe = s->instance->current.worker == s->here && !costs_standby;
     uint64_t tried_at_ms = worker_unreachable_at_ms(there->worker, s->instance, s->waiting->connector);
     bool is_doubtful = there->is_unsteady || placement_is_recent(placement, tried_at_ms, PLACEMENT_UNREACHABLE_MS);
     return !is_known_unreachable && !is_protected_standby(s, there->worker) && (can_probe || !is_doubtful);
@@ -184,6 +185,8 @@ static bool has_earlier_move(const struct search *s)
 static bool may_probe(const struct search *s)
 {
     uint64_t stuck_ms = s->planner->in->policy->stuck_ms;
+    const struct standby *standby = &s->instance->standby;
+    if (standby->worker != NULL && !standby->is_in_sync) return false; /* A probe would cancel the initial sync. */
     return !instance_standby_has_previous(s->instance) ||
            planner_is_past(s->planner, s->instance->rolled_at_ms + stuck_ms * 2 / 3, 2 * stuck_ms);
 }

@@ -63,7 +63,7 @@ bool instance_is_in_place(const struct instance *instance)
 
 bool instance_runs_undisturbed(const struct instance *instance)
 {
-    return instance->status == INSTANCE_RUNNING && instance->target.worker == NULL && instance_is_in_place(instance);
+    return instance_is_processing(instance) && instance->target.worker == NULL && instance_is_in_place(instance);
 }
 
 bool instance_standby_has_previous(const struct instance *instance)
@@ -107,7 +107,7 @@ static bool has_another_worker(const struct control *c, const struct worker *exc
 const char *instance_standby_obstacle(const struct control *c, const struct instance *instance)
 {
     if (!instance_is_stateful(instance) || instance->standby.worker != NULL) return NULL;
-    if (instance->status != INSTANCE_RUNNING)
+    if (!instance_is_processing(instance))
         return instance->current.is_running ? "an update is pending" : "the pipeline is not running";
     if (!has_another_worker(c, instance->current.worker)) return "only one worker";
     return instance->standby.error != NULL ? instance->standby.error
@@ -140,7 +140,8 @@ struct instance *rescale_subscriber(const struct instance *first, uint32_t repli
 /* A replica that is down still has its state and its broker session. The barrier waits until it runs again. */
 static bool can_reach_barrier(const struct instance *instance)
 {
-    return instance->status == INSTANCE_RUNNING || (instance->has_run && instance->status != INSTANCE_QUARANTINED);
+    bool has_run = instance->has_run || instance->processing_epoch != 0;
+    return instance->status == INSTANCE_RUNNING || (has_run && instance->status != INSTANCE_QUARANTINED);
 }
 
 bool rescale_preserves_state(const struct instance *first, const struct spec_pipeline *next)

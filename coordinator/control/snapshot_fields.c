@@ -278,6 +278,7 @@ const struct fields *instance_fields(void)
         U64_FIELD(cleared_epoch),
         ENUM_FIELD(roll, roll),
         BOOL_FIELD(is_unsubscribed),
+        U64_FIELD(processing_epoch),
         BOOL_FIELD(was_down),
         U64_FIELD(rolled_at_ms),
         TEXT_FIELD(preferred_worker),

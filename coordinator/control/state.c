@@ -363,6 +363,12 @@ bool instance_session_loss_is_new(const struct instance *instance, uint64_t epoc
     return sessions_lost > known && epoch >= instance->sessions_lost_epoch && epoch <= instance->last_epoch;
 }
 
+bool instance_is_processing(const struct instance *instance)
+{
+    if (instance->status != INSTANCE_DEPLOYING) return instance->status == INSTANCE_RUNNING;
+    return instance->current.worker != NULL && instance->processing_epoch == instance->current.epoch;
+}
+
 bool instance_is_running(const struct instance *instance)
 {
     const struct worker *worker = instance->current.worker;

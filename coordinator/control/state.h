@@ -238,6 +238,7 @@ struct instance {
     struct rescale_record rescale; /* Used only in replica 0. */
     enum roll roll;
     bool is_unsubscribed; /* The replica was asked to unsubscribe and has not been reactivated. */
+    uint64_t processing_epoch; /* The last assignment that reported RUN_CLAIM_PROCESSING, or 0. */
     bool was_down; /* The instance was already failing before its last update and has not run since. */
     uint64_t rolled_at_ms; /* Start of the instance's rollout step. */
     char *preferred_worker; /* The worker planned for a pending update, or NULL. */
@@ -526,6 +527,8 @@ bool handover_is_stop_requested(const struct instance *instance);
 bool handover_can_reverse(const struct instance *instance);
 /* True if the current worker is running some version of the instance, according to its reports. */
 bool instance_is_running(const struct instance *instance);
+/* True if the instance is running, or is stateful and consumes inputs while a sink fails. */
+bool instance_is_processing(const struct instance *instance);
 /* Lists the groups that use a connector and returns their number. The caller frees the array *out, but not the
  * groups. */
 uint32_t control_connector_users(const struct control *c, const char *name, const struct group ***out);

@@ -204,8 +204,12 @@ static bool arrived_in_current_period(const struct pending *pending, uint64_t pe
  *   scan all of the migrating pipelines. */
 static bool is_due(const struct instance *instance, const struct pending *pending, uint64_t now_ms)
 {
-    bool only_updates_error =
-        pending->state == RUN_STARTING && instance->target.worker == NULL && instance->current.waiting.error != NULL;
+    bool changes_copies = (pending->claim == RUN_CLAIM_PROCESSING && instance->processing_epoch != pending->epoch) ||
+                          (instance->current.worker != NULL &&
+                           instance_standby_report_is_new(instance, instance->current.worker, pending->epoch,
+                                                          pending->standby, pending->standby_lost));
+    bool only_updates_error = !changes_copies && pending->state == RUN_STARTING && instance->target.worker == NULL &&
+                              instance->current.waiting.error != NULL;
     bool is_bulk_migration = pending->state == RUN_RUNNING && pending->epoch == instance->target.epoch &&
                              instance->target.worker != NULL &&
                              instance->target.worker->incoming_count >= BULK_MIGRATION_MIN;

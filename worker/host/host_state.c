@@ -83,6 +83,14 @@ static const char *channel_error(const struct host *host, const struct channel *
                        channel->status.last_error);
     return text_builder_cstr(scratch);
 }
+static bool are_sources_connected(const struct instance *instance)
+{
+    for (uint32_t i = 0; i < instance->channels_count; i++) {
+        const struct channel *channel = &instance->channels[i];
+        if (channel->has_inputs && !channel->is_retired && !channel->status.is_connected) return false;
+    }
+    return true;
+}
 /* The worst channel determines the run state, in the order fenced, failed, starting, running. A retired channel counts
  * only until it has unsubscribed or failed. */
 void slot_refresh_state(struct pipeline_slot *slot)
@@ -108,6 +116,10 @@ void slot_refresh_state(struct pipeline_slot *slot)
         state = candidate;
         error = channel_error(slot->host, channel, &why);
         connector = channel->status.last_error == NULL || channel->status.is_worker_independent ? NULL : channel->name;
+    }
+    if (state == RUN_STARTING && error != NULL && is_stateful(slot) && are_sources_connected(instance)) {
+        slot->needs_report |= slot->claim != RUN_CLAIM_PROCESSING;
+        slot->claim = RUN_CLAIM_PROCESSING;
     }
     slot_set_state(slot, state, error, connector, is_waiting && slot->host->link == HOST_LINK_UP);
 }

@@ -42,6 +42,7 @@ struct channel { /* One connection of an instance. Connectors with the same conn
     struct instance *instance;
     uint32_t index;
     uint32_t first; /* Index of the first channel that differs from this one only in its filters. */
+    bool has_inputs; /* False if the channel is only a sink. */
     bool is_retired; /* The channel drains and then deletes a broker session of an earlier version. */
     char *name; /* Name of the first connector that uses the channel. */
     const struct connection_class *class;
