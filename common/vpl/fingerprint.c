@@ -55,14 +55,19 @@ static uint32_t skip_arguments(const struct statement *statement, uint32_t at)
 static uint64_t hash_stream(const struct statement *statement)
 {
     uint64_t hash = BYTES_HASH_SEED;
+    uint64_t significant = hash; /* Ends at the first of the stream's final output operators. */
+    bool follows_output = false;
     for (uint32_t i = 0; i < statement->count;) {
         const struct token *token = &statement->tokens[i];
         bool is_skipped = i > 0 && i + 1 < statement->count && is_output_operator(token) &&
                           token[-1].kind == TOKEN_DOT && token[1].kind == TOKEN_PAREN_OPEN;
         hash = hash_token(hash, token, false);
         i = is_skipped ? skip_arguments(statement, i + 1) : i + 1;
+        if (token->kind == TOKEN_DOT) continue;
+        if (!is_skipped || !follows_output) significant = hash;
+        follows_output = is_skipped;
     }
-    return hash;
+    return significant;
 }
 
 /* ---- Dependencies ---- */

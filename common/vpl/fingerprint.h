@@ -1,7 +1,8 @@
 /* Stream fingerprints decide whether a stream keeps its state when the program is updated.
  *
  * A fingerprint is a hash of the stream's tokens and of all declarations that it uses, directly or indirectly. It
- * excludes connector declarations, comments, the stream's formatting, and the arguments of .to, .print and .log. */
+ * excludes connector declarations, comments, the stream's formatting, and the arguments of .to, .print and .log.
+ * If a stream ends with several of these operators, only the first counts. */
 #pragma once
 
 #include "common/vpl/ast.h"

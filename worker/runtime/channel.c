@@ -211,10 +211,8 @@ static struct takeover_others channel_others(const struct channel *channel)
 }
 static const char *takeover_fix(const struct channel *channel)
 {
-    for (uint32_t i = 0; i < channel->instance->channels_count; i++)
-        if (i != channel->index &&
-            channel_has_session_id(&channel->instance->channels[i], text_of(channel->data->session.id)))
-            return "if two connectors of this pipeline lead to one broker, give each its own client_id";
+    if (channel->data->may_share_session)
+        return "if two connectors of this pipeline lead to one broker, give each its own client_id";
     return "reserve the client id for the workers with a broker ACL";
 }
 static void channel_log_takeover(struct channel *channel)
@@ -343,6 +341,7 @@ static void channel_on_disconnect(struct channel *channel, enum connection_end e
     struct takeover_others others = channel_others(channel);
     OWNED(text_builder) cause = {0};
     channel->data->permission = CONNECT_WITHHELD;
+    channel_mark_siblings(channel);
     channel_replicate_hint(channel);
     text_append_cstr(&cause, reason);
     if (end == CONNECTION_TAKEN_OVER) {

@@ -100,9 +100,8 @@ void instance_dead_letter(struct instance *instance, uint32_t connector, struct 
 }
 
 /* ---- Refused outputs ---- */
-void channel_log_refused(const struct channel *channel, struct text topic, const char *reason)
+void instance_log_refused(struct instance *instance, struct text connector, struct text topic, const char *reason)
 {
-    struct instance *instance = channel->instance;
     uint64_t now_ms = uv_now(&instance->thread->loop);
     if (instance->data->last_refusal_ms != 0 && now_ms - instance->data->last_refusal_ms < SAMPLE_EVERY_MS) {
         instance->data->refusals_skipped++;
@@ -110,8 +109,8 @@ void channel_log_refused(const struct channel *channel, struct text topic, const
     }
     char shown_topic[SHOWN_TOPIC_BYTES];
     copy_topic(shown_topic, topic);
-    log_event(EVENT_OUTPUT_REFUSED, "pipeline=%s connector=%s topic=%s reason=%s suppressed=%" PRIu64,
-              log_quote(instance->label), channel->name, log_quote(shown_topic), log_quote(reason),
+    log_event(EVENT_OUTPUT_REFUSED, "pipeline=%s connector=%.*s topic=%s reason=%s suppressed=%" PRIu64,
+              log_quote(instance->label), TEXT_ARGS(connector), log_quote(shown_topic), log_quote(reason),
               instance->data->refusals_skipped);
     instance->data->last_refusal_ms = now_ms;
     instance->data->refusals_skipped = 0;
@@ -131,7 +130,7 @@ void channel_on_refused(void *self, const struct connection_publication *publica
     struct instance *instance = channel->instance;
     const struct dead_letter_target *target = channel->outputs_dead_letter;
     bool was_dead_letter = is_dead_letter(channel, publication), is_lost = target == NULL || was_dead_letter;
-    channel_log_refused(channel, publication->topic, reason);
+    instance_log_refused(channel->instance, text_of(channel->name), publication->topic, reason);
     instance->data->outputs_refused += !was_dead_letter;
     instance->data->refused_lost += is_lost;
     if (is_lost) return; /* A refused dead letter never produces another dead letter. */

@@ -115,6 +115,20 @@ static void mark_new_addresses(struct instance *next, const struct instance *bef
     }
 }
 
+/* A stateless version loads no snapshot, so it takes the undelivered outputs directly. */
+static void inherit_outputs(struct instance *next, const struct instance *before)
+{
+    struct text connector;
+    struct connection_publication publication;
+    for (struct bytes left = bytes_buffer_view(&before->data->pending_outputs);
+         pending_output_read(&left, &connector, &publication);) {
+        char *name = mem_strndup(connector.data, connector.length);
+        publication.number = 0; /* A numbered output would wait for a commit, which needs replication. */
+        pending_output_write(&next->data->pending_outputs, name, &publication);
+        free(name);
+    }
+}
+
 void instance_inherit(struct instance *next, const struct instance *before, uint64_t sessions_reported)
 {
     uint64_t lost = instance_sessions_lost(before);
@@ -141,4 +155,6 @@ void instance_inherit(struct instance *next, const struct instance *before, uint
     }
     mark_new_addresses(next, before);
     instance_set_origins(next);
+    instance_mark_shared_sessions(next);
+    if (!next->is_stateful) inherit_outputs(next, before);
 }

@@ -29,7 +29,10 @@ static void on_drained(void *self)
     struct channel *channel = self;
     if (channel->data->drain == DRAIN_DONE) return;
     channel->data->drain = DRAIN_DONE;
-    if (channel->is_retired) channel_close_retired(channel, CONNECTION_DELETE_SESSION);
+    /* If this channel evicted a current one, they share the session. Deleting it would lose inputs. */
+    if (channel->is_retired)
+        channel_close_retired(channel,
+                              channel->data->has_lost_sibling ? CONNECTION_KEEP_SESSION : CONNECTION_DELETE_SESSION);
     instance_check_drained(channel->instance);
 }
 void instance_drain(struct instance *instance)

@@ -435,6 +435,7 @@ int instance_create(struct instance **out, const struct instance_spec *spec, str
     if (rc == 0) rc = make_dead_letters(&build_context);
     if (rc == 0) make_sessions(&build_context);
     if (rc == 0) instance_set_origins(instance);
+    if (rc == 0) instance_mark_shared_sessions(instance);
     if (rc == 0) count_sinks(instance);
     if (rc == 0) configure_journal(instance, spec);
     const char *reason = rc == 0 ? rescale_init(instance, &spec->spec->barrier) : NULL;

@@ -213,8 +213,8 @@ static void publish_pending_output(struct instance *instance, struct text connec
         return;
     }
     instance->data->errors_publish++;
-    channel_log_refused(&instance->channels[0], publication->topic,
-                        "the output's connector was removed from the program");
+    instance_log_refused(instance, connector, publication->topic,
+                         "the output's connector was removed from the program");
 }
 
 void instance_publish_pending_outputs(struct instance *instance)

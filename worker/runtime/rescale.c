@@ -110,7 +110,7 @@ bool rescale_on_marker_refused(struct channel *channel, struct text topic, const
     struct barrier *barrier = &channel->instance->data->barrier;
     if (classify(channel, topic) == MARKER_NONE) return false;
     if (barrier->phase != BARRIER_WAITING || !barrier->is_due || barrier->route + 1 >= barrier->routes) {
-        channel_log_refused(channel, topic, reason);
+        instance_log_refused(channel->instance, text_of(channel->name), topic, reason);
         return true;
     }
     barrier->phase = BARRIER_REROUTING;

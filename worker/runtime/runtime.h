@@ -116,7 +116,9 @@ struct channel_data {
     bool may_abandon_session;
     bool is_other_broker; /* The previous version drained a separate session at this address. */
     bool is_new_address; /* An update added this address, and the channel has not connected since. */
+    bool may_share_session; /* Another channel has the same session id, and its address may lead to the same peer. */
     bool has_own_snapshot; /* A snapshot contained this session at this address. */
+    bool has_lost_sibling; /* A current channel with the same session id was disconnected while this one was open. */
     bool has_logged_downgrade;
     uint64_t redelivered; /* Inputs that were processed although the broker flagged them as duplicates. */
     struct connect_permit permit;
@@ -204,6 +206,10 @@ void fence_enter(struct fence *fence, enum fence_phase phase);
 /* ---- sessions.c ---- */
 bool channel_has_session_id(const struct channel *channel, struct text id);
 struct channel *instance_find_session(const struct instance *instance, struct text id, uint32_t address); /* Or NULL. */
+void instance_mark_shared_sessions(struct instance *instance); /* Sets may_share_session. */
+/* Returns the index of the channel that subscribed to a message that arrived on `channel`. */
+uint32_t channel_find_subscriber(const struct channel *channel, struct text topic);
+void channel_mark_siblings(const struct channel *disconnected); /* Sets has_lost_sibling. */
 
 /* ---- counters.c ---- */
 
@@ -274,7 +280,8 @@ void instance_dead_letter(struct instance *instance, uint32_t connector, struct 
                           const struct pipeline_result *result, uint64_t now_ms);
 void channel_on_refused(void *self, const struct connection_publication *publication, const char *reason);
 void channel_on_downgraded(void *self, struct text topic, const char *feature);
-void channel_log_refused(const struct channel *channel, struct text topic, const char *reason); /* Rate-limited. */
+/* Logs a refused output, with a rate limit. */
+void instance_log_refused(struct instance *instance, struct text connector, struct text topic, const char *reason);
 /* Publishes the dead letters that channel_on_refused queued. */
 void instance_send_dead_letters(struct instance *instance);
 

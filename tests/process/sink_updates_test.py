@@ -1,0 +1,48 @@
+"""Tests updates of a stateful pipeline while one of its sinks is down."""
+import pytest
+
+from tests.harness.cluster import Cluster
+from tests.harness.load import Sink, Source
+from tests.harness.process import wait_until
+from tests.process.http_sink_test import Server
+from tests.process.source_brokers_test import deploy
+
+SOURCE = 'stream C = SensorReading.from(mq, topic: "in")'
+COUNT = SOURCE + '.emit(seq: (prev(n) ?? 0), n: (prev(n) ?? 0) + 1).to(mq, topic: "out")'
+
+
+@pytest.fixture
+def outage():
+    """A pipeline that has counted five inputs, whose outputs the webhook has not accepted."""
+    server = Server(respond=lambda seq, number: 503)
+    with Cluster(coordinators=1, workers=1) as cluster:
+        cluster.add_mqtt_connector()
+        hook = {"name": "hook", "connector_type": "http", "params": {"url": f"http://127.0.0.1:{server.port}/"}}
+        assert cluster.api().post("connectors", hook).status == 201
+        deploy(cluster, COUNT + ".to(hook)")
+        sink, source = Sink(cluster.broker.port, ["out"]), Source(cluster.broker.port, ["in"])
+        source.publish(5)
+        sink.wait_distinct(5)
+        yield cluster, server, source, sink
+        source.close()
+        sink.close()
+    server.stop()
+
+
+def test_removing_one_of_two_sinks_keeps_the_state_and_logs_its_outputs(outage):
+    cluster, _, source, sink = outage
+    deploy(cluster, COUNT)
+    source.publish(5)
+    sink.wait_distinct(10)
+    lines = cluster.workers[0].process.lines
+    wait_until(lambda: any(" output_refused " in line and "connector=hook" in line for line in lines))
+
+
+def test_stateless_version_delivers_the_pending_outputs(outage):
+    cluster, server, _, _ = outage
+    # The new version writes to another path and produces no outputs of its own.
+    program = f'connector hook = http(url: "http://127.0.0.1:{server.port}/new")\n{SOURCE}.where(seq < 0).to(hook)'
+    assert cluster.api().put("pipeline-groups/g", {"pipelines": [{"name": "p", "source": program}]}).status < 300
+    wait_until(lambda: any(path == "/new" for path, _ in server.heads), timeout=20)
+    server.respond = lambda seq, number: 200
+    wait_until(lambda: server.accepted() == list(range(5)), timeout=20)
