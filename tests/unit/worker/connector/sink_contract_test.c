@@ -9,6 +9,7 @@
 
 #include "common/base/limits.h"
 #include "common/base/mem.h"
+#include "common/catalog/connector_type.h"
 #include "tests/unit/loop_until.h"
 #include "tests/unit/test.h"
 #include "worker/connectors/mqtt/codec.h"
@@ -338,7 +339,7 @@ TEST(every_sink_has_a_fixture)
 {
     OWNED(text_builder) types = {0};
     connector_append_types(&types);
-    CHECK_STR(text_builder_cstr(&types), "mqtt, http, console, file");
+    CHECK_STR(text_builder_cstr(&types), "mqtt, http, file, console");
 }
 
 CONTRACT(delivers_everything_before_a_graceful_close)
