@@ -851,6 +851,8 @@ schemas:
       lost: integer
       sessions_lost: integer
       connector_health: {items: ConnectorHealth}
+      journal_error: string
+    optional: [journal_error]
   ConnectorHealth:
     properties:
       connector_name: string

@@ -239,23 +239,48 @@ static int lock_state_dir(struct node *node, const char *path)
     return 0;
 }
 
-/* Each worker has its own folder. A worker without --worker-id takes the first free one, and the id stored in it. */
-static int lock_default_state_dir(struct node *node, struct text_builder *path)
+static bool has_address(const char *folder, const char *address)
 {
-    OWNED(text_builder) parent = {0};
-    bool has_id = is_set(node->options->worker_id);
+    OWNED(text_builder) path = {0}, stored = {0}, why = {0};
+    text_append_format(&path, "%s/address", folder);
+    return file_read(open(text_builder_cstr(&path), O_RDONLY | O_CLOEXEC), strlen(address) + 1, &stored, &why) == 0 &&
+           text_is(text_builder_view(&stored), address);
+}
+
+/* Locks the first free numbered folder. Unless `address` is NULL, the folder's last worker must have listened there. */
+static int lock_numbered_dir(struct node *node, const char *parent, const char *address, struct text_builder *path)
+{
     int error = EWOULDBLOCK;
-    text_append_format(&parent, "%s/perun-state", node->options->workdir);
-    (void)mkdir(text_builder_cstr(&parent), 0700);
-    for (uint32_t i = 1; error == EWOULDBLOCK && i <= (has_id ? 1 : UNNAMED_WORKERS_MAX); i++) {
+    for (uint32_t i = 1; error == EWOULDBLOCK && i <= UNNAMED_WORKERS_MAX; i++) {
         text_builder_clear(path);
-        if (has_id)
-            text_append_format(path, "%s/%s", text_builder_cstr(&parent), node->worker_id);
-        else
-            text_append_format(path, "%s/_%u", text_builder_cstr(&parent), i);
-        error = lock_state_dir(node, text_builder_cstr(path));
+        text_append_format(path, "%s/_%u", parent, i);
+        const char *folder = text_builder_cstr(path);
+        if (address == NULL || has_address(folder, address)) error = lock_state_dir(node, folder);
     }
     return error;
+}
+
+/* Each worker has its own folder. A worker without --worker-id uses the id stored in its folder. It prefers the folder
+ * last used with its listen address, so that a restart does not give it the identity of another stopped worker. */
+static int lock_default_state_dir(struct node *node, struct text_builder *path)
+{
+    OWNED(text_builder) parent = {0}, address = {0}, file = {0};
+    text_append_format(&parent, "%s/perun-state", node->options->workdir);
+    (void)mkdir(text_builder_cstr(&parent), 0700);
+    if (is_set(node->options->worker_id)) {
+        text_append_format(path, "%s/%s", text_builder_cstr(&parent), node->worker_id);
+        return lock_state_dir(node, text_builder_cstr(path));
+    }
+    text_append_format(&address, "%s:%u", node->options->bind, (unsigned)node->options->port);
+    if (lock_numbered_dir(node, text_builder_cstr(&parent), text_builder_cstr(&address), path) == 0) return 0;
+    int error = lock_numbered_dir(node, text_builder_cstr(&parent), NULL, path);
+    if (error != 0) return error;
+    text_append_format(&file, "%s/address", node->state_dir);
+    if (file_replace(text_builder_cstr(&file), text_builder_view(&address)) != 0) {
+        text_append_format(&file, ": %s; set --worker-id to keep this worker's id after a restart", strerror(errno));
+        log_event(EVENT_CONFIG_WARNING, "cause=%s", log_quote(text_builder_cstr(&file)));
+    }
+    return 0;
 }
 
 static int open_state_dir(struct node *node)

@@ -114,6 +114,7 @@ static void add_pipeline_metrics(void *arg, const struct host_view *view)
         .repeated = view->counts.input_repeats,
         .lost = view->counts.lost,
         .sessions_lost = view->sessions_lost,
+        .journal_error = view->journal_errno == 0 ? NULL : copy(f->arena, strerror(view->journal_errno)),
         .health = health,
         .health_count = (uint32_t)view->connections_count,
     };

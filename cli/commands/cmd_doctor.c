@@ -418,6 +418,15 @@ static void check_pipelines(struct doctor *d)
             check_pipeline(d, json_text_or(group, "group_name", ""), p);
 }
 
+static void check_journal(struct doctor *d, const char *path, const struct json *metrics)
+{
+    const char *error = json_text_or(metrics, "journal_error", NULL);
+    if (error == NULL) return;
+    OWNED(text_builder) cause = {0};
+    text_append_format(&cause, "%s (worker %s)", error, json_text_or(metrics, "worker_id", ""));
+    add_finding(d, FOUND_JOURNAL_FAILED, path, text_builder_cstr(&cause));
+}
+
 static void check_counters(struct doctor *d)
 {
     OWNED(client_response) response = {0};
@@ -426,6 +435,7 @@ static void check_counters(struct doctor *d)
         OWNED(text_builder) name = {0};
         text_append_format(&name, "%s/%s", json_text_or(p, "group", ""), json_text_or(p, "pipeline_name", ""));
         const char *path = text_builder_cstr(&name);
+        check_journal(d, path, p);
         add_counted_finding(d, FOUND_DEAD_LETTERS, path, json_u64_or(p, "rejected", 0), "input");
         add_counted_finding(d, FOUND_INPUTS_MISSING, path, json_u64_or(p, "missing", 0), "input");
         add_counted_finding(d, FOUND_EVENTS_LOST, path, json_u64_or(p, "lost", 0), "event");

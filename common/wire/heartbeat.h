@@ -32,6 +32,7 @@ struct wire_pipeline_metrics {
     uint64_t sessions_lost; /* See sessions_lost in struct run_report. */
     const struct wire_connector_health *health;
     uint32_t health_count;
+    const char *journal_error; /* Why the journal cannot be written, or NULL. */
 };
 
 /* Limit per heartbeat. A list of this length may be incomplete. */

@@ -283,6 +283,7 @@ static const struct wire_field pipeline_rows[] = {
     {.key = "repeated", WIRE_U64, AT(wire_pipeline_metrics, repeated)},
     {.key = "lost", WIRE_U64, AT(wire_pipeline_metrics, lost)},
     {.key = "sessions_lost", WIRE_U64, AT(wire_pipeline_metrics, sessions_lost)},
+    {.key = "journal_error", WIRE_TRUNCATED, AT(wire_pipeline_metrics, journal_error)},
     {.key = "connector_health",
      WIRE_LIST,
      ENTRIES(wire_pipeline_metrics, health),

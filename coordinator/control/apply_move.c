@@ -265,6 +265,9 @@ static void state_reported(struct change *change, struct instance *instance, con
         instance->state_lost_epoch = report->epoch;
         instance->states_lost++;
         instance->has_state = false;
+        /* The copy that a reset chose was not usable, so the reset's description is no longer true. */
+        if (instance->copies.generation == 0 && copies_are_needed(instance))
+            mem_replace(&instance->reset_cause, report->state_lost);
         history_add_instance(change, HISTORY_STATE_LOST, instance, report->state_lost);
     }
     instance->has_state |= report->has_state;

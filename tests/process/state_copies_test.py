@@ -1,11 +1,12 @@
 """A pipeline continues from a complete copy of its state, waits for one, or reports the loss (ADR 16)."""
+import contextlib
 import subprocess
 
 import pytest
 
 from tests.harness.cluster import Cluster, binary
 from tests.harness.load import Source
-from tests.harness.process import free_port, wait_until
+from tests.harness.process import Process, free_port, on_small_disk, wait_until
 from tests.process import rescale_state_test as rescaling
 from tests.process.standby_test import SUMS, wait_in_sync
 from tests.process.state_test import Results, deploy, placement_field, placement_of
@@ -184,3 +185,60 @@ def test_replica_waits_for_its_share_of_a_rescale():
         wait_until(
             lambda: not list(cluster.folder.glob("perun-state/*/*@*")), what="the barrier's copies to be released"
         )
+
+
+def restart_with_full_disk(worker, disk):
+    worker.process.terminate()
+    fill = f'mkdir {disk}/state; cat /dev/zero >{disk}/ballast 2>/dev/null; exec "$@"'
+    worker.prefix = [*on_small_disk(disk), "sh", "-c", fill, "sh"]
+    worker.flags = [*worker.flags, "--state-dir", disk / "state"]
+    worker.start()
+
+
+def wait_for_doctor(cluster, text):
+    wait_until(lambda: text in " ".join(cli(cluster, "doctor").split()), 30, f"doctor to report: {text}")
+
+
+def test_doctor_reports_a_primary_with_a_full_disk(tmp_path):
+    with Cluster(coordinators=1, workers=1) as cluster:
+        restart_with_full_disk(cluster.workers[0], tmp_path / "disk")
+        wait_until(lambda: "ready" in cluster.worker_states().values(), what="the worker to join")
+        total = Sum(cluster)
+        wait_for_doctor(cluster, "state cannot be written to disk: No space left on device (worker w1)")
+        total.check()
+
+
+def test_standby_with_a_full_disk_is_reported_and_replaced(tmp_path):
+    with Cluster(coordinators=1, workers=3) as cluster:
+        primary, full, healthy = cluster.workers
+        full.process.terminate()
+        healthy.process.terminate()
+        total = Sum(cluster)
+        restart_with_full_disk(full, tmp_path / "disk")
+        wait_for_doctor(cluster, f"worker {full.id} cannot write to its state directory: No space left on device")
+        healthy.start()
+        assert wait_in_sync(cluster) == healthy.id
+        primary.kill()
+        total.check()
+
+
+def test_unnamed_workers_in_one_directory_keep_their_ids(tmp_path):
+    with Cluster(coordinators=1, workers=0, broker=False) as cluster, contextlib.ExitStack() as cleanup:
+
+        def ready():
+            return {name for name, status in cluster.worker_states().items() if status == "ready"}
+
+        def start(port):
+            others = ready()
+            flags = ["--port", port, "--workdir", tmp_path, "--coordinator", cluster.coordinators[0].url]
+            worker = Process(f"unnamed-{port}", [binary(), "worker", *flags], tmp_path)
+            worker.start()
+            cleanup.callback(worker.terminate)
+            return wait_until(lambda: ready() - others, what="the worker to join")
+
+        ports = [free_port(), free_port()]
+        first, second = start(ports[0]), start(ports[1])
+        cleanup.close()
+        wait_until(lambda: not ready(), what="the workers to leave")
+        assert start(ports[1]) == second
+        assert start(free_port()) == first

@@ -164,8 +164,6 @@ static void slot_open_next(struct pipeline_slot *slot)
     slot->is_instance_closing = false;
     slot->started_wall_ms = clock_wall_ms();
     instance_attach(instance, host->threads[slot->thread_index], host->mailbox);
-    instance->on_report = host_on_report;
-    instance->status.owner = slot;
     host->instances++;
     slot_metrics_create(slot, instance);
     slot_taps_attach(slot, instance);
@@ -282,6 +280,10 @@ void slot_on_built(struct pipeline_slot *slot, const struct build_result *made)
 {
     slot->job = NULL;
     slot->next = made->instance;
+    if (slot->next != NULL) {
+        slot->next->on_report = host_on_report;
+        slot->next->status.owner = slot;
+    }
     slot_inherit(slot);
     if (slot->instance != NULL)
         slot_replace(slot);

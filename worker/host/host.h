@@ -164,6 +164,7 @@ struct host_view { /* Valid during the host_each callback, or after host_get unt
     uint64_t started_wall_ms; /* Start time of this epoch. */
     uint32_t streams_count;
     uint64_t sessions_lost; /* See struct run_report. */
+    int journal_errno; /* Why the journal cannot be written, or 0. */
     struct host_counts counts;
     const struct host_connection_view *connections;
     size_t connections_count;

@@ -153,6 +153,16 @@ static void on_stale(struct pipeline_slot *slot, const struct instance *instance
     if (is_current(slot, instance))
         slot_decline(slot, RUN_CLAIM_FENCED, "the standby was stale because the primary had continued without it");
 }
+/* Fails the standby, so that the coordinators choose another worker without waiting for the sync to time out. */
+static void on_standby_disk_failed(struct pipeline_slot *slot, const struct instance *instance)
+{
+    int error = instance->replication->journal_errno;
+    if (error == 0 || slot->next != instance || !slot->is_standby || slot->phase != SLOT_PAUSED) return;
+    OWNED(text_builder) why = {0};
+    text_append_format(&why, "worker %s cannot write to its state directory: %s", slot->host->worker_id,
+                       strerror(error));
+    slot_set_state(slot, RUN_FAILED, text_builder_cstr(&why), NULL, false);
+}
 static void on_input_waiting(struct pipeline_slot *slot, const struct instance *instance)
 {
     if (!is_current(slot, instance) || slot->state == RUN_RUNNING) return;
@@ -177,6 +187,7 @@ void host_on_report(struct thread_task *task)
     case REPORT_HAS_STATE: on_has_state(slot, report->instance); break;
     case REPORT_STANDBY_IN_SYNC:
     case REPORT_STANDBY_LOST: slot_on_standby(slot, report); break;
+    case REPORT_STANDBY_DISK_FAILED: on_standby_disk_failed(slot, report->instance); break;
     case REPORT_INPUT_WAITING: on_input_waiting(slot, report->instance); break;
     case REPORT_STALE: on_stale(slot, report->instance); break;
     case REPORT_CLOSED: slot_save_state(slot, slot_on_instance_closed); break;

@@ -65,6 +65,7 @@ static void slot_view(struct pipeline_slot *slot, struct host_view *out)
     out->pipeline = instance->pipeline;
     out->streams_count = instance->program->streams_count;
     out->sessions_lost = instance_sessions_lost(instance);
+    out->journal_errno = instance->replication->journal_errno;
     out->connections = host->views;
     instance_counts(instance, &out->counts);
 }

@@ -86,6 +86,10 @@ int journal_write(const struct replication *replication)
 }
 
 /* ---- Write errors ---- */
+static void record_failure(struct replication *replication)
+{
+    replication->journal_errno = errno != 0 ? errno : EIO;
+}
 static void cancel_background_work(struct journal *j)
 {
     if (j->compaction != NULL) fork_snapshot_cancel(j->compaction->snapshot);
@@ -98,11 +102,13 @@ static void set_file(struct journal *j, struct journal_file *file)
 {
     journal_file_free(j->file);
     j->file = file;
+    if (file != NULL) j->replication->journal_errno = 0;
 }
 /* Marks the file on disk as incomplete before the caller can send another output or acknowledgement. */
 static void abandon(struct journal *j)
 {
     const struct replication *replication = j->replication;
+    record_failure(j->replication);
     log_failure(replication, "the write is retried every minute");
     cancel_background_work(j);
     if (j->file != NULL) j->file->status.verdict = JOURNAL_ABANDONED;
@@ -272,6 +278,7 @@ int journal_open_standby(struct replication *replication, struct journal_file *f
         set_file(attach(replication), file);
         return 0;
     }
+    record_failure(replication);
     log_failure(replication, "this worker cannot be the standby until then");
     text_append_cstr(why, "the snapshot cannot be written to disk");
     journal_file_free(file);

@@ -17,6 +17,7 @@ enum replication_status {
     PRIMARY_HUNG_UP, /* Follows a failure if the standby closed the socket. */
     PRIMARY_STILL_LOST, /* Repeats while a lost standby blocks outputs. */
     STANDBY_STARTED, /* A new log begins. Discard the outputs of the previous one. */
+    STANDBY_DISK_FAILED, /* The snapshot could not be stored, so this standby cannot get in sync. */
     STANDBY_BATCH_END, /* All received records were applied. */
 };
 
@@ -47,6 +48,8 @@ struct replication {
     const struct tls_files *peers; /* TLS files for connections to other workers, or NULL. */
     struct data_thread *thread;
     struct state_series series;
+
+    _Atomic int journal_errno; /* Why the journal cannot be written, or 0. Any thread may read it. */
 
     /* Owned by the thread that runs the engine. */
     struct state_copy copy;

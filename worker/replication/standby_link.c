@@ -50,7 +50,10 @@ static void send_ack(struct standby_link *link)
         send_number(link, link->applied);
         return;
     }
-    log_failure(link, text_builder_cstr(&link->why));
+    if (link->rc == ERR_IO)
+        replication_notify(link->replication, STANDBY_DISK_FAILED);
+    else
+        log_failure(link, text_builder_cstr(&link->why));
     if (link->rc == ERR_STALE) send_number(link, INPUT_DIVERGED);
     drop(link);
 }

@@ -161,6 +161,7 @@ static void on_status(void *self, enum replication_status status)
     struct instance *instance = self;
     switch (status) {
     case STANDBY_STARTED: instance_drop_buffered(instance); return;
+    case STANDBY_DISK_FAILED: instance_report_kind(instance, REPORT_STANDBY_DISK_FAILED); return;
     case STANDBY_BATCH_END: pipeline_batch_end(instance->pipeline); return;
     case PRIMARY_IN_SYNC: takeover_on_in_sync(instance); return;
     case PRIMARY_HUNG_UP: takeover_on_hung_up(instance); return;
