@@ -176,7 +176,9 @@ UNROUTABLE = 'stream N = SensorReading.from(mq, topic: "in/n").to(mq, topic: "ou
 
 
 def test_state_resets_and_dropped_outputs_are_shown_as_losses(page):
-    with Cluster(coordinators=1, workers=2) as cluster:
+    with Cluster(
+        coordinators=1, workers=2, coordinator_flags=["--state-wait", "0"], worker_flags=["--state-dir", "off"]
+    ) as cluster:
         cluster.add_mqtt_connector()
         pipelines = [{"name": name, "source": source} for name, source in {"w": WINDOW, "n": UNROUTABLE}.items()]
         assert (
@@ -201,7 +203,7 @@ def test_state_resets_and_dropped_outputs_are_shown_as_losses(page):
         page.wait_text("State reset in 1 pipeline", ".verdict")
         page.wait_text("3 events lost", "h1")  # The count must survive the loss of the worker that reported it.
         assert "No input lost" not in page.text(".verdict")
-        assert page.wait_text("g/w lost its state", "main").count("the worker that had the state is unavailable") == 1
+        assert page.wait_text("g/w lost its state", "main").count("may have the state did not return") == 1
 
 
 @pytest.mark.parametrize(
