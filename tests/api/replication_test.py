@@ -446,7 +446,7 @@ def test_source_of_an_interrupted_migration_resumes_from_its_journal(rig, tmp_pa
     if not is_fetched:
         source.process.terminate()
     target.assign(pipeline, 2, broker, origin={"epoch": 1, "generation": 1, "url": url})
-    target.coordinator.wait("Report", pipeline_id=pipeline, epoch=2, claim=1 if is_fetched else 3)
+    target.coordinator.wait("Report", pipeline_id=pipeline, epoch=2, claim=1 if is_fetched else 4)
     target.process.kill()
     source.process.stop()
     workers.append(source := ManagedWorker(tmp_path, "w-3", flags))
