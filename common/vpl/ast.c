@@ -1,8 +1,7 @@
 /* The operator table, and comparison and traversal of expressions. */
 #include "common/vpl/ast.h"
 
-/* ---- Operators ------------------------------------------------------------------------------------------------------
- */
+/* ---- Operators ---- */
 static const struct operator_info operators[] = {
 #define X(id, name, args, is_supported, hint) {id, name, args, is_supported, (is_supported) ? "usage: " hint : hint},
 #include "common/vpl/operator_names.def"

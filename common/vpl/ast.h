@@ -36,8 +36,7 @@ struct operator_info {
 const struct operator_info *operator_info_find(struct text name); /* Returns NULL for an unknown operator. */
 const struct operator_info *operator_info_at(unsigned index); /* Returns NULL if `index` is out of range. */
 
-/* ---- Expressions ----------------------------------------------------------------------------------------------------
- */
+/* ---- Expressions ---- */
 
 enum expr_kind {
     EXPR_ERROR, /* An invalid expression whose error was already reported. */
@@ -131,8 +130,7 @@ bool expr_equal(const struct expr *a, const struct expr *b);
  * `expr` may be NULL. */
 void expr_visit(struct expr *expr, bool (*visit)(void *self, struct expr *expr), void *self);
 
-/* ---- Types ----------------------------------------------------------------------------------------------------------
- */
+/* ---- Types ---- */
 
 enum type_expr_kind { TYPE_EXPR_NAME, TYPE_EXPR_ARRAY, TYPE_EXPR_MAP, TYPE_EXPR_TUPLE, TYPE_EXPR_STREAM };
 
@@ -141,8 +139,7 @@ struct type_expr {
     struct name name;
 };
 
-/* ---- Statements -----------------------------------------------------------------------------------------------------
- */
+/* ---- Statements ---- */
 
 enum stmt_kind {
     STMT_LET, /* A `let`, `const` or `var` declaration. */
@@ -194,8 +191,7 @@ struct stmt {
     uint32_t loop_slot; /* First of the three local slots that hold the state of a loop. */
 };
 
-/* ---- Declarations ---------------------------------------------------------------------------------------------------
- */
+/* ---- Declarations ---- */
 
 struct connector_decl {
     struct name name;

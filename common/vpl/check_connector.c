@@ -86,8 +86,7 @@ static uint8_t check_default_qos(const struct checker *c, uint32_t use)
     return text_is(qos, "2") ? 2 : !text_is(qos, "0");
 }
 
-/* ---- Templates ------------------------------------------------------------------------------------------------------
- */
+/* ---- Templates ---- */
 
 static size_t name_length(struct text text)
 {
@@ -168,8 +167,7 @@ static bool check_template(struct checker *c, struct scope *scope, struct text t
     return is_valid;
 }
 
-/* ---- Connectors -----------------------------------------------------------------------------------------------------
- */
+/* ---- Connectors ---- */
 static void append_json_text(struct text_builder *out, struct text text)
 {
     text_append_char(out, '"');
@@ -446,8 +444,7 @@ static void unknown_param(struct checker *c, const char *of, struct name name, c
     check_unknown_param(c, text_of(of), name, &suggest);
 }
 
-/* ---- .from ----------------------------------------------------------------------------------------------------------
- */
+/* ---- .from ---- */
 
 static const char *const from_params[] = {
     "topic", "qos", "share", "dead_letter", "sequence", "time", "allowed_lateness", "max_ahead", "type", "format"};
@@ -651,8 +648,7 @@ void check_from(struct checker *c, struct stream_decl *stream)
     }
 }
 
-/* ---- .to ------------------------------------------------------------------------------------------------------------
- */
+/* ---- .to ---- */
 
 static const char *const to_params[] = {"topic", "qos", "retain", "payload"};
 
@@ -718,8 +714,7 @@ void check_to(struct checker *c, struct stream_state *state, struct op *op)
         report_topic_error(c, op->name.at, "missing topic", NULL);
 }
 
-/* ---- .log -----------------------------------------------------------------------------------------------------------
- */
+/* ---- .log ---- */
 
 static void check_level(struct checker *c, struct op *op, const struct arg *arg)
 {

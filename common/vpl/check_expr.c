@@ -24,8 +24,7 @@ static bool is_condition(const struct expr *expr)
     return opcode == OP_AND || opcode == OP_OR || (opcode >= OP_EQUAL && opcode <= OP_NOT_IN);
 }
 
-/* ---- Keys -----------------------------------------------------------------------------------------------------------
- */
+/* ---- Keys ---- */
 static void check_key(struct checker *c, const struct expr *key)
 {
     if (key == NULL || key->kind != EXPR_LITERAL || key->literal.kind != CONSTANT_STRING) return;
@@ -44,8 +43,7 @@ static void check_keys(struct checker *c, const struct op *op)
     }
 }
 
-/* ---- Aggregates
- * ------------------------------------------------------------------------------------------------------ */
+/* ---- Aggregates ---- */
 static bool check_aggregated_condition(void *self, struct expr *expr)
 {
     struct checker *c = self;
@@ -256,8 +254,7 @@ void check_named_arguments(struct checker *c)
     }
 }
 
-/* ---- Sequences
- * -------------------------------------------------------------------------------------------------------- */
+/* ---- Sequences ---- */
 struct loop_names {
     const struct scope *scope;
     struct text own;
@@ -443,8 +440,7 @@ static enum vpl_kind check_call(struct checker *c, struct scope *scope, struct e
     return kind_of_builtin(call->builtin);
 }
 
-/* ---- Expressions ----------------------------------------------------------------------------------------------------
- */
+/* ---- Expressions ---- */
 static const struct local *find_local(const struct scope *scope, struct text name)
 {
     for (uint32_t i = scope->locals.count; i > 0; i--) {
@@ -558,8 +554,7 @@ static enum vpl_kind check_name(struct checker *c, struct scope *scope, struct e
     return global->kind;
 }
 
-/* ---- Operators ------------------------------------------------------------------------------------------------------
- */
+/* ---- Operators ---- */
 
 static const char *symbol_of(enum opcode opcode)
 {
@@ -668,8 +663,7 @@ static enum vpl_kind check_unary(struct checker *c, struct scope *scope, struct 
     return KIND_UNKNOWN;
 }
 
-/* ---- Access ---------------------------------------------------------------------------------------------------------
- */
+/* ---- Access ---- */
 
 /* Converts a string index on an event name, such as `R["switch:0"]`, to a field access like `R.f`. */
 static bool read_quoted_member(struct suffix *first)
@@ -846,8 +840,7 @@ bool check_fold(const struct checker *c, struct expr *expr, struct constant *out
 /* Globals are checked in source order, before functions. These checks also allocate local slots and validate
  * assignments. */
 
-/* ---- Globals --------------------------------------------------------------------------------------------------------
- */
+/* ---- Globals ---- */
 
 static void check_assignment(struct checker *c, const struct global_decl *global, const struct global_info *info)
 {
@@ -919,8 +912,7 @@ static void check_global_calls(struct checker *c)
     }
 }
 
-/* ---- Functions ------------------------------------------------------------------------------------------------------
- */
+/* ---- Functions ---- */
 
 static uint32_t allocate_slots(struct scope *scope, uint32_t count)
 {

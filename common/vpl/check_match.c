@@ -8,8 +8,7 @@
 /* ==== sequences =====================================================================================================
  */
 
-/* ---- Conditions
- * ------------------------------------------------------------------------------------------------------ */
+/* ---- Conditions ---- */
 
 struct part *check_find_part(const struct scope *scope, struct text name)
 {
@@ -166,8 +165,7 @@ static struct match *new_match(struct checker *c)
     return arena_zalloc(&c->front->arena, sizeof(struct match));
 }
 
-/* ---- Chains ---------------------------------------------------------------------------------------------------------
- */
+/* ---- Chains ---- */
 
 static bool is_call(const struct op *op, enum op_id id)
 {
@@ -253,8 +251,7 @@ static void build_chain(struct checker *c, struct stream_decl *stream)
     PUSH(c->front, &stream->matches, match);
 }
 
-/* ---- Named patterns -------------------------------------------------------------------------------------------------
- */
+/* ---- Named patterns ---- */
 
 static struct match *seq_of(struct checker *c, const struct pattern *pattern)
 {
@@ -500,8 +497,7 @@ void check_begin_match(struct checker *c, struct stream_state *state)
 
 #define JOIN_WINDOW_DEFAULT_MS 60000
 
-/* ---- Parts ----------------------------------------------------------------------------------------------------------
- */
+/* ---- Parts ---- */
 
 static const struct part *find_by_root(const struct checker *c, const struct scope *scope, struct text type)
 {
@@ -534,8 +530,7 @@ void check_add_part(struct checker *c, struct scope *scope, const struct part *p
         *known = *part;
 }
 
-/* ---- Keys of a join -------------------------------------------------------------------------------------------------
- */
+/* ---- Keys of a join ---- */
 
 /* Returns the index of the join side if `expr` is a plain field of that side, otherwise PROGRAM_NONE. */
 static uint32_t side_of(const struct scope *scope, const struct expr *expr)
@@ -665,8 +660,7 @@ static void number_keys(struct checker *c, struct stream_decl *stream)
     }
 }
 
-/* ---- Joins ----------------------------------------------------------------------------------------------------------
- */
+/* ---- Joins ---- */
 
 static void add_sides(struct checker *c, struct stream_state *state)
 {
@@ -759,8 +753,7 @@ void check_join(struct checker *c, struct stream_state *state)
     check_partitioning_join(c, stream);
 }
 
-/* ---- Lookup ---------------------------------------------------------------------------------------------------------
- */
+/* ---- Lookup ---- */
 
 void check_lookup(struct checker *c, struct stream_state *state, struct op *op)
 {

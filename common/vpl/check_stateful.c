@@ -167,8 +167,7 @@ void check_partitioning_op(struct checker *c, const struct stream_state *state, 
 /* ==== prev, changed, debounce and throttle ==========================================================================
  */
 
-/* ---- prev
- * ------------------------------------------------------------------------------------------------------------ */
+/* ---- Prev ---- */
 
 bool check_allows_prev(const struct op *op)
 {
@@ -256,8 +255,7 @@ void check_prev_items(struct checker *c, const struct op *op)
     map_free(&names.fields);
 }
 
-/* ---- Changed, debounce, throttle
- * --------------------------------------------------------------------------------------- */
+/* ---- Changed, debounce, throttle ---- */
 
 static void check_deadband(struct checker *c, struct op *op, struct expr *by)
 {

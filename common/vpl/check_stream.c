@@ -169,8 +169,7 @@ static void check_source(struct checker *c, struct stream_state *state)
 
 /* ==== Windows, aggregates and partition keys ==== */
 
-/* ---- Constants ------------------------------------------------------------------------------------------------------
- */
+/* ---- Constants ---- */
 
 static void report_expected_positive(struct checker *c, struct position at, const char *what)
 {
@@ -212,8 +211,7 @@ void check_duration(struct checker *c, const struct expr *expr, int64_t *out)
         report_expected_positive(c, expr->at, "duration");
 }
 
-/* ---- Windows --------------------------------------------------------------------------------------------------------
- */
+/* ---- Windows ---- */
 
 static void read_align(struct checker *c, const struct expr *expr, struct program_window *window)
 {
@@ -336,8 +334,7 @@ static void check_window(struct checker *c, struct stream_state *state, struct o
     state->keep = args.keep;
 }
 
-/* ---- Aggregates -----------------------------------------------------------------------------------------------------
- */
+/* ---- Aggregates ---- */
 
 static const struct {
     const char *name;
@@ -470,8 +467,7 @@ static void check_aggregate(struct checker *c, struct stream_state *state, struc
     reset_scope_for_new_event(state, shape);
 }
 
-/* ---- Keys -----------------------------------------------------------------------------------------------------------
- */
+/* ---- Keys ---- */
 
 static void check_partition_by(struct checker *c, struct stream_state *state, struct op *op)
 {
@@ -524,8 +520,7 @@ static void check_window_end(struct checker *c, struct stream_state *state)
 /* ==== operators and streams =========================================================================================
  */
 
-/* ---- Operators ------------------------------------------------------------------------------------------------------
- */
+/* ---- Operators ---- */
 void check_bad_args(struct checker *c, const struct op *op, struct position at)
 {
     report(c->front, E022, at, op->info->signature, "invalid arguments for `%.*s`", TEXT_ARGS(op->name.text));
@@ -738,14 +733,12 @@ static void check_ops(struct checker *c, struct stream_state *state)
     }
 }
 
-/* ---- Streams --------------------------------------------------------------------------------------------------------
- */
+/* ---- Streams ---- */
 #define VISIT_NEW 0u
 #define VISIT_OPEN 1u
 #define VISIT_DONE 2u
 
-/* ---- Names ----------------------------------------------------------------------------------------------------------
- */
+/* ---- Names ---- */
 
 /* Resolves the source of a step. Inside a stream, the stream's own name refers to the event type of that name. */
 static void resolve_source(struct checker *c, struct stream_decl *stream, struct step *step)
@@ -804,8 +797,7 @@ static void check_type_uses(struct checker *c, struct stream_decl *stream)
     for (uint32_t i = 0; i < stream->steps.count; i++) check_type_use(c, stream, stream->steps.items[i]);
 }
 
-/* ---- One stream -----------------------------------------------------------------------------------------------------
- */
+/* ---- One stream ---- */
 
 /* The engine passes events downstream by recursion, so the length of a chain of streams determines its stack use. */
 static void check_chain_length(struct checker *c, const struct stream_decl *stream, struct stream_info *info)

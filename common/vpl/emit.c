@@ -2,8 +2,7 @@
 
 #include "common/vpl/emit.h"
 
-/* ---- Instructions, constants and paths ------------------------------------------------------------------------------
- */
+/* ---- Instructions, constants and paths ---- */
 uint32_t emit_here(const struct emitter *e)
 {
     return e->instructions.count;
@@ -51,8 +50,7 @@ struct text emit_text(struct emitter *e, struct text text)
     return arena_text(&e->program->arena, text);
 }
 
-/* ---- Constants ------------------------------------------------------------------------------------------------------
- */
+/* ---- Constants ---- */
 
 static void constant_key(struct text_builder *key, const struct constant *constant)
 {
@@ -89,8 +87,7 @@ uint32_t emit_constant(struct emitter *e, struct constant constant)
     return (uint32_t)found - 1;
 }
 
-/* ---- Paths ----------------------------------------------------------------------------------------------------------
- */
+/* ---- Paths ---- */
 
 static uint32_t field_of(struct emitter *e, struct text name)
 {

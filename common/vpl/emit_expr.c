@@ -72,8 +72,7 @@ static void emit_map(struct emitter *e, const struct expr *expr)
     emit_op(e, OP_MAP, count, has_repeats, 1 - 2 * (int32_t)count);
 }
 
-/* ---- Names and access -----------------------------------------------------------------------------------------------
- */
+/* ---- Names and access ---- */
 
 static void emit_event_name(struct emitter *e, struct text name)
 {
@@ -183,8 +182,7 @@ static void emit_access(struct emitter *e, const struct expr *expr)
     for (; at < expr->suffixes.count; at++) emit_suffix(e, &expr->suffixes.items[at]);
 }
 
-/* ---- Operators ------------------------------------------------------------------------------------------------------
- */
+/* ---- Operators ---- */
 
 /* Emits `and`, `or` or `??`. Each operand except the last can short-circuit to the end of the chain. */
 static void emit_short_circuit(struct emitter *e, const struct expr *expr, enum opcode opcode)
@@ -603,8 +601,7 @@ static void emit_block(struct emitter *e, const struct block *block, bool is_tai
     }
 }
 
-/* ---- Functions and globals ------------------------------------------------------------------------------------------
- */
+/* ---- Functions and globals ---- */
 
 /* Adds the paths read by each function to its callers until a fixed point is reached. */
 static void propagate_reads(struct emitter *e)

@@ -10,8 +10,7 @@
 /* ==== joins and lookups =============================================================================================
  */
 
-/* ---- Keys
- * ------------------------------------------------------------------------------------------------------------ */
+/* ---- Keys ---- */
 
 /* Compiles the join key `A.k` as the field `k`, for evaluation on an event of side A. */
 static struct program_argument own_field(struct emitter *e, const struct expr *field)
@@ -135,8 +134,7 @@ struct program_operator emit_join(struct emitter *e, const struct stream_decl *s
                                      .join = join};
 }
 
-/* ---- Lookups --------------------------------------------------------------------------------------------------------
- */
+/* ---- Lookups ---- */
 
 static uint32_t table_of(struct emitter *e, struct text name)
 {
@@ -248,8 +246,7 @@ void emit_tables(struct emitter *e, const struct path_set *found)
 /* ==== sequences =====================================================================================================
  */
 
-/* ---- Captures
- * -------------------------------------------------------------------------------------------------------- */
+/* ---- Captures ---- */
 
 static uint32_t add_capture(struct emitter *e, struct matching *matching, struct program_capture capture)
 {
@@ -307,8 +304,7 @@ static void capture_loops(struct emitter *e, struct matching *matching)
     }
 }
 
-/* ---- Conditions
- * ------------------------------------------------------------------------------------------------------ */
+/* ---- Conditions ---- */
 
 struct part_search {
     struct text name;
@@ -399,8 +395,7 @@ static void emit_conditions(struct emitter *e, const struct step *step, struct p
     if (repeat_condition != NULL) *repeat_condition = condition_of(e, &later);
 }
 
-/* ---- Steps
- * ----------------------------------------------------------------------------------------------------------- */
+/* ---- Steps ---- */
 
 /* Restricts name resolution to the AND group that contains `step`. */
 static void enter_group(struct matching *matching, uint32_t step)

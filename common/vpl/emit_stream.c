@@ -184,8 +184,7 @@ static struct program_operator emit_changed(struct emitter *e, const struct op *
 /* ==== operators and streams =========================================================================================
  */
 
-/* ---- Operators ------------------------------------------------------------------------------------------------------
- */
+/* ---- Operators ---- */
 
 struct program_code emit_condition(struct emitter *e, const struct expr *condition, uint32_t *predicate)
 {
@@ -374,8 +373,7 @@ static const struct op *emit_windowed(struct emitter *e, const struct stream_dec
     return last < end ? last : op;
 }
 
-/* ---- Inputs ---------------------------------------------------------------------------------------------------------
- */
+/* ---- Inputs ---- */
 
 static uint32_t type_of(struct emitter *e, struct text name)
 {
@@ -504,8 +502,7 @@ static struct program_operator emit_table(struct emitter *e, const struct op *op
     return emit_lookup(e, op, input);
 }
 
-/* ---- One stream -----------------------------------------------------------------------------------------------------
- */
+/* ---- One stream ---- */
 
 static bool has_sink(const struct program_stream *stream)
 {

@@ -144,8 +144,7 @@ static bool check_size(struct expansion *x, const struct token *latest)
     return false;
 }
 
-/* ---- Loops ----------------------------------------------------------------------------------------------------------
- */
+/* ---- Loops ---- */
 
 static bool expand_loop(struct expansion *x, struct loop *loop)
 {
@@ -183,8 +182,7 @@ static bool expand_loop(struct expansion *x, struct loop *loop)
     return true;
 }
 
-/* ---- Imports --------------------------------------------------------------------------------------------------------
- */
+/* ---- Imports ---- */
 
 /* Recognizes `import "path" [as NAME]` at the start of a line. Returns the index of its last token, or 0 if there is no
  * import. */

@@ -396,7 +396,7 @@ uint32_t feedback_find(const struct program *const *programs, uint32_t own_count
     return found;
 }
 
-/* ---- Type mismatches -------------------------------------------------------------------------------------------- */
+/* ---- Type mismatches ---- */
 
 struct output { /* An event type that a sink is known to publish. */
     uint32_t node;

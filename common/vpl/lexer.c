@@ -264,8 +264,7 @@ static void lex_number(struct lexer *lexer, struct token *token)
         set_int(lexer, token);
 }
 
-/* ---- Timestamps ----------------------------------------------------------------------------------------------------
- */
+/* ---- Timestamps ---- */
 
 static void lex_timestamp(struct lexer *lexer, struct token *token)
 {

@@ -298,8 +298,7 @@ struct type_expr *parse_type_expr(struct parser *p)
     return type;
 }
 
-/* ---- Connectors, events, types, globals
- * -------------------------------------------------------------------------------- */
+/* ---- Connectors, events, types, globals ---- */
 
 static bool parse_connector(struct parser *p)
 {
@@ -378,8 +377,7 @@ static bool parse_global(struct parser *p, bool is_assignment)
     return parser_expect(p, is_assignment ? TOKEN_ASSIGN : TOKEN_IS, NULL) && (global->value = parse_expr(p)) != NULL;
 }
 
-/* ---- Functions ------------------------------------------------------------------------------------------------------
- */
+/* ---- Functions ---- */
 
 static bool parse_fn_param(struct parser *p, struct fn_decl *function)
 {
@@ -476,8 +474,7 @@ static bool parse_config(struct parser *p)
            parse_params(p, &params, TOKEN_BRACE_CLOSE) && parser_close(p, TOKEN_BRACE_CLOSE, &bracket);
 }
 
-/* ---- Declaration loops ----------------------------------------------------------------------------------------------
- */
+/* ---- Declaration loops ---- */
 
 /* Detects a malformed declaration loop. The preprocessor has expanded the valid ones, so any remaining `for` over a
  * range in column 1 is an error. */
@@ -503,8 +500,7 @@ static bool skip_bad_loop(struct parser *p)
     return true;
 }
 
-/* ---- The top level --------------------------------------------------------------------------------------------------
- */
+/* ---- The top level ---- */
 
 static const struct {
     const char *word;

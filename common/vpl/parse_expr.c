@@ -3,8 +3,7 @@
 #include "common/vpl/check.h"
 #include "common/vpl/parser.h"
 
-/* ---- Argument lists of operators, sources and connectors ------------------------------------------------------------
- */
+/* ---- Argument lists of operators, sources and connectors ---- */
 static bool push_arg(struct parser *p, struct arg_list *out, struct arg arg, struct position at)
 {
     if (!parser_check_limit(p, at, out->count, LIMIT_VPL_ITEMS_MAX, "items in this list")) return false;

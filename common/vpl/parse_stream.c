@@ -52,8 +52,7 @@ static bool parse_step(struct parser *p, struct step *step)
     return parse_step_tail(p, step);
 }
 
-/* ---- Merge, join, sequence ------------------------------------------------------------------------------------------
- */
+/* ---- Merge, join, sequence ---- */
 
 /* Parses an optional `.word(expr)` suffix. */
 static bool parse_branch_condition(struct parser *p, struct expr **out, const char *word)
@@ -104,8 +103,7 @@ static bool parse_branches(struct parser *p, struct stream_decl *stream)
     }
 }
 
-/* ---- Sources --------------------------------------------------------------------------------------------------------
- */
+/* ---- Sources ---- */
 
 #define FROM_SIGNATURE "write `Event.from(connector, topic: \"...\")`"
 
@@ -157,8 +155,7 @@ static bool parse_source(struct parser *p, struct stream_decl *stream)
     return parse_step(p, &stream->step);
 }
 
-/* ---- Operators ------------------------------------------------------------------------------------------------------
- */
+/* ---- Operators ---- */
 
 /* Parses the arguments of .lookup: "(" ID { "," NAME [ ":" expr ] } ")" */
 static bool parse_table(struct parser *p, struct op *op)

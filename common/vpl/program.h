@@ -61,8 +61,7 @@ struct program_code {
     uint32_t stack_max; /* Maximum operand stack depth, excluding called functions. */
 };
 
-/* ---- Constants ------------------------------------------------------------------------------------------------------
- */
+/* ---- Constants ---- */
 
 enum constant_kind {
     CONSTANT_NULL,
@@ -137,8 +136,7 @@ struct predicate {
     uint32_t next; /* Index of the next sibling, or PROGRAM_NONE. */
 };
 
-/* ---- Declarations ---------------------------------------------------------------------------------------------------
- */
+/* ---- Declarations ---- */
 
 struct program_param {
     struct text name;
@@ -607,8 +605,7 @@ struct program {
     struct arena arena; /* Owns all of the program's memory, including this struct. */
 };
 
-/* ---- Compiling ------------------------------------------------------------------------------------------------------
- */
+/* ---- Compiling ---- */
 
 enum vpl_mode { VPL_CHECK, VPL_SIMULATE, VPL_RUN, VPL_DEPLOY };
 

@@ -147,8 +147,7 @@ static void mask_connector(struct scan *scan, uint32_t at)
     if (depth == 0) PUSH(&scan->front, &scan->declarations, declaration);
 }
 
-/* ---- Reading --------------------------------------------------------------------------------------------------------
- */
+/* ---- Reading ---- */
 
 /* Turns a comment into code by replacing its markers with spaces. Unmatched quotes are also replaced, so that they do
  * not affect the strings after the comment. */
@@ -224,8 +223,7 @@ static void scan_read(struct scan *scan, struct text source, bool with_comments)
     }
 }
 
-/* ---- Writing --------------------------------------------------------------------------------------------------------
- */
+/* ---- Writing ---- */
 
 static void append_string(struct text_builder *out, struct text value)
 {

@@ -35,7 +35,7 @@ static int apply_leader_changed(struct change *change, const struct command_lead
     return 0;
 }
 
-/* ---- members, sorted by node id ---- */
+/* ---- Members, sorted by node id ---- */
 
 static struct member *member_insert(struct control *c, uint32_t node_id)
 {
@@ -125,7 +125,7 @@ static int apply_member_removed(struct change *change, const struct command_memb
     return 0;
 }
 
-/* ---- settings and dispatch ---- */
+/* ---- Settings and dispatch ---- */
 
 static int apply_scaling_policy_set(struct change *change, const struct command_scaling_policy_set *cmd)
 {

@@ -28,7 +28,7 @@ static void add_event(struct change *change, enum history_kind kind, const struc
     text_builder_free(&detail);
 }
 
-/* ---- validation ---- */
+/* ---- Validation ---- */
 
 /* Reads the spec from the JSON tree of a decoded command. A command built in memory has no tree, so its spec string is
  * parsed instead. */
@@ -145,7 +145,7 @@ static int check(struct put *put)
     return check_placements(put);
 }
 
-/* ---- execution ---- */
+/* ---- Execution ---- */
 
 static void create_group(struct put *put)
 {

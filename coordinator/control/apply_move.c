@@ -2,7 +2,7 @@
 #include "common/base/mem.h"
 #include "coordinator/control/machine.h"
 
-/* ---- moves ---- */
+/* ---- Moves ---- */
 
 static bool target_fits(const struct instance *instance, const struct worker *target)
 {
@@ -81,7 +81,7 @@ int apply_migration_finished(struct change *change, const struct command_migrati
     return 0;
 }
 
-/* ---- reports ---- */
+/* ---- Reports ---- */
 
 /* Records that the instance runs its desired program. Its broker session no longer has old subscriptions, and its
  * rollout step is complete. */

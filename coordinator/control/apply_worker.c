@@ -19,7 +19,7 @@ static void set_connected_status(struct change *change, struct worker *worker)
         worker_set_status(change, worker, WORKER_READY, WORKER_REASON_NONE);
 }
 
-/* ---- flap detection ---- */
+/* ---- Flap detection ---- */
 
 static void begin_uptime(struct change *change, struct worker *worker)
 {
@@ -48,7 +48,7 @@ int apply_worker_stable(struct change *change, const struct command_worker_stabl
     return 0;
 }
 
-/* ---- joining ---- */
+/* ---- Joining ---- */
 
 static struct worker *worker_create(struct change *change, const char *id)
 {
@@ -236,7 +236,7 @@ int apply_worker_joined(struct change *change, const struct command_worker_joine
     return 0;
 }
 
-/* ---- worker loss ---- */
+/* ---- Worker loss ---- */
 
 /* Aborts moves to a lost worker. Unless `with_gone_sources` is set, moves without a live source are skipped so that
  * this log entry can still retarget them. */
@@ -357,7 +357,7 @@ int apply_worker_dead(struct change *change, const struct command_worker_dead *c
     return 0;
 }
 
-/* ---- draining and removing ---- */
+/* ---- Draining and removing ---- */
 
 int apply_worker_draining(struct change *change, const struct command_worker_draining *cmd)
 {

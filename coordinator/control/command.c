@@ -81,7 +81,7 @@ void command_free(struct command *cmd)
     free(cmd);
 }
 
-/* ---- encoding and decoding ---- */
+/* ---- Encoding and decoding ---- */
 
 void command_encode(const struct command *cmd, struct bytes_buffer *out)
 {
@@ -151,7 +151,7 @@ int command_decode(struct command **out, struct bytes encoded)
     return rc;
 }
 
-/* ---- lists ---- */
+/* ---- Lists ---- */
 
 void command_list_add(struct command_list *list, struct command *cmd)
 {

@@ -10,7 +10,7 @@
 #include "common/catalog/connector_type.h"
 #include "common/json/known_fields.h"
 
-/* ---- reading ---- */
+/* ---- Reading ---- */
 
 static int refuse(struct text_builder *why, int rc, const char *subject, const char *problem)
 {
@@ -223,7 +223,7 @@ int connector_spec_parse(struct connector_spec *out, const struct json *body, co
     return rc;
 }
 
-/* ---- writing, comparing and freeing ---- */
+/* ---- Writing, comparing and freeing ---- */
 
 const struct fields *connector_spec_fields(void)
 {

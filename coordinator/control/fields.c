@@ -35,7 +35,7 @@ bool names_find(const struct names *names, struct text text, int *value)
     return false;
 }
 
-/* ---- writing ---- */
+/* ---- Writing ---- */
 
 static void write_text_list(struct json_writer *w, const char *name, const struct text_list *list)
 {
@@ -99,7 +99,7 @@ void fields_write(struct json_writer *w, const struct fields *fields, const void
     for (uint32_t i = 0; i < fields->count; i++) write_field(w, &fields->list[i], at_const(base, &fields->list[i]));
 }
 
-/* ---- reading ---- */
+/* ---- Reading ---- */
 
 static void *new_items(struct arena *arena, uint32_t count, size_t size_bytes)
 {
@@ -223,7 +223,7 @@ int fields_read(const struct json *object, const struct fields *fields, void *ba
     return 0;
 }
 
-/* ---- freeing and copying (heap) ---- */
+/* ---- Freeing and copying (heap) ---- */
 
 void text_list_free(struct text_list *list)
 {

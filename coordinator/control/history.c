@@ -74,7 +74,7 @@ void history_add_error(struct change *change, enum history_kind kind, struct ins
     mem_replace(&instance->logged_error, why);
 }
 
-/* ---- failover statistics (sorted, because map order can differ between coordinators) ---- */
+/* ---- Failover statistics (sorted, because map order can differ between coordinators) ---- */
 static int compare_ms(const void *a, const void *b)
 {
     uint64_t x = *(const uint64_t *)a, y = *(const uint64_t *)b;

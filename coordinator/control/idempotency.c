@@ -6,7 +6,7 @@
 #include "common/base/mem.h"
 #include "coordinator/control/machine.h"
 
-/* ---- lookup ---- */
+/* ---- Lookup ---- */
 
 static void append_id(struct text_builder *out, const char *actor, const char *key)
 {
@@ -35,7 +35,7 @@ const struct idempotency_record *control_request(const struct control *c, const 
     return request == NULL || is_expired(c, request, now_ms) ? NULL : request;
 }
 
-/* ---- response bodies ---- */
+/* ---- Response bodies ---- */
 
 static void drop_body(struct control *c, struct idempotency_record *request)
 {
@@ -53,7 +53,7 @@ static void count_body(struct control *c, struct idempotency_record *request)
         drop_body(c, container_of(c->requests_with_body.next, struct idempotency_record, with_body));
 }
 
-/* ---- insertion and eviction ---- */
+/* ---- Insertion and eviction ---- */
 
 static void free_request(struct idempotency_record *request)
 {
@@ -116,7 +116,7 @@ static struct idempotency_record *add_record(struct change *change, const char *
     return request;
 }
 
-/* ---- apply ---- */
+/* ---- Apply ---- */
 
 static struct idempotency_record *find_unexpired(struct change *change, const char *key)
 {
@@ -155,7 +155,7 @@ int apply_request_recorded(struct change *change, const struct command_request_r
     return 0;
 }
 
-/* ---- snapshot ---- */
+/* ---- Snapshot ---- */
 
 const struct fields *request_fields(void)
 {

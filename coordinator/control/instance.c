@@ -119,7 +119,7 @@ void instance_set_target(struct change *change, struct instance *instance, struc
     if (old != NULL) worker_check_empty(change, old);
 }
 
-/* ---- assignments ---- */
+/* ---- Assignments ---- */
 
 static bool makes_record(enum move_reason reason)
 {

@@ -69,7 +69,7 @@ static void set_holding(struct liveness_session *s, enum liveness_holding holdin
     s->holding = holding;
 }
 
-/* ---- session events ---- */
+/* ---- Session events ---- */
 
 void liveness_opened(struct liveness *l, const char *worker_id, uint64_t session, uint32_t node,
                      enum worker_transport transport, uint64_t now_ms)
@@ -183,7 +183,7 @@ enum worker_reason liveness_own_overdue(const struct liveness *l, uint64_t sessi
                                                                                   : overdue(l, s, now_ms);
 }
 
-/* ---- coordinator events ---- */
+/* ---- Coordinator events ---- */
 
 static bool is_other_node(const struct liveness *l, uint32_t node)
 {
@@ -237,7 +237,7 @@ bool liveness_node_is_gone(const struct liveness *l, uint32_t node)
     return is_other_node(l, node) && l->nodes[node].gone_ms != 0;
 }
 
-/* ---- planner interface ---- */
+/* ---- Planner interface ---- */
 
 void liveness_reset(struct liveness *l, uint64_t now_ms)
 {

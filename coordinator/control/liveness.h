@@ -57,7 +57,7 @@ struct liveness {
 void liveness_init(struct liveness *l, const struct liveness_options *options);
 void liveness_free(struct liveness *l);
 
-/* ---- session events ---- */
+/* ---- Session events ---- */
 void liveness_opened(struct liveness *l, const char *worker_id, uint64_t session, uint32_t node,
                      enum worker_transport transport, uint64_t now_ms);
 void liveness_record_message(struct liveness *l, uint64_t session,
@@ -84,7 +84,7 @@ bool liveness_own_is_suspect(const struct liveness *l, uint64_t session, uint64_
 /* Returns the cause for closing a local session that has timed out, or WORKER_REASON_NONE. */
 enum worker_reason liveness_own_overdue(const struct liveness *l, uint64_t session, uint64_t now_ms);
 
-/* ---- coordinator events ---- */
+/* ---- Coordinator events ---- */
 struct liveness_claim { /* One session in a gossip message. */
     const char *worker_id;
     uint64_t session;
@@ -102,7 +102,7 @@ void liveness_node_gone(struct liveness *l, uint32_t node, uint64_t now_ms);
 void liveness_tick(struct liveness *l, uint64_t now_ms);
 bool liveness_node_is_gone(const struct liveness *l, uint32_t node);
 
-/* ---- planner interface ---- */
+/* ---- Planner interface ---- */
 /* Restarts the grace periods and the timeouts of remote sessions. Call when this node becomes leader. */
 void liveness_reset(struct liveness *l, uint64_t now_ms);
 /* Adds sessions that appear only in the replicated state, and removes expired ones that it no longer references. Call

@@ -252,7 +252,7 @@ bool draining_ended(struct change *change, struct instance *instance);
  * retried. */
 bool draining_failed(struct change *change, struct instance *instance, const char *error);
 
-/* ---- command handlers ---- */
+/* ---- Command handlers ---- */
 int apply_worker_joined(struct change *change, const struct command_worker_joined *cmd);
 int apply_worker_lost(struct change *change, const struct command_worker_lost *cmd);
 int apply_worker_settled(struct change *change, const struct command_worker_settled *cmd);

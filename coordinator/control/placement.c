@@ -112,7 +112,7 @@ void placement_exclude(struct placement *p, const struct worker *worker)
     hold_back_flapping(p);
 }
 
-/* ---- connector reachability ---- */
+/* ---- Connector reachability ---- */
 
 bool plan_use_has(const struct plan_use *use, const char *connector)
 {
@@ -207,7 +207,7 @@ double placement_score(const struct placement_candidate *candidate)
     return (double)candidate->load / (candidate->worker->cpu_cores == 0 ? 1 : candidate->worker->cpu_cores);
 }
 
-/* ---- selection ---- */
+/* ---- Selection ---- */
 
 static void count_siblings(struct placement *p, const struct placement_request *request)
 {

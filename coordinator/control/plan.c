@@ -18,7 +18,7 @@ static bool may_retry(const struct planner *p, const struct instance *instance)
     return planner_is_past(p, instance->retry_at_ms, 2 * PLANNER_RETRY_MS_MAX);
 }
 
-/* ---- lost workers ---- */
+/* ---- Lost workers ---- */
 
 static bool moves_with_target(const struct planner *p, const struct instance *instance)
 {
@@ -98,7 +98,7 @@ static void plan_losses(struct planner *p)
     }
 }
 
-/* ---- pending and failed instances ---- */
+/* ---- Pending and failed instances ---- */
 
 static bool is_stuck(const struct planner *p, const struct instance *instance)
 {
@@ -260,7 +260,7 @@ static void plan_attention(struct planner *p)
     }
 }
 
-/* ---- drains and worker status ---- */
+/* ---- Drains and worker status ---- */
 
 static void plan_drain_moves(struct planner *p, const struct worker *worker)
 {

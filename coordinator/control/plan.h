@@ -49,7 +49,7 @@ struct plan_input { /* All pointers are borrowed. */
 /* Appends commands to *out in the order in which they must be proposed. */
 void control_plan(const struct plan_input *in, struct command_list *out);
 
-/* ---- individual commands (the caller owns the result and sets actor and request_id) ---- */
+/* ---- Individual commands (the caller owns the result and sets actor and request_id) ---- */
 /* Builds a GROUP_PUT for the next version of `group`, or for a new group if it is NULL. `uses` has one element per
  * pipeline. `diagnostics` is a serialized JSON array, or NULL. Sets *unplaced to the number of instances without an
  * eligible worker. */

@@ -4,7 +4,7 @@
 #include "common/base/mem.h"
 #include "coordinator/control/planner.h"
 
-/* ---- deploy and update ---- */
+/* ---- Deploy and update ---- */
 
 static char *normal_form(struct command *cmd, const struct spec *spec)
 {
@@ -117,7 +117,7 @@ struct command *plan_group_put(const struct plan_input *in, const struct spec *s
     return cmd;
 }
 
-/* ---- retention ---- */
+/* ---- Retention ---- */
 
 struct command *plan_retention(const struct control *c, uint64_t wall_ms, uint32_t node)
 {
@@ -142,7 +142,7 @@ struct command *plan_format(const struct control *c, uint64_t wall_ms, uint32_t 
     return cmd;
 }
 
-/* ---- migrate ---- */
+/* ---- Migrate ---- */
 
 int plan_migrate(const struct plan_input *in, const struct instance *instance, const struct worker *target,
                  enum placement_obstacle *obstacle, struct command **out)

@@ -26,7 +26,7 @@ struct program_view program_view_in(const struct spec *spec, const struct text_l
                                  .dead_letter_topic = spec->dead_letter_topic};
 }
 
-/* ---- comparing ---- */
+/* ---- Comparing ---- */
 
 static bool optional_equal(const char *a, const char *b)
 {
@@ -64,7 +64,7 @@ bool program_view_uses(struct program_view view, const char *connector)
     return false;
 }
 
-/* ---- connector settings ---- */
+/* ---- Connector settings ---- */
 
 const struct connector_spec *connector_list_find(const struct connector_list *list, const char *name)
 {
@@ -81,7 +81,7 @@ void connector_list_add(struct connector_list *list, const struct connector_spec
     list->count++;
 }
 
-/* ---- copying ---- */
+/* ---- Copying ---- */
 
 const struct fields *program_copy_fields(void)
 {
@@ -131,7 +131,7 @@ bool program_views_same(struct program_view a, struct program_view b)
     return true;
 }
 
-/* ---- previous programs whose subscriptions may remain in the broker session ---- */
+/* ---- Previous programs whose subscriptions may remain in the broker session ---- */
 
 void program_list_add(struct program_list *list, struct program_copy *program, uint32_t count_max)
 {

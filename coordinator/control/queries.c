@@ -14,7 +14,7 @@ bool status_needs_attention(enum instance_status status)
     return status != INSTANCE_RUNNING && status != INSTANCE_STOPPED && status != INSTANCE_QUARANTINED;
 }
 
-/* ---- moves and updates ---- */
+/* ---- Moves and updates ---- */
 
 bool instance_is_source_gone(const struct instance *instance)
 {
@@ -46,7 +46,7 @@ bool instance_has_old_connector(const struct instance *instance, const char *con
     return instance->program != NULL && connector_list_find(&instance->program->contents, connector) != NULL;
 }
 
-/* ---- standbys ---- */
+/* ---- Standbys ---- */
 
 bool instance_is_stateful(const struct instance *instance)
 {
@@ -114,7 +114,7 @@ const char *instance_standby_obstacle(const struct control *c, const struct inst
                                            : "no other worker has free capacity and matching labels";
 }
 
-/* ---- rescaling ---- */
+/* ---- Rescaling ---- */
 
 bool instances_are_siblings(const struct instance *a, const struct instance *b)
 {
@@ -158,7 +158,7 @@ bool rescale_preserves_state(const struct instance *first, const struct spec_pip
     return instance_is_stateful(first);
 }
 
-/* ---- quarantine and unreachable connectors ---- */
+/* ---- Quarantine and unreachable connectors ---- */
 
 bool instance_is_suspect(const struct instance *instance, uint64_t now_ms)
 {

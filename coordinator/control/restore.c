@@ -16,7 +16,7 @@ static int put_new(struct map *map, const char *key, void *value)
     return 0;
 }
 
-/* ---- plain objects ---- */
+/* ---- Plain objects ---- */
 
 static int read_control(struct control *c, const struct json *line)
 {
@@ -93,7 +93,7 @@ static int read_event(struct control *c, const struct json *line)
     return fields_read(line, history_event_fields(), history_append(c), NULL);
 }
 
-/* ---- groups and instances ---- */
+/* ---- Groups and instances ---- */
 
 static int read_connector_names(struct text_list *uses, uint32_t count, const struct json *lists)
 {
@@ -267,7 +267,7 @@ static int read_attention(struct control *c, const struct json *line)
     return 0;
 }
 
-/* ---- reading and validating the whole snapshot ---- */
+/* ---- Reading and validating the whole snapshot ---- */
 
 static const struct {
     const char *type;

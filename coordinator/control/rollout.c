@@ -46,7 +46,7 @@ void rollout_take_base(struct group *group)
     group->connectors = NULL;
 }
 
-/* ---- selecting the instances to update ---- */
+/* ---- Selecting the instances to update ---- */
 
 static uint32_t find_pipeline_index(const struct spec *spec, const struct map *at, const struct instance *instance)
 {
@@ -95,7 +95,7 @@ void rollout_pin_changed(struct group *group, const struct spec *spec, const str
     map_free(&at);
 }
 
-/* ---- steps ---- */
+/* ---- Steps ---- */
 
 static bool is_complete(const struct group *group, const char *pipeline)
 {
@@ -233,7 +233,7 @@ void rollout_running(struct change *change, struct instance *instance)
     }
 }
 
-/* ---- connectors ---- */
+/* ---- Connectors ---- */
 
 /* Pins the old settings of a connector in `program` if the program uses it. */
 static void pin_connector(struct program_copy *program, const struct connector_spec *old)
@@ -301,7 +301,7 @@ void rollout_retry_connector(struct change *change, struct group *group, const c
     rollout_begin(change, group);
 }
 
-/* ---- rollback ---- */
+/* ---- Rollback ---- */
 
 struct rollback {
     struct change *change;

@@ -15,7 +15,7 @@ struct reader {
     char where[64]; /* Path prefix for errors, such as "pipelines[3]." or "". */
 };
 
-/* ---- error reporting ---- */
+/* ---- Error reporting ---- */
 
 static int reject(struct reader *r, int rc, const char *key, const char *problem)
 {
@@ -46,7 +46,7 @@ static void leave(struct reader *r)
     r->where[0] = '\0';
 }
 
-/* ---- single values (null is treated as missing) ---- */
+/* ---- Single values (null is treated as missing) ---- */
 
 static const struct json *field_of(const struct json *object, const char *key)
 {
@@ -106,7 +106,7 @@ static int read_labels(struct reader *r, const struct json *object, const char *
     return 0;
 }
 
-/* ---- pipelines ---- */
+/* ---- Pipelines ---- */
 
 static int check_pipeline_name(struct reader *r, const struct spec_pipeline *pipeline, struct map *names)
 {
@@ -199,7 +199,7 @@ static int read_pipelines(struct reader *r, const struct json *body, struct spec
     return is_too_many ? reject(r, ERR_TOO_BIG, "pipelines", "have more than 10000 replicas in total") : 0;
 }
 
-/* ---- routes ---- */
+/* ---- Routes ---- */
 
 static bool is_event_type_pattern(struct text pattern)
 {
@@ -370,7 +370,7 @@ struct spec *spec_of_normal_form(struct text normal)
     return spec;
 }
 
-/* ---- queries ---- */
+/* ---- Queries ---- */
 
 uint32_t spec_instances(const struct spec *spec)
 {

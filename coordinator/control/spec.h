@@ -78,7 +78,7 @@ void spec_instance_name(struct text_builder *out, const struct spec_pipeline *pi
 bool spec_event_type_matches(const char *pattern, struct text event_type);
 void spec_free(struct spec *spec); /* Accepts NULL. */
 
-/* ---- labels and connector parameters ---- */
+/* ---- Labels and connector parameters ---- */
 const char *label_get(const struct label_list *labels, const char *key); /* NULL if missing */
 /* True if `labels` contains every pair in `selector`. */
 bool labels_match(const struct label_list *labels, const struct label_list *selector);

@@ -89,7 +89,7 @@ bool spec_equal(const struct spec *a, const struct spec *b)
     return is_equal;
 }
 
-/* ---- labels ---- */
+/* ---- Labels ---- */
 
 const struct fields *label_fields(void)
 {

@@ -114,7 +114,7 @@ bool standby_stays(const struct instance *instance, const struct worker *target,
     return is_planned && has_other_standby && instance_runs_undisturbed(instance);
 }
 
-/* ---- updates ---- */
+/* ---- Updates ---- */
 
 struct standby standby_before_update(const struct instance *instance)
 {
@@ -142,7 +142,7 @@ void standby_after_update(struct change *change, struct instance *instance, cons
     holders_confirm_standby(change, instance);
 }
 
-/* ---- reports ---- */
+/* ---- Reports ---- */
 
 void standby_reported(struct change *change, struct instance *instance, const struct command_report *report)
 {

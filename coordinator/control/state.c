@@ -7,7 +7,7 @@
 #include "coordinator/control/snapshot_fields.h"
 #include "coordinator/control/state_internal.h"
 
-/* ---- enum names ---- */
+/* ---- Enum names ---- */
 #define ENUM(type) static const char *const type##_texts[] = {
 #define VALUE(constant, text) [constant] = text,
 #define END(type) \
@@ -48,7 +48,7 @@ struct control *control_new(void)
     return c;
 }
 
-/* ---- lookups ---- */
+/* ---- Lookups ---- */
 
 struct worker *control_worker(const struct control *c, const char *id)
 {
@@ -109,7 +109,7 @@ const struct history_event *control_history(const struct control *c, uint32_t at
     return at < c->history_count ? &c->history[(c->history_first + at) % c->history_capacity] : NULL;
 }
 
-/* ---- workers ---- */
+/* ---- Workers ---- */
 
 bool worker_is_lost(const struct worker *worker)
 {
@@ -141,7 +141,7 @@ bool worker_has_capacity(const struct worker *worker)
     return worker_pipelines(worker) < worker->max_pipelines;
 }
 
-/* ---- groups and instances ---- */
+/* ---- Groups and instances ---- */
 
 enum group_status group_status(const struct group *group)
 {
@@ -392,7 +392,7 @@ const char *instance_error(const struct instance *instance)
                : instance->current.waiting.error;
 }
 
-/* ---- connectors ---- */
+/* ---- Connectors ---- */
 
 static bool spec_uses(const struct spec *spec, const struct text_list *connectors, const char *connector)
 {

@@ -409,7 +409,7 @@ struct removed_worker {
 struct control *control_new(void);
 void control_free(struct control *c); /* Accepts NULL. */
 
-/* ---- lookups (each returns NULL if the object does not exist) ---- */
+/* ---- Lookups (each returns NULL if the object does not exist) ---- */
 struct worker *control_worker(const struct control *c, const char *id);
 struct connector *control_connector(const struct control *c, const char *name);
 struct group *control_group(const struct control *c, const char *id_or_name);
@@ -422,7 +422,7 @@ const struct removed_worker *control_removed_worker(const struct control *c, con
 /* Returns the history event at position `at`, where 0 is the oldest. */
 const struct history_event *control_history(const struct control *c, uint32_t at);
 
-/* ---- derived views ---- */
+/* ---- Derived views ---- */
 enum group_status group_status(const struct group *group);
 const struct spec_pipeline *instance_spec(const struct instance *instance);
 /* Out-of-memory crashes that lead to quarantine, and the run time that resets the count (see quarantine.c). */

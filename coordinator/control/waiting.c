@@ -26,7 +26,7 @@ void waiting_end(struct waiting *waiting)
     *waiting = (struct waiting){0};
 }
 
-/* ---- unreachable connectors per worker ---- */
+/* ---- Unreachable connectors per worker ---- */
 
 static void remove_record(struct worker *worker, struct unreachable_connector *record)
 {

@@ -136,8 +136,7 @@ static void dump_reads(const struct program *p, const struct program_reads *read
     text_append_char(out, '\n');
 }
 
-/* ---- Operators ------------------------------------------------------------------------------------------------------
- */
+/* ---- Operators ---- */
 
 static void dump_items(const struct program *p, const struct program_operator *op, struct text_builder *out)
 {
@@ -325,8 +324,7 @@ static void dump_operator(const struct program *p, const struct program_operator
     UNREACHABLE();
 }
 
-/* ---- Declarations ---------------------------------------------------------------------------------------------------
- */
+/* ---- Declarations ---- */
 
 static void dump_input(const struct program *p, const struct program_input *input, struct text_builder *out)
 {
