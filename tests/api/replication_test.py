@@ -410,6 +410,24 @@ def test_fenced_standby_reports_stale_and_publishes_nothing(rig, tmp_path, is_re
     traffic.check()
 
 
+@pytest.mark.parametrize("session", [{"client_id": "other"}, {"clean": "true"}], ids=["renamed", "clean"])
+def test_fenced_standby_with_a_changed_session_runs_only_after_a_reset(rig, session):
+    broker, (one, two), traffic = rig
+    link = Bridge(two.port).open()
+    pipeline = fenced_pair(broker, one, two, traffic, f"http://127.0.0.1:{link.port}")
+    link.cut()
+    one.process.wait_line(" standby_fenced ")
+    one.process.kill()
+    two.params = session
+    two.assign(pipeline, 3, broker, origin=own_copy(2))
+    two.coordinator.wait("Report", pipeline_id=pipeline, epoch=3, state="stale")
+    two.process.wait_line("an update changed the source's session")
+    two.assign(pipeline, 4, broker, origin={**own_copy(2), "generation": 0})
+    two.coordinator.wait("Report", pipeline_id=pipeline, epoch=4, claim=1)
+    two.assign(pipeline, 4, broker, origin={**own_copy(4), "generation": 4})
+    two.coordinator.wait("Report", pipeline_id=pipeline, epoch=4, state="running")
+
+
 @pytest.mark.parametrize("is_fenced", [False, True])
 def test_after_a_broker_restart_the_standby_finds_only_a_real_fence(rig, is_fenced):
     broker, (one, two), traffic = rig

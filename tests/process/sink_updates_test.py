@@ -6,6 +6,8 @@ from tests.harness.load import Sink, Source
 from tests.harness.process import wait_until
 from tests.process.http_sink_test import Server
 from tests.process.source_brokers_test import deploy
+from tests.process.state_copies_test import update
+from tests.process.state_test import placement_of
 
 SOURCE = 'stream C = SensorReading.from(mq, topic: "in")'
 COUNT = SOURCE + '.emit(seq: (prev(n) ?? 0), n: (prev(n) ?? 0) + 1).to(mq, topic: "out")'
@@ -44,5 +46,23 @@ def test_stateless_version_delivers_the_pending_outputs(outage):
     program = f'connector hook = http(url: "http://127.0.0.1:{server.port}/new")\n{SOURCE}.where(seq < 0).to(hook)'
     assert cluster.api().put("pipeline-groups/g", {"pipelines": [{"name": "p", "source": program}]}).status < 300
     wait_until(lambda: any(path == "/new" for path, _ in server.heads), timeout=20)
+    assert "may be lost" in str(wait_until(lambda: cluster.events_of("state_lost"), what="a report of the risk"))
     server.respond = lambda seq, number: 200
     wait_until(lambda: server.accepted() == list(range(5)), timeout=20)
+
+
+def test_stateless_version_reports_the_outputs_of_a_crashed_predecessor(outage):
+    cluster = outage[0]
+    cluster.workers[0].kill()
+    wait_until(lambda: not placement_of(cluster)[0], what="the pipeline to lose its worker")
+    update(cluster, SOURCE + ".to(hook)")
+    cluster.workers[0].start()
+    assert "undelivered outputs" in str(wait_until(lambda: cluster.events_of("state_lost"), what="a loss report"))
+
+
+def test_stateless_version_reports_nothing_if_all_outputs_were_delivered(outage):
+    cluster, server, _, _ = outage
+    server.respond = lambda seq, number: 200
+    wait_until(lambda: server.accepted() == list(range(5)), timeout=20)
+    deploy(cluster, SOURCE + ".to(hook)")
+    assert cluster.events_of("state_lost") == []

@@ -157,6 +157,22 @@ def test_holder_that_may_not_run_the_pipeline_passes_on_its_journal():
         wait_until(lambda: journals(cluster) == [], what="all copies to be released")
 
 
+def test_source_keeps_its_journal_if_the_target_cannot_write_one(tmp_path):
+    with Cluster(coordinators=1, workers=2, worker_flags=["--label", "site=a"]) as cluster:
+        source, target = cluster.workers
+        target.process.terminate()
+        total = Sum(cluster, worker_selector={"site": "a"})
+        source.process.terminate()
+        restart_with_full_disk(target, tmp_path / "disk")
+        source.flags[-1] = "site=b"
+        source.start()
+        target.process.wait_line("this copy is kept only in memory")
+        total.feed()
+        restart_with_full_disk(target, tmp_path / "new-disk")
+        total.check(missing=range(10, 20))
+        assert journals(cluster) == [source.id]
+
+
 def test_pipeline_that_never_connected_does_not_wait():
     with Cluster(coordinators=1, workers=2) as cluster:
         cluster.add_mqtt_connector(port=free_port())

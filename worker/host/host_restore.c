@@ -7,6 +7,7 @@
 #include "common/base/mem.h"
 #include "worker/host/host_internal.h"
 #include "worker/replication/journal_file.h"
+#include "worker/runtime/snapshot.h"
 
 static bool is_standalone(const struct pipeline_slot *slot)
 {
@@ -124,12 +125,25 @@ static void on_downloaded(struct state_job *job)
     }
 }
 
+/* A stateless version has no journal or standby, so nothing could later detect the loss of its predecessor's outputs.
+ * Their inputs are already acknowledged. */
+static void start_stateless(struct pipeline_slot *slot, const struct stored_copy *copy)
+{
+    slot->restore.phase = RESTORE_DONE;
+    bool was_stateful = is_standalone(slot) ? copy != NULL : slot->origin.epoch != 0;
+    if (!was_stateful) return;
+    if (copy == NULL || copy->savepoint == NULL || !(slot->origin.is_local || is_standalone(slot)))
+        record_loss(slot, "the new version is stateless; any undelivered outputs of the previous version are lost");
+    else if (snapshot_has_pending_outputs(savepoint_state(copy->savepoint)))
+        record_loss(slot, "the new version is stateless; undelivered outputs of the previous version may be lost");
+}
+
 static void locate(struct pipeline_slot *slot)
 {
     const struct stored_copy *copy = slot_copy(slot, COPY_LATEST);
     bool is_standalone_update = is_standalone(slot) && copy != NULL && copy->savepoint != NULL;
     if (!slot->next->is_stateful)
-        slot->restore.phase = RESTORE_DONE;
+        start_stateless(slot, copy);
     else if (slot->origin.epoch == 0 && !is_standalone_update)
         start_empty(slot);
     else if (slot->origin.is_local || is_standalone(slot))
@@ -216,6 +230,18 @@ static void load(struct pipeline_slot *slot)
         head->is_reset = true;
     }
     state_job_start(job);
+}
+
+/* A fence check in another session would always pass, even if the primary has continued without this copy. */
+static void on_claim_granted(struct pipeline_slot *slot)
+{
+    const struct savepoint *savepoint = slot->restore.savepoint;
+    bool may_be_fenced = !is_standalone(slot) && !savepoint_head(savepoint)->is_reset;
+    if (may_be_fenced && snapshot_is_fence_unreachable(savepoint_state(savepoint), slot->next))
+        slot_decline(slot, RUN_CLAIM_FENCED,
+                     "the standby's copy cannot be verified because an update changed the source's session");
+    else
+        slot->restore.phase = is_at_barrier(slot->next, savepoint) ? RESTORE_GATHERING : RESTORE_DONE;
 }
 
 /* ---- Collecting partitions from each replica after a rescale barrier ---- */
@@ -309,7 +335,7 @@ bool slot_awaits_state(struct pipeline_slot *slot)
         case RESTORE_LOADING: load(slot); break;
         case RESTORE_CLAIMING:
             if (!is_standalone(slot) && !run_origin_is_primary(&slot->origin)) return true;
-            slot->restore.phase = is_at_barrier(slot->next, slot->restore.savepoint) ? RESTORE_GATHERING : RESTORE_DONE;
+            on_claim_granted(slot);
             break;
         case RESTORE_GATHERING: gather(slot); break;
         case RESTORE_DONE: return false;

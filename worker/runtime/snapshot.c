@@ -1,8 +1,11 @@
 /* Serializes the state of an instance as a sequence of sections. Each section has a kind, a version and a length, and
  * the section of the engine is the last. A checksum follows it. A snapshot with an unknown kind or version is refused.
  */
+#include "worker/runtime/snapshot.h"
+
 #include "common/base/clock.h"
 #include "worker/runtime/runtime.h"
+#include "worker/runtime/takeover.h"
 
 enum section_kind {
     SECTION_ENGINE,
@@ -13,13 +16,15 @@ enum section_kind {
     SECTION_MARKER, /* rescale.last_input, if the instance stopped at the marker. */
     SECTION_RESCALED, /* rescale.completed_to. */
     SECTION_SUSPENDED, /* A struct suspended_head, then the session id, the topic and the payload. */
+    SECTION_FENCE_SESSION, /* takeover_fence_session, if the fence is unchecked. */
     SECTION_KINDS,
 };
 
 /* Increment a section's version when its layout changes. */
 static const uint32_t versions[SECTION_KINDS] = {
-    [SECTION_ENGINE] = 1, [SECTION_PENDING_OUTPUTS] = 1, [SECTION_OUTPUT_ID] = 1, [SECTION_CHANNEL] = 1,
-    [SECTION_FENCE] = 1,  [SECTION_MARKER] = 1,          [SECTION_RESCALED] = 1,  [SECTION_SUSPENDED] = 1,
+    [SECTION_ENGINE] = 1,   [SECTION_PENDING_OUTPUTS] = 1, [SECTION_OUTPUT_ID] = 1,
+    [SECTION_CHANNEL] = 1,  [SECTION_FENCE] = 1,           [SECTION_MARKER] = 1,
+    [SECTION_RESCALED] = 1, [SECTION_SUSPENDED] = 1,       [SECTION_FENCE_SESSION] = 1,
 };
 
 struct section_head {
@@ -94,6 +99,8 @@ void instance_write_state(const struct instance *instance, struct bytes_buffer *
     write_section(out, SECTION_OUTPUT_ID, bytes_of(&instance->data->last_output_id, sizeof(struct output_id)));
     for (uint32_t i = 0; i < instance->channels_count; i++) write_channel(out, &instance->channels[i]);
     write_number(out, SECTION_FENCE, instance->replication->fence_unchecked);
+    if (replication_needs_fence_check(instance->replication))
+        write_number(out, SECTION_FENCE_SESSION, takeover_fence_session(instance));
     if (instance->data->barrier.phase == BARRIER_REACHED)
         write_number(out, SECTION_MARKER, instance->rescale.last_input);
     write_number(out, SECTION_RESCALED, instance->rescale.completed_to);
@@ -175,6 +182,7 @@ static bool read_section(struct instance *instance, enum section_kind kind, stru
         return true;
     case SECTION_ENGINE:
     case SECTION_MARKER:
+    case SECTION_FENCE_SESSION:
     case SECTION_KINDS: break;
     }
     return true;
@@ -232,4 +240,28 @@ const char *instance_merge_share(struct instance *instance, struct bytes in)
                                    &rescale->reset_streams);
     if (rc == ERR_CONFLICT) return "the state contains keys of another replica, possibly from injected events";
     return rc == 0 ? NULL : "the state cannot be read, or there are too many partitions for one replica";
+}
+
+/* ---- Inspecting ---- */
+
+/* Returns the section's body, which is empty if the section is missing. */
+static struct bytes find_section(struct bytes in, enum section_kind kind)
+{
+    struct section_head head;
+    struct bytes body;
+    while (bytes_take(&in, &head, sizeof head) && bytes_cut(&in, head.length, &body))
+        if (head.kind == kind) return body;
+    return (struct bytes){0};
+}
+
+bool snapshot_has_pending_outputs(struct bytes snapshot)
+{
+    return find_section(snapshot, SECTION_PENDING_OUTPUTS).length > 0;
+}
+
+bool snapshot_is_fence_unreachable(struct bytes snapshot, const struct instance *instance)
+{
+    uint64_t session;
+    return read_number(find_section(snapshot, SECTION_FENCE_SESSION), &session) &&
+           session != takeover_fence_session(instance);
 }

@@ -10,6 +10,8 @@
  * 4. The instance opens and queues the outputs whose delivery the primary did not report.
  * 5. It connects with muted channels. This takes the session, so the old primary can no longer set the fence.
  * 6. It checks the fence. Without one it resumes processing. Otherwise its state is stale and it never runs. */
+#include "worker/runtime/takeover.h"
+
 #include <inttypes.h>
 
 #include "common/base/log.h"
@@ -33,6 +35,14 @@ static struct channel *fence_channel(const struct instance *instance)
         if (first == NULL && channel->data->session.is_persistent) first = channel;
     }
     return first;
+}
+
+uint64_t takeover_fence_session(const struct instance *instance)
+{
+    const struct channel *channel = fence_channel(instance);
+    if (channel == NULL) return 0;
+    const struct source_session *session = &channel->data->session;
+    return (uint64_t)session->address << 32 | bytes_crc32c(0, session->id, strlen(session->id));
 }
 
 static bool can_request(const struct channel *channel)
@@ -208,7 +218,7 @@ void takeover_promote(struct instance *instance)
     pipeline_finish_import(instance->pipeline);
     if (!replication_needs_fence_check(instance->replication)) replication_claim_state(instance->replication);
     journal_open(instance->replication);
-    /* Skip the check if an update removed the session that stores the fence. */
+    /* Only a standalone worker opens a copy whose fence it cannot check. In a cluster, the host declines it. */
     if (replication_needs_fence_check(instance->replication) && fence_channel(instance) == NULL)
         resume_processing(instance);
 }
