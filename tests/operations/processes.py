@@ -38,6 +38,16 @@ class ProcessCluster:
         self.buffer = bytearray()
         self.session.output = bytearray(mqtt.client_handshake("operations", "out/#"))
 
+    def _disconnect(self):
+        """Returns when the broker has read every PUBCOMP. After a restart, Mosquitto 2.0 would otherwise publish
+        completed QoS 2 messages again if more than max_inflight_messages were in flight to this subscriber."""
+        self.socket.sendall(self.session.take_output() + mqtt.packet(mqtt.DISCONNECT))
+        self.socket.settimeout(60)
+        while self.socket.recv(1 << 20):
+            pass
+        self.socket.close()
+        self.socket = None
+
     def now(self):
         return time.monotonic() - self.started
 
@@ -91,9 +101,8 @@ class ProcessCluster:
             return not self.session.queue and not self.session.inflight
 
         wait_until(is_acknowledged, what="the broker to acknowledge all inputs", every=0)
+        self._disconnect()
         self.cluster.broker.process.terminate()
-        self.socket.close()
-        self.socket = None
 
     def start_broker(self):
         self.cluster.broker.start()
