@@ -8,6 +8,7 @@
 /* Returns `filter` without its "$share/GROUP/" prefix, if it has one. */
 static inline struct text topic_filter_without_group(const char *filter)
 {
-    const char *slash = text_starts_with(text_of(filter), "$share/") ? strchr(filter + strlen("$share/"), '/') : NULL;
+    const char *slash =
+        strncmp(filter, "$share/", strlen("$share/")) == 0 ? strchr(filter + strlen("$share/"), '/') : NULL;
     return text_of(slash == NULL ? filter : slash + 1);
 }

@@ -157,7 +157,7 @@ def test_every_coordinator_reports_a_broker_outage_and_the_recovery():
         assert all(e["why"] for e in events if e["kind"] == "placement_waiting")
         assert cluster.api().get("migrations").json["migrations"] == []
         assert any(
-            "pipelines are waiting for an unreachable connector" in line
+            "pipelines are waiting for a connector or for state" in line
             for c in cluster.coordinators
             for line in c.process.lines
         )
