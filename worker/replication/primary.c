@@ -26,8 +26,8 @@
 /* How long acknowledgement batching is disabled after a batch timed out. The broker may be waiting for the
  * acknowledgements. */
 #define BATCH_PAUSE_MS 1000u
-#define UNSENT_BYTES_MAX (4u << 20) /* Inputs pause while more than this is queued for a standby that has caught up. \
-                                     */
+/* Inputs pause while more than this is queued for a standby that has caught up. */
+#define UNSENT_BYTES_MAX (4u << 20)
 #define LAG_BYTES_MAX (64u << 20) /* With more lag than this, a new snapshot is cheaper. */
 
 struct primary {

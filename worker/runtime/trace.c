@@ -12,8 +12,8 @@
 #define SAMPLE_INTERVAL_NS 50000000u
 #define BURST_NS UINT64_C(1000000000)
 #define COST_FACTOR 50u /* Limits tracing to 2% of the thread's time. */
-#define LARGE_STATE_COST_FACTOR \
-    200u /* Higher, because copying a large state also evicts the live state from the CPU caches. */
+/* Higher, because copying a large state also evicts the live state from the CPU caches. */
+#define LARGE_STATE_COST_FACTOR 200u
 #define LARGE_STATE_BYTES (1u << 15)
 #define DELAY_NS_MAX (2 * BURST_NS)
 #define PAYLOAD_BYTES_MAX 400u

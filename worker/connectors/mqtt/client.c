@@ -20,8 +20,8 @@
 #define DELETE_SESSION_TIMEOUT_MS 2000u /* Timeout of the extra connection that deletes an MQTT 3.1.1 session. */
 /* A fixed delay, because the broker does not signal when the previous connection is closed. */
 #define EVICTION_WAIT_MS 50u
-#define EVICTION_DISCONNECT_MS \
-    500u /* A timeout, because a broker is not required to close the socket after DISCONNECT. */
+/* A timeout, because a broker is not required to close the socket after DISCONNECT. */
+#define EVICTION_DISCONNECT_MS 500u
 #define DRAIN_PING_MS 100u /* Interval between the pings that test whether the session is empty. */
 #define DRAIN_RESPONSES 2u
 #define CONFIRM_INPUTS 128u /* Confirm acknowledgements after this many inputs. */
