@@ -1,71 +1,74 @@
 /* Models which copy of a pipeline's state may run, and which may be deleted (ADR 16). See README.md. */
 c_decl { \#include <stdlib.h>
          static int option(const char *name) { return getenv(name) ? atoi(getenv(name)) : 0; } }
-byte inputs, faults, epochs;     /* bounds */
-byte disks;                      /* bit w: worker w has a disk */
+byte inputs, faults, epochs; /* Bounds of the search. */
+byte disks; /* Bit w is set if worker w has a disk. */
 bit has_fence, may_expire;
-byte without;                    /* the rule that this run removes */
+byte without; /* The number of the rule that this run disables. */
 /* Each comment describes the behavior with that rule or assumption disabled. */
 #define RULE_ONE_PRIMARY (without != 1) /* The old primary stays in sync after a promotion. */
-#define RULE_FENCE_CHECK (without != 2) /* A standby does not look for the fence. */
-#define RULE_ALONE (without != 3) /* A primary goes on alone without fence or commit. */
+#define RULE_FENCE_CHECK (without != 2) /* A standby does not check the fence. */
+#define RULE_ALONE (without != 3) /* A primary drops its standby without a fence or a commit. */
 #define RULE_FENCE_CONNECTION (without != 4) /* The fence is set on a new connection. */
-#define RULE_DECLINE_EPOCH (without != 5) /* A decline of an old epoch counts. */
-#define RULE_BOOT_ID (without != 6) /* A lazy journal is trusted after a power cut. */
+#define RULE_DECLINE_EPOCH (without != 5) /* A decline from an old epoch is accepted. */
+#define RULE_BOOT_ID (without != 6) /* An unsynced journal is trusted after a power failure. */
 #define RULE_UNSEAL (without != 7) /* The seal stays while the journal grows. */
 #define RULE_WRITE_ERROR (without != 8) /* A journal is trusted after a failed write. */
-#define RULE_NEW_EPOCH (without != 9) /* A new process obeys the order of the old one. */
-#define RULE_SYNC_EPOCH (without != 10) /* An in-sync report of an old epoch counts. */
+#define RULE_NEW_EPOCH (without != 9) /* A restarted worker executes a command from before its restart. */
+#define RULE_SYNC_EPOCH (without != 10) /* An in-sync report from an old epoch is accepted. */
 #define RULE_GENERATION (without != 11) /* A reset keeps the generation. */
-#define RULE_WAIT (without != 12) /* Nobody is awaited. */
+#define RULE_WAIT (without != 12) /* A reset does not wait for missing workers. */
 #define RULE_WAIT_FOR_SPARES (without != 13) /* Spares are not awaited. */
 #define RULE_VERSION (without != 14) /* A standby's copy is ranked by its own epoch. */
-#define RULE_STOP_KEEPS (without != 15) /* Stopping deletes. */
+#define RULE_STOP_KEEPS (without != 15) /* Stopping a pipeline deletes its copy. */
 #define RULE_SYNC_COPY (without != 16) /* A new copy is not synced. */
 #define RULE_REPLACE_LAST (without != 17) /* A new standby drops its old copy first. */
 #define RULE_DISK_RELEASE (without != 18) /* Copies in memory release one on disk. */
 #define RULE_RELEASE_EPOCH (without != 19) /* A deletion names no epoch. */
 #define RULE_PREVIOUS (without != 20) /* A decline does not return to the previous primary. */
-#define ASSUMED_MARKS_KEPT (without != 21) /* The broker forgets the marks. */
+#define ASSUMED_MARKS_KEPT (without != 21) /* The broker loses the fence. */
 #define ASSUMED_FALSE_LOSS_OK (without != 22) /* A spare may be complete, and a loss is still reported. */
 #define ASSUMED_OLD_OWNER_OK (without != 23) /* An owner of the old generation wakes after a reset. */
-#define NOBODY 3
+#define NONE 3
 #define BIT(w) (1 << (w))
 #define HAS_DISK(w) (disks & BIT(w))
 #define ANY(f) (f(0) || f(1) || f(2))
 
-/* ---- workers ---- */
+/* ---- Workers ---- */
 typedef Copy {
-    byte gen, epoch;             /* epoch: of the primary that wrote it; 0: there is no copy */
-    byte data;                   /* one bit per input; an input taken again has another time, so another bit */
-    byte held;                   /* epoch of the assignment under which this worker got it */
-    bit intact, must_look
+    byte gen, epoch; /* `epoch` is that of the primary that wrote the copy, or 0 if there is no copy. */
+    byte data; /* One bit per input. A reprocessed input has a different arrival time, so it gets a new bit. */
+    byte held; /* The epoch of the assignment under which this worker received the copy. */
+    bit intact, must_check_fence
 }
-Copy copy[4];                    /* memory and page cache; copy[NOBODY] stays empty */
-Copy disk[3];                    /* what a power cut leaves; intact only if sealed */
+Copy copy[4]; /* The copies in memory or in the page cache. copy[NONE] stays empty. */
+Copy disk[3]; /* The copies that survive a power failure. Only a sealed copy is intact. */
 #define SET(a, b) a.gen = b.gen; a.epoch = b.epoch; a.data = b.data; a.held = b.held; \
-                  a.intact = b.intact; a.must_look = b.must_look
+                  a.intact = b.intact; a.must_check_fence = b.must_check_fence
 #define INDEX(c) ((c.data & 1) + (c.data >> 1 & 1) + (c.data >> 2 & 1))
 #define VERSION(c) (c.epoch * 4 + INDEX(c))
-mtype = { IDLE, FOLLOWS, LOOKS, RUNS,  START, RESET, STOP, FOLLOW, LEAD };
+mtype = { IDLE, STANDING_BY, CHECKING, RUNS,  START, RESET, STOP, STAND_BY, LEAD };
 mtype role[3] = IDLE;
-byte assigned[3], link[3];       /* its own epoch, and that of its standby */
-bit waits[3], armed[3];          /* for its standby's answers; it has held the session since it cleared the marks */
+byte assigned[3], link[3]; /* The epochs of each worker's assignment and of its standby. */
+/* `waits`: outputs wait for the standby's acks. `armed`: the worker has owned the session since it cleared the
+ * fence. */
+bit waits[3], armed[3];
 bit disk_failed[3];
-chan orders[3] = [14] of { mtype, byte };      /* two per assignment, and one more */
-byte delete_below[3];            /* a deletion under way; any other order may overtake it */
-byte says_synced, says_declined; /* reports under way, by epoch; they outlive their sender */
+chan orders[3] = [14] of { mtype, byte }; /* Holds two commands per assignment, plus one. */
+byte delete_below[3]; /* A deletion in flight. Any other command may overtake it. */
+/* The epochs of reports in flight. A report can arrive after its sender has failed. */
+byte reported_synced, reported_declined;
 
-/* ---- the log, the broker ---- */
-byte primary = 0, standby = 1, previous = NOBODY, holders = 3;
+/* ---- Raft log and broker ---- */
+byte primary = 0, standby = 1, previous = NONE, holders = 3;
 byte gen = 1, primary_epoch = 1, standby_epoch = 2, last_epoch = 2;
 bit in_sync = 1;
-bit marks;                       /* in the session; of its owner only `armed` matters */
+bit is_fenced; /* The fence is set in the broker session. */
 
-/* ---- the truth, which only the checks read ---- */
-byte out[10];                    /* per generation: inputs whose acknowledgements and results may have left */
-byte destroyed, destroyed_disk;  /* the newest version that a fault took */
-bit harmed;                      /* a fault damaged a copy, or the wait ran out */
+/* ---- Ghost variables, read only by assertions ---- */
+byte out[10]; /* Per generation, the inputs whose acknowledgements and results may have been sent. */
+byte destroyed, destroyed_disk; /* The newest version that a fault destroyed. */
+bit harmed; /* A fault damaged a copy, or the wait expired. */
 hidden byte i, best, was, was_disk, kind, e;
 hidden byte no_stale_run, no_needless_reset, best_copy_taken, no_last_copy_deleted;
 #define CHECK(name, holds) name = (holds); assert(name)
@@ -74,36 +77,37 @@ hidden byte no_stale_run, no_needless_reset, best_copy_taken, no_last_copy_delet
 #define KEPT(v) (VERSION(copy[v]) >= was)
 #define KEPT_DISK(v) (VERSION(disk[v]) >= was_disk)
 
-/* ---- steps of a worker ---- */
+/* ---- Worker steps ---- */
 inline sync(w) { IF(HAS_DISK(w) && !disk_failed[w], SET(disk[w], copy[w]); disk[w].intact = 0) }
 inline take_session() { IF(RULE_FENCE_CONNECTION, armed[0] = 0; armed[1] = 0; armed[2] = 0) }
 inline halt(w) { role[w] = IDLE; assigned[w] = 0; link[w] = 0; waits[w] = 0; armed[w] = 0 }
 inline replace(w, from) {
     was = VERSION(copy[w]); was_disk = VERSION(disk[w]);
-    SET(copy[w], copy[from]); SET(disk[w], copy[NOBODY]);
-    IF(from != NOBODY, copy[w].held = assigned[w]; IF(RULE_SYNC_COPY, sync(w)));
+    SET(copy[w], copy[from]); SET(disk[w], copy[NONE]);
+    IF(from != NONE, copy[w].held = assigned[w]; IF(RULE_SYNC_COPY, sync(w)));
     CHECK(no_last_copy_deleted, (ANY(KEPT) || destroyed >= was) && (ANY(KEPT_DISK) || destroyed_disk >= was_disk))
 }
-/* Also the sink's condition: within a generation, a count never names two different rows.
- * With a fence it does not hold for a generation whose loss has been reported. */
-inline let_out(w) {
+/* Publishes outputs and asserts that the copy contains every earlier acknowledged input of its generation. With
+ * fencing, a generation whose loss has been reported is exempt. */
+inline publish(w) {
     CHECK(no_stale_run, COMPLETE(w, copy[w].gen) || (has_fence && copy[w].gen < gen && ASSUMED_OLD_OWNER_OK));
     out[copy[w].gen] = copy[w].data
 }
-inline run_it(w) { role[w] = RUNS; copy[w].epoch = assigned[w]; copy[w].must_look = 0; take_session(); let_out(w) }
-inline obey(w) {
+inline start_running(w) { role[w] = RUNS; copy[w].epoch = assigned[w]; copy[w].must_check_fence = 0; take_session(); publish(w) }
+inline execute(w) {
     orders[w] ? kind, e;
     if
-    :: kind == START ->          /* a hot standby needs no sync and no second commit */
+    :: kind == START -> /* A hot standby starts without a sync or a second commit. */
         IF(disk[w].intact && RULE_UNSEAL, sync(w));
         halt(w); assigned[w] = e; copy[w].held = e;
-        if :: copy[w].must_look && RULE_FENCE_CHECK -> role[w] = LOOKS :: else -> run_it(w) fi
+        if :: copy[w].must_check_fence && RULE_FENCE_CHECK -> role[w] = CHECKING :: else -> start_running(w) fi
     :: kind == RESET ->
         halt(w); assigned[w] = e; copy[w].held = e; copy[w].gen = (RULE_GENERATION -> e : 1); copy[w].intact = 1;
-        run_it(w); sync(w)
-    :: kind == STOP -> halt(w); IF(!RULE_STOP_KEEPS, replace(w, NOBODY))
-    :: kind == FOLLOW -> halt(w); role[w] = FOLLOWS; assigned[w] = e; IF(!RULE_REPLACE_LAST, replace(w, NOBODY))
-    :: kind == LEAD -> link[w] = e; waits[w] = 0; armed[w] = 0; IF(role[w] == RUNS, let_out(w))     /* 0: alone */
+        start_running(w); sync(w)
+    :: kind == STOP -> halt(w); IF(!RULE_STOP_KEEPS, replace(w, NONE))
+    :: kind == STAND_BY -> halt(w); role[w] = STANDING_BY; assigned[w] = e; IF(!RULE_REPLACE_LAST, replace(w, NONE))
+    /* Epoch 0 removes the standby. */
+    :: kind == LEAD -> link[w] = e; waits[w] = 0; armed[w] = 0; IF(role[w] == RUNS, publish(w))
     fi
 }
 inline restart(w) {
@@ -116,16 +120,16 @@ inline back_to_disk(w) {
 }
 #define INVOLVED(w) (copy[w].epoch || (holders & BIT(w)))
 #define JOURNALS(w) (INVOLVED(w) && HAS_DISK(w) && !disk_failed[w])
-#define LINKED(w, s) (role[w] == RUNS && role[s] == FOLLOWS && link[w] == assigned[s])
+#define LINKED(w, s) (role[w] == RUNS && role[s] == STANDING_BY && link[w] == assigned[s])
 
-/* ---- commits ---- */
+/* ---- Commits ---- */
 #define MEMBER(w) (primary == w || (standby == w && in_sync) || (!RULE_ONE_PRIMARY && previous == w))
 #define ELIGIBLE(w) (MEMBER(w) && copy[w].intact && copy[w].gen == gen)
-inline forget_standby() { standby = NOBODY; standby_epoch = 0; in_sync = 0 }
+inline clear_standby() { standby = NONE; standby_epoch = 0; in_sync = 0 }
 inline appoint(w, order) {
     IF(primary != w, orders[primary] ! STOP(0));
-    IF(standby != w && standby != NOBODY, orders[standby] ! STOP(0));
-    forget_standby(); last_epoch++; primary = w; primary_epoch = last_epoch; holders = holders | BIT(w);
+    IF(standby != w && standby != NONE, orders[standby] ! STOP(0));
+    clear_standby(); last_epoch++; primary = w; primary_epoch = last_epoch; holders = holders | BIT(w);
     orders[w] ! order(last_epoch)
 }
 inline release_spares() {
@@ -133,9 +137,9 @@ inline release_spares() {
         IF((holders & BIT(i)) && i != primary && i != standby && (HAS_DISK(standby) || !HAS_DISK(i) || !RULE_DISK_RELEASE),
            delete_below[i] = standby_epoch; holders = holders & ~BIT(i))
     }
-    previous = NOBODY
+    previous = NONE
 }
-/* `reach` is the set of workers that answer. If an awaited one does not, the wait has run out. */
+/* `reach` is the set of reachable workers. If an awaited worker is not in it, the wait has expired. */
 #define REACHED(v) (reach & BIT(v))
 #define USABLE(v) (REACHED(v) && ELIGIBLE(v))
 #define AWAITED (RULE_WAIT -> (RULE_WAIT_FOR_SPARES -> holders : BIT(primary) | (in_sync -> BIT(standby) : 0)) : 0)
@@ -147,75 +151,76 @@ inline release_spares() {
 active [7] proctype reset() {
 #define reach (_pid + 1)
 end: do :: d_step { last_epoch < epochs && !ANY(USABLE) && (may_expire || !EXPIRED) ->
-        best = NOBODY;
-        for (i : 0 .. 2) { IF(REACHED(i) && (best == NOBODY || RANK(i) > RANK(best)), best = i) }
+        best = NONE;
+        for (i : 0 .. 2) { IF(REACHED(i) && (best == NONE || RANK(i) > RANK(best)), best = i) }
         harmed = harmed || EXPIRED;
         CHECK(no_needless_reset, harmed && (ASSUMED_FALSE_LOSS_OK || !ANY(PERFECT)));
         CHECK(best_copy_taken, COMPLETE(best, gen) || !ANY(WOULD_DO));
-        appoint(best, RESET); previous = NOBODY; IF(RULE_GENERATION, gen = last_epoch); skip }
+        appoint(best, RESET); previous = NONE; IF(RULE_GENERATION, gen = last_epoch); skip }
     od
 }
 active proctype commits() {
 end: do
-    :: d_step { epochs && standby != NOBODY -> orders[standby] ! STOP(0); orders[primary] ! LEAD(0); forget_standby() }
-    :: d_step { says_synced ->
-        IF(says_synced == standby_epoch || (!RULE_SYNC_EPOCH && standby != NOBODY), in_sync = 1; release_spares());
-        says_synced = 0 }
-    :: d_step { says_declined ->
-        IF(says_declined == primary_epoch || (!RULE_DECLINE_EPOCH && previous != NOBODY),
-           assert(previous != NOBODY && standby == NOBODY || !RULE_DECLINE_EPOCH); primary_epoch = 0;
-           if :: RULE_PREVIOUS -> primary = previous; previous = NOBODY :: else -> copy[primary].intact = 0 fi);
-        says_declined = 0 }
-    :: d_step { !ASSUMED_MARKS_KEPT && marks -> marks = 0 }                  /* the broker forgets */
+    :: d_step { epochs && standby != NONE -> orders[standby] ! STOP(0); orders[primary] ! LEAD(0); clear_standby() }
+    :: d_step { reported_synced ->
+        IF(reported_synced == standby_epoch || (!RULE_SYNC_EPOCH && standby != NONE), in_sync = 1; release_spares());
+        reported_synced = 0 }
+    :: d_step { reported_declined ->
+        IF(reported_declined == primary_epoch || (!RULE_DECLINE_EPOCH && previous != NONE),
+           assert(previous != NONE && standby == NONE || !RULE_DECLINE_EPOCH); primary_epoch = 0;
+           if :: RULE_PREVIOUS -> primary = previous; previous = NONE :: else -> copy[primary].intact = 0 fi);
+        reported_declined = 0 }
+    :: d_step { !ASSUMED_MARKS_KEPT && is_fenced -> is_fenced = 0 } /* The broker loses the fence. */
     od
 }
 active [3] proctype worker() {
 #define W (_pid - 8)
 end: do
-    /* The log starts it here, or makes it the standby: at any time, so every suspicion may be false. */
+    /* The worker can become primary or standby at any time, which models false failure detection. */
     :: d_step { last_epoch < epochs && ELIGIBLE(W) -> IF(primary != W, previous = primary); appoint(W, START) }
-    :: d_step { last_epoch < epochs && standby == NOBODY && primary != W &&
+    :: d_step { last_epoch < epochs && standby == NONE && primary != W &&
                 primary_epoch && copy[primary].epoch == primary_epoch ->
         last_epoch++; standby = W; standby_epoch = last_epoch; holders = holders | BIT(W);
-        orders[W] ! FOLLOW(last_epoch); orders[primary] ! LEAD(last_epoch) }
+        orders[W] ! STAND_BY(last_epoch); orders[primary] ! LEAD(last_epoch) }
 
-    :: d_step { nempty(orders[W]) -> obey(W); skip }
+    :: d_step { nempty(orders[W]) -> execute(W); skip }
     :: d_step { delete_below[W] ->
-        IF(copy[W].held < delete_below[W] || !RULE_RELEASE_EPOCH, replace(W, NOBODY)); delete_below[W] = 0 }
+        IF(copy[W].held < delete_below[W] || !RULE_RELEASE_EPOCH, replace(W, NONE)); delete_below[W] = 0 }
     :: d_step { role[W] == RUNS && inputs ->
-        inputs--; copy[W].data = copy[W].data | BIT(inputs); IF(!waits[W], let_out(W)); skip }
+        inputs--; copy[W].data = copy[W].data | BIT(inputs); IF(!waits[W], publish(W)); skip }
 
-    /* The fence: set it and go on alone; look for it; get no usable answer. */
+    /* The primary sets the fence and drops its standby. A promoted standby checks the fence, and runs or declines. */
     :: d_step { waits[W] && armed[W] ->
-        marks = 1; waits[W] = 0; armed[W] = 0; link[W] = 0; let_out(W) }
-    :: d_step { waits[W] && !RULE_ALONE -> waits[W] = 0; link[W] = 0; let_out(W) }
-    :: d_step { role[W] == LOOKS && !marks -> run_it(W) }
-    :: d_step { role[W] == LOOKS -> take_session(); says_declined = assigned[W]; halt(W) }
+        is_fenced = 1; waits[W] = 0; armed[W] = 0; link[W] = 0; publish(W) }
+    :: d_step { waits[W] && !RULE_ALONE -> waits[W] = 0; link[W] = 0; publish(W) }
+    :: d_step { role[W] == CHECKING && !is_fenced -> start_running(W) }
+    :: d_step { role[W] == CHECKING -> take_session(); reported_declined = assigned[W]; halt(W) }
 
-    /* Faults: kill; graceful stop; power cut, early or late; loss of everything; a failed write, then a kill. */
+    /* The faults are a kill, a graceful stop, a power failure before or after a sync, a lost disk, and a failed write
+     * followed by a kill. */
     :: d_step { faults && JOURNALS(W) -> restart(W); skip }
     :: d_step { faults && JOURNALS(W) -> SET(disk[W], copy[W]); restart(W); skip }
     :: d_step { faults && JOURNALS(W) -> back_to_disk(W); IF(!RULE_BOOT_ID, copy[W].intact = 1); restart(W); skip }
     :: d_step { faults && JOURNALS(W) -> sync(W); back_to_disk(W); restart(W); skip }
     :: d_step { faults && INVOLVED(W) ->
         IF(VERSION(disk[W]) > destroyed_disk, destroyed_disk = VERSION(disk[W]));
-        SET(disk[W], copy[NOBODY]); back_to_disk(W); restart(W); skip }
+        SET(disk[W], copy[NONE]); back_to_disk(W); restart(W); skip }
     :: d_step { faults > 1 && JOURNALS(W) && role[W] != IDLE ->
         faults--; sync(W); disk[W].intact = !RULE_WRITE_ERROR; disk_failed[W] = 1 }
     :: d_step { faults && disk_failed[W] -> back_to_disk(W); restart(W); skip }
     od
 }
-active [6] proctype pair() {     /* the link from P to S: install a copy; send inputs; clear the marks */
+active [6] proctype pair() { /* Replication from P to S installs a copy, sends inputs and arms the fence. */
 #define P ((_pid - 11) / 2)
 #define S ((P + 1 + (_pid - 11) % 2) % 3)
 end: do
-    :: d_step { LINKED(P, S) && !waits[P] && !disk_failed[S] -> replace(S, P); waits[P] = 1; says_synced = link[P] }
-    :: d_step { LINKED(P, S) && waits[P] && copy[S].data != copy[P].data -> copy[S].data = copy[P].data; let_out(P) }
+    :: d_step { LINKED(P, S) && !waits[P] && !disk_failed[S] -> replace(S, P); waits[P] = 1; reported_synced = link[P] }
+    :: d_step { LINKED(P, S) && waits[P] && copy[S].data != copy[P].data -> copy[S].data = copy[P].data; publish(P) }
     :: d_step { LINKED(P, S) && waits[P] && has_fence ->
-        take_session(); marks = 0; copy[S].must_look = 1; armed[P] = 1 }
+        take_session(); is_fenced = 0; copy[S].must_check_fence = 1; armed[P] = 1 }
     od
 }
-init {                           /* worker 0 runs, worker 1 is its standby in sync */
+init { /* Worker 0 starts as the primary, and worker 1 as its in-sync standby. */
     d_step {
         c_code { now.inputs = option("INPUTS"); now.faults = option("FAULTS"); now.epochs = 2 + option("ASSIGNMENTS");
                  now.disks = option("DISKS"); now.has_fence = option("FENCE"); now.may_expire = option("EXPIRE");
@@ -223,7 +228,7 @@ init {                           /* worker 0 runs, worker 1 is its standby in sy
         for (i : 0 .. 1) {
             copy[i].gen = 1; copy[i].epoch = 1; copy[i].held = i + 1; copy[i].intact = 1; assigned[i] = i + 1; sync(i)
         }
-        role[0] = RUNS; role[1] = FOLLOWS; link[0] = 2; waits[0] = 1
+        role[0] = RUNS; role[1] = STANDING_BY; link[0] = 2; waits[0] = 1
     }
 end: false
 }
