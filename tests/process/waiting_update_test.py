@@ -169,6 +169,7 @@ def test_stateful_pipeline_keeps_its_standby_while_the_update_waits(victim):
             "reason": None,
         }
         assert results.wait_distinct(results.distinct() + 20)
+        assert cluster.events_of("standby_failed") == []
         if victim != "none":
             cluster.worker(primary if victim == "primary" else standby_id).kill()
             wait_until(lambda: group()["placements"][0]["standby"]["worker_id"] is None, 30, "the crash to be detected")
@@ -182,5 +183,8 @@ def test_stateful_pipeline_keeps_its_standby_while_the_update_waits(victim):
         wait_until(lambda: group()["rollout"]["state"] == "done", 30, "the update to run")
         assert results.wait_distinct(results.distinct() + 20)
         assert differences(results.results, finish(source, results)) == []
-        assert cluster.events_of("state_lost") == [] and cluster.events_of("standby_failed") == []
+        assert cluster.events_of("state_lost") == []
+        # The primary can report a killed standby before the coordinator sees that worker's connection close.
+        failed = [event["detail"]["standby_worker_id"] for event in cluster.events_of("standby_failed")]
+        assert failed == [] or (victim == "standby" and failed == [standby_id])
         second_broker.stop()
