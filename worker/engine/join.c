@@ -1,4 +1,4 @@
-/* The .join and .lookup operators, which correlate events by key. Both store the latest event per source and key. */
+/* The .join operator, which correlates events by key. It stores the latest event per source and key. */
 
 #include "common/base/mem.h"
 #include "worker/engine/streams.h"
@@ -106,45 +106,3 @@ static void join_on_timer(struct pipeline *p, struct stage *stage, struct cell *
 }
 const struct operator_class join_class = {
     .open = join_open, .close = join_close, .on_event = join_on_event, .on_timer = join_on_timer};
-
-/* ---- Lookup ---- */
-/* A lookup cell holds one table row. */
-static void lookup_open(struct stage *stage, struct store_layout *layout)
-{
-    layout->head.values = stage->op->lookup->columns_count;
-}
-static bool read_lookup_key(struct pipeline *p, struct stage *stage, const struct program_argument *arguments,
-                            const struct event *event)
-{
-    stage->key.length = 0;
-    for (uint32_t i = 0; i < stage->op->lookup->fields_count; i++)
-        if (!append_key(p, stage, read_argument(p, event, &arguments[i]))) return false;
-    return true;
-}
-static const struct value *read_row(struct pipeline *p, const struct program_lookup *lookup, const struct cell *cell)
-{
-    struct value *row = lookup_row(&p->vm.work, lookup);
-    for (uint32_t i = 0; row != NULL && i < lookup->columns_count; i++)
-        row[lookup->column_indexes[i]] = retained_get_field(&cell->head[i], &p->vm.work);
-    return row;
-}
-static bool lookup_on_event(struct pipeline *p, struct stage *stage, const struct event *event)
-{
-    const struct program_lookup *lookup = stage->op->lookup;
-    bool is_row = p->input == lookup->input;
-    bool has_key = read_lookup_key(p, stage, is_row ? lookup->fields : lookup->values, event);
-    if (is_row) {
-        if (has_key)
-            store_captures(p, stage, lookup->columns, lookup->columns_count,
-                           store_get_or_create(&stage->store, key_of_stage(stage)), 0, event);
-        return false;
-    }
-    const struct cell *cell = has_key ? store_find(&stage->store, key_of_stage(stage)) : NULL;
-    struct event_lookup_result found = {
-        .previous = event->lookups, .lookup = lookup, .row = cell == NULL ? NULL : read_row(p, lookup, cell)};
-    struct event with_row = *event;
-    with_row.lookups = &found;
-    stage_emit(p, stage, p->key, &with_row);
-    return false;
-}
-const struct operator_class lookup_class = {.open = lookup_open, .on_event = lookup_on_event};
