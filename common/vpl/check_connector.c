@@ -446,8 +446,9 @@ static void unknown_param(struct checker *c, const char *of, struct name name, c
 
 /* ---- .from ---- */
 
-static const char *const from_params[] = {
-    "topic", "qos", "share", "dead_letter", "sequence", "time", "allowed_lateness", "max_ahead", "type", "format"};
+static const char *const from_params[] = {"topic",     "qos",  "share",     "dead_letter",
+                                          "sequence",  "time", "time_unit", "allowed_lateness",
+                                          "max_ahead", "type", "format"};
 
 static void report_topic_error(struct checker *c, struct position at, const char *what, const char *hint)
 {
@@ -520,6 +521,16 @@ static void check_format(struct checker *c, const struct arg *arg, struct progra
                "invalid value for parameter `format`");
 }
 
+static void check_time_unit(struct checker *c, const struct arg *arg, struct program_from *from)
+{
+    struct text name = {0};
+    if (!check_param_text(c, arg, &name)) return;
+    from->time_unit = program_find_time_unit(name);
+    if (from->time_unit == PROGRAM_TIME_UNITS)
+        report(c->front, E034, arg->value->at, "expected \"s\", \"ms\", \"us\" or \"ns\"",
+               "invalid value for parameter `time_unit`");
+}
+
 /* Unlike other durations, the allowed lateness may be 0, which is its default. */
 static void check_allowed_lateness(struct checker *c, const struct expr *expr, struct program_from *from)
 {
@@ -550,6 +561,8 @@ static void check_from_param(struct checker *c, struct stream_decl *stream, cons
         check_format(c, arg, from);
     } else if (text_is(arg->name.text, "time")) {
         stream->time = arg->value; /* Checked later by check_time(), once the event's fields are known. */
+    } else if (text_is(arg->name.text, "time_unit")) {
+        check_time_unit(c, arg, from);
     } else if (text_is(arg->name.text, "allowed_lateness")) {
         check_allowed_lateness(c, arg->value, from);
     } else if (text_is(arg->name.text, "max_ahead")) {
@@ -584,6 +597,7 @@ void check_time(struct checker *c, struct stream_state *state)
         (void)check_expr(c, &state->scope, state->stream->time);
         return;
     }
+    warn_if_time_param_set(c, state->stream, "time_unit");
     warn_if_time_param_set(c, state->stream, "allowed_lateness");
     warn_if_time_param_set(c, state->stream, "max_ahead");
 }

@@ -201,3 +201,12 @@ struct program_subscription *program_subscriptions(const struct program *program
     *count = found;
     return all;
 }
+
+const char *const program_time_units[PROGRAM_TIME_UNITS] = {"ms", "s", "us", "ns"};
+
+enum program_time_unit program_find_time_unit(struct text name)
+{
+    enum program_time_unit unit = 0;
+    while (unit < PROGRAM_TIME_UNITS && !text_is(name, program_time_units[unit])) unit++;
+    return unit;
+}

@@ -493,6 +493,10 @@ enum program_typing {
     PROGRAM_TYPING_NONE,
 };
 
+enum program_time_unit { PROGRAM_TIME_MS, PROGRAM_TIME_S, PROGRAM_TIME_US, PROGRAM_TIME_NS, PROGRAM_TIME_UNITS };
+extern const char *const program_time_units[PROGRAM_TIME_UNITS]; /* The values of the `time_unit` parameter. */
+enum program_time_unit program_find_time_unit(struct text name); /* Returns PROGRAM_TIME_UNITS for an unknown name. */
+
 struct program_from { /* The settings of a .from, with the connector's defaults applied. */
     uint32_t connector; /* index into connectors */
     struct text topic; /* The topic filter. Empty if the connector type has no topics. */
@@ -505,7 +509,8 @@ struct program_from { /* The settings of a .from, with the connector's defaults 
     struct text type_field;
     uint32_t type_path; /* The path index of `type_field`, or PROGRAM_NONE. */
     bool is_value; /* If true, each payload v becomes the event {"value": v}. */
-    /* Yields the event time, in ms or as a string. If the code is empty, the arrival time is used. */
+    enum program_time_unit time_unit;
+    /* Yields the event time, as a number or string. If the code is empty, the arrival time is used. */
     struct program_argument time;
     int64_t lateness_ms;
     int64_t ahead_ms_max; /* How far an event's time may be ahead of its arrival time. */

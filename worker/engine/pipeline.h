@@ -17,6 +17,7 @@
 
 struct pipeline;
 struct program;
+struct time_problems;
 
 #define PIPELINE_INJECTED UINT32_MAX /* Route of an event injected through the API. It matches every subscription. */
 #define PIPELINE_SEQUENCE_MAX ((UINT64_C(1) << 53) - 1)
@@ -70,6 +71,7 @@ struct pipeline_options {
      * compiled with vpl_options.has_clauses. */
     pipeline_reason_fn on_reason;
     void *self; /* Passed to both callbacks. */
+    struct time_problems *time_problems; /* Borrowed, or NULL. Collects invalid and implausible event times. */
     uint32_t log_lines_per_s_max; /* 0 selects LIMIT_LOG_LINES_PER_S. */
     /* With a partition key, every replica receives all messages and filters out those that belong to another replica
      * (see partition.h). Replica 0 also handles rejected messages and messages without a usable key. Injected events
