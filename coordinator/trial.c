@@ -75,7 +75,7 @@ static void run_message(struct run *run, const struct program *program, const st
     if (!is_delivered) put_result(run, number, &result);
 }
 
-static void run_program(const struct trial *trial, struct text source, struct json_writer *w)
+static void run_program(const struct trial *trial, struct text source, struct file_bundle files, struct json_writer *w)
 {
     OWNED(diag_list) why = {0};
     OWNED(arena) arena = {0};
@@ -84,6 +84,7 @@ static void run_program(const struct trial *trial, struct text source, struct js
     struct pipeline_options options = {.on_output = on_output, .on_reason = on_reason, .self = &run, .is_replay = true};
     struct program *program = NULL;
     vpl.has_clauses = vpl.has_masks = true;
+    vpl.bundle = files;
     bool is_valid =
         vpl_compile(&program, source, &vpl, &why) == 0 && pipeline_create(&run.pipeline, program, &options, &why) == 0;
     json_begin_object(w);
@@ -105,10 +106,10 @@ void trial_run(const struct control *control, const struct backend_trial *reques
     struct json_writer w = json_writer_of(out);
     json_begin_object(&w);
     json_put_key(&w, "after");
-    run_program(&trial, request->source, &w);
+    run_program(&trial, request->source, request->files, &w);
     json_put_key(&w, "before");
     if (request->previous.length > 0)
-        run_program(&trial, request->previous, &w);
+        run_program(&trial, request->previous, request->previous_files, &w);
     else
         json_put_null(&w);
     json_end_object(&w);

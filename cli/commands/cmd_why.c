@@ -20,10 +20,19 @@ static int pipeline_request(struct client *client, char *const *arguments, enum 
     return client_call_checked(client, method, text_builder_cstr(&path), method == HTTP_POST ? "{}" : NULL, out);
 }
 
+static struct file_bundle bundle_of(const struct json *files, struct arena *arena)
+{
+    struct named_text *items = arena_alloc(arena, (json_count(files) + 1) * sizeof *items);
+    uint32_t count = 0;
+    for (const struct json *file = json_first(files); file != NULL; file = json_next(file))
+        items[count++] = (struct named_text){json_key(file), json_text_or(files, json_key(file), "")};
+    return (struct file_bundle){.items = items, .items_count = count};
+}
+
 /* Fetches the program version that the pipeline is running, which may differ from the group's latest version. `context`
  * borrows strings from *version. */
 static int fetch_program(struct client *client, char *const *arguments, struct client_response *version,
-                         struct simulate_context *context)
+                         struct arena *arena, struct simulate_context *context)
 {
     OWNED(client_response) placement = {0};
     OWNED(text_builder) history = {0};
@@ -44,6 +53,7 @@ static int fetch_program(struct client *client, char *const *arguments, struct c
     context->replicas = (uint32_t)json_u64_or(pipeline, "replicas", 1);
     context->partition_key = json_text_or(pipeline, "partition_key", NULL);
     context->source = json_text_or(pipeline, "source", NULL);
+    context->vpl.bundle = bundle_of(json_get(pipeline, "files"), arena);
     if (context->source != NULL) return EXIT_OK;
     fprintf(stderr, "perun why: cannot read the program of %s/%s\n", arguments[0], arguments[1]);
     return EXIT_FAILED;
@@ -54,10 +64,11 @@ static int simulate_instance(struct client *client, char *const *arguments)
     char now[CLOCK_RFC3339_BYTES];
     OWNED(text_builder) name = {0};
     OWNED(client_response) checkpoint = {0}, version = {0};
+    OWNED(arena) arena = {0};
     struct simulate_context context = {0};
     OWNED(known_connectors) known = {0};
     int exit_code = pipeline_request(client, arguments, HTTP_POST, "/checkpoint", &checkpoint);
-    if (exit_code == EXIT_OK) exit_code = fetch_program(client, arguments, &version, &context);
+    if (exit_code == EXIT_OK) exit_code = fetch_program(client, arguments, &version, &arena, &context);
     if (exit_code == EXIT_OK) exit_code = known_connectors_fetch(&known, client);
     if (exit_code != EXIT_OK) return exit_code;
     clock_format_rfc3339((int64_t)clock_wall_ms(), now);
@@ -65,8 +76,11 @@ static int simulate_instance(struct client *client, char *const *arguments)
     char *simulate[] = {"--why", "--topic",   "--end",   "drop",     "--start",
                         now,     "--program", name.data, "--events", arguments[2]};
     context.checkpoint = checkpoint.json;
-    context.vpl = (struct vpl_options){
-        .connectors = known.items, .connectors_count = known.count, .has_all_connectors = true, .was_accepted = true};
+    context.vpl = (struct vpl_options){.bundle = context.vpl.bundle,
+                                       .connectors = known.items,
+                                       .connectors_count = known.count,
+                                       .has_all_connectors = true,
+                                       .was_accepted = true};
     return simulate_with(ARRAY_COUNT(simulate), simulate, &context);
 }
 

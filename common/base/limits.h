@@ -67,6 +67,9 @@
 #define LIMIT_NAME_BYTES_MAX 128u /* Names of groups, pipelines, workers and keys. */
 #define LIMIT_REQUEST_ID_BYTES_MAX 128u
 #define LIMIT_VPL_SOURCE_BYTES_MAX (64u << 10)
+/* Total size of a pipeline's data files as JSON strings. They must fit into one request and one assignment. */
+#define LIMIT_BUNDLE_BYTES_MAX (900u << 10)
+#define LIMIT_BUNDLE_FILES_MAX 256u
 #define LIMIT_PIPELINES_PER_GROUP_MAX 1000u
 #define LIMIT_ROUTES_PER_GROUP_MAX 1000u
 #define LIMIT_REPLICAS_MAX 64u

@@ -4,6 +4,7 @@
 #pragma once
 
 #include "common/base/connector_def.h"
+#include "common/base/file_bundle.h"
 #include "common/base/run_state.h"
 
 struct run_previous { /* An earlier version of the pipeline that may have used the same broker sessions. */
@@ -109,6 +110,7 @@ struct run_assignment {
     uint64_t epoch; /* At least 1. */
     uint64_t version; /* Version of the pipeline group, or 0 if unknown. */
     const char *source; /* The VPL program. */
+    struct file_bundle files;
     const struct connector_def *connectors;
     uint32_t connectors_count;
     const char *partition_key; /* Optional. */

@@ -11,6 +11,7 @@
 #include "common/base/arena.h"
 #include "common/base/diag.h"
 #include "common/base/err.h"
+#include "common/base/file_bundle.h"
 #include "common/base/text.h"
 
 #define PROGRAM_NONE UINT32_MAX
@@ -641,6 +642,7 @@ struct vpl_options {
     const struct vpl_connector *connectors;
     uint32_t connectors_count;
     const struct vpl_files *files; /* NULL if imports are not available. */
+    struct file_bundle bundle; /* Data files. Any that are not in the bundle are read through `files`. */
     /* 0 means 1. Events are distributed across replicas by partition_key, or round-robin if that is NULL. */
     uint32_t replicas;
     const char *partition_key;

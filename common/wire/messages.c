@@ -34,6 +34,12 @@ static const struct wire_field connector_rows[] = {
 };
 static const struct wire_fields connector_fields = WIRE_FIELDS(connector_def, connector_rows);
 
+static const struct wire_field file_rows[] = {
+    {.key = "name", WIRE_STRING, AT(named_text, name), WIRE_REQUIRED, .max = LIMIT_BUNDLE_BYTES_MAX},
+    {.key = "content", WIRE_STRING, AT(named_text, value), WIRE_REQUIRED, .max = LIMIT_BUNDLE_BYTES_MAX},
+};
+static const struct wire_fields file_fields = WIRE_FIELDS(named_text, file_rows);
+
 static const struct wire_field previous_rows[] = {
     {.key = "source", WIRE_STRING, AT(run_previous, source), WIRE_REQUIRED, .max = LIMIT_VPL_SOURCE_BYTES_MAX},
     {.key = "connectors",
@@ -110,6 +116,11 @@ static const struct wire_field assignment_rows[] = {
      .check = check_replica},
     {.key = "epoch", WIRE_U64, AT(run_assignment, epoch), WIRE_REQUIRED, .min = 1},
     {.key = "source", WIRE_STRING, AT(run_assignment, source), WIRE_REQUIRED, .max = LIMIT_VPL_SOURCE_BYTES_MAX},
+    {.key = "files",
+     WIRE_LIST,
+     ENTRIES(run_assignment, files.items),
+     .max = LIMIT_JSON_NODES_MAX,
+     .inner = &file_fields},
     {.key = "connectors",
      WIRE_LIST,
      ENTRIES(run_assignment, connectors),

@@ -91,6 +91,7 @@ static void respond_in_sandbox(struct request *req)
     struct program_view deployed = instance_running_program(instance);
     struct vpl_options options = compile_options(backend_control(req->backend), &req->arena);
     options.has_masks = options.was_accepted = true;
+    options.bundle = spec_bundle(&deployed.pipeline->files, &req->arena);
     vpl_append_masked(&source, text_of(deployed.pipeline->source));
     struct listing list = {.w = request_json(req), .counted = json_first(json_get(parsed, "operators"))};
     json_begin_object(list.w);

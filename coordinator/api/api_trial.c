@@ -33,15 +33,36 @@ static bool read_against(struct request *req, struct against *out)
     return out->pipeline != NULL;
 }
 
+static struct file_bundle copy_files(struct request *req, const struct label_list *files)
+{
+    return file_bundle_copy(spec_bundle(files, &req->arena), &req->arena);
+}
+
+/* Reads the "files" field, which defaults to the files of the deployed pipeline. On error, responds and returns false.
+ */
+static bool read_files(struct request *req, struct against against, struct file_bundle *out)
+{
+    OWNED(text_builder) why = {0};
+    struct label_list files = {0};
+    int rc = spec_parse_files(&files, req->body, &why);
+    if (rc == 0)
+        *out = copy_files(req, files.count == 0 && against.pipeline != NULL ? &against.pipeline->files : &files);
+    labels_free(&files);
+    if (rc != 0) request_fail(req, 400, "invalid_request", "%s", text_builder_cstr(&why));
+    return rc == 0;
+}
+
 void api_validate(struct request *req)
 {
     OWNED(text_builder) restored = {0};
     struct against against;
     struct text source;
-    if (!api_body_text(req, "source", &source) || !read_against(req, &against)) return;
+    struct file_bundle files;
+    if (!api_body_text(req, "source", &source) || !read_against(req, &against) || !read_files(req, against, &files))
+        return;
     if (against.pipeline != NULL) vpl_append_dummy_secrets(&restored, source, text_of(against.pipeline->source));
     compile_validate(request_json(req)->out, backend_control(req->backend),
-                     against.pipeline != NULL ? text_builder_view(&restored) : source);
+                     against.pipeline != NULL ? text_builder_view(&restored) : source, files);
     request_respond_json(req, 200);
 }
 
@@ -219,13 +240,14 @@ void api_trial(struct request *req)
     OWNED(text_builder) masked = {0};
     struct against against;
     struct trial_state *t = request_state(req, sizeof *t);
-    if (!api_body_fields(req, "source against events") || !api_body_text(req, "source", &t->trial.source) ||
-        !read_against(req, &against))
+    if (!api_body_fields(req, "source files against events") || !api_body_text(req, "source", &t->trial.source) ||
+        !read_against(req, &against) || !read_files(req, against, &t->trial.files))
         return;
     if (against.pipeline != NULL) {
         /* Mask secrets, because a stream could emit a global variable that holds a password. */
         vpl_append_masked(&masked, text_of(against.pipeline->source));
         t->trial.previous = arena_text(&req->arena, text_builder_view(&masked));
+        t->trial.previous_files = copy_files(req, &against.pipeline->files);
     }
     t->trial.messages = t->messages;
     t->trial.source = arena_text(&req->arena, t->trial.source);

@@ -262,7 +262,10 @@ static bool put_state_losses(struct json_writer *w, const struct control *contro
     OWNED(diag_list) ignored = {0};
     struct program *old = NULL;
     if (before == NULL || !has_state(group, (uint32_t)(before - group->spec->pipelines.items))) return false;
-    if (vpl_compile(&old, text_of(before->source), options, &ignored) != 0) return true;
+    OWNED(arena) arena = {0};
+    struct vpl_options old_options = *options;
+    old_options.bundle = spec_bundle(&before->files, &arena);
+    if (vpl_compile(&old, text_of(before->source), &old_options, &ignored) != 0) return true;
     bool loses_state = false,
          uses_barrier = can_repartition(group, before, pipeline) && can_stop_at_barrier(old, program);
     for (uint32_t i = 0; i < old->streams_count; i++) {
@@ -405,6 +408,7 @@ static int compile_pipeline(struct compiled *out, const struct control *control,
     struct vpl_options own = *options;
     own.replicas = pipeline->replicas;
     own.partition_key = pipeline->partition_key;
+    own.bundle = spec_bundle(&pipeline->files, &out->arena);
     int rc = compile_program(&program, text_of(pipeline->source), &own, &list);
     if (rc != 0) {
         struct json_writer w = json_writer_of(&why->diagnostics);
@@ -483,12 +487,14 @@ void compile_failure_free(struct compile_failure *why)
     text_builder_free(&why->diagnostics);
 }
 
-void compile_validate(struct text_builder *out, const struct control *control, struct text source)
+void compile_validate(struct text_builder *out, const struct control *control, struct text source,
+                      struct file_bundle files)
 {
     OWNED(arena) arena = {0};
     OWNED(diag_list) list = {0};
     struct program *program = NULL;
     struct vpl_options options = compile_options(control, &arena);
+    options.bundle = files;
     int rc = compile_program(&program, source, &options, &list);
     struct json_writer w = json_writer_of(out);
     json_begin_object(&w);

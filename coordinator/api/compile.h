@@ -31,4 +31,5 @@ void compile_failure_free(struct compile_failure *why);
 /* Returns compiler options that declare the cluster's connectors. The result points into `control` and `arena`. */
 struct vpl_options compile_options(const struct control *control, struct arena *arena);
 /* Compiles one program against the cluster's connectors and appends {"valid":..,"diagnostics":[..]} to `out`. */
-void compile_validate(struct text_builder *out, const struct control *control, struct text source);
+void compile_validate(struct text_builder *out, const struct control *control, struct text source,
+                      struct file_bundle files);

@@ -43,7 +43,7 @@ static bool lists_equal(const struct text_list *a, const struct text_list *b)
 
 static bool pipelines_equal(const struct spec_pipeline *a, const struct spec_pipeline *b)
 {
-    return strcmp(a->source, b->source) == 0 && a->replicas == b->replicas &&
+    return strcmp(a->source, b->source) == 0 && labels_equal(&a->files, &b->files) && a->replicas == b->replicas &&
            optional_equal(a->worker_affinity, b->worker_affinity) &&
            optional_equal(a->partition_key, b->partition_key) && optional_equal(a->state_disk, b->state_disk) &&
            labels_equal(&a->worker_selector, &b->worker_selector);
@@ -89,6 +89,7 @@ const struct fields *program_copy_fields(void)
     static const struct field list[] = {
         {"name", FIELD_TEXT, offsetof(self, pipeline.name), NULL, NULL},
         {"source", FIELD_TEXT, offsetof(self, pipeline.source), NULL, NULL},
+        {"files", FIELD_LIST, offsetof(self, pipeline.files), NULL, label_fields},
         {"worker_affinity", FIELD_TEXT, offsetof(self, pipeline.worker_affinity), NULL, NULL},
         {"worker_selector", FIELD_LIST, offsetof(self, pipeline.worker_selector), NULL, label_fields},
         {"replicas", FIELD_U32, offsetof(self, pipeline.replicas), NULL, NULL},

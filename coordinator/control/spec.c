@@ -88,13 +88,12 @@ static int read_replicas(struct reader *r, const struct json *object, uint32_t *
     return 0;
 }
 
-static int read_labels(struct reader *r, const struct json *object, const char *key, struct label_list *out)
+static int read_strings(struct reader *r, const struct json *object, const char *key, struct label_list *out)
 {
     const struct json *value = field_of(object, key);
     if (value == NULL) return 0;
     if (!json_is(value, JSON_OBJECT)) return reject(r, ERR_TYPE, key, "must be an object with string values");
     uint32_t count = json_count(value);
-    if (breaks_rule(r, count > LIMIT_LABELS_MAX)) return reject(r, ERR_TOO_BIG, key, "has more than 32 labels");
     out->items = mem_zalloc_array(count, sizeof *out->items);
     for (const struct json *item = json_first(value); item != NULL; item = json_next(item)) {
         struct text text;
@@ -104,6 +103,41 @@ static int read_labels(struct reader *r, const struct json *object, const char *
     }
     labels_sort(out);
     return 0;
+}
+
+static int read_labels(struct reader *r, const struct json *object, const char *key, struct label_list *out)
+{
+    int rc = read_strings(r, object, key, out);
+    if (rc != 0 || !breaks_rule(r, out->count > LIMIT_LABELS_MAX)) return rc;
+    return reject(r, ERR_TOO_BIG, key, "has more than 32 labels");
+}
+
+static int read_files(struct reader *r, const struct json *object, struct label_list *out)
+{
+    OWNED(text_builder) encoded = {0};
+    int rc = read_strings(r, object, "files", out);
+    if (rc != 0 || r->is_stored) return rc;
+    if (out->count > LIMIT_BUNDLE_FILES_MAX) return reject(r, ERR_TOO_BIG, "files", "has more than 256 entries");
+    for (uint32_t i = 0; i < out->count; i++) {
+        json_append_text(&encoded, text_of(out->items[i].key));
+        json_append_text(&encoded, text_of(out->items[i].value));
+    }
+    if (encoded.length <= LIMIT_BUNDLE_BYTES_MAX) return 0;
+    return reject(r, ERR_TOO_BIG, "files",
+                  "exceeds 900 KiB; remove unused columns, or publish the rows as retained messages");
+}
+
+int spec_parse_files(struct label_list *out, const struct json *object, struct text_builder *why)
+{
+    return read_files(&(struct reader){.why = why}, object, out);
+}
+
+struct file_bundle spec_bundle(const struct label_list *files, struct arena *arena)
+{
+    struct named_text *items = arena_alloc(arena, (files->count + 1) * sizeof *items);
+    for (uint32_t i = 0; i < files->count; i++)
+        items[i] = (struct named_text){files->items[i].key, files->items[i].value};
+    return (struct file_bundle){.items = items, .items_count = files->count};
 }
 
 /* ---- Pipelines ---- */
@@ -168,6 +202,7 @@ static int read_pipeline(struct reader *r, const struct json *item, struct spec_
     if (rc == 0) rc = read_text(r, item, "source", true, &out->source);
     if (rc == 0 && breaks_rule(r, strlen(out->source) > LIMIT_VPL_SOURCE_BYTES_MAX))
         rc = reject(r, ERR_TOO_BIG, "source", "exceeds 64 KiB");
+    if (rc == 0) rc = read_files(r, item, &out->files);
     if (rc == 0) rc = read_text(r, item, "worker_affinity", false, &out->worker_affinity);
     if (rc == 0) rc = read_labels(r, item, "worker_selector", &out->worker_selector);
     if (rc == 0) rc = read_replicas(r, item, &out->replicas);
@@ -351,7 +386,7 @@ int spec_check_fields(const struct json *body, struct text_builder *why)
     int rc = known_fields_check(body, "name pipelines routes dead_letter", "", why);
     if (rc == 0)
         rc = known_fields_check_list(json_get(body, "pipelines"),
-                                     "name source worker_affinity worker_selector replicas partition_key state",
+                                     "name source files worker_affinity worker_selector replicas partition_key state",
                                      "pipelines", why);
     if (rc == 0) rc = check_state_fields(json_get(body, "pipelines"), why);
     if (rc == 0)
@@ -404,6 +439,7 @@ static void free_pipeline(struct spec_pipeline *pipeline)
 {
     free(pipeline->name);
     free(pipeline->source);
+    labels_free(&pipeline->files);
     free(pipeline->worker_affinity);
     labels_free(&pipeline->worker_selector);
     free(pipeline->partition_key);

@@ -5,7 +5,9 @@
 #include <stdbool.h>
 #include <stdint.h>
 
+#include "common/base/arena.h"
 #include "common/base/diag.h"
+#include "common/base/file_bundle.h"
 #include "common/json/value.h"
 #include "coordinator/control/fields.h"
 
@@ -21,6 +23,7 @@ struct label_list { /* Sorted by key, without duplicates. */
 struct spec_pipeline {
     char *name;
     char *source;
+    struct label_list files; /* The names and contents of the data files. */
     char *worker_affinity; /* Id of the preferred worker, or NULL. */
     struct label_list worker_selector;
     uint32_t replicas; /* At least 1. */
@@ -69,6 +72,10 @@ void spec_write(struct text_builder *out, const struct spec *spec);
 struct spec *spec_of_normal_form(struct text normal);
 void spec_write_route(struct json_writer *w, const struct spec_route *route);
 bool spec_equal(const struct spec *a, const struct spec *b);
+/* Reads the optional `files` field of `object`. Fails like spec_parse. The caller frees *out even after a failure. */
+MUST_CHECK int spec_parse_files(struct label_list *out, const struct json *object, struct text_builder *why);
+/* Returns a view of `files`, allocated in `arena`. The strings are borrowed. */
+struct file_bundle spec_bundle(const struct label_list *files, struct arena *arena);
 /* Returns the total number of replicas of all pipelines. */
 uint32_t spec_instances(const struct spec *spec);
 const struct spec_pipeline *spec_pipeline_find(const struct spec *spec, struct text name); /* NULL if missing */

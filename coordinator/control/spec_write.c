@@ -18,6 +18,7 @@ static void write_pipeline(struct json_writer *w, const struct spec_pipeline *pi
     json_begin_object(w);
     json_field_cstr(w, "name", pipeline->name);
     json_field_cstr(w, "source", pipeline->source);
+    if (pipeline->files.count > 0) write_labels(w, "files", &pipeline->files);
     json_field_cstr(w, "worker_affinity", pipeline->worker_affinity);
     write_labels(w, "worker_selector", &pipeline->worker_selector);
     json_field_u64(w, "replicas", pipeline->replicas);

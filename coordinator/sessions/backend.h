@@ -22,6 +22,7 @@ struct backend_message {
 struct backend_trial {
     struct text source; /* The program to try. */
     struct text previous; /* A program to run on the same messages for comparison. May be empty. */
+    struct file_bundle files, previous_files;
     const struct backend_message *messages;
     uint32_t messages_count;
 };

@@ -194,6 +194,7 @@ static struct run_assignment assignment_of(const struct control *control, const 
         .epoch = epoch,
         .version = program.version,
         .source = pipeline->source,
+        .files = spec_bundle(&pipeline->files, arena),
         .connectors = connectors,
         .connectors_count = count,
         .partition_key = pipeline->partition_key,

@@ -103,6 +103,16 @@ static const struct connector_def *code_connectors(struct codec *c, const struct
     return all;
 }
 
+static void code_files(struct codec *c, struct file_bundle *files)
+{
+    struct named_text *items = code_array(c, files->items, &files->items_count, sizeof *items);
+    files->items = items;
+    for (uint32_t i = 0; i < files->items_count; i++) {
+        code_string(c, &items[i].name);
+        code_string(c, &items[i].value);
+    }
+}
+
 static void code_assignment(struct codec *c, struct run_assignment *a)
 {
     const char **strings[] = {&a->cluster_id, &a->pipeline_id, &a->group, &a->name, &a->barrier.topic};
@@ -114,6 +124,7 @@ static void code_assignment(struct codec *c, struct run_assignment *a)
     code_bytes(c, &a->epoch, sizeof a->epoch);
     code_bytes(c, &a->barrier.id, sizeof a->barrier.id);
     a->connectors = code_connectors(c, a->connectors, &a->connectors_count);
+    code_files(c, &a->files);
     struct run_previous *all = code_array(c, a->previous, &a->previous_count, sizeof *all);
     a->previous = all;
     for (struct run_previous *previous = all; previous < all + a->previous_count; previous++) {

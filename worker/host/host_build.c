@@ -68,6 +68,7 @@ static void spec_copy(struct run_assignment *to, const struct run_assignment *fr
     to->barrier.urls = copy_cstr(arena, from->barrier.urls);
     to->state_disk = copy_cstr(arena, from->state_disk);
     to->source = copy_cstr(arena, from->source);
+    to->files = file_bundle_copy(from->files, arena);
     to->connectors = copy_connectors(arena, from->connectors, from->connectors_count);
     to->dead_letter = (struct run_dead_letter){copy_cstr(arena, from->dead_letter.connector),
                                                copy_cstr(arena, from->dead_letter.topic)};

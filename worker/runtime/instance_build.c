@@ -58,6 +58,7 @@ static int make_program(struct build_context *build)
                                   .connectors = connectors,
                                   .connectors_count = spec->connectors_count,
                                   .files = build->spec->files,
+                                  .bundle = spec->files,
                                   .was_accepted = !build->spec->is_local,
                                   .has_clauses = true};
     struct pipeline_options pipeline_options = {.on_output = instance_on_output,
@@ -483,6 +484,7 @@ static void inherit_previous(struct instance *next, struct instance_spec from, c
     struct run_assignment spec = *from.spec;
     struct instance *before;
     spec.source = previous->source;
+    spec.files = (struct file_bundle){.is_omitted = true};
     spec.connectors = previous->connectors;
     spec.connectors_count = previous->connectors_count;
     spec.partition_key = previous->partition_key;
