@@ -640,7 +640,7 @@ schemas:
       events_out: integer
       partitions: integer
       state_bytes: integer
-      evicted: integer
+      rejected: integer
       late: integer
     optional: [condition]
   Operators:

@@ -47,7 +47,7 @@ static void print_value(const struct json *value, int indent)
 
 static void print_operators(const struct json *pipeline)
 {
-    static const char *const numbers[] = {"events_in", "events_out", "partitions", "state_bytes", "evicted", "late"};
+    static const char *const numbers[] = {"events_in", "events_out", "partitions", "state_bytes", "rejected", "late"};
     const struct json *operators = json_get(pipeline, "operators");
     OWNED(table) table = {0};
     bool is_running = strcmp(json_text_or(pipeline, "status", ""), "Running") == 0;

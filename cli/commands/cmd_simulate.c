@@ -513,11 +513,11 @@ static void print_evictions(struct pipeline *pipeline)
     if (pipeline_measure(pipeline) == 0) return;
     for (uint32_t i = 0; i < pipeline_operators_count(pipeline); i++) {
         struct pipeline_operator operator= pipeline_operator(pipeline, i);
-        if (operator.evicted == 0) continue;
+        if (operator.rejected == 0) continue;
         fprintf(stderr,
                 LIMIT_PREFIX "stream=%.*s operator=\"%u %s\" evicted=%" PRIu64
                              " (entries were evicted at the operator's state limit, so results may be wrong)\n",
-                TEXT_ARGS(operator.stream), operator.position, operator.name, operator.evicted);
+                TEXT_ARGS(operator.stream), operator.position, operator.name, operator.rejected);
     }
 }
 

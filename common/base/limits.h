@@ -158,15 +158,17 @@
 #define LIMIT_EXPRESSION_BYTES_MAX (64u << 10) /* Size of a string built by an expression. */
 #define LIMIT_EXPRESSION_ELEMENTS_MAX 10000u
 #define LIMIT_CALL_DEPTH_MAX 32u
-#define LIMIT_PARTITIONS_MAX 1000000u /* Partitions, or other keys, per operator. */
-#define LIMIT_STATE_BYTES_MAX (256u << 20) /* State per pipeline, divided equally among its operators. */
-/* Size of a pipeline's serialized state when it is transferred to another worker. */
-#define LIMIT_STATE_SERIALIZED_BYTES_MAX (512u << 20)
+/* The state budget, which all operators of a pipeline replica share. */
+#define LIMIT_STATE_BYTES_DEFAULT (256u << 20)
+#define LIMIT_STATE_BYTES_MIN (1u << 10)
+#define LIMIT_STATE_BYTES_MAX (2u << 30)
+/* Size of a snapshot. It must exceed the largest state, which is 110% of the budget, and fit into 32 bits. */
+#define LIMIT_STATE_SERIALIZED_BYTES_MAX (3u << 30)
 /* Operators listed in one API response for a pipeline, and in the metrics of one worker. */
 #define LIMIT_OPERATORS_SHOWN_MAX 1000u
 /* Chunk size of a state transfer. It bounds how long the transfer delays other work. */
 #define LIMIT_STATE_CHUNK_BYTES (8u << 20)
-#define LIMIT_WINDOW_EVENTS_MAX 100000u
+#define LIMIT_WINDOW_EVENTS_MAX 100000u /* Maximum n in window(n). */
 /* Results that a single event may produce in a time window, which is the window length divided by its step. */
 #define LIMIT_WINDOW_RESULTS_MAX 10000000
 #define LIMIT_WAITING_EVENTS_MAX 100000u /* Events buffered until the watermark reaches them. */

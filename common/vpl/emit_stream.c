@@ -135,6 +135,7 @@ static bool emit_prev(struct emitter *e, const struct op *op, struct program_ope
 {
     struct stateful_calls calls = {.e = e};
     struct prev_values prev_values = {0};
+    bool is_recursive = false;
     for (uint32_t i = 0; i < op->args.count; i++) emit_find_stateful_calls(&calls, op->args.items[i].value);
     if (calls.count == 0) return false;
     struct program_prev_ref *refs = arena_zalloc(&e->program->arena, calls.count * sizeof *refs);
@@ -144,6 +145,7 @@ static bool emit_prev(struct emitter *e, const struct op *op, struct program_ope
         uint32_t value = find_value(e, &prev_values, is_item ? op->args.items[of->index].value : of);
         uint32_t back =
             calls.items[i]->operands.count == 1 ? 1 : (uint32_t)calls.items[i]->operands.items[1]->literal.integer;
+        is_recursive |= is_item;
         refs[i] = (struct program_prev_ref){.value = value, .back = back};
         if (prev_values.histories.items[value].events < back) prev_values.histories.items[value].events = back;
         calls.items[i]->index = i;
@@ -157,6 +159,7 @@ static bool emit_prev(struct emitter *e, const struct op *op, struct program_ope
     }
     struct program_prev *prev = arena_zalloc(&e->program->arena, sizeof *prev);
     *prev = (struct program_prev){.refs = refs,
+                                  .is_recursive = is_recursive,
                                   .refs_count = calls.count,
                                   .values_count = prev_values.values.count,
                                   .values = emit_copy(e, prev_values.histories.items, prev_values.histories.count,

@@ -279,6 +279,7 @@ struct program_prev_ref {
 struct program_prev {
     const struct program_prev_ref *refs;
     uint32_t refs_count;
+    bool is_recursive; /* A stored value depends on earlier stored values, as in a running total. */
     const struct program_prev_value *values;
     uint32_t values_count;
 };

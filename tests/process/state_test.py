@@ -556,7 +556,7 @@ def test_operator_statistics_include_state_size():
             "events_in": 12,
             "events_out": 2,
             "partitions": 1,
-            "evicted": 0,
+            "rejected": 0,
             "late": 0,
         }
         metrics = cluster.workers[0].api.get("/metrics").body.decode()

@@ -115,7 +115,7 @@ static void put_operators(struct json_writer *w, const struct host_view *pipelin
         json_field_u64(w, "events_out", operator.events_out);
         json_field_u64(w, "partitions", operator.partitions);
         json_field_u64(w, "state_bytes", operator.bytes);
-        json_field_u64(w, "evicted", operator.evicted);
+        json_field_u64(w, "rejected", operator.rejected);
         json_field_u64(w, "late", operator.late);
         json_end_object(w);
     }

@@ -32,10 +32,9 @@ void event_time_open(struct pipeline *p)
     time->lateness_ms = lateness_ms;
     time->target_ms = INT64_MIN;
     time->reorder_buffer = (struct stage){.class = &reorder_class, .stream = WORK_NO_STREAM};
-    store_init(
-        &time->reorder_buffer.store,
-        &(struct store_layout){.head = {.values = BUFFERED_VALUES}, .has_tick_keys = true, .cells_max = UINT32_MAX},
-        p->options.seed);
+    store_init(&time->reorder_buffer.store,
+               &(struct store_layout){.head = {.values = BUFFERED_VALUES}, .has_tick_keys = true, .budget = &p->budget},
+               p->options.seed);
     p->event_time = time;
 }
 void event_time_close(struct pipeline *p)

@@ -41,7 +41,8 @@ static bool prev_on_event(struct pipeline *p, struct stage *stage, const struct 
 {
     const struct program_prev *program = stage->op->prev;
     const struct history *history = stage->context;
-    struct cell *cell = store_get_or_create(&stage->store, p->key);
+    struct cell *cell = stage_admit(p, stage, p->key);
+    if (cell == NULL) return false;
     uint64_t *seen = cell_bytes(&stage->store, cell);
     struct value *now = history->given + program->refs_count;
     for (uint32_t i = 0; i < program->refs_count; i++) {
@@ -56,6 +57,7 @@ static bool prev_on_event(struct pipeline *p, struct stage *stage, const struct 
         retained_set(&stage->store.pool, &cell->head[history->rings[i].first + *seen % history->rings[i].size],
                      &p->vm.work, now[i]);
     (*seen)++;
+    stage_renew(p, cell);
     return true;
 }
 const struct operator_class prev_class = {.open = prev_open, .close = prev_close, .on_event = prev_on_event};
@@ -119,7 +121,8 @@ static bool changed_on_event(struct pipeline *p, struct stage *stage, const stru
 {
     const struct program_changed *changed = stage->op->changed;
     struct work *work = &p->vm.work;
-    struct cell *cell = store_get_or_create(&stage->store, p->key);
+    struct cell *cell = stage_admit(p, stage, p->key);
+    if (cell == NULL) return false;
     struct forwarded *forwarded = cell_bytes(&stage->store, cell);
     uint32_t count = changed->values_count;
     struct value all, *values = count == 0 ? &all : work_alloc_uncharged(work, count * sizeof *values);
@@ -140,6 +143,7 @@ static bool changed_on_event(struct pipeline *p, struct stage *stage, const stru
     for (uint32_t i = 0; i < stage->store.layout.head.values; i++)
         retained_set(&stage->store.pool, &cell->head[i], work, values[i]);
     *forwarded = (struct forwarded){.at_ms = p->vm.now_ms, .is_set = true};
+    stage_renew(p, cell);
     return true;
 }
 static bool changed_validate(struct pipeline *p, const struct stage *stage, struct cell *cell)
@@ -173,9 +177,9 @@ static bool distinct_on_event(struct pipeline *p, struct stage *stage, const str
     bytes_buffer_append(&stage->key, p->key.data, p->key.length);
     struct key seen = {.data = (const char *)stage->key.data, .length = (uint32_t)stage->key.length};
     uint32_t count = stage->store.count;
-    uint64_t evicted = stage->store.evicted;
-    (void)store_get_or_create(&stage->store, seen);
-    return stage->store.count != count || stage->store.evicted != evicted;
+    struct cell *cell = stage_admit(p, stage, seen);
+    if (cell != NULL) stage_renew(p, cell);
+    return stage->store.count != count;
 }
 const struct operator_class distinct_class = {.on_event = distinct_on_event};
 
@@ -187,7 +191,9 @@ static void limit_open(struct stage *stage, struct store_layout *layout)
 }
 static bool limit_on_event(struct pipeline *p, struct stage *stage, const struct event *event)
 {
-    int64_t *forwarded = cell_bytes(&stage->store, store_get_or_create(&stage->store, p->key));
+    struct cell *cell = stage_admit(p, stage, p->key);
+    if (cell == NULL) return false;
+    int64_t *forwarded = cell_bytes(&stage->store, cell);
     (void)event;
     if (*forwarded == stage->op->number) return false;
     (*forwarded)++;
@@ -224,7 +230,8 @@ static bool pending_validate(struct pipeline *p, const struct stage *stage, stru
 
 static bool debounce_on_event(struct pipeline *p, struct stage *stage, const struct event *event)
 {
-    struct cell *cell = store_get_or_create(&stage->store, p->key);
+    struct cell *cell = stage_admit(p, stage, p->key);
+    if (cell == NULL) return false;
     retained_event_set(p, stage, cell->head, event);
     stage_set_due(p, stage, cell, p->vm.now_ms + stage->op->number);
     return false;
@@ -245,12 +252,13 @@ const struct operator_class debounce_class = {.open = pending_open,
  * interval. */
 static bool throttle_on_event(struct pipeline *p, struct stage *stage, const struct event *event)
 {
-    struct cell *cell = store_find(&stage->store, p->key);
-    if (cell != NULL) {
+    struct cell *cell = stage_admit(p, stage, p->key);
+    if (cell == NULL) return false;
+    if (cell->due_ms != STORE_NEVER) {
         retained_event_set(p, stage, cell->head, event);
         return false;
     }
-    stage_set_due(p, stage, store_get_or_create(&stage->store, p->key), p->vm.now_ms + stage->op->number);
+    stage_set_due(p, stage, cell, p->vm.now_ms + stage->op->number);
     return true;
 }
 static void throttle_on_timer(struct pipeline *p, struct stage *stage, struct cell *cell, int64_t due_ms)

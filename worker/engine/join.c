@@ -85,7 +85,8 @@ static bool join_on_event(struct pipeline *p, struct stage *stage, const struct 
     const struct program_join *join = stage->op->join;
     uint32_t side = p->input;
     if (!read_join_key(p, stage, &join->sides[side], event)) return false;
-    struct cell *cell = store_get_or_create(&stage->store, key_of_stage(stage));
+    struct cell *cell = stage_admit(p, stage, key_of_stage(stage));
+    if (cell == NULL) return false;
     p->is_buffered = true;
     int64_t *expires_ms = cell_bytes(&stage->store, cell), now_ms = p->vm.now_ms;
     bool is_new = cell->due_ms == STORE_NEVER, is_complete = true;

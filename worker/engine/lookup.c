@@ -61,12 +61,13 @@ static bool lookup_on_event(struct pipeline *p, struct stage *stage, const struc
     bool is_row = p->input == lookup->input;
     bool has_key = read_lookup_key(p, stage, is_row ? lookup->fields : lookup->values, event);
     if (is_row) {
-        if (has_key)
-            store_captures(p, stage, lookup->columns, lookup->columns_count,
-                           store_get_or_create(&stage->store, key_of_stage(stage)), 0, event);
+        struct cell *row = has_key ? stage_admit(p, stage, key_of_stage(stage)) : NULL;
+        if (row == NULL) return false;
+        store_captures(p, stage, lookup->columns, lookup->columns_count, row, 0, event);
+        stage_renew(p, row);
         return false;
     }
-    const struct cell *cell = has_key ? store_find(&stage->store, key_of_stage(stage)) : NULL;
+    const struct cell *cell = has_key ? stage_find(p, stage, key_of_stage(stage)) : NULL;
     struct event_lookup_result found = {
         .previous = event->lookups, .lookup = lookup, .row = cell == NULL ? NULL : read_row(p, lookup, cell)};
     struct event with_row = *event;

@@ -394,7 +394,7 @@ __attribute__((noinline)) static void offer_to_run(struct offer *offer, struct r
     run->is_finished = !is_alive(offer->p, offer->stage, row, run) || is_negated(offer, row, run);
     uint32_t step = run->is_finished ? PROGRAM_NONE : next_step(offer, row, run);
     if (step != PROGRAM_NONE && is_full(offer->stage->context, row, step))
-        offer->stage->store.evicted++;
+        offer->stage->store.rejected++;
     else if (step != PROGRAM_NONE)
         advance(offer, row, run, step);
     offer->is_consumed |= step == 0 && offer->stage->op->match->groups_count == 1;
@@ -421,7 +421,7 @@ static void prune_runs(struct pipeline *p, struct stage *stage, struct cell *cel
            !is_alive(p, stage, cell_row(&stage->store, cell, count), run_at(stage, cell, count)))
         count++;
     if (cell->rows_count - count == LIMIT_MATCH_RUNS_MAX) {
-        stage->store.evicted++;
+        stage->store.rejected++;
         count++;
     }
     if (count > 0) cell_shift(&stage->store, cell, count);
@@ -500,7 +500,7 @@ __attribute__((noinline)) static void finish_runs(struct pipeline *p, struct sta
         if (bytes < LIMIT_MATCH_LOOP_BYTES_MAX)
             emit_match(p, stage, key, row);
         else
-            stage->store.evicted++;
+            stage->store.rejected++;
         if (m->captures_loops) bytes += loop_bytes(m, row);
         run->is_matched = false;
         work_reclaim(&p->vm.work, mark);

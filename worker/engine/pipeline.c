@@ -59,7 +59,7 @@ static void open_stage(struct pipeline *p, struct stage *stage, uint32_t stream,
     if (op->kind == OPERATOR_SELECT || op->kind == OPERATOR_EMIT || op->kind == OPERATOR_WINDOW)
         stage->build = build_create(p->program, op);
     if (stage->class == NULL) return;
-    struct store_layout layout = {.cells_max = LIMIT_PARTITIONS_MAX};
+    struct store_layout layout = {.budget = &p->budget};
     if (stage->class->open != NULL) stage->class->open(stage, &layout);
     store_init(&stage->store, &layout, p->options.seed);
     if (stage->class->start != NULL) p->due_ms = 0;
@@ -76,8 +76,6 @@ static void open_stages(struct pipeline *p)
         p->stages[s] = mem_zalloc_array(count + 1, sizeof **p->stages);
         for (uint32_t i = 0; i < count; i++) open_stage(p, &p->stages[s][i], s, i);
     }
-    for (uint32_t i = 0; i < p->stateful_count; i++)
-        p->stateful_stages[i]->store.layout.bytes_max = LIMIT_STATE_BYTES_MAX / p->stateful_count;
     p->emits = mem_zalloc_array(program->emits_count + 1, sizeof *p->emits);
     for (uint32_t i = 0; i < program->emits_count; i++) p->emits[i] = build_create(program, &program->emits[i]);
     event_time_open(p);
@@ -153,6 +151,7 @@ int pipeline_create(struct pipeline **out, const struct program *program, const 
     struct pipeline *p = mem_zalloc(sizeof *p);
     p->program = program;
     p->options = *options;
+    p->budget.limit_bytes = options->state_budget_bytes == 0 ? LIMIT_STATE_BYTES_DEFAULT : options->state_budget_bytes;
     if (p->options.log_lines_per_s_max == 0) p->options.log_lines_per_s_max = LIMIT_LOG_LINES_PER_S;
     pipeline_set_replicas(p, options->replicas);
     vm_init(&p->vm, program);

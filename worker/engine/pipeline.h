@@ -88,6 +88,7 @@ struct pipeline_options {
     uint32_t outputs_per_advance;
     /* Pauses an advance of either clock between two timers once it has spent this many steps. 0 means no limit. */
     uint32_t steps_per_advance;
+    uint64_t state_budget_bytes; /* 0 selects LIMIT_STATE_BYTES_DEFAULT. See budget.h. */
     uint64_t seed; /* Hash seed for partition keys. Use a random value to prevent crafted collisions. */
 };
 
@@ -305,6 +306,7 @@ struct pipeline_counters {
     uint64_t outputs_terminal;
     uint64_t outputs_dropped_topic; /* Outputs with an invalid topic, or with a null, array or map in `${...}`. */
     uint64_t outputs_dropped_size; /* Outputs that exceeded LIMIT_PAYLOAD_BYTES_MAX or the output budget. */
+    uint64_t outputs_dropped_incomplete; /* Incomplete results whose payload cannot be marked as such. */
     uint64_t errors_eval; /* Evaluations that hit a limit, such as call depth, loop iterations or steps. */
     uint64_t lines_dropped; /* Lines from `.print` and `.log` that exceeded the rate limit. */
     uint64_t last_event_ms; /* Arrival time of the last input, or 0 if there was none. */
@@ -325,7 +327,7 @@ struct pipeline_operator {
     union {
         /* `late` applies only to `.from`. */
         struct {
-            uint64_t events_in, events_out, partitions, bytes, evicted, late;
+            uint64_t events_in, events_out, partitions, bytes, rejected, late;
         };
         uint64_t numbers[6];
     };
@@ -334,9 +336,10 @@ struct pipeline_operator {
  * the last pipeline_measure(). */
 uint32_t pipeline_operators_count(const struct pipeline *pipeline);
 struct pipeline_operator pipeline_operator(const struct pipeline *pipeline, uint32_t index);
-/* Updates the state sizes that pipeline_operator() reports. Returns the total number of evictions. */
+/* Updates the state sizes that pipeline_operator() reports. Returns the number of events rejected at the state budget.
+ */
 uint64_t pipeline_measure(struct pipeline *pipeline);
-/* Returns the memory currently used by operator state. */
+/* Returns the size of the operator state, as charged to the state budget. */
 uint64_t pipeline_memory_bytes(const struct pipeline *pipeline);
 /* A source that has received messages of other types and has accepted none. Valid until pipeline_free. */
 struct pipeline_mismatch {

@@ -13,6 +13,10 @@
 
 #define POOL_SIZES 113u /* Number of size classes. Chunks above 64 KiB bypass the free lists. */
 
+struct budget { /* The state budget of a pipeline. See budget.h. */
+    size_t used_bytes; /* The sum of logical_bytes over the pipeline's pools. */
+    size_t limit_bytes;
+};
 struct pool_size_class {
     void *free; /* Free list. The first word of each chunk points to the next chunk. */
     uint32_t released; /* Chunks that were returned to the system and not yet allocated again. */
@@ -24,8 +28,9 @@ struct pool { /* A zeroed pool is ready for use. */
     size_t free_bytes;
     size_t used_bytes; /* Memory currently allocated to operators. */
     /* Size of the state without unused capacity, counting shared blocks once per reference. Equal states have equal
-     * sizes, so they reach the state limit at the same point. */
+     * sizes, so they reach the state budget at the same point. */
     size_t logical_bytes;
+    struct budget *budget; /* Borrowed. May be NULL. */
     size_t blocks; /* Number of blocks owned by retained values. */
     size_t peak_bytes; /* Maximum of used_bytes since the last trim. */
     size_t trimmed_bytes; /* used_bytes at the last trim, or 0 if that was negligible. */
@@ -33,6 +38,17 @@ struct pool { /* A zeroed pool is ready for use. */
     size_t min_free_bytes; /* Minimum of free_bytes since the last pool_review(). */
     uintptr_t last_page; /* Number of the highest huge page that contains a chunk. */
 };
+/* These two functions change the logical size of the state. */
+static inline void pool_charge(struct pool *pool, size_t bytes)
+{
+    pool->logical_bytes += bytes;
+    if (pool->budget != NULL) pool->budget->used_bytes += bytes;
+}
+static inline void pool_refund(struct pool *pool, size_t bytes)
+{
+    pool->logical_bytes -= bytes;
+    if (pool->budget != NULL) pool->budget->used_bytes -= bytes;
+}
 /* Returns the usable size of a chunk allocated with `size_bytes`. */
 size_t pool_usable_size(size_t size_bytes);
 /* Returns uninitialized memory. */

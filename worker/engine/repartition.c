@@ -62,7 +62,8 @@ int repartition_write(struct pipeline *p, const struct stage *stage, struct pipe
             cells[owned_count++] = cells[i];
         if (p->vm.work.bytes_used > WORK_RECLAIM_BYTES) work_batch_end(&p->vm.work);
     }
-    if (rc == 0 && owned_count > 0) store_write_cells(&stage->store, cells, owned_count, out);
+    if (rc == 0 && (owned_count > 0 || stage->store.losses != NULL))
+        store_write_cells(&stage->store, cells, owned_count, out);
     free(cells);
     return rc;
 }

@@ -15,7 +15,7 @@ struct retained_block {
 #define IS_SOURCE 0x10u
 #define HAS_TIME 0x20u
 #define LIST_TAG KIND_BITS /* Distinct from every enum value_kind. */
-#define REUSE_RATIO_MAX 4u /* A block is reused for data that fills at least 1/4 of it. */
+#define REUSE_RATIO_MAX 2u /* A block is reused for data that fills at least half of it. */
 
 /* ---- Encoding helpers ---- */
 static void put_u32(struct bytes_buffer *out, uint32_t number)
@@ -164,7 +164,7 @@ static void release(struct pool *pool, const struct retained *retained)
 }
 void retained_release(struct pool *pool, const struct retained *retained)
 {
-    pool->logical_bytes -= logical_size(retained);
+    pool_refund(pool, logical_size(retained));
     release(pool, retained);
 }
 static struct retained_block *new_block(struct pool *pool, size_t length)
@@ -182,7 +182,7 @@ static char *reserve(struct pool *pool, struct retained *retained, size_t length
     bool is_reusable = retained->form == RETAINED_SHARED && retained->block->refcount == 1 &&
                        length <= retained->block->capacity && length >= retained->block->capacity / REUSE_RATIO_MAX;
     if (is_reusable) {
-        pool->logical_bytes -= text_logical_size(retained->length);
+        pool_refund(pool, text_logical_size(retained->length));
         return retained->block->data;
     }
     retained_clear(pool, retained);
@@ -199,7 +199,7 @@ static void set_text(struct pool *pool, struct retained *retained, uint8_t kind,
     retained->is_source = is_source;
     retained->has_time = false;
     retained->length = (uint32_t)text.length;
-    pool->logical_bytes += text_logical_size(retained->length);
+    pool_charge(pool, text_logical_size(retained->length));
 }
 __attribute__((noinline)) static void set_other(struct pool *pool, struct retained *retained, struct work *work,
                                                 struct value v)
@@ -234,7 +234,7 @@ void retained_set_slow(struct pool *pool, struct retained *retained, struct work
 void retained_share(struct pool *pool, const struct retained *copy)
 {
     copy->block->refcount++;
-    pool->logical_bytes += logical_size(copy);
+    pool_charge(pool, logical_size(copy));
 }
 static struct text retained_text(const struct retained *retained)
 {
@@ -242,10 +242,11 @@ static struct text retained_text(const struct retained *retained)
 }
 static void set_length(struct pool *pool, struct retained *retained, size_t length)
 {
-    pool->logical_bytes += text_logical_size((uint32_t)length) - text_logical_size(retained->length);
+    pool_refund(pool, text_logical_size(retained->length));
+    pool_charge(pool, text_logical_size((uint32_t)length));
     retained->length = (uint32_t)length;
 }
-/* Ensures unshared storage for `length` bytes and preserves the contents. Allocates twice that size so that a growing
+/* Ensures unshared storage for `length` bytes and preserves the contents. Allocates 50% more so that a growing
  * array is rarely copied. */
 static char *grow(struct pool *pool, struct retained *retained, size_t length)
 {
@@ -254,11 +255,11 @@ static char *grow(struct pool *pool, struct retained *retained, size_t length)
     struct retained old = *retained;
     struct text text = retained_text(&old);
     retained->form = RETAINED_INLINE;
-    char *data = reserve(pool, retained, 2 * length);
+    char *data = reserve(pool, retained, length + length / 2);
     memcpy(data, text.data, text.length);
     retained->kind = old.kind;
     retained->length = old.length;
-    pool->logical_bytes += text_logical_size(retained->length);
+    pool_charge(pool, text_logical_size(retained->length));
     retained_clear(pool, &old);
     return data;
 }
@@ -327,7 +328,7 @@ struct retained *retained_list_insert(struct pool *pool, struct retained *list, 
     if (last < count) retained_clear(pool, &items[last]);
     memmove(&items[at + 1], &items[at], (last - at) * sizeof *items);
     items[at] = (struct retained){0};
-    pool->logical_bytes += (last + 1 - count) * sizeof *items;
+    pool_charge(pool, (last + 1 - count) * sizeof *items);
     list->length = last + 1;
     return &items[at];
 }

@@ -78,7 +78,9 @@ __attribute__((noinline)) static bool fire_due_timers(struct pipeline *p, int64_
         }
         if (due_ms > p->vm.now_ms) p->vm.now_ms = due_ms;
         begin_timer_evaluation(p, stage);
-        stage->class->on_timer(p, stage, store_pop_due(&stage->store, due_ms), due_ms);
+        struct cell *cell = store_pop_due(&stage->store, due_ms);
+        stage_select(p, stage, cell);
+        stage->class->on_timer(p, stage, cell, due_ms);
         end_timer_evaluation(p);
     }
     return true;
@@ -150,6 +152,7 @@ static void flush_stages(struct pipeline *p, uint32_t count)
         struct cell **cells = store_cells_by_age(&stage->store);
         for (uint32_t j = 0; j < cells_count; j++) {
             begin_timer_evaluation(p, stage);
+            stage_select(p, stage, cells[j]);
             stage->class->flush(p, stage, cells[j]);
             store_remove(&stage->store, cells[j]);
             end_timer_evaluation(p);

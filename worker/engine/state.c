@@ -118,7 +118,7 @@ bool pipeline_is_stateful(const struct pipeline *p)
 bool pipeline_has_state(const struct pipeline *p)
 {
     for (uint32_t i = 0; i < p->stateful_count; i++)
-        if (p->stateful_stages[i]->store.count > 0) return true;
+        if (!store_is_empty(&p->stateful_stages[i]->store)) return true;
     return false;
 }
 
@@ -155,7 +155,7 @@ void pipeline_write_state(const struct pipeline *p, struct bytes_buffer *out)
     if (p->options.partition_key != NULL)
         bytes_buffer_append(out, &(struct section){.id = p->partitioning_id}, sizeof(struct section));
     for (uint32_t i = 0; i < p->stateful_count; i++)
-        if (p->stateful_stages[i]->store.count > 0) write_section(p, p->stateful_stages[i], out);
+        if (!store_is_empty(&p->stateful_stages[i]->store)) write_section(p, p->stateful_stages[i], out);
     bytes_buffer_append_crc(out, begin);
 }
 

@@ -68,7 +68,7 @@ void pipeline_reset_counters(struct pipeline *p)
     p->vm.work.faults = 0;
     for (uint32_t i = 0; i < p->stats_entries_count; i++) {
         struct stage *stage = p->stats_entries[i].stage;
-        if (stage != NULL) stage->events_in = stage->events_out = stage->store.evicted = 0;
+        if (stage != NULL) stage->events_in = stage->events_out = stage->store.rejected = 0;
     }
     for (uint32_t i = 0; i < p->sources_count; i++)
         p->sources[i].events_in = p->sources[i].events_out = p->sources[i].events_late = 0;
@@ -96,22 +96,20 @@ bool pipeline_next_mismatch(struct pipeline *p, struct pipeline_mismatch *out)
 
 uint64_t pipeline_measure(struct pipeline *p)
 {
-    uint64_t evicted = 0;
+    uint64_t rejected = 0;
     for (uint32_t i = 0; i < p->stateful_count; i++) {
         struct stage *stage = p->stateful_stages[i];
         atomic_store_explicit(&stage->partitions, stage->store.count, memory_order_relaxed);
-        atomic_store_explicit(&stage->bytes, stage->store.pool.used_bytes, memory_order_relaxed);
-        atomic_store_explicit(&stage->evicted, stage->store.evicted, memory_order_relaxed);
-        evicted += stage->store.evicted;
+        atomic_store_explicit(&stage->bytes, stage->store.pool.logical_bytes, memory_order_relaxed);
+        atomic_store_explicit(&stage->rejected, stage->store.rejected, memory_order_relaxed);
+        rejected += stage->store.rejected;
     }
-    return evicted;
+    return rejected;
 }
 
 uint64_t pipeline_memory_bytes(const struct pipeline *p)
 {
-    uint64_t bytes = 0;
-    for (uint32_t i = 0; i < p->stateful_count; i++) bytes += p->stateful_stages[i]->store.pool.used_bytes;
-    return bytes;
+    return p->budget.used_bytes;
 }
 
 /* ---- Functions for any thread ---- */
@@ -134,7 +132,7 @@ static void add_stage(const struct pipeline *p, const struct stage *stage, struc
     out->events_in = counter_load(&stage->events_in);
     out->partitions = counter_load(&stage->partitions);
     out->bytes = counter_load(&stage->bytes);
-    out->evicted = counter_load(&stage->evicted);
+    out->rejected = counter_load(&stage->rejected);
     for (uint32_t i = 0; stage->index == 0 && i < stream->inputs_count; i++) {
         const struct source *source = source_of(p, stage->stream, i);
         if (routes_tests_first_condition(p, stage->stream, i))

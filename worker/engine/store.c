@@ -1,4 +1,4 @@
-/* The keyed state store, with its hash table, LRU eviction, row queues, timers and serialization. */
+/* The keyed state store, with its hash table, row queues, timers and serialization. */
 #include "worker/engine/store.h"
 
 #include "common/base/err.h"
@@ -6,6 +6,8 @@
 
 #define SLOTS_MIN 8u
 #define NOT_QUEUED 0u
+/* The average memory per cell in the hash table, the cell index and the timer queue. */
+#define CELL_INDEX_BYTES 64u
 #define STALE_TIMERS_MIN 64u /* Number of stale timer entries that are always tolerated before a purge. */
 #define TIMER_PREFETCH_DISTANCE 6u /* Processing this many timers takes about as long as one cache miss. */
 #define EMPTY_CAPACITY_MAX 16384u /* An empty store keeps its index arrays up to this capacity. */
@@ -52,6 +54,7 @@ void store_init(struct store *store, const struct store_layout *layout, uint64_t
                             .head_bytes = record_bytes(layout->head),
                             .row_bytes = record_bytes(layout->row),
                             .seed = seed,
+                            .pool = {.budget = layout->budget},
                             .last_timer_id = 1};
     store->row_stride = layout->has_split_rows ? store->row_bytes - layout->row.bytes : store->row_bytes;
     store->key_offset = store->head_bytes + (store->row_bytes > 0 ? sizeof(struct cell_rows) : 0);
@@ -68,15 +71,15 @@ static void clear_rows(struct store *store, const struct cell *cell, uint32_t co
 }
 static void cell_free(struct store *store, struct cell *cell)
 {
-    store->pool.logical_bytes -=
-        cell_size(store, cell->key_length + cell->key_extra_length) + cell->rows_count * store->row_bytes;
+    pool_refund(&store->pool, CELL_INDEX_BYTES + cell_size(store, cell->key_length + cell->key_extra_length) +
+                                  cell->rows_count * store->row_bytes);
     clear_rows(store, cell, cell->rows_count);
     if (store->row_bytes > 0)
         pool_free(&store->pool, cell_rows(store, cell)->data, cell_rows(store, cell)->capacity * store->row_bytes);
     retained_release_all(&store->pool, cell->head, store->layout.head.values);
     pool_free(&store->pool, cell, cell_size(store, cell->key_length + cell->key_extra_length));
 }
-/* Frees the cell index, the timer queue and the LRU heap. The store must have no cells. */
+/* Frees the cell index and the timer queue. The store must have no cells. */
 static void free_indexes(struct store *store)
 {
     bool is_large = store->cells_capacity > EMPTY_CAPACITY_MAX;
@@ -84,12 +87,10 @@ static void free_indexes(struct store *store)
     free(store->free);
     free(store->timers.fifo);
     free(store->timers.heap.items);
-    free(store->lru.items);
     store->cells = NULL;
     store->free = NULL;
     store->cells_used = store->cells_capacity = store->free_count = 0;
     store->timers = (struct store_timers){0};
-    store->lru = (struct store_heap){0};
     if (is_large) mem_trim();
 }
 void store_free(struct store *store)
@@ -98,6 +99,7 @@ void store_free(struct store *store)
         if (store->cells[i] != NULL) cell_free(store, store->cells[i]);
     pool_close(&store->pool);
     free(store->slots);
+    free(store->losses);
     free_indexes(store);
     *store = (struct store){0};
 }
@@ -141,28 +143,6 @@ static void table_remove(struct store *store, const struct cell *cell)
 }
 
 /* ---- Cells ---- */
-/* Adds the LRU entry for a cell index. Entries are updated lazily, so an entry's tick may be older than the cell's last
- * access. If `cell` is NULL, the entry is a placeholder for the next cell at that index. */
-static void lru_push(struct store *store, uint32_t at, const struct cell *cell)
-{
-    heap_push(&store->lru, (struct store_entry){.first = (int64_t)(cell == NULL ? store->tick + 1 : cell->access_tick),
-                                                .cell_index = at});
-}
-__attribute__((noinline)) static void evict(struct store *store)
-{
-    for (uint32_t i = 0; store->lru.count < store->cells_used; i++) lru_push(store, i, store->cells[i]);
-    for (;;) {
-        struct store_entry oldest = store->lru.items[0];
-        struct cell *cell = store->cells[oldest.cell_index];
-        bool is_found = cell != NULL && (int64_t)cell->access_tick == oldest.first;
-        heap_pop(&store->lru);
-        lru_push(store, oldest.cell_index, is_found ? NULL : cell);
-        if (!is_found) continue;
-        store->evicted++;
-        store_remove(store, cell);
-        return;
-    }
-}
 static uint32_t alloc_cell_index(struct store *store)
 {
     if (store->free_count > 0) return store->free[--store->free_count];
@@ -177,7 +157,7 @@ __attribute__((always_inline)) static inline struct cell *find(struct store *sto
 {
     if (UNLIKELY(store->count == 0)) return NULL;
     struct cell *cell = store->slots[slot_of(store, key, (uint32_t)key_hash(key, store->seed))].cell;
-    if (cell != NULL) cell->access_tick = ++store->tick;
+    store->tick += cell != NULL;
     return cell;
 }
 __attribute__((noinline)) static struct cell *find_generic(struct store *store, struct key key)
@@ -216,23 +196,22 @@ static struct cell *add(struct store *store, struct key key, uint32_t hash)
     if (key.length == 0) key.extra_length = 0; /* An empty key may carry a stale extra length from an earlier event. */
     size_t size = cell_size(store, key.length + key.extra_length);
     struct cell *cell = pool_alloc(&store->pool, size);
-    store->pool.logical_bytes += size;
+    pool_charge(&store->pool, CELL_INDEX_BYTES + size);
     memset(cell, 0, sizeof *cell + store->key_offset);
     cell->index = alloc_cell_index(store);
     cell->key_length = key.length;
     cell->key_extra_length = (uint16_t)key.extra_length;
-    cell->access_tick = cell->created_tick = ++store->tick;
+    cell->incomplete_until_ms = LOSSES_NONE;
+    cell->created_tick = ++store->tick;
     cell->due_ms = STORE_NEVER;
     if (key.length > 0) memcpy((char *)cell->head + store->key_offset, key.data, key.length + key.extra_length);
     store->cells[cell->index] = cell;
     store->slots[slot_of(store, key, hash)] = (struct store_slot){.cell = cell, .hash = hash};
     store->count++;
-    if (store->lru.count > 0 && store->lru.count < store->cells_used) lru_push(store, cell->index, cell);
     return cell;
 }
-__attribute__((noinline)) static struct cell *create_cell(struct store *store, struct key key)
+__attribute__((noinline)) struct cell *store_create(struct store *store, struct key key)
 {
-    if (store->count == store->layout.cells_max) evict(store);
     bool is_full = store->count >= store->slots_count / 4 * 3;
     if (is_full) table_resize(store, store->slots_count == 0 ? SLOTS_MIN : store->slots_count * 2);
     return add(store, key, (uint32_t)key_hash(key, store->seed));
@@ -240,12 +219,12 @@ __attribute__((noinline)) static struct cell *create_cell(struct store *store, s
 struct cell *store_get_or_create(struct store *store, struct key key)
 {
     struct cell *cell = store_find(store, key);
-    return LIKELY(cell != NULL) ? cell : create_cell(store, key);
+    return LIKELY(cell != NULL) ? cell : store_create(store, key);
 }
 /* Resets an empty store so that it serializes exactly like a new one. */
 static void reset_empty_store(struct store *store)
 {
-    store->tick = store->lru.count = 0;
+    store->tick = 0;
     if (store->cells_capacity > EMPTY_CAPACITY_MAX) free_indexes(store);
 }
 void store_remove(struct store *store, struct cell *cell)
@@ -256,11 +235,6 @@ void store_remove(struct store *store, struct cell *cell)
     table_remove(store, cell);
     cell_free(store, cell);
     if (store->count == 0) reset_empty_store(store);
-}
-
-void store_enforce_limit(struct store *store)
-{
-    while (store->count > 0 && store->pool.logical_bytes > store->layout.bytes_max) evict(store);
 }
 
 /* ---- Rows ---- */
@@ -305,7 +279,7 @@ struct retained *cell_push(struct store *store, struct cell *cell)
     memset(row, 0, store->row_stride);
     if (store->layout.has_split_rows) memset(cell_row_bytes(store, cell, cell->rows_count), 0, store->layout.row.bytes);
     cell->rows_count++;
-    store->pool.logical_bytes += store->row_bytes;
+    pool_charge(&store->pool, store->row_bytes);
     return row;
 }
 void cell_shift(struct store *store, struct cell *cell, uint32_t count)
@@ -315,9 +289,10 @@ void cell_shift(struct store *store, struct cell *cell, uint32_t count)
     clear_rows(store, cell, count);
     rows->first += count;
     cell->rows_count -= count;
-    store->pool.logical_bytes -= count * store->row_bytes;
+    pool_refund(&store->pool, count * store->row_bytes);
     if (cell->rows_count == 0) rows->first = 0;
-    if (rows->capacity > 16 && cell->rows_count < rows->capacity / 8) rows_resize(store, cell, rows->capacity / 4);
+    if (rows->capacity > 16 && cell->rows_count < rows->capacity / 3)
+        rows_resize(store, cell, cell->rows_count + cell->rows_count / 2 + 2);
 }
 void cell_filter(struct store *store, struct cell *cell, uint32_t first, uint32_t end,
                  bool (*should_remove)(const void *bytes))
@@ -334,7 +309,7 @@ void cell_filter(struct store *store, struct cell *cell, uint32_t first, uint32_
     }
     if (kept < end) rows_move(store, rows, rows->first + kept, rows, rows->first + end, cell->rows_count - end);
     cell->rows_count -= end - kept;
-    store->pool.logical_bytes -= (end - kept) * store->row_bytes;
+    pool_refund(&store->pool, (end - kept) * store->row_bytes);
     cell_shift(store, cell, oldest);
 }
 
@@ -480,14 +455,15 @@ static int compare_age(const void *a, const void *b)
     return (*x)->created_tick < (*y)->created_tick ? -1 : 1;
 }
 struct cell_header { /* The serialized form of struct cell. */
-    uint64_t created_tick, access_tick;
-    int64_t due_ms;
-    uint32_t key_length, key_extra_length, rows_count, unused;
+    uint64_t created_tick;
+    int64_t incomplete_until_ms, due_ms;
+    uint32_t key_length, key_extra_length, rows_count, renewals_left;
 };
 static void write_cell(const struct store *store, const struct cell *cell, struct bytes_buffer *out)
 {
     struct cell_header header = {.created_tick = cell->created_tick,
-                                 .access_tick = cell->access_tick,
+                                 .incomplete_until_ms = cell->incomplete_until_ms,
+                                 .renewals_left = cell->renewals_left,
                                  .due_ms = cell->due_ms,
                                  .key_length = cell->key_length,
                                  .key_extra_length = cell->key_extra_length,
@@ -512,6 +488,7 @@ void store_write_cells(const struct store *store, struct cell *const *cells, uin
     uint64_t numbers[2] = {store->tick, count};
     bytes_buffer_append(out, numbers, sizeof numbers);
     for (uint32_t i = 0; i < count; i++) write_cell(store, cells[i], out);
+    losses_write(store->losses, out);
 }
 void store_write(const struct store *store, struct bytes_buffer *out)
 {
@@ -539,10 +516,11 @@ static bool read_cell(struct store *store, struct bytes *in, uint64_t tick_offse
     uint64_t number = tick_offset + header.created_tick - 1;
     if (store->layout.has_tick_keys && tick_offset > 0)
         key = (struct key){.data = (const char *)&number, .length = sizeof number};
-    if (store_find(store, key) != NULL || store->count == store->layout.cells_max) return false;
-    struct cell *cell = store_get_or_create(store, key);
+    if (store_find(store, key) != NULL) return false;
+    struct cell *cell = store_create(store, key);
     cell->created_tick = tick_offset + header.created_tick;
-    cell->access_tick = tick_offset + header.access_tick;
+    cell->incomplete_until_ms = header.incomplete_until_ms;
+    cell->renewals_left = header.renewals_left;
     if (header.due_ms != STORE_NEVER) cell_set_due(store, cell, header.due_ms);
     if (!read_record(store, store->layout.head, cell->head, cell_bytes(store, cell), in)) return false;
     for (uint32_t i = 0; i < header.rows_count; i++) {
@@ -558,5 +536,5 @@ int store_read(struct store *store, struct bytes *in)
     for (uint64_t i = 0; i < numbers[1]; i++)
         if (!read_cell(store, in, tick_offset)) return ERR_CORRUPT;
     store->tick = tick_offset + numbers[0];
-    return 0;
+    return losses_read(&store->losses, in) ? 0 : ERR_CORRUPT;
 }

@@ -1,6 +1,6 @@
 /* Keyed state of one operator.
  *
- * An operator keeps all of its state in its store and holds no pointers into it between events. Size limits, eviction,
+ * An operator keeps all of its state in its store and holds no pointers into it between events. Size accounting,
  * timers and serialization are therefore implemented only here. Identical histories serialize to identical bytes.
  *
  * A cell holds the state of one key. It has a head record and a queue of row records, oldest first. Each record
@@ -9,6 +9,7 @@
 
 #include "worker/engine/retained.h"
 #include "worker/engine/key.h"
+#include "worker/engine/losses.h"
 
 #define STORE_NEVER INT64_MAX
 
@@ -21,8 +22,7 @@ struct store_layout {
     /* Store the raw bytes of all rows in a separate array, for operators that scan all rows per event. */
     bool has_split_rows;
     bool has_tick_keys; /* Each cell's key is the store's tick just before the cell was created. */
-    uint32_t cells_max; /* At this limit, adding a cell evicts the least recently used one. */
-    size_t bytes_max; /* Enforced by store_enforce_limit(). */
+    struct budget *budget; /* The budget that the state is charged to. Borrowed. May be NULL. */
 };
 struct cell { /* Keep this struct small, because stores with a million cells are common. */
     uint32_t index; /* Index in store.cells. */
@@ -31,7 +31,9 @@ struct cell { /* Keep this struct small, because stores with a million cells are
     uint16_t timer_id; /* Identifies the cell's current entry in the timer queue. */
     uint32_t rows_count;
     uint64_t created_tick; /* Store tick at creation. Breaks ties between timers. */
-    uint64_t access_tick; /* Store tick at the last access, for LRU eviction. */
+    /* Results are incomplete up to this time, and then for `renewals_left` calls of stage_renew(). See budget.h. */
+    int64_t incomplete_until_ms;
+    uint32_t renewals_left;
     int64_t due_ms;
     /* Followed by the head's raw bytes, struct cell_rows (if the layout has rows) and the key. */
     struct retained head[];
@@ -40,7 +42,7 @@ struct cell_rows {
     char *data;
     uint32_t first, capacity;
 };
-/* Entry of the timer queue or LRU heap, ordered by (first, second). It may refer to a cell that was removed. */
+/* Entry of the timer queue, ordered by (first, second). It may refer to a cell that was removed. */
 struct store_entry {
     int64_t first;
     uint64_t second;
@@ -75,29 +77,33 @@ struct store {
     uint32_t slots_count;
     /* Ordered by due time, then creation tick. May contain stale entries (see cell.timer_id). */
     struct store_timers timers;
-    struct store_heap lru; /* One entry per cell index, ordered by last access. Built on the first eviction. */
     uint64_t tick; /* Logical clock, incremented whenever a cell is created or accessed. */
     uint16_t last_timer_id;
-    uint64_t evicted; /* Number of cells, events and matches dropped because of a limit. */
+    uint64_t rejected; /* Number of events dropped at the state budget. Not part of the snapshot. */
+    struct losses *losses; /* NULL if the operator has never missed an event. */
 };
 
 void store_init(struct store *store, const struct store_layout *layout, uint64_t seed);
 void store_free(struct store *store);
+/* Returns true if a snapshot can omit the store. */
+static inline bool store_is_empty(const struct store *store)
+{
+    return store->count == 0 && store->losses == NULL;
+}
 
 /* ---- Cells ----
  *
- * A cell pointer is valid until the cell is removed or another cell is created. */
+ * A cell pointer is valid until the cell is removed. */
 struct cell *store_find(struct store *store, struct key key); /* Returns NULL if the key has no cell. */
-/* Returns the cell for the key. If there is none, creates one with a zeroed head. */
+/* Returns the cell for the key. If there is none, creates one with a zeroed head, regardless of the budget. */
 struct cell *store_get_or_create(struct store *store, struct key key);
+struct cell *store_create(struct store *store, struct key key); /* The key must not have a cell. */
 /* store_prefetch_key() prefetches upcoming keys in three stages. Each call fetches the hash slot of `key`, the cell of
  * the previous key and the rows of the key before that. `hashes` carries the earlier keys between calls and may start
  * with any values. */
 #define STORE_PREFETCH_STAGES 3u
 void store_prefetch_key(const struct store *store, struct key key, uint32_t hashes[STORE_PREFETCH_STAGES - 1]);
 void store_remove(struct store *store, struct cell *cell);
-/* Evicts the least recently used cells until the state fits in bytes_max. */
-void store_enforce_limit(struct store *store);
 static inline void *cell_bytes(const struct store *store, struct cell *cell)
 {
     return cell->head + store->layout.head.values;

@@ -8,6 +8,7 @@
 struct output_context { /* The target of pipeline_output.event. */
     struct work *work;
     const struct event *event;
+    bool is_incomplete;
 };
 
 /* ---- Outputs ---- */
@@ -25,14 +26,23 @@ static inline void begin_output(struct pipeline_output *output, enum pipeline_ou
 
 static void deliver_output(struct pipeline *p, struct pipeline_output *output, const struct event *event)
 {
-    struct output_context context = {.work = &p->vm.work, .event = event};
+    struct output_context context = {.work = &p->vm.work, .event = event, .is_incomplete = p->is_incomplete};
     output->stream = p->program->streams[p->vm.work.stream].name;
     output->event = &context;
     output->event_type = event->type;
     output->time_ms = event->time_ms;
-    output->is_original = event->kind == EVENT_ORIGINAL;
+    output->is_original = event->kind == EVENT_ORIGINAL && !p->is_incomplete;
     p->outputs++;
     if (LIKELY(p->options.on_output != NULL)) p->options.on_output(p->options.self, output);
+}
+
+/* Adds the field `_incomplete` to the JSON object at the end of `out`. */
+static void append_incomplete(struct text_builder *out)
+{
+    do out->length--;
+    while ((uint8_t)out->data[out->length - 1] <= ' ');
+    if (out->data[out->length - 1] != '{') text_append_char(out, ',');
+    text_append(out, TEXT("\"_incomplete\":true}"));
 }
 
 void pipeline_output_fields(const struct pipeline_output *output, struct text_builder *out)
@@ -42,7 +52,7 @@ void pipeline_output_fields(const struct pipeline_output *output, struct text_bu
         text_append(out, TEXT("{}"));
         return;
     }
-    (void)event_append_fields(context->work, context->event, out);
+    if (event_append_fields(context->work, context->event, out) && context->is_incomplete) append_incomplete(out);
 }
 
 /* Serializes the event. Returns false if it is too large or too deeply nested. */
@@ -84,10 +94,30 @@ static bool drop_output(struct pipeline *p, const char *cause, uint32_t path)
     return false;
 }
 
+/* Marks the payload as incomplete. A payload that is not a JSON object cannot be marked, so the output is dropped. */
+__attribute__((noinline)) static bool mark_incomplete(struct pipeline *p, struct bytes *payload)
+{
+    struct scan_value found;
+    struct text text = text_slice((const char *)payload->data, payload->length);
+    if (scan_document(text, &found) != SCAN_OK || found.kind != SCAN_OBJECT) {
+        p->counters.outputs_dropped_incomplete++;
+        return drop_output(p, "the result is incomplete, and only a JSON object can be marked as such", PROGRAM_NONE);
+    }
+    if (text.data != p->payload.data) {
+        text_builder_clear(&p->payload);
+        text_append(&p->payload, text);
+    }
+    p->payload.length = (size_t)(found.text.data - text.data) + found.text.length;
+    append_incomplete(&p->payload);
+    *payload = bytes_of(p->payload.data, p->payload.length);
+    return true;
+}
+
 /* Charges the payload to the output budget, or drops the output and returns false. The total size per input is limited
  * because outputs stay in memory until the sinks accept them. */
-static bool check_size(struct pipeline *p, bool is_written, const struct bytes *payload)
+static bool finish_payload(struct pipeline *p, bool is_written, struct bytes *payload)
 {
+    if (UNLIKELY(p->is_incomplete) && is_written && !mark_incomplete(p, payload)) return false;
     if (LIKELY(is_written && work_charge_output(&p->vm.work, p->program->streams_count, payload->length))) return true;
     p->counters.outputs_dropped_size++;
     return drop_output(p, "output is too large", PROGRAM_NONE);
@@ -141,7 +171,7 @@ __attribute__((noinline)) static void run_to(struct pipeline *p, const struct ev
     }
     bool is_written = LIKELY(sink->payload.code.count == 0) ? write_payload(p, event, &output.payload)
                                                             : write_value(p, event, &sink->payload, &output.payload);
-    if (!check_size(p, is_written, &output.payload)) return;
+    if (!finish_payload(p, is_written, &output.payload)) return;
     p->counters.outputs_published++;
     deliver_output(p, &output, event);
 }
@@ -150,7 +180,7 @@ __attribute__((noinline)) static void run_terminal(struct pipeline *p, const str
 {
     struct pipeline_output output;
     begin_output(&output, PIPELINE_OUTPUT_TERMINAL, PROGRAM_NONE);
-    if (!check_size(p, write_payload(p, event, &output.payload), &output.payload)) return;
+    if (!finish_payload(p, write_payload(p, event, &output.payload), &output.payload)) return;
     p->counters.outputs_terminal++;
     deliver_output(p, &output, event);
 }
@@ -349,7 +379,11 @@ void stage_emit(struct pipeline *p, struct stage *stage, struct key key, const s
     work_refill_buffered(work);
     /* The event's original input is unknown here. Input 0 is safe because it never carries lookup rows. */
     p->input = 0;
+    bool was_incomplete = p->is_incomplete;
+    /* A lookup forwards the current event. The other operators emit from their state. */
+    p->is_incomplete = stage->is_incomplete || (UNLIKELY(was_incomplete) && stage->op->kind == OPERATOR_LOOKUP);
     stream_run(p, stage->stream, stage->index + 1, event);
+    p->is_incomplete = was_incomplete;
     stream_begin(p, stage->stream);
     p->input = input;
     work->floor = floor;
@@ -368,6 +402,7 @@ __attribute__((noinline)) static void fire_stage_timers(struct pipeline *p, stru
     p->vm.topic = &timer_empty_topic;
     while ((due_ms = store_due_ms(&stage->store)) <= p->vm.now_ms &&
            (cell = store_pop_due(&stage->store, p->vm.now_ms)) != NULL) {
+        stage_select(p, stage, cell);
         stage->class->on_timer(p, stage, cell, due_ms);
         work_reclaim(&p->vm.work, mark);
     }
@@ -386,10 +421,15 @@ __attribute__((always_inline)) static inline bool stage_process(struct pipeline 
     uint64_t events_out = stage->events_out;
     bool was_buffered = p->is_buffered;
     p->is_buffered = false;
+    size_t state_bytes = stage->store.pool.logical_bytes;
+    stage->selected = PROGRAM_NONE;
+    stage->is_incomplete = false;
     bool is_passed = stage->class->on_event(p, stage, event);
+    if (UNLIKELY(budget_is_full(&p->budget)) && stage->store.pool.logical_bytes > state_bytes && stage_shed(p, stage))
+        is_passed = false;
     if (UNLIKELY(p->options.on_reason != NULL && !is_passed)) reason_report_stage(p, stage, events_out);
     p->is_buffered |= was_buffered;
-    if (UNLIKELY(stage->store.pool.logical_bytes > stage->store.layout.bytes_max)) store_enforce_limit(&stage->store);
+    p->is_incomplete |= is_passed && stage->is_incomplete;
     if (is_passed) counter_add(&stage->events_out, 1);
     return is_passed;
 }
@@ -461,8 +501,11 @@ void stream_run(struct pipeline *p, uint32_t index, uint32_t first, const struct
     const struct program_stream *stream = &p->program->streams[index];
     if (first + 1 == stream->operators_count && stream->operators[first].kind == OPERATOR_TO)
         run_to(p, event, &stream->operators[first++].sink);
-    if (first < stream->operators_count)
-        run_operators(p, index, first, event);
-    else
+    if (first >= stream->operators_count) {
         run_end(p, stream, event);
+        return;
+    }
+    bool was_incomplete = p->is_incomplete;
+    run_operators(p, index, first, event);
+    p->is_incomplete = was_incomplete;
 }

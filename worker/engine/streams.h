@@ -4,6 +4,7 @@
 
 #include <stdatomic.h>
 
+#include "worker/engine/budget.h"
 #include "worker/engine/build.h"
 #include "worker/engine/feed_index.h"
 #include "worker/engine/pipeline.h"
@@ -37,13 +38,15 @@ struct stage { /* The runtime instance of one operator in a stream. */
     uint32_t stream, index;
     struct build *build; /* Builds the output events of select, emit and window. NULL for other operators. */
     struct store store;
+    uint32_t selected; /* Index of the cell selected for the current event, or PROGRAM_NONE. See stage_select(). */
+    bool is_incomplete; /* The selected cell may have missed an event. */
     struct bytes_buffer key; /* Buffer for the encoded key of the current event. */
     void *context; /* Operator-specific data, created by the `open` callback. */
     uint64_t captures_id; /* Hash of the captured fields in the events that this stage stores. */
     uint64_t state_id; /* State can be restored only into a stage with the same id. */
     /* If a stream's first condition is tested during routing, events_in omits those events. See stats.c. */
     _Atomic uint64_t events_in, events_out;
-    _Atomic uint64_t partitions, bytes, evicted; /* Store statistics as of the last pipeline_measure(). */
+    _Atomic uint64_t partitions, bytes, rejected; /* Store statistics as of the last pipeline_measure(). */
 };
 
 struct pending_events { /* The unprocessed events of a message that contains several. */
@@ -81,6 +84,8 @@ struct pipeline {
     struct vm vm;
     struct predicate_set *predicates;
     struct pipeline_counters counters;
+    struct budget budget;
+    bool is_incomplete; /* The current event is derived from state that may have missed an event. */
     /* Input processing. */
     struct scan_keys *keys; /* The fields to scan for, which are program->fields and the partition key. */
     uint32_t partition_field; /* Index of the partition key in `values`. */

@@ -19,7 +19,7 @@ static void timer_source_fire(struct pipeline *p, struct stage *stage, struct ce
     int64_t length_ms = stage->op->number, next_ms = multiple_after(length_ms, due_ms);
     if ((p->advance_target_ms - due_ms) / length_ms >= LIMIT_TIMER_EVENTS_MAX) {
         next_ms = multiple_after(length_ms, p->advance_target_ms - (LIMIT_TIMER_EVENTS_MAX - 1) * length_ms);
-        stage->store.evicted += (uint64_t)((next_ms - due_ms) / length_ms - 1);
+        stage->store.rejected += (uint64_t)((next_ms - due_ms) / length_ms - 1);
     }
     stage_set_due(p, stage, cell, next_ms);
     stage_emit(p, stage, (struct key){0}, &event);

@@ -157,11 +157,6 @@ static void buffer_values(struct pipeline *p, struct stage *stage, struct cell *
 {
     const struct window *w = stage->context;
     struct window_head *head = head_of(stage, cell);
-    if (head->buffered == LIMIT_WINDOW_EVENTS_MAX) {
-        expire_values(p, stage, cell, 1);
-        /* A count window no longer needs these values, so it does not report an eviction. */
-        stage->store.evicted += w->program->kind != PROGRAM_WINDOW_COUNT;
-    }
     for (uint32_t i = 0; i < w->buffered_per_event; i++)
         retained_push(&stage->store.pool, &cell->head[w->buffer_index], &p->vm.work,
                       w->values[aggregates_buffered_argument(w->aggregates, i)]);
@@ -336,13 +331,12 @@ static void clear_all(struct stage *stage, struct cell *cell)
 static struct cell *get_or_create_group(struct pipeline *p, struct stage *stage, struct cell *window,
                                         struct value value)
 {
-    struct cell *cell =
-        store_get_or_create(&stage->store, key_of_group(p, stage->context, cell_key(&stage->store, window), value));
-    if (head_of(stage, cell)->listed_tick > window->created_tick) return cell;
+    struct cell *cell = stage_admit(p, stage, key_of_group(p, stage->context, cell_key(&stage->store, window), value));
+    if (cell == NULL || head_of(stage, cell)->listed_tick > window->created_tick) return cell;
     clear_all(stage, cell); /* The cell may contain data from an earlier window that was evicted. */
     struct retained *row = cell_push(&stage->store, window);
     retained_set(&stage->store.pool, &row[0], &p->vm.work, value);
-    group_row_of(stage, row)->listed_tick = head_of(stage, cell)->listed_tick = cell->access_tick;
+    group_row_of(stage, row)->listed_tick = head_of(stage, cell)->listed_tick = stage->store.tick;
     return cell;
 }
 static bool is_group_removed(const void *bytes)
@@ -371,8 +365,6 @@ static void emit_groups(struct pipeline *p, struct stage *stage, struct cell *wi
         work_reclaim(&p->vm.work, mark);
     }
     cell_filter(&stage->store, window, 0, window->rows_count, is_group_removed);
-    /* Touch the window's cell so that it is not evicted before its groups. */
-    (void)store_find(&stage->store, cell_key(&stage->store, window));
 }
 
 /* ---- Timers ---- */
@@ -428,10 +420,7 @@ static void read_values(struct pipeline *p, const struct window *w, const struct
 }
 static void buffer_event(struct pipeline *p, struct stage *stage, struct cell *cell, const struct event *event)
 {
-    if (cell->rows_count == LIMIT_WINDOW_EVENTS_MAX) {
-        cell_shift(&stage->store, cell, 1);
-        stage->store.evicted++;
-    }
+    if (!stage_may_grow(p, stage, cell)) return;
     struct retained *row = cell_push(&stage->store, cell);
     end_of(stage, row)->at = p->vm.now_ms;
     retained_event_set(p, stage, row, event);
@@ -443,6 +432,7 @@ static void aggregate_event(struct pipeline *p, struct stage *stage, struct cell
     read_values(p, w, event);
     struct cell *cell =
         has_group(w) ? get_or_create_group(p, stage, window, w->values[w->program->arguments_count]) : window;
+    if (cell == NULL || ((w->is_sliding || w->buffered_per_event > 0) && !stage_may_grow(p, stage, cell))) return;
     struct retained *record = w->is_sliding ? get_or_create_pane(p, stage, cell, end) : record_of(w, cell);
     aggregates_add(w->aggregates, &stage->store.pool, record, &p->vm.work, w->values);
     if (w->buffered_per_event > 0) buffer_values(p, stage, cell);
@@ -485,7 +475,8 @@ static bool window_on_event(struct pipeline *p, struct stage *stage, const struc
 {
     const struct window *w = stage->context;
     const struct program_window *program = w->program;
-    struct cell *cell = store_get_or_create(&stage->store, p->key);
+    struct cell *cell = stage_admit(p, stage, p->key);
+    if (cell == NULL) return false;
     int64_t now_ms = p->vm.now_ms;
     p->is_buffered = true;
     if (cell->rows_count > 0) store_prefetch(last_row(stage, cell));
@@ -535,8 +526,7 @@ static bool is_head_valid(const struct pipeline *p, const struct stage *stage, s
     if (has_panes ? panes > cell->rows_count || panes + 1 < cell->rows_count : panes > 0) return false;
     if (w->buffered_per_event == 0) return head->buffered == 0 && head->expired == 0;
     bool is_array = buffer->kind == VALUE_NULL || (buffer->kind == VALUE_ARRAY && !buffer->is_source);
-    return is_array && head->buffered <= LIMIT_WINDOW_EVENTS_MAX &&
-           head->expired <= LIMIT_WINDOW_EVENTS_MAX + COMPACT_EXPIRED_MIN;
+    return is_array;
 }
 static bool is_row_valid(struct pipeline *p, const struct stage *stage, struct retained *row, bool is_pane)
 {
@@ -559,7 +549,6 @@ static bool window_validate(struct pipeline *p, const struct stage *stage, struc
         return false;
     if (w->aggregates != NULL && !aggregates_are_valid(w->aggregates, record_of(w, cell))) return false;
     if (w->has_head && !is_head_valid(p, stage, cell, has_panes)) return false;
-    if (w->aggregates == NULL && cell->rows_count > LIMIT_WINDOW_EVENTS_MAX) return false;
     for (uint32_t i = 0; i < cell->rows_count; i++) {
         if (!is_row_valid(p, stage, cell_row(&stage->store, cell, i), has_panes)) return false;
         if (p->vm.work.bytes_used > WORK_RECLAIM_BYTES) work_batch_end(&p->vm.work);

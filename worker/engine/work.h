@@ -22,7 +22,7 @@
 #define WORK_STEPS_PER_DELIVERY 100u
 #define WORK_STEPS_PER_REFILL 10000u /* Steps guaranteed to each stream for every event that an operator emits. */
 /* Maximum number of refills per input. Further events use the remaining steps. */
-#define WORK_REFILLS_MAX LIMIT_PARTITIONS_MAX
+#define WORK_REFILLS_MAX 1000000u
 /* Arena size limit. Enough for four chained streams that spend all their steps on memory. */
 #define WORK_BYTES_MAX (256u << 20)
 #define WORK_RECLAIM_BYTES (256u << 10) /* Temporary data in the arena is freed once it exceeds this size. */
@@ -120,7 +120,7 @@ static inline void work_refill(struct work *work)
  * had output budgets of their own. */
 static inline void work_refill_buffered(struct work *work)
 {
-    if (!work->has_raised_output_budget) work->output_bytes_left += LIMIT_STATE_BYTES_MAX;
+    if (!work->has_raised_output_budget) work->output_bytes_left += LIMIT_STATE_BYTES_DEFAULT;
     work->has_raised_output_budget = true;
     work_refill(work);
 }

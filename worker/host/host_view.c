@@ -289,7 +289,7 @@ static const struct {
     {"perun_operator_events_out_total", "Events emitted by the operator"},
     {"perun_operator_partitions", "Partitions for which the operator has state"},
     {"perun_operator_state_bytes", "Size of the operator's state in bytes"},
-    {"perun_operator_evicted_total", "State entries that the operator evicted at a state limit"},
+    {"perun_operator_rejected_total", "State entries that the operator evicted at a state limit"},
     {"perun_operator_late_total", "Late events received from the source"},
 };
 static void export_operator(struct host *host, const struct instance *instance,

@@ -43,7 +43,7 @@ static void counts_collect(const struct instance *instance, struct host_counts *
 }
 void instance_publish_counts(struct instance *instance)
 {
-    instance->data->evicted = pipeline_measure(instance->pipeline);
+    instance->data->rejected = pipeline_measure(instance->pipeline);
     struct host_counts now;
     uint64_t words[SHARED_WORDS];
     struct shared_counts *shared = &instance->shared.counts;
@@ -115,17 +115,17 @@ static bool should_log(const struct instance *instance, struct log_throttle *thr
 static void log_limits(struct instance *instance)
 {
     const struct pipeline_counters *c = pipeline_counters(instance->pipeline);
-    uint64_t reached =
-        c->errors_eval + c->outputs_dropped_topic + c->outputs_dropped_size + instance->data->evicted + c->events_early;
+    uint64_t reached = c->errors_eval + c->outputs_dropped_topic + c->outputs_dropped_size + instance->data->rejected +
+                       c->events_early;
     if (!should_log(instance, &instance->data->limits_log, reached)) return;
-    const char *fix = instance->data->evicted > 0
+    const char *fix = instance->data->rejected > 0
                           ? "use shorter windows, fewer fields, or more replicas with a partition_key"
                           : "run perun trace to inspect the inputs";
     log_event(EVENT_PIPELINE_ERROR,
               "pipeline=%s evaluations=%" PRIu64 " outputs_without_topic=%" PRIu64 " outputs_too_large=%" PRIu64
               " evicted=%" PRIu64 " events_early=%" PRIu64 " fix=%s",
               log_quote(instance->label), c->errors_eval, c->outputs_dropped_topic, c->outputs_dropped_size,
-              instance->data->evicted, c->events_early, log_quote(fix));
+              instance->data->rejected, c->events_early, log_quote(fix));
 }
 
 static void log_dropped(struct instance *instance)

@@ -180,7 +180,7 @@ struct instance_data {
     struct log_throttle {
         uint64_t at_ms, count;
     } limits_log, late_log, dropped_log, redelivery_log; /* Rate limits for log messages. */
-    uint64_t evicted; /* Entries that operators dropped at a state limit. */
+    uint64_t rejected; /* Entries that operators dropped at a state limit. */
     struct text_builder scratch;
     struct injection *injection; /* The injection in progress, which captures outputs. */
     struct tracer *tracer; /* NULL unless the pipeline is being traced. */

@@ -796,8 +796,7 @@ TEST(large_clock_jump_is_processed_in_steps)
     }
 }
 
-/* Only aggregates that store individual values, such as median, are limited to the newest events. */
-TEST(window_value_limit_does_not_affect_incremental_aggregates)
+TEST(aggregates_cover_all_events_of_a_large_window)
 {
     struct rig rig;
     char payload[64];
@@ -809,10 +808,9 @@ TEST(window_value_limit_does_not_affect_incremental_aggregates)
         CHECK_STR(send_input(&rig, 0, "in", payload), "");
     }
     pipeline_advance(rig.pipeline, 3600000);
-    CHECK(strstr(text_builder_cstr(&rig.output), "{\"n\":100010,\"s\":5000950045,\"lo\":0,\"f\":0,\"m\":50009.5}") !=
+    CHECK(strstr(text_builder_cstr(&rig.output), "{\"n\":100010,\"s\":5000950045,\"lo\":0,\"f\":0,\"m\":50004.5}") !=
           NULL);
-    CHECK_INT((int64_t)pipeline_measure(rig.pipeline), 10);
-    CHECK_INT((int64_t)pipeline_operator(rig.pipeline, 1).evicted, 10);
+    CHECK_INT((int64_t)pipeline_measure(rig.pipeline), 0);
     rig_close(&rig);
 }
 
@@ -825,22 +823,6 @@ TEST(window_discards_panes_that_it_no_longer_needs)
     (void)pipeline_measure(rig.pipeline);
     CHECK(pipeline_operator(rig.pipeline, 1).bytes < 1000 && pipeline_operator(rig.pipeline, 1).bytes > 0);
     CHECK(strstr(send_input(&rig, 0, "in", "{\"v\":1}"), "{\"s\":2}") != NULL);
-    rig_close(&rig);
-}
-
-TEST(top_is_not_affected_by_the_window_value_limit)
-{
-    struct rig rig;
-    char payload[64];
-    CHECK(rig_open(&rig, "connector Mq = mqtt(host: \"h\")\n"
-                         "stream W = E.from(Mq, topic: \"in\").window(1h).aggregate(t: top(2, v))\n"));
-    for (unsigned i = LIMIT_WINDOW_EVENTS_MAX + 10; i > 0; i--) {
-        (void)snprintf(payload, sizeof payload, "{\"v\":%u}", i);
-        CHECK_STR(send_input(&rig, 0, "in", payload), "");
-    }
-    pipeline_advance(rig.pipeline, 3600000);
-    CHECK(strstr(text_builder_cstr(&rig.output), "{\"t\":[100010,100009]}") != NULL);
-    CHECK_INT((int64_t)pipeline_measure(rig.pipeline), 0);
     rig_close(&rig);
 }
 
@@ -883,15 +865,15 @@ TEST(key_too_long_for_the_output_counts_as_an_error)
     rig_close(&rig);
 }
 
-/* Each key also has a window timer, which must be removed on eviction. */
-TEST(oldest_partitions_are_evicted_at_the_limit_and_counted)
+#define MANY_KEYS 200000u
+TEST(prefetching_does_not_change_the_state)
 {
     struct rig rig;
     char payload[64];
     CHECK(rig_open(&rig, "connector Mq = mqtt(host: \"h\")\n"
                          "stream W = E.from(Mq, topic: \"in\").partition_by(k).window(1s).aggregate(k, n: "
-                         "count()).where(k <= 10 or n != 1)\n"));
-    for (unsigned i = 0; i < LIMIT_PARTITIONS_MAX + 10; i++) {
+                         "count()).where(k == 10 or n != 1)\n"));
+    for (unsigned i = 0; i < MANY_KEYS; i++) {
         (void)snprintf(payload, sizeof payload, "{\"k\":%u}", i);
         (void)send_input(&rig, 0, "in", payload);
     }
@@ -906,13 +888,13 @@ TEST(oldest_partitions_are_evicted_at_the_limit_and_counted)
             free(truncated);
         }
     }
-    CHECK_INT((int64_t)pipeline_measure(rig.pipeline), 10);
-    CHECK_INT((int64_t)pipeline_operator(rig.pipeline, 1).partitions, LIMIT_PARTITIONS_MAX);
+    CHECK_INT((int64_t)pipeline_measure(rig.pipeline), 0);
+    CHECK_INT((int64_t)pipeline_operator(rig.pipeline, 1).partitions, MANY_KEYS);
     pipeline_advance(rig.pipeline, 2000);
     CHECK(strstr(text_builder_cstr(&rig.output), "{\"k\":10,\"n\":1}") != NULL);
     CHECK_INT(pipeline_counters(rig.pipeline)->outputs_terminal, 1);
     (void)pipeline_measure(rig.pipeline);
-    CHECK_INT((int64_t)pipeline_operator(rig.pipeline, 1).events_out, LIMIT_PARTITIONS_MAX);
+    CHECK_INT((int64_t)pipeline_operator(rig.pipeline, 1).events_out, MANY_KEYS);
     CHECK(!pipeline_has_state(rig.pipeline));
     pipeline_prefetch(rig.pipeline, bytes_of(payload, strlen(payload)));
     CHECK(!pipeline_should_prefetch(rig.pipeline));

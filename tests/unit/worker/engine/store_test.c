@@ -9,13 +9,14 @@
 
 #define KEYS 60u
 #define NO_KEY UINT32_MAX
+static struct budget budget;
 static struct store_layout form = {
-    .head = {.values = 1, .bytes = 8}, .row = {.values = 1, .bytes = 8}, .cells_max = 40, .bytes_max = SIZE_MAX};
+    .head = {.values = 1, .bytes = 8}, .row = {.values = 1, .bytes = 8}, .budget = &budget};
 
 /* Reference model of a store, using arrays indexed by key and linear searches. */
 struct model {
     bool exists[KEYS];
-    uint64_t created[KEYS], used[KEYS], tick;
+    uint64_t created[KEYS], tick;
     int64_t due_ms[KEYS], number[KEYS], last_row[KEYS];
     uint32_t rows[KEYS], count;
 };
@@ -38,20 +39,14 @@ static uint32_t model_first_due(const struct model *model, int64_t now_ms)
 }
 static void model_touch(struct model *model, uint32_t index)
 {
-    uint32_t oldest = NO_KEY;
-    for (uint32_t i = 0; i < KEYS; i++)
-        if (model->exists[i] && (oldest == NO_KEY || model->used[i] < model->used[oldest])) oldest = i;
     if (!model->exists[index]) {
-        if (model->count == form.cells_max)
-            model->exists[oldest] = false;
-        else
-            model->count++;
+        model->count++;
         model->exists[index] = true;
         model->created[index] = model->tick + 1;
         model->due_ms[index] = STORE_NEVER;
         model->number[index] = model->rows[index] = 0;
     }
-    model->used[index] = ++model->tick;
+    model->tick++;
 }
 static struct bytes_buffer snapshot_of(const struct store *store)
 {
@@ -60,12 +55,12 @@ static struct bytes_buffer snapshot_of(const struct store *store)
     return out;
 }
 /* Replaces the store with a new one restored from its snapshot. Returns false if the new store serializes differently
- * or accounts for a different amount of memory, which would change when eviction starts. */
+ * or accounts for a different amount of memory, which would change when keys are rejected. */
 static bool restore_from_snapshot(struct store *store, uint64_t seed)
 {
     struct bytes_buffer before = snapshot_of(store);
     struct bytes in = bytes_buffer_view(&before);
-    size_t used_bytes = store->pool.logical_bytes;
+    size_t used_bytes = budget.used_bytes;
     store_free(store);
     store_init(store, &form, seed);
     bool is_read = store_read(store, &in) == 0 && in.length == 0;
@@ -73,7 +68,7 @@ static bool restore_from_snapshot(struct store *store, uint64_t seed)
     bool is_same = before.length == after.length && memcmp(before.data, after.data, after.length) == 0;
     bytes_buffer_free(&before);
     bytes_buffer_free(&after);
-    return is_read && is_same && store->pool.logical_bytes == used_bytes;
+    return is_read && is_same && budget.used_bytes == used_bytes;
 }
 static bool matches_model(struct store *store, const struct model *model)
 {
@@ -84,7 +79,6 @@ static bool matches_model(struct store *store, const struct model *model)
         struct cell *cell = store_find(store, key_at(i, text));
         is_same &= (cell != NULL) == model->exists[i];
         if (cell == NULL) continue;
-        cell->access_tick = model->used[i]; /* Undo the lookup's effect on the LRU order. */
         is_same &= cell->rows_count == 0 ||
                    *(int64_t *)cell_row_bytes(store, cell, cell->rows_count - 1) == model->last_row[i];
         is_same &= *(int64_t *)cell_bytes(store, cell) == model->number[i] && cell->rows_count == model->rows[i] &&
@@ -148,24 +142,6 @@ TEST(store_matches_the_model_across_snapshots)
 TEST(store_with_separate_row_storage_matches_the_model)
 {
     compare_with_model(true);
-}
-TEST(least_recently_used_cells_are_evicted_at_the_byte_limit)
-{
-    struct store_layout small = form;
-    struct store store;
-    char text[32];
-    small.bytes_max = 2000;
-    store_init(&store, &small, 1);
-    for (uint32_t i = 0; i < 39; i++) {
-        (void)store_get_or_create(&store, key_at(i, text));
-        (void)store_find(&store, key_at(0, text));
-        store_enforce_limit(&store);
-        CHECK(store.pool.logical_bytes <= small.bytes_max);
-    }
-    CHECK(store.evicted > 0 && store.count + store.evicted == 39);
-    CHECK(store_find(&store, key_at(0, text)) != NULL && store_find(&store, key_at(1, text)) == NULL &&
-          store_find(&store, key_at(38, text)) != NULL);
-    store_free(&store);
 }
 TEST(truncated_store_snapshot_is_rejected)
 {

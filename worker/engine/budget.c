@@ -1,0 +1,221 @@
+/* Rejects events at the state budget and tracks the results that the rejections affect. */
+#include "worker/engine/budget.h"
+
+#include "worker/engine/streams.h"
+
+#define FOREVER_MS INT64_MAX
+#define RENEWALS_NEVER UINT32_MAX
+
+/* ---- The effect of a missing event ---- */
+/* A missing event affects an operator's results for `length_ms`, and then for `renewals` calls of stage_renew(). */
+struct effect {
+    int64_t length_ms;
+    uint32_t renewals;
+    bool ends_with_cell; /* A cell that is created after `length_ms` is not affected. */
+};
+
+static struct effect window_effect(const struct program_window *window)
+{
+    switch (window->kind) {
+    case PROGRAM_WINDOW_ALL: return (struct effect){.length_ms = FOREVER_MS};
+    case PROGRAM_WINDOW_TIME: return (struct effect){.length_ms = window->length};
+    case PROGRAM_WINDOW_COUNT: return (struct effect){.renewals = (uint32_t)window->length, .ends_with_cell = true};
+    case PROGRAM_WINDOW_SESSION: return (struct effect){window->length, RENEWALS_NEVER, true};
+    case PROGRAM_WINDOW_WHILE: return (struct effect){.renewals = 1};
+    }
+    UNREACHABLE();
+}
+static struct effect prev_effect(const struct program_prev *prev)
+{
+    struct effect effect = {.length_ms = prev->is_recursive ? FOREVER_MS : 0};
+    for (uint32_t i = 0; i < prev->values_count; i++)
+        if (prev->values[i].events > effect.renewals) effect.renewals = prev->values[i].events;
+    return effect;
+}
+/* Returns an upper bound for the lifetime of a partial match. */
+static int64_t match_length_ms(const struct program_match *match)
+{
+    int64_t length_ms = 0;
+    for (uint32_t i = 0; i < match->steps_count; i++)
+        if (match->steps[i].within_ms > length_ms) length_ms = match->steps[i].within_ms;
+    return match->steps[match->steps_count - 1].within_ms > 0 ? length_ms + 1 : FOREVER_MS;
+}
+static struct effect effect_of(const struct program_operator *op)
+{
+    switch (op->kind) {
+    case OPERATOR_WINDOW: return window_effect(op->window);
+    case OPERATOR_PREV: return prev_effect(op->prev);
+    case OPERATOR_CHANGED:
+    case OPERATOR_DISTINCT:
+    case OPERATOR_LOOKUP: return (struct effect){.renewals = 1};
+    case OPERATOR_DEBOUNCE: return (struct effect){op->number, RENEWALS_NEVER, true};
+    case OPERATOR_THROTTLE: return (struct effect){.length_ms = op->number};
+    case OPERATOR_JOIN: return (struct effect){.length_ms = op->join->length_ms + 1};
+    case OPERATOR_MATCH: return (struct effect){.length_ms = match_length_ms(op->match)};
+    default: return (struct effect){.length_ms = FOREVER_MS};
+    }
+}
+/* Returns the last time at which the operator's results depend on an event at `event_ms`, apart from renewals. */
+static int64_t affected_until_ms(const struct program_operator *op, int64_t event_ms)
+{
+    int64_t until_ms;
+    return __builtin_add_overflow(event_ms, effect_of(op).length_ms, &until_ms) ? FOREVER_MS : until_ms;
+}
+/* Returns true if the key of each cell is the partition key of the operator's inputs and results. */
+static bool is_keyed_by_partition(const struct program_operator *op)
+{
+    switch (op->kind) {
+    case OPERATOR_WINDOW: return op->window->group.code.count == 0;
+    case OPERATOR_PREV:
+    case OPERATOR_CHANGED:
+    case OPERATOR_LIMIT:
+    case OPERATOR_DEBOUNCE:
+    case OPERATOR_THROTTLE: return true;
+    default: return false;
+    }
+}
+
+/* ---- Recording losses ---- */
+static void mark_cell(const struct stage *stage, struct cell *cell, int64_t until_ms)
+{
+    if (until_ms <= cell->incomplete_until_ms) return;
+    cell->incomplete_until_ms = until_ms;
+    cell->renewals_left = effect_of(stage->op).renewals;
+}
+/* Records that the stage misses input up to `lost_ms`, for one key or, if `key` is NULL, for all keys. Returns the time
+ * until which its results are affected. */
+static int64_t mark_stage(struct stage *stage, const struct key *key, int64_t lost_ms)
+{
+    struct losses *losses = losses_get_or_create(&stage->store.losses);
+    int64_t until_ms = affected_until_ms(stage->op, lost_ms);
+    if (key == NULL) {
+        if (until_ms > losses->all_until_ms) losses->all_until_ms = until_ms;
+        return until_ms;
+    }
+    struct cell *cell = store_find(&stage->store, *key);
+    if (cell != NULL) mark_cell(stage, cell, until_ms);
+    losses_add(losses, *key, until_ms);
+    return until_ms;
+}
+
+struct walk { /* A traversal of the operators downstream of a loss. */
+    struct pipeline *p;
+    int64_t lost_ms[LIMIT_VPL_STREAMS_MAX]; /* The latest loss passed on to each stream's consumers. */
+};
+static void mark_operators(struct walk *walk, uint32_t index, uint32_t first, const struct key *key, int64_t lost_ms)
+{
+    const struct program_stream *streams = walk->p->program->streams, *stream = &streams[index];
+    for (uint32_t i = first; i < stream->operators_count; i++) {
+        struct stage *stage = &walk->p->stages[index][i];
+        if (stage->op->kind == OPERATOR_PARTITION_BY) key = NULL;
+        if (stage->class == NULL || stage->op->kind == OPERATOR_LOOKUP) continue;
+        if (!is_keyed_by_partition(stage->op)) key = NULL;
+        lost_ms = mark_stage(stage, key, lost_ms);
+    }
+    if (lost_ms <= walk->lost_ms[index]) return;
+    walk->lost_ms[index] = lost_ms;
+    for (uint32_t i = 0; i < stream->consumers_count; i++) {
+        struct program_feed feed = stream->consumers[i];
+        uint32_t entry = streams[feed.stream].inputs[feed.input].entry_operator;
+        if (program_is_table_input(&streams[feed.stream], feed.input))
+            (void)mark_stage(&walk->p->stages[feed.stream][entry], NULL, lost_ms);
+        else
+            mark_operators(walk, feed.stream, entry, NULL, lost_ms);
+    }
+}
+/* Records that the stage's results for `key` may be wrong or missing up to `lost_ms`. Marking only the events that flow
+ * downstream would not be enough, because a rollup is also wrong if one of its inputs never arrives. */
+__attribute__((noinline)) static void mark_downstream(struct pipeline *p, const struct stage *stage, struct key key,
+                                                      int64_t lost_ms)
+{
+    struct walk walk;
+    walk.p = p;
+    for (uint32_t i = 0; i < p->program->streams_count; i++) walk.lost_ms[i] = LOSSES_NONE;
+    mark_operators(&walk, stage->stream, stage->index + 1, is_keyed_by_partition(stage->op) ? &key : NULL, lost_ms);
+}
+
+void stage_reject(struct pipeline *p, struct stage *stage, struct key key)
+{
+    stage->store.rejected++;
+    stage->is_incomplete = true;
+    p->dropped++;
+    p->drop = (struct work_fault){"the state budget is exhausted", stage->stream};
+    p->drop_path = PROGRAM_NONE;
+    mark_downstream(p, stage, key, mark_stage(stage, &key, p->vm.now_ms));
+}
+
+/* ---- Selecting cells ---- */
+__attribute__((noinline)) static bool is_cell_incomplete(struct pipeline *p, const struct stage *stage,
+                                                         struct cell *cell, struct key key)
+{
+    if (stage->op == NULL) return false;
+    mark_cell(stage, cell, stage->store.losses->all_until_ms);
+    if (p->vm.now_ms <= cell->incomplete_until_ms) return true;
+    if (cell->renewals_left > 0) mark_downstream(p, stage, key, p->vm.now_ms);
+    return cell->renewals_left > 0;
+}
+void stage_select(struct pipeline *p, struct stage *stage, struct cell *cell)
+{
+    stage->selected = cell->index;
+    stage->is_incomplete =
+        UNLIKELY(stage->store.losses != NULL) && is_cell_incomplete(p, stage, cell, cell_key(&stage->store, cell));
+}
+/* Applies the earlier losses of a key to its new cell. */
+static void inherit_losses(const struct pipeline *p, const struct stage *stage, struct cell *cell, struct key key)
+{
+    mark_cell(stage, cell, losses_until_ms(stage->store.losses, key));
+    if (p->vm.now_ms > cell->incomplete_until_ms && effect_of(stage->op).ends_with_cell) cell->renewals_left = 0;
+}
+__attribute__((noinline)) static struct cell *admit_new_key(struct pipeline *p, struct stage *stage, struct key key)
+{
+    /* An operator without partitions has a single cell, so it cannot be the cause of too many keys. */
+    if (UNLIKELY(!budget_admits_keys(&p->budget)) && key_is_set(key)) {
+        stage_reject(p, stage, key);
+        return NULL;
+    }
+    struct cell *cell = store_create(&stage->store, key);
+    if (UNLIKELY(stage->store.losses != NULL)) inherit_losses(p, stage, cell, key);
+    stage_select(p, stage, cell);
+    return cell;
+}
+struct cell *stage_admit(struct pipeline *p, struct stage *stage, struct key key)
+{
+    struct cell *cell = store_find(&stage->store, key);
+    if (UNLIKELY(cell == NULL)) return admit_new_key(p, stage, key);
+    stage_select(p, stage, cell);
+    return cell;
+}
+struct cell *stage_find(struct pipeline *p, struct stage *stage, struct key key)
+{
+    struct cell *cell = store_find(&stage->store, key);
+    stage->is_incomplete = false;
+    if (cell != NULL) {
+        stage_select(p, stage, cell);
+    } else if (UNLIKELY(stage->store.losses != NULL)) {
+        struct cell absent = {.incomplete_until_ms = LOSSES_NONE};
+        inherit_losses(p, stage, &absent, key);
+        stage->is_incomplete = is_cell_incomplete(p, stage, &absent, key);
+    }
+    return cell;
+}
+
+/* ---- Growth of existing cells ---- */
+bool stage_may_grow(struct pipeline *p, struct stage *stage, struct cell *cell)
+{
+    if (LIKELY(!budget_is_full(&p->budget))) return true;
+    stage_reject(p, stage, cell_key(&stage->store, cell));
+    return false;
+}
+void stage_renew(const struct pipeline *p, struct cell *cell)
+{
+    if (UNLIKELY(cell->renewals_left > 0) && p->vm.now_ms > cell->incomplete_until_ms) cell->renewals_left--;
+}
+bool stage_shed(struct pipeline *p, struct stage *stage)
+{
+    struct store *store = &stage->store;
+    struct cell *cell = stage->selected < store->cells_used ? store->cells[stage->selected] : NULL;
+    if (cell == NULL || p->budget.used_bytes * 10 <= p->budget.limit_bytes * 11) return false;
+    stage_reject(p, stage, cell_key(store, cell));
+    store_remove(store, cell);
+    return true;
+}

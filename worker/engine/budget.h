@@ -1,0 +1,47 @@
+/* Admission control for operator state. All operators of a pipeline share one state budget.
+ *
+ * New keys are rejected at 90% of the budget, which leaves space for existing keys to grow. At 100%, an event is
+ * rejected if it needs another row. State of fixed size is still updated, but its strings can grow. Above 110%, a key
+ * whose state grows is therefore removed.
+ *
+ * Every rejection is recorded in the store of the operator and in the stores downstream of it. Results that may depend
+ * on a rejected event are marked as incomplete. All decisions depend only on data in the snapshot, so a standby makes
+ * the same decisions. Use these functions only on the pipeline's thread. */
+#pragma once
+
+#include "worker/engine/store.h"
+
+struct pipeline;
+struct stage;
+
+/* True if buffers that can release their contents early should do so, before new keys are rejected. */
+static inline bool budget_is_tight(const struct budget *budget)
+{
+    return budget->used_bytes * 10 >= budget->limit_bytes * 8;
+}
+static inline bool budget_admits_keys(const struct budget *budget)
+{
+    return budget->used_bytes * 10 < budget->limit_bytes * 9;
+}
+static inline bool budget_is_full(const struct budget *budget)
+{
+    return budget->used_bytes >= budget->limit_bytes;
+}
+
+/* Selects the cell that the stage's next results come from, and sets stage->is_incomplete accordingly. */
+void stage_select(struct pipeline *p, struct stage *stage, struct cell *cell);
+/* Selects and returns the key's cell, creating it if necessary. Returns NULL if the event was rejected. */
+struct cell *stage_admit(struct pipeline *p, struct stage *stage, struct key key);
+/* Selects and returns the key's cell. If there is none, returns NULL, and the stage's next results are incomplete if
+ * the key may have been rejected. */
+struct cell *stage_find(struct pipeline *p, struct stage *stage, struct key key);
+/* Returns true if the current event may add to the cell's state. Otherwise rejects the event. */
+MUST_CHECK bool stage_may_grow(struct pipeline *p, struct stage *stage, struct cell *cell);
+/* Counts the current event as rejected and marks the results that it could have affected. */
+void stage_reject(struct pipeline *p, struct stage *stage, struct key key);
+/* Reports that the current event has replaced the oldest part of the cell's state. Operators whose state is not bounded
+ * by time call this function, so that their results become complete again after a rejection. */
+void stage_renew(const struct pipeline *p, struct cell *cell);
+/* Removes the selected cell if the budget is overdrawn. Call it after an event has enlarged the stage's state. Returns
+ * true if the cell was removed. */
+bool stage_shed(struct pipeline *p, struct stage *stage);
