@@ -32,7 +32,8 @@ HEALTHCHECK --interval=5s --timeout=3s --start-period=60s --retries=4 CMD ["/usr
 ENTRYPOINT ["perun"]
 WORKDIR /data
 RUN apt-get update && apt-get install -y --no-install-recommends libuv1 libwebsockets17 libwebsockets-evlib-uv libpaho-mqtt1.3 libraft2 \
-        libcjson1 libyaml-0-2 libssl3 zlib1g curl ca-certificates && rm -rf /var/lib/apt/lists/* /var/cache/debconf/*-old \
+        libcjson1 libyaml-0-2 libssl3 zlib1g curl ca-certificates tzdata \
+    && rm -rf /var/lib/apt/lists/* /var/cache/debconf/*-old \
     && groupadd -g 10001 perun && useradd -M -u 10001 -g perun -d /data -s /usr/sbin/nologin perun \
     && mkdir /secret && chown perun:perun /data /secret && chmod 700 /data /secret
 COPY --from=binaries /image/perun /image/perun-healthcheck /usr/local/bin/

@@ -8,6 +8,7 @@
 #include "cli/core/input.h"
 #include "common/base/limits.h"
 #include "common/base/mem.h"
+#include "common/base/tzdata.h"
 
 /* Adds a source file and takes ownership of the contents of `source`. */
 static void add_file(struct program_file *file, const char *name, struct text_builder *source)
@@ -51,6 +52,7 @@ static void compile(struct program_file *out, const struct vpl_options *vpl, con
 {
     struct vpl_options with_files = *vpl;
     out->imports = (struct vpl_files){.self = out, .open = open_import};
+    with_files.zones = &tzdata;
     with_files.files = &out->imports;
     if (vpl_compile(&out->program, out->files[0].source, &with_files, &out->diagnostics) != 0) return;
     if (pipeline_create(&out->pipeline, out->program, options, &out->diagnostics) != 0)

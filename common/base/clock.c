@@ -61,6 +61,25 @@ int64_t clock_days_from_civil(int64_t year, unsigned month, unsigned day)
     return era * 146097 + day_of_era - 719468;
 }
 
+struct clock_date clock_civil_from_days(int64_t days)
+{
+    int64_t z = days + 719468; /* Howard Hinnant's civil_from_days, the inverse of clock_days_from_civil. */
+    int64_t era = (z >= 0 ? z : z - 146096) / 146097;
+    int64_t doe = z - era * 146097;
+    int64_t yoe = (doe - doe / 1460 + doe / 36524 - doe / 146096) / 365;
+    int64_t doy = doe - (365 * yoe + yoe / 4 - yoe / 100);
+    int64_t mp = (5 * doy + 2) / 153;
+    int64_t day = doy - (153 * mp + 2) / 5 + 1;
+    int64_t month = mp < 10 ? mp + 3 : mp - 9;
+    int64_t year = yoe + era * 400 + (month <= 2);
+    return (struct clock_date){year, month, day};
+}
+
+int64_t clock_weekday(int64_t days)
+{
+    return ((days + 3) % 7 + 7) % 7 + 1; /* January 1, 1970 was a Thursday. */
+}
+
 /* Avoids snprintf, because a timestamp is formatted for every output event. */
 static void write_digits(char *at, int count, int64_t value)
 {
@@ -73,19 +92,11 @@ void clock_format_rfc3339(int64_t ms, char out[CLOCK_RFC3339_BYTES])
     if (ms > CLOCK_MS_MAX) ms = CLOCK_MS_MAX;
     int64_t days = ms / 86400000 - (ms % 86400000 < 0);
     int64_t rest = ms - days * 86400000;
-    int64_t z = days + 719468; /* Howard Hinnant's civil_from_days, the inverse of clock_days_from_civil. */
-    int64_t era = (z >= 0 ? z : z - 146096) / 146097;
-    int64_t doe = z - era * 146097;
-    int64_t yoe = (doe - doe / 1460 + doe / 36524 - doe / 146096) / 365;
-    int64_t doy = doe - (365 * yoe + yoe / 4 - yoe / 100);
-    int64_t mp = (5 * doy + 2) / 153;
-    int64_t day = doy - (153 * mp + 2) / 5 + 1;
-    int64_t month = mp < 10 ? mp + 3 : mp - 9;
-    int64_t year = yoe + era * 400 + (month <= 2);
+    struct clock_date date = clock_civil_from_days(days);
     memcpy(out, "0000-00-00T00:00:00.000Z", CLOCK_RFC3339_BYTES);
-    write_digits(out, 4, year);
-    write_digits(out + 5, 2, month);
-    write_digits(out + 8, 2, day);
+    write_digits(out, 4, date.year);
+    write_digits(out + 5, 2, date.month);
+    write_digits(out + 8, 2, date.day);
     write_digits(out + 11, 2, rest / 3600000);
     write_digits(out + 14, 2, rest / 60000 % 60);
     write_digits(out + 17, 2, rest / 1000 % 60);
@@ -163,14 +174,30 @@ int clock_parse_zone(struct text source, int64_t *zone_ms)
     return 0;
 }
 
-int clock_parse_time(struct text source, int64_t zone_ms, int64_t *ms)
+static int read_date_time(struct text *source, int64_t *local_ms)
 {
     int64_t days, time_ms;
-    if (read_date(&source, &days) != 0 || read_char(&source, "Tt ", NULL) != 0 || read_time(&source, &time_ms) != 0)
+    if (read_date(source, &days) != 0 || read_char(source, "Tt ", NULL) != 0 || read_time(source, &time_ms) != 0)
         return ERR_PARSE;
+    *local_ms = days * CLOCK_DAY_MS + time_ms;
+    return 0;
+}
+
+int clock_parse_local_time(struct text source, int64_t *local_ms)
+{
+    int64_t ms;
+    if (read_date_time(&source, &ms) != 0 || source.length > 0) return ERR_PARSE;
+    *local_ms = ms;
+    return 0;
+}
+
+int clock_parse_time(struct text source, int64_t zone_ms, int64_t *ms)
+{
+    int64_t local_ms;
+    if (read_date_time(&source, &local_ms) != 0) return ERR_PARSE;
     bool has_blank = read_char(&source, " ", NULL) == 0;
     if ((has_blank || source.length > 0) && clock_parse_zone(source, &zone_ms) != 0) return ERR_PARSE;
-    int64_t moment = days * 86400000 + time_ms - zone_ms;
+    int64_t moment = local_ms - zone_ms;
     if (moment < CLOCK_MS_MIN || moment > CLOCK_MS_MAX) return ERR_PARSE;
     *ms = moment;
     return 0;

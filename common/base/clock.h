@@ -18,6 +18,8 @@ uint64_t clock_event_ms(void);
 uint64_t clock_compute_event_ms(int64_t *ahead_ms, uint64_t wall_ms, uint64_t monotonic_ms);
 
 #define CLOCK_RFC3339_BYTES 25 /* Fits "2026-03-01T10:00:03.123Z" and the terminator. */
+#define CLOCK_HOUR_MS INT64_C(3600000)
+#define CLOCK_DAY_MS (24 * CLOCK_HOUR_MS)
 #define CLOCK_MS_MIN INT64_C(-62135596800000) /* Start of year 1. */
 #define CLOCK_MS_MAX INT64_C(253402300799999) /* End of year 9999. */
 
@@ -25,10 +27,22 @@ uint64_t clock_compute_event_ms(int64_t *ahead_ms, uint64_t wall_ms, uint64_t mo
 void clock_format_rfc3339(int64_t ms, char out[CLOCK_RFC3339_BYTES]);
 /* Converts a proleptic Gregorian date to days since 1970-01-01, using Howard Hinnant's days_from_civil algorithm. */
 int64_t clock_days_from_civil(int64_t year, unsigned month, unsigned day);
+struct clock_date {
+    int64_t year, month, day; /* Months and days start at 1. */
+};
+struct clock_date clock_civil_from_days(int64_t days); /* The inverse of clock_days_from_civil. */
+int64_t clock_weekday(int64_t days); /* Returns the ISO 8601 weekday, from 1 for Monday to 7 for Sunday. */
+/* Divides by a positive `unit` and rounds down, also for times before 1970. */
+static inline int64_t clock_floor_div(int64_t time, int64_t unit)
+{
+    return time / unit - (time % unit < 0);
+}
 /* Parses an RFC 3339 timestamp, including variants common in data loggers. The separator may be "T", "t" or a space.
  * Fractional seconds are truncated to milliseconds. A timestamp without a zone uses the offset `zone_ms`. Returns
  * ERR_PARSE on invalid input. */
 MUST_CHECK int clock_parse_time(struct text source, int64_t zone_ms, int64_t *ms);
+/* Like clock_parse_time with an offset of 0, but returns ERR_PARSE if the timestamp has a zone. */
+MUST_CHECK int clock_parse_local_time(struct text source, int64_t *local_ms);
 /* Parses a UTC offset such as "Z", "+02:00", "+0200" or "+02". Returns ERR_PARSE on invalid input. */
 MUST_CHECK int clock_parse_zone(struct text source, int64_t *zone_ms);
 /* Consumes a VPL timestamp literal (an RFC 3339 date or date-time) from the start of *source. A following sign is part

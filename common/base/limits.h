@@ -136,6 +136,9 @@
 #define LIMIT_VPL_LOOP_VALUES_MAX 10000u /* Iterations of a declaration loop. */
 #define LIMIT_VPL_LOOPS_NESTED_MAX 10u
 #define LIMIT_VPL_IMPORTS_NESTED_MAX 8u
+#define LIMIT_WINDOW_MONTHS_MAX 1200 /* Keeps calendar arithmetic far from overflow. */
+#define LIMIT_VPL_ZONES_MAX 64u /* Time zones per program. Each adds up to 6 KiB to a deployment. */
+#define LIMIT_TZDATA_FILE_BYTES_MAX (1u << 20) /* The largest file of the time zone database has about 110 KiB. */
 #define LIMIT_VPL_STREAMS_MAX 256u
 #define LIMIT_VPL_OPERATORS_MAX 64u /* Per stream. */
 /* Operators along a chain of streams. Each may use over 1 KiB of stack. */

@@ -55,6 +55,13 @@ static bool is_blank(char c)
     return c == ' ' || c == '\t' || c == '\n' || c == '\r' || c == '\f' || c == '\v';
 }
 
+bool text_consume(struct text *source, char wanted)
+{
+    if (source->length == 0 || source->data[0] != wanted) return false;
+    *source = text_slice(source->data + 1, source->length - 1);
+    return true;
+}
+
 struct text text_trim(struct text source)
 {
     while (source.length > 0 && is_blank(source.data[0])) source = text_slice(source.data + 1, source.length - 1);

@@ -69,6 +69,8 @@ int text_compare(struct text a, struct text b);
 /* Splits `source` at the first `separator` into *head and *tail. If there is no separator, returns false and puts
  * everything in *head. */
 bool text_cut(struct text source, char separator, struct text *head, struct text *tail);
+/* Removes the first byte of *source if it is `wanted`. Returns false otherwise. */
+bool text_consume(struct text *source, char wanted);
 struct text text_trim(struct text source); /* Removes leading and trailing ASCII whitespace. */
 /* Truncates `source` to at most `bytes_max` bytes without splitting a UTF-8 character. */
 struct text text_prefix(struct text source, size_t bytes_max);

@@ -371,7 +371,7 @@ struct stream_decl {
     } join;
     struct program_from from; /* For SOURCE_FROM. from.connector is an index into ast.uses. */
     struct expr *time; /* The `time:` expression of .from, or NULL. */
-    int64_t timer_ms; /* The interval of timer(). */
+    struct period timer; /* The interval of timer(). */
     uint32_t visit; /* Depth-first search state: VISIT_NEW, VISIT_OPEN or VISIT_DONE. */
 };
 
@@ -409,5 +409,6 @@ struct ast {
     uint32_t statements_count;
     /* The checker sets the remaining fields. */
     LIST_OF(struct connector_use) uses; /* Connectors in order of first use. */
+    LIST_OF(const struct zone *) zones; /* The time zones that the program names. */
     uint32_t globals_count; /* Number of declared globals, excluding assignments. */
 };

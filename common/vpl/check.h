@@ -171,6 +171,11 @@ bool check_fold(const struct checker *c, struct expr *expr, struct constant *out
 void check_globals(struct checker *c);
 void check_functions(struct checker *c);
 
+/* ---- Time zones (check_zone.c) ---- */
+void check_time_call(struct checker *c, const struct expr *call); /* Ignores calls of other built-in functions. */
+/* Sets the zone of a period that already has its length. */
+void check_period_zone(struct checker *c, const struct expr *zone, struct period *period);
+
 /* ---- Connectors (check_connector.c) ---- */
 void check_connectors(struct checker *c);
 void check_unknown_connectors(struct checker *c); /* Reports one W033 that lists the undeclared connectors. */

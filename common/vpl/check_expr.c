@@ -385,19 +385,6 @@ static void unknown_function(struct checker *c, const struct expr *call)
            "unknown function `%.*s`", TEXT_ARGS(call->name));
 }
 
-/* Rejects a constant time zone that is not a UTC offset, because the call would always return null. */
-static void check_zone(struct checker *c, const struct expr *call)
-{
-    struct constant zone;
-    int64_t zone_ms;
-    bool has_zone = call->builtin == BUILTIN_TIMESTAMP || call->builtin == BUILTIN_HOUR ||
-                    call->builtin == BUILTIN_WEEKDAY || call->builtin == BUILTIN_DATE;
-    if (!has_zone || call->operands.count != 2 || !check_constant(c, call->operands.items[1], &zone)) return;
-    if (zone.kind == CONSTANT_STRING && clock_parse_zone(zone.string, &zone_ms) == 0) return;
-    report(c->front, E034, call->operands.items[1]->at, "expected a UTC offset, such as \"+02:00\"",
-           "invalid time zone for `%.*s`", TEXT_ARGS(call->name));
-}
-
 static void check_reading_input(struct checker *c, struct scope *scope, const struct expr *call)
 {
     if (call->builtin != BUILTIN_NOW && call->builtin != BUILTIN_EVENT_TIME && call->builtin != BUILTIN_TOPIC) return;
@@ -434,7 +421,7 @@ static enum vpl_kind check_call(struct checker *c, struct scope *scope, struct e
         call->operands.count > signatures[call->builtin].args_max)
         report_argument_count(c, call, signatures[call->builtin].args_min, signatures[call->builtin].args_max,
                               signatures[call->builtin].signature);
-    check_zone(c, call);
+    check_time_call(c, call);
     check_reading_input(c, scope, call);
     if (call->builtin == BUILTIN_PREV) check_prev(c, scope, call);
     return kind_of_builtin(call->builtin);

@@ -1,5 +1,6 @@
 /* Checks streams in dependency order. The operators of a stream are checked from first to last, each against the fields
  * that the previous operator produces. */
+#include "common/base/clock.h"
 #include "common/base/mem.h"
 #include "common/vpl/check.h"
 
@@ -140,10 +141,14 @@ static void begin_timer(struct checker *c, struct stream_state *state)
     struct stream_decl *stream = state->stream;
     state->is_built = true;
     state->scope.shape = shape_new(c, stream->name.text);
-    if (stream->args.count == 1 && stream->args.items[0].name.text.length == 0)
-        check_duration(c, stream->args.items[0].value, &stream->timer_ms);
+    const struct arg *args = stream->args.items;
+    bool has_zone = stream->args.count == 2 && text_is(args[1].name.text, "zone");
+    if (stream->args.count == 1u + has_zone && args[0].name.text.length == 0)
+        check_duration(c, args[0].value, &stream->timer.length_ms);
     else
-        report(c->front, E022, stream->source_at, "usage: timer(10s)", "invalid arguments for `timer`");
+        report(c->front, E022, stream->source_at, "usage: timer(10s) or timer(1d, zone: \"Europe/Berlin\")",
+               "invalid arguments for `timer`");
+    if (has_zone) check_period_zone(c, args[1].value, &stream->timer);
 }
 
 static void check_source(struct checker *c, struct stream_state *state)
@@ -220,7 +225,7 @@ static void read_align(struct checker *c, const struct expr *expr, struct progra
     window->is_from_first = is_known && value.kind == CONSTANT_STRING && text_is(value.string, "first");
     if (is_known && value.kind == CONSTANT_DURATION) {
         limit_duration(c, expr->at, value.integer);
-        window->offset = value.integer;
+        window->period.offset_ms = value.integer;
     } else if (!window->is_from_first) {
         report(c->front, E062, expr->at, "for example, `align: 6h` or `align: \"first\"`",
                "`align` must be a constant duration or \"first\"");
@@ -228,7 +233,7 @@ static void read_align(struct checker *c, const struct expr *expr, struct progra
 }
 
 struct window_args {
-    const struct expr *size, *sliding, *session, *keep, *align;
+    const struct expr *size, *sliding, *session, *keep, *align, *months, *zone;
     struct expr *value; /* The `while:` argument. */
 };
 
@@ -247,13 +252,17 @@ static bool classify_window_args(struct checker *c, const struct op *op, struct 
             place = &out->keep;
         else if (text_is(arg->name.text, "align"))
             place = &out->align;
+        else if (text_is(arg->name.text, "months"))
+            place = &out->months;
+        else if (text_is(arg->name.text, "zone"))
+            place = &out->zone;
         if (text_is(arg->name.text, "while") && out->value == NULL) {
             out->value = arg->value;
         } else if (place != NULL && *place == NULL) {
             *place = arg->value;
         } else if (place == NULL && !text_is(arg->name.text, "while")) {
             struct suggest suggest = suggest_start(c->front, arg->name.text);
-            static const char *const names[] = {"sliding", "session", "while", "align", "keep"};
+            static const char *const names[] = {"sliding", "session", "while", "align", "keep", "months", "zone"};
             for (uint32_t j = 0; j < ARRAY_COUNT(names); j++) suggest_offer(&suggest, text_of(names[j]));
             check_unknown_param(c, TEXT("window"), arg->name, &suggest);
             return false;
@@ -262,7 +271,7 @@ static bool classify_window_args(struct checker *c, const struct op *op, struct 
             return false;
         }
     }
-    bool is_valid = (out->size != NULL) + (out->session != NULL) + (out->value != NULL) == 1 &&
+    bool is_valid = (out->size != NULL) + (out->months != NULL) + (out->session != NULL) + (out->value != NULL) == 1 &&
                     (out->sliding == NULL || out->size != NULL);
     if (!is_valid) check_bad_args(c, op, op->name.at);
     return is_valid;
@@ -296,6 +305,33 @@ static void warn_ignored_param(struct checker *c, const struct expr *expr, const
     if (expr != NULL) report(c->front, W020, expr->at, hint, "parameter `%s` is ignored", name);
 }
 
+/* The nominal length is that of the shortest months. Returns false after reporting an error. */
+static bool read_months(struct checker *c, const struct expr *expr, struct program_window *window)
+{
+    struct constant months;
+    if (!check_constant(c, expr, &months) || months.kind != CONSTANT_INT || months.integer < 1 ||
+        months.integer > LIMIT_WINDOW_MONTHS_MAX) {
+        report(c->front, E062, expr->at, "for example, `months: 3`", "`months` must be a constant from 1 to %d",
+               LIMIT_WINDOW_MONTHS_MAX);
+        return false;
+    }
+    window->kind = PROGRAM_WINDOW_TIME;
+    window->period.months = months.integer;
+    window->length = months.integer * 28 * CLOCK_DAY_MS;
+    return true;
+}
+
+static void read_boundaries(struct checker *c, const struct window_args *args, struct program_window *window)
+{
+    window->period.length_ms = window->slide > 0 ? window->slide : window->length;
+    if (args->zone != NULL) check_period_zone(c, args->zone, &window->period);
+    if (args->align == NULL) return;
+    read_align(c, args->align, window);
+    if (window->is_from_first && (args->zone != NULL || args->months != NULL))
+        report(c->front, E062, args->align->at, "use a duration, such as `align: 6h`",
+               "`align: \"first\"` cannot be combined with `zone` or `months`");
+}
+
 static void check_window(struct checker *c, struct stream_state *state, struct op *op)
 {
     struct window_args args = {0};
@@ -307,6 +343,8 @@ static void check_window(struct checker *c, struct stream_state *state, struct o
     if (args.value != NULL) {
         window->kind = PROGRAM_WINDOW_WHILE;
         check_expr(c, &state->scope, args.value);
+    } else if (args.months != NULL) {
+        is_time = read_months(c, args.months, window);
     } else if (args.session != NULL) {
         window->kind = PROGRAM_WINDOW_SESSION;
         check_duration(c, args.session, &window->length);
@@ -318,11 +356,12 @@ static void check_window(struct checker *c, struct stream_state *state, struct o
                    "too many events in this window");
     }
     if (!is_time) {
+        warn_ignored_param(c, args.zone, "zone", "it only applies to tumbling and sliding time windows");
         warn_ignored_param(c, args.align, "align", "it only applies to tumbling and sliding time windows");
         warn_ignored_param(c, args.keep, "keep", "it only applies to tumbling and sliding time windows");
         return;
     }
-    if (args.align != NULL) read_align(c, args.align, window);
+    read_boundaries(c, &args, window);
     if (args.keep != NULL) check_duration(c, args.keep, &window->keep);
     if (args.keep != NULL && window->keep < window->length) {
         warn_ignored_param(c, args.keep, "keep", "`keep` must be at least as long as the window");

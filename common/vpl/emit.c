@@ -225,6 +225,15 @@ static void copy_lists(struct emitter *e)
     program->emits = COPY_LIST(e, emits);
 }
 
+static void copy_zones(struct program *program, const struct ast *ast)
+{
+    const struct zone **zones = arena_zalloc(&program->arena, (ast->zones.count + 1) * sizeof(struct zone *));
+    for (uint32_t i = 0; i < ast->zones.count; i++)
+        zones[i] = zone_parse(&program->arena, ast->zones.items[i]->name, ast->zones.items[i]->rules);
+    program->zones = zones;
+    program->zones_count = ast->zones.count;
+}
+
 struct program *emit_run(struct front *front, const struct ast *ast)
 {
     struct arena arena = {.block_bytes = PROGRAM_BLOCK_BYTES};
@@ -232,6 +241,7 @@ struct program *emit_run(struct front *front, const struct ast *ast)
     program->arena = arena;
     program->statements_count = ast->statements_count;
     struct emitter e = {.front = front, .ast = ast, .program = program};
+    copy_zones(program, ast);
     emit_functions(&e);
     emit_global_initializers(&e);
     emit_streams(&e);

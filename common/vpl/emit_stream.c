@@ -71,6 +71,12 @@ static void emit_results(struct emitter *e, const struct op *op, struct program_
     out->items_count = (uint32_t)(next - items);
 }
 
+static struct period emit_period(const struct emitter *e, struct period period)
+{
+    if (period.zone != NULL) period.zone = program_zone_find(e->program, period.zone->name);
+    return period;
+}
+
 /* Emits a window operator. `op` is a .window, or an .aggregate without a window. `aggregate` is the associated
  * .aggregate, or NULL. */
 static struct program_operator emit_window(struct emitter *e, const struct stream_decl *stream, const struct op *op,
@@ -82,6 +88,7 @@ static struct program_operator emit_window(struct emitter *e, const struct strea
                                    .type = emit_text(e, stream->name.text)};
     struct program_window *window = arena_zalloc(&e->program->arena, sizeof *window);
     *window = op->window; /* For an .aggregate without a window, this is zeroed, which means PROGRAM_WINDOW_ALL. */
+    window->period = emit_period(e, window->period);
     window->has_aggregate = aggregate != NULL;
     for (uint32_t i = 0; window->kind == PROGRAM_WINDOW_WHILE && i < op->args.count; i++)
         if (text_is(op->args.items[i].name.text, "while")) window->value = emit_argument(e, op->args.items[i].value);
@@ -593,7 +600,8 @@ static struct program_operator emit_timer(struct emitter *e, const struct stream
                                      .path = PROGRAM_NONE,
                                      .predicate = PROGRAM_NONE,
                                      .type = emit_text(e, decl->name.text),
-                                     .number = decl->timer_ms};
+                                     .period = emit_period(e, decl->timer),
+                                     .number = decl->timer.length_ms};
 }
 
 static void emit_stream(struct emitter *e, const struct stream_decl *decl, struct program_stream *out)

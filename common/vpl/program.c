@@ -134,6 +134,13 @@ const char *builtin_name(enum builtin builtin)
     return names[builtin];
 }
 
+const struct zone *program_zone_find(const struct program *program, struct text name)
+{
+    for (uint32_t i = 0; i < program->zones_count; i++)
+        if (text_equal(program->zones[i]->name, name)) return program->zones[i];
+    return NULL;
+}
+
 const struct program_stream *program_stream_find(const struct program *program, struct text name)
 {
     for (uint32_t i = 0; i < program->streams_count; i++)

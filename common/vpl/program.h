@@ -12,6 +12,7 @@
 #include "common/base/diag.h"
 #include "common/base/err.h"
 #include "common/base/file_bundle.h"
+#include "common/base/period.h"
 #include "common/base/text.h"
 
 #define PROGRAM_NONE UINT32_MAX
@@ -252,8 +253,9 @@ struct program_window {
     enum program_window_kind kind;
     int64_t length; /* The window size in ms or events, or the session gap in ms. */
     int64_t slide; /* The slide interval, or 0 for a tumbling window. */
-    int64_t offset; /* Shifts the boundaries of a time window by this many ms. */
-    bool is_from_first; /* If true, boundaries are aligned to the partition's first event instead of `offset`. */
+    /* The pane boundaries of a time window. With a zone or months, `length` and `slide` are only nominal. */
+    struct period period;
+    bool is_from_first; /* If true, boundaries are aligned to the partition's first event instead of 1970. */
     int64_t keep; /* How long a partition reports empty time windows after its last event, in ms. 0 disables this. */
     struct program_argument value; /* The `while:` expression. Consecutive events with equal values form one window. */
     bool has_aggregate; /* If false, the window releases its events one at a time. */
@@ -471,6 +473,7 @@ struct program_operator {
     bool is_all; /* True if the operator uses the whole event, as in .select(*), .emit(*), .distinct() and .print(). */
     struct program_sink sink;
     struct program_log log;
+    struct period period; /* The times at which timer() fires. */
     const struct program_window *window;
     const struct program_match *match; /* For a sequence. `code` holds the partition key, if there is one. */
     const struct program_prev *prev;
@@ -608,6 +611,8 @@ struct program {
     uint32_t tables_count;
     const struct program_stream *streams; /* in declaration order */
     uint32_t streams_count;
+    const struct zone *const *zones; /* The time zones that the program names. */
+    uint32_t zones_count;
     uint32_t statements_count; /* Number of top-level statements, reported by `perun check`. */
     struct arena arena; /* Owns all of the program's memory, including this struct. */
 };
@@ -644,6 +649,7 @@ struct vpl_options {
     uint32_t connectors_count;
     const struct vpl_files *files; /* NULL if imports are not available. */
     struct file_bundle bundle; /* Data files. Any that are not in the bundle are read through `files`. */
+    const struct zone_database *zones; /* Resolves time zone names. May be NULL. */
     /* 0 means 1. Events are distributed across replicas by partition_key, or round-robin if that is NULL. */
     uint32_t replicas;
     const char *partition_key;
@@ -664,6 +670,8 @@ struct vpl_options {
 MUST_CHECK int vpl_compile(struct program **out, struct text source, const struct vpl_options *options,
                            struct diag_list *why);
 void program_free(struct program *program); /* `program` may be NULL. */
+/* Returns NULL unless the program names this time zone. */
+const struct zone *program_zone_find(const struct program *program, struct text name);
 /* Returns NULL if there is no such stream. */
 const struct program_stream *program_stream_find(const struct program *program, struct text name);
 bool program_stream_is_stateful(const struct program_stream *stream); /* True if the stream has a stateful operator. */

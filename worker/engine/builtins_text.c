@@ -1,13 +1,9 @@
-/* Built-in functions for strings, dates and times. */
-#include <math.h>
-
+/* Built-in functions for strings. */
 #include "common/base/utf8.h"
 #include "worker/engine/builtins.h"
 #include "worker/engine/letter_case.h"
 
 #define BYTES_MAX LIMIT_EXPRESSION_BYTES_MAX
-#define HOUR_MS INT64_C(3600000)
-#define DAY_MS (24 * HOUR_MS)
 
 /* ---- Scratch buffer with step accounting and a size limit ---- */
 static struct text_builder *scratch(struct vm *vm)
@@ -213,63 +209,4 @@ BUILTIN(BUILTIN_TO_STRING)
 BUILTIN(BUILTIN_PARSE)
 {
     return args[0].kind == VALUE_STRING ? value_parse(&vm->work, value_text(args[0])) : value_null();
-}
-
-BUILTIN(BUILTIN_TIMESTAMP)
-{
-    int64_t ms, zone_ms = 0;
-    if (count == 2 && (args[1].kind != VALUE_STRING || clock_parse_zone(value_text(args[1]), &zone_ms) != 0))
-        return value_null();
-    switch ((enum value_kind)args[0].kind) {
-    case VALUE_TIMESTAMP: return args[0];
-    case VALUE_INT: return value_timestamp(args[0].integer);
-    case VALUE_FLOAT: return fabs(args[0].number) < 1e15 ? value_timestamp((int64_t)args[0].number) : value_null();
-    case VALUE_STRING:
-        if (!work_charge(&vm->work, args[0].count / 8)) return value_null();
-        return clock_parse_time(value_text(args[0]), zone_ms, &ms) == 0 ? value_timestamp(ms) : value_null();
-    case VALUE_NULL:
-    case VALUE_BOOL:
-    case VALUE_DURATION:
-    case VALUE_ARRAY:
-    case VALUE_MAP:
-    case VALUE_UNSET: return value_null();
-    }
-    UNREACHABLE();
-}
-
-/* Converts a time and an optional time zone argument to local time, in milliseconds since 1970. Returns false if either
- * argument is invalid. */
-static bool read_local_time(struct vm *vm, const struct value *args, uint32_t count, int64_t *ms)
-{
-    int64_t zone_ms = 0;
-    struct value time = run_BUILTIN_TIMESTAMP(vm, args, 1);
-    if (time.kind != VALUE_TIMESTAMP) return false;
-    if (count == 2 && (args[1].kind != VALUE_STRING || clock_parse_zone(value_text(args[1]), &zone_ms) != 0))
-        return false;
-    *ms = time.integer + zone_ms;
-    return *ms >= CLOCK_MS_MIN && *ms <= CLOCK_MS_MAX;
-}
-static int64_t day_of(int64_t ms)
-{
-    return (ms - CLOCK_MS_MIN) / DAY_MS + CLOCK_MS_MIN / DAY_MS;
-}
-
-BUILTIN(BUILTIN_HOUR)
-{
-    int64_t ms;
-    return read_local_time(vm, args, count, &ms) ? value_int((ms - day_of(ms) * DAY_MS) / HOUR_MS) : value_null();
-}
-/* Returns the ISO 8601 weekday, where Monday is 1. January 1, 1970 was a Thursday. */
-BUILTIN(BUILTIN_WEEKDAY)
-{
-    int64_t ms;
-    return read_local_time(vm, args, count, &ms) ? value_int(((day_of(ms) + 3) % 7 + 7) % 7 + 1) : value_null();
-}
-BUILTIN(BUILTIN_DATE)
-{
-    int64_t ms;
-    char text[CLOCK_RFC3339_BYTES];
-    if (!read_local_time(vm, args, count, &ms)) return value_null();
-    clock_format_rfc3339(ms, text);
-    return value_string_copy(&vm->work, text_slice(text, sizeof "2026-03-01" - 1));
 }

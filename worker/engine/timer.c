@@ -2,23 +2,18 @@
  * that holds the next due time. */
 #include "worker/engine/streams.h"
 
-static int64_t multiple_after(int64_t length_ms, int64_t ms)
-{
-    int64_t before = ms - ms % length_ms;
-    return before > STORE_NEVER - length_ms ? STORE_NEVER : before + length_ms;
-}
 /* Only replica 0 starts the timer, because events without a partition key belong to that replica. */
 static void timer_source_start(struct pipeline *p, struct stage *stage, int64_t now_ms)
 {
     struct cell *cell = store_get_or_create(&stage->store, (struct key){0});
-    if (p->options.replica == 0) stage_set_due(p, stage, cell, multiple_after(stage->op->number, now_ms));
+    if (p->options.replica == 0) stage_set_due(p, stage, cell, period_end(&stage->op->period, now_ms));
 }
 static void timer_source_fire(struct pipeline *p, struct stage *stage, struct cell *cell, int64_t due_ms)
 {
     struct event event = {.kind = EVENT_BUILT, .type = stage->op->type, .time_ms = due_ms};
-    int64_t length_ms = stage->op->number, next_ms = multiple_after(length_ms, due_ms);
+    int64_t length_ms = stage->op->number, next_ms = period_end(&stage->op->period, due_ms);
     if ((p->advance_target_ms - due_ms) / length_ms >= LIMIT_TIMER_EVENTS_MAX) {
-        next_ms = multiple_after(length_ms, p->advance_target_ms - (LIMIT_TIMER_EVENTS_MAX - 1) * length_ms);
+        next_ms = period_end(&stage->op->period, p->advance_target_ms - (LIMIT_TIMER_EVENTS_MAX - 1) * length_ms);
         stage->store.rejected += (uint64_t)((next_ms - due_ms) / length_ms - 1);
     }
     stage_set_due(p, stage, cell, next_ms);

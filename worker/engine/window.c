@@ -178,6 +178,19 @@ static bool load_values(struct pipeline *p, const struct stage *stage, struct ce
 }
 
 /* ---- Panes ---- */
+/* Returns the first boundary of a time window after `ms`. With `align: "first"`, `ms` must be a boundary. */
+static int64_t boundary_after(const struct window *w, int64_t ms)
+{
+    return w->program->is_from_first ? ms + w->step : period_end(&w->program->period, ms);
+}
+
+/* Returns the start of the time or count window that ends at `end`. */
+static int64_t window_start(const struct window *w, int64_t end)
+{
+    if (w->program->kind != PROGRAM_WINDOW_TIME) return end - w->program->length;
+    return period_start(&w->program->period, end, w->program->length / w->step);
+}
+
 /* Returns the end of the current event's pane, as a time in milliseconds or as an event count. */
 static int64_t pane_end(const struct stage *stage, struct cell *window)
 {
@@ -220,7 +233,7 @@ static uint64_t events_in_panes(const struct stage *stage, struct cell *cell)
 static void slide_to(struct pipeline *p, struct stage *stage, struct cell *cell, int64_t end)
 {
     const struct window *w = stage->context;
-    int64_t from = end - w->program->length;
+    int64_t from = window_start(w, end);
     if (w->aggregates == NULL) {
         while (cell->rows_count > 0 && end_of(stage, cell_row(&stage->store, cell, 0))->at < from)
             cell_shift(&stage->store, cell, 1);
@@ -399,15 +412,8 @@ static void window_on_timer(struct pipeline *p, struct stage *stage, struct cell
         return;
     }
     if (!w->is_sliding) clear_all(stage, cell);
-    stage_set_due(p, stage, cell, due_ms + w->step);
+    stage_set_due(p, stage, cell, boundary_after(w, due_ms));
 }
-static int64_t first_boundary(const struct window *w, int64_t now_ms)
-{
-    if (w->program->is_from_first) return now_ms + w->step;
-    int64_t since = (now_ms - w->program->offset) % w->step;
-    return now_ms - (since < 0 ? since + w->step : since) + w->step;
-}
-
 /* ---- Event processing ---- */
 static void read_values(struct pipeline *p, const struct window *w, const struct event *event)
 {
@@ -486,7 +492,7 @@ static bool window_on_event(struct pipeline *p, struct stage *stage, const struc
     }
     if (program->kind == PROGRAM_WINDOW_WHILE) advance_while_window(p, stage, cell, event);
     if (program->kind == PROGRAM_WINDOW_TIME && cell->due_ms == STORE_NEVER)
-        stage_set_due(p, stage, cell, first_boundary(w, now_ms));
+        stage_set_due(p, stage, cell, boundary_after(w, now_ms));
     if (program->kind == PROGRAM_WINDOW_SESSION) stage_set_due(p, stage, cell, now_ms + program->length);
     if (w->aggregates == NULL)
         buffer_event(p, stage, cell, event);
@@ -535,7 +541,8 @@ static bool is_row_valid(struct pipeline *p, const struct stage *stage, struct r
         return row[RETAINED_EVENT_TYPE].kind != VALUE_NULL && retained_event_is_valid(p, row) &&
                state_is_past(p, end_of(stage, row)->at);
     if (!is_pane) return retained_are_values(row, stage->store.layout.row.values);
-    int64_t end_max = w->program->kind == PROGRAM_WINDOW_TIME ? p->vm.now_ms + w->step : EVENTS_SEEN_MAX + w->step;
+    int64_t end_max =
+        w->program->kind == PROGRAM_WINDOW_TIME ? boundary_after(w, p->vm.now_ms) : EVENTS_SEEN_MAX + w->step;
     return aggregates_are_valid(w->aggregates, row + w->pane_index) && end_of(stage, row)->at <= end_max &&
            end_of(stage, row)->at >= CLOCK_MS_MIN;
 }

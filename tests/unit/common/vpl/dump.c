@@ -178,7 +178,7 @@ static void dump_window(const struct program *p, const struct program_operator *
     };
     const struct program_window *window = op->window;
     text_append_format(out, " %s %" PRId64 " slide %" PRId64 " offset %" PRId64 "%s keep %" PRId64 "\n",
-                       kinds[window->kind], window->length, window->slide, window->offset,
+                       kinds[window->kind], window->length, window->slide, window->period.offset_ms,
                        window->is_from_first ? " first" : "", window->keep);
     dump_code(p, window->value.code, out);
     dump_code(p, window->group.code, out);
