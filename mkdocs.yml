@@ -33,6 +33,7 @@ nav:
       - how-to/alarms.md
       - how-to/detect-patterns.md
       - how-to/test-rules.md
+      - how-to/backtest.md
       - how-to/deploy-rules.md
   - Operations:
       - operations/cluster.md

@@ -7,8 +7,8 @@
 
 #include "cli/core/commands.h"
 #include "cli/core/input.h"
+#include "cli/local/event_file.h"
 #include "cli/local/known_connectors.h"
-#include "cli/local/lines.h"
 #include "cli/local/missing_fields.h"
 #include "cli/local/program_file.h"
 #include "cli/ui/progress.h"
@@ -17,15 +17,11 @@
 #include "common/base/clock.h"
 #include "common/base/limits.h"
 #include "common/base/rng.h"
-#include "common/json/number.h"
 #include "common/json/scan.h"
 #include "common/json/value.h"
 #include "common/net/base64.h"
-#include "common/wire/evt.h"
 #include "worker/engine/explanation.h"
-
-#define PROGRESS_EVENTS 1024u /* Number of events between progress bar updates. */
-#define BAD_LINES_SHOWN 20u
+#include "worker/engine/time_field.h"
 
 struct simulate_options {
 #define X(field, names, kind, fallback, help) OPTION_FIELD(field, kind)
@@ -52,10 +48,12 @@ struct simulation {
     const struct json *checkpoint; /* State of a deployed pipeline to start from, or NULL. */
     struct program_file file;
     struct pipeline_options pipeline;
-    struct lines lines;
+    struct event_file *input;
+    const struct recorded_event *event; /* The current event. */
+    FILE *late_file; /* NULL without --late. */
+    struct time_problems time_problems;
     struct progress progress;
     int64_t start_ms;
-    uint64_t bad_lines; /* Number of input lines that could not be parsed. */
     uint64_t now_ms;
     uint64_t events;
     uint64_t outputs;
@@ -219,6 +217,7 @@ static void start_standby(struct simulation *s, struct simulation *standby)
     standby->file.program = s->file.program;
     standby->pipeline = s->pipeline;
     standby->pipeline.seed++; /* Use a different seed to verify that results do not depend on it. */
+    standby->input = s->input;
     standby->start_ms = s->start_ms;
     standby->now_ms = s->now_ms;
     pipeline_write_state(s->file.pipeline, &state);
@@ -292,41 +291,36 @@ static void end_of_input(struct simulation *s)
     compare_with_standby(s, "at the end of the input, after");
 }
 
-static struct scan_value lookup_path(struct text object, const char *path)
-{
-    struct text rest = text_of(path), name;
-    struct scan_value at = {.kind = SCAN_OBJECT, .text = object};
-    bool has_more = true;
-    while (has_more && at.kind == SCAN_OBJECT) {
-        has_more = text_cut(rest, '.', &name, &rest);
-        at = scan_member(at.text, name);
-    }
-    return has_more ? (struct scan_value){.kind = SCAN_MISSING} : at;
-}
-
-static void advance_by_field(struct simulation *s, struct text json)
-{
-    struct scan_value object, field;
-    int64_t ms;
-    if (scan_document(json, &object) != SCAN_OK || object.kind != SCAN_OBJECT) return;
-    field = lookup_path(object.text, s->options->time);
-    if (field.kind == SCAN_MISSING && (object = scan_member(object.text, TEXT("data"))).kind == SCAN_OBJECT)
-        field = lookup_path(object.text, s->options->time);
-    if (field.kind == SCAN_STRING && clock_parse_time(field.text, 0, &ms) == 0) advance(s, ms);
-    if (field.kind != SCAN_NUMBER) return;
-    struct number number = number_parse(field.text);
-    if (number.kind == NUMBER_INT && number.i <= CLOCK_MS_MAX)
-        advance(s, number.i);
-    else if (number.kind == NUMBER_FLOAT && number.f > 0 && number.f <= (double)CLOCK_MS_MAX)
-        advance(s, (int64_t)number.f);
-}
-
 /* ---- Inputs ---- */
+/* An export is sorted and has a header, so its events are identified by line. */
+static bool counts_lines(const struct simulation *s)
+{
+    return s->input->reader.input.is_csv || s->input->is_in_time_order;
+}
+
+static uint64_t event_position(const struct simulation *s)
+{
+    return counts_lines(s) ? s->event->line : s->events;
+}
+
+static void write_late_event(const struct simulation *s, struct bytes event)
+{
+    OWNED(text_builder) line = {0};
+    struct json_writer w = json_writer_of(&line);
+    json_begin_object(&w);
+    json_field_u64(&w, "line", s->event->line);
+    json_field_u64(&w, "late_by_ms", pipeline_counters(s->file.pipeline)->last_late_by_ms);
+    json_field_text(&w, "topic", s->event->topic);
+    json_field_text(&w, "payload", text_slice((const char *)event.data, event.length));
+    json_end_object(&w);
+    fprintf(s->late_file, "%s\n", text_builder_cstr(&line));
+}
+
 static void count_discarded(const struct simulation *s, struct discarded *discarded,
                             const struct pipeline_result *result)
 {
     if (s->is_standby || discarded->count++ > 0) return;
-    discarded->first = s->events;
+    discarded->first = event_position(s);
     if (result->is_late)
         text_append_cstr(&discarded->reason, "the clock had already passed the event's timestamp");
     else
@@ -336,6 +330,7 @@ static void count_discarded(const struct simulation *s, struct discarded *discar
 
 static void finish_input(struct simulation *s, const struct pipeline_result *result)
 {
+    if (UNLIKELY(result->is_late) && s->late_file != NULL) write_late_event(s, result->rejected);
     if (UNLIKELY(result->is_late)) count_discarded(s, &s->late, result);
     if (is_compared(s)) bytes_buffer_append(&s->recorded, &result->outcome, sizeof result->outcome);
     if (UNLIKELY(result->outcome == PIPELINE_REJECTED)) {
@@ -354,7 +349,8 @@ static void finish_input(struct simulation *s, const struct pipeline_result *res
         explanation_append_line(&s->explanation, result, &line);
         explanation_clear(&s->explanation);
         screen_sanitize(&line);
-        fprintf(stderr, "event %" PRIu64 ": %s\n", s->events, text_builder_cstr(&line));
+        fprintf(stderr, "%s %" PRIu64 ": %s\n", counts_lines(s) ? "line" : "event", event_position(s),
+                text_builder_cstr(&line));
     }
     pipeline_batch_end(s->file.pipeline);
 }
@@ -384,24 +380,25 @@ static void input_on_topic(struct simulation *s, struct text topic, struct text 
 
 /* Returns the MQTT payload for an event. The `Type { ... }` syntax is converted to a JSON object with an event_type
  * field. */
-static struct text event_payload(struct arena *arena, const struct evt_event *event)
+static struct text event_payload(struct arena *arena, const struct recorded_event *event)
 {
-    if (event->type.length == 0) return event->fields;
+    if (event->type.length == 0) return event->payload;
     OWNED(text_builder) json = {0};
     text_append_format(&json, "{\"event_type\":\"%.*s\"", TEXT_ARGS(event->type));
-    if (text_trim(text_slice(event->fields.data + 1, event->fields.length - 2)).length > 0)
+    if (text_trim(text_slice(event->payload.data + 1, event->payload.length - 2)).length > 0)
         text_append_char(&json, ',');
-    text_append(&json, text_slice(event->fields.data + 1, event->fields.length - 1));
+    text_append(&json, text_slice(event->payload.data + 1, event->payload.length - 1));
     return arena_text(arena, text_builder_view(&json));
 }
 
-static void run_event(struct simulation *s, struct arena *arena, const struct evt_event *event)
+static void run_event(struct simulation *s, struct arena *arena, const struct recorded_event *event)
 {
     struct pipeline_result result;
-    struct bytes fields = bytes_of(event->fields.data, event->fields.length);
+    struct bytes fields = bytes_of(event->payload.data, event->payload.length);
     s->events++;
-    if (UNLIKELY(event->has_time)) advance(s, s->start_ms + (int64_t)event->time_ms);
-    if (UNLIKELY(s->options->time != NULL)) advance_by_field(s, event->fields);
+    s->event = event;
+    if (UNLIKELY(event->offset_ms != EVENT_NO_TIME)) advance(s, s->start_ms + event->offset_ms);
+    if (s->input->has_arrival_times) advance(s, event->time_ms);
     if (event->topic.length > 0) {
         input_on_topic(s, event->topic, event_payload(arena, event));
         return;
@@ -413,66 +410,47 @@ static void run_event(struct simulation *s, struct arena *arena, const struct ev
     finish_inputs(s, &result);
 }
 
-static void run_line(struct simulation *s, struct arena *arena, const struct evt_event *event)
+static void run_line(struct simulation *s, struct arena *arena, const struct recorded_event *event)
 {
     run_event(s, arena, event);
     if (UNLIKELY(s->standby != NULL)) {
+        struct time_problems counted_once = s->time_problems; /* Both pipelines record their problems here. */
         run_event(s->standby, arena, event);
+        s->time_problems = counted_once;
         compare_with_standby(s, "at");
     }
     if (UNLIKELY(s->options->restart_every > 0 && s->events % s->options->restart_every == 0)) restart(s);
 }
 
-/* Removes the first line from *ahead and passes it to the pipeline for prefetching. */
-static void prefetch_line(struct simulation *s, struct text *ahead)
+/* Stops early on a signal or if the standby diverges. */
+static void run_batch(struct simulation *s, const struct event_batch *batch, struct arena *arena)
 {
-    struct text line;
-    (void)text_cut(*ahead, '\n', &line, ahead);
-    if (line.length > 0) pipeline_prefetch(s->file.pipeline, bytes_of(line.data, line.length));
-}
-
-/* Processes one block of input lines. Stops early on a signal or if the standby diverges. */
-static void run_block(struct simulation *s, struct evt_reader *reader, struct arena *arena)
-{
-    struct evt_event event;
-    struct evt_error why;
-    struct text ahead = pipeline_should_prefetch(s->file.pipeline) ? reader->rest : text_slice(NULL, 0);
-    int rc;
-    for (unsigned i = 0; i < PIPELINE_PREFETCH_DISTANCE; i++) prefetch_line(s, &ahead);
-    while (!is_interrupted && !s->has_diverged && (rc = evt_next(reader, arena, &event, &why)) != ERR_NOT_FOUND) {
-        if (ahead.length > 0) prefetch_line(s, &ahead);
-        if (LIKELY(rc == 0)) {
-            run_line(s, arena, &event);
-        } else {
-            progress_clear(&s->progress);
-            if (s->bad_lines++ < BAD_LINES_SHOWN)
-                fprintf(stderr, "perun %s: %s:%u: %s\n", s->command, s->options->events, why.line, why.message);
+    uint32_t ahead = pipeline_should_prefetch(s->file.pipeline) ? 0 : batch->count;
+    for (uint32_t i = 0; i < batch->count && !is_interrupted && !s->has_diverged; i++) {
+        for (; ahead < batch->count && ahead <= i + PIPELINE_PREFETCH_DISTANCE; ahead++) {
+            struct text payload = batch->events[ahead].payload;
+            pipeline_prefetch(s->file.pipeline, bytes_of(payload.data, payload.length));
         }
-        arena_reset(arena);
-        if (s->events % PROGRESS_EVENTS == 0)
-            progress_update(&s->progress, "events", s->events, s->lines.bytes_read - reader->rest.length,
-                            s->lines.bytes_total);
+        run_line(s, arena, &batch->events[i]);
     }
+    arena_reset(arena);
 }
 
 static int run_events(struct simulation *s)
 {
-    struct evt_reader reader = {.allows_malformed = true};
+    struct event_batch batch;
     OWNED(arena) arena = {0};
     int rc = 0;
-    while (!s->has_diverged && (rc = lines_next(&s->lines, &reader.rest)) == 0 && !ferror(stdout)) {
-        missing_fields_scan(&s->missing, reader.rest);
-        run_block(s, &reader, &arena);
+    while (!s->has_diverged && !is_interrupted && !ferror(stdout) && (rc = event_file_next(s->input, &batch)) == 0) {
+        run_batch(s, &batch, &arena);
         /* The input is a pipe or terminal, so flush before a read that may block. */
-        if (s->lines.bytes_total == 0) fflush(stdout);
+        if (s->input->reader.lines.bytes_total == 0) fflush(stdout);
         /* errno is still that of the failed write, because successful calls have not changed it. */
         if (ferror(stdout)) s->write_errno = errno;
     }
+    s->event = NULL;
     progress_clear(&s->progress);
-    if (s->bad_lines > BAD_LINES_SHOWN)
-        fprintf(stderr, "perun %s: %s: %" PRIu64 " more lines are not valid events\n", s->command, s->options->events,
-                s->bad_lines - BAD_LINES_SHOWN);
-    return rc == ERR_IO || s->bad_lines > 0 ? EXIT_FAILED : EXIT_OK;
+    return rc == ERR_IO || s->input->reader.bad_lines > 0 ? EXIT_FAILED : EXIT_OK;
 }
 
 /* ---- Discarded events ---- */
@@ -480,8 +458,27 @@ static int run_events(struct simulation *s)
 static void print_discarded(const struct simulation *s, const char *outcome, const struct discarded *discarded)
 {
     if (s->options->is_verbose || discarded->count == 0) return;
-    fprintf(stderr, "%s: %" PRIu64 ", first at event %" PRIu64 ": %.*s (use -v to list all)\n", outcome,
-            discarded->count, discarded->first, TEXT_ARGS(text_builder_view(&discarded->reason)));
+    fprintf(stderr, "%s: %" PRIu64 ", first at %s %" PRIu64 ": %.*s (use -v to list all)\n", outcome, discarded->count,
+            counts_lines(s) ? "line" : "event", discarded->first, TEXT_ARGS(text_builder_view(&discarded->reason)));
+}
+
+static void print_time_problems(const struct simulation *s)
+{
+    /* Handwritten tests count time from 0, where the virtual clock starts. */
+    uint64_t old_count = s->time_problems.of[TIME_TOO_OLD].count;
+    bool is_handwritten = !counts_lines(s) && 2 * old_count > s->events - s->rejected.count - s->unrouted.count;
+    for (enum time_problem_kind kind = 0; kind < TIME_PROBLEM_KINDS; kind++) {
+        const struct time_problem *problem = &s->time_problems.of[kind];
+        if (problem->count == 0 || (kind == TIME_TOO_OLD && is_handwritten)) continue;
+        OWNED(text_builder) line = {0};
+        text_append_format(&line, "event time: %s; %s (%" PRIu64 " event%s", problem->cause, problem->fix,
+                           problem->count, problem->count == 1 ? "" : "s");
+        if (problem->topic[0] != '\0') text_append_format(&line, ", first on %s", problem->topic);
+        screen_sanitize(&line);
+        fprintf(stderr, "%s)\n", text_builder_cstr(&line));
+    }
+    if (s->late.count > 0 && !s->input->is_in_time_order && !s->is_embedded && !is_handwritten)
+        fprintf(stderr, "if the events are not in arrival order, sort them with --order time\n");
 }
 
 /* ---- Runtime limits, reported under the same names as in the worker's log ---- */
@@ -553,13 +550,15 @@ static void print_summary(const struct simulation *s, uint64_t start_ns)
 {
     double seconds = (double)(clock_monotonic_ns() - start_ns) / 1e9;
     double rate = seconds > 0 ? (double)s->events / seconds : 0;
+    event_file_print_summary(s->input);
     print_discarded(s, "rejected", &s->rejected);
     print_discarded(s, "unmatched", &s->unrouted);
     print_discarded(s, "late", &s->late);
+    print_time_problems(s);
     print_mismatches(s);
     print_limits(s);
     if (s->events > 0) missing_fields_print(&s->missing);
-    if (s->checkpoint != NULL && s->events + s->bad_lines == 0)
+    if (s->checkpoint != NULL && s->events + s->input->reader.bad_lines == 0)
         fprintf(stderr, "perun why: %s contains no events\n", s->options->events);
     if (s->is_embedded) return;
     /* Keep stdout valid NDJSON, unless --quiet suppresses the outputs. */
@@ -573,15 +572,50 @@ static void print_summary(const struct simulation *s, uint64_t start_ns)
             s->events, s->outputs, s->rejected.count, s->late.count, seconds, rate);
 }
 
+static int fail_late_file(const struct simulation *s)
+{
+    fprintf(stderr, "perun %s: cannot write %s: %s\n", s->command, s->options->late, strerror(errno));
+    return EXIT_FAILED;
+}
+
 /* Flushes stdout and returns exit_code. Returns EXIT_FAILED instead if a write failed, the run was interrupted or the
  * standby diverged. */
 static int finish(struct simulation *s, int exit_code)
 {
+    if (s->late_file != NULL) {
+        bool has_failed = ferror(s->late_file);
+        if (fclose(s->late_file) != 0 || has_failed) exit_code = fail_late_file(s);
+    }
     if (fflush(stdout) != 0 && s->write_errno == 0) s->write_errno = errno;
     bool is_written = s->write_errno == 0 && !ferror(stdout);
     if (!is_written) fprintf(stderr, "perun %s: cannot write the outputs: %s\n", s->command, strerror(s->write_errno));
     if (is_interrupted) fprintf(stderr, "perun %s: interrupted before the end of %s\n", s->command, s->options->events);
     return is_written && !is_interrupted && !s->has_diverged ? exit_code : EXIT_FAILED;
+}
+
+static struct event_file_flags input_flags(const struct simulate_options *options)
+{
+    return (struct event_file_flags){.format = options->format,
+                                     .order = options->order,
+                                     .time_unit = options->time_unit,
+                                     .columns = {options->time, options->topic_column, options->payload_column}};
+}
+
+static int open_files(struct simulation *s)
+{
+    struct event_file_flags flags = input_flags(s->options);
+    struct event_input input = {.command = s->command,
+                                .path = s->options->events,
+                                .is_interrupted = &is_interrupted,
+                                .progress = &s->progress,
+                                .missing = &s->missing};
+    /* No outputs appear while the input is being sorted, so the bar cannot disturb them yet. */
+    progress_begin(&s->progress, true);
+    missing_fields_open(&s->missing, s->file.program);
+    if (event_file_open(s->input, input, &flags, s->file.program) != 0) return finish(s, EXIT_FAILED);
+    progress_begin(&s->progress, s->options->is_quiet || !isatty(STDOUT_FILENO));
+    if (s->options->late != NULL && (s->late_file = fopen(s->options->late, "we")) == NULL) return fail_late_file(s);
+    return EXIT_OK;
 }
 
 static int run_program(struct simulation *s)
@@ -593,24 +627,21 @@ static int run_program(struct simulation *s)
     if (s->file.pipeline == NULL) return EXIT_FAILED;
     if (s->options->state != NULL && load_checkpoint_file(s, s->options->state) != EXIT_OK) return EXIT_FAILED;
     if (s->checkpoint != NULL && load_checkpoint(s, s->checkpoint, s->options->program) != EXIT_OK) return EXIT_FAILED;
-    if (lines_open(&s->lines, s->options->events, &is_interrupted) != 0) return EXIT_FAILED;
+    uint64_t start_ns = clock_monotonic_ns();
+    if (open_files(s) != EXIT_OK) return EXIT_FAILED;
     if (s->options->is_verbose && !s->is_embedded)
         fprintf(stderr, "program: %u streams\n", pipeline_streams_count(s->file.pipeline));
-    uint64_t start_ns = clock_monotonic_ns();
-    progress_begin(&s->progress, s->options->is_quiet || !isatty(STDOUT_FILENO));
     /* Start the timers at the --start time. */
-    if (s->options->time == NULL) pipeline_advance(s->file.pipeline, s->now_ms);
-    struct simulate_options silent = {.is_quiet = true, .time = s->options->time, .end = s->options->end};
+    if (!s->input->has_arrival_times) pipeline_advance(s->file.pipeline, s->now_ms);
+    struct simulate_options silent = {.is_quiet = true, .end = s->options->end};
     struct simulation standby = {
         .options = &silent, .callback_target = &(struct simulation *){NULL}, .is_standby = true};
     if (s->options->has_standby) start_standby(s, &standby);
-    missing_fields_open(&s->missing, s->file.program);
     int exit_code = run_events(s);
     if (!s->has_diverged) end_of_input(s);
     stop_standby(s);
     exit_code = finish(s, exit_code);
     print_summary(s, start_ns);
-    missing_fields_close(&s->missing);
     explanation_free(&s->explanation);
     text_builder_free(&s->rejected.reason);
     text_builder_free(&s->unrouted.reason);
@@ -621,13 +652,16 @@ static int run_program(struct simulation *s)
 static int simulate(const struct simulate_options *options, const struct simulate_context *context)
 {
     bool is_deployed = context != NULL && context->source != NULL;
+    OWNED(event_file) input = {0};
     struct simulation s = {.options = options,
+                           .input = &input,
                            .command = is_deployed ? "why" : "simulate",
                            .checkpoint = is_deployed ? context->checkpoint : NULL,
                            .callback_target = &(struct simulation *){&s},
                            .is_embedded = context != NULL};
     s.pipeline = (struct pipeline_options){.on_output = on_output,
                                            .self = s.callback_target,
+                                           .time_problems = &s.time_problems,
                                            .log_lines_per_s_max = UINT32_MAX,
                                            .is_replay = true,
                                            .seed = rng_seed_from_system()};
@@ -653,7 +687,7 @@ static int simulate(const struct simulate_options *options, const struct simulat
     if (exit_code != EXIT_OK) return exit_code;
     catch_signals();
     exit_code = run_program(&s);
-    lines_close(&s.lines);
+    missing_fields_close(&s.missing);
     program_file_free(&s.file);
     return exit_code;
 }
@@ -670,6 +704,8 @@ int simulate_with(int argc, char **argv, const struct simulate_context *context)
     int exit_code = EXIT_OK;
     if (!command_options("simulate", option_rows, ARRAY_COUNT(option_rows), &options, argc, argv, &rest, &exit_code))
         return exit_code;
+    struct event_file_flags flags = input_flags(&options);
+    const char *flags_error = event_file_check_flags(&flags);
     options.is_verbose |= options.has_reasons;
     if (options.program == NULL || options.events == NULL)
         exit_code = command_usage("simulate", "--program and --events are required");
@@ -677,6 +713,8 @@ int simulate_with(int argc, char **argv, const struct simulate_context *context)
         exit_code = command_usage("simulate", "--program and --events cannot both be standard input");
     else if (rest.positional_count > 0)
         exit_code = command_usage("simulate", "unexpected argument %s", rest.positional[0]);
+    else if (flags_error != NULL)
+        exit_code = command_usage("simulate", "%s", flags_error);
     else if (!is_valid_end_mode(options.end))
         exit_code = command_usage("simulate", "--end must be run-out, flush or drop");
     else

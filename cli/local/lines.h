@@ -28,4 +28,9 @@ MUST_CHECK int lines_open(struct lines *out, const char *path, const volatile si
  * value is returned as a single line. Returns ERR_NOT_FOUND at the end of the input, ERR_CANCELED if interrupted, or
  * ERR_IO after printing a message. */
 MUST_CHECK int lines_next(struct lines *lines, struct text *block);
+/* Puts the last `length` bytes of the current block back, so that they start the next block. */
+static inline void lines_unread(struct lines *lines, size_t length)
+{
+    lines->block_length -= length;
+}
 void lines_close(struct lines *lines);

@@ -115,8 +115,6 @@ def simulated(directory, payloads):
         directory / "patterns.vpl",
         "--events",
         directory / "readings",
-        "--time",
-        "ts",
         "--topic",
         "--end",
         "drop",

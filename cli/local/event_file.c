@@ -1,0 +1,213 @@
+/* Applies the defaults for exported files, and sorts a file only if it is not yet in time order. */
+#include "cli/local/event_file.h"
+
+#include <inttypes.h>
+#include <stdio.h>
+#include <strings.h>
+
+static bool is_flag(const char *flag, const char *value)
+{
+    return text_is(text_of(flag), value);
+}
+
+const char *event_file_check_flags(const struct event_file_flags *flags)
+{
+    if (flags->format != NULL && !is_flag(flags->format, "csv") && !is_flag(flags->format, "ndjson"))
+        return "--format must be csv or ndjson";
+    if (flags->order != NULL && !is_flag(flags->order, "time") && !is_flag(flags->order, "file"))
+        return "--order must be time or file";
+    if (flags->time_unit != NULL && program_find_time_unit(text_of(flags->time_unit)) == PROGRAM_TIME_UNITS)
+        return "--time-unit must be s, ms, us or ns";
+    if (flags->time_unit != NULL && flags->columns[COLUMN_TIME] == NULL)
+        return "--time-unit requires --time; for event time, set `time_unit` in .from";
+    return NULL;
+}
+
+/* ---- Columns ---- */
+static bool is_csv(const char *path, const char *format)
+{
+    const char *extension = strrchr(path, '.');
+    if (format != NULL || extension == NULL) return is_flag(format, "csv");
+    return strcasecmp(extension, ".csv") == 0 || strcasecmp(extension, ".tsv") == 0;
+}
+
+/* Returns true if the program uses event time. If all sources read it from the same field, selects that column. */
+static bool select_program_time(struct event_file *file, const struct program *program)
+{
+    const struct program_from *first = NULL;
+    for (uint32_t i = 0; i < program->streams_count; i++) {
+        for (uint32_t k = 0; k < program->streams[i].inputs_count; k++) {
+            const struct program_from *from = &program->streams[i].inputs[k].from;
+            if (from->time.code.count == 0) continue;
+            if (first == NULL) first = from;
+            if (from->time.path == PROGRAM_NONE || from->time.path != first->time.path) return true;
+            file->columns.detects_time_unit |= from->time_unit != first->time_unit;
+        }
+    }
+    if (first == NULL) return false;
+    const struct program_path *path = &program->paths[first->time.path];
+    for (uint32_t i = 0; i < path->segments_count; i++)
+        text_append_format(&file->program_time, "%s%.*s", i == 0 ? "" : ".", TEXT_ARGS(path->segments[i]));
+    file->columns.names[COLUMN_TIME] = text_builder_view(&file->program_time);
+    file->columns.time_unit = first->time_unit;
+    return true;
+}
+
+/* Returns the header's spelling of a column name, or an empty string. */
+static struct text find_column(const struct csv_reader *csv, const char *name)
+{
+    for (uint32_t i = 0; i < csv->columns_count; i++)
+        if (text_equal_ignore_case(csv->columns[i].name, text_of(name))) return csv->columns[i].name;
+    return TEXT("");
+}
+
+static void select_columns(struct event_file *file, const struct event_file_flags *flags, const struct program *program)
+{
+    static const char *const usual_times[] = {"timestamp", "datetime", "time", "_time", "ts"};
+    const struct csv_reader *csv = &file->reader.csv;
+    struct text *names = file->columns.names;
+    for (enum column_role role = 0; role < COLUMN_ROLES; role++) names[role] = text_of(flags->columns[role]);
+    if (flags->columns[COLUMN_TOPIC] == NULL) names[COLUMN_TOPIC] = find_column(csv, "topic");
+    if (flags->columns[COLUMN_PAYLOAD] == NULL && names[COLUMN_TOPIC].length > 0)
+        names[COLUMN_PAYLOAD] = find_column(csv, "payload");
+    if (flags->columns[COLUMN_TIME] == NULL) {
+        if (select_program_time(file, program)) return;
+        for (size_t i = 0; i < ARRAY_COUNT(usual_times) && names[COLUMN_TIME].length == 0; i++)
+            names[COLUMN_TIME] = find_column(csv, usual_times[i]);
+    }
+    file->has_arrival_times = names[COLUMN_TIME].length > 0;
+    file->columns.detects_time_unit = flags->time_unit == NULL;
+    if (flags->time_unit != NULL) file->columns.time_unit = program_find_time_unit(text_of(flags->time_unit));
+}
+
+static int check_csv_columns(const struct event_file *file)
+{
+    const struct csv_reader *csv = &file->reader.csv;
+    const struct text *names = file->columns.names;
+    for (enum column_role role = 0; role < COLUMN_ROLES; role++) {
+        if (names[role].length == 0 || csv_find_column(csv, names[role]) != CSV_NO_COLUMN) continue;
+        if (role == COLUMN_TIME && names[COLUMN_PAYLOAD].length > 0) continue;
+        fprintf(stderr, "perun %s: %s has no column \"%.*s\"; use one of", file->reader.input.command,
+                file->reader.input.path, TEXT_ARGS(names[role]));
+        for (uint32_t i = 0; i < csv->columns_count; i++)
+            fprintf(stderr, "%s \"%.*s\"", i == 0 ? "" : ",", TEXT_ARGS(csv->columns[i].name));
+        fputc('\n', stderr);
+        return ERR_INVALID;
+    }
+    return 0;
+}
+
+/* The topic was not part of the published payload, so it becomes a field only if the program reads that field. */
+static void omit_topic_field(struct event_file *file, const struct program *program)
+{
+    struct text name = file->columns.names[COLUMN_TOPIC];
+    uint32_t column = csv_find_column(&file->reader.csv, name);
+    for (uint32_t i = 0; i < program->fields_count; i++)
+        if (text_equal(program->fields[i], name)) return;
+    if (column != CSV_NO_COLUMN) file->reader.csv.columns[column].is_omitted = true;
+}
+
+/* ---- Order ---- */
+static void show_progress(const struct event_reader *reader, const char *unit, uint64_t count)
+{
+    progress_update(reader->input.progress, unit, count, event_reader_position(reader), reader->lines.bytes_total);
+}
+
+static bool can_read_twice(const struct event_file *file)
+{
+    return file->reader.lines.bytes_total > 0 && !is_flag(file->reader.input.path, "-");
+}
+
+/* Reading the times once more is cheaper than sorting, and needs no disk space. */
+static bool is_sorted(const struct event_file *file)
+{
+    OWNED(event_reader) scan = {0};
+    struct event_input input = file->reader.input;
+    struct event_batch batch;
+    int64_t newest_ms = EVENT_NO_TIME;
+    input.is_time_scan = true;
+    if (!can_read_twice(file) || event_reader_open(&scan, &input) != 0) return false;
+    event_reader_select(&scan, &file->columns);
+    for (uint64_t count = 0; event_reader_next(&scan, &batch) == 0; count += batch.count) {
+        for (uint32_t i = 0; i < batch.count; i++) {
+            if (batch.events[i].time_ms == EVENT_NO_TIME) continue;
+            if (batch.events[i].time_ms < newest_ms) return false;
+            newest_ms = batch.events[i].time_ms;
+        }
+        show_progress(&scan, "rows checked", count);
+    }
+    return true;
+}
+
+static int sort_events(struct event_file *file)
+{
+    struct event_batch batch;
+    int rc;
+    file->sort = event_sort_create();
+    while ((rc = event_reader_next(&file->reader, &batch)) == 0 && (rc = event_sort_add(file->sort, &batch)) == 0) {
+        file->sorted += batch.count;
+        show_progress(&file->reader, "rows sorted", file->sorted);
+    }
+    return rc == ERR_NOT_FOUND ? event_sort_finish(file->sort) : rc;
+}
+
+int event_file_open(struct event_file *out, struct event_input input, const struct event_file_flags *flags,
+                    const struct program *program)
+{
+    *out = (struct event_file){0};
+    input.is_csv = is_csv(input.path, flags->format);
+    int rc = event_reader_open(&out->reader, &input);
+    if (rc != 0) return rc;
+    select_columns(out, flags, program);
+    if (input.is_csv && check_csv_columns(out) != 0) return ERR_INVALID;
+    omit_topic_field(out, program);
+    bool has_time = out->columns.names[COLUMN_TIME].length > 0;
+    bool is_export = input.is_csv || (out->has_arrival_times && can_read_twice(out));
+    out->is_in_time_order = flags->order == NULL ? is_export && has_time : is_flag(flags->order, "time");
+    if (out->is_in_time_order && !has_time) {
+        fprintf(stderr, "perun %s: cannot sort %s; name its time column with --time\n", input.command, input.path);
+        return ERR_INVALID;
+    }
+    bool must_sort = out->is_in_time_order && !is_sorted(out);
+    struct event_columns needed = out->columns;
+    if (!must_sort && !out->has_arrival_times) needed.names[COLUMN_TIME] = TEXT("");
+    event_reader_select(&out->reader, &needed);
+    rc = must_sort ? sort_events(out) : 0;
+    progress_clear(input.progress);
+    return rc;
+}
+
+int event_file_next(struct event_file *file, struct event_batch *batch)
+{
+    if (file->sort == NULL)
+        show_progress(&file->reader, "events", file->returned);
+    else
+        progress_update(file->reader.input.progress, "events", file->returned, file->returned, file->sorted);
+    int rc = file->sort == NULL ? event_reader_next(&file->reader, batch) : event_sort_next(file->sort, batch);
+    if (rc != 0) return rc;
+    file->returned += batch->count;
+    for (uint32_t i = 0; file->has_arrival_times && i < batch->count; i++)
+        if (batch->events[i].time_ms == EVENT_NO_TIME && file->untimed++ == 0)
+            file->first_untimed_line = batch->events[i].line;
+    return 0;
+}
+
+void event_file_print_summary(const struct event_file *file)
+{
+    struct text time = file->columns.names[COLUMN_TIME];
+    event_reader_print_summary(&file->reader);
+    if (file->untimed > 0)
+        fprintf(stderr,
+                "no valid time in `%.*s`: %" PRIu64 ", first at line %" PRIu64
+                ": the previous event's time was used; --time must name a column with Unix or ISO 8601 times\n",
+                TEXT_ARGS(time), file->untimed, file->first_untimed_line);
+    if (file->reader.input.is_csv && time.length == 0)
+        fprintf(stderr, "no time column found, so all rows arrived at once and in file order; name it with --time\n");
+}
+
+void event_file_free(struct event_file *file)
+{
+    event_reader_free(&file->reader);
+    event_sort_free(file->sort);
+    text_builder_free(&file->program_time);
+}

@@ -1,0 +1,211 @@
+/* Turns lines and CSV rows into events, and extracts their time, topic and payload columns. */
+#include "cli/local/event_reader.h"
+
+#include <inttypes.h>
+#include <stdio.h>
+
+#include "common/json/number_short.h"
+#include "worker/engine/time_field.h"
+
+#define BAD_LINES_SHOWN 20u
+
+static void report_line(struct event_reader *reader, uint64_t line, const char *message)
+{
+    if (reader->input.is_time_scan || reader->bad_lines++ >= BAD_LINES_SHOWN) return;
+    progress_clear(reader->input.progress);
+    fprintf(stderr, "perun %s: %s:%" PRIu64 ": %s\n", reader->input.command, reader->input.path, line, message);
+}
+
+void event_reader_print_summary(const struct event_reader *reader)
+{
+    if (reader->bad_lines <= BAD_LINES_SHOWN) return;
+    fprintf(stderr, "perun %s: %s: %" PRIu64 " more lines are not valid events\n", reader->input.command,
+            reader->input.path, reader->bad_lines - BAD_LINES_SHOWN);
+}
+
+static int64_t parse_time(const struct event_columns *columns, struct text text)
+{
+    uint64_t digits;
+    int64_t ms;
+    struct value value = number_read_digits(text, &digits) ? value_int((int64_t)digits) : value_string(text);
+    enum program_time_unit unit = columns->time_unit;
+    if (value.kind == VALUE_INT && unit == PROGRAM_TIME_MS && time_is_plausible(value.integer)) return value.integer;
+    if (columns->detects_time_unit) unit = time_field_guess_unit(value, unit);
+    return time_field_convert(value, unit, &ms) ? ms : EVENT_NO_TIME;
+}
+
+/* ---- JSON ---- */
+static struct scan_value find_path(struct scan_value at, struct text path)
+{
+    struct text name;
+    bool has_more = true;
+    while (has_more && at.kind == SCAN_OBJECT) {
+        has_more = text_cut(path, '.', &name, &path);
+        at = scan_member(at.text, name);
+    }
+    return has_more ? (struct scan_value){.kind = SCAN_MISSING} : at;
+}
+
+/* Returns the content of a string, or the JSON text of another value. The result is empty for null. */
+static struct text decode(struct event_reader *reader, struct scan_value value)
+{
+    if (value.kind == SCAN_MISSING || value.kind == SCAN_NULL) return TEXT("");
+    if (value.kind == SCAN_TRUE || value.kind == SCAN_FALSE) return text_of(value.kind == SCAN_TRUE ? "true" : "false");
+    if (value.kind != SCAN_ESCAPED) return value.text;
+    char *decoded = arena_alloc(&reader->arena, value.text.length);
+    return text_slice(decoded, scan_unescape(value.text, decoded));
+}
+
+static int64_t read_json_time(struct event_reader *reader, struct text json)
+{
+    struct text path = reader->columns.names[COLUMN_TIME];
+    struct scan_event scanned;
+    struct scan_value field;
+    if (path.length == 0 || scan_event(reader->time_key, json, &scanned, &field) != SCAN_OK) return EVENT_NO_TIME;
+    if (field.kind == SCAN_MISSING) field = find_path((struct scan_value){text_trim(json), SCAN_OBJECT}, path);
+    if (field.kind == SCAN_MISSING) field = find_path((struct scan_value){scanned.body, SCAN_OBJECT}, path);
+    return parse_time(&reader->columns, decode(reader, field));
+}
+
+/* Returns false if the line lacks its topic or payload. */
+static bool read_json_columns(struct event_reader *reader, struct recorded_event *event)
+{
+    struct text topic = reader->columns.names[COLUMN_TOPIC], payload = reader->columns.names[COLUMN_PAYLOAD];
+    struct scan_value row;
+    event->time_ms = read_json_time(reader, event->payload);
+    if (topic.length + payload.length == 0) return true;
+    if (scan_document(event->payload, &row) != SCAN_OK) return false;
+    if (topic.length > 0 && (event->topic = decode(reader, find_path(row, topic))).length == 0) return false;
+    if (payload.length == 0) return true;
+    struct scan_value content = find_path(row, payload);
+    event->payload = decode(reader, content);
+    if (event->time_ms == EVENT_NO_TIME) event->time_ms = read_json_time(reader, event->payload);
+    return content.kind != SCAN_MISSING;
+}
+
+static int read_line(struct event_reader *reader, struct recorded_event *out)
+{
+    struct evt_event event;
+    struct evt_error why;
+    int rc = evt_next(&reader->evt, &reader->arena, &event, &why);
+    if (rc == ERR_PARSE) report_line(reader, why.line, why.message);
+    if (rc != 0) return rc;
+    *out = (struct recorded_event){.topic = event.topic,
+                                   .type = event.type,
+                                   .payload = event.fields,
+                                   .line = event.line,
+                                   .offset_ms = event.has_time ? (int64_t)event.time_ms : EVENT_NO_TIME,
+                                   .time_ms = EVENT_NO_TIME};
+    if (!reader->has_columns || read_json_columns(reader, out)) return 0;
+    report_line(reader, event.line, "expected a JSON object with the fields of --topic-column and --payload-column");
+    return ERR_PARSE;
+}
+
+/* ---- CSV ---- */
+static struct text read_cell(struct event_reader *reader, enum column_role role)
+{
+    if (reader->cells[role] == CSV_NO_COLUMN) return TEXT("");
+    const struct csv_cell *cell = &reader->csv.cells[reader->cells[role]];
+    if (cell->is_plain) return cell->text;
+    text_builder_clear(&reader->scratch);
+    csv_append_text(cell, &reader->scratch);
+    return arena_text(&reader->arena, text_builder_view(&reader->scratch));
+}
+
+static struct text read_payload(struct event_reader *reader)
+{
+    if (reader->cells[COLUMN_PAYLOAD] != CSV_NO_COLUMN) return read_cell(reader, COLUMN_PAYLOAD);
+    text_builder_clear(&reader->scratch);
+    csv_append_object(&reader->csv, &reader->scratch);
+    return arena_text(&reader->arena, text_builder_view(&reader->scratch));
+}
+
+static int read_row(struct event_reader *reader, struct recorded_event *out)
+{
+    int rc = csv_next(&reader->csv);
+    if (rc == ERR_PARSE) report_line(reader, reader->csv.line, reader->csv.error);
+    if (rc != 0) return rc;
+    const struct csv_cell *time =
+        reader->cells[COLUMN_TIME] == CSV_NO_COLUMN ? NULL : &reader->csv.cells[reader->cells[COLUMN_TIME]];
+    out->time_ms = time != NULL && time->is_plain ? parse_time(&reader->columns, time->text) : EVENT_NO_TIME;
+    if (reader->input.is_time_scan && out->time_ms != EVENT_NO_TIME) return 0;
+    out->topic = read_cell(reader, COLUMN_TOPIC);
+    out->type = TEXT("");
+    out->payload = read_payload(reader);
+    out->line = reader->csv.line;
+    out->offset_ms = EVENT_NO_TIME;
+    if (out->time_ms == EVENT_NO_TIME) out->time_ms = read_json_time(reader, out->payload);
+    if (reader->cells[COLUMN_TOPIC] == CSV_NO_COLUMN || out->topic.length > 0) return 0;
+    report_line(reader, out->line, "the topic is empty; fill it in, or ignore the column with --topic-column=''");
+    return ERR_PARSE;
+}
+
+/* ---- Blocks ---- */
+static int read_block(struct event_reader *reader)
+{
+    struct text *rest = reader->input.is_csv ? &reader->csv.rest : &reader->evt.rest;
+    lines_unread(&reader->lines, rest->length);
+    *rest = TEXT("");
+    int rc = lines_next(&reader->lines, rest);
+    reader->csv.has_more = !reader->lines.is_at_end;
+    if (rc != 0) return rc;
+    if (reader->input.is_csv && reader->lines.is_in_long_line)
+        report_line(reader, reader->csv.line, "the line is too long and was truncated; end each row with a line feed");
+    if (reader->has_columns && text_starts_with(*rest, "\xef\xbb\xbf"))
+        *rest = text_slice(rest->data + 3, rest->length - 3);
+    if (!reader->input.is_time_scan) missing_fields_scan(reader->input.missing, *rest);
+    return 0;
+}
+
+int event_reader_open(struct event_reader *out, const struct event_input *input)
+{
+    *out = (struct event_reader){.input = *input, .evt.allows_malformed = true};
+    int rc = lines_open(&out->lines, input->path, input->is_interrupted);
+    if (rc != 0 || !input->is_csv) return rc;
+    do {
+        rc = read_block(out);
+        if (rc == 0 || rc == ERR_NOT_FOUND) rc = csv_read_header(&out->csv);
+    } while (rc == ERR_NOT_FOUND);
+    if (rc == ERR_PARSE) report_line(out, out->csv.line, out->csv.error);
+    return rc == 0 ? 0 : ERR_IO;
+}
+
+void event_reader_select(struct event_reader *reader, const struct event_columns *columns)
+{
+    reader->columns = *columns;
+    for (enum column_role role = 0; role < COLUMN_ROLES; role++) {
+        struct text name = columns->names[role];
+        reader->has_columns |= name.length > 0;
+        reader->cells[role] = name.length == 0 ? CSV_NO_COLUMN : csv_find_column(&reader->csv, name);
+    }
+    if (columns->names[COLUMN_TIME].length > 0) reader->time_key = scan_keys_create(&columns->names[COLUMN_TIME], 1);
+}
+
+int event_reader_next(struct event_reader *reader, struct event_batch *batch)
+{
+    arena_reset(&reader->arena);
+    for (batch->count = 0; batch->count < EVENT_BATCH_MAX;) {
+        struct recorded_event *event = &batch->events[batch->count];
+        int rc = reader->input.is_csv ? read_row(reader, event) : read_line(reader, event);
+        batch->count += rc == 0;
+        if (rc != ERR_NOT_FOUND) continue;
+        if (batch->count > 0) break;
+        arena_reset(&reader->arena);
+        if ((rc = read_block(reader)) != 0) return rc;
+    }
+    return 0;
+}
+
+uint64_t event_reader_position(const struct event_reader *reader)
+{
+    return reader->lines.bytes_read - reader->csv.rest.length - reader->evt.rest.length;
+}
+
+void event_reader_free(struct event_reader *reader)
+{
+    lines_close(&reader->lines);
+    csv_reader_free(&reader->csv);
+    if (reader->time_key != NULL) scan_keys_free(reader->time_key);
+    text_builder_free(&reader->scratch);
+    arena_free(&reader->arena);
+}
