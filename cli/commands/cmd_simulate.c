@@ -322,7 +322,7 @@ static void count_discarded(const struct simulation *s, struct discarded *discar
     if (s->is_standby || discarded->count++ > 0) return;
     discarded->first = event_position(s);
     if (result->is_late)
-        text_append_cstr(&discarded->reason, "the clock had already passed the event's timestamp");
+        text_append_cstr(&discarded->reason, "its window had closed, or its key had already reached a later time");
     else
         explanation_append_cause(result, &discarded->reason);
     screen_sanitize(&discarded->reason);
@@ -333,8 +333,8 @@ static void finish_input(struct simulation *s, const struct pipeline_result *res
     if (UNLIKELY(result->is_late) && s->late_file != NULL) write_late_event(s, result->rejected);
     if (UNLIKELY(result->is_late)) count_discarded(s, &s->late, result);
     if (is_compared(s)) bytes_buffer_append(&s->recorded, &result->outcome, sizeof result->outcome);
-    if (UNLIKELY(result->outcome == PIPELINE_REJECTED)) {
-        count_discarded(s, &s->rejected, result);
+    if (UNLIKELY(result->outcome == PIPELINE_REJECTED)) count_discarded(s, &s->rejected, result);
+    if (UNLIKELY(result->outcome == PIPELINE_REJECTED || result->is_late)) {
         /* Dead letters have the same size limit as other outputs. */
         if (result->dead_letter_topic.length > 0 && result->rejected.length <= LIMIT_PAYLOAD_BYTES_MAX) {
             s->outputs++;
@@ -526,8 +526,10 @@ static void print_limits(const struct simulation *s)
     print_limit("outputs_without_topic", c->outputs_dropped_topic,
                 "dropped because the topic was invalid or contained a null or nested value");
     print_limit("outputs_too_large", c->outputs_dropped_size, "dropped");
-    print_limit("events_early", c->events_early,
-                "the event-time buffer was full, so the oldest events were processed early");
+    print_limit("watermark_forced", c->watermark_forced,
+                "events waiting for the watermark filled the state budget, so the watermark was moved forward");
+    print_limit("timer_periods_skipped", c->timer_periods_skipped,
+                "too many periods of a timer were due at once, so only the last one fired");
 }
 
 /* ---- Summary and command entry point ---- */

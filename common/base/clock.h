@@ -22,6 +22,25 @@ uint64_t clock_compute_event_ms(int64_t *ahead_ms, uint64_t wall_ms, uint64_t mo
 #define CLOCK_DAY_MS (24 * CLOCK_HOUR_MS)
 #define CLOCK_MS_MIN INT64_C(-62135596800000) /* Start of year 1. */
 #define CLOCK_MS_MAX INT64_C(253402300799999) /* End of year 9999. */
+static inline bool clock_is_valid(int64_t ms)
+{
+    return ms >= CLOCK_MS_MIN && ms <= CLOCK_MS_MAX;
+}
+static inline int64_t clock_earlier(int64_t a_ms, int64_t b_ms)
+{
+    return a_ms < b_ms ? a_ms : b_ms;
+}
+static inline int64_t clock_later(int64_t a_ms, int64_t b_ms)
+{
+    return a_ms > b_ms ? a_ms : b_ms;
+}
+/* Returns ms + by_ms, clamped to the valid times. INT64_MIN and INT64_MAX mean "never" and stay unchanged. */
+static inline int64_t clock_shifted(int64_t ms, int64_t by_ms)
+{
+    int64_t sum;
+    if (ms == INT64_MIN || ms == INT64_MAX || __builtin_add_overflow(ms, by_ms, &sum)) return ms;
+    return clock_later(CLOCK_MS_MIN, clock_earlier(sum, CLOCK_MS_MAX));
+}
 
 /* Formats Unix milliseconds as UTC. `ms` is clamped to the years 1 to 9999. */
 void clock_format_rfc3339(int64_t ms, char out[CLOCK_RFC3339_BYTES]);

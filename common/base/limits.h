@@ -174,12 +174,14 @@
 #define LIMIT_WINDOW_EVENTS_MAX 100000u /* Maximum n in window(n). */
 /* Results that a single event may produce in a time window, which is the window length divided by its step. */
 #define LIMIT_WINDOW_RESULTS_MAX 10000000
-#define LIMIT_WAITING_EVENTS_MAX 100000u /* Events buffered until the watermark reaches them. */
+/* After an outage, the watermark stands still for at most this long, so that devices can deliver their backlog. */
+#define LIMIT_OUTAGE_GRACE_MS 10000
+#define LIMIT_CLOCK_STEP_MS 1000 /* A larger jump of the wall clock is a clock step. */
 /* How far an event's timestamp may be ahead of its arrival time. Such an event can make other events late for this
  * long. */
 #define LIMIT_TIME_AHEAD_MS 60000
 #define LIMIT_PREV_EVENTS_MAX 1000u /* Maximum n in prev(e, n). */
-#define LIMIT_TIMER_EVENTS_MAX 100000 /* Catch-up events that timer(d) emits after a clock jump. */
+#define LIMIT_TIMER_EVENTS_MAX 1000 /* If more periods of timer(d) are due at once, only the last one fires. */
 #define LIMIT_MATCH_RUNS_MAX 10000u /* Partial matches per partition of a sequence pattern. */
 #define LIMIT_MATCH_LOOP_EVENTS_MAX 1000u /* Events that a repeated step may collect in one partial match. */
 /* Total size of the repeated steps in all matches that an event completes. Without this limit, 10,000 matches could

@@ -448,7 +448,7 @@ static void unknown_param(struct checker *c, const char *of, struct name name, c
 
 static const char *const from_params[] = {"topic",     "qos",  "share",     "dead_letter",
                                           "sequence",  "time", "time_unit", "allowed_lateness",
-                                          "max_ahead", "type", "format"};
+                                          "max_ahead", "idle", "type",      "format"};
 
 static void report_topic_error(struct checker *c, struct position at, const char *what, const char *hint)
 {
@@ -565,6 +565,8 @@ static void check_from_param(struct checker *c, struct stream_decl *stream, cons
         check_time_unit(c, arg, from);
     } else if (text_is(arg->name.text, "allowed_lateness")) {
         check_allowed_lateness(c, arg->value, from);
+    } else if (text_is(arg->name.text, "idle")) {
+        check_duration(c, arg->value, &from->idle_ms);
     } else if (text_is(arg->name.text, "max_ahead")) {
         check_duration(c, arg->value, &from->ahead_ms_max);
     } else {
@@ -600,6 +602,7 @@ void check_time(struct checker *c, struct stream_state *state)
     warn_if_time_param_set(c, state->stream, "time_unit");
     warn_if_time_param_set(c, state->stream, "allowed_lateness");
     warn_if_time_param_set(c, state->stream, "max_ahead");
+    warn_if_time_param_set(c, state->stream, "idle");
 }
 
 /* Treats .allowed_lateness(d) or .watermark(d) directly after .from as the source's `allowed_lateness` parameter. */

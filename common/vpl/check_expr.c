@@ -147,9 +147,6 @@ void check_pitfalls(struct checker *c, struct stream_state *state, const struct 
             expr_visit(op->args.items[i].value, check_function_of_array, c);
         if (is_built) check_last_known(c, &op->args.items[i]);
     }
-    if (is_op(op, OP_ID_DEBOUNCE) && c->has_event_time)
-        report(c->front, W035, op->name.at, "remove `time:` from the sources to detect inactivity",
-               "`debounce` cannot fire while no events arrive, because with `time:` only events advance the clock");
     if (is_built && has_prev && state->has_prev_filter)
         report(c->front, W035, op->name.at,
                "compute the value before filtering: `.select(*, up: v - prev(v)).where(up > 5)`",

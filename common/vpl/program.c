@@ -11,6 +11,7 @@
 #include "common/vpl/feedback.h"
 #include "common/vpl/lexer.h"
 #include "common/vpl/parser.h"
+#include "common/vpl/program_time.h"
 
 #define FRONT_BLOCK_BYTES (64u << 10)
 
@@ -49,6 +50,27 @@ static void warn_of_mismatches(struct front *front, const struct ast *ast, const
     }
 }
 
+/* With event time, only events move the watermark unless a source sets `idle:`. */
+static void warn_of_silence(struct front *front, const struct ast *ast, const struct program *program)
+{
+    bool has_time = false;
+    for (uint32_t s = 0; s < ast->streams.count; s++) {
+        if (ast->streams.items[s]->from.idle_ms > 0) return;
+        has_time |= ast->streams.items[s]->time != NULL;
+    }
+    for (uint32_t s = 0; has_time && s < program->streams_count; s++) {
+        const struct program_operator *op = program->streams[s].operators,
+                                      *end = op + program->streams[s].operators_count;
+        while (op < end && !program_measures_silence(op)) op++;
+        if (op == end) continue;
+        report(front, W035, ast->streams.items[s]->name.at, "add `idle: 30s` to `.from`",
+               "%s cannot time out while no events arrive, because with `time:` only events advance the watermark",
+               op->kind == OPERATOR_DEBOUNCE ? "`debounce`"
+               : op->kind == OPERATOR_WINDOW ? "the session window"
+                                             : "the absence pattern");
+    }
+}
+
 static struct program *compile(struct front *front)
 {
     if (front->source.length > LIMIT_VPL_SOURCE_BYTES_MAX) {
@@ -61,8 +83,10 @@ static struct program *compile(struct front *front)
     check_run(front, ast);
     if (front->errors > 0) return NULL;
     struct program *program = emit_run(front, ast);
+    program_pair_windows(program);
     warn_of_feedback(front, ast, program);
     warn_of_mismatches(front, ast, program);
+    warn_of_silence(front, ast, program);
     return program;
 }
 

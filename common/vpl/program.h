@@ -398,6 +398,7 @@ struct program_side { /* One side of a join. Sides are in the same order as the 
 };
 struct program_join {
     int64_t length_ms; /* Maximum age of the events that can be joined. */
+    bool pairs_windows; /* All sides are results of the same windows. length_ms is then 0. */
     const struct program_capture *captures; /* In these captures, `step` is the index of the side. */
     uint32_t captures_count;
     const struct program_part_read *reads; /* The paths that downstream operators read from a joined event. */
@@ -518,6 +519,7 @@ struct program_from { /* The settings of a .from, with the connector's defaults 
     /* Yields the event time, as a number or string. If the code is empty, the arrival time is used. */
     struct program_argument time;
     int64_t lateness_ms;
+    int64_t idle_ms; /* The `idle` parameter, or 0. */
     int64_t ahead_ms_max; /* How far an event's time may be ahead of its arrival time. */
 };
 

@@ -129,6 +129,7 @@ ONLY_FILES = {
     ("worker/engine", "common/vpl"): {
         "common/vpl/program.h",
         "common/vpl/program_key.h",
+        "common/vpl/program_time.h",
         "common/vpl/opcodes.def",
         "common/vpl/builtins.def",
         "common/vpl/operators.def",

@@ -16,6 +16,8 @@ struct part {
     uint32_t argument;
     uint32_t output_argument; /* The argument that top() outputs, or PROGRAM_NONE. */
     double number; /* The parameter n of ema() and top(). */
+    /* For first() and last() of unordered events, the index of the time among the values, otherwise 0. */
+    uint32_t time_argument;
     /* Index of the part's first retained value in the record. A sum stores its wide form there, if it needs one.
      * PART_TOP stores a struct top there. */
     uint32_t value;
@@ -23,6 +25,7 @@ struct part {
 };
 struct aggregates {
     const struct program_window *window;
+    bool is_unordered;
     struct part *parts;
     uint32_t parts_count;
     uint32_t *part_of; /* Index of each aggregate's part, or PROGRAM_NONE. */
@@ -43,14 +46,14 @@ struct aggregates {
 static uint32_t part_bytes(enum part_kind kind)
 {
     switch (kind) {
-    case PART_COUNT: return 8;
+    case PART_COUNT:
+    case PART_FIRST:
+    case PART_LAST: return 8;
     case PART_SUM: return (1 + EXACT_SUM_LIMBS) * 8;
     case PART_SQUARES: return EXACT_SQUARES_LIMBS * 8;
     case PART_EMA: return 16;
     case PART_MIN:
     case PART_MAX:
-    case PART_FIRST:
-    case PART_LAST:
     case PART_TOP: return 0;
     }
     UNREACHABLE();
@@ -71,6 +74,7 @@ static uint32_t add_part(struct aggregates *a, enum part_kind kind, const struct
                         .argument = aggregate->argument,
                         .output_argument = aggregate->result_argument,
                         .number = aggregate->number,
+                        .time_argument = a->is_unordered ? a->window->arguments_count : 0,
                         .value = a->record.values,
                         .bytes = a->record.bytes};
     for (uint32_t i = 0; i < a->parts_count; i++)
@@ -105,6 +109,11 @@ static uint32_t add_parts(struct aggregates *a, const struct program_aggregate *
     case AGGREGATE_MAX: return add_part(a, PART_MAX, aggregate);
     case AGGREGATE_FIRST: return add_part(a, PART_FIRST, aggregate);
     case AGGREGATE_LAST: return add_part(a, PART_LAST, aggregate);
+    case AGGREGATE_WINDOW_START: /* A window without fixed boundaries starts with its earliest event. */
+        if (a->window->kind == PROGRAM_WINDOW_TIME) return PROGRAM_NONE;
+        return add_part(
+            a, PART_MIN,
+            &(struct program_aggregate){.argument = a->window->arguments_count, .result_argument = PROGRAM_NONE});
     case AGGREGATE_EMA: return add_part(a, PART_EMA, aggregate);
     case AGGREGATE_TOP: return add_part(a, PART_TOP, aggregate);
     default: return PROGRAM_NONE;
@@ -121,10 +130,11 @@ static void buffer_argument(struct aggregates *a, uint32_t argument)
     if (argument != PROGRAM_NONE && buffered_index(a, argument) == a->buffered_count)
         a->buffered[a->buffered_count++] = argument;
 }
-struct aggregates *aggregates_create(const struct program_window *window)
+struct aggregates *aggregates_create(const struct program_window *window, bool is_unordered)
 {
     struct aggregates *a = mem_zalloc(sizeof *a);
     a->window = window;
+    a->is_unordered = is_unordered;
     a->parts = mem_zalloc_array(2 * window->aggregates_count + 1, sizeof *a->parts);
     a->part_of = mem_zalloc_array(window->aggregates_count + 1, sizeof *a->part_of);
     a->buffered = mem_zalloc_array(2 * window->aggregates_count + 1, sizeof *a->buffered);
@@ -310,6 +320,15 @@ static void add_to_sum(const struct part *part, struct pool *pool, struct retain
     if (record[part->value].kind != VALUE_NULL || !add_number(part, EXACT_SUM, numbers + 1, v))
         add_wide(part, pool, record, work, v);
 }
+/* Returns true if a value at `time_ms` replaces the current one of first() or last(), and then records that time. Equal
+ * times count in their order of arrival. */
+static bool claim_end(const struct part *part, struct retained *record, bool is_first, int64_t time_ms)
+{
+    int64_t *current_ms = (int64_t *)numbers_at(record, part->bytes);
+    if (!is_first && (time_ms < *current_ms) != (part->kind == PART_FIRST)) return false;
+    *current_ms = time_ms;
+    return true;
+}
 __attribute__((noinline)) static void add_to_part(const struct part *part, struct pool *pool, struct retained *record,
                                                   struct work *work, const struct value *values, bool is_first)
 {
@@ -328,9 +347,10 @@ __attribute__((noinline)) static void add_to_part(const struct part *part, struc
         if (is_new_extreme(part, &record[part->value], work, v)) retained_set(pool, &record[part->value], work, v);
         return;
     case PART_FIRST:
-        if (is_first) retained_set(pool, &record[part->value], work, v);
+    case PART_LAST:
+        if (claim_end(part, record, is_first, part->time_argument == 0 ? 0 : values[part->time_argument].integer))
+            retained_set(pool, &record[part->value], work, v);
         return;
-    case PART_LAST: retained_set(pool, &record[part->value], work, v); return;
     case PART_EMA: add_ema((double *)(void *)numbers, part->number, v); return;
     case PART_TOP:
         top_add(pool, (void *)&record[part->value], (uint32_t)part->number, work, v,
@@ -380,9 +400,10 @@ __attribute__((noinline)) static void merge_part(const struct part *part, struct
         if (is_new_extreme(part, own, work, retained_get(other, work))) retained_copy(pool, own, other);
         return;
     case PART_FIRST:
-        if (is_first) retained_copy(pool, own, other);
+    case PART_LAST:
+        if (claim_end(part, record, is_first, (int64_t)*numbers_at(later, part->bytes)))
+            retained_copy(pool, own, other);
         return;
-    case PART_LAST: retained_copy(pool, own, other); return;
     case PART_TOP: top_merge(pool, (void *)own, (uint32_t)part->number, work, (const void *)other); return;
     case PART_EMA: UNREACHABLE(); /* Sliding windows have no EMA part. See needs_values(). */
     }
@@ -637,6 +658,8 @@ void aggregates_results(const struct aggregates *a, const struct retained *recor
             *results = part_result_fast(a, aggregate->kind, &a->parts[*part], record, work);
         else if (aggregate->kind == AGGREGATE_COUNT)
             *results = value_int((int64_t)aggregates_count(a, record));
+        else if (aggregate->kind == AGGREGATE_WINDOW_START || aggregate->kind == AGGREGATE_WINDOW_END)
+            *results = value_timestamp(aggregate->kind == AGGREGATE_WINDOW_END ? rows.end_ms : rows.start_ms);
         else
             *results = result_of_values(a, aggregate, work, rows.values, rows.count);
         part++, results++;

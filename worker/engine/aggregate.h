@@ -12,8 +12,9 @@
 #include "worker/engine/vm.h"
 
 struct aggregates;
-/* Computes the record layout for `window`, which is borrowed. Free the result with aggregates_free(). */
-struct aggregates *aggregates_create(const struct program_window *window);
+/* Computes the record layout for `window`, which is borrowed. Free the result with aggregates_free(). If
+ * `is_unordered` is set, events may be added in any order, and first() and last() compare their times. */
+struct aggregates *aggregates_create(const struct program_window *window, bool is_unordered);
 void aggregates_free(struct aggregates *aggregates);
 /* Returns the layout of a record. A zeroed record contains no events. */
 struct store_record aggregates_record(const struct aggregates *aggregates);
@@ -27,7 +28,7 @@ bool aggregates_are_valid(const struct aggregates *aggregates, const struct reta
 
 /* Returns the number of events in the record. */
 uint64_t aggregates_count(const struct aggregates *aggregates, const struct retained *record);
-/* Adds one event to the record. `values` has one value per window argument. */
+/* Adds one event to the record. `values` has one value per window argument, followed by the event's time. */
 void aggregates_add(const struct aggregates *aggregates, struct pool *pool, struct retained *record, struct work *work,
                     const struct value *values);
 /* Merges `later` into `record`. The events in `later` must be newer than those in `record`. */
@@ -39,9 +40,10 @@ const struct retained *aggregates_merged(const struct aggregates *aggregates, st
                                          const struct retained *first, struct work *work, const struct retained *later);
 void aggregates_release_merged(const struct aggregates *aggregates, struct pool *pool);
 void aggregates_clear(const struct aggregates *aggregates, struct pool *pool, struct retained *record);
-struct aggregate_rows { /* Buffered argument values, one row per event. Zeroed if nothing is buffered. */
+struct aggregate_rows { /* Buffered argument values, one row per event. There may be none. */
     const struct value *values;
     uint64_t count;
+    int64_t start_ms, end_ms; /* The bounds of the window. Only a time window needs to set the start. */
 };
 /* Writes one value per aggregate to `results`. */
 void aggregates_results(const struct aggregates *aggregates, const struct retained *record, struct work *work,

@@ -1,233 +1,189 @@
-/* Event-time processing.
+/* Reads event times and moves the program clock with the watermark.
  *
- * The program clock acts as the watermark. It follows the highest event timestamp minus the allowed lateness. Events
- * ahead of the clock wait as raw messages in the reorder buffer. The buffer is a store whose timers release the events
- * in timestamp order, after all earlier timers have fired. */
-
+ * Events enter their streams at once. Only ordered operators wait for the watermark (see ordering.h). A message with a
+ * single event moves the watermark before the event is delivered, which lets an event that is in order bypass the
+ * reorder buffers. A batch moves it afterwards, so that the events of a batch cannot close each other's windows. */
 #include "common/base/mem.h"
 #include "common/json/number_short.h"
-#include "worker/engine/streams.h"
+#include "worker/engine/ordering.h"
+#include "worker/engine/time_field.h"
 
-enum buffered_field { BUFFERED_JSON, BUFFERED_PAYLOAD, BUFFERED_TYPE, BUFFERED_TOPIC, BUFFERED_ROUTE, BUFFERED_VALUES };
-
-/* ---- Creation and destruction ---- */
-static void reorder_on_timer(struct pipeline *p, struct stage *stage, struct cell *cell, int64_t due_ms);
-static bool reorder_validate(struct pipeline *p, const struct stage *stage, struct cell *cell);
-static const struct operator_class reorder_class = {.on_timer = reorder_on_timer, .validate = reorder_validate};
+#define PENDING_SHARE 8u /* The watermark is forced only if that can free one part in this many of the state budget. \
+                          */
 
 void event_time_open(struct pipeline *p)
 {
-    int64_t lateness_ms = 0;
+    struct watermark *w = &p->watermark;
     bool is_timed = false;
+    w->is_capped = !p->options.is_replay;
     for (uint32_t i = 0; i < p->sources_count; i++) {
         const struct program_from *from = p->sources[i].from;
-        const struct program_path *path =
-            from->time.code.count == 0 || from->time.path == PROGRAM_NONE ? NULL : &p->program->paths[from->time.path];
-        p->sources[i].time_field = path != NULL && path->segments_count == 1 ? path->field : PROGRAM_NONE;
-        is_timed |= from->time.code.count > 0;
-        if (from->lateness_ms > lateness_ms) lateness_ms = from->lateness_ms;
+        p->sources[i].time_field = PROGRAM_NONE;
+        if (from->time.code.count == 0) continue;
+        const struct program_path *path = from->time.path == PROGRAM_NONE ? NULL : &p->program->paths[from->time.path];
+        if (path != NULL && path->segments_count == 1 && from->time_unit == PROGRAM_TIME_MS)
+            p->sources[i].time_field = path->field;
+        is_timed = true;
+        w->lateness_ms = clock_later(w->lateness_ms, from->lateness_ms);
+        w->idle_ms = clock_later(w->idle_ms, from->idle_ms);
     }
     if (!is_timed) return;
-    struct event_time *time = mem_zalloc(sizeof *time);
-    time->lateness_ms = lateness_ms;
-    time->target_ms = INT64_MIN;
-    time->reorder_buffer = (struct stage){.class = &reorder_class, .stream = WORK_NO_STREAM};
-    store_init(&time->reorder_buffer.store,
-               &(struct store_layout){.head = {.values = BUFFERED_VALUES}, .has_tick_keys = true, .budget = &p->budget},
-               p->options.seed);
-    p->event_time = time;
-}
-void event_time_close(struct pipeline *p)
-{
-    if (p->event_time == NULL) return;
-    store_free(&p->event_time->reorder_buffer.store);
-    text_builder_free(&p->event_time->topic);
-    free(p->event_time);
+    p->event_time = mem_zalloc(sizeof *p->event_time);
+    p->event_time->target_ms = WATERMARK_NONE;
 }
 
-/* ---- Processing an event ---- */
-__attribute__((noinline)) static struct value read_time_slow(struct pipeline *p, const struct program_from *from)
+/* ---- Moving the watermark ---- */
+/* The watermark is never before 1970, where the program clock starts. */
+static void advance_to(struct pipeline *p, int64_t watermark_ms)
+{
+    struct event_time *time = p->event_time;
+    int64_t target_ms = clock_later(time->target_ms, watermark_ms);
+    if (UNLIKELY(target_ms == WATERMARK_NONE)) return;
+    time->target_ms = clock_later(target_ms, p->clock_ms);
+    time->is_behind = !clock_advance(p, time->target_ms);
+}
+
+void event_time_advance(struct pipeline *p)
+{
+    advance_to(p, watermark_compute(&p->watermark));
+}
+
+/* Returns the next watermark that releases a waiting event or closes a window of the past. Returns STORE_NEVER if such
+ * state is only a small part of the budget. */
+static int64_t next_release_ms(struct pipeline *p)
+{
+    int64_t next_ms = STORE_NEVER, past_ms = p->event_time->newest_ms;
+    uint64_t pending_bytes = 0;
+    if (p->watermark.is_capped) past_ms = clock_earlier(past_ms, p->watermark.wall_ms);
+    for (uint32_t i = 0; i < p->schedule_count; i++) {
+        struct stage *stage = p->schedule[i];
+        int64_t due_ms = store_due_ms(&stage->store);
+        if (!ordering_is_buffer(stage) && (stage->timing.order != TIMING_PANES || due_ms > past_ms)) continue;
+        pending_bytes += stage->store.pool.logical_bytes;
+        next_ms = clock_earlier(next_ms, due_ms);
+    }
+    return pending_bytes > p->budget.limit_bytes / PENDING_SHARE ? next_ms : STORE_NEVER;
+}
+
+static void force_watermark(struct pipeline *p)
+{
+    int64_t next_ms;
+    while (budget_is_tight(&p->budget) && !p->event_time->is_behind && (next_ms = next_release_ms(p)) != STORE_NEVER) {
+        p->counters.watermark_forced++;
+        advance_to(p, next_ms);
+    }
+}
+
+void pipeline_drain_reorder_buffer(struct pipeline *p)
+{
+    struct event_time *time = p->event_time;
+    while (time != NULL && (time->is_behind || p->clock_ms < time->newest_ms)) advance_to(p, time->newest_ms);
+}
+
+void event_time_reset(struct pipeline *p)
+{
+    pipeline_flush(p);
+    for (uint32_t i = 0; i < p->schedule_count; i++) {
+        struct stage *stage = p->schedule[i];
+        for (uint32_t k = 0; k < stage->store.cells_used; k++) {
+            struct cell *cell = stage->store.cells[k];
+            if (cell != NULL && (cell->due_ms != STORE_NEVER || stage->owner != NULL))
+                store_remove(&stage->store, cell);
+        }
+    }
+    for (uint32_t i = 0; i < p->watermark.connections_count; i++)
+        p->watermark.connections[i].newest_ms = WATERMARK_NONE;
+    p->event_time->target_ms = WATERMARK_NONE;
+    p->event_time->newest_ms = p->clock_ms = p->due_ms = 0;
+}
+
+/* ---- Inputs ---- */
+__attribute__((noinline)) static bool read_time_slow(struct pipeline *p, const struct program_from *from,
+                                                     struct time_problems *problems, int64_t *time_ms)
 {
     if (from->time.path == PROGRAM_NONE)
         stream_clear_cache(p);
     else
         p->cache[from->time.path].kind = VALUE_UNSET;
-    p->original.time_ms = (int64_t)p->counters.last_event_ms;
+    p->vm.now_ms = p->original.time_ms = (int64_t)p->counters.last_event_ms;
     struct value field = stage_read(p, &p->original, &from->time.code, from->time.path);
-    return field.kind == VALUE_INT ? value_timestamp(field.integer)
-                                   : builtin_call(&p->vm, BUILTIN_TIMESTAMP, (struct value[]){field}, 1);
+    return time_field_read(field, from->time_unit, text_builder_view(&p->matched_topic), problems, time_ms);
 }
 /* Reads the event's timestamp, with a fast path for a top-level field in milliseconds. Returns false if there is no
  * valid timestamp. */
-static inline bool read_time(struct pipeline *p, const struct source *source, int64_t *time_ms)
+static inline bool read_time(struct pipeline *p, const struct source *source, struct time_problems *problems,
+                             int64_t *time_ms)
 {
     uint64_t ms;
     const struct scan_value *field = source->time_field == PROGRAM_NONE ? NULL : &p->values[source->time_field];
     bool is_ms = field != NULL && field->kind == SCAN_NUMBER && number_read_digits(field->text, &ms);
-    struct value time = LIKELY(is_ms) ? value_timestamp((int64_t)ms) : read_time_slow(p, source->from);
-    *time_ms = time.integer;
-    return time.kind == VALUE_TIMESTAMP;
-}
-/* Advances the watermark. Timers that fire as a result are not charged to the current input's budget. */
-static void advance_watermark(struct pipeline *p, int64_t time_ms)
-{
-    uint64_t output_bytes_left = p->vm.work.output_bytes_left;
-    /* Written without a branch because equal timestamps occur unpredictably. */
-    p->event_time->target_ms = time_ms > p->event_time->target_ms ? time_ms : p->event_time->target_ms;
-    clock_advance(p, p->event_time->target_ms > p->vm.now_ms ? p->event_time->target_ms : p->vm.now_ms);
-    work_begin(&p->vm.work);
-    p->vm.work.output_bytes_left = output_bytes_left;
-}
-static void buffer_for_route(struct pipeline *p, const struct source *source, const struct arrival *arrival,
-                             int64_t time_ms)
-{
-    struct stage *buffer = &p->event_time->reorder_buffer;
-    struct key number = {.data = (const char *)&(uint64_t){buffer->store.tick}, .length = sizeof(uint64_t)};
-    struct cell *cell = store_get_or_create(&buffer->store, number);
-    struct text texts[] = {[BUFFERED_JSON] = arrival->json,
-                           [BUFFERED_PAYLOAD] = arrival->payload,
-                           [BUFFERED_TYPE] = arrival->type,
-                           [BUFFERED_TOPIC] = text_builder_view(&p->matched_topic)};
-    bool is_whole = arrival->payload.data == arrival->json.data && arrival->payload.length == arrival->json.length;
-    for (uint32_t i = 0; i < BUFFERED_ROUTE; i++)
-        if (i != BUFFERED_PAYLOAD || !is_whole)
-            retained_set(&buffer->store.pool, &cell->head[i], &p->vm.work, value_string(texts[i]));
-    /* The route id has 63 bits, so the shift loses nothing. */
-    uint64_t route = routes_encode_id(p, source) << 1 | p->pending_events.is_value;
-    retained_set(&buffer->store.pool, &cell->head[BUFFERED_ROUTE], &p->vm.work, value_int((int64_t)route));
-    stage_set_due(p, buffer, cell, time_ms);
-}
-__attribute__((noinline)) static void buffer_event(struct pipeline *p, const struct arrival *arrival, int64_t time_ms)
-{
-    const struct source *source = routes_next_source(p, NULL);
-    do buffer_for_route(p, source, arrival, time_ms);
-    while ((source = routes_next_source(p, source)) != NULL);
-}
-static struct arrival arrival_of(struct pipeline *p, const struct cell *cell)
-{
-    struct text texts[BUFFERED_TOPIC];
-    for (uint32_t i = 0; i < BUFFERED_TOPIC; i++) texts[i] = value_text(retained_get(&cell->head[i], &p->vm.work));
-    bool is_whole = cell->head[BUFFERED_PAYLOAD].kind == VALUE_NULL;
-    return (struct arrival){.json = texts[BUFFERED_JSON],
-                            .payload = texts[is_whole ? BUFFERED_JSON : BUFFERED_PAYLOAD],
-                            .type = texts[BUFFERED_TYPE]};
-}
-void event_time_scan_buffered(struct pipeline *p, const struct cell *cell)
-{
-    struct arrival arrival = arrival_of(p, cell);
-    (void)input_rescan(p, &arrival);
-}
-/* Validates a buffered event from a snapshot. The payload may be arbitrary bytes if the event was parsed from separate
- * JSON text. */
-static bool reorder_validate(struct pipeline *p, const struct stage *stage, struct cell *cell)
-{
-    const struct retained *head = cell->head;
-    (void)stage;
-    for (uint32_t i = 0; i < BUFFERED_ROUTE; i++)
-        if (head[i].kind != VALUE_STRING && (i != BUFFERED_PAYLOAD || head[i].kind != VALUE_NULL)) return false;
-    if (head[BUFFERED_ROUTE].kind != VALUE_INT || !retained_is_value(&head[BUFFERED_TYPE]) ||
-        !retained_is_value(&head[BUFFERED_TOPIC]))
-        return false;
-    struct arrival arrival = arrival_of(p, cell);
-    return input_rescan(p, &arrival);
-}
-static struct text topic_of(struct pipeline *p, const struct cell *cell)
-{
-    return value_text(retained_get(&cell->head[BUFFERED_TOPIC], &p->vm.work));
-}
-static uint32_t route_of(struct pipeline *p, const struct cell *cell)
-{
-    return routes_decode_id(p, (uint64_t)cell->head[BUFFERED_ROUTE].integer >> 1, topic_of(p, cell));
-}
-static void reorder_on_timer(struct pipeline *p, struct stage *stage, struct cell *cell, int64_t due_ms)
-{
-    struct arrival arrival = arrival_of(p, cell);
-    bool is_value = p->pending_events.is_value;
-    p->pending_events.is_value = cell->head[BUFFERED_ROUTE].integer & 1;
-    input_replay(p, route_of(p, cell), topic_of(p, cell), &arrival, due_ms);
-    p->pending_events.is_value = is_value;
-    store_remove(&stage->store, cell);
-}
-uint32_t event_time_drop_unsubscribed(struct pipeline *p)
-{
-    struct store *buffer = &p->event_time->reorder_buffer.store;
-    uint32_t count = buffer->count;
-    for (uint32_t i = 0; i < buffer->cells_used; i++)
-        if (buffer->cells[i] != NULL && route_of(p, buffer->cells[i]) == PIPELINE_NO_ROUTE)
-            store_remove(buffer, buffer->cells[i]);
-    return count - buffer->count;
-}
-/* Advances the watermark and releases buffered events. Releasing them overwrites the source match of the current
- * message. The match is restored afterwards because the message may contain more events. */
-__attribute__((noinline)) static void release_buffered(struct pipeline *p, int64_t time_ms)
-{
-    struct event_time *time = p->event_time;
-    uint32_t route = p->matched_route;
-    text_builder_clear(&time->topic);
-    text_append(&time->topic, text_builder_view(&p->matched_topic));
-    advance_watermark(p, time_ms);
-    while (time->reorder_buffer.store.count > LIMIT_WAITING_EVENTS_MAX) {
-        p->counters.events_early++;
-        advance_watermark(p, store_due_ms(&time->reorder_buffer.store));
-    }
-    input_match(p, route, text_builder_view(&time->topic));
-}
-
-/* Counts the event at every source that accepts it, although only the first source determines its timestamp. */
-static void count_sources(struct pipeline *p, bool is_late)
-{
-    for (struct source **source = p->distinct_sources, **end = source + p->distinct_sources_count; source != end;
-         source++)
-        counter_add(is_late ? &(*source)->events_late : &(*source)->events_in, (*source)->is_accepting);
+    if (UNLIKELY(!is_ms || !time_is_plausible((int64_t)ms))) return read_time_slow(p, source->from, problems, time_ms);
+    *time_ms = (int64_t)ms;
+    return true;
 }
 
 static bool is_too_far_ahead(const struct pipeline *p, const struct program_from *from, int64_t time_ms)
 {
-    return !p->options.is_replay && time_ms - (int64_t)p->counters.last_event_ms > from->ahead_ms_max;
+    return p->watermark.is_capped && time_ms - (int64_t)p->counters.last_event_ms > from->ahead_ms_max;
+}
+
+static inline void record_progress(struct pipeline *p, const struct source *source, int64_t time_ms)
+{
+    struct event_time *time = p->event_time;
+    if (UNLIKELY(time->has_element_times)) time->is_unsettled = time->must_wait = true;
+    if (!watermark_observe(&p->watermark, source->connection, time_ms)) return;
+    time->newest_ms = clock_later(time->newest_ms, time_ms);
+    if (UNLIKELY(time->is_unsettled)) return;
+    event_time_advance(p);
+    if (UNLIKELY(time->is_behind)) time->is_unsettled = time->must_wait = true;
 }
 
 void event_time_observe(struct pipeline *p, const struct source *source)
 {
     int64_t time_ms;
-    if (!read_time(p, source, &time_ms) || is_too_far_ahead(p, source->from, time_ms)) return;
-    release_buffered(p, time_ms - p->event_time->lateness_ms);
-    p->outputs = p->dropped = 0;
-    p->is_buffered = false;
+    if (read_time(p, source, NULL, &time_ms) && !is_too_far_ahead(p, source->from, time_ms))
+        record_progress(p, source, time_ms);
 }
 
-bool event_time_admit(struct pipeline *p, struct source *source, const struct arrival *arrival,
+bool event_time_admit(struct pipeline *p, const struct source *source, struct text payload,
                       struct pipeline_result *result)
 {
-    const struct program_from *from = source->from;
     int64_t time_ms;
-    if (UNLIKELY(!read_time(p, source, &time_ms))) {
-        input_reject(p, PIPELINE_REJECTED_NO_TIME, arrival->payload, result);
-    } else if (UNLIKELY(is_too_far_ahead(p, from, time_ms))) {
-        input_reject(p, PIPELINE_REJECTED_AHEAD, arrival->payload, result);
-    } else if (UNLIKELY(time_ms < p->vm.now_ms || time_ms < p->event_time->target_ms)) {
-        p->counters.events_late++;
-        count_sources(p, true);
-        p->counters.last_late_by_ms =
-            (uint64_t)((p->vm.now_ms > p->event_time->target_ms ? p->vm.now_ms : p->event_time->target_ms) - time_ms);
-        result->outcome = PIPELINE_FILTERED;
-        result->is_late = true;
-    } else if (p->event_time->lateness_ms == 0 && !p->event_time->is_behind &&
-               p->event_time->reorder_buffer.store.count == 0) {
-        /* The event can bypass the reorder buffer because no buffered event has to run first. */
-        count_sources(p, false);
-        advance_watermark(p, time_ms);
-        p->outputs = p->dropped = 0;
-        p->is_buffered = false;
-        if (LIKELY(!p->event_time->is_behind)) return true;
-        buffer_event(p, arrival, time_ms);
-        result->outcome = PIPELINE_PASSED;
-        result->is_waiting = true;
-    } else {
-        count_sources(p, false);
-        buffer_event(p, arrival, time_ms);
-        release_buffered(p, time_ms - p->event_time->lateness_ms);
-        result->outcome = PIPELINE_PASSED;
-        result->is_waiting = true;
+    if (UNLIKELY(!read_time(p, source, p->options.time_problems, &time_ms))) {
+        input_reject(p, PIPELINE_REJECTED_NO_TIME, payload, result);
+        return false;
     }
-    return false;
+    if (UNLIKELY(is_too_far_ahead(p, source->from, time_ms))) {
+        time_field_record_ahead(p->options.time_problems, text_builder_view(&p->matched_topic), time_ms,
+                                (int64_t)p->counters.last_event_ms);
+        input_reject(p, PIPELINE_REJECTED_AHEAD, payload, result);
+        return false;
+    }
+    record_progress(p, source, time_ms);
+    p->vm.now_ms = time_ms;
+    return true;
+}
+
+void event_time_report_late(struct pipeline *p, struct stage *stage)
+{
+    counter_add(&stage->events_late, 1);
+    p->counters.last_late_by_ms = (uint64_t)(p->clock_ms - stage->now_ms);
+    p->event_time->is_late = p->event_time->is_unsettled = true;
+}
+
+/* Only an event or timer before the clock can be late. Those are all processed here without pausing, so that lateness
+ * is always attributed to the input that caused it. */
+void event_time_settle(struct pipeline *p, struct pipeline_result *result)
+{
+    struct event_time *time = p->event_time;
+    time->must_wait = false;
+    while (!clock_advance(p, p->clock_ms - time->is_behind)) continue;
+    if (time->is_late) {
+        result->is_late = true;
+        p->counters.events_late++;
+        input_set_dead_letter(p, p->original.payload, result);
+    }
+    if (!result->has_more && !time->is_behind) event_time_advance(p);
+    force_watermark(p);
+    time->is_unsettled = time->is_late = false;
 }

@@ -56,8 +56,7 @@ enum outcome explanation_outcome(const struct explanation *explanation, const st
                                                              [PIPELINE_FAILED] = OUTCOME_FAILED};
     if (result->is_for_other_replica) return OUTCOME_SKIPPED;
     if (result->outcome != PIPELINE_PASSED || result->outputs > 0) return outcomes[result->outcome];
-    return explanation->is_buffered || explanation->stops_count == 0 || result->is_waiting ? OUTCOME_BUFFERED
-                                                                                           : OUTCOME_FILTERED;
+    return explanation->is_buffered || explanation->stops_count == 0 ? OUTCOME_BUFFERED : OUTCOME_FILTERED;
 }
 
 /* Appends the 1-based offset of the syntax error. The payload is parsed again because the fast scanner does not record
@@ -90,8 +89,6 @@ void explanation_append_rule(const struct pipeline_result *result, struct text_b
         text_append_cstr(out, "late");
     else if (result->is_for_other_replica)
         text_append_cstr(out, "handled by another replica");
-    else if (result->is_waiting)
-        text_append_cstr(out, "buffered until the watermark reaches its event time");
     else if (result->outcome == PIPELINE_REJECTED)
         append_rejection(result, out);
     else if (result->outcome != PIPELINE_UNROUTED && result->outcome != PIPELINE_FAILED)
@@ -122,8 +119,7 @@ static void append_text(const struct explanation *explanation, const struct pipe
     struct text stops = text_builder_view(&explanation->stops), stream;
     if (explanation_outcome(explanation, result) == OUTCOME_EMITTED) {
         text_append(out, text_builder_view(&explanation->topics));
-        if (result->is_waiting)
-            text_append_cstr(out, "; these outputs are from earlier events, and this event is buffered");
+        if (result->is_late) text_append_cstr(out, "; late for another operator");
         return;
     }
     explanation_append_cause(result, out);

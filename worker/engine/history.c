@@ -128,7 +128,7 @@ static bool changed_on_event(struct pipeline *p, struct stage *stage, const stru
     struct value all, *values = count == 0 ? &all : work_alloc_uncharged(work, count * sizeof *values);
     if (values == NULL) return false;
     bool should_forward =
-        !forwarded->is_set || (changed->every_ms > 0 && p->vm.now_ms - forwarded->at_ms >= changed->every_ms);
+        !forwarded->is_set || (changed->every_ms > 0 && stage->now_ms - forwarded->at_ms >= changed->every_ms);
     if (count == 0) {
         struct value before = retained_get(&cell->head[0], work);
         all = all_fields(work, event);
@@ -142,19 +142,26 @@ static bool changed_on_event(struct pipeline *p, struct stage *stage, const stru
     if (!should_forward) return false;
     for (uint32_t i = 0; i < stage->store.layout.head.values; i++)
         retained_set(&stage->store.pool, &cell->head[i], work, values[i]);
-    *forwarded = (struct forwarded){.at_ms = p->vm.now_ms, .is_set = true};
+    *forwarded = (struct forwarded){.at_ms = stage->now_ms, .is_set = true};
     stage_renew(p, cell);
     return true;
+}
+static void changed_shift(struct pipeline *p, struct stage *stage, struct cell *cell, int64_t by_ms)
+{
+    struct forwarded *forwarded = cell_bytes(&stage->store, cell);
+    (void)p;
+    forwarded->at_ms = clock_shifted(forwarded->at_ms, by_ms);
 }
 static bool changed_validate(struct pipeline *p, const struct stage *stage, struct cell *cell)
 {
     const struct forwarded *forwarded = cell_bytes(&stage->store, cell);
     bool has_fields =
         stage->op->changed->values_count > 0 || cell->head[0].kind == VALUE_MAP || cell->head[0].kind == VALUE_NULL;
-    return has_fields && state_is_past(p, forwarded->at_ms) && state_has_values(stage, cell);
+    (void)p;
+    return has_fields && clock_is_valid(forwarded->at_ms) && state_has_values(stage, cell);
 }
 const struct operator_class changed_class = {
-    .open = changed_open, .on_event = changed_on_event, .validate = changed_validate};
+    .open = changed_open, .on_event = changed_on_event, .shift = changed_shift, .validate = changed_validate};
 
 /* ---- Distinct, with one cell per partition and value ---- */
 /* Returns the event's non-null fields as a map, so that null and missing fields produce the same key. */
@@ -233,7 +240,7 @@ static bool debounce_on_event(struct pipeline *p, struct stage *stage, const str
     struct cell *cell = stage_admit(p, stage, p->key);
     if (cell == NULL) return false;
     retained_event_set(p, stage, cell->head, event);
-    stage_set_due(p, stage, cell, p->vm.now_ms + stage->op->number);
+    stage_set_due(p, stage, cell, stage->now_ms + stage->op->number);
     return false;
 }
 static void debounce_on_timer(struct pipeline *p, struct stage *stage, struct cell *cell, int64_t due_ms)
@@ -258,7 +265,7 @@ static bool throttle_on_event(struct pipeline *p, struct stage *stage, const str
         retained_event_set(p, stage, cell->head, event);
         return false;
     }
-    stage_set_due(p, stage, cell, p->vm.now_ms + stage->op->number);
+    stage_set_due(p, stage, cell, stage->now_ms + stage->op->number);
     return true;
 }
 static void throttle_on_timer(struct pipeline *p, struct stage *stage, struct cell *cell, int64_t due_ms)

@@ -8,20 +8,21 @@ const char *const pipeline_reject_reasons[PIPELINE_REJECT_REASONS] = {
 /* ---- Matching and delivery ---- */
 static inline void catch_up(struct pipeline *p, uint64_t now_ms)
 {
-    if (LIKELY((int64_t)now_ms < p->due_ms)) return;
-    do pipeline_advance(p, now_ms);
-    while (p->event_time == NULL && (int64_t)now_ms >= p->due_ms);
+    while (UNLIKELY(clock_may_be_due(p, now_ms)) && !pipeline_catch_up(p, now_ms)) continue;
 }
 
 static inline void begin_input(struct pipeline *p, uint64_t now_ms, struct pipeline_result *result)
 {
-    if (p->event_time == NULL && (int64_t)now_ms > p->vm.now_ms) p->vm.now_ms = (int64_t)now_ms;
+    int64_t *wall_ms = p->event_time == NULL ? &p->clock_ms : &p->watermark.wall_ms;
+    *wall_ms = clock_later(*wall_ms, (int64_t)now_ms);
+    p->vm.now_ms = p->clock_ms;
     work_begin(&p->vm.work);
+    p->event_number = p->vm.work.input_number;
     p->outputs = 0;
     p->dropped = 0;
     p->is_buffered = false;
     p->counters.events_in++;
-    p->counters.last_event_ms = p->event_time == NULL ? (uint64_t)p->vm.now_ms : now_ms;
+    p->counters.last_event_ms = (uint64_t)*wall_ms;
     *result = (struct pipeline_result){.outcome = PIPELINE_UNROUTED};
 }
 
@@ -31,10 +32,18 @@ static void end_input(struct pipeline *p, struct pipeline_result *result)
     evaluation_end(p);
     p->counters.events_by_outcome[result->outcome]++;
     if (result->outcome == PIPELINE_PASSED && result->outputs == 0) p->counters.events_buffered++;
+    if (p->event_time != NULL && UNLIKELY(p->event_time->is_unsettled || p->due_ms <= p->clock_ms))
+        event_time_settle(p, result);
+}
+
+/* Postpones the watermark until the last event of the message has been delivered. */
+static void mark_as_batch(struct pipeline *p)
+{
+    if (p->event_time != NULL) p->event_time->is_unsettled = true;
 }
 
 /* The previous match is reused because consecutive messages often have the same topic. */
-bool input_match(struct pipeline *p, uint32_t route, struct text topic)
+static inline bool input_match(struct pipeline *p, uint32_t route, struct text topic)
 {
     bool is_same = route == p->matched_route && text_equal_short(topic, text_builder_view(&p->matched_topic));
     if (UNLIKELY(!is_same)) routes_mark_sources(p, route, topic);
@@ -60,14 +69,15 @@ static void skip_for_other_replica(struct pipeline *p, struct pipeline_result *r
 
 void input_reject(struct pipeline *p, uint32_t reason, struct text payload, struct pipeline_result *result)
 {
-    if (p->is_partitioned && !owns_partition(p, false)) {
-        skip_for_other_replica(p, result);
-        return;
-    }
-    result->rejected = bytes_of(payload.data, payload.length);
     result->outcome = PIPELINE_REJECTED;
     result->reason = pipeline_reject_reasons[reason];
     p->counters.rejected_by_reason[reason]++;
+    input_set_dead_letter(p, payload, result);
+}
+
+void input_set_dead_letter(const struct pipeline *p, struct text payload, struct pipeline_result *result)
+{
+    result->rejected = bytes_of(payload.data, payload.length);
     for (uint32_t i = 0; i < p->sources_count; i++) {
         const struct program_from *from = p->sources[i].from;
         if (!p->sources[i].is_matched || from->dead_letter.length == 0) continue;
@@ -79,7 +89,10 @@ void input_reject(struct pipeline *p, uint32_t reason, struct text payload, stru
 
 static void reject(struct pipeline *p, enum scan_status status, struct text payload, struct pipeline_result *result)
 {
-    input_reject(p, status - SCAN_MALFORMED, payload, result);
+    if (p->is_partitioned && !owns_partition(p, false))
+        skip_for_other_replica(p, result);
+    else
+        input_reject(p, status - SCAN_MALFORMED, payload, result);
 }
 
 __attribute__((noinline)) static struct type_route *search_type_route(struct pipeline *p, struct text type)
@@ -342,6 +355,7 @@ static void read_element(struct pipeline *p, struct pipeline_result *result)
     bool has_element = scan_next_element(&p->pending_events.elements, &element);
     INVARIANT(has_element); /* open_array() has counted the elements. */
     p->pending_events.elements_count--;
+    mark_as_batch(p);
     read_original_noinline(p, element.text, element.text, result);
     result->has_more = p->pending_events.elements_count > 0 || p->pending_events.has_value;
 }
@@ -425,24 +439,7 @@ static enum scan_status scan_injected(struct pipeline *p, struct text fields)
     return scan_fields(p->keys, fields, &p->original.scan.body, p->values);
 }
 
-bool input_rescan(struct pipeline *p, const struct arrival *arrival)
-{
-    if (arrival->type.length > 0) return scan_injected(p, arrival->json) == SCAN_OK;
-    return scan_event(p->keys, arrival->json, &p->original.scan, p->values) == SCAN_OK;
-}
-
-void input_replay(struct pipeline *p, uint32_t route, struct text topic, const struct arrival *arrival, int64_t time_ms)
-{
-    struct pipeline_result result; /* Discarded, because the outcome was reported when the event was buffered. */
-    (void)input_match(p, route, topic);
-    p->vm.topic = &p->matched_topic;
-    bool is_event = input_rescan(p, arrival);
-    INVARIANT(is_event); /* The event was validated before it was buffered. */
-    input_run(p, arrival, time_ms, &result);
-}
-
-/* Marks the sources that accept the event. Returns the first one, whose `time:` expression applies, or NULL if there is
- * none. */
+/* Returns the first source that accepts the event, whose `time:` expression applies, or NULL if there is none. */
 __attribute__((noinline)) static struct source *timing_source(struct pipeline *p, const struct arrival *arrival)
 {
     bool is_injected = arrival->type.length > 0;
@@ -452,16 +449,14 @@ __attribute__((noinline)) static struct source *timing_source(struct pipeline *p
     else
         message_type = read_message_type(p, arrival->json);
     if (!message_type.is_explicit && p->original.scan.is_envelope) read_flat(p, arrival->json);
-    struct source *first = NULL;
     for (uint32_t i = 0; i < p->distinct_sources_count; i++) {
         struct source *source = p->distinct_sources[i];
         bool is_eligible = is_injected || source->from->is_value == p->pending_events.is_value;
-        source->is_accepting =
-            is_eligible && (is_injected ? message_type.route : type_route_for(p, source, &message_type)) ==
-                               &p->type_routes[source->type];
-        if (source->is_accepting && first == NULL) first = source;
+        if (is_eligible && (is_injected ? message_type.route : type_route_for(p, source, &message_type)) ==
+                               &p->type_routes[source->type])
+            return source;
     }
-    return first;
+    return NULL;
 }
 
 __attribute__((noinline)) static void observe_event_time(struct pipeline *p, const struct arrival *arrival)
@@ -475,11 +470,8 @@ __attribute__((noinline)) static void process_with_event_time(struct pipeline *p
 {
     struct type_route *route = arrival->type.length > 0 ? NULL : find_type_route_fast(p);
     bool all_accept = route != NULL && route == p->default_type_route;
-    for (struct source **one = p->distinct_sources, **end = one + p->distinct_sources_count; all_accept && one != end;
-         one++)
-        (*one)->is_accepting = true;
     struct source *source = all_accept ? p->distinct_sources[0] : timing_source(p, arrival);
-    if (LIKELY(source != NULL) && !event_time_admit(p, source, arrival, result)) return;
+    if (LIKELY(source != NULL) && !event_time_admit(p, source, arrival->payload, result)) return;
     if (LIKELY(route != NULL))
         run_original(p, route, arrival->json, arrival->payload, p->vm.now_ms, result);
     else
@@ -551,6 +543,7 @@ __attribute__((noinline)) static void read_with_source_rules(struct pipeline *p,
         has_objects |= source->is_matched && !source->from->is_value;
     }
     if (has_objects) {
+        if (p->pending_events.has_value) mark_as_batch(p);
         read_original_noinline(p, payload, payload, result);
         result->has_more |= p->pending_events.has_value;
     } else {
@@ -578,9 +571,10 @@ void pipeline_input(struct pipeline *p, uint32_t route, struct text topic, struc
 void pipeline_next(struct pipeline *p, struct pipeline_result *result)
 {
     uint64_t output_bytes_left = p->vm.work.output_bytes_left; /* All events of a message share one output budget. */
-    /* Do not catch up under event time, because released events would overwrite this message's topic. */
+    /* The watermark does not move between the events of a message. */
     if (p->event_time == NULL) catch_up(p, p->counters.last_event_ms);
     begin_input(p, p->counters.last_event_ms, result);
+    mark_as_batch(p);
     p->vm.work.output_bytes_left = output_bytes_left;
     if (p->pending_events.elements_count > 0) {
         read_element(p, result);
@@ -611,7 +605,7 @@ bool pipeline_seek(struct pipeline *p, uint32_t route, struct text topic, struct
     if (bookmark.elements_left > 0) (void)open_array(p, source);
     while (pending->elements_count > bookmark.elements_left && scan_next_element(&pending->elements, &skipped))
         pending->elements_count--;
-    p->counters.last_event_ms = p->event_time == NULL ? (uint64_t)p->vm.now_ms : now_ms;
+    p->counters.last_event_ms = now_ms;
     p->vm.work.output_bytes_left = bookmark.output_bytes_left;
     return pending->elements_count > 0 || pending->has_value;
 }
@@ -631,7 +625,7 @@ void pipeline_inject(struct pipeline *p, struct text event_type, struct bytes fi
     struct arrival arrival = {.json = fields.length == 0 ? TEXT("{}")
                                                          : text_slice((const char *)fields.data, fields.length),
                               .type = event_type};
-    arrival.payload = arrival.json;
+    p->original.payload = arrival.payload = arrival.json;
     (void)input_match(p, PIPELINE_INJECTED, text_slice(NULL, 0));
     enum scan_status status = scan_injected(p, arrival.json);
     if (UNLIKELY(status != SCAN_OK))

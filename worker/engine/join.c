@@ -105,5 +105,21 @@ static void join_on_timer(struct pipeline *p, struct stage *stage, struct cell *
     (void)due_ms;
     store_remove(&stage->store, cell);
 }
-const struct operator_class join_class = {
-    .open = join_open, .close = join_close, .on_event = join_on_event, .on_timer = join_on_timer};
+static bool join_read_key(struct pipeline *p, struct stage *stage, const struct event *event, struct key *key)
+{
+    bool has_key = read_join_key(p, stage, &stage->op->join->sides[p->input], event);
+    *key = key_of_stage(stage);
+    return has_key;
+}
+static void join_shift(struct pipeline *p, struct stage *stage, struct cell *cell, int64_t by_ms)
+{
+    int64_t *expires_ms = cell_bytes(&stage->store, cell);
+    (void)p;
+    for (uint32_t i = 0; i < stage->op->join->sides_count; i++) expires_ms[i] = clock_shifted(expires_ms[i], by_ms);
+}
+const struct operator_class join_class = {.open = join_open,
+                                          .close = join_close,
+                                          .on_event = join_on_event,
+                                          .read_key = join_read_key,
+                                          .shift = join_shift,
+                                          .on_timer = join_on_timer};

@@ -25,7 +25,7 @@ struct run { /* The progress of a partial match. Most events need only these fie
 };
 struct run_extra { /* Follows struct run in memory if match.has_extra is set. */
     int64_t first_ms, last_ms;
-    uint64_t input_number; /* The work.input_number of the run's last event. */
+    uint64_t input_number; /* The pipeline.event_number of the run's last event. */
     uint64_t created_tick; /* The store tick at which the run started. */
 };
 struct offer { /* An event being offered to the runs, with cached results that are the same for all runs. */
@@ -97,7 +97,7 @@ __attribute__((noinline)) static void capture_per_run(struct offer *offer, const
         if (capture->kind == PROGRAM_CAPTURE_COUNT)
             *retained = (struct retained){.kind = VALUE_INT, .integer = retained->integer + 1};
         else if (capture->kind == PROGRAM_CAPTURE_TIMES)
-            retained_push(pool, retained, work, value_int(offer->p->vm.now_ms));
+            retained_push(pool, retained, work, value_int(offer->stage->now_ms));
         else if (program_loop_repeats(program->steps[capture->step].loop) && capture->kind == PROGRAM_CAPTURE_EVENT)
             retained_push(pool, retained, work, read_capture(offer, capture));
         else
@@ -124,11 +124,11 @@ static void update_deadline(const struct match *m, struct run *run)
         if (last < run->deadline_ms) run->deadline_ms = last;
     }
 }
-__attribute__((noinline)) static void record_last_event(const struct pipeline *p, const struct match *m,
+__attribute__((noinline)) static void record_last_event(const struct offer *offer, const struct match *m,
                                                         struct run *run)
 {
-    extra_of(run)->last_ms = p->vm.now_ms;
-    extra_of(run)->input_number = p->vm.work.input_number;
+    extra_of(run)->last_ms = offer->stage->now_ms;
+    extra_of(run)->input_number = offer->p->event_number;
     update_deadline(m, run);
 }
 static double bound_of(const struct retained *retained)
@@ -151,7 +151,7 @@ static inline void capture(struct offer *offer, const struct match *m, struct re
     run->input = (uint16_t)offer->input;
     run->last_step[plan->group] = (uint8_t)step;
     run->bound = plan->bound == PROGRAM_NONE ? 0 : bound_of(&row[plan->bound]);
-    if (UNLIKELY(m->has_extra)) record_last_event(offer->p, m, run);
+    if (UNLIKELY(m->has_extra)) record_last_event(offer, m, run);
 }
 
 /* ---- Conditions ---- */
@@ -306,7 +306,7 @@ static bool step_accepts(struct offer *offer, const struct retained *row, const 
     const struct program_step *step = &offer->stage->op->match->steps[index];
     const struct match *m = offer->stage->context;
     if (step->input != offer->input ||
-        (run != NULL && m->has_extra && !is_in_time(step, extra_of(run), offer->p->vm.now_ms)))
+        (run != NULL && m->has_extra && !is_in_time(step, extra_of(run), offer->stage->now_ms)))
         return false;
     if (!test_condition(offer, &step->condition, row, UINT64_C(1) << index, &offer->steps_tested, &offer->steps_passed))
         return false;
@@ -348,11 +348,11 @@ __attribute__((noinline)) static bool drop_oldest_events(struct pipeline *p, str
     uint32_t dropped = 0, count;
     if (m->times == PROGRAM_NONE) return false;
     const struct value *times = value_items(&p->vm.work, retained_get(&row[m->times], &p->vm.work), &count);
-    while (p->vm.now_ms > run->deadline_ms && dropped + 1 < count) {
+    while (stage->now_ms > run->deadline_ms && dropped + 1 < count) {
         extra_of(run)->first_ms = times[++dropped].integer;
         update_deadline(m, run);
     }
-    if (p->vm.now_ms > run->deadline_ms) return false;
+    if (stage->now_ms > run->deadline_ms) return false;
     for (uint32_t i = 0; i < m->program->captures_count; i++) {
         const struct program_capture *capture = &m->program->captures[i];
         if (capture->step > 0) continue;
@@ -365,7 +365,7 @@ __attribute__((noinline)) static bool drop_oldest_events(struct pipeline *p, str
 }
 static inline bool is_alive(struct pipeline *p, struct stage *stage, struct retained *row, struct run *run)
 {
-    return p->vm.now_ms <= run->deadline_ms || drop_oldest_events(p, stage, row, run);
+    return stage->now_ms <= run->deadline_ms || drop_oldest_events(p, stage, row, run);
 }
 static bool is_full(const struct match *m, const struct retained *row, uint32_t step)
 {
@@ -386,7 +386,7 @@ __attribute__((always_inline)) static inline void advance(struct offer *offer, s
  * nor cancels the run. */
 static bool has_consumed_event(const struct offer *offer, const struct run *run)
 {
-    return run->input != offer->input && extra_of(run)->input_number == offer->p->vm.work.input_number;
+    return run->input != offer->input && extra_of(run)->input_number == offer->p->event_number;
 }
 __attribute__((noinline)) static void offer_to_run(struct offer *offer, struct retained *row, struct run *run)
 {
@@ -437,9 +437,9 @@ static struct cell *begin_run(struct offer *offer, struct key key, struct cell *
     struct run *run = run_at(offer->stage, cell, cell->rows_count - 1);
     const struct match *m = offer->stage->context;
     memcpy(row, m->initial_captures, m->program->captures_count * sizeof *row);
-    run->deadline_ms = deadline_after(offer->p->vm.now_ms, m->length_ms);
+    run->deadline_ms = deadline_after(offer->stage->now_ms, m->length_ms);
     if (UNLIKELY(m->has_extra))
-        *extra_of(run) = (struct run_extra){.first_ms = offer->p->vm.now_ms, .created_tick = store->tick};
+        *extra_of(run) = (struct run_extra){.first_ms = offer->stage->now_ms, .created_tick = store->tick};
     memset(run->last_step, NO_STEP, sizeof run->last_step);
     advance(offer, row, run, step);
     return cell;
@@ -540,7 +540,7 @@ static void match_on_timer(struct pipeline *p, struct stage *stage, struct cell 
     (void)due_ms;
     for (uint32_t i = 0; i < cell->rows_count; i++) {
         struct run *run = run_at(stage, cell, i);
-        bool is_match = m->program->is_absence && p->vm.now_ms > run->deadline_ms && is_complete(m, run);
+        bool is_match = m->program->is_absence && stage->now_ms > run->deadline_ms && is_complete(m, run);
         /* If runs are indexed by an equality condition, emit one match per timer to preserve the order across cells. */
         run->is_matched = is_match && (!has_matched || m->program->links == NULL);
         run->is_finished = run->is_matched || (!is_match && !is_alive(p, stage, cell_row(&stage->store, cell, i), run));
@@ -565,7 +565,7 @@ static uint64_t candidate_runs(const struct offer *offer, const char *at, uint32
 {
     const struct prefilter *prefilters = ((const struct match *)offer->stage->context)->prefilters;
     size_t run_bytes = offer->stage->store.layout.row.bytes;
-    int64_t now_ms = offer->p->vm.now_ms;
+    int64_t now_ms = offer->stage->now_ms;
     uint64_t candidates = 0;
     for (const char *next = at + count * run_bytes; next > at;) {
         const struct run *run = (const struct run *)(const void *)(next -= run_bytes);
@@ -582,7 +582,7 @@ static void offer_to_run_at(struct offer *offer, struct cell *cell, uint32_t ind
     const struct match *m = offer->stage->context;
     struct retained *captures = cell_row(&offer->stage->store, cell, index);
     bool is_accepted = false;
-    if (offer->p->vm.now_ms <= run->deadline_ms &&
+    if (offer->stage->now_ms <= run->deadline_ms &&
         (m->linear_steps >> (run->last_step[0] % MATCH_PREFILTERS) & 1) != 0) {
         if ((offer->prefilters_ready >> run->last_step[0] & 1) == 0) compute_prefilter(offer, m, run->last_step[0]);
         const struct prefilter *prefilter = &m->prefilters[run->last_step[0]];
@@ -654,6 +654,30 @@ static bool match_on_event(struct pipeline *p, struct stage *stage, const struct
     return false;
 }
 
+static bool match_read_key(struct pipeline *p, struct stage *stage, const struct event *event, struct key *key)
+{
+    const struct match *m = stage->context;
+    struct offer offer = {.p = p, .stage = stage, .event = event};
+    *key = (struct key){0};
+    if (m->program->links != NULL)
+        *key = key_at(&offer, NULL, m->affects_runs[p->input] ? m->program->links[p->input] : m->program->link);
+    else if (stage->op->code.count > 0)
+        *key = key_at(&offer, &stage->op->code, stage->op->path);
+    return true;
+}
+static void match_shift(struct pipeline *p, struct stage *stage, struct cell *cell, int64_t by_ms)
+{
+    const struct match *m = stage->context;
+    (void)p;
+    for (uint32_t i = 0; i < cell->rows_count; i++) {
+        struct run *run = run_at(stage, cell, i);
+        run->deadline_ms = clock_shifted(run->deadline_ms, by_ms);
+        if (!m->has_extra) continue;
+        extra_of(run)->first_ms = clock_shifted(extra_of(run)->first_ms, by_ms);
+        extra_of(run)->last_ms = clock_shifted(extra_of(run)->last_ms, by_ms);
+    }
+}
+
 /* ---- Validating snapshot data ---- */
 /* Checks that the current step of each group belongs to that group, and that at least one group has started. */
 static bool are_steps_valid(const struct match *m, const struct run *run)
@@ -679,8 +703,7 @@ static bool is_capture_valid(const struct match *m, uint32_t index, const struct
     return (!is_growing && capture->kind != PROGRAM_CAPTURE_TIMES) || retained->kind == VALUE_NULL ||
            (retained->kind == VALUE_ARRAY && !retained->is_source);
 }
-static bool is_run_valid(const struct pipeline *p, const struct stage *stage, const struct retained *row,
-                         const struct run *run)
+static bool is_run_valid(const struct stage *stage, const struct retained *row, const struct run *run)
 {
     static const uint8_t cleared_flags[2]; /* is_finished and is_matched must both be false in a snapshot. */
     const struct match *m = stage->context;
@@ -690,7 +713,7 @@ static bool is_run_valid(const struct pipeline *p, const struct stage *stage, co
     if (run->deadline_ms != STORE_NEVER &&
         (run->deadline_ms < CLOCK_MS_MIN || run->deadline_ms > CLOCK_MS_MAX + LIMIT_VPL_DURATION_MS_MAX))
         return false;
-    if (m->has_extra && (!state_is_past(p, extra_of(run)->first_ms) || !state_is_past(p, extra_of(run)->last_ms)))
+    if (m->has_extra && (!clock_is_valid(extra_of(run)->first_ms) || !clock_is_valid(extra_of(run)->last_ms)))
         return false;
     for (uint32_t i = 0; i < m->program->captures_count; i++)
         if (!is_capture_valid(m, i, &row[i])) return false;
@@ -699,15 +722,18 @@ static bool is_run_valid(const struct pipeline *p, const struct stage *stage, co
 static bool match_validate(struct pipeline *p, const struct stage *stage, struct cell *cell)
 {
     bool is_key_forwarded = stage->op->code.count > 0; /* The key is decoded only if it is passed downstream. */
+    (void)p;
     if (cell->rows_count == 0 || cell->rows_count > LIMIT_MATCH_RUNS_MAX || !state_has_values(stage, cell))
         return false;
     for (uint32_t i = 0; i < cell->rows_count; i++)
-        if (!is_run_valid(p, stage, cell_row(&stage->store, cell, i), run_at(stage, cell, i))) return false;
+        if (!is_run_valid(stage, cell_row(&stage->store, cell, i), run_at(stage, cell, i))) return false;
     return !is_key_forwarded || key_is_valid(cell_key(&stage->store, cell));
 }
 
 const struct operator_class match_class = {.open = match_open,
                                            .close = match_close,
                                            .on_event = match_on_event,
+                                           .read_key = match_read_key,
+                                           .shift = match_shift,
                                            .on_timer = match_on_timer,
                                            .validate = match_validate};

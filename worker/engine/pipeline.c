@@ -3,7 +3,7 @@
 
 #include "common/base/mem.h"
 #include "worker/engine/blame.h"
-#include "worker/engine/streams.h"
+#include "worker/engine/ordering.h"
 
 #define SCAN_PATHS_MAX 64u
 
@@ -48,6 +48,11 @@ static const struct operator_class *class_of(enum operator_kind kind)
 
 static void add_stateful_stage(struct pipeline *p, struct stage *stage)
 {
+    struct store_layout layout = {.budget = &p->budget};
+    stage->paused_ms = STORE_NEVER;
+    if (stage->class->open != NULL) stage->class->open(stage, &layout);
+    store_init(&stage->store, &layout, p->options.seed);
+    if (stage->class->start != NULL) p->due_ms = 0;
     p->stateful_stages = mem_realloc_array(p->stateful_stages, p->stateful_count + 1, sizeof(struct stage *));
     p->stateful_stages[p->stateful_count++] = stage;
 }
@@ -59,11 +64,12 @@ static void open_stage(struct pipeline *p, struct stage *stage, uint32_t stream,
     if (op->kind == OPERATOR_SELECT || op->kind == OPERATOR_EMIT || op->kind == OPERATOR_WINDOW)
         stage->build = build_create(p->program, op);
     if (stage->class == NULL) return;
-    struct store_layout layout = {.budget = &p->budget};
-    if (stage->class->open != NULL) stage->class->open(stage, &layout);
-    store_init(&stage->store, &layout, p->options.seed);
-    if (stage->class->start != NULL) p->due_ms = 0;
+    stage->timing = timing_of(op, p->event_time != NULL);
     add_stateful_stage(p, stage);
+    if (p->event_time == NULL || stage->timing.order != TIMING_ORDERED) return;
+    ordering_create(stage);
+    add_stateful_stage(p, &stage->ordering->buffer);
+    add_stateful_stage(p, &stage->ordering->clocks);
 }
 
 static void open_stages(struct pipeline *p)
@@ -78,8 +84,7 @@ static void open_stages(struct pipeline *p)
     }
     p->emits = mem_zalloc_array(program->emits_count + 1, sizeof *p->emits);
     for (uint32_t i = 0; i < program->emits_count; i++) p->emits[i] = build_create(program, &program->emits[i]);
-    event_time_open(p);
-    if (p->event_time != NULL) add_stateful_stage(p, &p->event_time->reorder_buffer);
+    scheduler_open(p);
 }
 
 static void close_stage(struct stage *stage)
@@ -89,6 +94,10 @@ static void close_stage(struct stage *stage)
     if (stage->class == NULL) return;
     store_free(&stage->store);
     if (stage->class->close != NULL) stage->class->close(stage);
+    if (stage->ordering == NULL) return;
+    store_free(&stage->ordering->buffer.store);
+    store_free(&stage->ordering->clocks.store);
+    free(stage->ordering);
 }
 
 static void close_stages(struct pipeline *p)
@@ -103,7 +112,9 @@ static void close_stages(struct pipeline *p)
     free(p->lookups);
     for (uint32_t i = 0; p->emits != NULL && i < p->program->emits_count; i++) build_free(p->emits[i]);
     free(p->emits);
-    event_time_close(p);
+    free(p->schedule);
+    free(p->stream_order);
+    free(p->event_time);
 }
 
 /* Registers the first SCAN_PATHS_MAX nested paths with the scanner. Any further paths are resolved on demand. */
@@ -169,6 +180,7 @@ int pipeline_create(struct pipeline **out, const struct program *program, const 
     create_keys(p);
     p->cache = mem_zalloc(stream_cache_bytes(program));
     routes_open(p);
+    event_time_open(p);
     open_stages(p);
     state_open(p);
     stats_open(p);

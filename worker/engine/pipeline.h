@@ -81,10 +81,10 @@ struct pipeline_options {
      * is beyond a nonzero count handles none. See also pipeline_set_replicas(). */
     uint32_t replica, replicas;
     bool is_inject_broadcast;
-    bool is_replay; /* Recorded events are being replayed, so event times are not checked against the arrival time. */
+    /* Recorded events are being replayed. The wall clock then limits neither event times nor the watermark. */
+    bool is_replay;
     /* Limits the outputs of one advance of the event-time clock, since a large jump can close millions of windows. At
-     * the limit, the clock pauses and new events are buffered until pipeline_advance() has caught up. 0 means no
-     * limit. */
+     * the limit, the clock pauses until pipeline_advance() continues it. 0 means no limit. */
     uint32_t outputs_per_advance;
     /* Pauses an advance of either clock between two timers once it has spent this many steps. 0 means no limit. */
     uint32_t steps_per_advance;
@@ -139,6 +139,7 @@ enum pipeline_sequence_status {
     /* The field is absent or is not an integer from 0 to PIPELINE_SEQUENCE_MAX. */
     PIPELINE_SEQUENCE_MISSING,
 };
+#define PIPELINE_LATE_REASON "late" /* The reason in the dead letter of a late input. */
 struct pipeline_result {
     enum pipeline_outcome outcome;
     enum pipeline_sequence_status sequence_status;
@@ -148,16 +149,17 @@ struct pipeline_result {
     /* For a rejected input, one of pipeline_reject_reasons. For a failed input, an error message that is valid until
      * the next input. */
     const char *reason;
-    bool is_late; /* The event was filtered because it is older than the watermark. */
+    /* At least one operator found the event late. Other operators may still have used it, so any outcome is possible.
+     */
+    bool is_late;
     bool is_for_other_replica; /* The event was filtered because it belongs to another replica. */
-    bool is_waiting; /* The event waits in the reorder buffer for the watermark. It counts as passed. */
     union {
-        struct bytes rejected; /* For a rejected input, the invalid payload or array element. */
+        struct bytes rejected; /* For a rejected or late input, the payload or array element. */
         /* For an unrouted input, its event type if the program does not define that type. Otherwise empty. */
         struct text unknown_type;
     };
-    /* For a rejected input, the topic to which the caller publishes the unchanged payload with QoS 1. Empty if none is
-     * configured. */
+    /* For a rejected or late input, the topic to which the caller publishes the unchanged payload with QoS 1. Empty if
+     * none is configured. */
     struct text dead_letter_topic;
     uint32_t dead_letter_connector; /* The connector for dead_letter_topic. */
 };
@@ -189,7 +191,7 @@ void pipeline_next(struct pipeline *pipeline, struct pipeline_result *result);
 /* ---- Yielding ---- */
 /* Returns the evaluation steps spent so far. The steps for an input depend only on the program and its state. */
 uint64_t pipeline_steps(const struct pipeline *pipeline);
-/* Fires the timers that precede an input at `now_ms`. Returns false if it paused at steps_per_advance. Otherwise the
+/* Fires the timers that precede an input at `now_ms`. Returns false if it paused at a limit. Otherwise the
  * input would fire them all at once. */
 bool pipeline_catch_up(struct pipeline *pipeline, uint64_t now_ms);
 struct pipeline_bookmark { /* A position between two events of a message. */
@@ -212,22 +214,41 @@ void pipeline_inject(struct pipeline *pipeline, struct text event_type, struct b
                      struct pipeline_result *result);
 /* ---- Timers ---- */
 /* Returns the wall-clock time at which pipeline_advance() should be called next, to fire a timer or to release unused
- * memory. Returns 0 if the pipeline is behind and INT64_MAX if nothing is scheduled. Event-time timers are not
- * included. */
+ * memory. Returns 0 if the pipeline is behind and INT64_MAX if nothing is scheduled. */
 int64_t pipeline_due_ms(const struct pipeline *pipeline);
 /* Returns true if the event-time clock has paused at outputs_per_advance or steps_per_advance. */
 bool pipeline_is_behind(const struct pipeline *pipeline);
 /* Advances the clock to `now_ms` and fires the due timers in order, each at its scheduled time. Every input does this
- * first. With event time, the clock only resumes a paused advance. */
+ * first. With event time, `now_ms` is only one of the inputs to the watermark. */
 void pipeline_advance(struct pipeline *pipeline, uint64_t now_ms);
 /* Advances the clock to the next timer and fires it, for use after the last input. Returns false if no timer remains.
  * timer() sources stop after the last event. */
 bool pipeline_fire_next_timer(struct pipeline *pipeline);
-/* Processes all events in the reorder buffer, and the timers due before them, in time order. For use after the last
- * input. */
+/* Advances the watermark to the newest event time, which empties the reorder buffers. For use after the last input. */
 void pipeline_drain_reorder_buffer(struct pipeline *pipeline);
 /* Emits all open windows and buffered events, in stream and operator order. For use after the last input. */
 void pipeline_flush(struct pipeline *pipeline);
+
+/* ---- Outages and clock steps ----
+ *
+ * These calls change the pipeline's state, so a standby must receive them too. Make them only between messages. They
+ * can produce outputs and change pipeline_due_ms(). */
+enum pipeline_listening {
+    PIPELINE_NOT_LISTENING, /* Messages may exist that the connection cannot receive. */
+    PIPELINE_LISTENING, /* The initial state. */
+    PIPELINE_QUIET, /* The connection is listening and has nothing to deliver. */
+};
+/* Returns true if the results depend on pipeline_set_listening(). */
+bool pipeline_needs_listening(const struct pipeline *pipeline);
+/* Sets the state of a route from `now_ms` on, or from the last clock reading if that is later. Inputs do not change the
+ * state. A route without sources is ignored. */
+void pipeline_set_listening(struct pipeline *pipeline, uint32_t route, enum pipeline_listening state, uint64_t now_ms);
+/* Reports that the pipeline has been down since its last clock reading, and sets all routes to PIPELINE_NOT_LISTENING.
+ * If `now_ms` is more than LIMIT_CLOCK_STEP_MS before that reading, applies a clock step and returns its negative size.
+ * Otherwise returns 0. */
+int64_t pipeline_restart(struct pipeline *pipeline, uint64_t now_ms);
+/* Reports that the wall clock jumped. Timeouts keep their remaining duration. */
+void pipeline_step_clock(struct pipeline *pipeline, uint64_t from_ms, uint64_t to_ms);
 
 /* ---- State and snapshots ---- */
 /* pipeline_is_stateful() returns true if the program has stateful operators. pipeline_has_state() returns true if any
@@ -297,10 +318,11 @@ struct pipeline_counters {
         uint64_t events_by_outcome[PIPELINE_OUTCOMES];
     };
     uint64_t events_buffered; /* Inputs that passed without producing an immediate output. */
-    uint64_t events_late; /* Events filtered because they were older than the watermark. */
+    uint64_t events_late; /* Inputs that were late for at least one operator. */
     uint64_t last_late_by_ms; /* How far the most recent late event was behind the watermark. */
     uint64_t events_for_other_replicas; /* Events filtered because they belong to another replica. */
-    uint64_t events_early; /* Events released early because the reorder buffer exceeded LIMIT_WAITING_EVENTS_MAX. */
+    uint64_t watermark_forced; /* Times that the watermark was moved forward to stay within the state budget. */
+    uint64_t timer_periods_skipped; /* Periods of timer() that did not fire. See LIMIT_TIMER_EVENTS_MAX. */
     uint64_t rejected_by_reason[PIPELINE_REJECT_REASONS]; /* Indexed like pipeline_reject_reasons. */
     uint64_t outputs_published;
     uint64_t outputs_terminal;
@@ -316,7 +338,7 @@ extern const char *const pipeline_reject_reasons[PIPELINE_REJECT_REASONS];
 void pipeline_reset_counters(struct pipeline *pipeline);
 const struct pipeline_counters *pipeline_counters(const struct pipeline *pipeline);
 /* Statistics of an operator that can filter or buffer events. The sources of a stream are reported together as one
- * operator. The reorder buffer is shared by all sources and is reported with the first one. */
+ * operator. `bytes` includes the operator's reorder buffer. */
 struct pipeline_operator {
     struct text stream;
     const char *name; /* For example, "where" or "window". */
@@ -325,7 +347,6 @@ struct pipeline_operator {
     const struct program_clause *clauses; /* The `and` clauses of a condition. Requires vpl_options.has_clauses. */
     uint32_t clauses_count;
     union {
-        /* `late` applies only to `.from`. */
         struct {
             uint64_t events_in, events_out, partitions, bytes, rejected, late;
         };

@@ -31,6 +31,7 @@ bool pipeline_should_prefetch(struct pipeline *p)
     const struct stage *largest = NULL;
     uint32_t max_cells = PREFETCH_CELLS_MIN;
     for (uint32_t i = 0; i < p->stateful_count; i++) {
+        if (p->stateful_stages[i]->owner != NULL) continue;
         if (p->stateful_stages[i]->store.count < max_cells || field_of_key(p, p->stateful_stages[i]).length == 0)
             continue;
         largest = p->stateful_stages[i];

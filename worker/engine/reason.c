@@ -133,8 +133,11 @@ static void append_buffered(const struct pipeline *p, struct stage *stage, struc
         text_append_format(out, "%s is waiting for more events", stage->op->display_name);
         return;
     }
-    clock_format_rfc3339(cell->due_ms, until);
-    if (cell->due_ms - p->vm.now_ms < DAY_MS)
+    int64_t until_ms = cell->due_ms;
+    if (stage->timing.order == TIMING_PANES)
+        until_ms = clock_later(until_ms, clock_earlier(period_end(stage->timing.period, stage->now_ms), CLOCK_MS_MAX));
+    clock_format_rfc3339(until_ms, until);
+    if (until_ms - p->vm.now_ms < DAY_MS)
         text_append_format(out, "%s until %.8s", stage->op->display_name, until + 11);
     else
         text_append_format(out, "%s until %.10s %.8s", stage->op->display_name, until, until + 11);
@@ -157,6 +160,17 @@ void reason_report_stage(const struct pipeline *p, struct stage *stage, uint64_t
                                      .is_buffered = p->is_buffered,
                                      .text = text_builder_view(&text),
                                      .rule = text_of(p->is_buffered ? stage->op->display_name : "")});
+}
+
+void reason_report_waiting(const struct pipeline *p, const struct stage *stage)
+{
+    OWNED(text_builder) text = {0};
+    text_append_format(&text, "%s is waiting for the watermark to reach the event's time", stage->op->display_name);
+    report(p, stage->stream,
+           &(struct pipeline_reason){.line = stage->op->line,
+                                     .is_buffered = true,
+                                     .text = text_builder_view(&text),
+                                     .rule = text_of(stage->op->display_name)});
 }
 
 const char *reason_format_failure(struct pipeline *p, bool is_fault)

@@ -16,3 +16,5 @@ void reason_report_branch(struct pipeline *p, uint32_t stream, const struct prog
  * next input. `is_fault` is true if a limit was hit and false if an output was dropped. This function does not require
  * on_reason. */
 __attribute__((cold)) const char *reason_format_failure(struct pipeline *p, bool is_fault);
+/* Reports that the current event has entered the reorder buffer of the stage. */
+void reason_report_waiting(const struct pipeline *p, const struct stage *stage);

@@ -4,7 +4,7 @@
 
 #include "common/base/partition.h"
 #include "common/vpl/program_key.h"
-#include "worker/engine/streams.h"
+#include "worker/engine/ordering.h"
 
 uint32_t replica_of_value(struct value value, uint32_t replicas)
 {
@@ -19,21 +19,15 @@ uint32_t replica_of_value(struct value value, uint32_t replicas)
 
 bool repartition_is_supported(const struct pipeline *p, const struct stage *stage)
 {
-    return stage->stream == WORK_NO_STREAM ||
-           program_is_keyed_by(p->program, &p->program->streams[stage->stream], p->options.partition_key);
+    return program_is_keyed_by(p->program, &p->program->streams[stage->stream], p->options.partition_key);
 }
 
 /* Extracts the value of the partition key from a cell. Returns false if the cell's key is malformed. */
 static bool read_partition_value(struct pipeline *p, const struct stage *stage, const struct cell *cell,
                                  struct value *out)
 {
-    if (stage->stream == WORK_NO_STREAM) {
-        event_time_scan_buffered(p, cell);
-        *out = value_of_scan(&p->vm.work, &p->values[p->partition_field]);
-        return true;
-    }
     struct program_key_position place;
-    struct key key = cell_key(&stage->store, cell);
+    struct key key = ordering_is_buffer(stage) ? ordering_key(p, cell) : cell_key(&stage->store, cell);
     struct bytes rest = bytes_of(key.data, key.length);
     (void)program_key_position(p->program, &p->program->streams[stage->stream], stage->index, p->options.partition_key,
                                &place);

@@ -180,7 +180,8 @@ bool retained_event_is_valid(struct pipeline *p, const struct retained *values)
     return values[RETAINED_EVENT_TYPE].kind == VALUE_NULL ||
            (has_valid_types(values) && retained_event_get(p, values, &event));
 }
-void retained_event_emit(struct pipeline *p, struct stage *stage, struct key key, const struct retained *values)
+void retained_event_deliver(struct pipeline *p, struct stage *stage, struct key key, const struct retained *values,
+                            retained_event_fn deliver)
 {
     struct event event;
     /* The memory budget is exhausted. The allocator has already counted the fault. */
@@ -191,7 +192,7 @@ void retained_event_emit(struct pipeline *p, struct stage *stage, struct key key
     struct value *cache_before = p->cache;
     p->vm.topic = &event_topic;
     if (event.kind != EVENT_BUILT) p->cache = event.cache;
-    stage_emit(p, stage, key, &event);
+    deliver(p, stage, key, &event);
     p->cache = cache_before;
     p->vm.topic = topic_before;
 }

@@ -29,5 +29,13 @@ void retained_event_set(struct pipeline *p, struct stage *stage, struct retained
 MUST_CHECK bool retained_event_get(struct pipeline *p, const struct retained *values, struct event *event);
 /* Returns true if values that were read from a snapshot are a valid event or are empty. */
 bool retained_event_is_valid(struct pipeline *p, const struct retained *values);
-/* Sends the stored event downstream of the stage, with its original time and topic. */
-void retained_event_emit(struct pipeline *p, struct stage *stage, struct key key, const struct retained *values);
+typedef void (*retained_event_fn)(struct pipeline *p, struct stage *stage, struct key key, const struct event *event);
+/* Passes the stored event to `deliver`, with its original timestamp and topic. */
+void retained_event_deliver(struct pipeline *p, struct stage *stage, struct key key, const struct retained *values,
+                            retained_event_fn deliver);
+/* Sends the stored event downstream of the stage. */
+static inline void retained_event_emit(struct pipeline *p, struct stage *stage, struct key key,
+                                       const struct retained *values)
+{
+    retained_event_deliver(p, stage, key, values, stage_emit);
+}

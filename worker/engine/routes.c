@@ -3,17 +3,14 @@
 
 #include "common/base/mem.h"
 #include "common/base/topic.h"
-#include "worker/engine/streams.h"
+#include "worker/engine/wall_clock.h"
 
 /* ---- Sources and feeds ---- */
-#define SOURCE_ID_BIT UINT64_C(2) /* Set in every source id to distinguish it from 0, 1 and connector-scoped ids. */
-/* Returns a 63-bit hash of the source's connector name, topic filter and share name. */
+/* Returns a hash of the source's connector name, topic filter and share name. */
 static uint64_t source_id(const struct program *program, const struct program_from *from)
 {
-    return (text_hash(text_hash(text_hash(BYTES_HASH_SEED, program->connectors[from->connector].name), from->topic),
-                      from->share) |
-            SOURCE_ID_BIT) &
-           INT64_MAX;
+    return text_hash(text_hash(text_hash(BYTES_HASH_SEED, program->connectors[from->connector].name), from->topic),
+                     from->share);
 }
 
 /* Returns true if both sources always match and accept the same events. */
@@ -117,6 +114,7 @@ static void collect_type_routes(struct pipeline *p)
 void routes_close(struct pipeline *p)
 {
     free(p->sources);
+    free(p->watermark.connections);
     free(p->distinct_sources);
     free(p->source_of_input);
     free(p->inputs_first);
@@ -146,6 +144,7 @@ void pipeline_set_route(struct pipeline *p, uint32_t subscription, uint32_t rout
         p->sources[i].broker = broker;
     }
     p->has_routes = true;
+    wall_clock_map_connections(p);
 }
 
 void pipeline_set_previous_route(struct pipeline *p, uint32_t route, struct text filter, uint32_t previous_route)
@@ -175,6 +174,7 @@ bool pipeline_is_subscribed(const struct pipeline *p, uint32_t connector, struct
 void routes_open(struct pipeline *p)
 {
     collect_sources(p);
+    wall_clock_map_connections(p);
     p->subscriptions = program_subscriptions(p->program, &p->subscriptions_count);
     collect_type_routes(p);
     collect_feeds(p);
@@ -182,61 +182,6 @@ void routes_open(struct pipeline *p)
 }
 
 /* ---- Matching a message to sources ---- */
-/* If two connectors subscribe to the same topic, the topic alone does not identify a message's sources. The route id is
- * then scoped to the connector by a hash of its name in the upper 32 bits. */
-#define CONNECTOR_SHIFT 32
-static uint64_t scoped_id(const struct pipeline *p, const struct source *source)
-{
-    uint64_t connector =
-        text_hash(BYTES_HASH_SEED, p->program->connectors[source->from->connector].name) >> (CONNECTOR_SHIFT + 1) | 1;
-    return connector << CONNECTOR_SHIFT | (uint32_t)(source->id & ~SOURCE_ID_BIT);
-}
-static bool is_topic_shared(const struct pipeline *p, uint32_t connector)
-{
-    for (const struct source *other = p->sources, *end = other + p->sources_count; other < end; other++)
-        if (other->from->connector != connector && !other->is_matched &&
-            topic_matches(other->from->topic, text_builder_view(&p->matched_topic)))
-            return true;
-    return false;
-}
-const struct source *routes_next_source(const struct pipeline *p, const struct source *previous)
-{
-    const struct source *next = NULL;
-    if (p->matched_route == PIPELINE_INJECTED || (previous != NULL && previous->route == p->matched_route)) return NULL;
-    for (const struct source *source = p->sources, *end = source + p->sources_count; source < end; source++) {
-        if (!source->is_matched) continue;
-        /* The arrival route matched, so no other route is involved. */
-        if (source->route == p->matched_route) return source;
-        if ((previous == NULL || source->route > previous->route) && (next == NULL || source->route < next->route))
-            next = source;
-    }
-    return next;
-}
-uint64_t routes_encode_id(const struct pipeline *p, const struct source *route_source)
-{
-    if (route_source == NULL) return 0;
-    return is_topic_shared(p, route_source->from->connector) ? scoped_id(p, route_source) : route_source->id;
-}
-static uint32_t route_of_scoped_id(const struct pipeline *p, uint64_t id, struct text topic)
-{
-    uint32_t route = PIPELINE_NO_ROUTE;
-    for (const struct source *source = p->sources, *end = source + p->sources_count; source < end; source++) {
-        uint64_t candidate = scoped_id(p, source);
-        if (candidate == id) return source->route;
-        if (candidate >> CONNECTOR_SHIFT == id >> CONNECTOR_SHIFT && topic_matches(source->from->topic, topic))
-            route = source->route;
-    }
-    return route;
-}
-uint32_t routes_decode_id(const struct pipeline *p, uint64_t id, struct text topic)
-{
-    if (id == 0) return PIPELINE_INJECTED;
-    if (id > 1 && (id & SOURCE_ID_BIT) == 0) return route_of_scoped_id(p, id, topic);
-    for (uint32_t i = 0; i < p->sources_count; i++)
-        if (p->sources[i].id == id) return p->sources[i].route;
-    return PIPELINE_UNKNOWN_ROUTE;
-}
-
 /* Returns the sequence number field of the first matched source that has one, or PROGRAM_NONE. */
 static uint32_t sequence_field(const struct pipeline *p)
 {

@@ -1,9 +1,35 @@
 /* Advances the program clock, fires timers and flushes the pipeline at the end of the input. */
-#include "worker/engine/streams.h"
-
-#include <stdlib.h>
+#include "common/base/mem.h"
+#include "common/vpl/program_time.h"
+#include "worker/engine/ordering.h"
 
 #define REVIEW_MS 60000 /* Cached pool memory is released after it has been unused for this long. */
+
+/* ---- The order of simultaneous timers ---- */
+/* Time windows come first, because their results belong to the time before the boundary. Waiting events come last,
+ * because an operator fires the timers of a time before it takes the events of that time. Within each rank, upstream
+ * operators come first. */
+enum rank { RANK_TIME_WINDOW, RANK_OPERATOR, RANK_KEY_CLOCKS, RANK_REORDER_BUFFER, RANKS };
+
+static struct stage *stage_of_rank(struct stage *stage, enum rank rank)
+{
+    if (stage->ordering != NULL && rank == RANK_KEY_CLOCKS) return &stage->ordering->clocks;
+    if (stage->ordering != NULL && rank == RANK_REORDER_BUFFER) return &stage->ordering->buffer;
+    if (stage->class == NULL || stage->class->on_timer == NULL) return NULL;
+    return rank == (stage->timing.is_time_window ? RANK_TIME_WINDOW : RANK_OPERATOR) ? stage : NULL;
+}
+
+void scheduler_open(struct pipeline *p)
+{
+    p->window_end_ms = STORE_NEVER;
+    p->stream_order = program_stream_order(p->program);
+    p->schedule = mem_zalloc_array(p->stateful_count + 1, sizeof(struct stage *));
+    for (enum rank rank = 0; rank < RANKS; rank++)
+        for (const uint32_t *s = p->stream_order; s < p->stream_order + p->program->streams_count; s++)
+            for (uint32_t i = 0; i < p->program->streams[*s].operators_count; i++)
+                if ((p->schedule[p->schedule_count] = stage_of_rank(&p->stages[*s][i], rank)) != NULL)
+                    p->schedule_count++;
+}
 
 /* ---- Advancing the clock ---- */
 /* Returns true for a timer() source that has not started yet. Starting it takes priority over all timers. */
@@ -12,26 +38,34 @@ static bool needs_start(const struct stage *stage)
     return UNLIKELY(stage->class->start != NULL) && stage->store.count == 0;
 }
 
-/* Returns the stage with the earliest timer, or NULL. Ties are resolved in program order. */
+/* Returns the stage with the earliest timer that is not paused, or NULL. Waiting events with equal times are released
+ * in their order of arrival. */
 static struct stage *next_due(const struct pipeline *p, int64_t *due_ms)
 {
     struct stage *next = NULL;
-    *due_ms = STORE_NEVER;
-    for (uint32_t i = 0; i < p->stateful_count; i++) {
-        int64_t due = needs_start(p->stateful_stages[i]) ? 0 : store_due_ms(&p->stateful_stages[i]->store);
-        if (due >= *due_ms) continue;
-        *due_ms = due;
-        next = p->stateful_stages[i];
+    int64_t next_ms = STORE_NEVER;
+    for (uint32_t i = 0; i < p->schedule_count; i++) {
+        struct stage *stage = p->schedule[i];
+        if (stage->store.count == 0 && !needs_start(stage)) continue;
+        int64_t due = stage->store.count == 0 ? 0 : store_due_ms(&stage->store);
+        if (due > next_ms || due > stage->paused_ms || due == STORE_NEVER) continue;
+        if (due == next_ms &&
+            (!ordering_is_buffer(next) || ordering_next_arrival(next) <= ordering_next_arrival(stage)))
+            continue;
+        next_ms = due;
+        next = stage;
     }
+    *due_ms = next_ms;
     return next;
 }
 
 /* Timers see an empty topic. The last input's topic is not part of the snapshot, so using it would change results after
  * a restore. */
-const struct text_builder timer_empty_topic = {0};
+static const struct text_builder timer_empty_topic = {0};
 static void begin_timer_evaluation(struct pipeline *p, const struct stage *stage)
 {
     work_begin(&p->vm.work);
+    p->event_number = p->vm.work.input_number;
     stream_begin(p, stage->stream);
     p->vm.topic = &timer_empty_topic;
 }
@@ -39,6 +73,46 @@ static void end_timer_evaluation(struct pipeline *p)
 {
     evaluation_end(p);
     p->vm.topic = &p->matched_topic;
+}
+
+/* A timer is due after the clock only if a clock step closes its window early. */
+static inline void fire(struct pipeline *p, struct stage *stage, int64_t due_ms)
+{
+    struct cell *cell = store_pop_due(&stage->store, due_ms);
+    stage->now_ms = due_ms;
+    p->vm.now_ms = clock_earlier(due_ms, p->clock_ms);
+    p->window_end_ms = stage->timing.is_time_window ? due_ms : STORE_NEVER;
+    if (stage->ordering != NULL) ordering_on_timer(p, stage, cell, due_ms);
+    stage_select(p, stage, cell);
+    stage->class->on_timer(p, stage, cell, due_ms);
+    p->window_end_ms = STORE_NEVER;
+}
+
+void clock_fire(struct pipeline *p, struct stage *stage, int64_t due_ms)
+{
+    begin_timer_evaluation(p, stage);
+    fire(p, stage, due_ms);
+    end_timer_evaluation(p);
+}
+
+void clock_fire_before_event(struct pipeline *p, struct stage *stage)
+{
+    struct key key = p->key;
+    uint32_t input = p->input;
+    const struct text_builder *topic = p->vm.topic;
+    struct work_mark mark = work_mark(&p->vm.work);
+    int64_t due_ms, event_ms = p->vm.now_ms, stage_ms = stage->now_ms, window_end_ms = p->window_end_ms;
+    p->vm.topic = &timer_empty_topic;
+    while ((due_ms = store_due_ms(&stage->store)) <= stage_ms) {
+        fire(p, stage, due_ms);
+        work_reclaim(&p->vm.work, mark);
+    }
+    p->vm.topic = topic;
+    p->key = key;
+    p->input = input;
+    p->vm.now_ms = event_ms;
+    stage->now_ms = stage_ms;
+    p->window_end_ms = window_end_ms;
 }
 
 bool pipeline_is_behind(const struct pipeline *p)
@@ -53,15 +127,17 @@ static uint64_t outputs_of(const struct pipeline *p)
 
 int64_t pipeline_due_ms(const struct pipeline *p)
 {
-    int64_t due_ms = pipeline_is_behind(p) ? 0 : STORE_NEVER;
-    if (p->event_time == NULL) (void)next_due(p, &due_ms);
+    int64_t due_ms;
+    if (pipeline_is_behind(p)) return 0;
+    (void)next_due(p, &due_ms);
+    if (p->event_time != NULL) due_ms = watermark_reaches_at(&p->watermark, due_ms);
     for (uint32_t i = 0; i < p->stateful_count && p->review_ms < due_ms; i++)
         if (pool_has_spare(&p->stateful_stages[i]->store.pool)) due_ms = p->review_ms;
     return due_ms;
 }
 
 /* Fires all timers up to `to_ms`. Returns false if it paused at the output or step limit. */
-__attribute__((noinline)) static bool fire_due_timers(struct pipeline *p, int64_t to_ms)
+static bool fire_due_timers(struct pipeline *p, int64_t to_ms)
 {
     struct stage *stage;
     uint64_t outputs_max = p->event_time == NULL || p->options.outputs_per_advance == 0
@@ -76,22 +152,33 @@ __attribute__((noinline)) static bool fire_due_timers(struct pipeline *p, int64_
             stage->class->start(p, stage, to_ms);
             continue;
         }
-        if (due_ms > p->vm.now_ms) p->vm.now_ms = due_ms;
-        begin_timer_evaluation(p, stage);
-        struct cell *cell = store_pop_due(&stage->store, due_ms);
-        stage_select(p, stage, cell);
-        stage->class->on_timer(p, stage, cell, due_ms);
-        end_timer_evaluation(p);
+        p->clock_ms = clock_later(p->clock_ms, due_ms);
+        clock_fire(p, stage, due_ms);
     }
     return true;
 }
 
-void clock_advance(struct pipeline *p, int64_t to_ms)
+/* The clock can advance during an input. The outputs and the work of the timers are not attributed to that input. */
+__attribute__((noinline)) static bool fire_apart_from_input(struct pipeline *p, int64_t to_ms)
 {
+    struct work *work = &p->vm.work;
+    uint64_t output_bytes_left = work->output_bytes_left, input_number = work->input_number;
     p->advance_target_ms = to_ms;
-    bool has_reached = p->due_ms > to_ms || fire_due_timers(p, to_ms);
-    if (has_reached) p->vm.now_ms = to_ms > p->vm.now_ms ? to_ms : p->vm.now_ms;
-    if (p->event_time != NULL) p->event_time->is_behind = !has_reached;
+    bool has_reached = fire_due_timers(p, to_ms);
+    if (work->input_number == input_number) return has_reached;
+    work_begin(work);
+    work->output_bytes_left = output_bytes_left;
+    p->event_number = work->input_number;
+    p->outputs = p->dropped = 0;
+    p->is_buffered = false;
+    return has_reached;
+}
+
+bool clock_advance(struct pipeline *p, int64_t to_ms)
+{
+    if (UNLIKELY(p->due_ms <= to_ms) && !fire_apart_from_input(p, to_ms)) return false;
+    p->clock_ms = clock_later(p->clock_ms, to_ms);
+    return true;
 }
 
 static void review_memory(struct pipeline *p, int64_t now_ms)
@@ -103,17 +190,18 @@ static void review_memory(struct pipeline *p, int64_t now_ms)
 void pipeline_advance(struct pipeline *p, uint64_t now_ms)
 {
     if ((int64_t)now_ms >= p->review_ms) review_memory(p, (int64_t)now_ms);
+    p->watermark.wall_ms = clock_later(p->watermark.wall_ms, (int64_t)now_ms);
     if (p->event_time == NULL)
-        clock_advance(p, (int64_t)now_ms);
-    else if (pipeline_is_behind(p))
-        clock_advance(p, p->event_time->target_ms);
+        (void)clock_advance(p, clock_later(p->clock_ms, (int64_t)now_ms));
+    else
+        event_time_advance(p);
 }
 
 bool pipeline_catch_up(struct pipeline *p, uint64_t now_ms)
 {
-    if (LIKELY((int64_t)now_ms < p->due_ms) || p->event_time != NULL) return true;
+    if (LIKELY(!clock_may_be_due(p, now_ms))) return true;
     pipeline_advance(p, now_ms);
-    return (int64_t)now_ms < p->due_ms;
+    return p->event_time == NULL ? (int64_t)now_ms < p->due_ms : !p->event_time->is_behind;
 }
 
 uint64_t pipeline_steps(const struct pipeline *p)
@@ -134,9 +222,10 @@ static void stop_timer_sources(struct pipeline *p)
 bool pipeline_fire_next_timer(struct pipeline *p)
 {
     int64_t due_ms;
-    if (p->event_time == NULL || p->event_time->reorder_buffer.store.count == 0) stop_timer_sources(p);
+    pipeline_drain_reorder_buffer(p);
+    stop_timer_sources(p);
     if (next_due(p, &due_ms) == NULL) return false;
-    clock_advance(p, due_ms);
+    (void)clock_advance(p, due_ms);
     return true;
 }
 
@@ -147,11 +236,12 @@ static void flush_stages(struct pipeline *p, uint32_t count)
 {
     for (uint32_t i = 0; i < count; i++) {
         struct stage *stage = p->stateful_stages[i];
-        if (stage->class->flush == NULL || stage->store.count == 0) continue;
+        if (stage->class->flush == NULL || stage->store.count == 0 || stage->timing.order == TIMING_ARRIVAL) continue;
         uint32_t cells_count = stage->store.count;
         struct cell **cells = store_cells_by_age(&stage->store);
         for (uint32_t j = 0; j < cells_count; j++) {
             begin_timer_evaluation(p, stage);
+            stage->now_ms = p->vm.now_ms = p->clock_ms;
             stage_select(p, stage, cells[j]);
             stage->class->flush(p, stage, cells[j]);
             store_remove(&stage->store, cells[j]);
@@ -162,12 +252,6 @@ static void flush_stages(struct pipeline *p, uint32_t count)
     }
 }
 
-void pipeline_drain_reorder_buffer(struct pipeline *p)
-{
-    int64_t due_ms;
-    while (p->event_time != NULL && (due_ms = store_due_ms(&p->event_time->reorder_buffer.store)) != STORE_NEVER)
-        clock_advance(p, due_ms);
-}
 void pipeline_flush(struct pipeline *p)
 {
     pipeline_drain_reorder_buffer(p);

@@ -1,7 +1,8 @@
 /* Writes operator state to snapshots, and validates and restores them. */
 
 #include "common/base/mem.h"
-#include "worker/engine/streams.h"
+#include "worker/engine/ordering.h"
+#include "worker/engine/wall_clock.h"
 
 #define STATE_MAGIC UINT64_C(0x3353445552455001) /* Identifies the snapshot format ("\1PERUDS3"). */
 
@@ -46,6 +47,7 @@ static void add_captures(const struct pipeline *p, uint32_t stream, uint32_t fro
     const struct program_stream *s = &p->program->streams[stream];
     for (uint32_t i = from; i < s->operators_count; i++) {
         if (stores_events(&s->operators[i])) p->stages[stream][i].captures_id += id;
+        if (p->stages[stream][i].ordering != NULL) p->stages[stream][i].ordering->buffer.captures_id += id;
         if (builds_new_event(&s->operators[i])) return;
     }
     for (uint32_t i = 0; i < s->consumers_count; i++) {
@@ -90,11 +92,9 @@ static uint64_t partitioning_id_of(const struct pipeline *p, uint32_t replicas)
 static uint64_t state_id_of(const struct pipeline *p, const struct stage *stage, uint64_t partitioning_id)
 {
     const struct store_layout *layout = &stage->store.layout;
-    bool is_reorder_buffer = stage->stream == WORK_NO_STREAM; /* The reorder buffer belongs to no stream. */
-    uint64_t hashed[] = {is_reorder_buffer ? 0 : p->program->streams[stage->stream].fingerprint, stage->captures_id};
-    /* The id of the reorder buffer ignores partitioning, because the replica that buffered an event must also process
-     * it. */
-    uint64_t id = bytes_hash(is_reorder_buffer ? BYTES_HASH_SEED : partitioning_id, hashed, sizeof hashed);
+    uint64_t role = stage->owner == NULL ? 0 : 1u + ordering_is_buffer(stage);
+    uint64_t hashed[] = {p->program->streams[stage->stream].fingerprint, stage->captures_id, role};
+    uint64_t id = bytes_hash(partitioning_id, hashed, sizeof hashed);
     id = bytes_hash(bytes_hash(id, &stage->index, sizeof stage->index), &layout->head, sizeof layout->head);
     return bytes_hash(id, &layout->row, sizeof layout->row);
 }
@@ -126,17 +126,20 @@ bool pipeline_has_state(const struct pipeline *p)
  * instead be empty and carry the partitioning id. */
 struct section {
     uint64_t id, bytes;
+    int64_t paused_ms; /* See stage.paused_ms. */
     uint32_t stream, name_bytes;
 };
 
 /* The section name is part of the snapshot, so changing its text changes the snapshot bytes. */
 static void write_section(const struct pipeline *p, const struct stage *stage, struct bytes_buffer *out)
 {
-    struct text name = stage->stream == WORK_NO_STREAM ? TEXT("events that wait for their time")
-                                                       : p->program->streams[stage->stream].name;
+    struct text name = p->program->streams[stage->stream].name;
     /* Omit the name for timer(), which restarts by itself and is never reported as reset. */
     if (stage->class->start != NULL) name = TEXT("");
-    struct section section = {.id = stage->state_id, .stream = stage->stream, .name_bytes = (uint32_t)name.length};
+    struct section section = {.id = stage->state_id,
+                              .paused_ms = stage->paused_ms,
+                              .stream = stage->stream,
+                              .name_bytes = (uint32_t)name.length};
     size_t at = out->length;
     bytes_buffer_append(out, &section, sizeof section);
     bytes_buffer_append(out, name.data, name.length);
@@ -148,10 +151,9 @@ static void write_section(const struct pipeline *p, const struct stage *stage, s
 
 void pipeline_write_state(const struct pipeline *p, struct bytes_buffer *out)
 {
-    uint64_t head[4] = {STATE_MAGIC, (uint64_t)p->vm.now_ms, p->vm.work.input_number,
-                        pipeline_is_behind(p) ? (uint64_t)p->event_time->target_ms : 0};
     size_t begin = out->length;
-    bytes_buffer_append(out, head, sizeof head);
+    bytes_buffer_append(out, &(uint64_t){STATE_MAGIC}, sizeof(uint64_t));
+    wall_clock_write(p, out);
     if (p->options.partition_key != NULL)
         bytes_buffer_append(out, &(struct section){.id = p->partitioning_id}, sizeof(struct section));
     for (uint32_t i = 0; i < p->stateful_count; i++)
@@ -175,7 +177,8 @@ bool state_has_values(const struct stage *stage, const struct cell *cell)
 static bool is_due_time_valid(const struct pipeline *p, const struct stage *stage, int64_t due_ms)
 {
     if (due_ms == STORE_NEVER) return true;
-    return stage->class->on_timer != NULL && due_ms >= (stage->class->start != NULL ? CLOCK_MS_MIN : p->vm.now_ms) &&
+    return stage->class->on_timer != NULL &&
+           due_ms >= (stage->class->start != NULL ? CLOCK_MS_MIN : clock_earlier(p->clock_ms, stage->paused_ms)) &&
            due_ms <= DUE_MS_MAX;
 }
 static bool is_stage_valid(struct pipeline *p, const struct stage *stage)
@@ -191,34 +194,35 @@ static bool is_stage_valid(struct pipeline *p, const struct stage *stage)
     return is_valid;
 }
 
-static int read_store(struct pipeline *p, struct stage *stage, struct bytes content)
+static int read_store(struct pipeline *p, struct stage *stage, int64_t paused_ms, struct bytes content)
 {
+    if (!wall_clock_restore_pause(p, stage, paused_ms)) return ERR_CORRUPT;
     int rc = stage->store.count > 0 ? ERR_CORRUPT : store_read(&stage->store, &content);
     return rc == 0 && (content.length > 0 || !is_stage_valid(p, stage)) ? ERR_CORRUPT : rc;
 }
 
-static int read_stage(struct pipeline *p, uint64_t id, struct bytes content, bool *is_known)
+static int read_stage(struct pipeline *p, const struct section *section, struct bytes content, bool *is_known)
 {
     for (uint32_t i = 0; i < p->stateful_count; i++) {
-        if (p->stateful_stages[i]->state_id != id) continue;
+        if (p->stateful_stages[i]->state_id != section->id) continue;
         *is_known = true;
-        return read_store(p, p->stateful_stages[i], content);
+        return read_store(p, p->stateful_stages[i], section->paused_ms, content);
     }
     return 0;
 }
 
-static bool should_report_reset(const struct pipeline *p, uint32_t stream, struct text name)
+static bool should_report_reset(const struct pipeline *p, struct text name)
 {
-    if (stream == WORK_NO_STREAM) return true;
     for (uint32_t i = 0; i < p->program->streams_count; i++)
         if (text_equal(p->program->streams[i].name, name)) return true;
     return false;
 }
 
-static bool read_header(struct bytes *in, uint64_t head[4])
+static bool read_header(struct bytes *in, struct saved_clocks *clocks)
 {
-    if (!bytes_strip_crc(in) || !bytes_take(in, head, 4 * sizeof *head) || head[0] != STATE_MAGIC) return false;
-    return value_timestamp((int64_t)head[1]).kind != VALUE_NULL && value_timestamp((int64_t)head[3]).kind != VALUE_NULL;
+    uint64_t magic;
+    return bytes_strip_crc(in) && bytes_take(in, &magic, sizeof magic) && magic == STATE_MAGIC &&
+           wall_clock_read(in, clocks);
 }
 
 static bool read_section(struct bytes *in, struct section *section, struct text *name, struct bytes *content)
@@ -233,8 +237,7 @@ static uint32_t count_stateful_stages(const struct pipeline *p, struct text stre
 {
     uint32_t count = 0;
     for (uint32_t i = 0; i < p->stateful_count; i++)
-        count += p->stateful_stages[i]->stream != WORK_NO_STREAM &&
-                 text_equal(p->program->streams[p->stateful_stages[i]->stream].name, stream);
+        count += text_equal(p->program->streams[p->stateful_stages[i]->stream].name, stream);
     return count;
 }
 
@@ -242,7 +245,7 @@ static uint32_t count_stateful_stages(const struct pipeline *p, struct text stre
 static int read_sections(struct pipeline *p, struct bytes in, struct text_builder *reset_reason, bool *is_fully_reset)
 {
     /* Stages count as unchanged until a section shows otherwise. */
-    uint32_t unchanged = p->stateful_count - (p->event_time != NULL);
+    uint32_t unchanged = p->stateful_count;
     bool has_unknown_section = false;
     uint32_t last = PROGRAM_NONE - 1; /* The last stream reported, so that each stream is listed only once. */
     uint64_t partitioning_id = BYTES_HASH_SEED; /* The default applies to a pipeline without a partition key. */
@@ -256,10 +259,10 @@ static int read_sections(struct pipeline *p, struct bytes in, struct text_builde
             partitioning_id = section.id;
             continue;
         }
-        int rc = read_stage(p, section.id, content, &is_known);
+        int rc = read_stage(p, &section, content, &is_known);
         if (rc != 0) return rc;
         has_unknown_section |= !is_known;
-        if (!is_known && section.stream != last && should_report_reset(p, section.stream, name)) {
+        if (!is_known && section.stream != last && should_report_reset(p, name)) {
             const char *why = partitioning_id == p->partitioning_id ? "the update changed "
                                                                     : "the update changed the partitioning of ";
             text_append_format(reset_reason, "%s%.*s", reset_reason->length == 0 ? why : ", ", TEXT_ARGS(name));
@@ -284,29 +287,21 @@ void pipeline_clear_state(struct pipeline *p)
 
 int pipeline_read_state(struct pipeline *p, struct bytes state, struct text_builder *reset_reason)
 {
-    uint64_t head[4];
-    if (!read_header(&state, head)) return ERR_CORRUPT;
-    int64_t now_ms = p->vm.now_ms;
-    p->due_ms = INT64_MIN; /* Force the next clock advance to recompute the due time. */
-    p->vm.now_ms = (int64_t)head[1];
+    struct saved_clocks clocks;
+    if (!read_header(&state, &clocks)) return ERR_CORRUPT;
+    int64_t clock_ms = p->clock_ms;
+    p->vm.now_ms = p->clock_ms = clocks.header.clock_ms;
     bool is_fully_reset = false;
     int rc = read_sections(p, state, reset_reason, &is_fully_reset);
     /* Discard the snapshot's clock too. It may be far ahead or use another time base (event or arrival time). */
     if (rc != 0 || is_fully_reset) {
         pipeline_clear_state(p);
-        p->vm.now_ms = now_ms;
-        return rc;
+        p->clock_ms = clock_ms;
+    } else {
+        wall_clock_restore(p, &clocks);
     }
-    p->vm.work.input_number = head[2];
-    uint32_t dropped = p->event_time == NULL ? 0 : event_time_drop_unsubscribed(p);
-    if (dropped > 0)
-        text_append_format(reset_reason, "%sthe source of buffered events (%u dropped)",
-                           reset_reason->length == 0 ? "the update changed " : ", ", dropped);
-    if (p->event_time != NULL && head[3] != 0) {
-        p->event_time->target_ms = (int64_t)head[3];
-        p->event_time->is_behind = true;
-    }
-    return 0;
+    wall_clock_update_pauses(p);
+    return rc;
 }
 
 /* To verify that the whole snapshot was restored, this function serializes the state again and compares the bytes. */
@@ -323,39 +318,44 @@ static int read_whole_state(struct pipeline *p, struct bytes state)
 /* The current stores are set aside unchanged, so that going back to them cannot fail. */
 int pipeline_replace_state(struct pipeline *p, struct bytes state)
 {
-    struct store *before = mem_zalloc_array(p->stateful_count + 1, sizeof *before);
-    int64_t now_ms = p->vm.now_ms, target_ms = p->event_time == NULL ? 0 : p->event_time->target_ms;
-    uint64_t input_number = p->vm.work.input_number;
-    bool was_behind = p->event_time != NULL && p->event_time->is_behind;
+    struct {
+        struct store store;
+        int64_t paused_ms;
+    } *before = mem_zalloc_array(p->stateful_count + 1, sizeof *before);
+    OWNED(bytes_buffer) written_clocks = {0};
+    wall_clock_write(p, &written_clocks);
     for (uint32_t i = 0; i < p->stateful_count; i++) {
-        before[i] = p->stateful_stages[i]->store;
-        store_init(&p->stateful_stages[i]->store, &before[i].layout, before[i].seed);
+        before[i].store = p->stateful_stages[i]->store;
+        before[i].paused_ms = p->stateful_stages[i]->paused_ms;
+        store_init(&p->stateful_stages[i]->store, &before[i].store.layout, before[i].store.seed);
     }
-    if (was_behind) p->event_time->is_behind = false;
     int rc = read_whole_state(p, state);
     for (uint32_t i = 0; i < p->stateful_count; i++) {
-        store_free(rc == 0 ? &before[i] : &p->stateful_stages[i]->store);
-        if (rc != 0) p->stateful_stages[i]->store = before[i];
+        store_free(rc == 0 ? &before[i].store : &p->stateful_stages[i]->store);
+        if (rc == 0) continue;
+        p->stateful_stages[i]->store = before[i].store;
+        p->stateful_stages[i]->paused_ms = before[i].paused_ms;
     }
     free(before);
-    if (rc == 0) return 0;
-    p->vm.now_ms = now_ms;
-    p->vm.work.input_number = input_number;
-    if (p->event_time == NULL) return rc;
-    p->event_time->target_ms = target_ms;
-    p->event_time->is_behind = was_behind;
+    struct bytes in = bytes_buffer_view(&written_clocks);
+    struct saved_clocks clocks;
+    if (rc != 0 && wall_clock_read(&in, &clocks)) wall_clock_restore(p, &clocks);
     return rc;
 }
 
 /* ---- Rescaling ---- */
 /* Imports this replica's share of one section. The whole section is first loaded into a temporary store so that it gets
  * the usual validation. */
-static int import_stage_share(struct pipeline *p, struct stage *stage, struct bytes content, struct pipeline_share from)
+static int import_stage_share(struct pipeline *p, struct stage *stage, int64_t paused_ms, struct bytes content,
+                              struct pipeline_share from)
 {
     OWNED(bytes_buffer) owned = {0};
     struct store imported = stage->store;
     store_init(&stage->store, &imported.layout, imported.seed);
-    int rc = read_store(p, stage, content);
+    int rc = read_store(p, stage, paused_ms, content);
+    /* The replicas may have paused at different times, so each share's pause ends at the clock of its snapshot. */
+    if (rc == 0 && stage_is_paused(stage)) wall_clock_shift_stage(p, stage, p->clock_ms - paused_ms);
+    stage->paused_ms = STORE_NEVER;
     if (rc == 0) rc = repartition_write(p, stage, from, &owned);
     store_free(&stage->store);
     stage->store = imported;
@@ -389,8 +389,8 @@ static int import_sections(struct pipeline *p, struct bytes in, struct pipeline_
         if (!read_section(&in, &section, &name, &content)) return ERR_CORRUPT;
         while (i < p->stateful_count && state_id_of(p, p->stateful_stages[i], partitioning_id) != section.id) i++;
         if (i < p->stateful_count && repartition_is_supported(p, p->stateful_stages[i]))
-            rc = import_stage_share(p, p->stateful_stages[i], content, from);
-        else if (should_report_reset(p, section.stream, name))
+            rc = import_stage_share(p, p->stateful_stages[i], section.paused_ms, content, from);
+        else if (should_report_reset(p, name))
             append_reset_stream(reset_reason, name);
     }
     return rc;
@@ -401,21 +401,18 @@ static int import_sections(struct pipeline *p, struct bytes in, struct pipeline_
 int pipeline_import_share(struct pipeline *p, struct bytes state, struct pipeline_share from,
                           struct text_builder *reset_reason)
 {
-    uint64_t head[4] = {0};
-    int64_t earliest_ms = pipeline_has_state(p) ? p->vm.now_ms : INT64_MAX, now_ms = p->vm.now_ms;
-    int rc = read_header(&state, head) ? 0 : ERR_CORRUPT;
-    p->due_ms = INT64_MIN;
-    p->vm.now_ms = (int64_t)head[1];
+    struct saved_clocks clocks = {0};
+    int64_t earliest_ms = pipeline_has_state(p) ? p->clock_ms : INT64_MAX, clock_ms = p->clock_ms;
+    int rc = read_header(&state, &clocks) ? 0 : ERR_CORRUPT;
+    p->vm.now_ms = p->clock_ms = clocks.header.clock_ms;
     if (rc == 0) rc = import_sections(p, state, from, reset_reason);
     if (rc != 0) {
         pipeline_clear_state(p);
-        p->vm.now_ms = now_ms;
+        p->clock_ms = clock_ms;
         return rc;
     }
-    if (p->imported_clock_ms == 0 || p->vm.now_ms > p->imported_clock_ms) p->imported_clock_ms = p->vm.now_ms;
-    if (head[3] != 0 && (int64_t)head[3] > p->imported_clock_ms) p->imported_clock_ms = (int64_t)head[3];
-    if (earliest_ms < p->vm.now_ms) p->vm.now_ms = earliest_ms;
-    if (head[2] > p->vm.work.input_number) p->vm.work.input_number = head[2];
+    wall_clock_merge(p, &clocks);
+    p->clock_ms = clock_earlier(p->clock_ms, earliest_ms);
     return 0;
 }
 
@@ -424,7 +421,8 @@ void pipeline_finish_import(struct pipeline *p)
 {
     struct pipeline_options options = p->options;
     p->options.outputs_per_advance = p->options.steps_per_advance = 0;
-    if (p->imported_clock_ms > p->vm.now_ms) clock_advance(p, p->imported_clock_ms);
+    wall_clock_update_pauses(p);
+    if (p->imported_clock_ms > 0) (void)clock_advance(p, p->imported_clock_ms);
     p->options = options;
     p->imported_clock_ms = 0;
 }

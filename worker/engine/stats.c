@@ -4,7 +4,7 @@
  * The feed index skips the first condition of a stream for most events. The input count of that condition is therefore
  * derived from the counts of the stream's sources. */
 #include "common/base/mem.h"
-#include "worker/engine/streams.h"
+#include "worker/engine/ordering.h"
 
 struct stats_entry {
     uint32_t stream;
@@ -68,10 +68,9 @@ void pipeline_reset_counters(struct pipeline *p)
     p->vm.work.faults = 0;
     for (uint32_t i = 0; i < p->stats_entries_count; i++) {
         struct stage *stage = p->stats_entries[i].stage;
-        if (stage != NULL) stage->events_in = stage->events_out = stage->store.rejected = 0;
+        if (stage != NULL) stage->events_in = stage->events_out = stage->events_late = stage->store.rejected = 0;
     }
-    for (uint32_t i = 0; i < p->sources_count; i++)
-        p->sources[i].events_in = p->sources[i].events_out = p->sources[i].events_late = 0;
+    for (uint32_t i = 0; i < p->sources_count; i++) p->sources[i].events_out = 0;
     for (uint32_t i = 0; i < p->sources_count; i++) p->sources[i].mismatch = (struct mismatch){0};
     for (uint32_t i = 0; i < p->program->types_count; i++) p->type_routes[i].events = 0;
     for (uint32_t i = 0; i < p->program->streams_count; i++) p->merges[i].events_in = p->merges[i].events_out = 0;
@@ -83,7 +82,7 @@ bool pipeline_next_mismatch(struct pipeline *p, struct pipeline_mismatch *out)
         struct source *source = &p->sources[i];
         if (source->mismatch.state != MISMATCH_FOUND) continue;
         source->mismatch.state = MISMATCH_DONE;
-        if (source->events_in + source->events_out + source->events_late > 0) continue;
+        if (source->events_out > 0) continue;
         *out = (struct pipeline_mismatch){.stream = p->program->streams[source->stream].name,
                                           .filter = source->from->topic,
                                           .expected = p->type_routes[source->type].type,
@@ -132,6 +131,9 @@ static void add_stage(const struct pipeline *p, const struct stage *stage, struc
     out->events_in = counter_load(&stage->events_in);
     out->partitions = counter_load(&stage->partitions);
     out->bytes = counter_load(&stage->bytes);
+    if (stage->ordering != NULL)
+        out->bytes += counter_load(&stage->ordering->buffer.bytes) + counter_load(&stage->ordering->clocks.bytes);
+    out->late = counter_load(&stage->events_late);
     out->rejected = counter_load(&stage->rejected);
     for (uint32_t i = 0; stage->index == 0 && i < stream->inputs_count; i++) {
         const struct source *source = source_of(p, stage->stream, i);
@@ -141,22 +143,14 @@ static void add_stage(const struct pipeline *p, const struct stage *stage, struc
     }
 }
 
-/* Sums the counters of a stream's sources. All sources share one reorder buffer, whose size is reported with the first
- * source of the program. */
+/* Sums the counters of a stream's sources. */
 static void add_sources(const struct pipeline *p, const struct stats_entry *stats_entry, struct pipeline_operator *out)
 {
     for (uint32_t i = 0; i < p->program->streams[stats_entry->stream].inputs_count; i++) {
         const struct source *source = source_of(p, stats_entry->stream, i);
-        if (source == NULL) continue;
-        uint64_t forwarded = counter_load(&source->events_out), received = counter_load(&source->events_in),
-                 late = counter_load(&source->events_late);
-        out->events_out += forwarded;
-        out->events_in += (received > forwarded ? received : forwarded) + late;
-        out->late += late;
+        if (source != NULL) out->events_out += counter_load(&source->events_out);
     }
-    if (p->event_time == NULL || stats_entry->stream != p->sources->stream) return;
-    out->partitions = counter_load(&p->event_time->reorder_buffer.partitions);
-    out->bytes = counter_load(&p->event_time->reorder_buffer.bytes);
+    out->events_in = out->events_out;
 }
 
 struct pipeline_operator pipeline_operator(const struct pipeline *p, uint32_t index)

@@ -282,6 +282,15 @@ struct retained *cell_push(struct store *store, struct cell *cell)
     pool_charge(&store->pool, store->row_bytes);
     return row;
 }
+struct retained *cell_insert(struct store *store, struct cell *cell, uint32_t index)
+{
+    struct retained *last = cell_push(store, cell);
+    const struct cell_rows *rows = cell_rows(store, cell);
+    if (LIKELY(index + 1 == cell->rows_count)) return last;
+    rows_move(store, rows, rows->first + index + 1, rows, rows->first + index, cell->rows_count - 1 - index);
+    memset(cell_row_bytes(store, cell, index), 0, store->layout.row.bytes);
+    return memset(cell_row(store, cell, index), 0, store->row_stride);
+}
 void cell_shift(struct store *store, struct cell *cell, uint32_t count)
 {
     if (store->row_bytes == 0) return;
@@ -413,6 +422,10 @@ int64_t store_due_ms(struct store *store)
 {
     const struct store_entry *next = next_timer(store);
     return next == NULL ? STORE_NEVER : next->first;
+}
+struct cell *store_next_due(struct store *store)
+{
+    return store->cells[next_timer(store)->cell_index];
 }
 /* Prefetches the state of upcoming timers, because the windows of all devices tend to close together. The cell is
  * fetched first. A later call fetches the ends of its two oldest rows and of its next new row. The starts of those rows

@@ -142,6 +142,8 @@ static inline void *cell_row_bytes(const struct store *store, const struct cell 
     return rows->data + rows->capacity * store->row_stride + (size_t)(rows->first + index) * store->layout.row.bytes;
 }
 struct retained *cell_push(struct store *store, struct cell *cell); /* Appends a zeroed row and returns it. */
+/* Inserts a zeroed row before the row at `index`, which may equal the row count, and returns it. */
+struct retained *cell_insert(struct store *store, struct cell *cell, uint32_t index);
 void cell_shift(struct store *store, struct cell *cell, uint32_t count); /* Removes the `count` oldest rows. */
 /* Removes the rows in [first, end) for which the callback returns true. The other rows keep their order. */
 void cell_filter(struct store *store, struct cell *cell, uint32_t first, uint32_t end,
@@ -157,6 +159,7 @@ __attribute__((always_inline)) static inline void store_prefetch(const void *fro
 /* ---- Timers ---- */
 void cell_set_due(struct store *store, struct cell *cell, int64_t due_ms);
 int64_t store_due_ms(struct store *store); /* Returns the time of the next timer, or STORE_NEVER. */
+struct cell *store_next_due(struct store *store); /* Returns the cell of the next timer, which must exist. */
 /* Quick check for due timers. It may return a false positive, but never a false negative. */
 static inline bool store_may_be_due(const struct store *store, int64_t now_ms)
 {

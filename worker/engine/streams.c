@@ -3,6 +3,7 @@
 #include "worker/engine/streams.h"
 
 #include "common/base/topic.h"
+#include "worker/engine/ordering.h"
 #include "worker/engine/reason.h"
 
 struct output_context { /* The target of pipeline_output.event. */
@@ -188,7 +189,7 @@ __attribute__((noinline)) static void run_terminal(struct pipeline *p, const str
 /* ---- Log lines ---- */
 static bool may_write_line(struct pipeline *p)
 {
-    uint64_t second = (uint64_t)p->vm.now_ms / 1000;
+    uint64_t second = (uint64_t)(p->event_time == NULL ? p->clock_ms : p->watermark.wall_ms) / 1000;
     if (second != p->lines_second) {
         p->lines_second = second;
         p->lines_count = 0;
@@ -382,39 +383,37 @@ void stage_emit(struct pipeline *p, struct stage *stage, struct key key, const s
     bool was_incomplete = p->is_incomplete;
     /* A lookup forwards the current event. The other operators emit from their state. */
     p->is_incomplete = stage->is_incomplete || (UNLIKELY(was_incomplete) && stage->op->kind == OPERATOR_LOOKUP);
+    int64_t window_end_ms = p->window_end_ms;
+    if (!stage->timing.forwards_window) p->window_end_ms = STORE_NEVER;
     stream_run(p, stage->stream, stage->index + 1, event);
+    p->window_end_ms = window_end_ms;
     p->is_incomplete = was_incomplete;
     stream_begin(p, stage->stream);
     p->input = input;
     work->floor = floor;
 }
 
-/* Fires the stage's due timers before an event enters it. The event's key, input and topic are restored afterwards. The
- * timers do not see its topic. */
-__attribute__((noinline)) static void fire_stage_timers(struct pipeline *p, struct stage *stage)
+/* Sets the stage's clock for the current event and fires the timers that precede the event. Returns false if the event
+ * has to wait or is late. */
+static inline bool stage_prepare(struct pipeline *p, struct stage *stage, const struct event *event)
 {
-    struct key key = p->key;
-    uint32_t input = p->input;
-    const struct text_builder *topic = p->vm.topic;
-    struct work_mark mark = work_mark(&p->vm.work);
-    struct cell *cell;
-    int64_t due_ms;
-    p->vm.topic = &timer_empty_topic;
-    while ((due_ms = store_due_ms(&stage->store)) <= p->vm.now_ms &&
-           (cell = store_pop_due(&stage->store, p->vm.now_ms)) != NULL) {
-        stage_select(p, stage, cell);
-        stage->class->on_timer(p, stage, cell, due_ms);
-        work_reclaim(&p->vm.work, mark);
+    stage->now_ms = p->vm.now_ms;
+    if (UNLIKELY(p->window_end_ms != STORE_NEVER) && stage->timing.period != NULL) stage->now_ms = p->window_end_ms - 1;
+    if (stage->timing.order != TIMING_ORDERED) return true;
+    if (UNLIKELY(stage_is_paused(stage))) {
+        /* A snapshot omits an empty stage, so the start of its pause must not matter. */
+        if (store_is_empty(&stage->store)) stage->paused_ms = stage->now_ms;
+        stage->now_ms = stage->paused_ms;
     }
-    p->vm.topic = topic;
-    p->key = key;
-    p->input = input;
+    if (stage->ordering != NULL && !ordering_admit(p, stage, event)) return false;
+    if (UNLIKELY(store_may_be_due(&stage->store, stage->now_ms))) clock_fire_before_event(p, stage);
+    return true;
 }
 
 __attribute__((always_inline)) static inline bool stage_process(struct pipeline *p, struct stage *stage,
                                                                 const struct event *event)
 {
-    if (UNLIKELY(store_may_be_due(&stage->store, p->vm.now_ms))) fire_stage_timers(p, stage);
+    if (!stage_prepare(p, stage, event)) return false;
     bool is_row = UNLIKELY(stage->op->kind == OPERATOR_LOOKUP) &&
                   program_is_table_input(&p->program->streams[stage->stream], p->input);
     counter_add(&stage->events_in, !is_row); /* Lookup rows are never forwarded, so they are not counted. */
@@ -432,6 +431,13 @@ __attribute__((always_inline)) static inline bool stage_process(struct pipeline 
     p->is_incomplete |= is_passed && stage->is_incomplete;
     if (is_passed) counter_add(&stage->events_out, 1);
     return is_passed;
+}
+
+void stage_resume(struct pipeline *p, struct stage *stage, struct key key, const struct event *event)
+{
+    p->key = key;
+    if (stage_process(p, stage, event)) stream_run(p, stage->stream, stage->index + 1, event);
+    p->is_incomplete = false;
 }
 
 static inline void run_end(struct pipeline *p, const struct program_stream *stream, const struct event *event)

@@ -10,7 +10,9 @@
 #include "worker/engine/pipeline.h"
 #include "worker/engine/predicate.h"
 #include "worker/engine/store.h"
+#include "worker/engine/timing.h"
 #include "worker/engine/vm.h"
+#include "worker/engine/watermark.h"
 
 struct pipeline;
 struct stage;
@@ -22,7 +24,14 @@ struct operator_class {
     /* Handles an event, after the stage's due timers have fired. Returns true to forward the event itself. Other events
      * are emitted with stage_emit(). */
     bool (*on_event)(struct pipeline *p, struct stage *stage, const struct event *event);
-    /* Creates the initial cell when the clock first advances. NULL if only events create cells. */
+    /* Reads the key of the cell that an event affects. Returns false if the operator ignores the event. NULL if the key
+     * is the partition key. */
+    bool (*read_key)(struct pipeline *p, struct stage *stage, const struct event *event, struct key *key);
+    /* Moves the times that a cell stores by `by_ms`, after a clock step or a pause. The caller moves the cell's timer.
+     * NULL if the cell stores no other times. */
+    void (*shift)(struct pipeline *p, struct stage *stage, struct cell *cell, int64_t by_ms);
+    /* Creates the initial cell when the clock first advances, and realigns it after a clock step. NULL if only events
+     * create cells. */
     void (*start)(struct pipeline *p, struct stage *stage, int64_t now_ms);
     /* Handles a cell's timer, which was due at `due_ms` and has been cleared. NULL if the operator has no timers. */
     void (*on_timer)(struct pipeline *p, struct stage *stage, struct cell *cell, int64_t due_ms);
@@ -36,6 +45,13 @@ struct stage { /* The runtime instance of one operator in a stream. */
     const struct program_operator *op;
     const struct operator_class *class; /* NULL for a stateless operator. */
     uint32_t stream, index;
+    struct timing timing;
+    /* The operator's clock for the current event or timer. Timeouts and window assignment use it. It equals
+     * p->vm.now_ms, except during a pause, for a late event and for the result of an upstream window. */
+    int64_t now_ms;
+    int64_t paused_ms; /* The time at which the operator's silence timers were paused, or STORE_NEVER. */
+    struct ordering *ordering; /* Set for an ordered operator on event time. See ordering.h. */
+    struct stage *owner; /* For a helper stage of struct ordering, the operator's stage. Otherwise NULL. */
     struct build *build; /* Builds the output events of select, emit and window. NULL for other operators. */
     struct store store;
     uint32_t selected; /* Index of the cell selected for the current event, or PROGRAM_NONE. See stage_select(). */
@@ -45,7 +61,7 @@ struct stage { /* The runtime instance of one operator in a stream. */
     uint64_t captures_id; /* Hash of the captured fields in the events that this stage stores. */
     uint64_t state_id; /* State can be restored only into a stage with the same id. */
     /* If a stream's first condition is tested during routing, events_in omits those events. See stats.c. */
-    _Atomic uint64_t events_in, events_out;
+    _Atomic uint64_t events_in, events_out, events_late;
     _Atomic uint64_t partitions, bytes, rejected; /* Store statistics as of the last pipeline_measure(). */
 };
 
@@ -57,12 +73,16 @@ struct pending_events { /* The unprocessed events of a message that contains sev
     bool is_value; /* The current event is the {"value": payload} wrapper. */
 };
 
-struct event_time { /* Watermark and reorder buffer of a program whose sources use `time:`. */
-    int64_t lateness_ms; /* How far the watermark trails the latest event time. */
-    int64_t target_ms; /* The watermark, to which the clock advances. */
+struct event_time { /* State of a program whose sources use `time:`. */
+    int64_t target_ms; /* The watermark, to which the clock advances. Initially WATERMARK_NONE. */
+    int64_t newest_ms; /* The newest event time that the pipeline has accepted. */
+    uint64_t arrivals; /* Number of events that have entered a reorder buffer. */
     bool is_behind; /* The clock paused before target_ms. See pipeline_options.outputs_per_advance. */
-    struct stage reorder_buffer; /* Holds events until the clock reaches their time. Always the last stateful stage. */
-    struct text_builder topic; /* Saves the current message's topic while buffered events are processed. */
+    bool has_element_times; /* An operator can derive events with times of their own from one input. */
+    /* The following members describe the current input. */
+    bool is_unsettled; /* The input needs event_time_settle(). If set early, the watermark moves only then. */
+    bool must_wait; /* Every event for an ordered operator goes through the reorder buffer. */
+    bool is_late;
 };
 struct prefetch { /* State for guessing the keys of upcoming messages. See prefetch.c. */
     const struct store *store; /* The largest store, or NULL if no store is worth prefetching. */
@@ -121,8 +141,11 @@ struct pipeline {
     uint32_t feeds_count;
     struct type_route *last_type_route; /* Caches the last type lookup. May be NULL. */
     struct stage **stages; /* Indexed by stream, then by operator. */
-    struct stage **stateful_stages; /* The stateful stages, in program order. */
+    struct stage **stateful_stages; /* The stateful stages in program order, each followed by its helper stages. */
     uint32_t stateful_count;
+    struct stage **schedule; /* The stages that have timers, in the order in which simultaneous timers fire. */
+    uint32_t schedule_count;
+    uint32_t *stream_order; /* See program_stream_order(). */
     struct stats_entry *stats_entries; /* The operators that report statistics, in program order. */
     uint32_t stats_entries_count;
     /* For each stream, the events tested and accepted by its merge conditions. */
@@ -136,6 +159,12 @@ struct pipeline {
         const struct program_lookup *lookup;
     } * lookups;
     uint32_t lookups_count;
+    /* The program clock, up to which timers have fired. It follows the watermark or the wall clock. Operators use the
+     * time of the current event or timer instead, which is vm.now_ms. */
+    int64_t clock_ms;
+    int64_t window_end_ms; /* If the current event is the result of a time window, its end. Otherwise STORE_NEVER. */
+    uint64_t event_number; /* Identifies the input or timer that caused the current event. */
+    struct watermark watermark; /* With processing time, only the wall clock and the listening states are used. */
     int64_t due_ms; /* Lower bound for the time of the next timer. */
     int64_t review_ms; /* Wall-clock time of the next pool_review(). Not included in snapshots. */
     int64_t imported_clock_ms; /* The latest clock among the snapshots imported during a rescale, or 0. */
@@ -180,6 +209,7 @@ struct source {
     uint32_t time_field; /* Index of the field if `time:` is a top-level field, otherwise PROGRAM_NONE. */
     uint64_t id; /* Hash of the subscription. Stable across program versions. */
     uint32_t route; /* The route that delivers this source's messages. */
+    struct watermark_connection *connection; /* The state of that route. */
     uint32_t broker; /* The first route to the same broker. */
     uint32_t previous_route; /* The route that delivered these messages to the previous program version. */
     /* Number of previous routes. Only if there was exactly one is it certain to have a copy of every message queued for
@@ -188,12 +218,11 @@ struct source {
     bool is_matched; /* The source matches the route and topic of the current input. */
     /* This source's route delivers another copy of the current input, and that copy takes precedence. */
     bool has_earlier_copy;
-    /* The current event has this source's type and format. Updated only with per-source rules or event time. */
+    /* The current event has this source's type and format. Updated only with per-source rules. */
     bool is_accepting;
     /* The first equivalent source, possibly this one. It holds the counters for all of them. */
     struct source *canonical;
-    _Atomic uint64_t events_in; /* Counted only with event time. Excludes late events. */
-    _Atomic uint64_t events_out, events_late;
+    _Atomic uint64_t events_out;
     struct mismatch mismatch;
 };
 
@@ -239,18 +268,6 @@ void routes_close(struct pipeline *p);
 /* Marks the sources that match the route and topic, and determines the default event type. */
 void routes_mark_sources(struct pipeline *p, uint32_t route, struct text topic);
 
-/* Iterates over the routes of the current message and returns the first matched source of each. Normally this is only
- * the arrival route. If only a previous program version subscribed to the message, these are the routes that would
- * deliver it now. Pass NULL to start. Returns NULL at the end and for injected events. */
-const struct source *routes_next_source(const struct pipeline *p, const struct source *previous);
-/* Convert a source's route to an id that can be stored in a snapshot, and back. If the source no longer exists, the
- * message goes to the sources that match its topic. It stays on its original connector if another connector also
- * subscribed to that topic. */
-uint64_t routes_encode_id(const struct pipeline *p, const struct source *route_source);
-uint32_t routes_decode_id(const struct pipeline *p, uint64_t id, struct text topic);
-#define PIPELINE_UNKNOWN_ROUTE (PIPELINE_INJECTED - 1)
-#define PIPELINE_NO_ROUTE (PIPELINE_INJECTED - 2) /* No source subscribes to the message any longer. */
-
 /* Allocates a lookup row with all columns set to null. Returns NULL if the memory budget is exhausted. */
 static inline struct value *lookup_row(struct work *work, const struct program_lookup *lookup)
 {
@@ -264,11 +281,6 @@ static inline struct value *lookup_row(struct work *work, const struct program_l
 void state_open(struct pipeline *p);
 /* Returns true if the cell's head and rows contain only valid VPL values. */
 bool state_has_values(const struct stage *stage, const struct cell *cell);
-/* Returns true if `ms` is a valid time that is not after the program clock. */
-static inline bool state_is_past(const struct pipeline *p, int64_t ms)
-{
-    return ms >= CLOCK_MS_MIN && ms <= p->vm.now_ms;
-}
 
 /* ---- repartition.c ---- */
 /* Returns the replica that owns a value of the partition key. */
@@ -282,14 +294,9 @@ MUST_CHECK int repartition_write(struct pipeline *p, const struct stage *stage, 
                                  struct bytes_buffer *out);
 
 /* ---- input.c ---- */
-/* Marks the sources that match the route and topic. Returns false if there are none. */
-bool input_match(struct pipeline *p, uint32_t route, struct text topic);
 void input_reject(struct pipeline *p, uint32_t reason, struct text payload, struct pipeline_result *result);
-/* input_rescan() scans a buffered event again and returns false if it is invalid. input_replay() also delivers it to
- * the streams. */
-bool input_rescan(struct pipeline *p, const struct arrival *arrival);
-void input_replay(struct pipeline *p, uint32_t route, struct text topic, const struct arrival *arrival,
-                  int64_t time_ms);
+/* Fills in the dead letter of a rejected or late input. */
+void input_set_dead_letter(const struct pipeline *p, struct text payload, struct pipeline_result *result);
 void stream_switch(struct pipeline *p, uint32_t stream);
 /* Makes `stream` the current stream, so that evaluation is charged to its budget. */
 static inline void stream_begin(struct pipeline *p, uint32_t stream)
@@ -330,25 +337,52 @@ static inline void stage_set_due(struct pipeline *p, struct stage *stage, struct
     cell_set_due(&stage->store, cell, due_ms);
     if (due_ms < p->due_ms) p->due_ms = due_ms;
 }
-extern const struct text_builder timer_empty_topic; /* The topic of events that a timer produces. */
-/* Advances the program clock to `to_ms` and fires the due timers in order, each at its scheduled time. */
-void clock_advance(struct pipeline *p, int64_t to_ms);
+static inline bool stage_is_paused(const struct stage *stage)
+{
+    return stage->paused_ms != STORE_NEVER;
+}
+/* Passes an event from the stage's reorder buffer to its operator, and on to the downstream operators. */
+void stage_resume(struct pipeline *p, struct stage *stage, struct key key, const struct event *event);
+
+/* ---- scheduler.c ---- */
+void scheduler_open(struct pipeline *p);
+/* Returns false if an input at wall-clock time `now_ms` certainly needs no pipeline_advance() first. */
+static inline bool clock_may_be_due(const struct pipeline *p, uint64_t now_ms)
+{
+    return p->event_time == NULL ? (int64_t)now_ms >= p->due_ms : p->watermark.follows_wall || p->event_time->is_behind;
+}
+/* Advances the program clock to `to_ms` and fires the due timers in order, each at its scheduled time. Returns false if
+ * it paused at outputs_per_advance or steps_per_advance. */
+bool clock_advance(struct pipeline *p, int64_t to_ms);
+/* Fires the stage's next timer, which is due at `due_ms`, with a budget of its own. Does not move the clock. */
+void clock_fire(struct pipeline *p, struct stage *stage, int64_t due_ms);
+/* Fires the stage's timers up to stage->now_ms, before the current event enters the stage. */
+void clock_fire_before_event(struct pipeline *p, struct stage *stage);
 
 /* ---- event_time.c ---- */
 void event_time_open(struct pipeline *p);
-void event_time_close(struct pipeline *p);
-/* After a restore, drops the buffered events whose connector was removed or no longer subscribes to their topic.
- * Returns the number of dropped events. */
-uint32_t event_time_drop_unsubscribed(struct pipeline *p);
-/* Scans the fields of a buffered event into p->values. */
-void event_time_scan_buffered(struct pipeline *p, const struct cell *cell);
-/* Advances the watermark for a scanned event that belongs to another replica, so that all replicas have the same
- * clock. */
+/* Recomputes the watermark and advances the clock towards it. */
+void event_time_advance(struct pipeline *p);
+/* Records the time of a scanned event that belongs to another replica, so that all replicas have the same watermark. */
 void event_time_observe(struct pipeline *p, const struct source *source);
-/* Applies event-time ordering to the scanned event. Returns true if the caller must process it now, in which case the
- * clock equals its time. Returns false if the event was buffered, late or rejected. */
-MUST_CHECK bool event_time_admit(struct pipeline *p, struct source *source, const struct arrival *arrival,
+/* Reads the time of the scanned event into p->vm.now_ms. Returns false if the event was rejected. */
+MUST_CHECK bool event_time_admit(struct pipeline *p, const struct source *source, struct text payload,
                                  struct pipeline_result *result);
+/* Completes an input. Releases the events that no longer have to wait, and reports whether the input was late. */
+void event_time_settle(struct pipeline *p, struct pipeline_result *result);
+/* Counts the current event as late for the stage. */
+void event_time_report_late(struct pipeline *p, struct stage *stage);
+/* Records that a stage has stored an event that may be ahead of the watermark. */
+static inline void event_time_note_pending(struct pipeline *p, int64_t time_ms)
+{
+    p->event_time->newest_ms = clock_later(p->event_time->newest_ms, time_ms);
+    p->event_time->is_unsettled = true;
+}
+/* Emits all pending results and restarts the watermark, after the wall clock was set back to before it. */
+void event_time_reset(struct pipeline *p);
+
+/* ---- window.c ---- */
+int64_t window_start_of(const struct stage *stage, int64_t end_ms); /* For a tumbling or sliding time window. */
 
 /* ---- streams.c ---- */
 /* Returns true if the event satisfies the merge condition of `input`. */

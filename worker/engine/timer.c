@@ -11,12 +11,14 @@ static void timer_source_start(struct pipeline *p, struct stage *stage, int64_t 
 static void timer_source_fire(struct pipeline *p, struct stage *stage, struct cell *cell, int64_t due_ms)
 {
     struct event event = {.kind = EVENT_BUILT, .type = stage->op->type, .time_ms = due_ms};
-    int64_t length_ms = stage->op->number, next_ms = period_end(&stage->op->period, due_ms);
-    if ((p->advance_target_ms - due_ms) / length_ms >= LIMIT_TIMER_EVENTS_MAX) {
-        next_ms = period_end(&stage->op->period, p->advance_target_ms - (LIMIT_TIMER_EVENTS_MAX - 1) * length_ms);
-        stage->store.rejected += (uint64_t)((next_ms - due_ms) / length_ms - 1);
+    const struct period *period = &stage->op->period;
+    int64_t later_periods = (p->advance_target_ms - due_ms) / stage->op->number;
+    if (later_periods >= LIMIT_TIMER_EVENTS_MAX) {
+        p->counters.timer_periods_skipped += (uint64_t)later_periods;
+        stage_set_due(p, stage, cell, period_start(period, period_end(period, p->advance_target_ms), 1));
+        return;
     }
-    stage_set_due(p, stage, cell, next_ms);
+    stage_set_due(p, stage, cell, period_end(period, due_ms));
     stage_emit(p, stage, (struct key){0}, &event);
 }
 const struct operator_class timer_class = {.start = timer_source_start, .on_timer = timer_source_fire};

@@ -8,12 +8,17 @@
  * (Tangwongsan, Hirzel, Schneider and Wu, "General incremental sliding-window aggregation", 2015). Each front pane
  * holds the aggregate of itself and all newer front panes. The cell head holds the aggregate of the back panes.
  *
+ * On event time, a window that is aligned to the clock is unordered. It takes events in any order, so its closed panes
+ * are followed by any number of open ones, sorted by time. Each pane then buffers its own values. A tumbling window
+ * uses such panes for the events that are ahead of its current period.
+ *
  * If partition_by follows the window, each group has its own cell. The window's cell then holds the timer and one row
  * per group. */
 
 #include "common/base/mem.h"
 #include "worker/engine/aggregate.h"
 #include "worker/engine/retained_event.h"
+#include "worker/engine/sort.h"
 
 #define GROUP_TAG '\xff' /* First byte of a group's key. No encoded value starts with this byte. */
 #define COMPACT_EXPIRED_MIN 64u
@@ -25,18 +30,22 @@ struct window { /* Record layout and scratch buffers of a window operator, creat
     /* Size of a pane, in milliseconds or events. For a sliding count window, this is the greatest common divisor of the
      * length and the slide. */
     int64_t step;
-    bool is_sliding, has_head;
+    bool is_sliding, is_unordered, has_panes, has_head;
+    bool adds_to_head; /* The head's aggregate record is all the state that the current window needs. */
+    struct span {
+        int64_t start, end;
+    } last_pane, last_window; /* Cache the most recent boundary calculations. */
     uint32_t buffered_per_event; /* Number of values buffered per event. */
     uint32_t buffer_index, record_index; /* Indexes of the value buffer and the aggregate record in the cell head. */
     uint32_t pane_index; /* Index of the aggregate record in a row. */
     uint32_t head_offset; /* Offset of struct window_head in the head's raw bytes. */
     uint32_t row_end_offset; /* Offset of struct row_end in a row's raw bytes. */
-    struct value *values; /* The current event's aggregate arguments, followed by its group value. */
+    struct value *values; /* The current event's aggregate arguments, followed by its time and its group value. */
     struct value *given;
     struct bytes_buffer group, group_key;
 };
 /* A cell head contains, as needed, the `while` value, the value buffer, the aggregate record and this struct. The
- * struct is present if the window slides, emits empty results, has groups or buffers values. */
+ * struct is present if the window has panes, emits empty results, has groups or buffers values. */
 struct window_head {
     int64_t last_ms; /* Time of the last event. */
     int64_t seen; /* Number of events received. */
@@ -47,6 +56,7 @@ struct window_head {
 };
 struct row_end { /* Trailer of a row that holds a pane or an event. */
     int64_t at; /* The end of the pane (see pane_end()), or the time of the event. */
+    int64_t last_ms[]; /* Present in an unordered window with `keep`. The time of the newest event in the pane. */
 };
 struct group_row { /* Trailer of a row that refers to a group. The row's first value is the group value. */
     uint64_t listed_tick; /* Must equal listed_tick in the group's head. 0 marks the row for removal. */
@@ -66,6 +76,10 @@ static bool has_group(const struct window *w)
 {
     return UNLIKELY(w->program->group.code.count > 0);
 }
+static bool has_pane_times(const struct window *w)
+{
+    return UNLIKELY(w->program->keep > 0) && w->is_unordered;
+}
 
 static void window_layout(struct window *w, struct store_layout *layout)
 {
@@ -78,8 +92,8 @@ static void window_layout(struct window *w, struct store_layout *layout)
         w->buffer_index = values;
         w->record_index = w->buffer_index + (w->buffered_per_event > 0);
         layout->head = (struct store_record){.values = w->record_index + record.values, .bytes = record.bytes};
-        w->pane_index = has_group(w);
-        if (w->is_sliding)
+        w->pane_index = (uint32_t)has_group(w) + (w->is_unordered && w->buffered_per_event > 0);
+        if (w->has_panes)
             layout->row = (struct store_record){.values = w->pane_index + record.values, .bytes = record.bytes};
         else if (has_group(w))
             layout->row = (struct store_record){.values = 1, .bytes = sizeof(struct group_row)};
@@ -87,22 +101,26 @@ static void window_layout(struct window *w, struct store_layout *layout)
     w->head_offset = layout->head.bytes;
     w->row_end_offset = layout->row.bytes;
     if (w->has_head) layout->head.bytes += sizeof(struct window_head);
-    if (w->is_sliding || w->aggregates == NULL) layout->row.bytes += sizeof(struct row_end);
+    if (w->has_panes || w->aggregates == NULL) layout->row.bytes += sizeof(struct row_end);
+    if (has_pane_times(w)) layout->row.bytes += sizeof(int64_t);
 }
 static void window_open(struct stage *stage, struct store_layout *layout)
 {
     const struct program_window *program = stage->op->window;
     struct window *w = mem_zalloc(sizeof *w);
     stage->context = w;
-    *w = (struct window){.program = program, .is_sliding = program->slide > 0};
+    *w = (struct window){.program = program, .is_sliding = program->slide > 0, .last_window.end = INT64_MIN};
+    w->is_unordered = stage->timing.order == TIMING_PANES;
+    w->has_panes = w->is_sliding || w->is_unordered;
     w->step = !w->is_sliding                         ? program->length
               : program->kind == PROGRAM_WINDOW_TIME ? program->slide
                                                      : common_divisor(program->length, program->slide);
-    w->values = mem_zalloc_array(program->arguments_count + 1, sizeof *w->values);
+    w->values = mem_zalloc_array(program->arguments_count + 2, sizeof *w->values);
     w->given = mem_zalloc_array(program->aggregates_count + 1, sizeof *w->given);
-    if (program->has_aggregate) w->aggregates = aggregates_create(program);
+    if (program->has_aggregate) w->aggregates = aggregates_create(program, w->is_unordered);
     if (program->has_aggregate) w->buffered_per_event = aggregates_buffered_count(w->aggregates);
-    w->has_head = w->is_sliding || program->keep > 0 || has_group(w) || w->buffered_per_event > 0;
+    w->adds_to_head = !w->is_sliding && program->keep == 0 && !has_group(w) && w->buffered_per_event == 0;
+    w->has_head = w->is_unordered || !w->adds_to_head;
     window_layout(w, layout);
 }
 static void window_close(struct stage *stage)
@@ -138,6 +156,28 @@ static struct retained *last_row(const struct stage *stage, const struct cell *c
 {
     return cell_row(&stage->store, cell, cell->rows_count - 1);
 }
+static int64_t row_at(const struct stage *stage, const struct cell *cell, uint32_t index)
+{
+    return end_of(stage, cell_row(&stage->store, cell, index))->at;
+}
+/* Returns the number of rows whose time or pane end is at most `at`. */
+static inline uint32_t rows_up_to(const struct stage *stage, const struct cell *cell, int64_t at)
+{
+    uint32_t low = 0, high = cell->rows_count;
+    if (LIKELY(high == 0 || row_at(stage, cell, high - 1) <= at)) return high;
+    while (low < high) {
+        uint32_t middle = low + (high - low) / 2;
+        if (row_at(stage, cell, middle) <= at)
+            low = middle + 1;
+        else
+            high = middle;
+    }
+    return low;
+}
+static uint32_t closed_panes(const struct stage *stage, struct cell *cell)
+{
+    return head_of(stage, cell)->front + head_of(stage, cell)->back;
+}
 
 /* ---- Value buffer ---- */
 /* Expires the buffered values of the oldest `events` events. The buffer is compacted only when at least half of it has
@@ -162,12 +202,53 @@ static void buffer_values(struct pipeline *p, struct stage *stage, struct cell *
                       w->values[aggregates_buffered_argument(w->aggregates, i)]);
     head->buffered++;
 }
+/* In an unordered window, the value before a pane's record buffers the time and the values of each event. */
+static void buffer_pane_values(struct pipeline *p, struct stage *stage, struct retained *record)
+{
+    const struct window *w = stage->context;
+    retained_push(&stage->store.pool, record - 1, &p->vm.work, value_int(stage->now_ms));
+    for (uint32_t i = 0; i < w->buffered_per_event; i++)
+        retained_push(&stage->store.pool, record - 1, &p->vm.work,
+                      w->values[aggregates_buffered_argument(w->aggregates, i)]);
+}
+static bool is_earlier(const void *a, const void *b)
+{
+    return (*(const struct value *const *)a)->integer < (*(const struct value *const *)b)->integer;
+}
+/* Decodes the values of the closed panes in time order. Returns false if the memory budget is exhausted. */
+static bool load_pane_values(struct work *work, const struct stage *stage, struct cell *cell,
+                             struct aggregate_rows *out)
+{
+    const struct window *w = stage->context;
+    uint32_t width = w->buffered_per_event, panes = closed_panes(stage, cell);
+    size_t count = 0, listed = 0;
+    struct {
+        const struct value *items;
+        uint32_t count;
+    } *buffers = work_alloc_uncharged(work, (panes + 1) * sizeof *buffers);
+    if (buffers == NULL) return false;
+    for (uint32_t i = 0; i < panes; i++) {
+        buffers[i].items = retained_items(pane(stage, cell, i) - 1, work, &buffers[i].count);
+        if (buffers[i].items == NULL && pane(stage, cell, i)[-1].kind != VALUE_NULL) return false;
+        count += buffers[i].count / (width + 1);
+    }
+    const struct value **events = work_alloc_uncharged(work, (2 * count + 1) * sizeof(void *));
+    struct value *values = work_alloc_uncharged(work, (count * width + 1) * sizeof *values);
+    if (events == NULL || values == NULL) return false;
+    for (uint32_t i = 0; i < panes; i++)
+        for (uint32_t k = 0; k + width < buffers[i].count; k += width + 1) events[listed++] = &buffers[i].items[k];
+    sort_stable(events, events + count, count, sizeof(void *), is_earlier);
+    for (size_t i = 0; i < count; i++) memcpy(values + i * width, events[i] + 1, width * sizeof *values);
+    *out = (struct aggregate_rows){.values = values, .count = count};
+    return true;
+}
 /* Decodes the buffered values. Returns false if the memory budget is exhausted. */
 static bool load_values(struct pipeline *p, const struct stage *stage, struct cell *cell, struct aggregate_rows *out)
 {
     const struct window *w = stage->context;
     *out = (struct aggregate_rows){0};
     if (LIKELY(w->buffered_per_event == 0)) return true;
+    if (w->is_unordered) return load_pane_values(&p->vm.work, stage, cell, out);
     const struct window_head *head = head_of(stage, cell);
     uint32_t count;
     const struct value *values = retained_items(&cell->head[w->buffer_index], &p->vm.work, &count);
@@ -179,16 +260,26 @@ static bool load_values(struct pipeline *p, const struct stage *stage, struct ce
 
 /* ---- Panes ---- */
 /* Returns the first boundary of a time window after `ms`. With `align: "first"`, `ms` must be a boundary. */
-static int64_t boundary_after(const struct window *w, int64_t ms)
+static inline int64_t boundary_after(struct window *w, int64_t ms)
 {
-    return w->program->is_from_first ? ms + w->step : period_end(&w->program->period, ms);
+    if (LIKELY(ms >= w->last_pane.start && ms < w->last_pane.end)) return w->last_pane.end;
+    if (w->program->is_from_first) return ms + w->step;
+    w->last_pane.end = period_end(&w->program->period, ms);
+    w->last_pane.start = period_start(&w->program->period, w->last_pane.end, 1);
+    return w->last_pane.end;
 }
 
 /* Returns the start of the time or count window that ends at `end`. */
-static int64_t window_start(const struct window *w, int64_t end)
+static inline int64_t window_start(struct window *w, int64_t end)
 {
     if (w->program->kind != PROGRAM_WINDOW_TIME) return end - w->program->length;
-    return period_start(&w->program->period, end, w->program->length / w->step);
+    if (UNLIKELY(end != w->last_window.end))
+        w->last_window = (struct span){period_start(&w->program->period, end, w->program->length / w->step), end};
+    return w->last_window.start;
+}
+int64_t window_start_of(const struct stage *stage, int64_t end_ms)
+{
+    return window_start(stage->context, end_ms);
 }
 
 /* Returns the end of the current event's pane, as a time in milliseconds or as an event count. */
@@ -199,29 +290,32 @@ static int64_t pane_end(const struct stage *stage, struct cell *window)
     int64_t before = head_of(stage, window)->seen - 1;
     return before - before % w->step + w->step;
 }
-/* Moves all panes to the front stack. Each pane then holds the aggregate of itself and all newer panes. */
+/* Moves all closed panes to the front stack. Each pane then holds the aggregate of itself and all newer panes. */
 static void panes_to_front(struct pipeline *p, struct stage *stage, struct cell *cell)
 {
     const struct window *w = stage->context;
-    for (uint32_t i = cell->rows_count - 1; i > 0; i--)
+    for (uint32_t i = closed_panes(stage, cell) - 1; i > 0; i--)
         aggregates_merge(w->aggregates, &stage->store.pool, pane(stage, cell, i - 1), &p->vm.work,
                          pane(stage, cell, i));
     aggregates_clear(w->aggregates, &stage->store.pool, record_of(w, cell));
-    head_of(stage, cell)->front = cell->rows_count;
+    head_of(stage, cell)->front = closed_panes(stage, cell);
     head_of(stage, cell)->back = 0;
 }
 static bool has_open_pane(const struct stage *stage, struct cell *cell)
 {
-    return cell->rows_count > head_of(stage, cell)->front + head_of(stage, cell)->back;
+    return cell->rows_count > closed_panes(stage, cell);
 }
-/* Closes the open pane, if any, and merges it into the back aggregate in the head. */
-static void close_pane(struct pipeline *p, struct stage *stage, struct cell *cell)
+/* Closes the open panes up to `end` and merges them into the back aggregate in the head. */
+static inline void close_panes(struct pipeline *p, struct stage *stage, struct cell *cell, int64_t end)
 {
     const struct window *w = stage->context;
-    if (!has_open_pane(stage, cell)) return;
-    aggregates_merge(w->aggregates, &stage->store.pool, record_of(w, cell), &p->vm.work,
-                     pane(stage, cell, cell->rows_count - 1));
-    head_of(stage, cell)->back++;
+    struct window_head *head = head_of(stage, cell);
+    for (uint32_t i = head->front + head->back; i < cell->rows_count; i++, head->back++) {
+        struct retained *row = cell_row(&stage->store, cell, i);
+        if (end_of(stage, row)->at > end) return;
+        aggregates_merge(w->aggregates, &stage->store.pool, record_of(w, cell), &p->vm.work, row + w->pane_index);
+        if (has_pane_times(w)) head->last_ms = clock_later(head->last_ms, *end_of(stage, row)->last_ms);
+    }
 }
 static uint64_t events_in_panes(const struct stage *stage, struct cell *cell)
 {
@@ -229,24 +323,24 @@ static uint64_t events_in_panes(const struct stage *stage, struct cell *cell)
     uint64_t front = head_of(stage, cell)->front == 0 ? 0 : aggregates_count(w->aggregates, pane(stage, cell, 0));
     return front + aggregates_count(w->aggregates, record_of(w, cell));
 }
-/* Closes the open pane and drops the panes or events that precede the window ending at `end`. */
+/* Closes the panes of the window that ends at `end`, and drops the panes or events before it. */
 static void slide_to(struct pipeline *p, struct stage *stage, struct cell *cell, int64_t end)
 {
     const struct window *w = stage->context;
-    int64_t from = window_start(w, end);
+    int64_t from = window_start(stage->context, end);
     if (w->aggregates == NULL) {
         while (cell->rows_count > 0 && end_of(stage, cell_row(&stage->store, cell, 0))->at < from)
             cell_shift(&stage->store, cell, 1);
         return;
     }
-    close_pane(p, stage, cell);
-    if (cell->rows_count == 0 || end_of(stage, cell_row(&stage->store, cell, 0))->at > from) return;
-    while (cell->rows_count > 0 && end_of(stage, cell_row(&stage->store, cell, 0))->at <= from) {
+    close_panes(p, stage, cell, end);
+    while (closed_panes(stage, cell) > 0 && row_at(stage, cell, 0) <= from) {
         if (head_of(stage, cell)->front == 0) panes_to_front(p, stage, cell);
         head_of(stage, cell)->front--;
         cell_shift(&stage->store, cell, 1);
     }
-    uint64_t events = w->buffered_per_event == 0 ? 0 : events_in_panes(stage, cell);
+    if (LIKELY(w->buffered_per_event == 0)) return;
+    uint64_t events = events_in_panes(stage, cell);
     if (head_of(stage, cell)->buffered > events)
         expire_values(p, stage, cell, head_of(stage, cell)->buffered - (uint32_t)events);
 }
@@ -259,7 +353,7 @@ static struct retained *get_or_create_pane(struct pipeline *p, struct stage *sta
          * within the buffer limit. */
         bool slides_soon = w->program->kind == PROGRAM_WINDOW_TIME && w->buffered_per_event == 0;
         if (slides_soon)
-            close_pane(p, stage, cell);
+            close_panes(p, stage, cell, end);
         else
             slide_to(p, stage, cell, end);
         end_of(stage, cell_push(&stage->store, cell))->at = end;
@@ -267,33 +361,101 @@ static struct retained *get_or_create_pane(struct pipeline *p, struct stage *sta
     return pane(stage, cell, cell->rows_count - 1);
 }
 
+/* ---- Panes of unordered windows ---- */
+/* Inserts an empty pane. Among closed panes, it joins the stack that it lies in. */
+static inline void insert_pane(struct pipeline *p, struct stage *stage, struct cell *cell, uint32_t index, int64_t end)
+{
+    const struct window *w = stage->context;
+    struct window_head *head = head_of(stage, cell);
+    end_of(stage, cell_insert(&stage->store, cell, index))->at = end;
+    if (LIKELY(index >= head->front)) {
+        head->back += index < head->front + head->back;
+        return;
+    }
+    aggregates_merge(w->aggregates, &stage->store.pool, pane(stage, cell, index), &p->vm.work,
+                     pane(stage, cell, index + 1));
+    head->front++;
+}
+/* Adds the current event to the partial aggregates that include the closed pane `index`. */
+__attribute__((noinline)) static void amend_stacks(struct pipeline *p, struct stage *stage, struct cell *cell,
+                                                   uint32_t index)
+{
+    const struct window *w = stage->context;
+    struct window_head *head = head_of(stage, cell);
+    head->last_ms = clock_later(head->last_ms, stage->now_ms);
+    if (index >= head->front)
+        aggregates_add(w->aggregates, &stage->store.pool, record_of(w, cell), &p->vm.work, w->values);
+    for (uint32_t i = 0; index < head->front && i < index; i++)
+        aggregates_add(w->aggregates, &stage->store.pool, pane(stage, cell, i), &p->vm.work, w->values);
+}
+static inline void add_to_pane(struct pipeline *p, struct stage *stage, struct cell *cell, int64_t end)
+{
+    const struct window *w = stage->context;
+    uint32_t index = rows_up_to(stage, cell, end);
+    bool is_new = index == 0 || row_at(stage, cell, index - 1) != end;
+    if ((is_new || w->buffered_per_event > 0) && !stage_may_grow(p, stage, cell)) return;
+    if (is_new)
+        insert_pane(p, stage, cell, index, end);
+    else
+        index--;
+    struct retained *row = cell_row(&stage->store, cell, index);
+    aggregates_add(w->aggregates, &stage->store.pool, row + w->pane_index, &p->vm.work, w->values);
+    if (UNLIKELY(index < closed_panes(stage, cell))) amend_stacks(p, stage, cell, index);
+    if (UNLIKELY(w->buffered_per_event > 0)) buffer_pane_values(p, stage, row + w->pane_index);
+    if (has_pane_times(w)) *end_of(stage, row)->last_ms = clock_later(*end_of(stage, row)->last_ms, stage->now_ms);
+}
+/* Returns the number of stored events that belong to the window ending at `end`, for a window without aggregates. */
+static uint32_t events_before(const struct stage *stage, const struct cell *cell, int64_t end)
+{
+    return ((const struct window *)stage->context)->is_unordered ? rows_up_to(stage, cell, end - 1) : cell->rows_count;
+}
+/* Removes a tumbling window that has been emitted, and keeps the later ones. */
+static void drop_window(struct stage *stage, struct cell *cell, int64_t end)
+{
+    const struct window *w = stage->context;
+    cell_shift(&stage->store, cell,
+               w->aggregates == NULL ? events_before(stage, cell, end) : closed_panes(stage, cell));
+    if (w->aggregates != NULL) aggregates_clear(w->aggregates, &stage->store.pool, record_of(w, cell));
+    head_of(stage, cell)->front = head_of(stage, cell)->back = 0;
+}
+/* Returns a lower bound for the end of the first window with one of the cell's panes or events, or STORE_NEVER. */
+static inline int64_t first_end(const struct stage *stage, const struct cell *cell)
+{
+    struct window *w = stage->context;
+    if (cell->rows_count == 0) return STORE_NEVER;
+    if (!w->is_unordered) return INT64_MIN;
+    return w->aggregates == NULL ? boundary_after(w, row_at(stage, cell, 0)) : row_at(stage, cell, 0);
+}
+
 /* ---- Results ---- */
 static void emit_result(struct pipeline *p, struct stage *stage, struct key key)
 {
     const struct window *w = stage->context;
     struct event base, result;
-    event_init(&base, stage->op->type, p->vm.now_ms);
+    event_init(&base, stage->op->type, stage->timing.is_time_window ? stage->now_ms : p->vm.now_ms);
     w->given[0] = key_is_set(key) ? key_value(&p->vm.work, key) : value_null();
     p->vm.given = w->given;
     if (build_run(stage->build, &p->vm, &base, &result)) stage_emit(p, stage, key, &result);
 }
-static void emit_aggregates(struct pipeline *p, struct stage *stage, struct cell *cell, struct key key)
+static void emit_aggregates(struct pipeline *p, struct stage *stage, struct cell *cell, struct key key, int64_t end)
 {
     const struct window *w = stage->context;
     const struct retained *record = record_of(w, cell);
     struct aggregate_rows rows;
     bool has_front = w->is_sliding && head_of(stage, cell)->front > 0;
     if (!load_values(p, stage, cell, &rows)) return;
+    rows.end_ms = stage->timing.is_time_window ? end : p->vm.now_ms;
+    if (stage->timing.is_time_window) rows.start_ms = window_start(stage->context, end);
     if (has_front)
         record = aggregates_merged(w->aggregates, &stage->store.pool, pane(stage, cell, 0), &p->vm.work, record);
     aggregates_results(w->aggregates, record, &p->vm.work, rows, w->given + 1);
     emit_result(p, stage, key);
     if (has_front) aggregates_release_merged(w->aggregates, &stage->store.pool);
 }
-static void emit_events(struct pipeline *p, struct stage *stage, const struct cell *cell, struct key key)
+static void emit_events(struct pipeline *p, struct stage *stage, const struct cell *cell, struct key key, int64_t end)
 {
     struct work_mark mark = work_mark(&p->vm.work);
-    for (uint32_t i = 0; i < cell->rows_count; i++) {
+    for (uint32_t i = 0, count = events_before(stage, cell, end); i < count; i++) {
         retained_event_emit(p, stage, key, cell_row(&stage->store, cell, i));
         work_reclaim(&p->vm.work, mark);
     }
@@ -357,11 +519,12 @@ static bool is_group_removed(const void *bytes)
     return ((const struct group_row *)bytes)->listed_tick == 0;
 }
 /* Emits one result per group for the window ending at `end`, in order of first appearance. Removes the groups that have
- * no data left. If `is_flush` is set, the caller removes their cells. */
-static void emit_groups(struct pipeline *p, struct stage *stage, struct cell *window, int64_t end, bool is_flush)
+ * no data left. If `is_flush` is set, the caller removes their cells. Returns the earliest first_end(). */
+static int64_t emit_groups(struct pipeline *p, struct stage *stage, struct cell *window, int64_t end, bool is_flush)
 {
     const struct window *w = stage->context;
     struct work_mark mark = work_mark(&p->vm.work);
+    int64_t next_end = STORE_NEVER;
     for (uint32_t i = 0; i < window->rows_count; i++) {
         struct retained *row = cell_row(&stage->store, window, i);
         struct key key =
@@ -369,15 +532,18 @@ static void emit_groups(struct pipeline *p, struct stage *stage, struct cell *wi
         struct cell *cell = store_find(&stage->store, key);
         /* False if the group was evicted. */
         bool is_listed = cell != NULL && head_of(stage, cell)->listed_tick == group_row_of(stage, row)->listed_tick;
-        if (is_listed && w->is_sliding) slide_to(p, stage, cell, end);
-        if (is_listed && (!w->is_sliding || cell->rows_count > 0))
-            emit_aggregates(p, stage, cell, group_of(stage, cell));
-        bool has_data = is_listed && w->is_sliding && cell->rows_count > 0;
+        if (is_listed && w->has_panes) slide_to(p, stage, cell, end);
+        if (is_listed && (!w->has_panes || closed_panes(stage, cell) > 0))
+            emit_aggregates(p, stage, cell, group_of(stage, cell), end);
+        if (is_listed && w->is_unordered && !w->is_sliding) drop_window(stage, cell, end);
+        bool has_data = is_listed && w->has_panes && cell->rows_count > 0;
+        if (has_data) next_end = clock_earlier(next_end, first_end(stage, cell));
         if (!has_data) group_row_of(stage, row)->listed_tick = 0;
         if (is_listed && !has_data && !is_flush) store_remove(&stage->store, cell);
         work_reclaim(&p->vm.work, mark);
     }
     cell_filter(&stage->store, window, 0, window->rows_count, is_group_removed);
+    return next_end;
 }
 
 /* ---- Timers ---- */
@@ -387,33 +553,60 @@ static void emit_window(struct pipeline *p, struct stage *stage, struct cell *ce
     const struct window *w = stage->context;
     struct key key = cell_key(&stage->store, cell);
     if (has_group(w))
-        emit_groups(p, stage, cell, end, is_flush);
+        (void)emit_groups(p, stage, cell, end, is_flush);
     else if (w->aggregates != NULL)
-        emit_aggregates(p, stage, cell, key);
+        emit_aggregates(p, stage, cell, key, end);
     else
-        emit_events(p, stage, cell, key);
+        emit_events(p, stage, cell, key, end);
 }
 static bool is_empty(const struct stage *stage, struct cell *cell)
 {
     const struct window *w = stage->context;
-    bool has_rows = w->is_sliding || has_group(w) || w->aggregates == NULL;
-    return has_rows ? cell->rows_count == 0 : aggregates_count(w->aggregates, record_of(w, cell)) == 0;
+    if (has_group(w) || w->aggregates == NULL) return cell->rows_count == 0;
+    return w->is_sliding ? closed_panes(stage, cell) == 0 : aggregates_count(w->aggregates, record_of(w, cell)) == 0;
+}
+/* A window that a backward clock step closes early lies in the future, so it is not reported as empty. */
+static bool emits_empty(const struct pipeline *p, const struct stage *stage, struct cell *cell, int64_t end)
+{
+    int64_t keep = stage->op->window->keep;
+    return UNLIKELY(keep > 0) && end - head_of(stage, cell)->last_ms <= keep &&
+           end <= clock_later(p->clock_ms, p->advance_target_ms);
+}
+/* Emits the window of a cell without groups. Returns a lower bound for the end of its next window, or STORE_NEVER. */
+static int64_t close_window(struct pipeline *p, struct stage *stage, struct cell *cell, int64_t end)
+{
+    const struct window *w = stage->context;
+    if (w->has_panes && cell->rows_count > 0) slide_to(p, stage, cell, end);
+    bool is_kept = emits_empty(p, stage, cell, end), has_events = !is_empty(stage, cell);
+    if (is_kept || has_events) emit_window(p, stage, cell, end, false);
+    if (w->is_sliding) return is_kept || (has_events && w->aggregates != NULL) ? end : first_end(stage, cell);
+    if (!is_kept && (!w->is_unordered || cell->rows_count == 0)) return STORE_NEVER;
+    if (w->is_unordered)
+        drop_window(stage, cell, end);
+    else
+        clear_all(stage, cell);
+    return is_kept ? end : first_end(stage, cell);
 }
 static void window_on_timer(struct pipeline *p, struct stage *stage, struct cell *cell, int64_t due_ms)
 {
-    const struct window *w = stage->context;
-    const struct program_window *program = w->program;
-    bool emits_empty = UNLIKELY(program->keep > 0) && due_ms - head_of(stage, cell)->last_ms <= program->keep;
-    if (w->is_sliding && !has_group(w)) slide_to(p, stage, cell, due_ms);
-    if (emits_empty || !is_empty(stage, cell)) emit_window(p, stage, cell, due_ms, false);
-    bool stays_open = emits_empty || (w->is_sliding && !is_empty(stage, cell));
-    if (!stays_open) {
+    struct window *w = stage->context;
+    int64_t next_end = has_group(w) ? emit_groups(p, stage, cell, due_ms, false) : close_window(p, stage, cell, due_ms);
+    if (next_end == STORE_NEVER)
         store_remove(&stage->store, cell);
-        return;
-    }
-    if (!w->is_sliding) clear_all(stage, cell);
-    stage_set_due(p, stage, cell, boundary_after(w, due_ms));
+    else
+        stage_set_due(p, stage, cell, clock_later(next_end, boundary_after(w, due_ms)));
 }
+/* Only a window with `align: "first"` stores times that a clock step must move. */
+static void window_shift(struct pipeline *p, struct stage *stage, struct cell *cell, int64_t by_ms)
+{
+    const struct window *w = stage->context;
+    (void)p;
+    if (!stage->timing.is_time_window || !w->has_head) return;
+    head_of(stage, cell)->last_ms = clock_shifted(head_of(stage, cell)->last_ms, by_ms);
+    for (uint32_t i = 0; w->is_sliding && i < cell->rows_count; i++)
+        end_of(stage, cell_row(&stage->store, cell, i))->at = clock_shifted(row_at(stage, cell, i), by_ms);
+}
+
 /* ---- Event processing ---- */
 static void read_values(struct pipeline *p, const struct window *w, const struct event *event)
 {
@@ -421,14 +614,16 @@ static void read_values(struct pipeline *p, const struct window *w, const struct
         const struct program_argument *argument = &w->program->arguments[i];
         w->values[i] = stage_read(p, event, &argument->code, argument->path);
     }
+    w->values[w->program->arguments_count] = (struct value){.kind = VALUE_TIMESTAMP, .integer = p->vm.now_ms};
     if (has_group(w))
-        w->values[w->program->arguments_count] = stage_read(p, event, &w->program->group.code, w->program->group.path);
+        w->values[w->program->arguments_count + 1] =
+            stage_read(p, event, &w->program->group.code, w->program->group.path);
 }
 static void buffer_event(struct pipeline *p, struct stage *stage, struct cell *cell, const struct event *event)
 {
     if (!stage_may_grow(p, stage, cell)) return;
-    struct retained *row = cell_push(&stage->store, cell);
-    end_of(stage, row)->at = p->vm.now_ms;
+    struct retained *row = cell_insert(&stage->store, cell, events_before(stage, cell, stage->now_ms + 1));
+    end_of(stage, row)->at = stage->now_ms;
     retained_event_set(p, stage, row, event);
 }
 static void aggregate_event(struct pipeline *p, struct stage *stage, struct cell *window, const struct event *event)
@@ -437,7 +632,7 @@ static void aggregate_event(struct pipeline *p, struct stage *stage, struct cell
     int64_t end = w->is_sliding ? pane_end(stage, window) : 0;
     read_values(p, w, event);
     struct cell *cell =
-        has_group(w) ? get_or_create_group(p, stage, window, w->values[w->program->arguments_count]) : window;
+        has_group(w) ? get_or_create_group(p, stage, window, w->values[w->program->arguments_count + 1]) : window;
     if (cell == NULL || ((w->is_sliding || w->buffered_per_event > 0) && !stage_may_grow(p, stage, cell))) return;
     struct retained *record = w->is_sliding ? get_or_create_pane(p, stage, cell, end) : record_of(w, cell);
     aggregates_add(w->aggregates, &stage->store.pool, record, &p->vm.work, w->values);
@@ -477,13 +672,48 @@ static void advance_while_window(struct pipeline *p, struct stage *stage, struct
     }
     retained_set(&stage->store.pool, &cell->head[0], &p->vm.work, value);
 }
+/* Reports an event whose first window has closed. Returns the end of its first open window, or STORE_NEVER. */
+__attribute__((noinline)) static int64_t report_late(struct pipeline *p, struct stage *stage)
+{
+    int64_t end = period_end(stage->timing.period, p->clock_ms);
+    event_time_report_late(p, stage);
+    return window_start(stage->context, end) <= stage->now_ms ? end : STORE_NEVER;
+}
+static void add_unordered(struct pipeline *p, struct stage *stage, const struct event *event)
+{
+    struct window *w = stage->context;
+    int64_t end = boundary_after(w, stage->now_ms), due_ms = end;
+    /* The result of an upstream window arrives just before the windows with the same end close. */
+    if (UNLIKELY(end <= p->clock_ms) && p->window_end_ms == STORE_NEVER) due_ms = report_late(p, stage);
+    struct cell *cell = UNLIKELY(due_ms == STORE_NEVER) ? NULL : stage_admit(p, stage, p->key);
+    if (cell == NULL) return;
+    p->is_buffered = true;
+    if (due_ms < cell->due_ms) stage_set_due(p, stage, cell, due_ms);
+    if (UNLIKELY(stage->now_ms > p->clock_ms)) event_time_note_pending(p, stage->now_ms);
+    if (UNLIKELY(w->aggregates == NULL)) {
+        buffer_event(p, stage, cell, event);
+        return;
+    }
+    read_values(p, w, event);
+    if (has_group(w)) cell = get_or_create_group(p, stage, cell, w->values[w->program->arguments_count + 1]);
+    if (cell == NULL) return;
+    /* The head can hold the current window once no earlier window is open, unless the window already has a pane. */
+    if (w->adds_to_head && w->last_pane.start < p->clock_ms && first_end(stage, cell) != end)
+        aggregates_add(w->aggregates, &stage->store.pool, record_of(w, cell), &p->vm.work, w->values);
+    else
+        add_to_pane(p, stage, cell, end);
+}
 static bool window_on_event(struct pipeline *p, struct stage *stage, const struct event *event)
 {
     const struct window *w = stage->context;
     const struct program_window *program = w->program;
+    if (w->is_unordered) {
+        add_unordered(p, stage, event);
+        return false;
+    }
     struct cell *cell = stage_admit(p, stage, p->key);
     if (cell == NULL) return false;
-    int64_t now_ms = p->vm.now_ms;
+    int64_t now_ms = stage->now_ms;
     p->is_buffered = true;
     if (cell->rows_count > 0) store_prefetch(last_row(stage, cell));
     if (w->has_head) {
@@ -492,7 +722,7 @@ static bool window_on_event(struct pipeline *p, struct stage *stage, const struc
     }
     if (program->kind == PROGRAM_WINDOW_WHILE) advance_while_window(p, stage, cell, event);
     if (program->kind == PROGRAM_WINDOW_TIME && cell->due_ms == STORE_NEVER)
-        stage_set_due(p, stage, cell, boundary_after(w, now_ms));
+        stage_set_due(p, stage, cell, boundary_after(stage->context, now_ms));
     if (program->kind == PROGRAM_WINDOW_SESSION) stage_set_due(p, stage, cell, now_ms + program->length);
     if (w->aggregates == NULL)
         buffer_event(p, stage, cell, event);
@@ -508,7 +738,7 @@ static void window_flush(struct pipeline *p, struct stage *stage, struct cell *c
     if (has_group(w) && is_group(stage, cell)) return; /* Groups are flushed through their window's cell. */
     bool has_emitted =
         w->program->kind == PROGRAM_WINDOW_ALL || (w->program->kind == PROGRAM_WINDOW_COUNT && w->is_sliding);
-    if (!has_emitted && w->is_sliding && !has_group(w)) slide_to(p, stage, cell, cell->due_ms);
+    if (!has_emitted && w->has_panes && !has_group(w)) slide_to(p, stage, cell, cell->due_ms);
     if (!has_emitted && !is_empty(stage, cell)) emit_window(p, stage, cell, cell->due_ms, true);
 }
 
@@ -522,27 +752,34 @@ static bool is_key_valid(const struct stage *stage, const struct cell *cell, boo
     memcpy(&before, key.data + 1, sizeof before);
     return before < key.length - 1 - sizeof before && key_is_valid(group_of(stage, cell));
 }
-static bool is_head_valid(const struct pipeline *p, const struct stage *stage, struct cell *cell, bool has_panes)
+static bool is_buffer_valid(const struct retained *buffer)
+{
+    return buffer->kind == VALUE_NULL ||
+           (buffer->kind == VALUE_ARRAY && !buffer->is_source && retained_is_value(buffer));
+}
+static bool is_head_valid(const struct stage *stage, struct cell *cell, bool has_panes)
 {
     const struct window *w = stage->context;
     const struct window_head *head = head_of(stage, cell);
     const struct retained *buffer = &cell->head[w->buffer_index];
     uint64_t panes = (uint64_t)head->front + head->back;
-    if (!state_is_past(p, head->last_ms) || head->seen < 0 || head->seen > EVENTS_SEEN_MAX) return false;
-    if (has_panes ? panes > cell->rows_count || panes + 1 < cell->rows_count : panes > 0) return false;
+    if (!clock_is_valid(head->last_ms) || head->seen < 0 || head->seen > EVENTS_SEEN_MAX) return false;
+    if (has_panes ? panes > cell->rows_count || (!w->is_unordered && panes + 1 < cell->rows_count) : panes > 0)
+        return false;
     if (w->buffered_per_event == 0) return head->buffered == 0 && head->expired == 0;
-    bool is_array = buffer->kind == VALUE_NULL || (buffer->kind == VALUE_ARRAY && !buffer->is_source);
-    return is_array;
+    return is_buffer_valid(buffer);
 }
 static bool is_row_valid(struct pipeline *p, const struct stage *stage, struct retained *row, bool is_pane)
 {
     const struct window *w = stage->context;
     if (w->aggregates == NULL)
         return row[RETAINED_EVENT_TYPE].kind != VALUE_NULL && retained_event_is_valid(p, row) &&
-               state_is_past(p, end_of(stage, row)->at);
+               clock_is_valid(end_of(stage, row)->at);
     if (!is_pane) return retained_are_values(row, stage->store.layout.row.values);
+    if (w->is_unordered && w->buffered_per_event > 0 && !is_buffer_valid(row + w->pane_index - 1)) return false;
+    if (has_pane_times(w) && !clock_is_valid(*end_of(stage, row)->last_ms)) return false;
     int64_t end_max =
-        w->program->kind == PROGRAM_WINDOW_TIME ? boundary_after(w, p->vm.now_ms) : EVENTS_SEEN_MAX + w->step;
+        w->program->kind == PROGRAM_WINDOW_TIME ? CLOCK_MS_MAX + LIMIT_VPL_DURATION_MS_MAX : EVENTS_SEEN_MAX + w->step;
     return aggregates_are_valid(w->aggregates, row + w->pane_index) && end_of(stage, row)->at <= end_max &&
            end_of(stage, row)->at >= CLOCK_MS_MIN;
 }
@@ -550,12 +787,13 @@ static bool window_validate(struct pipeline *p, const struct stage *stage, struc
 {
     const struct window *w = stage->context;
     bool is_group_cell = has_group(w) && is_group(stage, cell),
-         has_panes = w->aggregates != NULL && w->is_sliding && is_group_cell == has_group(w);
+         has_panes = w->aggregates != NULL && w->has_panes && is_group_cell == has_group(w);
     if (!is_key_valid(stage, cell, is_group_cell) || (is_group_cell && cell->due_ms != STORE_NEVER)) return false;
+    if (stage->timing.is_time_window && !is_group_cell && cell->due_ms == STORE_NEVER) return false;
     if (!retained_are_values(cell->head, w->aggregates == NULL ? stage->store.layout.head.values : w->record_index))
         return false;
     if (w->aggregates != NULL && !aggregates_are_valid(w->aggregates, record_of(w, cell))) return false;
-    if (w->has_head && !is_head_valid(p, stage, cell, has_panes)) return false;
+    if (w->has_head && !is_head_valid(stage, cell, has_panes)) return false;
     for (uint32_t i = 0; i < cell->rows_count; i++) {
         if (!is_row_valid(p, stage, cell_row(&stage->store, cell, i), has_panes)) return false;
         if (p->vm.work.bytes_used > WORK_RECLAIM_BYTES) work_batch_end(&p->vm.work);
@@ -567,5 +805,6 @@ const struct operator_class window_class = {.open = window_open,
                                             .close = window_close,
                                             .on_event = window_on_event,
                                             .on_timer = window_on_timer,
+                                            .shift = window_shift,
                                             .flush = window_flush,
                                             .validate = window_validate};

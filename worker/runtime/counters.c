@@ -116,16 +116,16 @@ static void log_limits(struct instance *instance)
 {
     const struct pipeline_counters *c = pipeline_counters(instance->pipeline);
     uint64_t reached = c->errors_eval + c->outputs_dropped_topic + c->outputs_dropped_size + instance->data->rejected +
-                       c->events_early;
+                       c->watermark_forced + c->timer_periods_skipped;
     if (!should_log(instance, &instance->data->limits_log, reached)) return;
     const char *fix = instance->data->rejected > 0
                           ? "use shorter windows, fewer fields, or more replicas with a partition_key"
                           : "run perun trace to inspect the inputs";
     log_event(EVENT_PIPELINE_ERROR,
               "pipeline=%s evaluations=%" PRIu64 " outputs_without_topic=%" PRIu64 " outputs_too_large=%" PRIu64
-              " evicted=%" PRIu64 " events_early=%" PRIu64 " fix=%s",
+              " evicted=%" PRIu64 " watermark_forced=%" PRIu64 " timer_periods_skipped=%" PRIu64 " fix=%s",
               log_quote(instance->label), c->errors_eval, c->outputs_dropped_topic, c->outputs_dropped_size,
-              instance->data->rejected, c->events_early, log_quote(fix));
+              instance->data->rejected, c->watermark_forced, c->timer_periods_skipped, log_quote(fix));
 }
 
 static void log_dropped(struct instance *instance)
