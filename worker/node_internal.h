@@ -19,6 +19,7 @@ struct standalone_pipeline {
     char *id;
     char *name;
     char *source;
+    char *sessions; /* See run_assignment.sessions. */
     uint64_t epoch;
     uint64_t crashes; /* Worker crashes attributed to the pipeline since it was last deployed. */
 };
@@ -68,4 +69,5 @@ MUST_CHECK int standalone_restore(struct node *node, struct text_builder *why);
 int standalone_start(void *self, const char *id, const char *name, struct text source, char id_out[RNG_UUID_BYTES]);
 bool standalone_stop(void *self, const char *id);
 void standalone_record_crash(struct node *node, const char *id);
+void standalone_record_sessions(struct node *node, const struct run_report *report);
 void standalone_free(struct node *node);

@@ -197,6 +197,7 @@ struct worker_backend node_backend(struct node *node)
 void node_on_state(void *self, const struct run_report *report, bool needs_confirm)
 {
     struct node *node = self;
+    standalone_record_sessions(node, report);
     if (node->api != NULL) worker_api_on_state(node->api, report->pipeline_id);
     if (node->agent != NULL) agent_report(node->agent, report, needs_confirm);
 }

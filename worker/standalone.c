@@ -44,6 +44,7 @@ static void write_document(const struct node *node, struct text_builder *out)
         json_field_cstr(&w, "name", pipeline->name);
         json_field_u64(&w, "epoch", pipeline->epoch);
         if (pipeline->crashes > 0) json_field_u64(&w, "crashes", pipeline->crashes);
+        if (pipeline->sessions != NULL) json_field_cstr(&w, "sessions", pipeline->sessions);
         json_field_cstr(&w, "source", pipeline->source);
         json_end_object(&w);
     }
@@ -70,6 +71,7 @@ static int start_from(struct node *node, const struct standalone_pipeline *pipel
                                         .replicas = 1,
                                         .epoch = pipeline->epoch,
                                         .source = pipeline->source,
+                                        .sessions = pipeline->sessions,
                                         .origin = *origin};
     if (pipeline->crashes < QUARANTINE_CRASHES) return host_start(node->host, &assignment);
     host_add_failed(node->host, &assignment,
@@ -100,6 +102,7 @@ static void drop(struct standalone_pipeline *pipeline)
     free(pipeline->id);
     free(pipeline->name);
     free(pipeline->source);
+    free(pipeline->sessions);
     free(pipeline);
 }
 
@@ -158,6 +161,15 @@ void standalone_record_crash(struct node *node, const char *id)
     save(node);
 }
 
+void standalone_record_sessions(struct node *node, const struct run_report *report)
+{
+    struct standalone_pipeline *pipeline = map_get_cstr(&node->standalone, report->pipeline_id);
+    if (pipeline == NULL || report->sessions == NULL || text_is(text_of(pipeline->sessions), report->sessions)) return;
+    if (report->state != RUN_RUNNING && pipeline->sessions != NULL) return;
+    mem_replace(&pipeline->sessions, report->sessions);
+    save(node);
+}
+
 void standalone_free(struct node *node)
 {
     MAP_EACH (entry, &node->standalone) drop(entry->value);
@@ -172,6 +184,7 @@ static int restore_one(struct node *node, const struct json *object)
     if (!text_is_name(text_of(id), RNG_UUID_BYTES - 1) || *name == '\0' || map_get_cstr(&node->standalone, id) != NULL)
         return ERR_CORRUPT;
     struct standalone_pipeline *pipeline = add(node, id, name, text_of(source), json_u64_or(object, "epoch", 1));
+    mem_replace(&pipeline->sessions, json_text_or(object, "sessions", NULL));
     pipeline->crashes = json_u64_or(object, "crashes", 0);
     return start_from(node, pipeline, &(struct run_origin){.epoch = pipeline->epoch});
 }

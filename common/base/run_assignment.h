@@ -3,9 +3,11 @@
  * strings are NULL when absent. */
 #pragma once
 
+#include "common/base/bytes.h"
 #include "common/base/connector_def.h"
 #include "common/base/file_bundle.h"
 #include "common/base/run_state.h"
+#include "common/base/text.h"
 
 struct run_previous { /* An earlier version of the pipeline that may have used the same broker sessions. */
     const char *source;
@@ -46,10 +48,18 @@ struct run_copy {
     /* The version: the epoch of the primary that wrote the copy, and its input index. 0 for an unreadable copy. */
     uint64_t epoch, index;
     uint64_t barrier; /* If not 0, this is the additional copy taken at the rescale barrier with this id. */
+    /* These let a restored cluster recognize replicas that were added after its backup. */
+    uint64_t name_hash; /* See run_name_hash. */
+    uint32_t replicas; /* The number of replicas among which the state is divided, or 0 if unknown. */
     bool is_intact; /* The copy has every input that its worker acknowledged. */
     bool is_on_disk;
     bool is_changing; /* The pipeline is still stopping, so the other fields are not final. */
 };
+/* Identifies an instance by its group and its display name. The result is exact as a JSON number. */
+static inline uint64_t run_name_hash(const char *group, const char *name)
+{
+    return text_hash(text_hash(BYTES_HASH_SEED, text_of(group)), text_of(name)) >> 12;
+}
 static inline bool run_copy_matches(const struct run_copy *copy, const struct run_origin *origin)
 {
     if (copy->epoch == 0 || copy->held_epoch < origin->epoch) return false;
@@ -100,6 +110,8 @@ static inline uint32_t run_barrier_replicas(const struct run_barrier *barrier)
     return barrier->phase == RUN_BARRIER_PENDING ? barrier->from : barrier->to;
 }
 
+#define RUN_SESSIONS_BYTES_MAX (64u << 10) /* A session layout with about 2,000 subscriptions. */
+
 struct run_assignment {
     const char *pipeline_id; /* UUID of the instance. */
     const char *cluster_id; /* Stored with each copy of the state. Optional. */
@@ -124,6 +136,8 @@ struct run_assignment {
     /* Unsubscribe, process the queued messages, delete the broker sessions and report RUN_DRAINED. */
     bool is_draining;
     bool has_run; /* The instance has run with this source and these connectors, so its broker sessions exist. */
+    /* The session layout of the last version that ran (worker/runtime/session_layout.h). Optional. */
+    const char *sessions;
     struct run_origin origin;
     struct run_standby standby;
     struct run_barrier barrier;
@@ -139,6 +153,7 @@ struct run_report {
     const char *error; /* Optional. Truncated to 4 KiB when decoded. */
     const char *connector; /* The connector that `error` refers to. Optional. */
     uint64_t seq; /* Increases with every change that the worker process reports. 0 if unknown. */
+    const char *sessions; /* The session layout of this epoch, once its instance is open. Optional. */
     uint64_t sessions_lost; /* Broker sessions lost during this epoch, together with their queued messages. */
     bool is_stateful; /* The pipeline has stateful operators, so its state must be passed to the next worker. */
     bool has_state; /* The operators have held state at some point in this epoch. */

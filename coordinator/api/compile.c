@@ -236,7 +236,9 @@ static bool can_repartition(const struct group *group, const struct spec_pipelin
                             const struct spec_pipeline *next)
 {
     const struct instance *first = inject_instance(group, (uint32_t)(before - group->spec->pipelines.items), 0);
-    return first != NULL && rescale_preserves_state(first, next);
+    /* Filters that overlapped in an earlier version stay in separate sessions, which have no common barrier. */
+    if (first == NULL || (first->sessions != NULL && strchr(first->sessions, ' ') != NULL)) return false;
+    return rescale_preserves_state(first, next);
 }
 
 static void put_reset_warning(struct json_writer *w, const struct program_stream *stream, const char *pipeline)
@@ -305,39 +307,6 @@ struct vpl_options compile_options(const struct control *control, struct arena *
 static void put_diags(struct json_writer *w, const struct diag_list *list, const char *pipeline)
 {
     for (uint32_t i = 0; i < list->count; i++) json_put_diag(w, &list->items[i], "pipeline", pipeline);
-}
-
-static bool has_same_param(const struct program_connector *a, const struct program_connector *b, const char *name)
-{
-    return text_equal(param_of(a, text_of(name)), param_of(b, text_of(name)));
-}
-
-static bool may_share_session(const struct program_connector *a, const struct program_connector *b)
-{
-    return has_same_param(a, b, "client_id") &&
-           !(has_same_param(a, b, "host") && has_same_param(a, b, "port") && has_same_param(a, b, "url"));
-}
-
-/* Writes at most one warning. Only the user knows whether two addresses lead to one broker. */
-static void put_session_warning(struct json_writer *w, const struct program *program, const char *pipeline)
-{
-    OWNED(text_builder) message = {0};
-    uint32_t count;
-    struct program_subscription *all = program_subscriptions(program, &count);
-    for (uint32_t i = 0; i < count; i++)
-        for (uint32_t k = 0; k < i && message.length == 0; k++) {
-            const struct program_connector *a = &program->connectors[all[k].connector],
-                                           *b = &program->connectors[all[i].connector];
-            if (a == b || !may_share_session(a, b)) continue;
-            text_append_format(&message,
-                               "if `%.*s` and `%.*s` lead to the same broker or broker cluster, give each its own "
-                               "client_id, or they can disconnect each other",
-                               TEXT_ARGS(a->name), TEXT_ARGS(b->name));
-        }
-    free(all);
-    if (message.length == 0) return;
-    json_put_diag(w, &(struct diag){.severity = DIAG_WARNING, .line = 1, .column = 1, .message = message.data},
-                  "pipeline", pipeline);
 }
 
 /* Returns true if the program subscribes to the dead letter topic, which would make dead letters loop forever. */
@@ -422,7 +391,6 @@ static int compile_pipeline(struct compiled *out, const struct control *control,
     } else {
         collect_connectors(out, &out->uses[at], program);
         put_diags(warnings, &list, pipeline->name);
-        put_session_warning(warnings, program, pipeline->name);
         out->loses_state[at] = put_state_losses(warnings, control, spec, at, program, options);
         *out_program = program;
     }

@@ -84,7 +84,10 @@ static void record_listing(struct change *change, struct instance *instance, con
                               .is_listed = true,
                               .held_epoch = item->held_epoch,
                               .epoch = item->epoch,
-                              .index = item->index};
+                              .index = item->index,
+                              .generation = item->generation,
+                              .replicas = item->replicas,
+                              .is_intact = item->is_intact};
     const struct copy_role *roles[] = {&copies->primary, &copies->standby};
     for (size_t i = 0; i < ARRAY_COUNT(roles); i++)
         if (copy_role_is(roles[i], worker->id) && !copies_role_accepts(instance, roles[i], &copy))
@@ -98,7 +101,9 @@ int apply_copies_listed(struct change *change, const struct command_copies_liste
     for (uint32_t i = 0; i < cmd->copies.count; i++) {
         const struct command_listing *item = &cmd->copies.items[i];
         struct instance *instance = control_instance(change->c, item->pipeline_id);
-        if (instance != NULL && instance->last_epoch == item->after_epoch && copies_may_list(instance, worker))
+        if (instance == NULL || instance->last_epoch != item->after_epoch || !copies_may_list(instance, worker))
+            continue;
+        if (item->copy_id == NULL || restored_adopt_id(change, instance, item->copy_id))
             record_listing(change, instance, worker, item);
     }
     return 0;
@@ -143,13 +148,17 @@ static void abandon_shares(const struct control *c, const struct instance *insta
 void copies_end_wait(struct change *change, struct instance *instance)
 {
     OWNED(copies_wait) wait = copies_wait_of(change->c, instance);
-    if (copies_are_unreachable(change->c, instance))
+    const struct holder *restored = copies_restored_primary(change->c, instance);
+    if (restored != NULL)
+        holders_continue_from(instance, restored);
+    else if (copies_are_unreachable(change->c, instance))
         reset(change, instance, &wait);
     else if (wait.is_needed)
         abandon_shares(change->c, instance);
     instance->retry_at_ms = 0;
     rollout_postpone(change, instance);
     instance_unplace(change, instance, INSTANCE_DEPLOYING, "the wait for the pipeline's state ended");
+    restored_finish(change, instance);
 }
 
 /* A lost primary keeps its assignment, so that the same process continues without a restart if it reconnects. */
@@ -173,7 +182,7 @@ int apply_state_awaited(struct change *change, const struct command_state_awaite
         struct instance *instance = control_instance(change->c, item->pipeline_id);
         if (instance == NULL || instance->last_epoch != item->after_epoch || !instance_needs_worker(instance)) continue;
         OWNED(copies_wait) wait = copies_wait_of(change->c, instance);
-        if (wait.is_needed && !item->is_expired && wait.missing + wait.unlisted > 0)
+        if (wait.is_needed && !item->is_expired && !copies_wait_is_over(&wait))
             keep_waiting(change, instance, &wait);
         else if (wait.is_needed || instance->status == INSTANCE_WAITING_FOR_STATE)
             copies_end_wait(change, instance);

@@ -256,6 +256,13 @@ static void session_reported(struct change *change, struct instance *instance, c
                          "the broker lost the pipeline's session and the messages published while it was disconnected");
 }
 
+/* An update's layout is recorded only when it runs, because a rollback must find the sessions of the previous one. */
+static void layout_reported(struct instance *instance, const struct worker *worker, const struct command_report *report)
+{
+    if (report->sessions == NULL || instance_seq(instance, worker, report->epoch) == NULL) return;
+    if (report->state == RUN_RUNNING || instance->sessions == NULL) mem_replace(&instance->sessions, report->sessions);
+}
+
 /* Records claims, and state that an update or a rescale has discarded. */
 static void state_reported(struct change *change, struct instance *instance, const struct worker *worker,
                            const struct command_report *report)
@@ -285,6 +292,7 @@ static void report_apply(struct change *change, const struct command_report *rep
     }
     standby_primary_reported(change, instance, worker, report);
     session_reported(change, instance, report);
+    layout_reported(instance, worker, report);
     state_reported(change, instance, worker, report);
     struct report_view view = {.epoch = report->epoch,
                                .state = report->state,

@@ -54,6 +54,51 @@ bool copies_may_claim(const struct instance *instance, const struct worker *work
            instance_desired_epoch(instance, worker) == epoch;
 }
 
+/* ---- After a backup was restored ---- */
+
+/* The pipeline can have continued elsewhere only through a move or through its standby. The newest copy is therefore
+ * trusted if its primary wrote it, and the copy of that primary's standby has not run since. */
+const struct holder *copies_restored_primary(const struct control *c, const struct instance *instance)
+{
+    const struct copies *copies = &instance->copies;
+    const struct holder *primary = NULL;
+    uint64_t newest = 0;
+    uint32_t witnesses = copies->had_one_worker && c->workers.count == 1;
+    if (copies->restored_from == NULL) return NULL;
+    for (uint32_t i = 0; i < copies->holders.count; i++) {
+        const struct holder *holder = &copies->holders.items[i];
+        if (!holder->is_listed || control_connected_worker(c, holder->worker) == NULL) return NULL;
+        if (holder->epoch > newest) newest = holder->epoch;
+    }
+    for (uint32_t i = 0; i < copies->holders.count; i++) {
+        const struct holder *holder = &copies->holders.items[i];
+        if (holder->epoch != newest || !holder->is_intact) continue;
+        if (holder->held_epoch == newest)
+            primary = holder;
+        else
+            witnesses++;
+    }
+    return witnesses > 0 && primary != NULL && primary->generation >= copies->generation ? primary : NULL;
+}
+
+bool copies_await_first_replica(const struct instance *instance)
+{
+    if (instance->copies.restored_from == NULL || instance->replica == 0) return false;
+    const struct instance *first = instance_sibling(instance, 0);
+    return first != NULL && first->copies.restored_from != NULL && instance_needs_worker(first);
+}
+
+bool copies_is_later_replica(const struct control *c, const struct instance *instance, const struct run_copy *copy)
+{
+    const struct copies *copies = &instance->copies;
+    if (copies->restored_from == NULL || instance->replica == 0) return false;
+    for (uint32_t i = 0; i < copies->holders.count; i++)
+        if (copies->holders.items[i].is_listed && copies->holders.items[i].replicas == copy->replicas) return false;
+    return copy->name_hash == run_name_hash(instance->group->name, instance->name) &&
+           copy->replicas == instance_spec(instance)->replicas &&
+           text_is(text_of(copy->cluster_id), copies->restored_from) && control_instance(c, copy->pipeline_id) == NULL;
+}
+
 /* ---- Waiting ---- */
 
 bool instance_needs_worker(const struct instance *instance)
@@ -92,7 +137,16 @@ struct copies_wait copies_wait_of(const struct control *c, const struct instance
     }
     if (!wait.is_needed && instance->copies.lacks_share) add_missing_shares(c, instance, &wait);
     wait.is_needed |= wait.missing > 0;
+    wait.expects_unknown = instance->copies.restored_from != NULL &&
+                           (copies_restored_primary(c, instance) == NULL || copies_await_first_replica(instance));
+    if (wait.expects_unknown)
+        MAP_EACH (entry, &c->workers) wait.has_missing_disk |= instance_is_on_disk_of(instance, entry->value);
     return wait;
+}
+
+bool copies_wait_is_over(const struct copies_wait *wait)
+{
+    return wait->missing + wait->unlisted == 0 && !wait->expects_unknown;
 }
 
 void copies_wait_describe(const struct copies_wait *wait, struct text_builder *out)
@@ -100,6 +154,8 @@ void copies_wait_describe(const struct copies_wait *wait, struct text_builder *o
     if (wait->missing > 0)
         text_append_format(out, "waiting for workers that may have the pipeline's state: %s",
                            text_builder_cstr(&wait->names));
+    else if (wait->unlisted == 0 && wait->expects_unknown)
+        text_append_cstr(out, "waiting for workers that joined after the backup and may have the pipeline's state");
     else
         text_append_cstr(out, "waiting for the workers to list their copies of the pipeline's state");
 }
@@ -132,7 +188,8 @@ bool copies_listing_is_new(const struct instance *instance, const struct worker 
 {
     const struct holder *holder = copies_holder(instance, worker->id);
     if (holder == NULL) return copy->epoch != 0;
-    return !holder->is_listed || holder->epoch != copy->epoch || holder->index != copy->index;
+    return !holder->is_listed || holder->epoch != copy->epoch || holder->index != copy->index ||
+           holder->replicas != copy->replicas;
 }
 
 /* Another cluster has no record of the pipeline, so only the cluster that assigned it can tell that it was deleted. */

@@ -28,10 +28,12 @@ struct copies_wait { /* The reasons why an instance cannot start. */
     bool is_needed;
     uint32_t missing; /* Disconnected workers that may have a copy. */
     uint32_t unlisted; /* Connected holders that have not described their copies yet. */
+    bool expects_unknown; /* After a restore, a worker that the backup does not list may have a newer copy. */
     bool has_missing_disk;
     struct text_builder names; /* The ids of the missing workers, separated by commas. */
 };
 struct copies_wait copies_wait_of(const struct control *c, const struct instance *instance);
+bool copies_wait_is_over(const struct copies_wait *wait); /* True if no further copy is expected. */
 void copies_wait_describe(const struct copies_wait *wait, struct text_builder *out);
 void copies_wait_free(struct copies_wait *wait);
 
@@ -48,3 +50,12 @@ bool copies_listing_is_new(const struct instance *instance, const struct worker 
 bool copies_role_accepts(const struct instance *instance, const struct copy_role *role, const struct run_copy *copy);
 /* True if `worker` must delete a copy that it has listed. */
 bool copy_is_released(const struct control *c, const struct worker *worker, const struct run_copy *copy);
+
+/* ---- After a backup was restored ---- */
+
+/* Returns the holder whose copy can continue without a reset, or NULL. */
+const struct holder *copies_restored_primary(const struct control *c, const struct instance *instance);
+/* True until replica 0 has chosen its copy, which determines the number of replicas. */
+bool copies_await_first_replica(const struct instance *instance);
+/* True if `copy` has an unknown pipeline id because a rescale created the instance's replica after the backup. */
+bool copies_is_later_replica(const struct control *c, const struct instance *instance, const struct run_copy *copy);

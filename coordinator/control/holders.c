@@ -85,6 +85,12 @@ void holders_name_primary(struct change *change, struct instance *instance, cons
     notify_assigned(change, instance);
 }
 
+void holders_continue_from(struct instance *instance, const struct holder *holder)
+{
+    instance->copies.generation = holder->generation;
+    set_role(&instance->copies.primary, holder->worker, holder->held_epoch);
+}
+
 void holders_confirm_standby(struct change *change, struct instance *instance)
 {
     struct copies *copies = &instance->copies;

@@ -81,6 +81,7 @@ bool standby_begin(struct change *change, struct instance *instance, struct work
 /* Drops the standby, if any. `why` may be NULL and is shown until a new standby is in sync. With `is_failure`, the next
  * attempt uses backoff and prefers another worker. */
 void standby_end(struct change *change, struct instance *instance, const char *why, bool is_failure);
+void standby_avoid_worker(struct standby *standby, const struct worker *worker); /* Adds it to failed_workers. */
 /* Drops all standbys hosted by `worker`. They are not replaced for `pause_ms`. */
 void standby_end_all(struct change *change, struct worker *worker, const char *why, uint64_t pause_ms);
 /* Delay before replacing a standby whose worker ran out of memory. It exceeds QUARANTINE_CLEAR_MS, so that a standby
@@ -175,8 +176,18 @@ void holders_confirm_standby(struct change *change, struct instance *instance);
 void holders_drop_standby(struct change *change, struct instance *instance);
 void holders_promote_standby(struct instance *instance); /* Names the confirmed standby primary, if there is one. */
 void holders_revert_promotion(struct instance *instance); /* Names the previous primary again, if there is one. */
+/* Names a holder primary, in the generation of the copy that it has listed. */
+void holders_continue_from(struct instance *instance, const struct holder *holder);
 /* Ends the generation. Returns the holder of the newest reachable copy, which starts the next one, or NULL. */
 const struct holder *holders_reset(struct change *change, struct instance *instance);
+
+/* ---- restored.c ---- */
+/* Makes the instance wait until all workers have listed their copies from the cluster `cluster_id`. */
+void restored_await_copies(struct change *change, struct instance *instance, const char *cluster_id);
+/* Gives the instance the pipeline id of a listed copy. Returns false if that is no longer possible. */
+bool restored_adopt_id(struct change *change, struct instance *instance, const char *pipeline_id);
+/* Call after a copy was chosen. For replica 0, this can add and remove the other replicas. */
+void restored_finish(struct change *change, struct instance *instance);
 
 /* ---- apply_copies.c ---- */
 /* Handles a claim in a report for the current or target assignment. A running pipeline claims implicitly. */

@@ -33,7 +33,7 @@ static void unplace(struct change *change, struct instance *instance)
     /* The pipeline may have moved since the backup, so none of its copies is known to be in sync. */
     for (uint32_t i = 0; i < instance->copies.holders.count; i++)
         holders_demote(change, instance, instance->copies.holders.items[i].worker);
-    holders_forget_listings(instance);
+    if (copies_are_needed(instance)) restored_await_copies(change, instance, change->c->cluster_id);
     instance->last_epoch += EPOCHS_SKIPPED;
     instance->failures = 0;
     instance->retry_at_ms = 0;

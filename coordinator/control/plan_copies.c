@@ -42,6 +42,7 @@ static bool is_expired(const struct planner *p, const struct instance *instance,
 {
     uint64_t limit_ms = wait_limit_ms(p, instance, wait);
     if (instance->status != INSTANCE_WAITING_FOR_STATE || !has_lasted(p, instance->since_ms, limit_ms)) return false;
+    if (copies_await_first_replica(instance)) return false;
     if (p->in->now_ms - p->in->liveness->leader_since_ms < limit_ms || expects_listing(p, instance)) return false;
     MAP_EACH (entry, &p->in->control->workers) {
         const struct worker *worker = entry->value;
@@ -77,6 +78,6 @@ bool plan_state_wait(struct planner *p, const struct instance *instance)
     copies_wait_describe(&wait, &why);
     bool is_recorded = is_waiting && text_is(text_of(instance->error), text_builder_cstr(&why));
     bool has_expired = is_expired(p, instance, &wait);
-    if (!is_recorded || has_expired || wait.missing + wait.unlisted == 0) add_wait(p, instance, has_expired);
+    if (!is_recorded || has_expired || copies_wait_is_over(&wait)) add_wait(p, instance, has_expired);
     return true;
 }

@@ -1,6 +1,8 @@
 /* Helpers that add commands and moves to a plan. */
 #include "coordinator/control/planner.h"
 
+#include "common/base/mem.h"
+
 #include <stdlib.h>
 
 struct placement *planner_placement(struct planner *p)
@@ -149,12 +151,22 @@ void planner_move(struct planner *p, struct command *cmd, const struct instance 
     (void)place_and_move(p, cmd, instance, (struct placement_request){.stay = stay, .avoid = avoid}, reason);
 }
 
+/* Prefers workers that have not failed as this instance's standby, and then the worker that failed longest ago. */
 bool planner_standby(struct planner *p, const struct instance *instance)
 {
-    const struct worker *failed = control_worker(p->in->control, instance->standby.failed_worker);
-    return place_and_move(p, planner_moves(p), instance,
-                          (struct placement_request){.avoid = failed, .primary = instance->current.worker},
-                          MOVE_STANDBY);
+    const struct text_list *failed = &instance->standby.failed_workers;
+    bool *allowed = mem_zalloc_array(p->placement.count + 1, sizeof *allowed), is_placed = false;
+    struct placement_request request = {.allowed = allowed, .primary = instance->current.worker};
+    for (uint32_t retried = 0; retried <= failed->count && !is_placed; retried++) {
+        for (uint32_t i = 0; i < p->placement.count; i++) {
+            allowed[i] = true;
+            for (uint32_t k = retried; k < failed->count; k++)
+                allowed[i] &= strcmp(failed->items[k], p->placement.candidates[i].worker->id) != 0;
+        }
+        is_placed = place_and_move(p, planner_moves(p), instance, request, MOVE_STANDBY);
+    }
+    free(allowed);
+    return is_placed;
 }
 
 void planner_move_among(struct planner *p, struct command *cmd, const struct instance *instance, const bool *allowed,

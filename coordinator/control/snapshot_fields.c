@@ -209,8 +209,8 @@ static const struct fields *holder_fields(void)
 {
     typedef struct holder self;
     static const struct field list[] = {
-        TEXT_FIELD(worker),    BOOL_FIELD(is_on_disk), BOOL_FIELD(is_listed),
-        U64_FIELD(held_epoch), U64_FIELD(epoch),       U64_FIELD(index),
+        TEXT_FIELD(worker), BOOL_FIELD(is_on_disk), BOOL_FIELD(is_listed), U64_FIELD(held_epoch), U64_FIELD(epoch),
+        U64_FIELD(index),   U64_FIELD(generation),  BOOL_FIELD(is_intact), U32_FIELD(replicas),
     };
     static const struct fields table = {list, ARRAY_COUNT(list), sizeof(self)};
     return &table;
@@ -221,7 +221,8 @@ static const struct fields *holder_fields(void)
         TEXT_FIELD(copies.standby.worker), U64_FIELD(copies.standby.epoch), TEXT_FIELD(copies.previous.worker), \
         U64_FIELD(copies.previous.epoch), TEXT_FIELD(copies.barrier_holder), \
         LIST_FIELD(holder_fields, copies.holders), U64_FIELD(copies.released_in_memory), \
-        U64_FIELD(copies.released_on_disk), TEXT_FIELD(copies.damage), BOOL_FIELD(copies.lacks_share)
+        U64_FIELD(copies.released_on_disk), TEXT_FIELD(copies.damage), BOOL_FIELD(copies.lacks_share), \
+        TEXT_FIELD(copies.restored_from), BOOL_FIELD(copies.had_one_worker)
 
 #define RESCALE_FIELD(name, kind) \
     { \
@@ -248,6 +249,7 @@ const struct fields *instance_fields(void)
         {"target_waiting_since_ms", FIELD_U64, offsetof(self, target.waiting.since_ms), NULL, NULL},
         {"seq", FIELD_U64, offsetof(self, current.seq), NULL, NULL},
         {"target_seq", FIELD_U64, offsetof(self, target.seq), NULL, NULL},
+        TEXT_FIELD(sessions),
         U64_FIELD(sessions_lost),
         U64_FIELD(sessions_lost_epoch),
         TEXT_FIELD(last_worker),
@@ -289,7 +291,7 @@ const struct fields *instance_fields(void)
         {"standby_in_sync", FIELD_BOOL, offsetof(self, standby.is_in_sync), NULL, NULL},
         {"standby_since_ms", FIELD_U64, offsetof(self, standby.since_ms), NULL, NULL},
         {"standby_error", FIELD_TEXT, offsetof(self, standby.error), NULL, NULL},
-        {"standby_failed_worker", FIELD_TEXT, offsetof(self, standby.failed_worker), NULL, NULL},
+        {"standby_failed_workers", FIELD_TEXTS, offsetof(self, standby.failed_workers), NULL, NULL},
         {"standby_failures", FIELD_U32, offsetof(self, standby.failures), NULL, NULL},
         {"standby_retry_at_ms", FIELD_U64, offsetof(self, standby.retry_at_ms), NULL, NULL},
     };

@@ -12,6 +12,7 @@
 #include "common/base/mem.h"
 #include "coordinator/control/machine.h"
 
+#define FAILED_WORKERS_MAX 16u
 #define STEADY_MS 10000u /* The consecutive failure count restarts if a standby was in sync for this long. */
 
 static void notify_workers(const struct change *change, const struct instance *instance)
@@ -64,16 +65,32 @@ void standby_release(struct change *change, struct instance *instance)
     standby_update_wanted(change->c, instance);
 }
 
+void standby_avoid_worker(struct standby *standby, const struct worker *worker)
+{
+    struct text_list *list = &standby->failed_workers;
+    uint32_t kept = 0;
+    for (uint32_t i = 0; i < list->count; i++) {
+        if (list->count - i < FAILED_WORKERS_MAX && strcmp(list->items[i], worker->id) != 0)
+            list->items[kept++] = list->items[i];
+        else
+            free(list->items[i]);
+    }
+    list->items = mem_realloc_array(list->items, kept + 1, sizeof *list->items);
+    list->items[kept] = mem_strdup(worker->id);
+    list->count = kept + 1;
+}
+
 static void count_failure(struct change *change, struct standby *standby)
 {
     bool was_steady = standby->is_in_sync && change->cmd->at_ms >= standby->since_ms + STEADY_MS;
+    if (was_steady) text_list_free(&standby->failed_workers);
     if (was_steady) standby->failures = 1;
     /* Cap the backoff if the standby had reached sync, because another sync is likely to succeed. */
     else if (!standby->is_in_sync || standby->failures < 2)
         standby->failures++;
     /* The first retry is immediate and prefers another worker. */
     standby->retry_at_ms = change->cmd->at_ms + instance_backoff_ms(standby->failures - 1);
-    mem_replace(&standby->failed_worker, standby->worker->id);
+    standby_avoid_worker(standby, standby->worker);
 }
 
 void standby_end(struct change *change, struct instance *instance, const char *why, bool is_failure)

@@ -152,7 +152,7 @@ struct standby {
     uint64_t since_ms; /* Time at which the standby was assigned or reached sync. */
     struct list node; /* Node in worker.standbys. */
     char *error; /* Why the last standby was dropped, or NULL. Cleared when a new one is in sync. */
-    char *failed_worker; /* Worker to avoid for the next standby, or NULL. */
+    struct text_list failed_workers; /* Workers to avoid for the next standby. The latest failure is last. */
     uint32_t failures; /* Number of consecutive failures. */
     uint64_t retry_at_ms; /* Earliest time to assign a new standby. */
     struct list wanted; /* Node in control.standbys_wanted. */
@@ -169,7 +169,9 @@ struct holder { /* A worker that may have a copy of an instance's state. */
     char *worker;
     bool is_on_disk;
     bool is_listed; /* The worker has described its copy since it last changed. The fields below are then valid. */
-    uint64_t held_epoch, epoch, index; /* See struct run_copy. */
+    uint64_t held_epoch, generation, epoch, index; /* See struct run_copy. */
+    uint32_t replicas;
+    bool is_intact;
 };
 
 struct copy_role {
@@ -192,6 +194,8 @@ struct copies {
     uint64_t released_in_memory, released_on_disk;
     char *damage; /* Why an in-sync copy was found unusable since the instance last ran, or NULL. */
     char *barrier_holder; /* The worker that has this replica's copy at the rescale barrier. */
+    char *restored_from; /* The cluster whose backup was restored, until a copy is chosen. Otherwise NULL. */
+    bool had_one_worker; /* That cluster had one worker, so no standby's copy is expected. */
     bool lacks_share; /* The last start failed because another replica's copy at the barrier was unavailable. */
 };
 
@@ -210,6 +214,7 @@ struct instance {
     bool target_was_standby; /* The target was the standby, so it already has the state. */
     struct standby standby;
     uint64_t last_epoch; /* Highest epoch assigned so far. */
+    char *sessions; /* See run_assignment.sessions. */
     uint64_t sessions_lost; /* Last reported number of lost broker sessions. */
     uint64_t sessions_lost_epoch; /* The epoch that sessions_lost refers to. */
     char *last_worker; /* The latest current worker, or NULL. It attributes an unplaced instance to a worker's loss. */
@@ -426,7 +431,7 @@ const struct history_event *control_history(const struct control *c, uint32_t at
 enum group_status group_status(const struct group *group);
 const struct spec_pipeline *instance_spec(const struct instance *instance);
 /* Out-of-memory crashes that lead to quarantine, and the run time that resets the count (see quarantine.c). */
-#define QUARANTINE_OOM_COUNT 3u
+#define QUARANTINE_OOM_COUNT 2u
 #define QUARANTINE_CLEAR_MS 10000u
 /* True if a RUN_CRASHED report for this epoch has yet to be counted. It counts even after the worker was lost. */
 static inline bool instance_crash_is_new(const struct instance *instance, uint64_t epoch)

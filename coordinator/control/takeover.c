@@ -60,6 +60,6 @@ void standby_exclude_worker(struct change *change, struct worker *worker, uint64
         if (!instance_can_fail_over(instance)) continue;
         rng_uuid(&ids, migration_id);
         standby_force_takeover(change, instance, migration_id);
-        mem_replace(&instance->standby.failed_worker, worker->id);
+        standby_avoid_worker(&instance->standby, worker);
     }
 }

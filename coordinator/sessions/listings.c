@@ -5,13 +5,22 @@
 #include "coordinator/control/copies.h"
 
 /* Returns a zeroed copy if the worker has none, and NULL if the list does not tell. */
-static const struct run_copy *find(const struct wire_heartbeat *heartbeat, const char *pipeline_id)
+static const struct run_copy *find(const struct control *control, const struct wire_heartbeat *heartbeat,
+                                   const struct instance *instance)
 {
     static const struct run_copy none;
+    const struct run_copy *own = NULL, *later = NULL;
+    bool may_be_later = false;
     for (uint32_t i = 0; i < heartbeat->copies_count; i++) {
         const struct run_copy *copy = &heartbeat->copies[i];
-        if (copy->barrier == 0 && strcmp(copy->pipeline_id, pipeline_id) == 0) return copy->is_changing ? NULL : copy;
+        if (copy->barrier != 0) continue;
+        if (strcmp(copy->pipeline_id, instance->pipeline_id) == 0) own = copy;
+        if (copies_is_later_replica(control, instance, copy)) later = copy;
+        may_be_later |= copy->is_changing && instance->copies.restored_from != NULL;
     }
+    /* The copy of a replica that was removed and added again may not have been released yet. */
+    if (own != NULL && (later == NULL || later->replicas == own->replicas)) return own->is_changing ? NULL : own;
+    if (later != NULL || may_be_later) return later;
     return heartbeat->copies_count < WIRE_COPIES_MAX ? &none : NULL;
 }
 
@@ -32,10 +41,11 @@ struct command *listings_command(const struct control *control, const struct wor
     if (!heartbeat->has_desired_index || heartbeat->desired_index != worker->desired_index) return NULL;
     LIST_EACH (at, &control->attention) {
         const struct instance *instance = container_of(at, struct instance, attention);
-        const struct run_copy *copy = copies_may_list(instance, worker) ? find(heartbeat, instance->pipeline_id) : NULL;
+        const struct run_copy *copy = copies_may_list(instance, worker) ? find(control, heartbeat, instance) : NULL;
         if (copy == NULL || !copies_listing_is_new(instance, worker, copy)) continue;
         if (command == NULL) command = command_for(worker, node);
         struct command_copies_listed *listed = &command->copies_listed;
+        bool has_other_id = copy->epoch != 0 && strcmp(copy->pipeline_id, instance->pipeline_id) != 0;
         listed->copies.items[listed->copies.count++] =
             (struct command_listing){.pipeline_id = command_text(command, text_of(instance->pipeline_id)),
                                      .after_epoch = instance->last_epoch,
@@ -43,6 +53,8 @@ struct command *listings_command(const struct control *control, const struct wor
                                      .generation = copy->generation,
                                      .epoch = copy->epoch,
                                      .index = copy->index,
+                                     .replicas = copy->replicas,
+                                     .copy_id = has_other_id ? command_text(command, text_of(copy->pipeline_id)) : NULL,
                                      .is_intact = copy->is_intact,
                                      .is_on_disk = copy->is_on_disk};
         if (listed->copies.count == WIRE_COPIES_MAX) break;

@@ -203,6 +203,7 @@ static struct run_assignment assignment_of(const struct control *control, const 
         .is_paused = is_paused(instance, epoch),
         .must_reach_brokers = is_paused(instance, epoch) && instance_must_reach(instance),
         .is_draining = program.is_draining,
+        .sessions = instance->sessions,
         .origin = origin_of(instance, epoch),
         .is_standby = is_standby(instance, epoch),
         .standby = standby_of(instance, epoch, arena),

@@ -8,7 +8,7 @@
 #include "coordinator/control/copies.h"
 
 #define REPORTS_PER_COMMAND_MAX 1000u
-#define REPORT_BYTES 512u /* Estimated size of a report, excluding its error message. */
+#define REPORT_BYTES 512u /* Estimated size of a report, excluding its error message and session layout. */
 #define REPORT_RETRY_MS 500u
 #define REPORT_RETRY_FAILED_MS 100u /* Retry delay after a failed proposal, which allows time to elect a leader. */
 #define REPORT_RECHECK_MS 100u
@@ -28,6 +28,7 @@ struct pending {
     enum run_state state;
     char *error;
     char *connector;
+    char *sessions;
     uint64_t seq;
     uint64_t sessions_lost;
     bool is_stateful, has_state;
@@ -63,6 +64,7 @@ static void pending_free(struct reports *reports, struct pending *pending)
     free(pending->pipeline_id);
     free(pending->error);
     free(pending->connector);
+    free(pending->sessions);
     free(pending->state_lost);
     free(pending);
 }
@@ -147,6 +149,7 @@ void reports_add(struct reports *reports, const char *worker_id, uint64_t sessio
     mem_replace(&pending->state_lost, report->state_lost);
     mem_replace(&pending->error, report->error);
     mem_replace(&pending->connector, report->connector);
+    mem_replace(&pending->sessions, report->sessions);
     pending->session = session;
     pending->since_ms = now_ms;
     pending->send_at_ms = 0;
@@ -276,6 +279,7 @@ static void fill(struct command *command, struct command_report *item, const str
     item->state = pending->state;
     item->error = command_text(command, text_of(pending->error));
     item->connector = command_text(command, text_of(pending->connector));
+    item->sessions = command_text(command, text_of(pending->sessions));
     item->seq = pending->seq;
     item->sessions_lost = pending->sessions_lost;
     item->is_stateful = pending->is_stateful;
@@ -323,7 +327,7 @@ static uint32_t take_due(struct reports *reports, const struct pending **due, ui
         move_to(&reports->waiting, pending);
         if (verdict != VERDICT_SEND) continue;
         pending->send_at_ms = now_ms + REPORT_RETRY_MS;
-        bytes += REPORT_BYTES + (pending->error == NULL ? 0 : strlen(pending->error));
+        bytes += REPORT_BYTES + text_of(pending->error).length + text_of(pending->sessions).length;
         due[count++] = pending;
     }
     return count;

@@ -47,18 +47,18 @@ def deploy(coordinator, add_worker):
     wait_until(lambda: losses(coordinator.api), 10, "the worker_lost event")
 
 
-def test_three_out_of_memory_crashes_quarantine_the_pipeline_until_release(fresh_cluster, add_worker):
+def test_two_out_of_memory_crashes_quarantine_the_pipeline_until_release(fresh_cluster, add_worker):
     coordinator = fresh_cluster.coordinators[0]
     api = coordinator.api
     deploy(coordinator, add_worker)
-    for number in range(2, 5):
+    for number in range(2, 4):
         assert run_and_lose_worker(api, coordinator, add_worker, number, LIMIT * 80 // 100) == "out of memory"
     shown = placement(api)
     assert (shown["status"], shown["worker_id"]) == ("Quarantined", "") and "out of memory" in shown["error"]
     assert [e["subject"]["id"] for e in api.get("events?kind=placement_quarantined").json["events"]] == ["grp/px"]
     text = api.get("/metrics").body.decode()
     assert (
-        'perun_cluster_workers_lost_total{cause="out_of_memory"} 3' in text
+        'perun_cluster_workers_lost_total{cause="out_of_memory"} 2' in text
         and 'perun_cluster_placements{status="Quarantined"} 1' in text
     )
     add_worker(coordinator, "w-1", incarnation=9)

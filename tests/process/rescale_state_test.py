@@ -5,10 +5,13 @@ PERUN_CUTS sets how often the replica count cycles through 2, 5 and 3 (default 1
 import json
 import os
 import pathlib
+import threading
+import time
 from collections import Counter
 
 import pytest
 
+from tests.harness.broker import Bridge
 from tests.harness.cluster import Cluster
 from tests.harness.load import Sink, Source
 from tests.harness.process import wait_until
@@ -104,6 +107,28 @@ def test_rescaling_under_load_keeps_the_state_of_every_key():
             assert rescale(cluster, replicas) == []
             wait_for_progress(sums)
         check_exact(cluster, sums, events)
+
+
+def test_rescale_waits_for_a_broker_that_goes_down_before_the_marker():
+    with Cluster(coordinators=1, workers=2) as cluster:
+        bridge, is_down = Bridge(cluster.broker.port).open(), threading.Event()
+
+        def cut_at_marker(data):
+            if b"$perun/cut/" in data and b"[]" in data and not is_down.is_set():
+                bridge.cut()
+                is_down.set()
+            return data
+
+        bridge.to_target = cut_at_marker
+        sums, events = deploy(cluster, 2, port=str(bridge.port))
+        assert cluster.api().put("pipeline-groups/g?wait=0", group(3, PROGRAM)).status < 300
+        assert is_down.wait(30)
+        events.publish(SENSORS)
+        time.sleep(5.5)  # Longer than a connected replica waits for the marker.
+        bridge.open()
+        wait_until(lambda: {p["status"] for p in instances(cluster)} == {"Running"}, 30, "the rescale to finish")
+        check_exact(cluster, sums, events)
+        bridge.cut()
 
 
 def test_rescaling_from_and_to_one_replica_hides_the_barrier_from_wildcards():

@@ -123,7 +123,7 @@ def release_quarantined_pipeline(cluster, operator):
     operator.apply(
         "greedy", [{"name": "p", "source": "stream S = A.where(a > 1)\n", "worker_selector": {"size": "small"}}]
     )
-    for number in 2, 3, 4:
+    for number in 2, 3:
         wait_until(lambda: status() == "Running", 60, "the pipeline to run")
         worker.send(
             {

@@ -40,24 +40,28 @@ def test_removing_one_of_two_sinks_keeps_the_state_and_logs_its_outputs(outage):
     wait_until(lambda: any(" output_refused " in line and "connector=hook" in line for line in lines))
 
 
-def test_stateless_version_delivers_the_pending_outputs(outage):
+def test_stateless_version_delivers_the_pending_outputs_after_a_crash(outage):
     cluster, server, _, _ = outage
     # The new version writes to another path and produces no outputs of its own.
     program = f'connector hook = http(url: "http://127.0.0.1:{server.port}/new")\n{SOURCE}.where(seq < 0).to(hook)'
-    assert cluster.api().put("pipeline-groups/g", {"pipelines": [{"name": "p", "source": program}]}).status < 300
+    update(cluster, program)
     wait_until(lambda: any(path == "/new" for path, _ in server.heads), timeout=20)
-    assert "may be lost" in str(wait_until(lambda: cluster.events_of("state_lost"), what="a report of the risk"))
+    cluster.workers[0].kill()
+    cluster.workers[0].start()
     server.respond = lambda seq, number: 200
     wait_until(lambda: server.accepted() == list(range(5)), timeout=20)
+    deploy(cluster, program + "\n")
+    assert cluster.api().get("pipeline-groups/g").json["placements"][0]["standby"] is None
 
 
-def test_stateless_version_reports_the_outputs_of_a_crashed_predecessor(outage):
-    cluster = outage[0]
+def test_stateless_version_delivers_the_outputs_of_a_crashed_predecessor(outage):
+    cluster, server, _, _ = outage
     cluster.workers[0].kill()
     wait_until(lambda: not placement_of(cluster)[0], what="the pipeline to lose its worker")
     update(cluster, SOURCE + ".to(hook)")
     cluster.workers[0].start()
-    assert "undelivered outputs" in str(wait_until(lambda: cluster.events_of("state_lost"), what="a loss report"))
+    server.respond = lambda seq, number: 200
+    wait_until(lambda: sorted(set(server.accepted())) == list(range(5)), timeout=20)
 
 
 def test_stateless_version_reports_nothing_if_all_outputs_were_delivered(outage):

@@ -4,15 +4,14 @@ import threading
 from tests.harness.broker import Broker
 from tests.harness.cluster import Cluster
 from tests.harness.load import Sink, Source
-from tests.harness.process import free_port, wait_until
 
 # The output's seq is a running count, so a duplicated input produces an extra number.
-COUNT = 'stream C = SensorReading.from(mq, topic: "in").emit(seq: (prev(n) ?? 0), n: (prev(n) ?? 0) + 1)'
+COUNT = 'stream C = SensorReading.from(mq, topic: "in/+").emit(seq: (prev(n) ?? 0), n: (prev(n) ?? 0) + 1)'
 COUNT += '.to(mq, topic: "out")\n'
 
 
-def relay(connector):
-    return f'stream R = SensorReading.from({connector}, topic: "x").to(mq, topic: "y")\n'
+def relay(connector, topic="x"):
+    return f'stream R = SensorReading.from({connector}, topic: "{topic}").to(mq, topic: "y")\n'
 
 
 def deploy(cluster, program):
@@ -20,14 +19,23 @@ def deploy(cluster, program):
     assert cluster.api().put("pipeline-groups/g?wait=9", spec).json["status"] == "running"
 
 
-def test_inputs_count_once_while_another_broker_is_added_readdressed_and_removed():
+def test_inputs_count_once_while_other_sessions_and_addresses_change():
     with Cluster(coordinators=1, workers=1) as cluster:
         second = Broker(cluster.folder, name="second").start()
         cluster.add_mqtt_connector()
         cluster.add_mqtt_connector("other", port=str(second.port))
         cluster.add_mqtt_connector("alias", host="localhost", port=str(second.port))
+        cluster.add_mqtt_connector("user", username="second")
+        cluster.add_mqtt_connector("by_name", host="localhost")
+        programs = [COUNT + relay("other"), COUNT, relay("other") + COUNT, relay("alias") + COUNT]
+        for added in relay("mq", "+/0"), relay("user"), relay("by_name", "in/+"):
+            programs += [COUNT, added + COUNT, COUNT + added]
         deploy(cluster, COUNT)
-        sink, source, done = Sink(cluster.broker.port, ["out"]), Source(cluster.broker.port, ["in"]), threading.Event()
+        sink, source, done = (
+            Sink(cluster.broker.port, ["out"]),
+            Source(cluster.broker.port, ["in/0"]),
+            threading.Event(),
+        )
 
         def publish():
             while not done.wait(0.001):
@@ -36,8 +44,13 @@ def test_inputs_count_once_while_another_broker_is_added_readdressed_and_removed
         publisher = threading.Thread(target=publish)
         publisher.start()
         try:
-            for program in [COUNT + relay("other"), COUNT, relay("other") + COUNT, relay("alias") + COUNT, COUNT] * 2:
+            for program in programs:
                 deploy(cluster, program)
+                sink.wait_distinct(source.sent + 20)
+            for program, host in (relay("other") + COUNT, "localhost"), (COUNT, "127.0.0.1"):
+                deploy(cluster, program)
+                connector = {"connector_type": "mqtt", "params": {"host": host, "port": str(cluster.broker.port)}}
+                assert cluster.api().put("connectors/mq?wait=9", connector).status == 200
                 sink.wait_distinct(source.sent + 20)
         finally:
             done.set()
@@ -52,33 +65,24 @@ def test_inputs_count_once_while_another_broker_is_added_readdressed_and_removed
         assert [line for line in lines if " session_lost " in line or " session_taken_over " in line] == []
 
 
-def test_two_addresses_of_one_broker_cause_a_warning_and_lose_no_input():
+def test_two_addresses_of_one_broker_keep_their_sessions_across_a_restart():
     with Cluster(coordinators=1, workers=1) as cluster:
-        port = free_port()
-        broker = Broker(cluster.folder, name="second", extra=f"listener {port} 127.0.0.1").start()
-        try:
-            cluster.add_mqtt_connector()
-            cluster.add_mqtt_connector("one", port=str(broker.port))
-            cluster.add_mqtt_connector("alias", port=str(port))
-            second = 'stream S = SensorReading.from(alias, topic: "in").to(mq, topic: "out")\n'
-            deploy(cluster, relay("one"))
-            sink, source = Sink(cluster.broker.port, ["y"]), Source(broker.port, ["x"])
-            lines = cluster.workers[0].process.lines
-
-            def publish_and_count_takeovers():
-                source.publish(1)
-                return sum(" session_taken_over " in line for line in lines)
-
-            spec = {"pipelines": [{"name": "p", "source": relay("one") + second}]}
-            assert "give each its own client_id" in str(cluster.api().put("pipeline-groups/g?wait=0", spec).json)
-            wait_until(lambda: publish_and_count_takeovers() >= 2, timeout=30, every=0.02)
-            spec["pipelines"][0]["source"] = relay("one")
-            assert cluster.api().put("pipeline-groups/g?wait=0", spec).status < 300
-            for _ in range(20):  # The retired connection drains in the meantime.
-                source.publish(5)
-                sink.wait_distinct(source.sent)
-            source.close()
-            sink.close()
-            assert [line for line in lines if " session_lost " in line] == []
-        finally:
-            broker.stop()
+        cluster.add_mqtt_connector()
+        cluster.add_mqtt_connector("alias", host="localhost")
+        deploy(cluster, COUNT)
+        deploy(cluster, relay("alias") + COUNT)
+        assert cluster.api().get("pipeline-groups/g").json["diagnostics"] == []
+        sink, source = Sink(cluster.broker.port, ["out", "y"]), Source(cluster.broker.port, ["in/0", "x"])
+        assert sink.wait_distinct(source.publish(100).sent)
+        nodes = [*cluster.coordinators, *cluster.workers]
+        for node in nodes:
+            node.kill()
+        source.publish(100).close()
+        for node in nodes:
+            node.start()
+        assert sink.wait_distinct(200)
+        sink.wait_quiet()
+        sink.close()
+        assert (sink.seen("out"), sink.seen("y")) == (set(range(100)), set(range(1, 200, 2)))
+        lines = cluster.workers[0].process.lines
+        assert [line for line in lines if " session_lost " in line or " session_taken_over " in line] == []

@@ -258,3 +258,17 @@ def test_unnamed_workers_in_one_directory_keep_their_ids(tmp_path):
         wait_until(lambda: not ready(), what="the workers to leave")
         assert start(ports[1]) == second
         assert start(free_port()) == first
+
+
+def test_doctor_reports_a_standby_whose_disk_fills_up(tmp_path):
+    with Cluster(coordinators=1, workers=2) as cluster:
+        total, standby, disk = Sum(cluster), pair(cluster)[1], tmp_path / "disk"
+        standby.process.terminate()
+        wait_until(lambda: not placement_field(cluster, "standby")["p"]["in_sync"], what="the standby to stop")
+        standby.prefix, standby.flags = on_small_disk(disk), [*standby.flags, "--state-dir", disk / "state"]
+        standby.start()
+        pair(cluster)
+        subprocess.run(["cp", "/dev/zero", f"/proc/{standby.process.pid}/root{disk}/ballast"], check=False)
+        total.source.publish(1000)
+        wait_for_doctor(cluster, f"worker {standby.id} cannot write to its state directory: No space left on device")
+        total.check()

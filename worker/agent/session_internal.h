@@ -59,6 +59,7 @@ struct instance {
     char *connector; /* The connector that `error` refers to, or NULL. */
     uint64_t seq; /* Sequence number of the latest change. */
     uint64_t sessions_lost; /* Broker sessions lost during this epoch. */
+    char *sessions; /* See run_report.sessions. */
     bool is_stateful, has_state; /* See struct run_report. */
     char *state_lost;
     enum run_claim claim;

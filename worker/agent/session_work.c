@@ -20,6 +20,7 @@ static void instance_free(struct instance *instance)
     free(instance->pipeline_id);
     free(instance->error);
     free(instance->connector);
+    free(instance->sessions);
     free(instance->state_lost);
     free(instance);
 }
@@ -75,6 +76,7 @@ static struct run_report report_of(const struct instance *instance)
                                .error = instance->error,
                                .connector = instance->connector,
                                .seq = instance->seq,
+                               .sessions = instance->sessions,
                                .sessions_lost = instance->sessions_lost,
                                .is_stateful = instance->is_stateful,
                                .has_state = instance->has_state,
@@ -93,7 +95,7 @@ static bool should_report(const struct session *s, const struct instance *instan
 
 static size_t report_bytes_max(const struct run_report *report)
 {
-    return REPORT_BYTES + (report->error == NULL ? 0 : strlen(report->error));
+    return REPORT_BYTES + text_of(report->error).length + text_of(report->sessions).length;
 }
 
 const struct run_report *session_work_running(struct session *s, bool include_stopped, uint32_t *count)
@@ -163,6 +165,7 @@ static void start_instance(struct session *s, struct instance *instance, const s
     instance->seq = ++s->seq;
     mem_free_at(&instance->error);
     mem_free_at(&instance->connector);
+    mem_free_at(&instance->sessions);
     instance->is_stateful = instance->has_state = instance->is_previous_running = false;
     instance->standby = instance->standby_lost = 0;
     instance->claim = RUN_CLAIM_NONE;
@@ -320,6 +323,7 @@ void session_work_instance(struct session *s, const struct run_report *report, b
     instance->seq = ++s->seq;
     mem_replace(&instance->error, report->error);
     mem_replace(&instance->connector, report->connector);
+    mem_replace(&instance->sessions, report->sessions);
     if (!is_live(instance)) instance->stopped_ms = s->now_ms;
     set_needs_confirm(s, instance, needs_confirm && is_live(instance));
     struct run_report sent = report_of(instance);

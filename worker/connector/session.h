@@ -12,7 +12,8 @@ struct connection_filter {
 };
 
 struct source_session { /* Owns its strings. A zeroed struct is empty. */
-    char *id; /* Stays the same across workers and versions of the pipeline. Unique only per peer. */
+    char *id; /* Stays the same across workers and versions of the pipeline. */
+    uint32_t tag; /* Distinguishes the source sessions of a pipeline. Its first session has the tag 0. */
     /* Hashes of the address, and of the address plus user name. 0 if the channel is not a source. */
     uint32_t address, broker;
     bool is_persistent; /* The peer queues messages while no client is connected. */
@@ -39,6 +40,8 @@ struct session_ops {
     bool (*filters_conflict)(struct text a, struct text b); /* True if the filters need separate sessions. */
     /* Adds a subscription. Sessions with the same non-empty `group` divide the messages among themselves. */
     void (*add_filter)(struct source_session *session, struct text filter, struct text group, enum delivery delivery);
+    void (*locate)(struct source_session *session,
+                   const struct connector_params *params); /* Sets address and broker. */
     /* Sets id, address, broker and is_persistent. Receives all channels of an instance after their filters are added.
      */
     void (*identify)(const struct session_request *requests, uint32_t count, const char *pipeline_id, bool is_local);

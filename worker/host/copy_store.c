@@ -61,11 +61,14 @@ static void note_journal(struct stored_copy *copy, const struct journal_info *in
     struct run_assignment assignment;
     bool has_program = copy_program_read(&assignment, &arena, bytes_buffer_view(&info->program));
     if (has_program && copy->cluster_id == NULL) copy->cluster_id = mem_strdup(assignment.cluster_id);
+    bool is_before_barrier = assignment.barrier.phase == RUN_BARRIER_PENDING;
     copy->journal = (struct run_copy){.held_epoch = status->held_epoch,
                                       .generation = status->generation,
                                       .epoch = status->version.epoch,
                                       .index = status->version.index,
                                       .barrier = assignment.barrier.id,
+                                      .name_hash = run_name_hash(assignment.group, assignment.name),
+                                      .replicas = is_before_barrier ? assignment.barrier.from : assignment.replicas,
                                       .is_intact = status->verdict == JOURNAL_INTACT,
                                       .is_on_disk = true};
     mem_replace(&copy->problem, copy->journal.is_intact ? NULL : journal_verdict_text(status->verdict));

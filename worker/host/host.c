@@ -226,9 +226,8 @@ static void slot_close_instance(struct pipeline_slot *slot, bool delete_session)
     if (slot->instance == NULL || slot->is_instance_closing) return;
     slot->is_instance_closing = true;
     bool is_state_preserved = !slot->host->is_closing || slot->instance->replication->state_dir != NULL;
-    bool has_successor = !delete_session && is_state_preserved && pipeline_is_stateful(slot->instance->pipeline);
-    bool is_rescale = slot->next != NULL && slot->next->rescale.phase == RUN_BARRIER_REACHED &&
-                      slot->instance->rescale.phase == RUN_BARRIER_PENDING;
+    bool has_successor = !delete_session && is_state_preserved && slot->instance->is_stateful;
+    bool is_rescale = slot_is_rescaling(slot) || slot->instance->status.marker != MARKER_UNREQUESTED;
     instance_post(slot->instance, delete_session   ? close_and_delete_session
                                   : !has_successor ? close_and_keep_session
                                   : is_rescale     ? rescale_close

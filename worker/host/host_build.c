@@ -67,6 +67,7 @@ static void spec_copy(struct run_assignment *to, const struct run_assignment *fr
     to->barrier.topic = copy_cstr(arena, from->barrier.topic);
     to->barrier.urls = copy_cstr(arena, from->barrier.urls);
     to->state_disk = copy_cstr(arena, from->state_disk);
+    to->sessions = copy_cstr(arena, from->sessions);
     to->source = copy_cstr(arena, from->source);
     to->files = file_bundle_copy(from->files, arena);
     to->connectors = copy_connectors(arena, from->connectors, from->connectors_count);
@@ -82,8 +83,8 @@ static void on_build(uv_work_t *work)
     if (job->rc != 0) return;
     struct replication *replication = job->built->replication;
     replication->copy.generation = job->spec.origin.generation;
-    if (replication->is_stateful && replication->state_dir != NULL)
-        copy_program_write(&replication->copy.program, &job->spec);
+    if (job->spec.is_standby) instance_make_stateful(job->built);
+    if (replication->state_dir != NULL) copy_program_write(&replication->copy.program, &job->spec);
 }
 static void job_end(struct build_job *job)
 {

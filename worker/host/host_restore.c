@@ -125,25 +125,13 @@ static void on_downloaded(struct state_job *job)
     }
 }
 
-/* A stateless version has no journal or standby, so nothing could later detect the loss of its predecessor's outputs.
- * Their inputs are already acknowledged. */
-static void start_stateless(struct pipeline_slot *slot, const struct stored_copy *copy)
-{
-    slot->restore.phase = RESTORE_DONE;
-    bool was_stateful = is_standalone(slot) ? copy != NULL : slot->origin.epoch != 0;
-    if (!was_stateful) return;
-    if (copy == NULL || copy->savepoint == NULL || !(slot->origin.is_local || is_standalone(slot)))
-        record_loss(slot, "the new version is stateless; any undelivered outputs of the previous version are lost");
-    else if (snapshot_has_pending_outputs(savepoint_state(copy->savepoint)))
-        record_loss(slot, "the new version is stateless; undelivered outputs of the previous version may be lost");
-}
-
 static void locate(struct pipeline_slot *slot)
 {
     const struct stored_copy *copy = slot_copy(slot, COPY_LATEST);
     bool is_standalone_update = is_standalone(slot) && copy != NULL && copy->savepoint != NULL;
-    if (!slot->next->is_stateful)
-        start_stateless(slot, copy);
+    bool was_stateful = is_standalone(slot) ? copy != NULL : slot->origin.epoch != 0;
+    if (!slot->next->is_stateful && !was_stateful)
+        slot->restore.phase = RESTORE_DONE;
     else if (slot->origin.epoch == 0 && !is_standalone_update)
         start_empty(slot);
     else if (slot->origin.is_local || is_standalone(slot))
@@ -218,8 +206,15 @@ static void on_loaded(struct state_job *job)
     slot_set_state(slot, RUN_STARTING, NULL, NULL, false);
 }
 
+/* The inputs of pending outputs are already acknowledged. A stateless version that inherits such outputs therefore runs
+ * as a stateful pipeline, until it next starts without any. */
 static void load(struct pipeline_slot *slot)
 {
+    if (snapshot_has_pending_outputs(savepoint_state(slot->restore.savepoint))) instance_make_stateful(slot->next);
+    if (!slot->next->is_stateful) {
+        slot->restore.phase = RESTORE_DONE;
+        return;
+    }
     struct savepoint_head *head = savepoint_head(slot->restore.savepoint);
     struct state_job *job = lend_next(slot, slot->restore.savepoint, load_savepoint, on_loaded);
     job->is_claim = !is_standalone(slot) && !run_origin_is_primary(&slot->origin);

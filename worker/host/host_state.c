@@ -11,10 +11,13 @@ static uint64_t slot_sessions_lost(const struct pipeline_slot *slot)
     const struct instance *instance = slot->instance != NULL ? slot->instance : slot->previous;
     return instance == NULL || instance->epoch != slot->epoch ? 0 : instance_sessions_lost(instance);
 }
+static bool has_current_instance(const struct pipeline_slot *slot)
+{
+    return slot->instance != NULL && slot->instance->epoch == slot->epoch;
+}
 static bool is_stateful(const struct pipeline_slot *slot)
 {
-    const struct instance *instance = slot->instance;
-    return instance != NULL && instance->epoch == slot->epoch && pipeline_is_stateful(instance->pipeline);
+    return has_current_instance(slot) && slot->instance->is_stateful;
 }
 static void log_state(const struct pipeline_slot *slot)
 {
@@ -47,6 +50,7 @@ void slot_set_state(struct pipeline_slot *slot, enum run_state state, const char
                                 .state = state,
                                 .error = slot->error,
                                 .connector = connector,
+                                .sessions = has_current_instance(slot) ? slot->instance->sessions : NULL,
                                 .sessions_lost = sessions_lost,
                                 .is_stateful = is_stateful(slot) || slot->claim == RUN_CLAIM_READY,
                                 .claim = slot->claim,

@@ -4,6 +4,7 @@
 
 #include <errno.h>
 
+#include "common/base/limits.h"
 #include "common/base/log.h"
 #include "common/base/mem.h"
 #include "worker/host/copy_program.h"
@@ -54,6 +55,8 @@ struct run_copy savepoint_describe(const struct savepoint *savepoint)
                              .generation = head->generation,
                              .epoch = head->version.epoch,
                              .index = head->version.index,
+                             .name_hash = head->name_hash,
+                             .replicas = head->replicas > LIMIT_REPLICAS_MAX ? 0 : (uint32_t)head->replicas,
                              .is_intact = head->verdict == JOURNAL_INTACT};
 }
 
@@ -71,11 +74,13 @@ bool savepoint_is_valid(const struct savepoint *savepoint)
 struct savepoint *savepoint_take(struct instance *instance)
 {
     const struct state_copy *copy = &instance->replication->copy;
-    struct savepoint_head head = {.held_epoch = instance->epoch,
-                                  .generation = copy->generation,
-                                  .version = copy->version,
-                                  .rescale_id =
-                                      instance->rescale.phase == RUN_BARRIER_PENDING ? instance->rescale.id : 0};
+    struct savepoint_head head = {
+        .held_epoch = instance->epoch,
+        .generation = copy->generation,
+        .version = copy->version,
+        .name_hash = run_name_hash(instance->group, instance->name),
+        .replicas = instance->partition_key != NULL ? instance->partition_replicas : instance->replicas,
+        .rescale_id = instance->rescale.phase == RUN_BARRIER_PENDING ? instance->rescale.id : 0};
     struct bytes_buffer bytes = {0};
     bytes_buffer_append(&bytes, &head, sizeof head);
     instance_keep_buffered(instance);
@@ -97,8 +102,11 @@ void savepoint_write(const struct savepoint *savepoint, const struct instance *i
     struct run_assignment assignment;
     if (replication->state_dir == NULL) return;
     INVARIANT(copy_program_read(&assignment, &arena, bytes_buffer_view(&replication->copy.program)));
-    copy_program_write(&program,
-                       &(struct run_assignment){.cluster_id = assignment.cluster_id, .barrier.id = head->rescale_id});
+    copy_program_write(&program, &(struct run_assignment){.cluster_id = assignment.cluster_id,
+                                                          .group = instance->group,
+                                                          .name = instance->name,
+                                                          .replicas = savepoint_describe(savepoint).replicas,
+                                                          .barrier.id = head->rescale_id});
     struct journal_status status = {
         .generation = head->generation, .held_epoch = head->held_epoch, .version = head->version, .is_synced = true};
     struct journal_file *file = journal_file_new(replication->state_dir, name, &status, bytes_buffer_view(&program));
@@ -128,6 +136,7 @@ static struct savepoint *replay(const struct instance_spec *spec, struct text_bu
 {
     struct instance *instance;
     if (instance_create_inheriting(&instance, spec, why) != 0) return NULL;
+    instance_make_stateful(instance);
     bool is_read = journal_read(instance->replication, spec->state_dir, why) == 0;
     struct savepoint *savepoint = is_read ? savepoint_take(instance) : NULL;
     instance_free(instance);

@@ -122,6 +122,7 @@ static void abandon(struct journal *j)
     set_file(j, NULL);
     bytes_buffer_free(&j->block);
     (void)uv_timer_start(&j->timer, on_timer, RETRY_MS, 0);
+    if (replication->standby != NULL) replication_notify(j->replication, STANDBY_DISK_FAILED);
 }
 /* Replaces the journal with a snapshot, and blocks until that is durable. */
 static void rewrite(struct journal *j)

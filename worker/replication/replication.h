@@ -17,7 +17,7 @@ enum replication_status {
     PRIMARY_HUNG_UP, /* Follows a failure if the standby closed the socket. */
     PRIMARY_STILL_LOST, /* Repeats while a lost standby blocks outputs. */
     STANDBY_STARTED, /* A new log begins. Discard the outputs of the previous one. */
-    STANDBY_DISK_FAILED, /* The snapshot could not be stored, so this standby cannot get in sync. */
+    STANDBY_DISK_FAILED, /* The snapshot or the journal could not be written. */
     STANDBY_BATCH_END, /* All received records were applied. */
 };
 

@@ -209,18 +209,12 @@ static struct takeover_others channel_others(const struct channel *channel)
     return (struct takeover_others){.up = breaker_others_up(&channel->data->breaker),
                                     .losses = breaker_others_lost(&channel->data->breaker)};
 }
-static const char *takeover_fix(const struct channel *channel)
-{
-    if (channel->data->may_share_session)
-        return "if two connectors of this pipeline lead to one broker, give each its own client_id";
-    return "reserve the client id for the workers with a broker ACL";
-}
 static void channel_log_takeover(struct channel *channel)
 {
     uint64_t times = atomic_fetch_add_explicit(&channel->shared.takeovers, 1, memory_order_relaxed) + 1;
     log_event(EVENT_SESSION_TAKEN_OVER, "pipeline=%s connector=%s client_id=%s times=%" PRIu64 " fix=%s",
               log_quote(channel->instance->label), channel->name, log_quote(channel->data->session.id), times,
-              log_quote(takeover_fix(channel)));
+              log_quote("reserve the client id for the workers with a broker ACL"));
 }
 
 /* ---- Connection callbacks ---- */

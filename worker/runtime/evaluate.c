@@ -66,17 +66,16 @@ static inline bool evaluate(struct channel *channel, const struct connection_mes
     struct instance *instance = channel->instance;
     struct pipeline *pipeline = instance->pipeline;
     struct pipeline_result result;
-    uint32_t route =
-        channel->data->may_share_session ? channel_find_subscriber(channel, message->topic) : channel->index;
     if (instance->partition_replicas > 0) pipeline_set_replicas(pipeline, message->subscription);
     instance->data->input = channel;
     activity_begin(&instance->data->owner);
     bool is_started = bookmark->elements_left > 0 || bookmark->has_value != 0;
     bool is_ready = is_started || !instance->is_stateful || pipeline_catch_up(pipeline, now_ms);
-    result.has_more = is_started && pipeline_seek(pipeline, route, message->topic, message->payload, now_ms, *bookmark);
+    result.has_more =
+        is_started && pipeline_seek(pipeline, channel->index, message->topic, message->payload, now_ms, *bookmark);
     if (LIKELY(is_ready && !is_started)) {
         if (instance->data->tracer != NULL) trace_message(instance, channel, message, now_ms);
-        pipeline_input(pipeline, route, message->topic, message->payload, now_ms, &result);
+        pipeline_input(pipeline, channel->index, message->topic, message->payload, now_ms, &result);
         channel_handle_result(channel, message, &result, now_ms);
     }
     uint64_t first_step = result.has_more ? pipeline_steps(pipeline) : 0;

@@ -2,26 +2,30 @@
 #include "common/base/mem.h"
 #include "worker/runtime/runtime.h"
 
-/* Returns NULL unless exactly one current channel has this session id. */
-static struct channel *only_channel_with_id(const struct instance *instance, struct text id)
+/* Returns the current channel with this session id, or NULL. Also returns NULL if the sources have several addresses.
+ */
+static struct channel *channel_at_only_address(const struct instance *instance, struct text id)
 {
     struct channel *found = NULL;
+    uint32_t address = 0;
     for (uint32_t i = 0; i < instance->channels_count; i++) {
-        if (instance->channels[i].is_retired || !channel_has_session_id(&instance->channels[i], id)) continue;
-        if (found != NULL) return NULL;
-        found = &instance->channels[i];
+        struct channel *channel = &instance->channels[i];
+        if (!channel->has_inputs) continue;
+        if (address != 0 && address != channel->data->session.address) return NULL;
+        address = channel->data->session.address;
+        if (channel_has_session_id(channel, id)) found = channel;
     }
     return found;
 }
 
-/* Returns the channel that continues the session of `before`, or adds a retired channel. If both versions use the
- * session id only once, a new address is assumed to lead to the same broker. */
+/* Returns the channel that continues the session of `before`, or adds a retired channel. If both versions read from
+ * one address, a new address is assumed to lead to the same broker. */
 static struct channel *channel_with_session(struct instance *instance, const struct channel *before)
 {
     struct text id = text_of(before->data->session.id);
     struct channel *found = instance_find_session(instance, id, before->data->session.address);
-    if (found == NULL && only_channel_with_id(before->instance, id) == before)
-        found = only_channel_with_id(instance, id);
+    if (found == NULL && channel_at_only_address(before->instance, id) == before)
+        found = channel_at_only_address(instance, id);
     if (found != NULL) return found;
     struct channel *channel =
         channel_add(instance, before->class, connector_params_copy(&before->params), text_of(before->name));
@@ -115,20 +119,6 @@ static void mark_new_addresses(struct instance *next, const struct instance *bef
     }
 }
 
-/* A stateless version loads no snapshot, so it takes the undelivered outputs directly. */
-static void inherit_outputs(struct instance *next, const struct instance *before)
-{
-    struct text connector;
-    struct connection_publication publication;
-    for (struct bytes left = bytes_buffer_view(&before->data->pending_outputs);
-         pending_output_read(&left, &connector, &publication);) {
-        char *name = mem_strndup(connector.data, connector.length);
-        publication.number = 0; /* A numbered output would wait for a commit, which needs replication. */
-        pending_output_write(&next->data->pending_outputs, name, &publication);
-        free(name);
-    }
-}
-
 void instance_inherit(struct instance *next, const struct instance *before, uint64_t sessions_reported)
 {
     uint64_t lost = instance_sessions_lost(before);
@@ -155,6 +145,4 @@ void instance_inherit(struct instance *next, const struct instance *before, uint
     }
     mark_new_addresses(next, before);
     instance_set_origins(next);
-    instance_mark_shared_sessions(next);
-    if (!next->is_stateful) inherit_outputs(next, before);
 }

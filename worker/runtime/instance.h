@@ -101,6 +101,7 @@ struct instance_shared { /* Any thread. */
 
 struct instance_status { /* Control loop only. */
     void *owner; /* The instance's pipeline slot. */
+    enum { MARKER_UNREQUESTED, MARKER_AWAITED, MARKER_DONE } marker; /* See rescale_await_marker. */
 };
 
 /* An instance that starts with empty state takes no input until the coordinators have recorded its worker. */
@@ -125,6 +126,7 @@ struct instance {
     struct program *program;
     uint32_t *channel_of_connector; /* Indexed like program->connectors. */
     uint32_t *channel_of_subscription; /* Indexed like the result of pipeline_subscriptions. */
+    char *sessions; /* The session layout (session_layout.h), or NULL if the program has no subscription. */
     struct dead_letter_target *dead_letters; /* Indexed like program->connectors. */
     bool is_load_balanced; /* Replicas use a shared subscription, so gaps in sequence numbers are expected. */
     bool has_several_sinks; /* The `.to` operators publish on more than one connection. */
@@ -135,7 +137,7 @@ struct instance {
     struct mailbox *control;
     void (*on_report)(struct thread_task *task);
     struct metric *processing_seconds; /* NULL if metrics are disabled. */
-    bool is_stateful;
+    bool is_stateful; /* The program has stateful operators, or instance_make_stateful was called. */
     bool is_state_dir_missing; /* The pipeline requests a journal, but the worker has no state directory. */
     struct pipeline *pipeline; /* The engine. See pipeline.h for the functions that other threads may call. */
     struct replication *replication;
@@ -164,6 +166,9 @@ MUST_CHECK int instance_create(struct instance **out, const struct instance_spec
 /* Like instance_create, but also inherits the broker sessions of the assignment's earlier versions. */
 MUST_CHECK int instance_create_inheriting(struct instance **out, const struct instance_spec *from,
                                           struct text_builder *why);
+/* Gives the instance a journal and a standby even if its program is stateless. Its state then consists of the pending
+ * outputs and the progress of its sources. Call before loading a snapshot. */
+void instance_make_stateful(struct instance *instance);
 /* Starts a probe of the channel's peer. Fills in the parameters and the session id. Requires class->probe. */
 struct probe *channel_open_probe(const struct channel *channel, struct probe_request request);
 /* Returns the number of times that a broker session was missing on connect. Thread-safe. */

@@ -6,6 +6,7 @@
 #include "common/catalog/connector_type.h"
 #include "worker/connectors/registry.h"
 #include "worker/runtime/runtime.h"
+#include "worker/runtime/session_layout.h"
 #include "worker/runtime/trace.h"
 
 /* After this many outputs, the engine yields so that they can be sent and other pipelines can run. */
@@ -193,62 +194,83 @@ static void append_group(struct text_builder *group, bool is_one_of_many, const 
     else if (is_one_of_many)
         text_append_format(group, "perun-%s-%.*s", spec->group, length, spec->name);
 }
-static bool overlaps(const struct program_subscription *all, const uint32_t *channels, uint32_t index,
-                     const struct channel *channel)
+/* Returns the channel for the next session of a connection, or NULL if that connection has too many. */
+static struct channel *channel_for_session(struct instance *instance, uint32_t first)
 {
-    for (uint32_t i = 0; i < index; i++)
-        if (channels[i] == channel->index &&
-            channel->class->source->sessions->filters_conflict(all[i].filter, all[index].filter))
-            return true;
-    return false;
-}
-/* Chooses a channel for a subscription. Conflicting filters need separate connections.
- * Returns PROGRAM_NONE if too many connections would be needed. */
-static uint32_t channel_for(struct instance *instance, const struct program_subscription *all, const uint32_t *channels,
-                            uint32_t index)
-{
-    uint32_t first = instance->channel_of_connector[all[index].connector], count = 0;
-    for (uint32_t i = first; i < instance->channels_count; i++) {
-        if (instance->channels[i].first != first) continue;
-        if (!overlaps(all, channels, index, &instance->channels[i])) return i;
-        count++;
-    }
-    if (count >= LIMIT_OVERLAPPING_FILTERS_MAX) return PROGRAM_NONE;
-    const struct channel *like = &instance->channels[first];
+    struct channel *like = &instance->channels[first];
+    uint32_t count = 0;
+    if (like->data->session.filters_count == 0) return like;
+    for (uint32_t i = first; i < instance->channels_count; i++) count += instance->channels[i].first == first;
+    if (count >= LIMIT_OVERLAPPING_FILTERS_MAX) return NULL;
     struct channel *channel =
         channel_add(instance, like->class, connector_params_copy(&like->params), text_of(like->name));
     channel->first = first;
-    return channel->index;
+    return channel;
 }
-static int make_filters(struct build_context *build)
+/* Adds the subscriptions that the layout assigns to one session. */
+static int make_session_filters(struct build_context *build, const struct layout_subscription *planned,
+                                uint32_t session, uint32_t tag)
 {
     struct instance *instance = build->instance;
+    struct channel *channel = NULL;
     uint32_t count;
     const struct program_subscription *all = pipeline_subscriptions(instance->pipeline, &count);
-    uint32_t *channels = instance->channel_of_subscription = mem_zalloc_array(count + 1, sizeof *channels);
-    int rc = 0;
-    for (uint32_t i = 0; i < count && rc == 0; i++) {
+    for (uint32_t i = 0; i < count; i++) {
         OWNED(text_builder) group = {0};
-        channels[i] = channel_for(instance, all, channels, i);
-        if (channels[i] == PROGRAM_NONE) {
+        if (planned[i].session != session) continue;
+        if (channel == NULL) channel = channel_for_session(instance, planned[i].connection);
+        if (channel == NULL) {
             text_append_format(build->why,
                                "topic filter \"%.*s\" overlaps with %u others, and each needs its own connection; "
                                "replace some of them with one wider filter",
                                TEXT_ARGS(all[i].filter), LIMIT_OVERLAPPING_FILTERS_MAX);
-            rc = ERR_TOO_BIG;
-            continue;
+            return ERR_TOO_BIG;
         }
-        struct channel *channel = &instance->channels[channels[i]];
-        if (channel->class->source == NULL) {
-            text_append_format(build->why, "connector %s cannot be a source", channel->name);
-            rc = ERR_UNSUPPORTED;
-            continue;
-        }
+        channel->data->session.tag = tag;
+        instance->channel_of_subscription[i] = channel->index;
         append_group(&group, instance->is_load_balanced, build->spec->spec, all[i].share);
         channel->class->source->sessions->add_filter(&channel->data->session, all[i].filter, text_builder_view(&group),
                                                      (enum delivery)all[i].delivery);
-        pipeline_set_route(instance->pipeline, i, channels[i], channel->first);
     }
+    return 0;
+}
+static int describe_subscription(const struct build_context *build, const struct program_subscription *subscription,
+                                 struct layout_subscription *out)
+{
+    const struct instance *instance = build->instance;
+    const struct channel *channel = &instance->channels[instance->channel_of_connector[subscription->connector]];
+    if (channel->class->source == NULL) {
+        text_append_format(build->why, "connector %s cannot be a source", channel->name);
+        return ERR_UNSUPPORTED;
+    }
+    const struct session_ops *ops = channel->class->source->sessions;
+    struct source_session peer = {0};
+    ops->locate(&peer, &channel->params);
+    *out = (struct layout_subscription){.connection = channel->index,
+                                        .broker = peer.broker,
+                                        .connector = instance->program->connectors[subscription->connector].name,
+                                        .filter = subscription->filter,
+                                        .share = subscription->share,
+                                        .ops = ops};
+    return 0;
+}
+static int make_filters(struct build_context *build)
+{
+    struct instance *instance = build->instance;
+    OWNED(session_layout) layout = {0};
+    uint32_t count;
+    const struct program_subscription *all = pipeline_subscriptions(instance->pipeline, &count);
+    struct layout_subscription *planned = mem_zalloc_array(count + 1, sizeof *planned);
+    uint32_t *channels = instance->channel_of_subscription = mem_zalloc_array(count + 1, sizeof *channels);
+    int rc = 0;
+    for (uint32_t i = 0; i < count && rc == 0; i++) rc = describe_subscription(build, &all[i], &planned[i]);
+    if (rc == 0) session_layout_plan(&layout, build->spec->spec->sessions, planned, count);
+    for (uint32_t i = 0; i < layout.count && rc == 0; i++)
+        rc = make_session_filters(build, planned, i, layout.sessions[i].tag);
+    for (uint32_t i = 0; i < count && rc == 0; i++)
+        pipeline_set_route(instance->pipeline, i, channels[i], planned[i].connection);
+    if (layout.text.length > 0) instance->sessions = text_builder_take(&layout.text);
+    free(planned);
     return rc;
 }
 
@@ -410,6 +432,10 @@ static void configure_journal(struct instance *instance, const struct instance_s
     instance->replication->is_state_synced = is_requested ? text_is(disk, "sync") : from->is_state_synced;
     instance->is_state_dir_missing = is_requested && from->state_dir == NULL && instance->is_stateful;
 }
+void instance_make_stateful(struct instance *instance)
+{
+    instance->is_stateful = instance->replication->is_stateful = true;
+}
 /* Builds an instance for a program that cannot use a rescale barrier. Its replicas switch one at a time, and their
  * state is reset. */
 static int create_without_rescale(struct instance **out, const struct instance_spec *spec, const char *reason,
@@ -436,7 +462,6 @@ int instance_create(struct instance **out, const struct instance_spec *spec, str
     if (rc == 0) rc = make_dead_letters(&build_context);
     if (rc == 0) make_sessions(&build_context);
     if (rc == 0) instance_set_origins(instance);
-    if (rc == 0) instance_mark_shared_sessions(instance);
     if (rc == 0) count_sinks(instance);
     if (rc == 0) configure_journal(instance, spec);
     const char *reason = rc == 0 ? rescale_init(instance, &spec->spec->barrier) : NULL;
@@ -459,6 +484,7 @@ void instance_free(struct instance *instance)
     free(instance->channels);
     free(instance->channel_of_connector);
     free(instance->channel_of_subscription);
+    free(instance->sessions);
     rescale_free(&instance->rescale);
     tracer_free(instance->data->tracer);
     pipeline_free(instance->pipeline);

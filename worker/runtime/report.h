@@ -21,7 +21,8 @@ enum report_kind {
     REPORT_STANDBY_IN_SYNC, /* The standby with epoch `number` is in sync. */
     /* The standby with epoch `number` was lost. Outputs are deferred until it is removed or fenced. */
     REPORT_STANDBY_LOST,
-    REPORT_STANDBY_DISK_FAILED, /* This instance is a standby and could not store its snapshot. */
+    REPORT_STANDBY_DISK_FAILED, /* This instance is a standby and could not write to its disk. */
+    REPORT_BARRIER_DONE, /* After rescale_await_marker, the marker has arrived or is no longer expected. */
     REPORT_INPUT_WAITING, /* The first input has arrived while the input gate is closed. */
     REPORT_STALE, /* The instance was fenced. It never processes an input. */
     REPORT_CLOSED, /* The data thread no longer uses the instance. */

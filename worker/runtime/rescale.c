@@ -118,13 +118,26 @@ bool rescale_on_marker_refused(struct channel *channel, struct text topic, const
     return true;
 }
 
-void rescale_close(struct instance *instance)
+void rescale_await_marker(struct instance *instance)
 {
     struct barrier *barrier = &instance->data->barrier;
-    if (instance_is_closing(instance)) return;
+    if (instance_is_closing(instance) || (barrier->is_due && barrier->phase == BARRIER_WAITING)) return;
     barrier->is_due = true;
     wait_for(instance, barrier->phase == BARRIER_WAITING ? WAIT_MS : 0);
     if (barrier->phase == BARRIER_WAITING && instance->replica == 0) publish_marker(instance);
+}
+
+void rescale_close(struct instance *instance)
+{
+    instance->data->barrier.must_close = true;
+    rescale_await_marker(instance);
+}
+
+/* True if the channel was not connected during the whole wait. */
+static bool was_interrupted(const struct instance *instance)
+{
+    const struct channel_data *channel = instance->channels[instance->data->barrier.channel].data;
+    return channel->phase != CHANNEL_READY || uv_now(&instance->thread->loop) - channel->takeover.up_ms < WAIT_MS;
 }
 
 static void on_timeout(uv_timer_t *timer)
@@ -144,7 +157,15 @@ static void on_timeout(uv_timer_t *timer)
         publish_marker(instance);
         return;
     }
+    if (barrier->phase == BARRIER_WAITING && !barrier->must_close && was_interrupted(instance)) {
+        wait_for(instance, WAIT_MS);
+        return;
+    }
     if (barrier->phase == BARRIER_WAITING) abandon_barrier(instance, ops_of(instance)->timeout_reason);
+    if (!barrier->must_close) {
+        instance_report_kind(instance, REPORT_BARRIER_DONE);
+        return;
+    }
     instance->handoff.is_handed_over = true;
     instance_close(instance, CONNECTION_KEEP_SESSION);
 }

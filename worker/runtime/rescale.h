@@ -47,4 +47,6 @@ bool rescale_on_marker_refused(struct channel *channel, struct text topic, const
  * copy in *scratch, whose `subscription` field is the replica count to partition by. */
 const struct connection_message *rescale_inspect(struct channel *channel, const struct connection_message *message,
                                                  struct connection_message *scratch);
+/* Requests the marker and completes with REPORT_BARRIER_DONE. A broker outage extends the wait. May be repeated. */
+void rescale_await_marker(struct instance *instance);
 void rescale_close(struct instance *instance); /* Closes the instance at the marker, or after a timeout. */

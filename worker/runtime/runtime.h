@@ -70,6 +70,7 @@ struct barrier { /* See rescale.c. */
     uint32_t channel;
     uint32_t route, routes; /* The marker's current route, and the number of subscribed routes. */
     bool is_due; /* The successor is ready. */
+    bool must_close; /* The host has requested the close, so the channel can no longer reconnect. */
     uv_timer_t timer; /* Limits the wait for the marker or the successor. */
 };
 
@@ -116,7 +117,6 @@ struct channel_data {
     bool may_abandon_session;
     bool is_other_broker; /* The previous version drained a separate session at this address. */
     bool is_new_address; /* An update added this address, and the channel has not connected since. */
-    bool may_share_session; /* Another channel has the same session id, and its address may lead to the same peer. */
     bool has_own_snapshot; /* A snapshot contained this session at this address. */
     bool has_lost_sibling; /* A current channel with the same session id was disconnected while this one was open. */
     bool has_logged_downgrade;
@@ -206,9 +206,6 @@ void fence_enter(struct fence *fence, enum fence_phase phase);
 /* ---- sessions.c ---- */
 bool channel_has_session_id(const struct channel *channel, struct text id);
 struct channel *instance_find_session(const struct instance *instance, struct text id, uint32_t address); /* Or NULL. */
-void instance_mark_shared_sessions(struct instance *instance); /* Sets may_share_session. */
-/* Returns the index of the channel that subscribed to a message that arrived on `channel`. */
-uint32_t channel_find_subscriber(const struct channel *channel, struct text topic);
 void channel_mark_siblings(const struct channel *disconnected); /* Sets has_lost_sibling. */
 
 /* ---- counters.c ---- */

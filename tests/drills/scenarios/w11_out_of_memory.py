@@ -4,7 +4,7 @@ The pipeline publishes large events to a sink that never acknowledges them, so t
 the worker. The events come from a separate broker, because they would stall the main broker.
 
 The worker's other pipelines must fail over immediately. Only the offending pipeline may be quarantined. This must
-happen after three consecutive crashes and last until the pipeline is released.
+happen after two consecutive crashes and last until the pipeline is released.
 
 A crash counts toward quarantine only if the worker has reported high memory use. A full run checks that this report
 arrives in time. A quick run throttles the input to wait for it (see `Valve`)."""
@@ -31,7 +31,7 @@ EVENT_BYTES = 1 << 20
 STEP_BYTES = 4 * EVENT_BYTES
 EVENTS = 160  # Together, these events exceed the worker's memory limit.
 WINDOW = 200
-CRASHES_MAX = 3
+CRASHES_MAX = 2
 ROOT_V2 = pathlib.Path("/sys/fs/cgroup")
 ROOT_V1 = ROOT_V2 / "memory"
 # A long connector timeout ensures that the pipeline runs out of memory first, even on a slow machine.

@@ -65,6 +65,21 @@ TEST(stateful_pipeline_gets_a_standby)
     teardown(&w);
 }
 
+TEST(failing_standbys_are_tried_in_turn)
+{
+    static const char *const workers[] = {"w2", "w3", "w4"};
+    struct world w;
+    setup(&w);
+    CHECK_INT(world_join(&w, "w4", 1), 0);
+    for (uint32_t i = 0; i < 6; i++) {
+        CHECK_INT(world_run(&w), 1);
+        CHECK_STR(world_instance(&w, "p0")->standby.worker->id, workers[i % 3]);
+        CHECK_INT(world_report(&w, workers[i % 3], "g", "p0", 2 + i, RUN_FAILED), 0);
+        w.wall_ms += 30000;
+    }
+    teardown(&w);
+}
+
 TEST(a_standby_in_sync_takes_over_at_its_own_epoch)
 {
     struct world w;

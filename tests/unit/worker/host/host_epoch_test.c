@@ -292,7 +292,7 @@ static bool wait_for_one_client(struct peer *log, int connections)
     return false;
 }
 /* An unused session would keep queuing messages. The test adds the connector back at the end, and a leftover session
- * would then cause a third output. */
+ * would then cause a second output for the queued message. */
 TEST_EACH_CLIENT(update_deletes_the_session_of_a_removed_connector)
 {
     struct broker broker;
@@ -314,7 +314,7 @@ TEST_EACH_CLIENT(update_deletes_the_session_of_a_removed_connector)
     both.epoch = one.epoch;
     both.previous_source = PASS;
     CHECK(start_next_epoch(&rig, &both));
-    CHECK_INT(receive_all(&peer, 2), 2);
+    CHECK_INT(receive_all(&peer, 1), 1);
     CHECK(peer_publish(&peer, "in", "{}"));
     CHECK_INT(receive_all(&peer, 2), 2);
     peer_close(&peer);

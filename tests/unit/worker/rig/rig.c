@@ -22,6 +22,8 @@ static void on_state(void *self, const struct run_report *report, bool needs_con
     rig->sessions_lost = report->sessions_lost;
     (void)snprintf(rig->error, sizeof rig->error, "%s", report->error == NULL ? "" : report->error);
     if (report->state_lost != NULL) (void)snprintf(rig->state_lost, sizeof rig->state_lost, "%s", report->state_lost);
+    if (report->state == RUN_RUNNING && report->sessions != NULL)
+        (void)snprintf(rig->sessions, sizeof rig->sessions, "%s", report->sessions);
     if (!needs_confirm) return;
     rig->confirm_requests++;
     if (rig->confirms) host_confirm(rig->host, report->pipeline_id, report->epoch);
@@ -176,6 +178,7 @@ int rig_start(struct rig *rig, const struct rig_start *start)
         .source = start->source,
         .connectors = connectors,
         .connectors_count = start->sink == NULL ? 1 : 2,
+        .sessions = rig->sessions,
         .previous = &previous,
         .previous_count = start->previous_source != NULL,
         .dead_letter = {start->dead_letter_topic == NULL ? NULL : "mq", start->dead_letter_topic}};

@@ -36,6 +36,7 @@ struct rig {
     uint64_t epoch;
     bool is_previous_running; /* True if the last report showed that the previous version is still running. */
     char error[512];
+    char sessions[512]; /* The session layout of the last version that ran. */
     char state_lost[128]; /* The most recently reported reason for a state loss. */
     uint64_t sessions_lost; /* Number of lost broker sessions in the last report. */
     /* Result of the last injection. */
