@@ -196,7 +196,11 @@ def suite_jobs(suite, build):
         case "lang":
             return [
                 cpu_job(title, [PYTHON, TESTS / "lang" / script, folder / "perun"], "perun")
-                for title, script in (("lang", "run.py"), ("random programs", "random_programs.py"))
+                for title, script in (
+                    ("lang", "run.py"),
+                    ("random programs", "random_programs.py"),
+                    ("equivalent rules", "equivalent_rules.py"),
+                )
             ]
         case "api":
             return pytest_jobs(suite, build, TESTS.glob("api/*_test.py"))

@@ -182,11 +182,7 @@
 #define LIMIT_TIME_AHEAD_MS 60000
 #define LIMIT_PREV_EVENTS_MAX 1000u /* Maximum n in prev(e, n). */
 #define LIMIT_TIMER_EVENTS_MAX 1000 /* If more periods of timer(d) are due at once, only the last one fires. */
-#define LIMIT_MATCH_RUNS_MAX 10000u /* Partial matches per partition of a sequence pattern. */
-#define LIMIT_MATCH_LOOP_EVENTS_MAX 1000u /* Events that a repeated step may collect in one partial match. */
-/* Total size of the repeated steps in all matches that an event completes. Without this limit, 10,000 matches could
- * hold 1,000 events each. */
-#define LIMIT_MATCH_LOOP_BYTES_MAX (16u << 20)
+#define LIMIT_VPL_STEP_COUNT_MAX 1000u /* Maximum n and m in the sequence step B{n,m}. */
 #define LIMIT_LOOP_ITERATIONS_MAX 10000u
 #define LIMIT_PROCESS_EVENTS_MAX 10000u /* Events that a `.process` operator may emit per input event. */
 #define LIMIT_EVALUATION_STEPS_MAX 1000000u /* Evaluation steps per stream for each input or timer. */

@@ -256,11 +256,14 @@ struct step { /* A sequence step, merge branch or join side: [all] X where condi
     struct name alias; /* Empty if there is no alias. */
     struct expr *where; /* NULL if there is no condition. */
     enum program_loop loop;
+    uint32_t count_min, count_max; /* The bounds of `X{n,m}`, or 0 if omitted. */
     bool is_negated; /* True for `-> not X`. */
     struct expr *within; /* In sequence(...), the time limit since the previous step, or NULL. */
     bool is_table; /* True if the step names the table of a .lookup. */
     /* The checker sets the remaining fields. */
     uint32_t stream; /* Index of the source stream, or PROGRAM_NONE if the source is an event type. */
+    struct expr_list key; /* The values of this step's event that must equal match.key. May be empty. */
+    struct expr_list key_equalities; /* The `and` operands of `where` that `key` replaces. */
 };
 
 /* ---- Patterns and sequences ---- */
@@ -293,6 +296,14 @@ struct match {
     LIST_OF(uint32_t) groups; /* Index of the first step of each group. */
     /* The trailing negation if the sequence detects the absence of an event, otherwise NULL. */
     const struct name *absence;
+    struct expr_list key; /* The inferred key, as expressions on the first event. May be empty. */
+};
+
+struct loop_read { /* An aggregate or an element of a repeated step, which is read as a pseudo-field of the step. */
+    struct text member; /* The name of the pseudo-field. */
+    struct expr *argument; /* The aggregate's argument as an expression on each event, or NULL for an element. */
+    enum aggregate aggregate;
+    int64_t index; /* The index of the element. */
 };
 
 struct match_list { /* The alternatives of a pattern. */
@@ -362,6 +373,7 @@ struct stream_decl {
     /* The checker sets the remaining fields. */
     struct match_list matches; /* Empty unless the stream is a sequence. */
     struct expr *match_key; /* The partition key of the sequence, or NULL. */
+    const struct op *strict, *once; /* The .strict() and .once() of the sequence, or NULL. */
     LIST_OF(struct step *) steps; /* Every reference that the stream makes to another stream or an event type. */
     struct {
         int64_t length_ms;
@@ -410,5 +422,6 @@ struct ast {
     /* The checker sets the remaining fields. */
     LIST_OF(struct connector_use) uses; /* Connectors in order of first use. */
     LIST_OF(const struct zone *) zones; /* The time zones that the program names. */
+    LIST_OF(struct loop_read) loop_reads;
     uint32_t globals_count; /* Number of declared globals, excluding assignments. */
 };

@@ -249,6 +249,17 @@ const struct part_list *check_lookup_rows(const struct checker *c, const struct 
 void check_named_arguments(struct checker *c);
 void check_loop_condition(struct checker *c, const struct scope *scope, const struct step *step);
 
+/* ---- Repeated steps (check_loop.c) ---- */
+/* Returns true if `call`, whose operands are already checked, was handled as an aggregate over a repeated step. */
+bool check_loop_aggregate(struct checker *c, const struct scope *scope, struct expr *call);
+/* Replaces the suffix of `loop[n]` by a pseudo-field if n is constant. */
+void check_loop_element(struct checker *c, const struct part *loop, struct suffix *suffix);
+/* Warns if a condition of a repeated step uses an aggregate that is null for the step's first event. */
+void check_loop_can_start(struct checker *c, const struct step *step, const struct expr *condition);
+
+/* Sets the inferred keys of a sequence without .partition_by, or reports W028. Defined in check_match_key.c. */
+void check_infer_match_keys(struct checker *c, const struct stream_decl *stream);
+
 /* ---- Sequences, joins and lookups (check_match.c) ---- */
 void check_patterns(struct checker *c);
 /* Sets `matches` and `match_key` if the stream is a sequence. */

@@ -1,6 +1,7 @@
 /* Resolves names and infers static types in expressions, globals and functions. */
 #include "common/base/clock.h"
 #include "common/vpl/check.h"
+#include "common/vpl/step_expr.h"
 
 static enum vpl_kind check_operand(struct checker *c, struct scope *scope, struct expr *expr);
 
@@ -276,7 +277,8 @@ void check_loop_condition(struct checker *c, const struct scope *scope, const st
         struct expr *part = is_and ? condition->operands.items[i] : condition;
         struct loop_names names = {.scope = scope, .own = step->alias.text};
         expr_visit(part, visit_name, &names);
-        if (names.has_own && !names.has_other)
+        check_loop_can_start(c, step, part);
+        if (names.has_own && !names.has_other && !step_expr_handles_empty_loop(c->ast, part, step->alias.text))
             report(c->front, W035, part->at, "use an unqualified name to read the incoming event: `id == a.id`",
                    "this condition does not test the incoming event, because `%.*s` is the previous event matched by "
                    "this step",
@@ -408,6 +410,7 @@ static enum vpl_kind check_call(struct checker *c, struct scope *scope, struct e
     for (uint32_t i = 0; i < call->operands.count; i++) check_operand(c, scope, call->operands.items[i]);
     struct fn_decl *function = map_get(&c->functions, call->name);
     if (function != NULL) return check_function_call(c, scope, call, function);
+    if (check_loop_aggregate(c, scope, call)) return KIND_UNKNOWN;
     const struct builtin_info *builtin = find_builtin(call->name);
     if (builtin == NULL) {
         unknown_function(c, call);
@@ -695,6 +698,8 @@ static enum vpl_kind check_part(struct checker *c, struct scope *scope, struct e
     struct expr *first = expr->operands.items[0];
     struct suffix *member = &expr->suffixes.items[0];
     resolve_part(scope, first, part);
+    if (part->is_loop) check_loop_element(c, part, member);
+    if (part->is_loop && program_is_pseudo_field(member->name.text)) return KIND_UNKNOWN;
     if (member->kind != SUFFIX_MEMBER && (part->is_loop || !read_quoted_member(member))) return KIND_UNKNOWN;
     *at = 1;
     if (check_aggregate_field(c, scope, member->name)) return KIND_UNKNOWN;

@@ -17,6 +17,11 @@ struct part *check_find_part(const struct scope *scope, struct text name)
     return NULL;
 }
 
+static bool is_counted(const struct step *step)
+{
+    return step->count_min > 1 || step->count_max > 0;
+}
+
 static void add_part(struct checker *c, struct scope *scope, const struct step *step)
 {
     struct part part = {.name = step->alias.text,
@@ -51,7 +56,7 @@ static void check_conditions(struct checker *c, struct match *match)
         check_step_condition(c, &scope, step);
         if (!program_loop_repeats(step->loop)) add_part(c, &scope, step);
         for (uint32_t j = 0; j < match->negations.count; j++)
-            if (match->negations.items[j].active == UINT32_C(1) << i)
+            if (match->negations.items[j].active >> i == 1 && match->negations.items[j].active != UINT32_MAX)
                 check_step_condition(c, &scope, &match->negations.items[j].step);
     }
     for (uint32_t j = 0; j < match->negations.count; j++)
@@ -111,6 +116,9 @@ static void add_negation(struct checker *c, struct match *match, const struct st
 {
     struct match_negation negation = {.step = *step, .active = UINT32_C(1) << (match->steps.count - 1)};
     negation.step.stream = check_stream_index(c, step->source.text);
+    if (is_counted(step))
+        report(c->front, E025, step->source.at, "detect the repetition in another stream and negate that stream",
+               "a negation cannot have a number of events");
     PUSH(c->front, &match->negations, negation);
 }
 
@@ -129,8 +137,8 @@ static void name_steps(struct match *match)
     }
 }
 
-/* Makes the first step mandatory. A repeated step that is the only step and has no trailing negation matches one event
- * at a time. */
+/* Makes the first step mandatory. An uncounted repeated step that is the only step and has no trailing negation matches
+ * one event at a time. */
 static void finish_first(struct checker *c, struct match *match)
 {
     struct step *first = &match->steps.items[0].step;
@@ -139,7 +147,7 @@ static void finish_first(struct checker *c, struct match *match)
                "the first step of a sequence cannot be optional and is treated as required");
         first->loop = first->loop == PROGRAM_LOOP_ANY ? PROGRAM_LOOP_MANY : PROGRAM_LOOP_NONE;
     }
-    if (match->steps.count == 1 && match->absence == NULL) first->loop = PROGRAM_LOOP_NONE;
+    if (match->steps.count == 1 && match->absence == NULL && !is_counted(first)) first->loop = PROGRAM_LOOP_NONE;
 }
 
 /* Activates a trailing negation as soon as all required steps have matched, even if optional steps remain. */
@@ -222,6 +230,18 @@ static void find_key(struct checker *c, struct stream_decl *stream)
             check_bad_args(c, op, op->name.at);
         else
             stream->match_key = op->args.items[0].value;
+    }
+}
+
+static void find_modifiers(struct checker *c, struct stream_decl *stream)
+{
+    for (uint32_t i = 0; i < stream->ops.count; i++) {
+        struct op *op = &stream->ops.items[i];
+        if (is_call(op, OP_ID_STRICT)) stream->strict = op;
+        if (is_call(op, OP_ID_ONCE)) stream->once = op;
+        if (op != stream->strict && op != stream->once) continue;
+        op->configures_source = true;
+        if (op->args.count > 0) check_bad_args(c, op, op->name.at);
     }
 }
 
@@ -341,6 +361,9 @@ static void limit_steps(struct match *match, int64_t within)
 static void use_pattern(struct checker *c, struct stream_decl *stream, const struct pattern_decl *pattern)
 {
     int64_t within = 0;
+    if (is_counted(&stream->step))
+        report(c->front, E023, stream->source_at, "count its matches in a second stream that reads from this one",
+               "a named pattern cannot be repeated");
     for (uint32_t i = 0; i < stream->ops.count; i++) {
         struct op *op = &stream->ops.items[i];
         bool is_within = is_call(op, OP_ID_WITHIN), is_misplaced = is_call(op, OP_ID_NOT) || op->kind == OP_KIND_ARROW;
@@ -376,7 +399,7 @@ static bool is_chain(const struct stream_decl *stream)
     if (stream->source != SOURCE_STEP) return stream->source == SOURCE_SEQUENCE;
     for (uint32_t i = 0; i < stream->ops.count; i++)
         if (stream->ops.items[i].kind == OP_KIND_ARROW || is_call(&stream->ops.items[i], OP_ID_NOT)) return true;
-    return false;
+    return is_counted(&stream->step);
 }
 
 void check_find_matches(struct checker *c, struct stream_decl *stream)
@@ -385,6 +408,7 @@ void check_find_matches(struct checker *c, struct stream_decl *stream)
         stream->source == SOURCE_STEP ? map_get(&c->patterns, stream->step.source.text) : NULL;
     if (pattern == NULL && !is_chain(stream)) return;
     find_key(c, stream);
+    find_modifiers(c, stream);
     if (pattern != NULL)
         use_pattern(c, stream, pattern);
     else
@@ -482,6 +506,7 @@ void check_begin_match(struct checker *c, struct stream_state *state)
         if (i == 0) check_limits(c, match, stream->source_at);
         add_visible(c, &state->scope, match);
     }
+    check_infer_match_keys(c, stream);
     state->key = stream->match_key;
     check_partitioning(c, state->key, stream->source_at, "->");
     state->is_built = true;
@@ -681,6 +706,9 @@ static void add_sides(struct checker *c, struct stream_state *state)
             report(c->front, E009, duplicate.at, NULL, "`%.*s` appears twice in this list", TEXT_ARGS(duplicate.text));
             break;
         }
+        if (program_loop_is_optional(step->loop) && (i != 1 || stream->branches.count != 2))
+            report(c->front, E020, step->source.at, "write `join(A, B?)`, and join further sources in a second stream",
+                   "only the second of two join sources can be optional");
         PUSH(c->front, &state->scope.parts, part);
     }
 }

@@ -751,6 +751,8 @@ static void check_op(struct checker *c, struct stream_state *state, struct op *o
     case OP_ID_DEBOUNCE:
     case OP_ID_THROTTLE: check_interval(c, op); return;
     case OP_ID_WITHIN:
+    case OP_ID_STRICT:
+    case OP_ID_ONCE:
     case OP_ID_NOT: report_missing_sequence(c, state->stream, op); return;
     case OP_ID_LOOKUP: check_lookup(c, state, op); return;
     case OP_ID_ON:

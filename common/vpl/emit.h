@@ -123,7 +123,12 @@ void emit_functions(struct emitter *e);
 void emit_global_initializers(struct emitter *e);
 
 /* ---- Sequences, joins and lookups (emit_match.c) ---- */
-struct program_operator emit_join(struct emitter *e, const struct stream_decl *stream, const struct path_set *reads);
+static inline bool is_outer_join(const struct stream_decl *stream)
+{
+    return stream->branches.count == 2 && program_loop_is_optional(stream->branches.items[1].loop);
+}
+/* `reads` holds the paths that are read from a joined event. The condition of an outer join adds its own. */
+struct program_operator emit_join(struct emitter *e, const struct stream_decl *stream, struct path_set *reads);
 struct program_operator emit_lookup(struct emitter *e, const struct op *op, uint32_t input);
 /* Completes the lookup tables. `found[i]` holds the columns read by stream i and its downstream streams. */
 void emit_tables(struct emitter *e, const struct path_set *found);

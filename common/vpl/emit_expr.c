@@ -124,6 +124,7 @@ static uint32_t path_segments(const struct expr *access, struct text *segments, 
     if (!is_own_event) segments[count++] = first->name;
     for (; at < access->suffixes.count && count < PATH_SEGMENTS_MAX; at++) {
         if (access->suffixes.items[at].kind != SUFFIX_MEMBER) break;
+        if (count == 2 && program_is_pseudo_field(segments[1])) break; /* A pseudo-field is captured as a whole. */
         segments[count++] = access->suffixes.items[at].name.text;
         if (is_own_event && count == 1 && (text_is(segments[0], "event_type") || text_is(segments[0], "timestamp")))
             return 0;

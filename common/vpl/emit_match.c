@@ -6,6 +6,7 @@
 #include <stdlib.h>
 
 #include "common/vpl/emit.h"
+#include "common/vpl/step_expr.h"
 
 /* ==== joins and lookups =============================================================================================
  */
@@ -40,7 +41,9 @@ static const struct program_side *emit_sides(struct emitter *e, const struct str
         struct program_key *keys = arena_zalloc(&e->program->arena, (stream->join.keys_count + 1) * sizeof *keys);
         for (uint32_t k = 0; k < stream->join.keys_count; k++) keys[k] = key_of(e, stream, i, k);
         sides[i] = (struct program_side){
-            .name = emit_text(e, step->alias.text.length > 0 ? step->alias.text : step->source.text), .keys = keys};
+            .name = emit_text(e, step->alias.text.length > 0 ? step->alias.text : step->source.text),
+            .keys = keys,
+            .keeps_all = program_loop_repeats(step->loop)};
     }
     return sides;
 }
@@ -90,6 +93,11 @@ static int compare_paths(const void *a, const void *b, void *self)
     }
     return (int)x->segments_count - (int)y->segments_count;
 }
+/* True for an aggregate or element of a repeated step, which is captured even if whole events are. */
+static bool is_loop_read(const struct emitter *e, const struct program_path *path)
+{
+    return path->segments_count == 2 && step_expr_find_loop_read(e->ast, path->segments[1]) != NULL;
+}
 /* Appends the captures that `reads` requires from the parts in `names`. */
 static void emit_captures(struct emitter *e, const struct path_set *reads, const struct text *names, uint32_t count,
                           struct capture_set *captured)
@@ -97,10 +105,9 @@ static void emit_captures(struct emitter *e, const struct path_set *reads, const
     for (uint32_t i = 0; i < count && reads->is_all; i++)
         PUSH(e->front, &captured->captures,
              ((struct program_capture){.kind = PROGRAM_CAPTURE_EVENT, .step = i, .path = PROGRAM_NONE}));
-    if (reads->is_all) return;
     uint32_t paths_count = 0, *paths = arena_alloc(&e->front->arena, (reads->words_count * 64 + 1) * sizeof *paths);
     for (uint32_t i = 0; i < reads->words_count * 64; i++)
-        if ((reads->words[i / 64] >> (i % 64) & 1) != 0) paths[paths_count++] = i;
+        if (path_set_has(reads, i) && (!reads->is_all || is_loop_read(e, &e->paths.items[i]))) paths[paths_count++] = i;
     qsort_r(paths, paths_count, sizeof *paths, compare_paths, e);
     for (uint32_t i = 0; i < paths_count; i++) capture_path(e, captured, names, count, paths[i]);
 }
@@ -118,13 +125,19 @@ static void find_captures(struct emitter *e, const struct path_set *reads, struc
     join->reads_count = captured.reads.count;
 }
 
-struct program_operator emit_join(struct emitter *e, const struct stream_decl *stream, const struct path_set *reads)
+struct program_operator emit_join(struct emitter *e, const struct stream_decl *stream, struct path_set *reads)
 {
     struct program_join *join = arena_zalloc(&e->program->arena, sizeof *join);
     *join = (struct program_join){.length_ms = stream->join.length_ms,
                                   .sides = emit_sides(e, stream),
                                   .sides_count = stream->branches.count,
                                   .keys_count = stream->join.keys_count};
+    join->is_outer = is_outer_join(stream);
+    if (join->is_outer && stream->join.rest.count > 0) {
+        e->reads = reads;
+        join->condition = emit_expr_code(e, emit_logical_chain(e, OP_AND, &stream->join.rest));
+        e->reads = e->own_reads;
+    }
     find_captures(e, reads, join);
     return (struct program_operator){.kind = OPERATOR_JOIN,
                                      .display_name = "join",
@@ -291,47 +304,30 @@ uint32_t emit_captured_count(struct emitter *e, struct text name)
                        (struct program_capture){.kind = PROGRAM_CAPTURE_COUNT, .step = step, .path = PROGRAM_NONE});
 }
 
-/* Captures the event count of every repeated step to enforce its limit. A repeated first step also captures event
- * times, so that old events can expire. */
-static void capture_loops(struct emitter *e, struct matching *matching)
+static void capture_counts(struct emitter *e, struct matching *matching)
 {
     for (uint32_t i = 0; i < matching->match->steps.count; i++) {
         struct program_capture capture = {.kind = PROGRAM_CAPTURE_COUNT, .step = i, .path = PROGRAM_NONE};
-        if (!program_loop_repeats(matching->match->steps.items[i].step.loop)) continue;
-        (void)add_capture(e, matching, capture);
-        capture.kind = PROGRAM_CAPTURE_TIMES;
-        if (i == 0) (void)add_capture(e, matching, capture);
+        if (program_loop_repeats(matching->match->steps.items[i].step.loop)) (void)add_capture(e, matching, capture);
+    }
+}
+
+/* Converts the captures of pseudo-fields to the aggregates and elements that they stand for. */
+static void resolve_loop_reads(struct emitter *e, const struct matching *matching)
+{
+    for (uint32_t i = 0; i < matching->capture_set.captures.count; i++) {
+        struct program_capture *capture = &matching->capture_set.captures.items[i];
+        if (capture->path == PROGRAM_NONE) continue;
+        const struct loop_read *read = step_expr_find_loop_read(e->ast, e->paths.items[capture->path].segments[0]);
+        if (read == NULL || !program_loop_repeats(matching->match->steps.items[capture->step].step.loop)) continue;
+        capture->kind = read->argument == NULL ? PROGRAM_CAPTURE_ELEMENT : PROGRAM_CAPTURE_AGGREGATE;
+        capture->aggregate = read->aggregate;
+        capture->index = read->index;
+        if (read->argument != NULL) capture->argument = emit_argument(e, read->argument);
     }
 }
 
 /* ---- Conditions ---- */
-
-struct part_search {
-    struct text name;
-    bool is_found;
-};
-static bool find_part(void *self, struct expr *expr)
-{
-    struct part_search *search = self;
-    bool is_part = expr->kind == EXPR_NAME && expr->resolved == RESOLVED_PART;
-    search->is_found |= is_part && (search->name.length == 0 || text_equal(expr->name, search->name));
-    return !search->is_found;
-}
-
-/* True if `expr` reads the captured event `name`, or any captured event if `name` is empty. */
-static bool has_part(struct expr *expr, struct text name)
-{
-    struct part_search search = {.name = name};
-    expr_visit(expr, find_part, &search);
-    return search.is_found;
-}
-
-static void split_conjuncts(struct emitter *e, struct expr *expr, struct expr_list *out)
-{
-    bool is_and = expr->kind == EXPR_CHAIN && expr->links.items[0].opcode == OP_AND;
-    for (uint32_t i = 0; is_and && i < expr->operands.count; i++) split_conjuncts(e, expr->operands.items[i], out);
-    if (!is_and) PUSH(e->front, out, expr);
-}
 
 /* Returns the field name if `expr` has the form `a.x` for a captured event `a`, otherwise NULL. */
 static const struct text *captured_member(const struct expr *expr)
@@ -346,14 +342,18 @@ static const struct text *captured_member(const struct expr *expr)
 static bool as_comparison(struct emitter *e, const struct expr *expr, struct program_comparison *out)
 {
     if (expr->kind != EXPR_CHAIN || expr->operands.count != 2) return false;
-    const struct expr *left = expr->operands.items[0], *right = expr->operands.items[1];
-    bool is_mirrored = captured_member(left) != NULL;
-    const struct expr *captured = is_mirrored ? left : right, *own = is_mirrored ? right : left;
+    bool is_mirrored = step_expr_reads_step(expr->operands.items[0], TEXT(""));
+    struct expr *own = expr->operands.items[is_mirrored], *captured = expr->operands.items[!is_mirrored];
+    if (step_expr_reads_step(own, TEXT("")) || step_expr_reads_event(e->ast, captured) ||
+        !emit_comparison_kind(expr->links.items[0].opcode, is_mirrored, &out->kind))
+        return false;
     const struct text *member = captured_member(captured);
-    if (member == NULL || !emit_comparison_kind(expr->links.items[0].opcode, is_mirrored, &out->kind)) return false;
-    out->path = emit_path_of(e, own);
-    if (out->path == PROGRAM_NONE) return false;
-    out->capture = emit_captured(e, captured->operands.items[0]->name, member);
+    out->event_value = emit_argument(e, own);
+    out->capture = PROGRAM_NONE;
+    if (member != NULL && !program_is_pseudo_field(*member))
+        out->capture = emit_captured(e, captured->operands.items[0]->name, member);
+    else
+        out->run_value = emit_expr_code(e, captured);
     return true;
 }
 
@@ -365,7 +365,7 @@ static struct program_condition condition_of(struct emitter *e, const struct exp
     struct expr_list own = {0}, rest = {0};
     for (uint32_t i = 0; i < conjuncts->count; i++) {
         struct expr *conjunct = conjuncts->items[i];
-        if (!has_part(conjunct, TEXT("")))
+        if (!step_expr_reads_step(conjunct, TEXT("")))
             PUSH(e->front, &own, conjunct);
         else if (as_comparison(e, conjunct, &comparisons[out.comparisons_count]))
             out.comparisons_count++;
@@ -378,20 +378,29 @@ static struct program_condition condition_of(struct emitter *e, const struct exp
     return out;
 }
 
+static bool is_key_equality(const struct step *step, const struct expr *conjunct)
+{
+    for (uint32_t i = 0; i < step->key_equalities.count; i++)
+        if (step->key_equalities.items[i] == conjunct) return true;
+    return false;
+}
+
 static void emit_conditions(struct emitter *e, const struct step *step, struct program_condition *condition,
                             struct program_condition *repeat_condition)
 {
     struct expr_list all = {0}, first = {0}, later = {0};
-    if (step->where != NULL) split_conjuncts(e, step->where, &all);
+    step_expr_split(e->front, step->where, &all);
     for (uint32_t i = 0; i < all.count; i++) {
-        bool reads_own_step =
-            repeat_condition != NULL && step->alias.text.length > 0 && has_part(all.items[i], step->alias.text);
-        if (reads_own_step)
+        if (is_key_equality(step, all.items[i])) continue;
+        bool reads_own_step = repeat_condition != NULL && step->alias.text.length > 0 &&
+                              step_expr_reads_step(all.items[i], step->alias.text);
+        if (reads_own_step && !step_expr_handles_empty_loop(e->ast, all.items[i], step->alias.text))
             PUSH(e->front, &later, all.items[i]);
         else
             PUSH(e->front, &first, all.items[i]);
     }
     *condition = condition_of(e, &first);
+    condition->is_keyed = step->key.count > 0;
     if (repeat_condition != NULL) *repeat_condition = condition_of(e, &later);
 }
 
@@ -429,6 +438,8 @@ static struct program_step *emit_steps(struct emitter *e, struct matching *match
         steps[i] = (struct program_step){.name = part_name(e, match, i),
                                          .input = emit_input_of(e, stream, &from->step),
                                          .loop = from->step.loop,
+                                         .count_min = from->step.count_min,
+                                         .count_max = from->step.count_max,
                                          .within_ms = from->within,
                                          .since_previous_ms = from->since_previous,
                                          .group = matching->group};
@@ -446,8 +457,8 @@ static uint32_t first_bit(uint32_t bits)
     return at;
 }
 
-static struct program_negation *emit_negations(struct emitter *e, struct matching *matching,
-                                               const struct program_stream *stream, struct program_match *out)
+static void emit_negations(struct emitter *e, struct matching *matching, const struct program_stream *stream,
+                           struct program_match *out)
 {
     const struct match *match = matching->match;
     struct program_negation *negations =
@@ -461,59 +472,32 @@ static struct program_negation *emit_negations(struct emitter *e, struct matchin
     }
     out->negations = negations;
     out->negations_count = match->negations.count;
-    return negations;
 }
 
-/* ---- Indexing runs by a correlation field (see program_match.links) ---- */
+/* ---- The inferred key ---- */
 
-/* Returns the index of the comparison `path == capture` in the condition, or PROGRAM_NONE. */
-static uint32_t equality_with(const struct program_condition *condition, uint32_t capture)
+static const struct program_argument *emit_key(struct emitter *e, const struct expr_list *key)
 {
-    for (uint32_t i = 0; i < condition->comparisons_count; i++)
-        if (condition->comparisons[i].kind == PREDICATE_EQUAL && condition->comparisons[i].capture == capture) return i;
-    return PROGRAM_NONE;
+    struct program_argument *components = arena_alloc(&e->program->arena, key->count * sizeof *components);
+    for (uint32_t i = 0; i < key->count; i++) components[i] = emit_argument(e, key->items[i]);
+    return components;
 }
 
-static bool link_input(const struct program_condition *condition, uint32_t capture, uint32_t *link)
+/* An input shares the array `out->key` if its key is the same, so that the engine looks it up only once. */
+static void emit_inferred_key(struct emitter *e, const struct program_stream *stream, const struct match *match,
+                              struct program_match *out)
 {
-    uint32_t at = equality_with(condition, capture);
-    bool is_linkable = at != PROGRAM_NONE && (*link == PROGRAM_NONE || *link == condition->comparisons[at].path);
-    if (is_linkable) *link = condition->comparisons[at].path;
-    return is_linkable;
-}
-
-static void remove_equality(struct program_condition *condition, uint32_t capture)
-{
-    struct program_comparison *comparisons = condition->comparisons;
-    uint32_t at = equality_with(condition, capture);
-    condition->comparisons_count--;
-    for (uint32_t i = at; i < condition->comparisons_count; i++) comparisons[i] = comparisons[i + 1];
-}
-
-static bool can_link(const struct program_match *match, uint32_t capture, uint32_t *links)
-{
-    bool is_linkable = match->captures[capture].kind == PROGRAM_CAPTURE_FIELD && match->captures[capture].step == 0;
-    for (uint32_t i = 1; i < match->steps_count && is_linkable; i++)
-        is_linkable = link_input(&match->steps[i].condition, capture, &links[match->steps[i].input]);
-    for (uint32_t i = 0; i < match->negations_count && is_linkable; i++)
-        is_linkable = link_input(&match->negations[i].condition, capture, &links[match->negations[i].input]);
-    return is_linkable;
-}
-
-static void find_link(struct emitter *e, const struct program_stream *stream, struct program_step *steps,
-                      struct program_negation *negations, struct program_match *match)
-{
-    uint32_t *links = arena_alloc(&e->program->arena, stream->inputs_count * sizeof *links);
-    bool is_eligible = match->groups_count == 1 && !program_loop_repeats(steps[0].loop) &&
-                       match->steps_count + match->negations_count > 1;
-    for (uint32_t i = 0; i < match->captures_count && is_eligible; i++) {
-        for (uint32_t j = 0; j < stream->inputs_count; j++) links[j] = PROGRAM_NONE;
-        if (!can_link(match, i, links)) continue;
-        for (uint32_t j = 1; j < match->steps_count; j++) remove_equality(&steps[j].condition, i);
-        for (uint32_t j = 0; j < match->negations_count; j++) remove_equality(&negations[j].condition, i);
-        match->links = links;
-        match->link = match->captures[i].path;
-        return;
+    const struct program_argument **keys =
+        arena_zalloc(&e->program->arena, stream->inputs_count * sizeof(struct program_argument *));
+    out->key = emit_key(e, &match->key);
+    out->key_count = match->key.count;
+    out->input_keys = keys;
+    for (uint32_t i = 0; i < match->steps.count + match->negations.count; i++) {
+        const struct step *step =
+            i < match->steps.count ? &match->steps.items[i].step : &match->negations.items[i - match->steps.count].step;
+        bool is_same = true;
+        for (uint32_t k = 0; k < step->key.count; k++) is_same &= expr_equal(step->key.items[k], match->key.items[k]);
+        if (step->key.count > 0) keys[emit_input_of(e, stream, step)] = is_same ? out->key : emit_key(e, &step->key);
     }
 }
 
@@ -529,12 +513,13 @@ struct program_operator emit_match(struct emitter *e, const struct stream_decl *
     struct program_match *compiled = arena_zalloc(&e->program->arena, sizeof *compiled);
     struct matching matching = {.match = match};
     e->matching = &matching;
-    capture_loops(e, &matching);
+    capture_counts(e, &matching);
     struct program_step *steps = emit_steps(e, &matching, stream, compiled);
-    struct program_negation *negations = emit_negations(e, &matching, stream, compiled);
+    emit_negations(e, &matching, stream, compiled);
     struct text names[LIMIT_VPL_STEPS_MAX];
     for (uint32_t i = 0; i < compiled->steps_count; i++) names[i] = steps[i].name;
     emit_captures(e, reads, names, compiled->steps_count, &matching.capture_set);
+    resolve_loop_reads(e, &matching);
     e->matching = NULL;
     compiled->captures = emit_copy(e, matching.capture_set.captures.items, matching.capture_set.captures.count,
                                    sizeof *compiled->captures);
@@ -547,10 +532,10 @@ struct program_operator emit_match(struct emitter *e, const struct stream_decl *
     compiled->groups_count = match->groups.count;
     compiled->is_absence = match->absence != NULL;
     out.match = compiled;
-    if (decl->match_key == NULL) {
-        find_link(e, stream, steps, negations, compiled);
-        return out;
-    }
+    compiled->is_strict = decl->strict != NULL;
+    compiled->is_once = decl->once != NULL;
+    if (match->key.count > 0) emit_inferred_key(e, stream, match, compiled);
+    if (decl->match_key == NULL) return out;
     out.path = emit_path_of(e, decl->match_key);
     out.code = emit_expr_code(e, decl->match_key);
     return out;

@@ -580,7 +580,7 @@ static void emit_with_parts(struct emitter *e, const struct stream_decl *decl, s
     bool is_join = decl->source == SOURCE_JOIN;
     out->operators_count = decl->matches.count + is_join;
     e->reads = &match_reads;
-    if (is_join && decl->join.rest.count > 0)
+    if (is_join && decl->join.rest.count > 0 && !is_outer_join(decl))
         operators[out->operators_count++] = emit_where(e, emit_logical_chain(e, OP_AND, &decl->join.rest));
     emit_chain(e, decl, out, inputs, operators);
     if (e->reads == &match_reads) match_reads.is_all = true;

@@ -34,7 +34,33 @@ static bool parse_step_tail(struct parser *p, struct step *step)
     }
 }
 
-/* Parses a step: [ "all" ] ID [ "+" | "*" | "?" ] { "where" predicate | "as" ID } */
+static bool parse_count(struct parser *p, uint64_t *out)
+{
+    if (!parser_is(p, TOKEN_INT)) return parser_fail(p, "a number of events", "write `B{3}`, `B{2,5}` or `B{3,}`");
+    *out = parser_consume(p)->integer;
+    return true;
+}
+
+/* Parses the counts of a step: "{" INT [ "," [ INT ] ] "}" */
+static bool parse_counts(struct parser *p, struct step *step)
+{
+    struct bracket bracket;
+    uint64_t min = 0;
+    if (!parser_open(p, TOKEN_BRACE_OPEN, &bracket) || !parse_count(p, &min)) return false;
+    uint64_t max = min;
+    bool is_range = parser_accept(p, TOKEN_COMMA), is_unbounded = is_range && parser_is(p, TOKEN_BRACE_CLOSE);
+    if (is_range && !is_unbounded && !parse_count(p, &max)) return false;
+    if (min > max || max > LIMIT_VPL_STEP_COUNT_MAX || (max == 0 && !is_unbounded))
+        report(p->front, E062, bracket.at,
+               front_format(p->front, "in `{n,m}`, m must be from 1 to %u and at least n", LIMIT_VPL_STEP_COUNT_MAX),
+               "invalid number of events for this step");
+    step->loop = min == 0 ? PROGRAM_LOOP_ANY : PROGRAM_LOOP_MANY;
+    step->count_min = (uint32_t)min;
+    step->count_max = is_unbounded ? 0 : (uint32_t)max;
+    return parser_close(p, TOKEN_BRACE_CLOSE, &bracket);
+}
+
+/* Parses a step: [ "all" ] ID [ "+" | "*" | "?" | counts ] { "where" predicate | "as" ID } */
 static bool parse_step(struct parser *p, struct step *step)
 {
     const struct token *next = parser_peek_at(p, 1);
@@ -49,6 +75,8 @@ static bool parse_step(struct parser *p, struct step *step)
         step->loop = PROGRAM_LOOP_ANY;
     else if (parser_accept(p, TOKEN_QUESTION))
         step->loop = PROGRAM_LOOP_MAYBE;
+    else if (parser_is(p, TOKEN_BRACE_OPEN) && !parse_counts(p, step))
+        return false;
     return parse_step_tail(p, step);
 }
 
@@ -72,8 +100,12 @@ static bool parse_branch_source(struct parser *p, struct step *step, enum source
         parser_consume(p);
         if (!parser_expect_name(p, &step->alias, "a name") || !parser_expect(p, TOKEN_IS, NULL)) return false;
     }
-    return parser_expect_name(p, &step->source, "a stream or an event type") &&
-           parse_branch_condition(p, &step->where, kind == SOURCE_MERGE ? "where" : "on");
+    bool is_all = kind == SOURCE_JOIN && parser_peek_at(p, 1)->kind == TOKEN_NAME && parser_accept_word(p, "all");
+    if (!parser_expect_name(p, &step->source, "a stream or an event type")) return false;
+    if (is_all) step->loop = PROGRAM_LOOP_MANY;
+    if (kind == SOURCE_JOIN && parser_accept(p, TOKEN_QUESTION))
+        step->loop = is_all ? PROGRAM_LOOP_ANY : PROGRAM_LOOP_MAYBE;
+    return parse_branch_condition(p, &step->where, kind == SOURCE_MERGE ? "where" : "on");
 }
 
 /* Parses an argument of sequence(): ID ":" step [ "." "within" "(" expr ")" ] */

@@ -316,13 +316,17 @@ enum program_capture_kind {
     PROGRAM_CAPTURE_TIME, /* The `timestamp` field, or the event time if there is no such field. */
     PROGRAM_CAPTURE_EVENT, /* The whole event, or an array of all events for a repeated step. */
     PROGRAM_CAPTURE_COUNT, /* The number of events matched by a repeated step. */
-    PROGRAM_CAPTURE_TIMES, /* The time of each event matched by a repeated first step. */
+    PROGRAM_CAPTURE_ELEMENT, /* The event at `index` in a repeated step. A negative index counts from the end. */
+    PROGRAM_CAPTURE_AGGREGATE, /* The `aggregate` of `argument` over the events of a repeated step. */
 };
 /* A value stored from the event of a step. Conditions of later steps read it with OP_GIVEN. */
 struct program_capture {
     enum program_capture_kind kind;
     uint32_t step;
     uint32_t path; /* The captured path. For a step condition, it is a top-level field. */
+    enum aggregate aggregate;
+    struct program_argument argument;
+    int64_t index;
 };
 /* Maps a path that is read after a join or sequence to a range of captures. The first capture that is present supplies
  * the value. */
@@ -333,10 +337,16 @@ struct program_part_read {
 };
 /* Pseudo-field for the event count of a repeated step. It is not a valid VPL identifier. */
 #define PROGRAM_LENGTH_MEMBER "#"
-struct program_comparison { /* Compares a field of the incoming event with a captured value. */
+/* True if `name` stands for the event count, an element or an aggregate of a repeated step. */
+static inline bool program_is_pseudo_field(struct text name)
+{
+    return name.length > 0 && name.data[0] == '#';
+}
+struct program_comparison { /* Compares a value of the incoming event with a value that depends only on the run. */
     enum predicate_kind kind;
-    uint32_t path;
-    uint32_t capture;
+    struct program_argument event_value;
+    uint32_t capture; /* The capture that holds the run's value, or PROGRAM_NONE if `run_value` computes it. */
+    struct program_code run_value;
 };
 /* The condition of a step. An event matches if all components are true. Empty components count as true. */
 struct program_condition {
@@ -345,11 +355,13 @@ struct program_condition {
     struct program_comparison *comparisons;
     uint32_t comparisons_count;
     struct program_code rest; /* The remaining conditions that read captures. */
+    bool is_keyed; /* The event must also have the inferred key of the run. See program_match.key. */
 };
 struct program_step {
     struct text name; /* The name of the step's event in the match. Empty if unnamed. */
     uint32_t input; /* index into the stream's inputs */
     enum program_loop loop;
+    uint32_t count_min, count_max; /* The bounds of `B{n,m}`, or 0 if omitted. */
     struct program_condition condition;
     /* An additional condition for the second and later events of a repeated step. */
     struct program_condition repeat_condition;
@@ -374,14 +386,16 @@ struct program_match { /* One alternative of a sequence. */
     uint32_t captures_count;
     const struct program_part_read *reads; /* The paths that downstream operators read from a match. */
     uint32_t reads_count;
-    /* True if the whole match is needed. The PROGRAM_CAPTURE_EVENT captures are then used instead of `reads`. */
+    /* True if the whole match is needed. `reads` then lists only the aggregates and elements of repeated steps. */
     bool is_whole;
     uint32_t groups_count; /* Number of AND operands, or 1. Steps match in order within each group. */
-    /* Set if every later step and negation requires one of its fields to equal the field `link` of the first event,
-     * otherwise NULL. Runs are then indexed by that value, and the equality is removed from the conditions. links[i] is
-     * the path to look up for input i, or PROGRAM_NONE. */
-    const uint32_t *links;
-    uint32_t link; /* Path of the correlation field in the first step's event. */
+    /* The key that is inferred from equalities between steps. Runs are indexed by the values of `key` on their first
+     * event. input_keys[i] computes the key to look up for input i, and is NULL if no condition on that input is keyed.
+     * Each key has key_count components, which is 0 if no key was inferred. */
+    const struct program_argument *key, *const *input_keys;
+    uint32_t key_count;
+    bool is_strict; /* A run ends when it skips an event. */
+    bool is_once; /* A match ends all runs of its partition, in all alternatives. */
     /* True if the sequence ends with a negation. A complete run then matches when its time limit expires. */
     bool is_absence;
 };
@@ -395,6 +409,7 @@ struct program_key { /* One component of the join key, for one side. */
 struct program_side { /* One side of a join. Sides are in the same order as the stream's inputs. */
     struct text name; /* The name of this side in the joined event. */
     const struct program_key *keys; /* Has program_join.keys_count elements. */
+    bool keeps_all; /* Every event in the window is joined, instead of only the latest. */
 };
 struct program_join {
     int64_t length_ms; /* Maximum age of the events that can be joined. */
@@ -408,6 +423,9 @@ struct program_join {
     const struct program_side *sides;
     uint32_t sides_count;
     uint32_t keys_count; /* If 0, all events have the same key. */
+    bool is_outer; /* The second of the two sides is optional. */
+    /* The conditions of an outer join other than its keys. In an inner join, they form the next operator. */
+    struct program_code condition;
 };
 struct program_table { /* A stream or event type that is used as a .lookup table. */
     struct text name;

@@ -200,9 +200,11 @@ class Generator:
             "%s.w < %s.w" % tuple(names[:2])
         ] * self.pick(0, 0, 1)
         self.random.shuffle(conditions)
-        text = "join(%s)" % ", ".join(
-            side if name == side else "stream %s = %s" % (name, side) for name, side in zip(names, sides)
-        )
+        sides = [
+            self.maybe("stream %s = " % name, name != side) + self.maybe("all ", 0.3) + side
+            for name, side in zip(names, sides)
+        ]
+        text = "join(%s%s)" % (", ".join(sides), self.maybe("?", 0.4 if len(sides) == 2 else 0))
         text += ".on(%s)" % " and ".join(conditions) if conditions else ""
         text += self.maybe(".window(%ds)" % self.pick(1, 5, 20))
         part = self.random.choice(names)
@@ -253,6 +255,51 @@ class Generator:
         return text + self.pick(
             "", ".emit(%s)" % ", ".join("%s: %s.w" % (name, name) for name in names), ".emit(k: a.k, w, t: b.timestamp)"
         )
+
+    def loop_value(self, name):
+        aggregate = self.pick("count", "sum", "avg", "min", "max", "first", "last", "stddev", "variance", "collect")
+        call = "%s(%s)" % (aggregate, self.pick("@.w", "@.v", "@.s", "@.w * 2 + @.k"))
+        return self.pick(call, call, call, "len(@)", "@[0].w", "@[1].s", "@[-2].w", "@[len(@) - 1].w", "@").replace(
+            "@", name
+        )
+
+    def correlation(self, earlier, loops, key):
+        """Returns conditions on earlier steps. Most of them include the equality `key`, in which @ is a step."""
+        conditions = [self.maybe("w > 20", 0.3)]
+        if earlier:
+            other = self.pick("w > @.w + 10", "@.w * 0.5 >= w", "w - 5 < @.w", "s != @.s", "v == @.k", "w - @.w > 0")
+            conditions += [
+                self.maybe(text, chance).replace("@", self.pick(*earlier))
+                for text, chance in ((key, 0.8), (other, 0.3))
+            ]
+        if loops:
+            own = self.pick("w < (@.w ?? 70)", "len(@) < 3", "sum(@.w) < 120", "w > (avg(@.w) ?? 0)", "w > @[0].w")
+            conditions.append(self.maybe(own.replace("@", self.pick(*loops)), 0.3))
+        return self.maybe(" where ", any(conditions)) + " and ".join(filter(None, conditions))
+
+    def make_pattern(self, _source):
+        """Generates a sequence with inferred keys, counted steps, aggregates over loops, `.strict()` and `.once()`."""
+        names, loops, steps = "abcd"[: self.pick(1, 2, 2, 3, 3, 4)], [], []
+        sources = self.pick(["A"], ["A", "B"], TYPES, ["A", "High", "Low"])
+        key = self.pick("", "k == @.k", "@.s == s", "k == @.k and s == @.s", "k % 2 == @.k % 2")
+        for i, name in enumerate(names):
+            counts = (
+                ["{2}", "{1,3}", "{2,}"] + ["", "", "", "", "+", "+"] * (len(names) > 1) + ["*", "?", "{0,2}"] * (i > 0)
+            )
+            count = self.pick(*counts)
+            loops += [name] * (count not in ("", "?"))
+            condition = self.correlation(names[: i + (name in loops)], loops, key)
+            steps.append("%s%s%s as %s" % (self.pick(*sources), count, condition, name))
+            if i + 1 < len(names) and self.random.random() < 0.15:
+                steps.append("not %s%s" % (self.pick(*TYPES), self.correlation(names[: i + 1], loops, key)))
+        negation = self.pick(*TYPES) + self.correlation(names, [], key)
+        text = " -> ".join(steps) + self.maybe(self.pick(" .not(%s)", " -> not %s") % negation, 0.25 * (len(names) > 1))
+        text += " .within(%ds)" % self.pick(10, 30, 90) + self.maybe(".partition_by(s)", 0.2)
+        text += self.maybe(".strict()", 0.25) + self.maybe(".once()", 0.25)
+        if loops:
+            text += self.maybe(".where(sum(%s.w) > 40)" % self.pick(*loops), 0.2) + self.maybe(".debounce(1s)", 0.1)
+        values = [name + ".w" for name in names] + [self.loop_value(name) for name in loops * 2]
+        return text + self.maybe(".emit(%s)" % ", ".join("r%d: %s" % item for item in enumerate(values)), 0.85)
 
     def make_absence(self, _source):
         condition = self.pick("", " where k == a.k", " where w > a.w")

@@ -321,7 +321,7 @@ GUIDES = [ROOT / "docs/getting-started/first-rule.md", *sorted(ROOT.glob("docs/h
 # Maps each page to a pattern for the warnings that its examples may produce.
 DOCUMENTS = {
     **{page.relative_to(ROOT): "W033" for page in GUIDES},
-    **{page.relative_to(ROOT): "W031|W033" for page in sorted(REFERENCE.glob("*.md"))},
+    **{page.relative_to(ROOT): "W028|W031|W033" for page in sorted(REFERENCE.glob("*.md"))},
 }
 
 

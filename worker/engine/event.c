@@ -42,6 +42,12 @@ static const struct value *find_field(const struct value_member *fields, uint32_
     return NULL;
 }
 
+/* True for the aggregates and elements of repeated steps. A match carries them as fields that are never published. */
+static bool is_hidden(const struct event *event, struct text name)
+{
+    return event->kind == EVENT_BUILT && event->has_parts && program_is_pseudo_field(name);
+}
+
 /* Resolves a path in a join or match result. If the first segment does not name a part, it refers to a field of the
  * first part that has such a field. */
 static struct value part_path(struct work *work, const struct event *event, const struct program_path *path)
@@ -50,9 +56,14 @@ static struct value part_path(struct work *work, const struct event *event, cons
     const struct value *part = find_field(event->fields, event->fields_count, path->segments[0]);
     if (part != NULL && path->segments_count == 2 && text_is(path->segments[1], PROGRAM_LENGTH_MEMBER))
         return value_int(part->count);
+    if (path->segments_count == 2 && is_hidden(event, path->segments[1])) {
+        const struct value *hidden = find_field(event->fields, event->fields_count, path->segments[1]);
+        if (hidden != NULL) return *hidden;
+    }
     if (part != NULL)
         return path->segments_count == 1 ? *part : follow_path(work, last_event_of_part(work, *part), path);
     for (uint32_t i = 0; i < event->fields_count; i++) {
+        if (is_hidden(event, event->fields[i].key)) continue;
         struct value part_value = last_event_of_part(work, event->fields[i].value);
         if (part_value.kind != VALUE_MAP) continue; /* Skip plain fields added by `emit(*, x: 1)`. */
         const struct value_member *members = value_members(work, part_value, &count);
@@ -83,12 +94,13 @@ struct value event_captured(struct work *work, const struct event *event, uint32
 
 struct value event_as_part(struct work *work, const struct event *event)
 {
-    uint32_t count;
-    const struct value_member *fields = event_fields(work, event, &count);
-    struct value_member *members = work_alloc_uncharged(work, (count + 1) * sizeof *members);
+    uint32_t total, count = 0;
+    const struct value_member *fields = event_fields(work, event, &total);
+    struct value_member *members = work_alloc_uncharged(work, (total + 1) * sizeof *members);
     if (members == NULL) return value_null();
-    for (uint32_t i = 0; i < count; i++)
-        members[i] = (struct value_member){.key = fields[i].key, .value = read_number(fields[i].value)};
+    for (uint32_t i = 0; i < total; i++)
+        if (!is_hidden(event, fields[i].key))
+            members[count++] = (struct value_member){.key = fields[i].key, .value = read_number(fields[i].value)};
     members[count] = (struct value_member){.key = TEXT("timestamp"), .value = value_timestamp(event->time_ms)};
     struct value part = value_map(members, count);
     part.has_time = true;
@@ -347,7 +359,8 @@ __attribute__((noinline)) static bool append_built(struct work *work, const stru
     else
         is_ok = append_value(out, value_timestamp(event->time_ms), length_max);
     for (uint32_t i = 0; i < count && is_ok; i++) {
-        if (fields[i].value.kind == VALUE_NULL || is_timestamp(fields[i].key)) continue;
+        if (fields[i].value.kind == VALUE_NULL || is_timestamp(fields[i].key) || is_hidden(event, fields[i].key))
+            continue;
         text_append_char(out, ',');
         is_ok = append_member(out, fields[i].key, fields[i].value, length_max);
     }
@@ -373,8 +386,9 @@ bool event_append_fields(struct work *work, const struct event *event, struct te
     size_t length_max = out->length + LIMIT_PAYLOAD_BYTES_MAX;
     bool is_ok = true;
     text_append_char(out, '{');
-    for (uint32_t i = 0; i < count && is_ok; i++) {
-        if (i > 0) text_append_char(out, ',');
+    for (uint32_t i = 0, written = 0; i < count && is_ok; i++) {
+        if (is_hidden(event, fields[i].key)) continue;
+        if (written++ > 0) text_append_char(out, ',');
         is_ok = append_member(out, fields[i].key, fields[i].value, length_max);
     }
     text_append_char(out, '}');

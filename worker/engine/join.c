@@ -1,7 +1,52 @@
-/* The .join operator, which correlates events by key. It stores the latest event per source and key. */
+/* The .join operator, which correlates events by key.
+ *
+ * The head of a cell holds the latest event of each side. The events of `all` sides are rows instead. Rows are in time
+ * order, so they expire from the front, and the rows of each side form a linked list. */
 
 #include "common/base/mem.h"
 #include "worker/engine/streams.h"
+
+#define NO_EVENT INT64_MIN
+
+struct stored_event { /* The raw bytes of a row. */
+    int64_t expires_ms; /* The last time at which the event can be joined, or NO_EVENT. */
+    uint32_t next; /* Distance to the next row of the same side, or 0. */
+    uint16_t side;
+    uint16_t is_unmatched; /* Nonzero if an outer join must emit the event alone when it expires. */
+};
+struct side { /* The raw bytes of the head hold one of these for each side. */
+    struct stored_event latest;
+    uint32_t first_row, last_row; /* Row indexes plus 1, or 0 if the side has no rows. */
+};
+struct join {
+    struct event_slot *slots;
+    struct retained *result; /* Borrowed copies of the captures of the combination that is being emitted. */
+    bool has_rows;
+};
+
+/* ---- Creation and destruction ---- */
+static void join_open(struct stage *stage, struct store_layout *layout)
+{
+    const struct program_join *program = stage->op->join;
+    struct join *join = stage->context = mem_zalloc(sizeof *join);
+    join->slots = event_slots_create(program->reads, program->reads_count);
+    join->result = mem_zalloc_array(program->captures_count + 1, sizeof *join->result);
+    join->has_rows = program->is_outer;
+    for (uint32_t i = 0; i < program->sides_count; i++) join->has_rows |= program->sides[i].keeps_all;
+    layout->head = (struct store_record){program->captures_count, program->sides_count * (uint32_t)sizeof(struct side)};
+    if (join->has_rows) layout->row = (struct store_record){program->captures_count, sizeof(struct stored_event)};
+}
+static void join_close(struct stage *stage)
+{
+    struct join *join = stage->context;
+    free(join->slots);
+    free(join->result);
+    free(join);
+}
+static struct stored_event *row_event(const struct stage *stage, const struct cell *cell, uint32_t index)
+{
+    return cell_row_bytes(&stage->store, cell, index);
+}
 
 /* ---- Keys ---- */
 static struct value read_argument(struct pipeline *p, const struct event *event,
@@ -13,113 +58,235 @@ static struct key key_of_stage(const struct stage *stage)
 {
     return (struct key){.data = (const char *)stage->key.data, .length = (uint32_t)stage->key.length};
 }
-/* Appends `v` to the stage's key. Returns false for null, which never matches. */
-static bool append_key(struct pipeline *p, struct stage *stage, struct value v)
-{
-    if (v.kind == VALUE_NULL) return false;
-    key_append(&p->vm.work, &stage->key, v);
-    return true;
-}
-
-/* ---- Capturing fields ---- */
-static void store_captures(struct pipeline *p, struct stage *stage, const struct program_capture *captures,
-                           uint32_t count, struct cell *cell, uint32_t side, const struct event *event)
-{
-    /* Storing an event is free, so that it cannot affect the program's results. */
-    uint64_t steps_left = work_suspend(&p->vm.work);
-    for (uint32_t i = 0; i < count; i++)
-        if (captures[i].step == side)
-            retained_set(&stage->store.pool, &cell->head[i], &p->vm.work,
-                         event_capture(&p->vm.work, event, p->program, &captures[i]));
-    work_resume(&p->vm.work, steps_left);
-}
-
-/* ---- Join ---- */
-/* A join cell holds the captured fields and the expiry time of the latest event from each side. */
-static void join_open(struct stage *stage, struct store_layout *layout)
-{
-    const struct program_join *join = stage->op->join;
-    layout->head.values = join->captures_count;
-    layout->head.bytes = join->sides_count * (uint32_t)sizeof(int64_t);
-    stage->context = event_slots_create(join->reads, join->reads_count);
-}
-static void join_close(struct stage *stage)
-{
-    free(stage->context);
-}
+/* Writes the event's key to stage->key. Returns false if the event cannot match, for example because a component is
+ * null. An extra component then separates the key from those that can match. */
 static bool read_join_key(struct pipeline *p, struct stage *stage, const struct program_side *side,
                           const struct event *event)
 {
+    bool can_match = true;
     stage->key.length = 0;
     for (uint32_t i = 0; i < stage->op->join->keys_count; i++) {
         const struct program_key *key = &side->keys[i];
         struct value v = read_argument(p, event, &key->fields[0]);
-        if (!append_key(p, stage, v)) return false;
+        key_append(&p->vm.work, &stage->key, v);
+        can_match &= !value_is_null(v);
         for (uint32_t k = 1; k < key->fields_count; k++)
-            if (!value_equal(&p->vm.work, v, read_argument(p, event, &key->fields[k]))) return false;
+            can_match &= value_equal(&p->vm.work, v, read_argument(p, event, &key->fields[k]));
     }
-    return true;
+    if (!can_match) key_append(&p->vm.work, &stage->key, value_null());
+    return can_match;
 }
-static void emit_joined(struct pipeline *p, struct stage *stage, const struct cell *cell)
+
+/* ---- Storing events ---- */
+static struct stored_event *push_row(struct stage *stage, struct cell *cell, struct side *side)
+{
+    (void)cell_push(&stage->store, cell);
+    if (side->last_row == 0)
+        side->first_row = cell->rows_count;
+    else
+        row_event(stage, cell, side->last_row - 1)->next = cell->rows_count - side->last_row;
+    side->last_row = cell->rows_count;
+    return row_event(stage, cell, cell->rows_count - 1);
+}
+static void remove_oldest_row(struct stage *stage, struct cell *cell)
+{
+    const struct stored_event *oldest = row_event(stage, cell, 0);
+    struct side *sides = cell_bytes(&stage->store, cell);
+    sides[oldest->side].first_row += oldest->next;
+    for (uint32_t i = 0; i < stage->op->join->sides_count; i++) {
+        sides[i].first_row -= sides[i].first_row > 0;
+        sides[i].last_row -= sides[i].last_row > 0;
+    }
+    cell_shift(&stage->store, cell, 1);
+}
+static void store_event(struct pipeline *p, struct stage *stage, struct cell *cell, const struct event *event,
+                        bool is_row)
 {
     const struct program_join *join = stage->op->join;
-    struct event_captures captures = {.slots = stage->context, .values = cell->head};
+    struct side *side = (struct side *)cell_bytes(&stage->store, cell) + p->input;
+    struct stored_event *stored = is_row ? push_row(stage, cell, side) : &side->latest;
+    struct retained *values = is_row ? cell_row(&stage->store, cell, cell->rows_count - 1) : cell->head;
+    *stored = (struct stored_event){.expires_ms = p->vm.now_ms + join->length_ms,
+                                    .side = (uint16_t)p->input,
+                                    .is_unmatched = join->is_outer && p->input == 0};
+    /* Storing an event is free, so that it cannot affect the program's results. */
+    uint64_t steps_left = work_suspend(&p->vm.work);
+    for (uint32_t i = 0; i < join->captures_count; i++)
+        if (join->captures[i].step == p->input)
+            retained_set(&stage->store.pool, &values[i], &p->vm.work,
+                         event_capture(&p->vm.work, event, p->program, &join->captures[i]));
+    work_resume(&p->vm.work, steps_left);
+    p->is_buffered = true;
+}
+
+/* ---- Emitting results ---- */
+/* Emits the event that consists of the captures `values`, unless `condition` is given and is not true for it. */
+static bool emit_joined(struct pipeline *p, struct stage *stage, const struct retained *values,
+                        const struct program_code *condition)
+{
+    const struct program_join *join = stage->op->join;
+    struct event_captures captures = {.slots = ((const struct join *)stage->context)->slots, .values = values};
     struct event joined;
     event_init(&joined, stage->op->type, p->vm.now_ms);
     joined.has_parts = true;
     joined.captures = &captures;
     if (join->is_whole) {
         struct value_member *parts = work_alloc_uncharged(&p->vm.work, join->sides_count * sizeof *parts);
-        if (parts == NULL) return;
+        if (parts == NULL) return false;
         for (uint32_t i = 0; i < join->sides_count; i++)
-            parts[i] =
-                (struct value_member){.key = join->sides[i].name, .value = retained_get(&cell->head[i], &p->vm.work)};
+            if (!retained_is_missing(&values[i]))
+                parts[joined.fields_count++] =
+                    (struct value_member){.key = join->sides[i].name, .value = retained_get(&values[i], &p->vm.work)};
         joined.fields = parts;
-        joined.fields_count = join->sides_count;
         joined.captures = NULL;
     }
+    if (condition != NULL && condition->count > 0) {
+        work_refill(&p->vm.work);
+        if (!value_is_true(stage_read(p, &joined, condition, PROGRAM_NONE))) return false;
+    }
     stage_emit(p, stage, (struct key){0}, &joined);
+    return true;
+}
+/* Copies the captures of one side into the result. If `values` is NULL, the side is missing. */
+static const struct retained *select_event(const struct stage *stage, uint32_t side, const struct retained *values)
+{
+    struct retained *result = ((const struct join *)stage->context)->result;
+    for (uint32_t i = 0; i < stage->op->join->captures_count; i++)
+        if (stage->op->join->captures[i].step == side)
+            result[i] = values == NULL ? (struct retained){.kind = VALUE_UNSET} : values[i];
+    return result;
+}
+/* Emits all combinations with the current event in which the sides before `at` are those already selected. Every side
+ * must have an event. Returns true if there was a result. */
+static bool emit_combinations(struct pipeline *p, struct stage *stage, struct cell *cell, uint32_t at)
+{
+    const struct program_join *join = stage->op->join;
+    struct side *side = (struct side *)cell_bytes(&stage->store, cell) + at;
+    struct work_mark mark = work_mark(&p->vm.work);
+    bool has_result = false;
+    for (uint32_t row = at == p->input ? side->last_row : side->first_row;;) {
+        struct stored_event *stored = row == 0 ? &side->latest : row_event(stage, cell, row - 1);
+        const struct retained *result =
+            select_event(stage, at, row == 0 ? cell->head : cell_row(&stage->store, cell, row - 1));
+        bool is_joined = at + 1 < join->sides_count ? emit_combinations(p, stage, cell, at + 1)
+                                                    : emit_joined(p, stage, result, &join->condition);
+        if (is_joined) stored->is_unmatched = false;
+        has_result |= is_joined;
+        work_reclaim(&p->vm.work, mark);
+        /* The step budget bounds the number of combinations, which can be far larger than the state. */
+        if (row == 0 || stored->next == 0 || (p->vm.work.refills == WORK_REFILLS_MAX && !work_charge(&p->vm.work, 1)))
+            return has_result;
+        row += stored->next;
+    }
+}
+static void emit_if_unmatched(struct pipeline *p, struct stage *stage, struct stored_event *stored,
+                              const struct retained *values)
+{
+    if (!stored->is_unmatched) return;
+    stored->is_unmatched = false;
+    (void)select_event(stage, 0, values);
+    (void)emit_joined(p, stage, select_event(stage, 1, NULL), NULL);
+}
+
+/* ---- Events and timers ---- */
+/* Sets the timer for the next expiry that needs an action, or removes the cell if all of its events have expired. */
+static void schedule(struct pipeline *p, struct stage *stage, struct cell *cell)
+{
+    const struct side *sides = cell_bytes(&stage->store, cell);
+    int64_t expires_ms = NO_EVENT;
+    for (uint32_t i = 0; i < stage->op->join->sides_count; i++)
+        if (sides[i].latest.expires_ms > expires_ms) expires_ms = sides[i].latest.expires_ms;
+    if (cell->rows_count > 0) expires_ms = row_event(stage, cell, 0)->expires_ms;
+    if (sides->latest.is_unmatched && sides->latest.expires_ms < expires_ms) expires_ms = sides->latest.expires_ms;
+    if (expires_ms < p->vm.now_ms)
+        store_remove(&stage->store, cell);
+    else
+        stage_set_due(p, stage, cell, expires_ms + 1);
 }
 static bool join_on_event(struct pipeline *p, struct stage *stage, const struct event *event)
 {
     const struct program_join *join = stage->op->join;
-    uint32_t side = p->input;
-    if (!read_join_key(p, stage, &join->sides[side], event)) return false;
+    bool can_match = read_join_key(p, stage, &join->sides[p->input], event);
+    if (!can_match && !(join->is_outer && p->input == 0)) return false;
     struct cell *cell = stage_admit(p, stage, key_of_stage(stage));
     if (cell == NULL) return false;
-    p->is_buffered = true;
-    int64_t *expires_ms = cell_bytes(&stage->store, cell), now_ms = p->vm.now_ms;
-    bool is_new = cell->due_ms == STORE_NEVER, is_complete = true;
-    for (uint32_t i = 0; i < join->sides_count && is_new; i++) expires_ms[i] = INT64_MIN;
-    store_captures(p, stage, join->captures, join->captures_count, cell, side, event);
-    expires_ms[side] = now_ms + join->length_ms;
-    stage_set_due(p, stage, cell, expires_ms[side] + 1);
-    for (uint32_t i = 0; i < join->sides_count; i++) is_complete &= expires_ms[i] >= now_ms;
-    if (is_complete) emit_joined(p, stage, cell);
+    struct side *sides = cell_bytes(&stage->store, cell);
+    for (uint32_t i = 0; i < join->sides_count && cell->due_ms == STORE_NEVER; i++)
+        sides[i].latest.expires_ms = NO_EVENT;
+    bool is_row = join->sides[p->input].keeps_all || !can_match; /* Events without a key do not replace each other. */
+    bool is_complete = !is_row || stage_may_grow(p, stage, cell);
+    if (is_complete) store_event(p, stage, cell, event, is_row);
+    for (uint32_t i = 0; i < join->sides_count; i++)
+        is_complete &= sides[i].latest.expires_ms >= p->vm.now_ms || sides[i].last_row > 0;
+    if (is_complete && ((const struct join *)stage->context)->has_rows)
+        (void)emit_combinations(p, stage, cell, 0);
+    else if (is_complete)
+        (void)emit_joined(p, stage, cell->head, NULL);
+    schedule(p, stage, cell);
     return false;
 }
-/* Removes a cell after all of its events have expired. */
 static void join_on_timer(struct pipeline *p, struct stage *stage, struct cell *cell, int64_t due_ms)
 {
-    (void)p;
+    struct side *first = cell_bytes(&stage->store, cell);
+    struct work_mark mark = work_mark(&p->vm.work);
     (void)due_ms;
-    store_remove(&stage->store, cell);
+    if (first->latest.expires_ms < p->vm.now_ms) emit_if_unmatched(p, stage, &first->latest, cell->head);
+    while (cell->rows_count > 0 && row_event(stage, cell, 0)->expires_ms < p->vm.now_ms) {
+        emit_if_unmatched(p, stage, row_event(stage, cell, 0), cell_row(&stage->store, cell, 0));
+        remove_oldest_row(stage, cell);
+        work_reclaim(&p->vm.work, mark);
+    }
+    schedule(p, stage, cell);
 }
+
 static bool join_read_key(struct pipeline *p, struct stage *stage, const struct event *event, struct key *key)
 {
-    bool has_key = read_join_key(p, stage, &stage->op->join->sides[p->input], event);
+    bool can_match = read_join_key(p, stage, &stage->op->join->sides[p->input], event);
     *key = key_of_stage(stage);
-    return has_key;
+    return can_match || (stage->op->join->is_outer && p->input == 0);
 }
 static void join_shift(struct pipeline *p, struct stage *stage, struct cell *cell, int64_t by_ms)
 {
-    int64_t *expires_ms = cell_bytes(&stage->store, cell);
+    struct side *sides = cell_bytes(&stage->store, cell);
     (void)p;
-    for (uint32_t i = 0; i < stage->op->join->sides_count; i++) expires_ms[i] = clock_shifted(expires_ms[i], by_ms);
+    for (uint32_t i = 0; i < stage->op->join->sides_count; i++)
+        if (sides[i].latest.expires_ms != NO_EVENT)
+            sides[i].latest.expires_ms = clock_shifted(sides[i].latest.expires_ms, by_ms);
+    for (uint32_t i = 0; i < cell->rows_count; i++)
+        row_event(stage, cell, i)->expires_ms = clock_shifted(row_event(stage, cell, i)->expires_ms, by_ms);
 }
+
+/* ---- Validating snapshot data ---- */
+static bool is_event_valid(const struct stage *stage, const struct stored_event *stored, uint32_t side)
+{
+    if (stored->is_unmatched && (side > 0 || !stage->op->join->is_outer)) return false;
+    return stored->expires_ms == NO_EVENT ||
+           (stored->expires_ms >= CLOCK_MS_MIN && stored->expires_ms <= CLOCK_MS_MAX + LIMIT_VPL_DURATION_MS_MAX);
+}
+/* Every row must be in the list of its side. */
+static bool join_validate(struct pipeline *p, const struct stage *stage, struct cell *cell)
+{
+    const struct side *sides = cell_bytes(&stage->store, cell);
+    uint32_t linked_count = 0;
+    (void)p;
+    for (uint32_t i = 0; i < stage->op->join->sides_count; i++) {
+        uint64_t row = sides[i].first_row;
+        for (bool has_next = row > 0; has_next; linked_count++) {
+            const struct stored_event *stored =
+                row > cell->rows_count ? NULL : row_event(stage, cell, (uint32_t)row - 1);
+            if (stored == NULL || stored->side != i || !is_event_valid(stage, stored, i)) return false;
+            has_next = stored->next > 0;
+            row += stored->next;
+        }
+        if (row != sides[i].last_row || !is_event_valid(stage, &sides[i].latest, i)) return false;
+    }
+    return linked_count == cell->rows_count && state_has_values(stage, cell);
+}
+
 const struct operator_class join_class = {.open = join_open,
                                           .close = join_close,
                                           .on_event = join_on_event,
                                           .read_key = join_read_key,
                                           .shift = join_shift,
-                                          .on_timer = join_on_timer};
+                                          .on_timer = join_on_timer,
+                                          .validate = join_validate};

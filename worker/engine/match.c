@@ -4,21 +4,23 @@
  * captured values and its progress. An event is first offered to every run, and completed matches are emitted. The
  * event may then start a new run. Runs never branch.
  *
+ * Without a partition key, cells may hold the runs of one inferred key. An event then visits only the cell of its key,
+ * unless a step or negation without that key may accept it.
+ *
  * Work that depends only on the event is done once per step, regardless of the number of runs. This includes evaluating
  * event-only conditions and reading the values to compare and capture. Most runs then cost a single comparison. */
 #include <math.h>
 
 #include "common/base/mem.h"
 #include "worker/engine/match_plan.h"
-#include "worker/engine/streams.h"
+#include "worker/engine/sort.h"
 
 #define NO_STEP UINT8_MAX
-#define UNPACKED_BYTES_PER_STEP 8u
 #define EXACT_MAX (INT64_C(1) << 53) /* Integers up to this value convert to double exactly. */
 
 struct run { /* The progress of a partial match. Most events need only these fields to rule out a run. */
     int64_t deadline_ms; /* The last time at which the run can advance, or STORE_NEVER. */
-    double bound; /* The captured number used in the next step's first comparison. NAN if it is not numeric. */
+    double bound; /* The run's value in the next step's first comparison. NAN if it is unknown or not numeric. */
     uint8_t last_step[PROGRAM_GROUPS_MAX]; /* The last matched step of each AND group, or NO_STEP. */
     uint16_t input; /* The stream input that delivered the run's last event. */
     bool is_finished, is_matched; /* Set only while an event or timer is being processed. */
@@ -26,16 +28,24 @@ struct run { /* The progress of a partial match. Most events need only these fie
 struct run_extra { /* Follows struct run in memory if match.has_extra is set. */
     int64_t first_ms, last_ms;
     uint64_t input_number; /* The pipeline.event_number of the run's last event. */
-    uint64_t created_tick; /* The store tick at which the run started. */
+    /* Orders runs by their start. It is a store tick, or an input number in a .once() pattern, whose alternatives have
+     * separate stores. */
+    uint64_t age : 63;
+    uint64_t has_skipped : 1; /* The pattern is strict, and the run did not capture its last event. */
 };
 struct offer { /* An event being offered to the runs, with cached results that are the same for all runs. */
     struct pipeline *p;
     struct stage *stage;
     const struct event *event;
+    struct cell *cell; /* The cell that is being visited, or NULL. */
     uint32_t input;
+    uint32_t loops_prepared; /* Bitmap of the steps for which match_loop_prepare() was called on `cell`. */
     uint64_t steps_tested, steps_passed, negations_tested, negations_passed;
     uint64_t prefilters_ready, shared_ready;
     bool is_consumed; /* A run added the event to its leading loop, so the event does not start a new run. */
+    bool has_other_key; /* The event does not have the inferred key of `cell`. */
+    bool is_late; /* A run of another key has already captured a later event. */
+    bool is_rejected; /* The state budget has rejected the event for `cell`. */
     uint32_t first, end; /* Index range that contains all matched or finished runs. */
 };
 
@@ -44,7 +54,8 @@ static void match_open(struct stage *stage, struct store_layout *layout)
 {
     struct match *m = stage->context = match_create(stage->op->match);
     layout->has_split_rows = true;
-    layout->row = (struct store_record){.values = m->program->captures_count,
+    layout->head = m->layout.head;
+    layout->row = (struct store_record){.values = m->layout.row.values,
                                         .bytes = sizeof(struct run) + (m->has_extra ? sizeof(struct run_extra) : 0)};
 }
 static void match_close(struct stage *stage)
@@ -62,6 +73,11 @@ static struct run *run_at(const struct stage *stage, const struct cell *cell, ui
 static struct run_extra *extra_of(const struct run *run)
 {
     return (struct run_extra *)(uintptr_t)(run + 1);
+}
+
+static struct loop_run loop_run_of(const struct offer *offer, struct retained *row)
+{
+    return (struct loop_run){.p = offer->p, .store = &offer->stage->store, .cell = offer->cell, .row = row};
 }
 
 /* ---- Captures ---- */
@@ -84,7 +100,7 @@ static void clear_shared_captures(struct offer *offer)
     for (uint64_t known = offer->shared_ready; known != 0; known &= known - 1)
         retained_clear(&offer->stage->store.pool, &m->shared[__builtin_ctzll(known)]);
 }
-__attribute__((noinline)) static void capture_per_run(struct offer *offer, const struct step_plan *plan,
+__attribute__((noinline)) static void capture_per_run(struct offer *offer, const struct step_plan *plan, uint32_t step,
                                                       struct retained *row)
 {
     const struct program_match *program = offer->stage->op->match;
@@ -96,19 +112,70 @@ __attribute__((noinline)) static void capture_per_run(struct offer *offer, const
         uint64_t steps_left = work_suspend(work);
         if (capture->kind == PROGRAM_CAPTURE_COUNT)
             *retained = (struct retained){.kind = VALUE_INT, .integer = retained->integer + 1};
-        else if (capture->kind == PROGRAM_CAPTURE_TIMES)
-            retained_push(pool, retained, work, value_int(offer->stage->now_ms));
-        else if (program_loop_repeats(program->steps[capture->step].loop) && capture->kind == PROGRAM_CAPTURE_EVENT)
-            retained_push(pool, retained, work, read_capture(offer, capture));
         else
             retained_set(pool, retained, work, read_capture(offer, capture));
         work_resume(work, steps_left);
     }
+    if (plan->loop == NULL) return;
+    if ((offer->loops_prepared >> step & 1) == 0)
+        match_loop_prepare(plan->loop, loop_run_of(offer, row), offer->event, offer->stage->now_ms);
+    offer->loops_prepared |= UINT32_C(1) << step;
+    match_loop_add(plan->loop, loop_run_of(offer, row), offer->event);
 }
-static bool is_complete(const struct match *m, const struct run *run)
+static struct value capture_value(const struct offer *offer, struct retained *row, uint32_t index)
+{
+    const struct match *m = offer->stage->context;
+    const struct program_capture *capture = &m->program->captures[index];
+    if (UNLIKELY(m->has_computed) && match_loop_computes(m->program, capture))
+        return match_loop_read(m->step_plans[capture->step].loop, loop_run_of(offer, row), index);
+    return retained_get_field(&row[index], &offer->p->vm.work);
+}
+/* Evaluates code that reads the captures of a run. */
+static struct value evaluate(const struct offer *offer, const struct program_code *code, struct retained *row)
+{
+    const struct match *m = offer->stage->context;
+    struct pipeline *p = offer->p;
+    for (const struct instruction *in = &p->program->instructions[code->start], *end = in + code->count; in < end; in++)
+        if (in->opcode == OP_GIVEN) m->given[in->a] = capture_value(offer, row, in->a);
+    p->vm.event = offer->event;
+    p->vm.given = m->given;
+    return vm_evaluate(&p->vm, code);
+}
+/* Starts the evaluation of an expression for one run. Each run has its own steps and temporary memory, so that the
+ * number of runs cannot change a result. */
+static struct work_mark begin_evaluation(const struct offer *offer)
+{
+    struct work *work = &offer->p->vm.work;
+    if (!work_is_exhausted(work) && work->steps_left < WORK_STEPS_PER_REFILL) work_grant(work, WORK_STEPS_PER_REFILL);
+    return work_mark(work);
+}
+/* The first evaluations keep their memory, which avoids decoding the event's fields again. */
+static void end_evaluation(const struct offer *offer, struct work_mark mark)
+{
+    struct work *work = &offer->p->vm.work;
+    if (work->bytes_used == mark.bytes_used || work->bytes_used <= WORK_RECLAIM_BYTES) return;
+    work_rewind(work, mark);
+    stream_clear_cache(offer->p);
+}
+static bool has_enough_events(const struct match *m, const struct retained *row, uint32_t step)
+{
+    uint32_t count_min = m->program->steps[step].count_min;
+    return count_min <= 1 || row[m->counts[step]].integer >= count_min;
+}
+static bool can_repeat(const struct match *m, const struct retained *row, uint32_t index)
+{
+    const struct program_step *step = &m->program->steps[index];
+    return program_loop_repeats(step->loop) &&
+           (step->count_max == 0 || row[m->counts[index]].integer < step->count_max);
+}
+static bool is_group_complete(const struct match *m, const struct retained *row, uint32_t last_step)
+{
+    return last_step != NO_STEP && (m->final_steps >> last_step & 1) != 0 && has_enough_events(m, row, last_step);
+}
+static bool is_complete(const struct match *m, const struct retained *row, const struct run *run)
 {
     for (uint32_t g = 0; g < m->program->groups_count; g++)
-        if (run->last_step[g] == NO_STEP || (m->final_steps >> run->last_step[g] & 1) == 0) return false;
+        if (!is_group_complete(m, row, run->last_step[g])) return false;
     return true;
 }
 static void update_deadline(const struct match *m, struct run *run)
@@ -129,6 +196,7 @@ __attribute__((noinline)) static void record_last_event(const struct offer *offe
 {
     extra_of(run)->last_ms = offer->stage->now_ms;
     extra_of(run)->input_number = offer->p->event_number;
+    extra_of(run)->has_skipped = false;
     update_deadline(m, run);
 }
 static double bound_of(const struct retained *retained)
@@ -137,6 +205,24 @@ static double bound_of(const struct retained *retained)
     return retained->kind == VALUE_INT && retained->integer <= EXACT_MAX && retained->integer >= -EXACT_MAX
                ? (double)retained->integer
                : (double)NAN;
+}
+static double bound_of_value(struct value v)
+{
+    return bound_of(&(struct retained){.kind = v.kind, .integer = v.integer});
+}
+__attribute__((noinline)) static double compute_bound(const struct offer *offer, const struct program_code *code,
+                                                      struct retained *row)
+{
+    struct work_mark mark = begin_evaluation(offer);
+    double bound = bound_of_value(evaluate(offer, code, row));
+    end_evaluation(offer, mark);
+    return bound;
+}
+static inline double bound_at(const struct offer *offer, const struct step_plan *plan, struct retained *row)
+{
+    if (plan->bound == NULL) return 0;
+    return LIKELY(plan->bound->capture != PROGRAM_NONE) ? bound_of(&row[plan->bound->capture])
+                                                        : compute_bound(offer, &plan->bound->run_value, row);
 }
 static inline void capture(struct offer *offer, const struct match *m, struct retained *row, struct run *run,
                            uint32_t step)
@@ -147,10 +233,10 @@ static inline void capture(struct offer *offer, const struct match *m, struct re
         if ((offer->shared_ready >> at->shared & 1) == 0) load_shared_capture(offer, m, at->shared);
         retained_copy(&offer->stage->store.pool, &row[at->index], &m->shared[at->shared]);
     }
-    if (UNLIKELY(plan->shared_count < plan->captures_count)) capture_per_run(offer, plan, row);
+    if (UNLIKELY(plan->shared_count < plan->captures_count)) capture_per_run(offer, plan, step, row);
     run->input = (uint16_t)offer->input;
     run->last_step[plan->group] = (uint8_t)step;
-    run->bound = plan->bound == PROGRAM_NONE ? 0 : bound_of(&row[plan->bound]);
+    run->bound = bound_at(offer, plan, row);
     if (UNLIKELY(m->has_extra)) record_last_event(offer, m, run);
 }
 
@@ -182,46 +268,57 @@ static inline bool test_event(struct offer *offer, const struct program_conditio
         return predicate_is_true(p->predicates, &p->vm, predicate_get(p->predicates, condition->predicate));
     return value_is_true(vm_evaluate(&p->vm, &condition->code));
 }
-/* Loads the captures that `code` reads into m->given. Decoding the events of a loop costs steps for each run. Returns
- * false if the step budget is exhausted. */
-static bool load_captures(struct offer *offer, const struct program_code *code, const struct retained *row)
+static inline struct value read_argument(const struct offer *offer, const struct program_argument *argument)
 {
-    const struct match *m = offer->stage->context;
+    return stage_read(offer->p, offer->event, &argument->code, argument->path);
+}
+static bool test_captures(struct offer *offer, const struct program_condition *condition, struct retained *row)
+{
     struct work *work = &offer->p->vm.work;
-    for (const struct instruction *in = &offer->p->program->instructions[code->start], *end = in + code->count;
-         in < end; in++) {
-        if (in->opcode != OP_GIVEN) continue;
-        if (row[in->a].kind == VALUE_ARRAY && !work_charge(work, row[in->a].length / UNPACKED_BYTES_PER_STEP))
-            return false;
-        m->given[in->a] = retained_get_field(&row[in->a], work);
-    }
-    return true;
-}
-static bool test_captures(struct offer *offer, const struct program_condition *condition, const struct retained *row)
-{
-    const struct match *m = offer->stage->context;
-    struct pipeline *p = offer->p;
-    for (uint32_t i = 0; i < condition->comparisons_count; i++) {
+    struct work_mark mark = begin_evaluation(offer);
+    bool is_true = !work_is_exhausted(work);
+    for (uint32_t i = 0; is_true && i < condition->comparisons_count; i++) {
         const struct program_comparison *comparison = &condition->comparisons[i];
-        struct value event_value = event_path(&p->vm.work, offer->event, p->program, comparison->path);
-        if (!is_comparison_true(&p->vm.work, comparison->kind, event_value,
-                                retained_get_field(&row[comparison->capture], &p->vm.work)))
-            return false;
+        struct value event_value = read_argument(offer, &comparison->event_value);
+        struct value run_value = comparison->capture == PROGRAM_NONE
+                                     ? evaluate(offer, &comparison->run_value, row)
+                                     : retained_get_field(&row[comparison->capture], work);
+        is_true = is_comparison_true(work, comparison->kind, event_value, run_value);
     }
-    if (condition->rest.count == 0) return !work_is_exhausted(&p->vm.work);
-    if (!load_captures(offer, &condition->rest, row)) return false;
-    p->vm.event = offer->event;
-    p->vm.given = m->given;
-    return value_is_true(vm_evaluate(&p->vm, &condition->rest));
+    if (is_true && condition->rest.count > 0) is_true = value_is_true(evaluate(offer, &condition->rest, row));
+    end_evaluation(offer, mark);
+    return is_true && !work_is_exhausted(work);
 }
-/* Tests a condition for one run. The part that depends only on the event is evaluated once and cached in the two
- * bitmaps. */
-static bool test_condition(struct offer *offer, const struct program_condition *condition, const struct retained *row,
-                           uint64_t bit, uint64_t *tested, uint64_t *passed)
+/* Tests the part of a condition that depends only on the event. The result is cached in the two bitmaps. */
+static inline bool test_cached(struct offer *offer, const struct program_condition *condition, uint64_t bit,
+                               uint64_t *tested, uint64_t *passed)
 {
+    if (UNLIKELY(offer->has_other_key) && condition->is_keyed) return false;
+    if (condition->code.count == 0) return true;
     if ((*tested & bit) == 0 && test_event(offer, condition)) *passed |= bit;
     *tested |= bit;
-    return (*passed & bit) != 0 && test_captures(offer, condition, row);
+    return (*passed & bit) != 0;
+}
+static inline bool step_may_accept(struct offer *offer, const struct program_step *step, uint32_t index)
+{
+    return step->input == offer->input &&
+           test_cached(offer, &step->condition, UINT64_C(1) << index, &offer->steps_tested, &offer->steps_passed);
+}
+/* True if the negation is active after one of the steps in the bitmap `steps`, and may accept the event. */
+static bool negation_may_accept(struct offer *offer, uint32_t index, uint32_t steps)
+{
+    const struct program_negation *negation = &offer->stage->op->match->negations[index];
+    if (negation->input != offer->input || (negation->active & steps) == 0) return false;
+    /* Only the operands of AND together can have more negations than the bitmaps have bits. */
+    if (index >= 64) return test_event(offer, &negation->condition);
+    return test_cached(offer, &negation->condition, UINT64_C(1) << index, &offer->negations_tested,
+                       &offer->negations_passed);
+}
+static bool may_be_negated(struct offer *offer, uint32_t steps)
+{
+    for (uint32_t i = 0; i < offer->stage->op->match->negations_count; i++)
+        if (negation_may_accept(offer, i, steps)) return true;
+    return false;
 }
 
 /* ---- Range prefilters ---- */
@@ -263,16 +360,19 @@ static inline void compute_prefilter(struct offer *offer, const struct match *m,
         *prefilter = (struct prefilter){prefilter[-1].low, prefilter[-1].high, prefilter[-1].is_exact};
         return;
     }
-    if (next->input != offer->input || !test_event(offer, condition)) {
+    if (UNLIKELY(m->step_plans[at].has_negation) && may_be_negated(offer, UINT32_C(1) << at)) {
+        *prefilter = MATCH_PREFILTER_ALL;
+        return;
+    }
+    if (!step_may_accept(offer, next, at + 1)) {
         *prefilter = (struct prefilter){.low = INFINITY, .high = -INFINITY};
         return;
     }
     *prefilter = MATCH_PREFILTER_ALL;
-    prefilter->is_exact = condition->comparisons_count <= 1 && condition->rest.count == 0;
+    prefilter->is_exact =
+        condition->comparisons_count <= 1 && condition->rest.count == 0 && m->step_plans[at + 1].loop == NULL;
     if (condition->comparisons_count == 0) return;
-    struct value event_value =
-        event_path(&offer->p->vm.work, offer->event, offer->p->program, condition->comparisons[0].path);
-    double number = bound_of(&(struct retained){.kind = event_value.kind, .integer = event_value.integer});
+    double number = bound_of_value(read_argument(offer, &condition->comparisons[0].event_value));
     if (isnan(number))
         prefilter->is_exact = false;
     else
@@ -280,17 +380,18 @@ static inline void compute_prefilter(struct offer *offer, const struct match *m,
 }
 
 /* ---- Runs ---- */
-static bool is_negated(struct offer *offer, const struct retained *row, const struct run *run)
+static bool is_negated(struct offer *offer, struct retained *row, const struct run *run)
 {
-    const struct program_match *program = offer->stage->op->match;
-    uint32_t last = 0;
-    for (uint32_t g = 0; g < program->groups_count; g++)
-        if (run->last_step[g] != NO_STEP) last |= UINT32_C(1) << run->last_step[g];
-    for (uint32_t i = 0; i < program->negations_count; i++) {
-        const struct program_negation *negation = &program->negations[i];
-        bool is_active = negation->input == offer->input && (negation->active & last) != 0;
-        if (is_active && test_condition(offer, &negation->condition, row, UINT64_C(1) << i, &offer->negations_tested,
-                                        &offer->negations_passed))
+    const struct match *m = offer->stage->context;
+    uint32_t matched = 0;
+    for (uint32_t g = 0; g < m->program->groups_count; g++)
+        if (run->last_step[g] != NO_STEP && has_enough_events(m, row, run->last_step[g]))
+            matched |= UINT32_C(1) << run->last_step[g];
+    for (uint32_t i = 0; i < m->program->negations_count; i++) {
+        const struct program_negation *negation = &m->program->negations[i];
+        bool is_always_active = negation->active == UINT32_MAX;
+        if (negation_may_accept(offer, i, is_always_active ? UINT32_MAX : matched) &&
+            test_captures(offer, &negation->condition, row))
             return true;
     }
     return false;
@@ -300,76 +401,66 @@ static bool is_in_time(const struct program_step *step, const struct run_extra *
     if (step->within_ms > 0 && now_ms > extra->first_ms + step->within_ms) return false;
     return step->since_previous_ms == 0 || now_ms <= extra->last_ms + step->since_previous_ms;
 }
-static bool step_accepts(struct offer *offer, const struct retained *row, const struct run *run, uint32_t index,
+static bool step_accepts(struct offer *offer, struct retained *row, const struct run *run, uint32_t index,
                          bool is_repetition)
 {
     const struct program_step *step = &offer->stage->op->match->steps[index];
     const struct match *m = offer->stage->context;
-    if (step->input != offer->input ||
-        (run != NULL && m->has_extra && !is_in_time(step, extra_of(run), offer->stage->now_ms)))
-        return false;
-    if (!test_condition(offer, &step->condition, row, UINT64_C(1) << index, &offer->steps_tested, &offer->steps_passed))
-        return false;
+    if (run != NULL && m->has_extra && !is_in_time(step, extra_of(run), offer->stage->now_ms)) return false;
+    if (!step_may_accept(offer, step, index) || !test_captures(offer, &step->condition, row)) return false;
     return !is_repetition ||
            (test_event(offer, &step->repeat_condition) && test_captures(offer, &step->repeat_condition, row));
 }
 /* Returns the step of `group` that accepts the event, or PROGRAM_NONE. The next required step has priority. The
  * optional steps before it are tried next, and the current loop is tried last. */
-static uint32_t step_for(struct offer *offer, const struct retained *row, const struct run *run, uint32_t group)
+static uint32_t step_for(struct offer *offer, struct retained *row, const struct run *run, uint32_t group)
 {
     const struct match *m = offer->stage->context;
     uint32_t at = run->last_step[group], end = m->group_steps[group + 1];
     if (at == NO_STEP)
         return step_accepts(offer, row, run, m->group_steps[group], false) ? m->group_steps[group] : PROGRAM_NONE;
     uint32_t required = m->step_plans[at].required;
-    if (required < end && step_accepts(offer, row, run, required, false)) return required;
-    for (uint32_t i = at + 1; i < required; i++)
+    bool can_leave = has_enough_events(m, row, at);
+    if (can_leave && required < end && step_accepts(offer, row, run, required, false)) return required;
+    for (uint32_t i = at + 1; can_leave && i < required; i++)
         if (step_accepts(offer, row, run, i, false)) return i;
-    return program_loop_repeats(m->program->steps[at].loop) && step_accepts(offer, row, run, at, true) ? at
-                                                                                                       : PROGRAM_NONE;
+    return can_repeat(m, row, at) && step_accepts(offer, row, run, at, true) ? at : PROGRAM_NONE;
 }
-static uint32_t next_step(struct offer *offer, const struct retained *row, const struct run *run)
+static uint32_t next_step(struct offer *offer, struct retained *row, const struct run *run)
 {
     const struct match *m = offer->stage->context;
     uint32_t step = PROGRAM_NONE;
     if (m->program->groups_count == 1) return step_for(offer, row, run, 0);
     for (uint32_t g = 0; g < m->program->groups_count && step == PROGRAM_NONE; g++)
-        if (run->last_step[g] == NO_STEP || (m->final_steps >> run->last_step[g] & 1) == 0)
-            step = step_for(offer, row, run, g);
+        if (!is_group_complete(m, row, run->last_step[g])) step = step_for(offer, row, run, g);
     return step;
 }
-/* Tries to keep an expired run alive by dropping the oldest events of its leading loop. At least one event must remain.
- * Returns false if the run is still expired. */
-__attribute__((noinline)) static bool drop_oldest_events(struct pipeline *p, struct stage *stage, struct retained *row,
+/* Tries to keep an expired run alive by dropping the oldest events of its leading loop. At least one event must remain,
+ * or the loop's minimum if the run has left the loop. Returns false if the run is still expired. */
+__attribute__((noinline)) static bool drop_oldest_events(const struct offer *offer, struct retained *row,
                                                          struct run *run)
 {
-    const struct match *m = stage->context;
-    struct pool *pool = &stage->store.pool;
-    uint32_t dropped = 0, count;
-    if (m->times == PROGRAM_NONE) return false;
-    const struct value *times = value_items(&p->vm.work, retained_get(&row[m->times], &p->vm.work), &count);
-    while (stage->now_ms > run->deadline_ms && dropped + 1 < count) {
-        extra_of(run)->first_ms = times[++dropped].integer;
+    const struct match *m = offer->stage->context;
+    const struct match_loop *loop = m->step_plans[0].loop;
+    uint32_t count_min = run->last_step[0] == 0 ? 1 : m->program->steps[0].count_min;
+    while (offer->stage->now_ms > run->deadline_ms) {
+        if (!m->has_sliding_start || row[m->counts[0]].integer <= (count_min > 1 ? count_min : 1)) return false;
+        match_loop_drop(loop, loop_run_of(offer, row));
+        extra_of(run)->first_ms = match_loop_oldest_ms(loop, loop_run_of(offer, row));
         update_deadline(m, run);
-    }
-    if (stage->now_ms > run->deadline_ms) return false;
-    for (uint32_t i = 0; i < m->program->captures_count; i++) {
-        const struct program_capture *capture = &m->program->captures[i];
-        if (capture->step > 0) continue;
-        if (capture->kind == PROGRAM_CAPTURE_COUNT)
-            row[i].integer -= dropped;
-        else if (capture->kind == PROGRAM_CAPTURE_TIMES || capture->kind == PROGRAM_CAPTURE_EVENT)
-            retained_shift(pool, &row[i], &p->vm.work, dropped);
+        run->bound = (double)NAN; /* The bound may depend on the dropped event. */
     }
     return true;
 }
-static inline bool is_alive(struct pipeline *p, struct stage *stage, struct retained *row, struct run *run)
+static inline bool is_alive(const struct offer *offer, struct retained *row, struct run *run)
 {
-    return stage->now_ms <= run->deadline_ms || drop_oldest_events(p, stage, row, run);
+    return offer->stage->now_ms <= run->deadline_ms || drop_oldest_events(offer, row, run);
 }
-static bool is_full(const struct match *m, const struct retained *row, uint32_t step)
+static bool may_grow(struct offer *offer)
 {
-    return m->counts[step] != PROGRAM_NONE && row[m->counts[step]].integer >= LIMIT_MATCH_LOOP_EVENTS_MAX;
+    if (LIKELY(!budget_is_full(&offer->p->budget))) return true;
+    offer->is_rejected = offer->is_rejected || !stage_may_grow(offer->p, offer->stage, offer->cell);
+    return !offer->is_rejected;
 }
 __attribute__((always_inline)) static inline void advance(struct offer *offer, struct retained *row, struct run *run,
                                                           uint32_t step)
@@ -377,27 +468,49 @@ __attribute__((always_inline)) static inline void advance(struct offer *offer, s
     const struct match *m = offer->stage->context;
     offer->p->is_buffered = true;
     capture(offer, m, row, run, step);
-    bool is_matched = LIKELY(m->program->groups_count == 1) ? m->step_plans[step].is_match
-                                                            : is_complete(m, run) && !m->program->is_absence;
-    run->is_matched = is_matched;
-    run->is_finished = is_matched & m->matches_once;
+    if (LIKELY(m->has_simple_end)) {
+        run->is_matched = m->step_plans[step].is_match;
+        run->is_finished = run->is_matched & m->matches_once;
+    } else {
+        run->is_matched = is_complete(m, row, run) && !m->program->is_absence;
+        run->is_finished = run->is_matched && (m->matches_once || !can_repeat(m, row, m->program->steps_count - 1));
+    }
 }
-/* Returns true if the run has already consumed this event through another stream input. Such an event neither advances
- * nor cancels the run. */
-static bool has_consumed_event(const struct offer *offer, const struct run *run)
+/* Returns true if the event is a copy of the run's last event that arrives through another stream input. */
+static bool is_copy(const struct offer *offer, const struct run *run)
 {
     return run->input != offer->input && extra_of(run)->input_number == offer->p->event_number;
 }
+/* Handles an event that a run of a strict pattern did not capture. The run may still capture a copy of the event, so
+ * it ends only at the next event. A complete run of an absence pattern continues to wait. */
+static void skip_strictly(const struct offer *offer, const struct retained *row, struct run *run)
+{
+    const struct match *m = offer->stage->context;
+    bool is_step_source = false;
+    for (uint32_t i = 0; i < m->program->steps_count; i++) is_step_source |= m->program->steps[i].input == offer->input;
+    if (is_step_source && !extra_of(run)->has_skipped) {
+        extra_of(run)->has_skipped = true;
+        extra_of(run)->input_number = offer->p->event_number;
+        run->input = (uint16_t)offer->input;
+        if (m->program->inputs_count > 1) return;
+    }
+    bool is_waiting = m->program->is_absence && is_complete(m, row, run);
+    run->is_finished = extra_of(run)->has_skipped && !is_copy(offer, run) && !is_waiting;
+}
 __attribute__((noinline)) static void offer_to_run(struct offer *offer, struct retained *row, struct run *run)
 {
-    if (has_consumed_event(offer, run)) return;
-    run->is_finished = !is_alive(offer->p, offer->stage, row, run) || is_negated(offer, row, run);
-    uint32_t step = run->is_finished ? PROGRAM_NONE : next_step(offer, row, run);
-    if (step != PROGRAM_NONE && is_full(offer->stage->context, row, step))
-        offer->stage->store.rejected++;
-    else if (step != PROGRAM_NONE)
-        advance(offer, row, run, step);
-    offer->is_consumed |= step == 0 && offer->stage->op->match->groups_count == 1;
+    const struct match *m = offer->stage->context;
+    bool has_skipped = m->program->is_strict && extra_of(run)->has_skipped;
+    if (is_copy(offer, run) && !has_skipped) return;
+    run->is_finished = !is_alive(offer, row, run) || is_negated(offer, row, run);
+    if (run->is_finished) return;
+    uint32_t step = has_skipped && !is_copy(offer, run) ? PROGRAM_NONE : next_step(offer, row, run);
+    if (step == PROGRAM_NONE) {
+        if (m->program->is_strict) skip_strictly(offer, row, run);
+        return;
+    }
+    if (!match_loop_has_log(m->step_plans[step].loop) || may_grow(offer)) advance(offer, row, run, step);
+    offer->is_consumed |= step == 0 && m->program->groups_count == 1 && m->program->steps[0].count_max == 0;
 }
 static uint32_t first_step(struct offer *offer)
 {
@@ -412,100 +525,171 @@ static uint32_t first_step(struct offer *offer)
         if (step_accepts(offer, m->initial_captures, NULL, m->group_steps[g], false)) return m->group_steps[g];
     return PROGRAM_NONE;
 }
-/* Makes space for a new run. Removes expired runs from the front, which is needed because an event that can only start
- * a run does not visit existing runs. Evicts the oldest run if the partition is still full. */
-static void prune_runs(struct pipeline *p, struct stage *stage, struct cell *cell)
+/* Removes expired runs from the front, because an event that can only start a run does not visit existing runs. */
+static void prune_runs(const struct offer *offer, struct cell *cell)
 {
+    struct stage *stage = offer->stage;
     uint32_t count = 0;
     while (count < cell->rows_count &&
-           !is_alive(p, stage, cell_row(&stage->store, cell, count), run_at(stage, cell, count)))
+           !is_alive(offer, cell_row(&stage->store, cell, count), run_at(stage, cell, count)))
         count++;
-    if (cell->rows_count - count == LIMIT_MATCH_RUNS_MAX) {
-        stage->store.rejected++;
-        count++;
-    }
     if (count > 0) cell_shift(&stage->store, cell, count);
 }
-static struct cell *begin_run(struct offer *offer, struct key key, struct cell *cell, uint32_t step)
+static const struct run *add_run(struct offer *offer, struct cell *cell, uint32_t step)
 {
     struct store *store = &offer->stage->store;
-    if (cell == NULL)
-        cell = store_get_or_create(store, key);
-    else
-        prune_runs(offer->p, offer->stage, cell);
     struct retained *row = cell_push(store, cell);
     struct run *run = run_at(offer->stage, cell, cell->rows_count - 1);
     const struct match *m = offer->stage->context;
     memcpy(row, m->initial_captures, m->program->captures_count * sizeof *row);
     run->deadline_ms = deadline_after(offer->stage->now_ms, m->length_ms);
     if (UNLIKELY(m->has_extra))
-        *extra_of(run) = (struct run_extra){.first_ms = offer->stage->now_ms, .created_tick = store->tick};
+        *extra_of(run) =
+            (struct run_extra){.first_ms = offer->stage->now_ms,
+                               .age = (m->program->is_once ? offer->p->event_number : ++store->tick) & INT64_MAX};
     memset(run->last_step, NO_STEP, sizeof run->last_step);
     advance(offer, row, run, step);
-    return cell;
+    return run;
 }
 
 /* ---- Emitting matches ---- */
-static bool add_parts(struct pipeline *p, const struct match *m, const struct retained *row, struct event *event)
+static bool add_parts(const struct offer *offer, struct retained *row, struct event *event)
 {
-    struct value_member *parts = work_alloc_uncharged(&p->vm.work, m->program->steps_count * sizeof *parts);
+    const struct match *m = offer->stage->context;
+    const struct program_match *program = m->program;
+    struct value_member *parts =
+        work_alloc_uncharged(&offer->p->vm.work, (program->steps_count + program->reads_count) * sizeof *parts);
     if (parts == NULL) return false;
     event->fields = parts;
-    for (uint32_t i = 0; i < m->program->steps_count; i++) {
-        const struct program_step *step = &m->program->steps[i];
-        const struct retained *part = &row[m->events[i]];
+    for (uint32_t i = 0; i < program->steps_count; i++) {
         /* Skip unnamed steps and optional steps that matched no event. */
-        if (step->name.length == 0 || retained_is_missing(part)) continue;
+        if (program->steps[i].name.length == 0 || retained_is_missing(&row[m->events[i]])) continue;
         parts[event->fields_count++] =
-            (struct value_member){.key = step->name, .value = retained_get(part, &p->vm.work)};
+            (struct value_member){.key = program->steps[i].name, .value = capture_value(offer, row, m->events[i])};
     }
+    for (uint32_t i = 0; i < program->reads_count; i++)
+        parts[event->fields_count++] =
+            (struct value_member){.key = offer->p->program->paths[program->reads[i].path].segments[1],
+                                  .value = capture_value(offer, row, program->reads[i].capture)};
     return true;
 }
-static void emit_match(struct pipeline *p, struct stage *stage, struct key key, const struct retained *row)
+/* Copies the captures to m->result and computes those that are read downstream. The copies do not count as state. */
+static const struct retained *compute_result(const struct offer *offer, struct retained *row)
 {
+    struct match *m = offer->stage->context;
+    for (uint32_t i = 0; i < m->program->captures_count; i++)
+        if (!match_loop_computes(m->program, &m->program->captures[i])) m->result[i] = row[i];
+    for (uint32_t i = 0; i < m->program->reads_count; i++) {
+        uint32_t index = m->program->reads[i].capture;
+        if (match_loop_computes(m->program, &m->program->captures[index]))
+            retained_set(&m->result_pool, &m->result[index], &offer->p->vm.work, capture_value(offer, row, index));
+    }
+    return m->result;
+}
+static void emit_match(const struct offer *offer, uint32_t index)
+{
+    struct stage *stage = offer->stage;
     const struct match *m = stage->context;
+    struct retained *row = cell_row(&stage->store, offer->cell, index);
     struct event_captures captures = {.slots = m->slots, .values = row};
+    struct key key = {0};
     struct event event;
-    event_init(&event, stage->op->type, p->vm.now_ms);
+    run_at(stage, offer->cell, index)->is_matched = false;
+    if (stage->op->code.count > 0) key = cell_key(&stage->store, offer->cell);
+    event_init(&event, stage->op->type, offer->p->vm.now_ms);
     event.has_parts = true;
     if (!m->program->is_whole) event.captures = &captures;
-    if (!m->program->is_whole || add_parts(p, m, row, &event)) stage_emit(p, stage, key, &event);
+    if (UNLIKELY(m->has_computed) && !m->program->is_whole) captures.values = compute_result(offer, row);
+    if (!m->program->is_whole || add_parts(offer, row, &event)) stage_emit(offer->p, stage, key, &event);
 }
 static bool is_run_finished(const void *run)
 {
     return ((const struct run *)run)->is_finished;
 }
-
-static uint64_t loop_bytes(const struct match *m, const struct retained *row)
+/* Returns the plan of the first alternative, which holds the data that all alternatives share. */
+static struct match *first_alternative(const struct pipeline *p, const struct stage *stage)
 {
-    uint64_t bytes = 0;
-    for (uint32_t i = 0; i < m->program->captures_count; i++)
-        if (m->program->captures[i].kind == PROGRAM_CAPTURE_EVENT && row[i].kind == VALUE_ARRAY) bytes += row[i].length;
-    return bytes;
+    return p->stages[stage->stream][0].context;
 }
-
-/* Emits the matches in the given range of runs, oldest first, and then removes the finished runs. */
-__attribute__((noinline)) static void finish_runs(struct pipeline *p, struct stage *stage, struct cell *cell,
-                                                  uint32_t first, uint32_t end)
+/* Adds the matched runs in the given range to the list of completed runs. Returns false if there are none. */
+static bool defer_matches(const struct offer *offer, uint32_t first, uint32_t end)
 {
-    const struct match *m = stage->context;
-    struct key key = {0};
-    struct work_mark mark = work_mark(&p->vm.work);
-    uint64_t bytes = 0;
-    if (stage->op->code.count > 0) key = cell_key(&stage->store, cell);
+    struct match *m = first_alternative(offer->p, offer->stage);
+    uint32_t count_before = m->completed_count;
     for (uint32_t i = first; i < end; i++) {
-        struct run *run = run_at(stage, cell, i);
-        const struct retained *row = cell_row(&stage->store, cell, i);
+        const struct run *run = run_at(offer->stage, offer->cell, i);
         if (!run->is_matched) continue;
-        if (bytes < LIMIT_MATCH_LOOP_BYTES_MAX)
-            emit_match(p, stage, key, row);
-        else
-            stage->store.rejected++;
-        if (m->captures_loops) bytes += loop_bytes(m, row);
-        run->is_matched = false;
+        if (m->completed_count == m->completed_capacity) {
+            m->completed_capacity = 2 * m->completed_capacity + 4;
+            m->completed = mem_realloc_array(m->completed, 2 * (size_t)m->completed_capacity, sizeof *m->completed);
+        }
+        struct completed_run *completed = &m->completed[m->completed_count++];
+        *completed =
+            (struct completed_run){.stage = offer->stage, .cell = offer->cell, .index = i, .age = extra_of(run)->age};
+        if (!m->program->is_once) continue;
+        completed->first_ms = extra_of(run)->first_ms;
+        break;
+    }
+    return m->completed_count > count_before;
+}
+static bool is_older(const void *a, const void *b)
+{
+    const struct completed_run *x = a, *y = b;
+    return x->first_ms != y->first_ms ? x->first_ms < y->first_ms : x->age < y->age;
+}
+/* Emits the oldest `count` deferred matches and clears the list. The second half of the list is space for sorting. */
+static void emit_deferred(struct pipeline *p, struct match *m, uint32_t count)
+{
+    struct work_mark mark = work_mark(&p->vm.work);
+    if (m->completed_count > 1)
+        sort_stable(m->completed, m->completed + m->completed_count, m->completed_count, sizeof *m->completed,
+                    is_older);
+    m->completed_count = 0;
+    for (uint32_t i = 0; i < count; i++) {
+        const struct completed_run *run = &m->completed[i];
+        stage_select(p, run->stage, run->cell);
+        emit_match(&(struct offer){.p = p, .stage = run->stage, .cell = run->cell}, run->index);
         work_reclaim(&p->vm.work, mark);
     }
-    cell_filter(&stage->store, cell, first, end, is_run_finished);
+}
+/* Emits the matches in the given range of runs, oldest first, and then removes the finished runs. The matches of a
+ * .once() pattern are left to finish_once(). */
+__attribute__((noinline)) static void finish_runs(const struct offer *offer, uint32_t first, uint32_t end)
+{
+    struct work *work = &offer->p->vm.work;
+    struct work_mark mark = work_mark(work);
+    if (UNLIKELY(offer->stage->op->match->is_once) && defer_matches(offer, first, end)) return;
+    for (uint32_t i = first; i < end; i++) {
+        if (!run_at(offer->stage, offer->cell, i)->is_matched) continue;
+        emit_match(offer, i);
+        work_reclaim(work, mark);
+    }
+    cell_filter(&offer->stage->store, offer->cell, first, end, is_run_finished);
+}
+static bool is_alternative(const struct pipeline *p, uint32_t stream, uint32_t index)
+{
+    return index < p->program->streams[stream].operators_count && p->stages[stream][index].op->kind == OPERATOR_MATCH;
+}
+static struct key last_match_key(const struct match *m)
+{
+    return (struct key){.data = (const char *)m->last_match.key.data, .length = (uint32_t)m->last_match.key.length};
+}
+/* Emits the oldest deferred match of a .once() pattern and ends all runs of its partition. Returns false if there is no
+ * match. */
+static bool finish_once(struct pipeline *p, const struct stage *stage)
+{
+    struct match *m = first_alternative(p, stage);
+    if (m->completed_count == 0) return false;
+    struct key key = cell_key(&m->completed->stage->store, m->completed->cell);
+    m->last_match.key.length = 0;
+    bytes_buffer_append(&m->last_match.key, key.data, key.length);
+    emit_deferred(p, m, 1);
+    for (uint32_t i = 0; is_alternative(p, stage->stream, i); i++) {
+        struct store *store = &p->stages[stage->stream][i].store;
+        struct cell *cell = store_find(store, last_match_key(m));
+        if (cell != NULL) store_remove(store, cell);
+    }
+    return true;
 }
 
 /* ---- Timers ---- */
@@ -520,7 +704,7 @@ __attribute__((noinline)) static void schedule_absence(struct pipeline *p, struc
         if (next == NULL || run->deadline_ms < next->deadline_ms) next = run;
     }
     if (next == NULL || next->deadline_ms == STORE_NEVER) return;
-    if (stage->op->match->links != NULL) cell->created_tick = extra_of(next)->created_tick;
+    if (stage->op->match->key_count > 0) cell->created_tick = extra_of(next)->age;
     stage_set_due(p, stage, cell, next->deadline_ms + 1);
 }
 /* Sets the timer that removes expired runs. Except for absence patterns, the exact time of removal does not matter, so
@@ -536,17 +720,20 @@ static void schedule_expiry(struct pipeline *p, struct stage *stage, struct cell
 static void match_on_timer(struct pipeline *p, struct stage *stage, struct cell *cell, int64_t due_ms)
 {
     const struct match *m = stage->context;
+    struct offer offer = {.p = p, .stage = stage, .cell = cell};
     bool has_matched = false;
     (void)due_ms;
     for (uint32_t i = 0; i < cell->rows_count; i++) {
         struct run *run = run_at(stage, cell, i);
-        bool is_match = m->program->is_absence && stage->now_ms > run->deadline_ms && is_complete(m, run);
+        struct retained *row = cell_row(&stage->store, cell, i);
+        bool is_match = m->program->is_absence && stage->now_ms > run->deadline_ms && is_complete(m, row, run);
         /* If runs are indexed by an equality condition, emit one match per timer to preserve the order across cells. */
-        run->is_matched = is_match && (!has_matched || m->program->links == NULL);
-        run->is_finished = run->is_matched || (!is_match && !is_alive(p, stage, cell_row(&stage->store, cell, i), run));
+        run->is_matched = is_match && (!has_matched || m->program->key_count == 0);
+        run->is_finished = run->is_matched || (!is_match && !is_alive(&offer, row, run));
         has_matched |= is_match;
     }
-    finish_runs(p, stage, cell, 0, cell->rows_count);
+    finish_runs(&offer, 0, cell->rows_count);
+    if (m->program->is_once && finish_once(p, stage)) return;
     if (cell->rows_count == 0)
         store_remove(&stage->store, cell);
     else
@@ -554,10 +741,26 @@ static void match_on_timer(struct pipeline *p, struct stage *stage, struct cell 
 }
 
 /* ---- Event processing ---- */
-static inline struct key key_at(struct offer *offer, const struct program_code *code, uint32_t path)
+/* Returns the event's partition key, or the inferred key that `components` computes if that is not NULL. */
+static inline struct key key_at(const struct offer *offer, const struct program_argument *components)
 {
-    struct pipeline *p = offer->p;
-    return key_of(&p->vm.work, &offer->stage->key, stage_read(p, offer->event, code, path));
+    struct stage *stage = offer->stage;
+    const struct program_operator *op = stage->op;
+    struct work *work = &offer->p->vm.work;
+    if (LIKELY(op->code.count > 0))
+        return key_of(work, &stage->key, stage_read(offer->p, offer->event, &op->code, op->path));
+    if (components == NULL) return (struct key){0};
+    if (op->match->key_count == 1) return key_of(work, &stage->key, read_argument(offer, components));
+    stage->key.length = 0;
+    for (uint32_t i = 0; i < op->match->key_count; i++)
+        key_append(work, &stage->key, read_argument(offer, &components[i]));
+    return (struct key){.data = (const char *)stage->key.data, .length = (uint32_t)stage->key.length};
+}
+static void enter_cell(struct offer *offer, struct cell *cell)
+{
+    offer->cell = cell;
+    offer->prefilters_ready = offer->loops_prepared = offer->end = 0;
+    offer->is_rejected = false;
 }
 /* Returns a bitmap of the runs (at most 64) that have expired or pass their prefilter. The loop is branch-free because
  * the result for each run is unpredictable. */
@@ -582,11 +785,16 @@ static void offer_to_run_at(struct offer *offer, struct cell *cell, uint32_t ind
     const struct match *m = offer->stage->context;
     struct retained *captures = cell_row(&offer->stage->store, cell, index);
     bool is_accepted = false;
+    /* With event time, events are ordered per key, so the run of another key may be ahead of this event. */
+    if (UNLIKELY(offer->has_other_key) && offer->stage->now_ms < extra_of(run)->last_ms) {
+        offer->is_late |= offer->stage->now_ms >= extra_of(run)->first_ms;
+        return;
+    }
     if (offer->stage->now_ms <= run->deadline_ms &&
         (m->linear_steps >> (run->last_step[0] % MATCH_PREFILTERS) & 1) != 0) {
         if ((offer->prefilters_ready >> run->last_step[0] & 1) == 0) compute_prefilter(offer, m, run->last_step[0]);
         const struct prefilter *prefilter = &m->prefilters[run->last_step[0]];
-        if (run->bound < prefilter->low || run->bound > prefilter->high || has_consumed_event(offer, run)) return;
+        if (run->bound < prefilter->low || run->bound > prefilter->high || is_copy(offer, run)) return;
         is_accepted = prefilter->is_exact && !isnan(run->bound);
     }
     if (LIKELY(is_accepted))
@@ -597,13 +805,14 @@ static void offer_to_run_at(struct offer *offer, struct cell *cell, uint32_t ind
     offer->first = is_done && offer->first > index ? index : offer->first;
     offer->end = is_done ? index + 1 : offer->end;
 }
-static void offer_to_runs(struct offer *offer, struct cell *cell)
+/* Offers the event to the runs of a cell. Matched and finished runs are only marked. */
+static inline void offer_to_runs(struct offer *offer, struct cell *cell)
 {
     struct stage *stage = offer->stage;
     const struct match *m = stage->context;
     uint32_t count = cell->rows_count;
     size_t run_bytes = stage->store.layout.row.bytes;
-    if (!work_charge(&offer->p->vm.work, count)) return;
+    work_record(&offer->p->vm.work, count);
     char *runs = cell_row_bytes(&stage->store, cell, 0);
     store_prefetch(runs);
     offer->first = count;
@@ -621,54 +830,127 @@ static void offer_to_runs(struct offer *offer, struct cell *cell)
             offer_to_run_at(offer, cell, index, (struct run *)(void *)(runs + index * run_bytes));
         }
     }
-    if (offer->end > 0) finish_runs(offer->p, stage, cell, offer->first, offer->end);
-    if (UNLIKELY(stage->op->match->is_absence)) schedule_absence(offer->p, stage, cell);
+}
+/* True if a step or negation without the inferred key may accept the event. */
+static bool affects_other_keys(struct offer *offer)
+{
+    const struct program_match *program = offer->stage->op->match;
+    offer->has_other_key = true;
+    bool is_affecting = may_be_negated(offer, UINT32_MAX);
+    for (uint32_t i = 1; i < program->steps_count && !is_affecting; i++)
+        is_affecting = step_may_accept(offer, &program->steps[i], i);
+    offer->has_other_key = false;
+    return is_affecting;
+}
+/* Offers the event to the runs of all inferred keys. The order of the cells differs after a restore, so they are
+ * sorted if the state budget could reject the event for some of them. */
+__attribute__((noinline)) static void offer_to_all_cells(struct offer *offer)
+{
+    struct stage *stage = offer->stage;
+    struct store *store = &stage->store;
+    struct match *first = first_alternative(offer->p, stage);
+    const struct cell *own = offer->cell;
+    struct cell **sorted = store->layout.head.values > 0 ? store_cells_by_age(store) : NULL;
+    for (uint32_t i = 0; i < (sorted != NULL ? store->count : store->cells_used); i++) {
+        enter_cell(offer, sorted != NULL ? sorted[i] : store->cells[i]);
+        if (offer->cell == NULL) continue;
+        offer->has_other_key = offer->cell != own;
+        offer_to_runs(offer, offer->cell);
+        (void)defer_matches(offer, offer->first, offer->end);
+    }
+    free(sorted);
+    if (offer->is_late && stage->ordering != NULL) event_time_report_late(offer->p, stage);
+    emit_deferred(offer->p, first, first->completed_count);
+    for (uint32_t i = 0; i < store->cells_used; i++) {
+        struct cell *cell = store->cells[i];
+        if (cell == NULL) continue;
+        cell_filter(store, cell, 0, cell->rows_count, is_run_finished);
+        if (stage->op->match->is_absence) schedule_absence(offer->p, stage, cell);
+        if (cell->rows_count == 0) store_remove(store, cell);
+    }
+    offer->has_other_key = false;
+    enter_cell(offer, NULL);
+}
+static void leave_cell(const struct offer *offer)
+{
+    if (UNLIKELY(offer->cell != NULL && offer->cell->rows_count == 0)) store_remove(&offer->stage->store, offer->cell);
+}
+static void begin_run(struct offer *offer, uint32_t step)
+{
+    struct cell *cell = offer->cell;
+    prune_runs(offer, cell);
+    if (!may_grow(offer)) return;
+    const struct run *run = add_run(offer, cell, step);
+    schedule_expiry(offer->p, offer->stage, cell, run);
+    if (run->is_matched) finish_runs(offer, cell->rows_count - 1, cell->rows_count);
+}
+static void offer_event(struct pipeline *p, struct stage *stage, const struct event *event)
+{
+    const struct match *m = stage->context;
+    const struct program_match *program = m->program;
+    struct offer offer = {.p = p, .stage = stage, .event = event, .input = p->input};
+    const struct program_argument *lookup = program->key_count > 0 ? program->input_keys[offer.input] : NULL;
+    struct key key = key_at(&offer, lookup);
+    if (m->affects_runs[offer.input]) offer.cell = stage_find(p, stage, key);
+    if (UNLIKELY(program->key_count > 0) && affects_other_keys(&offer)) offer_to_all_cells(&offer);
+    if (LIKELY(offer.cell != NULL)) {
+        offer_to_runs(&offer, offer.cell);
+        if (offer.end > 0) finish_runs(&offer, offer.first, offer.end);
+        if (UNLIKELY(program->is_absence)) schedule_absence(p, stage, offer.cell);
+    }
+    if (UNLIKELY(program->is_once)) offer.is_consumed |= first_alternative(p, stage)->completed_count > 0;
+    uint32_t step = offer.is_consumed ? PROGRAM_NONE : first_step(&offer);
+    if (step != PROGRAM_NONE && (offer.cell == NULL || lookup != program->key)) {
+        leave_cell(&offer);
+        enter_cell(&offer, stage_admit(p, stage, lookup == program->key ? key : key_at(&offer, program->key)));
+    }
+    if (step != PROGRAM_NONE && offer.cell != NULL) begin_run(&offer, step);
+    leave_cell(&offer);
+    if (offer.shared_ready != 0) clear_shared_captures(&offer);
+}
+/* Offers the event to all alternatives of a .once() pattern, which compete for a single match. */
+__attribute__((noinline)) static void offer_once(struct pipeline *p, struct stage *first, const struct event *event)
+{
+    struct match *m = first->context;
+    bool is_same_input = m->last_match.input_number == p->event_number && m->last_match.input != p->input;
+    if (is_same_input &&
+        key_equal(last_match_key(m), key_at(&(struct offer){.p = p, .stage = first, .event = event}, NULL)))
+        return;
+    for (uint32_t i = 1; is_alternative(p, first->stream, i); i++) {
+        struct stage *stage = &first[i];
+        if (stage_is_paused(stage) && store_is_empty(&stage->store)) stage->paused_ms = p->vm.now_ms;
+        stage->now_ms = stage_is_paused(stage) ? stage->paused_ms : p->vm.now_ms;
+        clock_fire_before_event(p, stage);
+    }
+    for (uint32_t i = 0; is_alternative(p, first->stream, i); i++) offer_event(p, &first[i], event);
+    if (!finish_once(p, first)) return;
+    m->last_match.input_number = p->event_number;
+    m->last_match.input = p->input;
 }
 static bool match_on_event(struct pipeline *p, struct stage *stage, const struct event *event)
 {
-    const struct program_operator *op = stage->op;
-    const struct match *m = stage->context;
-    const uint32_t *links = m->program->links;
-    struct offer offer = {.p = p, .stage = stage, .event = event, .input = p->input};
-    struct key key = {0};
-    struct cell *cell = NULL;
-    bool is_linked = links != NULL;
-    if (LIKELY(op->code.count > 0)) key = key_at(&offer, &op->code, op->path);
-    if (UNLIKELY(is_linked && m->affects_runs[offer.input])) key = key_at(&offer, NULL, links[offer.input]);
-    if (m->affects_runs[offer.input]) cell = store_find(&stage->store, key);
-    if (LIKELY(cell != NULL)) offer_to_runs(&offer, cell);
-    uint32_t step = offer.is_consumed ? PROGRAM_NONE : first_step(&offer);
-    struct cell *before = cell;
-    if (step != PROGRAM_NONE) {
-        bool has_other_key = is_linked && links[offer.input] != m->program->link;
-        if (has_other_key) key = key_at(&offer, NULL, m->program->link);
-        if (has_other_key || cell == NULL) cell = store_find(&stage->store, key);
-        cell = begin_run(&offer, key, cell, step);
-        const struct run *run = run_at(stage, cell, cell->rows_count - 1);
-        schedule_expiry(p, stage, cell, run);
-        if (run->is_matched) finish_runs(p, stage, cell, cell->rows_count - 1, cell->rows_count);
-        if (cell != before && cell->rows_count == 0) store_remove(&stage->store, cell);
-    }
-    if (UNLIKELY(before != NULL && before->rows_count == 0)) store_remove(&stage->store, before);
-    if (offer.shared_ready != 0) clear_shared_captures(&offer);
+    if (LIKELY(!stage->op->match->is_once))
+        offer_event(p, stage, event);
+    else if (stage->index == 0)
+        offer_once(p, stage, event);
     return false;
 }
 
+/* An event without the inferred key is ordered under the empty key. */
 static bool match_read_key(struct pipeline *p, struct stage *stage, const struct event *event, struct key *key)
 {
-    const struct match *m = stage->context;
-    struct offer offer = {.p = p, .stage = stage, .event = event};
-    *key = (struct key){0};
-    if (m->program->links != NULL)
-        *key = key_at(&offer, NULL, m->affects_runs[p->input] ? m->program->links[p->input] : m->program->link);
-    else if (stage->op->code.count > 0)
-        *key = key_at(&offer, &stage->op->code, stage->op->path);
+    const struct program_match *program = stage->op->match;
+    const struct program_argument *components = program->key_count > 0 ? program->input_keys[p->input] : NULL;
+    if (program->is_once && stage->index > 0) return false; /* The first alternative delivers the event. */
+    if (components == NULL && program->steps[0].input == p->input) components = program->key;
+    *key = key_at(&(struct offer){.p = p, .stage = stage, .event = event}, components);
     return true;
 }
 static void match_shift(struct pipeline *p, struct stage *stage, struct cell *cell, int64_t by_ms)
 {
     const struct match *m = stage->context;
     (void)p;
+    if (m->has_sliding_start) match_loop_shift(m->step_plans[0].loop, cell, by_ms);
     for (uint32_t i = 0; i < cell->rows_count; i++) {
         struct run *run = run_at(stage, cell, i);
         run->deadline_ms = clock_shifted(run->deadline_ms, by_ms);
@@ -694,14 +976,8 @@ static bool are_steps_valid(const struct match *m, const struct run *run)
 }
 static bool is_capture_valid(const struct match *m, uint32_t index, const struct retained *retained)
 {
-    const struct program_capture *capture = &m->program->captures[index];
-    bool is_growing =
-        capture->kind == PROGRAM_CAPTURE_EVENT && program_loop_repeats(m->program->steps[capture->step].loop);
-    if (capture->kind == PROGRAM_CAPTURE_COUNT)
-        return retained->kind == VALUE_NULL || (retained->kind == VALUE_INT && retained->integer >= 0 &&
-                                                retained->integer <= LIMIT_MATCH_LOOP_EVENTS_MAX);
-    return (!is_growing && capture->kind != PROGRAM_CAPTURE_TIMES) || retained->kind == VALUE_NULL ||
-           (retained->kind == VALUE_ARRAY && !retained->is_source);
+    if (m->program->captures[index].kind != PROGRAM_CAPTURE_COUNT) return retained_is_value(retained);
+    return retained->kind == VALUE_INT && retained->integer >= 0 && retained->integer <= EXACT_MAX;
 }
 static bool is_run_valid(const struct stage *stage, const struct retained *row, const struct run *run)
 {
@@ -722,11 +998,14 @@ static bool is_run_valid(const struct stage *stage, const struct retained *row, 
 static bool match_validate(struct pipeline *p, const struct stage *stage, struct cell *cell)
 {
     bool is_key_forwarded = stage->op->code.count > 0; /* The key is decoded only if it is passed downstream. */
+    const struct match *m = stage->context;
     (void)p;
-    if (cell->rows_count == 0 || cell->rows_count > LIMIT_MATCH_RUNS_MAX || !state_has_values(stage, cell))
-        return false;
+    if (cell->rows_count == 0) return false;
     for (uint32_t i = 0; i < cell->rows_count; i++)
         if (!is_run_valid(stage, cell_row(&stage->store, cell, i), run_at(stage, cell, i))) return false;
+    for (uint32_t i = 0; i < m->program->steps_count; i++)
+        if (m->step_plans[i].loop != NULL && !match_loop_is_valid(m->step_plans[i].loop, &stage->store, cell))
+            return false;
     return !is_key_forwarded || key_is_valid(cell_key(&stage->store, cell));
 }
 

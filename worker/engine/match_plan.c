@@ -11,7 +11,8 @@ static int64_t shorter(int64_t a, int64_t b_ms)
 }
 
 /* Computes how long a run can stay at step `at`. An incomplete run expires with the earliest time limit of the steps
- * that it still requires. A complete run expires with the time limit of the last step. */
+ * that it still requires. A complete run, and any run of an absence pattern, expires with the time limit of the last
+ * step. */
 static void find_lifetime(const struct match *m, uint32_t at, uint32_t end)
 {
     const struct program_step *steps = m->program->steps;
@@ -21,7 +22,7 @@ static void find_lifetime(const struct match *m, uint32_t at, uint32_t end)
     for (uint32_t i = next; i < end; i = m->step_plans[i].required)
         plan->since_first = shorter(plan->since_first, steps[i].within_ms);
     if (next < end && next == at + 1) plan->since_last = shorter(plan->since_last, steps[next].since_previous_ms);
-    if (next == end) plan->since_first = shorter(plan->since_first, steps[end - 1].within_ms);
+    if (next == end || m->program->is_absence) plan->since_first = shorter(plan->since_first, steps[end - 1].within_ms);
     if (next == end && !m->program->is_absence)
         plan->since_last = shorter(plan->since_last, steps[end - 1].since_previous_ms);
 }
@@ -32,23 +33,25 @@ static bool has_same_comparison(const struct program_step *a, const struct progr
     if (a->input != b->input || x->comparisons_count != 1 || y->comparisons_count != 1 || x->rest.count > 0 ||
         y->rest.count > 0)
         return false;
-    return x->comparisons[0].kind == y->comparisons[0].kind && x->comparisons[0].path == y->comparisons[0].path;
+    return x->comparisons[0].kind == y->comparisons[0].kind && x->comparisons[0].event_value.path != PROGRAM_NONE &&
+           x->comparisons[0].event_value.path == y->comparisons[0].event_value.path;
 }
 static void classify_step(struct match *m, uint32_t at)
 {
     const struct program_match *program = m->program;
     bool is_linear =
         program->groups_count == 1 && m->step_plans[at].required == at + 1 && at + 1 < program->steps_count;
-    is_linear &= !program_loop_repeats(program->steps[at].loop);
-    for (uint32_t i = 0; i < program->negations_count; i++) is_linear &= (program->negations[i].active >> at & 1) == 0;
-    m->step_plans[at].bound = PROGRAM_NONE;
+    is_linear &= !program_loop_repeats(program->steps[at].loop) && !program->is_strict;
+    for (uint32_t i = 0; i < program->negations_count; i++)
+        m->step_plans[at].has_negation |= (program->negations[i].active >> at & 1) != 0;
     if (!is_linear) return;
     m->linear_steps |= UINT32_C(1) << at;
     const struct program_condition *next = &program->steps[at + 1].condition;
     if (next->code.count == 0) m->eager_steps |= UINT32_C(1) << at;
-    if (next->comparisons_count > 0) m->step_plans[at].bound = next->comparisons[0].capture;
+    if (next->comparisons_count > 0) m->step_plans[at].bound = next->comparisons;
     bool are_eager = at > 0 && (m->eager_steps >> (at - 1) & 3) == 3;
-    m->step_plans[at].shares_prefilter = are_eager && has_same_comparison(&program->steps[at], &program->steps[at + 1]);
+    m->step_plans[at].shares_prefilter =
+        are_eager && program->negations_count == 0 && has_same_comparison(&program->steps[at], &program->steps[at + 1]);
 }
 static void plan_steps(struct match *m)
 {
@@ -70,14 +73,37 @@ static void plan_steps(struct match *m)
     }
     for (uint32_t i = 0; i < program->steps_count; i++) classify_step(m, i);
 }
+/* True if one event can affect runs with different inferred keys. */
+static bool has_unkeyed_step(const struct program_match *program)
+{
+    for (uint32_t i = 1; program->key_count > 0 && i < program->steps_count; i++)
+        if (!program->steps[i].condition.is_keyed) return true;
+    for (uint32_t i = 0; program->key_count > 0 && i < program->negations_count; i++)
+        if (!program->negations[i].condition.is_keyed) return true;
+    return false;
+}
+static void plan_loops(struct match *m)
+{
+    const struct program_match *program = m->program;
+    const struct program_step *steps = program->steps;
+    m->has_simple_end = program->groups_count == 1;
+    m->layout.row.values = program->captures_count;
+    for (uint32_t i = 0; i < program->steps_count; i++) {
+        m->has_simple_end &= steps[i].count_min <= 1 && steps[i].count_max == 0;
+        m->has_sliding_start |= steps[i].within_ms > 0 && program_loop_repeats(steps->loop) && steps->count_max == 0;
+    }
+    for (uint32_t i = 0; i < program->steps_count; i++)
+        if (program_loop_repeats(steps[i].loop))
+            m->step_plans[i].loop = match_loop_create(program, i, i == 0 && m->has_sliding_start, &m->layout);
+}
 /* Determines whether runs need a struct run_extra. They do not if the pattern has one input and one group, and every
- * run has the same fixed lifetime. Absence patterns and timed leading loops always need it. */
+ * run has the same fixed lifetime. Patterns that compare the times or ages of runs always need it. */
 static void plan_run_layout(struct match *m)
 {
     const struct program_match *program = m->program;
     m->length_ms = m->step_plans[0].since_first;
-    m->has_extra =
-        program->inputs_count > 1 || program->groups_count > 1 || m->times != PROGRAM_NONE || program->is_absence;
+    m->has_extra = program->inputs_count > 1 || program->groups_count > 1 || m->has_sliding_start ||
+                   program->is_absence || program->is_strict || program->is_once || has_unkeyed_step(program);
     for (uint32_t i = 0; i < program->steps_count; i++) {
         int64_t within_ms = program->steps[i].within_ms;
         m->has_extra |= m->step_plans[i].since_last != STORE_NEVER || m->step_plans[i].since_first != m->length_ms ||
@@ -90,10 +116,7 @@ static void plan_run_layout(struct match *m)
 static bool is_shared(const struct program_match *program, uint32_t index)
 {
     const struct program_capture *capture = &program->captures[index];
-    bool is_growing =
-        program_loop_repeats(program->steps[capture->step].loop) && capture->kind == PROGRAM_CAPTURE_EVENT;
-    return index < MATCH_SHARED_MAX && !is_growing && capture->kind != PROGRAM_CAPTURE_COUNT &&
-           capture->kind != PROGRAM_CAPTURE_TIMES;
+    return index < MATCH_SHARED_MAX && capture->kind != PROGRAM_CAPTURE_COUNT && !match_loop_computes(program, capture);
 }
 static uint32_t first_equivalent(const struct program_match *program, uint32_t index)
 {
@@ -110,7 +133,7 @@ static void sort_captures(struct match *m)
     for (uint32_t pass = 0; pass < 2; pass++) {
         for (uint32_t i = 0; i < program->captures_count; i++) {
             struct step_plan *plan = &m->step_plans[program->captures[i].step];
-            if (is_shared(program, i) != (pass == 0)) continue;
+            if (is_shared(program, i) != (pass == 0) || match_loop_computes(program, &program->captures[i])) continue;
             plan->captures = mem_realloc_array(plan->captures, plan->captures_count + 1, sizeof *plan->captures);
             plan->captures[plan->captures_count++] =
                 (struct step_capture){.index = i, .shared = first_equivalent(program, i)};
@@ -118,25 +141,20 @@ static void sort_captures(struct match *m)
         }
     }
 }
-/* Indexes the captures and sets their initial values. A `B*` step starts as an empty array with a count of 0. Captured
- * fields start as missing. */
+/* Indexes the captures and sets their initial values. Counts start at 0, and captured fields start as missing. */
 static void find_captures(struct match *m)
 {
     const struct program_match *program = m->program;
     for (uint32_t i = 0; i < program->steps_count; i++) m->counts[i] = m->events[i] = PROGRAM_NONE;
     for (uint32_t i = 0; i < program->captures_count; i++) {
         const struct program_capture *capture = &program->captures[i];
-        bool is_any = program->steps[capture->step].loop == PROGRAM_LOOP_ANY;
         if (capture->kind == PROGRAM_CAPTURE_COUNT) m->counts[capture->step] = i;
         if (capture->kind == PROGRAM_CAPTURE_EVENT) m->events[capture->step] = i;
-        m->captures_loops |=
-            capture->kind == PROGRAM_CAPTURE_EVENT && program_loop_repeats(program->steps[capture->step].loop);
-        if (capture->kind == PROGRAM_CAPTURE_TIMES) m->times = i;
-        if (capture->kind == PROGRAM_CAPTURE_COUNT && is_any)
+        if (match_loop_computes(program, capture))
+            m->has_computed = true;
+        else if (capture->kind == PROGRAM_CAPTURE_COUNT)
             m->initial_captures[i].kind = VALUE_INT;
-        else if (capture->kind == PROGRAM_CAPTURE_EVENT && is_any)
-            m->initial_captures[i] = (struct retained){.kind = VALUE_ARRAY, .length = sizeof(uint32_t)};
-        else if (is_shared(program, i))
+        else
             m->initial_captures[i].kind = VALUE_UNSET;
     }
     sort_captures(m);
@@ -146,14 +164,15 @@ static void find_captures(struct match *m)
 struct match *match_create(const struct program_match *program)
 {
     struct match *m = mem_zalloc(sizeof *m);
-    *m = (struct match){
-        .program = program, .times = PROGRAM_NONE, .slots = event_slots_create(program->reads, program->reads_count)};
+    *m = (struct match){.program = program, .slots = event_slots_create(program->reads, program->reads_count)};
     m->step_plans = mem_zalloc_array(program->steps_count, sizeof *m->step_plans);
     m->prefilters = mem_zalloc_array(MATCH_PREFILTERS, sizeof *m->prefilters);
     for (uint32_t i = 0; i < MATCH_PREFILTERS; i++) m->prefilters[i] = MATCH_PREFILTER_ALL;
     m->counts = mem_zalloc_array(program->steps_count, sizeof *m->counts);
     m->events = mem_zalloc_array(program->steps_count, sizeof *m->events);
-    m->initial_captures = mem_zalloc_array(program->captures_count + 1, sizeof *m->initial_captures);
+    plan_loops(m);
+    m->result = mem_zalloc_array(program->captures_count + 1, sizeof *m->result);
+    m->initial_captures = mem_zalloc_array(m->layout.row.values + 1, sizeof *m->initial_captures);
     m->shared = mem_zalloc_array(program->captures_count + 1, sizeof *m->shared);
     m->given = mem_zalloc_array(program->captures_count + 1, sizeof *m->given);
     find_captures(m);
@@ -166,13 +185,22 @@ struct match *match_create(const struct program_match *program)
     m->affects_runs = mem_zalloc_array(program->inputs_count, sizeof *m->affects_runs);
     for (uint32_t i = 0; i < program->steps_count; i++)
         m->affects_runs[program->steps[i].input] |=
-            i > 0 || program_loop_repeats(program->steps[i].loop) || program->groups_count > 1;
+            i > 0 || program_loop_repeats(program->steps[i].loop) || program->groups_count > 1 || program->is_strict;
     for (uint32_t i = 0; i < program->negations_count; i++) m->affects_runs[program->negations[i].input] = true;
     return m;
 }
 void match_free(struct match *m)
 {
-    for (uint32_t i = 0; i < m->program->steps_count; i++) free(m->step_plans[i].captures);
+    for (uint32_t i = 0; i < m->program->steps_count; i++) {
+        free(m->step_plans[i].captures);
+        match_loop_free(m->step_plans[i].loop);
+    }
+    for (uint32_t i = 0; i < m->program->captures_count; i++)
+        if (match_loop_computes(m->program, &m->program->captures[i])) retained_clear(&m->result_pool, &m->result[i]);
+    pool_close(&m->result_pool);
+    free(m->result);
+    free(m->completed);
+    bytes_buffer_free(&m->last_match.key);
     free(m->step_plans);
     free(m->prefilters);
     free(m->counts);

@@ -294,6 +294,34 @@ void retained_shift(struct pool *pool, struct retained *array, struct work *work
     set_length(pool, array, sizeof left + in.length);
 }
 
+/* ---- Buffers ---- */
+void *retained_buffer(const struct retained *buffer)
+{
+    return (void *)(uintptr_t)retained_text(buffer).data;
+}
+void retained_buffer_append(struct pool *pool, struct retained *buffer, const void *data, size_t bytes)
+{
+    if (bytes == 0) return;
+    if (buffer->length == 0) {
+        set_text(pool, buffer, VALUE_STRING, false, text_slice(data, bytes));
+        return;
+    }
+    size_t length = buffer->length;
+    memcpy(grow(pool, buffer, length + bytes) + length, data, bytes);
+    set_length(pool, buffer, length + bytes);
+}
+void retained_buffer_shift(struct pool *pool, struct retained *buffer, size_t bytes)
+{
+    struct retained rest = {0};
+    retained_buffer_append(pool, &rest, retained_text(buffer).data + bytes, buffer->length - bytes);
+    retained_clear(pool, buffer);
+    *buffer = rest;
+}
+bool retained_is_buffer(const struct retained *retained, size_t item_bytes)
+{
+    return retained->kind == VALUE_NULL || (retained->kind == VALUE_STRING && retained->length % item_bytes == 0);
+}
+
 /* ---- Lists ---- */
 uint32_t retained_list_count(const struct retained *list)
 {

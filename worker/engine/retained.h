@@ -113,6 +113,14 @@ static inline void retained_copy(struct pool *pool, struct retained *retained, c
     *retained = copy;
 }
 
+/* A buffer holds raw bytes of an operator, `length` of them. Null is an empty buffer. A buffer must not be shared with
+ * retained_copy(). Its data is writable, aligned to 8 bytes and valid until the length changes. */
+void *retained_buffer(const struct retained *buffer);
+void retained_buffer_append(struct pool *pool, struct retained *buffer, const void *data, size_t bytes);
+void retained_buffer_shift(struct pool *pool, struct retained *buffer, size_t bytes); /* Removes leading bytes. */
+/* Returns true if a value from a snapshot is a buffer whose length is a multiple of `item_bytes`. */
+bool retained_is_buffer(const struct retained *retained, size_t item_bytes);
+
 /* Lists are arrays that support insertion at any position. Null is an empty list. Do not use retained_push() or
  * retained_shift() on a list. */
 uint32_t retained_list_count(const struct retained *list);

@@ -109,6 +109,11 @@ static inline bool work_charge(struct work *work, uint64_t steps)
     work->steps_left = 0;
     return false;
 }
+/* Adds to work_steps_spent() without using the budget. For work that the size of the state already bounds. */
+static inline void work_record(struct work *work, uint64_t steps)
+{
+    work->steps_granted += steps;
+}
 /* Tops up the step budget for an event emitted by a stateful operator or by `.process`. */
 static inline void work_refill(struct work *work)
 {

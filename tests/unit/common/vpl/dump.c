@@ -212,6 +212,14 @@ static void dump_changed(const struct program *p, const struct program_changed *
     for (uint32_t i = 0; i < changed->values_count; i++) dump_code(p, changed->values[i].code, out);
 }
 
+static void dump_value(const struct program *p, const struct program_argument *value, struct text_builder *out)
+{
+    if (value->path != PROGRAM_NONE)
+        dump_path(p, value->path, out);
+    else
+        dump_code(p, value->code, out);
+}
+
 static void dump_condition_of_step(const struct program *p, const char *what, const struct program_condition *condition,
                                    struct text_builder *out)
 {
@@ -222,22 +230,23 @@ static void dump_condition_of_step(const struct program *p, const char *what, co
     text_append_format(out, "    %s", what);
     dump_condition(p, condition->code, condition->predicate, out);
     for (uint32_t i = 0; i < condition->comparisons_count; i++) {
+        const struct program_comparison *comparison = &condition->comparisons[i];
         text_append_cstr(out, "    ");
-        dump_path(p, condition->comparisons[i].path, out);
-        text_append_format(out, " %s given %u\n", symbols[condition->comparisons[i].kind],
-                           condition->comparisons[i].capture);
+        dump_value(p, &comparison->event_value, out);
+        text_append_format(out, " %s given %d\n", symbols[comparison->kind], (int)comparison->capture);
+        dump_code(p, comparison->run_value, out);
     }
     dump_code(p, condition->rest, out);
 }
 
 static void dump_match(const struct program *p, const struct program_match *match, struct text_builder *out)
 {
-    static const char *const kinds[] = {"field", "item", "time", "event", "count", "times"};
+    static const char *const kinds[] = {"field", "item", "time", "event", "count", "element", "aggregate"};
     static const char *const loops[] = {"", "?", "+", "*"};
     text_append_cstr(out, match->is_absence ? " absence" : "");
-    if (match->links != NULL) {
-        text_append_cstr(out, " link ");
-        dump_path(p, match->link, out);
+    for (uint32_t i = 0; i < match->key_count; i++) {
+        text_append_cstr(out, " key ");
+        dump_value(p, &match->key[i], out);
     }
     text_append_char(out, '\n');
     for (uint32_t i = 0; i < match->steps_count; i++) {

@@ -934,57 +934,34 @@ TEST(results_emitted_together_do_not_share_a_memory_budget)
     }
 }
 
-TEST(self_referencing_sequence_loop_is_capped_at_the_event_limit)
+TEST(self_referencing_sequence_loop_captures_every_event)
 {
     struct rig rig;
     CHECK(rig_open(&rig, "connector Mq = mqtt(host: \"h\")\nstream In = E.from(Mq, topic: \"in\")\n"
                          "stream S = all In where v >= a.v as a -> In where v == 0 as b .within(1m).where(len(a) > "
                          "1).emit(n: len(a))\n"));
     for (unsigned i = 0; i < 10000; i++) CHECK_STR(send_input(&rig, 0, "in", "{\"v\":1}"), "");
-    CHECK_INT((int64_t)pipeline_measure(rig.pipeline), 10000 - LIMIT_MATCH_LOOP_EVENTS_MAX);
-    CHECK(strstr(send_input(&rig, 0, "in", "{\"v\":0}"), "{\"n\":1000}") != NULL);
+    CHECK_INT((int64_t)pipeline_measure(rig.pipeline), 0);
+    CHECK(strstr(send_input(&rig, 0, "in", "{\"v\":0}"), "{\"n\":10000}") != NULL);
     CHECK_INT(pipeline_counters(rig.pipeline)->outputs_terminal, 1);
     rig_close(&rig);
 }
 
-/* Every event starts a run (a partial match), and each run accumulates all later events. A condition is charged steps
- * only for the stored events that it decodes. */
-TEST(decoding_loop_events_is_charged_to_the_step_budget)
+/* Every event starts a run, and each run captures all later events. Separate copies would need 32 MB. */
+TEST(runs_share_the_events_of_a_loop)
 {
-    static const char *const reads[] = {"b.v", "b[-1].v"};
-    for (size_t k = 0; k < ARRAY_COUNT(reads); k++) {
-        struct rig rig;
-        char text[1024];
-        (void)snprintf(
-            text, sizeof text,
-            "connector Mq = mqtt(host: \"h\")\nstream In = E.from(Mq, topic: \"in\")\n"
-            "stream S = In as a -> all In where v + 0 >= %s as b -> In where v == 0 .within(1m).emit(first: b[0].v)\n",
-            reads[k]);
-        CHECK(rig_open(&rig, text));
-        (void)snprintf(text, sizeof text, "{\"v\":1,\"s\":\"%0900d\"}", 0);
-        for (unsigned i = 0; i < 150; i++) CHECK_STR(send_input(&rig, 0, "in", text), "");
-        CHECK_INT(pipeline_counters(rig.pipeline)->errors_eval > 0, k == 1);
-        rig_close(&rig);
-    }
-}
-
-/* The last event completes every run, and each match contains all events since its run started. With 250 runs and
- * events of 1 KiB, the matches total 32 MB. */
-TEST(matches_beyond_the_size_budget_are_dropped_and_counted)
-{
-    static const unsigned runs[] = {150, 250};
-    for (size_t k = 0; k < ARRAY_COUNT(runs); k++) {
-        struct rig rig;
-        char text[1100];
-        CHECK(rig_open(&rig, "connector Mq = mqtt(host: \"h\")\nstream In = E.from(Mq, topic: \"in\")\n"
-                             "stream S = In where v == 1 as a -> all In where v > 0 as b -> In where v == 0 "
-                             ".within(1m).emit(first: b[0].v)\n"));
-        (void)snprintf(text, sizeof text, "{\"v\":1,\"s\":\"%01000d\"}", 0);
-        for (unsigned i = 0; i <= runs[k]; i++) CHECK_STR(send_input(&rig, 0, "in", text), "");
-        (void)send_input(&rig, 0, "in", "{\"v\":0}");
-        uint64_t dropped = pipeline_measure(rig.pipeline);
-        CHECK_INT(pipeline_counters(rig.pipeline)->outputs_terminal + dropped, runs[k]);
-        CHECK_INT(dropped > 0, k == 1);
-        rig_close(&rig);
-    }
+    struct rig rig;
+    char text[1100];
+    CHECK(rig_open(&rig, MQ "stream In = E.from(Mq, topic: \"in\")\n"
+                            "stream S = In as a -> all In where v >= b[-1].v as b -> In where v == 0 "
+                            ".within(1m).emit(middle: b[div(len(b), 2)].v).where(middle == 1)\n"));
+    (void)snprintf(text, sizeof text, "{\"v\":1,\"s\":\"%01000d\"}", 0);
+    for (unsigned i = 0; i <= 250; i++) CHECK_STR(send_input(&rig, 0, "in", text), "");
+    OWNED(bytes_buffer) snapshot = {0};
+    pipeline_write_state(rig.pipeline, &snapshot);
+    CHECK(snapshot.length < 2000000);
+    (void)send_input(&rig, 0, "in", "{\"v\":0}");
+    CHECK_INT(pipeline_counters(rig.pipeline)->outputs_terminal, 250);
+    CHECK_INT(pipeline_counters(rig.pipeline)->errors_eval, 0);
+    rig_close(&rig);
 }
