@@ -1,7 +1,6 @@
 /* Reads the system clocks, and formats and parses timestamps. */
 #include "common/base/clock.h"
 
-#include <stdatomic.h>
 #include <time.h>
 
 #include "common/base/err.h"
@@ -31,24 +30,6 @@ uint64_t clock_thread_ns(void)
 uint64_t clock_wall_ms(void)
 {
     return read_ns(CLOCK_REALTIME) / 1000000u;
-}
-
-uint64_t clock_compute_event_ms(int64_t *ahead_ms, uint64_t wall_ms, uint64_t monotonic_ms)
-{
-    int64_t ahead = (int64_t)wall_ms - (int64_t)monotonic_ms;
-    if (ahead > *ahead_ms) *ahead_ms = ahead;
-    return (uint64_t)((int64_t)monotonic_ms + *ahead_ms);
-}
-
-uint64_t clock_event_ms(void)
-{
-    static _Atomic int64_t max_offset_ms = INT64_MIN;
-    int64_t known = atomic_load_explicit(&max_offset_ms, memory_order_relaxed), ahead = known;
-    uint64_t now_ms = clock_compute_event_ms(&ahead, clock_wall_ms(), clock_monotonic_ms());
-    while (ahead > known && !atomic_compare_exchange_weak_explicit(&max_offset_ms, &known, ahead, memory_order_relaxed,
-                                                                   memory_order_relaxed)) {
-    }
-    return now_ms;
 }
 
 int64_t clock_days_from_civil(int64_t year, unsigned month, unsigned day)

@@ -10,12 +10,6 @@ uint64_t clock_monotonic_ns(void);
 uint64_t clock_monotonic_ms(void);
 uint64_t clock_thread_ns(void); /* CPU time consumed by the calling thread. */
 uint64_t clock_wall_ms(void); /* Milliseconds since the Unix epoch. */
-/* Returns a wall time for events that never decreases or stalls. If the system clock is set back, this time keeps
- * advancing with the monotonic clock until the system clock overtakes it or the process restarts. */
-uint64_t clock_event_ms(void);
-/* Computes clock_event_ms from the given readings. *ahead_ms tracks the largest offset of wall time over monotonic time
- * and must start as INT64_MIN. */
-uint64_t clock_compute_event_ms(int64_t *ahead_ms, uint64_t wall_ms, uint64_t monotonic_ms);
 
 #define CLOCK_RFC3339_BYTES 25 /* Fits "2026-03-01T10:00:03.123Z" and the terminator. */
 #define CLOCK_HOUR_MS INT64_C(3600000)

@@ -10,7 +10,7 @@
 #include "worker/node_internal.h"
 #include "worker/runtime/runtime.h"
 
-/* ---- Link-time replacements for threads and the clock ---- */
+/* ---- Link-time replacements for threads ---- */
 int __wrap_data_thread_start(struct data_thread **out);
 void __wrap_data_thread_join(struct data_thread *thread);
 struct watchdog *__wrap_watchdog_open(const struct watchdog_options *options);
@@ -18,12 +18,6 @@ int __wrap_mailbox_open(struct mailbox **out, uv_loop_t *loop, void (*on_item)(v
                         void *self);
 void __wrap_mailbox_post(struct mailbox *mailbox, struct mailbox_item *item);
 void __wrap_mailbox_close(struct mailbox *mailbox, void (*done)(void *arg), void *arg);
-uint64_t __wrap_clock_event_ms(void);
-
-uint64_t __wrap_clock_event_ms(void)
-{
-    return clock_wall_ms();
-}
 
 struct mailbox {
     struct virtual_loop *loop;

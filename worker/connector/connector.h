@@ -94,6 +94,7 @@ struct connection_events {
     void (*on_downgraded)(void *self, struct text topic, const char *feature);
     void (*on_capacity)(void *self); /* is_full changed from true to false. */
     void (*on_fence)(void *self, struct fence_failure failure); /* Completes fence_ops.request. */
+    void (*on_quiet)(void *self); /* See source_ops.ping. */
     void (*on_drained)(void *self); /* Completes source_ops.drain. */
     /* Called just before on_closed for each unacknowledged publication, oldest first. May be NULL. */
     void (*on_undelivered)(void *self, const struct connection_publication *publication);

@@ -35,6 +35,7 @@ void outbox_append_tagged(struct outbox *outbox, const struct connection_publica
                                      .topic_bytes = (uint16_t)topic_length,
                                      .delivery = publication->delivery,
                                      .retain = publication->retain,
+                                     .reason = publication->reason,
                                      .tag = tag,
                                      .number = publication->number,
                                      .output_id = publication->id};
@@ -55,6 +56,7 @@ void outbox_get(const struct outbox *outbox, uint64_t position, struct outbox_it
                                 .payload = bytes_of(topic + record->topic_bytes + 1, record->payload_bytes),
                                 .delivery = record->delivery,
                                 .retain = record->retain,
+                                .reason = record->reason,
                                 .was_sent = record->was_sent,
                                 .number = record->number,
                                 .output_id = record->output_id,

@@ -27,7 +27,7 @@ struct outbox_item { /* Valid until the next call on the outbox. */
     uint64_t position; /* Identifies the publication for outbox_done. */
     const char *topic; /* NUL-terminated. */
     struct bytes payload;
-    uint8_t delivery;
+    uint8_t delivery, reason;
     bool retain;
     bool was_sent; /* Already sent on an earlier connection, so it may arrive twice. */
     uint64_t number; /* See connection_publication.number. */
@@ -51,6 +51,7 @@ static inline struct connection_publication outbox_publication(const struct outb
                                            .payload = item->payload,
                                            .delivery = item->delivery,
                                            .retain = item->retain,
+                                           .reason = item->reason,
                                            .number = item->number,
                                            .id = item->output_id};
 }

@@ -10,7 +10,7 @@ struct outbox_record {
     uint32_t payload_bytes;
     uint32_t tag;
     uint16_t topic_bytes;
-    uint8_t delivery;
+    uint8_t delivery, reason;
     bool retain;
     bool was_sent;
     bool is_done;

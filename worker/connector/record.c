@@ -1,4 +1,4 @@
-/* Formats output identities. This runs for each output, so it avoids snprintf. */
+/* Formats the metadata of outputs. This runs for each output, so it avoids snprintf. */
 #include "worker/connector/record.h"
 
 struct text output_id_format(struct output_id id, char buffer[OUTPUT_ID_BYTES_MAX])
@@ -9,4 +9,25 @@ struct text output_id_format(struct output_id id, char buffer[OUTPUT_ID_BYTES_MA
     *--at = '-';
     for (size_t i = 0; i < 2 * sizeof id.series; i++, id.series >>= 4) *--at = "0123456789abcdef"[id.series & 15];
     return text_slice(at, (size_t)(end - at));
+}
+
+static const char *const dead_letter_reasons[] = {
+    NULL,
+    "late",
+    "output_refused",
+#define X(name) name,
+#include "common/base/reject_reasons.def"
+#undef X
+};
+
+uint8_t dead_letter_reason_code(const char *name)
+{
+    for (size_t code = 1; code < ARRAY_COUNT(dead_letter_reasons); code++)
+        if (strcmp(name, dead_letter_reasons[code]) == 0) return (uint8_t)code;
+    return 0;
+}
+
+struct text dead_letter_reason_name(uint8_t code)
+{
+    return text_of(code < ARRAY_COUNT(dead_letter_reasons) ? dead_letter_reasons[code] : NULL);
 }

@@ -42,6 +42,11 @@ struct output_id {
 /* Returns the identity as receivers see it, or an empty string if there is none. The result borrows `buffer`. */
 struct text output_id_format(struct output_id id, char buffer[OUTPUT_ID_BYTES_MAX]);
 
+/* These convert between the name of a dead letter's reason and its code. The code 0 and the empty name stand for a
+ * missing or unknown reason. */
+uint8_t dead_letter_reason_code(const char *name);
+struct text dead_letter_reason_name(uint8_t code);
+
 struct connection_publication { /* Valid only during the call. */
     struct text topic;
     struct bytes payload;
@@ -50,4 +55,5 @@ struct connection_publication { /* Valid only during the call. */
     /* Increasing output number, or 0 if unnumbered. After a takeover, the same output gets the same number. */
     uint64_t number;
     struct output_id id;
+    uint8_t reason; /* Why the publication is a dead letter, or 0. See dead_letter_reason_code. */
 };

@@ -49,6 +49,9 @@ struct source_ops {
     void (*subscribe)(struct connection *connection, const struct connection_filters *filters);
     void (*ack)(struct connection *connection, uint64_t ack); /* Acknowledges a processed input, in any order. */
     void (*resume)(struct connection *connection); /* Call when can_take is true again. */
+    /* Starts a round trip to the peer. on_quiet follows if the response arrives before any input. Returns false and
+     * sends nothing while an input is unacknowledged or an earlier ping is unanswered. */
+    bool (*ping)(struct connection *connection);
     /* Calls on_drained when the session is empty and every input is acknowledged, unless the connection ends first.
      * The connection must be up and have no subscriptions. */
     void (*drain)(struct connection *connection);

@@ -3,7 +3,10 @@
 #include "worker/engine/reason.h"
 
 const char *const pipeline_reject_reasons[PIPELINE_REJECT_REASONS] = {
-    "malformed_json", "not_an_object", "invalid_utf8", "too_deep", "too_large", "no_time", "time_ahead"};
+#define X(name) name,
+#include "common/base/reject_reasons.def"
+#undef X
+};
 
 /* ---- Matching and delivery ---- */
 static inline void catch_up(struct pipeline *p, uint64_t now_ms)

@@ -178,6 +178,12 @@ static void pipeline_series(struct series *s, struct slot_metrics *m)
                           "Restarts of the sequence numbers in streams with a sequence option");
     m->unnumbered = counter(s, "perun_pipeline_input_unnumbered_total",
                             "Inputs without a valid sequence number in streams with a sequence option");
+    m->invalid_times =
+        counter(s, "perun_pipeline_invalid_times_total", "Events with a missing, unreadable or implausible time");
+    m->clock_steps = counter(s, "perun_pipeline_clock_steps_total", "Jumps of the wall clock by more than 1 s");
+    m->listening_pauses = counter(s, "perun_pipeline_listening_pauses_total", "Times that a source stopped listening");
+    m->not_listening = gauge(s, "perun_pipeline_sources_not_listening",
+                             "Source connections that are pausing silence timers and the watermark");
     m->last_event = gauge(s, "perun_pipeline_last_event_timestamp_seconds", "Time of the last input");
     for (size_t i = 0; i < ARRAY_COUNT(error_reasons); i++)
         m->errors[i] = visit_metric(s, metrics_counter(s->metrics, "perun_pipeline_errors_total", "Errors by reason",
@@ -267,6 +273,10 @@ static void export_counts(const struct slot_metrics *m, const struct host_counts
     metric_set(m->gaps, (double)c->input_gaps);
     metric_set(m->restarts, (double)c->input_restarts);
     metric_set(m->unnumbered, (double)c->input_unnumbered);
+    metric_set(m->invalid_times, (double)c->invalid_times);
+    metric_set(m->clock_steps, (double)c->clock_steps);
+    metric_set(m->listening_pauses, (double)c->listening_pauses);
+    metric_set(m->not_listening, (double)c->sources_not_listening);
     metric_set(m->last_event, (double)c->last_event_wall_ms / 1e3);
     for (size_t i = 0; i < ARRAY_COUNT(errors); i++) metric_set(m->errors[i], (double)errors[i]);
     for (size_t i = 0; i < HOST_DEAD_LETTERS; i++) metric_set(m->dead_letters[i], (double)c->dead_letters[i]);

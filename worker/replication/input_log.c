@@ -32,7 +32,8 @@ enum input_found input_record_read(struct bytes *in, struct input_record *out)
     struct head head;
     if (!bytes_take(&rest, &head, sizeof head)) return INPUT_INCOMPLETE;
     uint32_t limit = head.kind == INPUT_STATE ? LIMIT_STATE_SERIALIZED_BYTES_MAX : LIMIT_BODY_BATCH_BYTES_MAX;
-    if (head.kind > INPUT_FENCE || head.topic_bytes > UINT16_MAX || head.payload_bytes > limit) return INPUT_CORRUPT;
+    if (head.kind > INPUT_CLOCK_STEP || head.topic_bytes > UINT16_MAX || head.payload_bytes > limit)
+        return INPUT_CORRUPT;
     if (!bytes_cut(&rest, head.topic_bytes, &topic) || !bytes_cut(&rest, head.payload_bytes, &payload) ||
         !bytes_cut(&rest, BYTES_CRC_BYTES, &crc))
         return INPUT_INCOMPLETE;

@@ -32,10 +32,14 @@ enum input_kind {
     INPUT_VERSION, /* `topic` is the new struct state_version. INPUT_STATE carries the version in the same way. */
     INPUT_SERIES, /* `number` is output_id.series for the outputs of the following records. */
     INPUT_FENCE, /* `number` is the new value of replication.fence_unchecked. */
+    INPUT_LISTENING, /* `subscription` is the channel's new listening state. */
+    INPUT_RESTART, /* The pipeline was down since the previous record. */
+    INPUT_CLOCK_STEP, /* The wall clock jumped from `position.offset` to `number`. */
 };
 static inline bool input_kind_has_time(enum input_kind kind) /* True for the records that run the engine. */
 {
-    return kind == INPUT_MESSAGE || kind == INPUT_CLOCK || kind == INPUT_EVENT;
+    return kind == INPUT_MESSAGE || kind == INPUT_CLOCK || kind == INPUT_EVENT || kind == INPUT_LISTENING ||
+           kind == INPUT_RESTART || kind == INPUT_CLOCK_STEP;
 }
 #define INPUT_DIVERGED UINT64_MAX /* A standby sends this instead of a count if its output hash differs. */
 struct input_record { /* A decoded record borrows from the input buffer. */

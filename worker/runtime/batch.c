@@ -1,6 +1,5 @@
 /* Applies backpressure, runs time-driven work and finishes each batch of inputs. An instance that has used up its slice
  * yields: it pauses its inputs and continues from a timer, after the other pipelines of the thread have run. */
-#include "common/base/clock.h"
 #include "worker/runtime/trace.h"
 #include "worker/runtime/runtime.h"
 
@@ -58,12 +57,17 @@ void instance_open_gate(struct instance *instance)
 static void instance_set_due(struct instance *instance, uint64_t due_ms)
 {
     if (due_ms == instance->data->due_ms || instance_is_closing(instance)) return;
-    uint64_t now_ms = clock_event_ms();
+    uint64_t now_ms = timekeeping_peek(instance);
     instance->data->due_ms = due_ms;
     if (due_ms == UINT64_MAX)
         (void)uv_timer_stop(&instance->data->due);
     else
         (void)uv_timer_start(&instance->data->due, on_due, timer_wait_ms(due_ms, now_ms), 0);
+}
+
+void instance_advance_soon(struct instance *instance)
+{
+    instance_set_due(instance, 0);
 }
 
 static void start_slice(struct instance *instance)
@@ -125,7 +129,6 @@ void instance_inject(struct instance *instance, struct injection *injection)
 static void on_due(uv_timer_t *timer)
 {
     struct instance *instance = timer->data;
-    uint64_t now_ms = clock_event_ms();
     instance->data->due_ms = UINT64_MAX;
     if (instance_is_closing(instance)) return;
     bool was_yielding = instance->data->slice.is_yielding, is_injecting = instance->data->pending_injection != NULL;
@@ -135,14 +138,14 @@ static void on_due(uv_timer_t *timer)
         return;
     }
     if (!is_injecting && !instance_has_capacity(instance)) {
-        instance_set_due(instance, now_ms + DUE_RETRY_MS);
+        instance_set_due(instance, timekeeping_peek(instance) + DUE_RETRY_MS);
         return;
     }
     start_slice(instance);
     if (is_injecting) {
         continue_injection(instance);
     } else {
-        instance_advance(instance, now_ms);
+        instance_advance(instance, timekeeping_read(instance));
         instance_batch_end(instance);
     }
     if (was_yielding) instance_resume_inputs(instance);

@@ -241,6 +241,7 @@ static void channel_ready(struct channel *channel)
     connect_permit_release(channel->instance->thread, &channel->data->permit);
     channel_report(channel, REPORT_READY, CONNECTION_LOST, "");
     if (channel->data->drain == DRAIN_UNSUBSCRIBED) channel->class->source->drain(channel->data->connection);
+    listening_on_ready(channel);
     instance_open_retired(channel->instance);
 }
 /* Subscribes to the current filters and unsubscribes from those of earlier versions. */
@@ -440,6 +441,7 @@ void channel_on_ended(void *self, enum connection_end end, const char *reason)
     channel->data->slow_at_ms = 0;
     channel_drop_acks(channel);
     takeover_on_ended(channel);
+    listening_on_ended(channel);
     breaker_on_disconnect(&channel->data->breaker);
     if (connection_end_was_up(end))
         channel_on_disconnect(channel, end, reason);

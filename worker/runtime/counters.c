@@ -28,12 +28,17 @@ static void counts_collect(const struct instance *instance, struct host_counts *
                                 .outputs_refused = instance->data->outputs_refused,
                                 .lost = instance->data->refused_lost + instance->data->outputs_undelivered +
                                         c->outputs_dropped_topic + c->outputs_dropped_size,
+                                .clock_steps = instance->data->time.steps,
+                                .listening_pauses = instance->data->time.pauses,
                                 .errors_eval = c->errors_eval,
                                 .errors_publish =
                                     instance->data->errors_publish + c->outputs_dropped_topic + c->outputs_dropped_size,
                                 .last_event_wall_ms = c->last_event_ms};
     for (uint32_t i = 0; i < HOST_DEAD_LETTERS; i++) out->dead_letters[i] = c->rejected_by_reason[i];
+    for (uint32_t i = 0; i < TIME_PROBLEM_KINDS; i++) out->invalid_times += instance->data->time_problems.of[i].count;
     for (uint32_t i = 0; i < instance->channels_count; i++) {
+        const struct channel_listening *listening = &instance->channels[i].data->listening;
+        out->sources_not_listening += listening->is_tracked && listening->applied == PIPELINE_NOT_LISTENING;
         const struct gap_counts *numbers = &instance->channels[i].data->sequence.counts;
         out->input_gaps += numbers->missing;
         out->input_repeats += numbers->repeated + instance->channels[i].data->redelivered;
@@ -154,9 +159,21 @@ static void log_late(struct instance *instance)
 {
     const struct pipeline_counters *c = pipeline_counters(instance->pipeline);
     if (!should_log(instance, &instance->data->late_log, c->events_late)) return;
-    log_event(EVENT_EVENTS_LATE, "pipeline=%s events=%" PRIu64 " last_late_by_ms=%" PRIu64 " fix=%s",
-              log_quote(instance->label), c->events_late, c->last_late_by_ms,
-              log_quote("increase allowed_lateness, or decrease max_ahead if device clocks run fast"));
+    log_event(EVENT_EVENTS_LATE, "pipeline=%s events=%" PRIu64 " last_late_by_ms=%" PRIu64 " last_topic=%s fix=%s",
+              log_quote(instance->label), c->events_late, c->last_late_by_ms, log_quote(instance->data->late_topic),
+              log_quote("increase allowed_lateness, or correct the device's clock"));
+}
+
+static void log_time_problems(struct instance *instance)
+{
+    for (uint32_t kind = 0; kind < TIME_PROBLEM_KINDS; kind++) {
+        struct time_problem *problem = &instance->data->time_problems.of[kind];
+        if (!problem->has_sample || !should_log(instance, &instance->data->time_logs[kind], problem->count)) continue;
+        log_event(EVENT_EVENT_TIME_INVALID, "pipeline=%s events=%" PRIu64 " topic=%s cause=%s fix=%s",
+                  log_quote(instance->label), problem->count, log_quote(problem->topic), log_quote(problem->cause),
+                  log_quote(problem->fix));
+        problem->has_sample = false;
+    }
 }
 
 static void log_mismatches(struct instance *instance)
@@ -178,6 +195,7 @@ void instance_log_counts(struct instance *instance)
 {
     log_limits(instance);
     log_late(instance);
+    log_time_problems(instance);
     log_mismatches(instance);
     log_dropped(instance);
     log_late_redeliveries(instance);

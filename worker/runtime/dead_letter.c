@@ -48,8 +48,7 @@ void dead_letter_append_sample(struct text_builder *out, struct bytes payload, s
     text_append_char(out, '"');
 }
 
-/* ---- Undecodable inputs ---- */
-#define SHOWN_TOPIC_BYTES 128
+/* ---- Rejected and late inputs ---- */
 static void copy_topic(char shown[SHOWN_TOPIC_BYTES], struct text topic)
 {
     size_t length = topic.length < SHOWN_TOPIC_BYTES - 1 ? topic.length : SHOWN_TOPIC_BYTES - 1;
@@ -78,15 +77,20 @@ void instance_dead_letter(struct instance *instance, uint32_t connector, struct 
                           const struct pipeline_result *result, uint64_t now_ms)
 {
     const struct dead_letter_target *target = &instance->dead_letters[connector];
-    dead_letter_sample(instance, result->reason, topic, result->rejected, now_ms);
+    const char *reason = result->outcome == PIPELINE_REJECTED ? result->reason : PIPELINE_LATE_REASON;
+    if (result->outcome == PIPELINE_REJECTED)
+        dead_letter_sample(instance, reason, topic, result->rejected, now_ms);
+    else
+        copy_topic(instance->data->late_topic, topic);
     if (result->dead_letter_topic.length > 0) /* A dead-letter topic set in the program receives the raw payload. */
         instance_publish(instance, instance->channel_of_connector[result->dead_letter_connector],
                          &(struct connection_publication){.topic = result->dead_letter_topic,
                                                           .payload = result->rejected,
+                                                          .reason = dead_letter_reason_code(reason),
                                                           .delivery = DELIVERY_AT_LEAST_ONCE});
     if (target->channel == PROGRAM_NONE) return;
     text_builder_clear(&instance->data->scratch);
-    dead_letter_append(&instance->data->scratch, &(struct dead_letter){.reason = result->reason,
+    dead_letter_append(&instance->data->scratch, &(struct dead_letter){.reason = reason,
                                                                        .topic = topic,
                                                                        .pipeline = instance->label,
                                                                        .worker = instance->worker_id,
@@ -95,6 +99,7 @@ void instance_dead_letter(struct instance *instance, uint32_t connector, struct 
     instance_publish(instance, target->channel,
                      &(struct connection_publication){
                          .topic = text_of(target->topic),
+                         .reason = dead_letter_reason_code(reason),
                          .delivery = DELIVERY_AT_LEAST_ONCE,
                          .payload = bytes_of(instance->data->scratch.data, instance->data->scratch.length)});
 }
@@ -148,6 +153,7 @@ void channel_on_refused(void *self, const struct connection_publication *publica
                          &(struct connection_publication){.topic = text_of(target->topic),
                                                           .payload = bytes_of(letter.data, letter.length),
                                                           .delivery = DELIVERY_AT_LEAST_ONCE,
+                                                          .reason = dead_letter_reason_code("output_refused"),
                                                           .id = publication->id});
     instance->data->has_dead_letters = true;
 }

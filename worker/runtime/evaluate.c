@@ -54,7 +54,7 @@ static void channel_handle_result(struct channel *channel, const struct connecti
 {
     channel->data->redelivered += message->is_duplicate;
     channel_check_sequence(channel, message, result, now_ms);
-    if (result->outcome == PIPELINE_REJECTED)
+    if (result->outcome == PIPELINE_REJECTED || result->is_late)
         instance_dead_letter(channel->instance, channel_connector(channel, message->topic), message->topic, result,
                              now_ms);
 }
@@ -177,7 +177,7 @@ bool instance_inject_slice(struct instance *instance, struct injection *injectio
         struct pipeline_result result;
         struct text fields = injection->events[i].fields;
         struct input_record event = {.kind = INPUT_EVENT,
-                                     .number = clock_event_ms(),
+                                     .number = timekeeping_read(instance),
                                      .topic = injection->events[i].type,
                                      .payload = bytes_of(fields.data, fields.length)};
         replication_append(instance->replication, &event);

@@ -9,9 +9,9 @@ void channel_on_message(void *self, const struct connection_message *message)
     struct channel *channel = self;
     struct instance *instance = channel->instance;
     /* Read the clock once per batch, because that costs as much as evaluating a filter. */
-    if (message->received_ns != channel->data->received_ns) {
+    if (message->received_ns != channel->data->received_ns || channel->data->listening.observed == PIPELINE_QUIET) {
         channel->data->received_ns = message->received_ns;
-        channel->data->received_wall_ms = clock_event_ms();
+        channel->data->received_wall_ms = listening_on_input(channel);
     }
     /* A closing source delivers its last inputs without waiting for the next slice. */
     bool is_closing = instance_is_closing(instance);

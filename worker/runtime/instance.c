@@ -112,6 +112,7 @@ static void instance_end(struct instance *instance)
     instance_log_undelivered(instance);
     instance_batch_end(instance);
     uv_close((uv_handle_t *)&instance->data->timer, on_timer_closed);
+    uv_close((uv_handle_t *)&instance->data->listening.timer, on_timer_closed);
     uv_close((uv_handle_t *)&instance->data->due, on_timer_closed);
     uv_close((uv_handle_t *)&instance->data->barrier.timer, on_timer_closed);
 }
@@ -150,6 +151,7 @@ void instance_close(struct instance *instance, enum connection_close how)
 {
     if (instance_is_closing(instance)) return;
     instance_finish_injection(instance);
+    if (how == CONNECTION_KEEP_SESSION) timekeeping_stop(instance);
     /* Release the deferred outputs, because no successor will publish them. */
     if (how == CONNECTION_DELETE_SESSION) instance_set_standby(instance, &(struct standby_config){0});
     instance->handoff.how = replication_needs_fence_check(instance->replication) && how == CONNECTION_KEEP_SESSION
@@ -235,6 +237,7 @@ static const struct connection_events channel_events = {
     .on_capacity = on_capacity,
     .on_undelivered = channel_on_undelivered,
     .on_fence = takeover_on_fence,
+    .on_quiet = listening_on_quiet,
     .on_drained = on_drained,
     .on_closed = on_closed,
 };
@@ -252,6 +255,7 @@ void instance_open(struct instance *instance)
     instance_enter(instance, INSTANCE_RUNNING);
     open_timer(instance, &data->timer);
     open_timer(instance, &data->due);
+    open_timer(instance, &data->listening.timer);
     open_timer(instance, &data->barrier.timer);
     data->due_ms = UINT64_MAX;
     data->slice.first_step = pipeline_steps(instance->pipeline);
@@ -259,5 +263,7 @@ void instance_open(struct instance *instance)
     for (uint32_t i = 0; i < instance->channels_count; i++)
         if (!instance->channels[i].is_retired) channel_open(&instance->channels[i]);
     takeover_promote(instance);
+    data->time_problems = (struct time_problems){0}; /* The previous primary has reported the replayed inputs. */
+    timekeeping_start(instance);
     instance_batch_end(instance); /* Publish the counters of the restored state. */
 }

@@ -64,6 +64,7 @@ static int make_program(struct build_context *build)
                                   .has_clauses = true};
     struct pipeline_options pipeline_options = {.on_output = instance_on_output,
                                                 .self = build->instance,
+                                                .time_problems = &build->instance->data->time_problems,
                                                 .partition_key = build->instance->partition_key,
                                                 .replica = spec->replica,
                                                 .replicas = build->instance->partition_replicas,

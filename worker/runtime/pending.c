@@ -7,7 +7,7 @@ struct pending_output {
     uint64_t number;
     struct output_id id;
     uint32_t connector_bytes, topic_bytes, payload_bytes;
-    uint8_t delivery, retain, padding[2];
+    uint8_t delivery, retain, reason, padding;
 };
 
 void pending_output_write(struct bytes_buffer *out, const char *connector,
@@ -18,6 +18,7 @@ void pending_output_write(struct bytes_buffer *out, const char *connector,
                                   .payload_bytes = (uint32_t)publication->payload.length,
                                   .delivery = publication->delivery,
                                   .retain = publication->retain,
+                                  .reason = publication->reason,
                                   .number = publication->number,
                                   .id = publication->id};
     bytes_buffer_append(out, &head, sizeof head);
@@ -40,7 +41,8 @@ bool pending_output_read(struct bytes *in, struct text *connector, struct connec
                                            head.delivery,
                                            head.retain == 1,
                                            head.number,
-                                           head.id};
+                                           head.id,
+                                           head.reason};
     return true;
 }
 

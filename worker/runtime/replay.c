@@ -1,5 +1,6 @@
 /* Connects an instance to worker/replication. Applies the records of a primary or a journal, and writes the records
  * that start a log. */
+#include "common/base/clock.h"
 #include "worker/runtime/runtime.h"
 
 /* ---- Applying records ---- */
@@ -35,6 +36,14 @@ static int apply_pending(const struct channel *channel, struct bytes output)
     return 0;
 }
 
+static int apply_time(struct instance *instance, const struct input_record *record)
+{
+    if (record->subscription > PIPELINE_QUIET || record->position.offset > CLOCK_MS_MAX) return ERR_PROTOCOL;
+    instance_finish_input(instance);
+    (void)timekeeping_apply(instance, record);
+    return 0;
+}
+
 static int apply_record(void *self, const struct input_record *record, struct text_builder *why)
 {
     struct instance *instance = self;
@@ -58,6 +67,9 @@ static int apply_record(void *self, const struct input_record *record, struct te
     case INPUT_PENDING: return apply_pending(channel, record->payload);
     case INPUT_SERIES: instance->data->last_output_id = (struct output_id){.series = record->number}; return 0;
     case INPUT_CLOCK: instance_advance(instance, now_ms); return 0;
+    case INPUT_LISTENING:
+    case INPUT_RESTART:
+    case INPUT_CLOCK_STEP: return apply_time(instance, record);
     case INPUT_EVENT:
         activity_begin(&instance->data->owner);
         pipeline_inject(instance->pipeline, record->topic, record->payload, now_ms, &result);
@@ -98,6 +110,7 @@ int instance_restore_checkpoint(struct instance *instance, struct bytes state)
     if (rc != 0) return rc;
     instance->replication->copy.version.index++;
     write_state(instance, 0, replicate, instance->replication);
+    timekeeping_start(instance);
     instance_batch_end(instance); /* Reschedule the timer for the restored state. */
     return rc;
 }

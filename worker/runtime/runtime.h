@@ -5,9 +5,12 @@
 #include "worker/connector/activity.h"
 #include "worker/connector/outbox.h"
 #include "worker/engine/gap_watch.h"
+#include "worker/engine/time_field.h"
 #include "worker/replication/primary.h"
 #include "worker/runtime/circuit_breaker.h"
 #include "worker/runtime/instance.h"
+#include "worker/runtime/listening.h"
+#include "worker/runtime/timekeeping.h"
 
 /* ---- State machines. phases.c lists the transitions of the first three. ---- */
 
@@ -142,11 +145,15 @@ struct channel_data {
     struct gap_watch sequence; /* Tracks sequence numbers per topic. */
     uint64_t received_ns; /* Monotonic time of the last message. */
     uint64_t received_wall_ms; /* Wall-clock time of the last message. */
+    struct channel_listening listening;
     struct progress *progress; /* NULL unless the class is a source. */
     struct output_buffer standby_outputs;
     uint64_t last_output_number; /* Number of the channel's last output. It continues across instances. */
     struct bytes_buffer waiting_acks; /* Inputs with unsettled outputs on other channels. See acks.c. */
 };
+
+#define DUE_UNKNOWN (UINT64_MAX - 1) /* Forces the `due` timer to be rearmed after a clock step. */
+#define SHOWN_TOPIC_BYTES 128
 
 struct instance_data {
     enum instance_phase phase; /* Changed only by instance_enter. */
@@ -163,6 +170,10 @@ struct instance_data {
     struct deferred_queue deferred;
     struct fence fence;
     struct barrier barrier;
+    struct timekeeping time;
+    struct listening listening;
+    struct time_problems time_problems;
+    char late_topic[SHOWN_TOPIC_BYTES]; /* Topic of the last late input. */
     struct slice slice;
     struct suspended_input suspended;
     struct activity_owner owner;
@@ -179,7 +190,8 @@ struct instance_data {
     uint64_t last_refusal_ms, refusals_skipped;
     struct log_throttle {
         uint64_t at_ms, count;
-    } limits_log, late_log, dropped_log, redelivery_log; /* Rate limits for log messages. */
+    } limits_log, late_log, time_logs[TIME_PROBLEM_KINDS], dropped_log,
+        redelivery_log; /* Rate limits for log messages. */
     uint64_t rejected; /* Entries that operators dropped at a state limit. */
     struct text_builder scratch;
     struct injection *injection; /* The injection in progress, which captures outputs. */
@@ -272,7 +284,7 @@ void deferred_each_output(const struct channel *channel, outbox_visit_fn visit, 
 bool deferred_release(struct instance *instance, uint64_t count);
 void deferred_close(struct instance *instance); /* Passes the remaining outputs to channel_on_undelivered. */
 
-/* Handles an undecodable input. `connector` is the index of its source connector. */
+/* Handles a rejected or late input. `connector` is the index of its source connector. */
 void instance_dead_letter(struct instance *instance, uint32_t connector, struct text topic,
                           const struct pipeline_result *result, uint64_t now_ms);
 void channel_on_refused(void *self, const struct connection_publication *publication, const char *reason);
@@ -304,6 +316,7 @@ bool instance_inject_slice(struct instance *instance, struct injection *injectio
 bool channel_can_take(void *self);
 void channel_on_batch_end(void *self);
 void instance_batch_end(struct instance *instance);
+void instance_advance_soon(struct instance *instance); /* Advances the clock even if no timer is due. */
 void instance_finish_injection(struct instance *instance); /* Completes pending injections without yielding. */
 void instance_resume_inputs(struct instance *instance); /* Call when backpressure may have ended. */
 

@@ -281,6 +281,7 @@ static void resume_processing(struct instance *instance)
     record_unchecked(instance->replication, 0);
     standby_link_drop_lingering(instance->replication);
     for (uint32_t i = 0; i < instance->channels_count; i++) channel_unmute(&instance->channels[i]);
+    if (!instance->data->time.has_restarted) instance_advance_soon(instance);
     instance_resume_inputs(instance);
 }
 

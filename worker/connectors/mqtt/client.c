@@ -85,6 +85,7 @@ static bool client_write_publication(struct mqtt_client *c, struct outbox_item *
     char id[OUTPUT_ID_BYTES_MAX];
     struct mqtt_publish publish = {.topic = text_of(item->topic),
                                    .output_id = output_id_format(item->output_id, id),
+                                   .reason = dead_letter_reason_name(item->reason),
                                    .payload = item->payload,
                                    .qos = item->delivery,
                                    .is_duplicate = item->was_sent && item->delivery > 0,
@@ -349,6 +350,7 @@ static void client_drop_link(struct mqtt_client *c)
     c->deferred_response = (struct client_response){0};
     c->drain = (struct client_drain){0};
     c->confirmation = (struct client_confirmation){0};
+    c->quiet_check = (struct client_quiet_check){0};
     c->has_fresh_input = false;
     c->marking = (struct client_marking){0};
     c->eviction.phase = EVICTION_NONE;
@@ -724,6 +726,16 @@ static void client_drain(struct connection *connection)
     c->drain = (struct client_drain){.is_on = true, .inputs = UINT64_MAX, .ping_at_ms = client_now_ms(c)};
     client_arm_timer(c);
 }
+static bool client_check_quiet(struct connection *connection)
+{
+    struct mqtt_client *c = client_of(connection);
+    if (c->phase != CLIENT_UP || c->is_paused || c->unacked + c->incomplete > 0 || c->quiet_check.responses > 0)
+        return false;
+    client_ping(c);
+    c->quiet_check = (struct client_quiet_check){.responses = c->pings, .inputs = c->inputs};
+    client_flush(connection);
+    return true;
+}
 static void client_resume(struct connection *connection)
 {
     client_wake(client_of(connection));
@@ -855,6 +867,7 @@ static const struct source_ops source_ops = {
     .subscribe = client_subscribe,
     .ack = client_ack,
     .resume = client_resume,
+    .ping = client_check_quiet,
     .drain = client_drain,
     .dropped_fix = MQTT_DROPPED_FIX,
     .sessions = &mqtt_session_ops,

@@ -65,6 +65,10 @@ struct client_confirmation {
     uint64_t inputs; /* Number of inputs whose acknowledgements are confirmed. */
     uint64_t ping_ms;
 };
+struct client_quiet_check { /* A pending source_ops.ping. */
+    uint32_t responses; /* PINGRESPs still expected, up to and including the response to that ping. 0 if idle. */
+    uint64_t inputs; /* Input count when the ping was sent. */
+};
 struct client_marking { /* State of a pending fence request. */
     enum fence_request request;
     uint32_t added, removed; /* Number of reason codes expected in the SUBACK and UNSUBACK. */
@@ -115,6 +119,7 @@ struct mqtt_client {
     uint32_t subscription; /* Subscription identifier of the current filters. */
     bool has_subscription_ids; /* The broker supports subscription identifiers. */
     struct client_drain drain;
+    struct client_quiet_check quiet_check;
     struct client_marking marking;
     struct client_eviction eviction;
     uint64_t inputs; /* Number of PUBLISH packets processed. */

@@ -306,6 +306,11 @@ static void client_on_disconnect(struct mqtt_client *c, uint8_t code)
                                      : CONNECTION_LOST,
                mqtt_reason_text(code));
 }
+static void client_report_quiet(struct mqtt_client *c)
+{
+    if (c->quiet_check.responses == 0 || --c->quiet_check.responses > 0) return;
+    if (c->quiet_check.inputs == c->inputs && !c->is_paused) c->base.options.events->on_quiet(c->base.options.self);
+}
 static int client_on_packet(struct mqtt_client *c, const struct mqtt_frame *frame, struct bytes body)
 {
     struct mqtt_connack connack;
@@ -351,6 +356,7 @@ static int client_on_packet(struct mqtt_client *c, const struct mqtt_frame *fram
         if (!c->is_paused) client_requeue_withheld(c);
         client_confirm_on_pingresp(c);
         c->qos2.is_redelivery_done = true;
+        client_report_quiet(c);
         if (c->phase == CLIENT_UP) client_drain_on_pingresp(c);
         return is_up ? 0 : ERR_PROTOCOL;
     case MQTT_DISCONNECT:

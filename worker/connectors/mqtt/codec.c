@@ -293,9 +293,19 @@ void mqtt_connect_write(struct bytes_buffer *out, const struct mqtt_connect *c)
     end(out, at);
 }
 
+/* A user property with an empty value is omitted. */
+static size_t user_property_bytes(struct text name, struct text value)
+{
+    return value.length == 0 ? 0 : 1 + 2 + name.length + 2 + value.length;
+}
+static uint8_t *put_user_property(uint8_t *at, struct text name, struct text value)
+{
+    return value.length == 0 ? at : put_string(put_string(put_u8(at, 0x26), name), value);
+}
 static size_t publish_properties_bytes(const struct mqtt_publish *p)
 {
-    return p->output_id.length == 0 ? 0 : 1 + 2 + strlen(MQTT_OUTPUT_ID_PROPERTY) + 2 + p->output_id.length;
+    return user_property_bytes(TEXT(MQTT_OUTPUT_ID_PROPERTY), p->output_id) +
+           user_property_bytes(TEXT(MQTT_REASON_PROPERTY), p->reason);
 }
 static size_t publish_body_bytes(const struct mqtt_publish *p, bool is_v5)
 {
@@ -314,9 +324,11 @@ void mqtt_publish_write(struct bytes_buffer *out, const struct mqtt_publish *p, 
     uint8_t *at = begin(out, (uint8_t)first, publish_body_bytes(p, is_v5));
     at = put_string(at, p->topic);
     if (p->qos > 0) at = put_u16(at, p->id);
-    if (is_v5) at = put_varint(at, publish_properties_bytes(p));
-    if (is_v5 && p->output_id.length > 0)
-        at = put_string(put_string(put_u8(at, 0x26), TEXT(MQTT_OUTPUT_ID_PROPERTY)), p->output_id);
+    if (is_v5) {
+        at = put_varint(at, publish_properties_bytes(p));
+        at = put_user_property(at, TEXT(MQTT_OUTPUT_ID_PROPERTY), p->output_id);
+        at = put_user_property(at, TEXT(MQTT_REASON_PROPERTY), p->reason);
+    }
     end(out, put_bytes(at, p->payload.data, p->payload.length));
 }
 

@@ -11,6 +11,7 @@
 #include "common/base/text.h"
 
 #define MQTT_OUTPUT_ID_PROPERTY "perun-id" /* The MQTT 5 user property with the identity of an output. */
+#define MQTT_REASON_PROPERTY "perun-reason" /* The MQTT 5 user property with the reason for a dead letter. */
 
 enum mqtt_type {
     MQTT_CONNECT = 1,
@@ -62,6 +63,7 @@ struct mqtt_publish {
     bool is_retained;
     uint32_t subscription; /* Lowest subscription identifier of a received message, or 0. */
     struct text output_id; /* Sent as MQTT_OUTPUT_ID_PROPERTY unless empty. Never set in a received message. */
+    struct text reason; /* Sent as MQTT_REASON_PROPERTY unless empty. Never set in a received message. */
 };
 struct mqtt_suback {
     uint16_t id;

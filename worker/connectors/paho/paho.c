@@ -55,6 +55,8 @@ struct paho {
     uint32_t subscription; /* Subscription identifier of the current filters. */
     bool has_subscription_ids; /* The broker supports subscription identifiers. */
     uint64_t drain_received; /* Message count at the last drain check. */
+    bool is_pinging;
+    uint64_t ping_received; /* Message count when the ping was sent. */
     uint32_t failed; /* Discarded publications not yet reported through on_settled. */
     uint64_t progress; /* Number of processed inputs plus settled outputs. */
     uint64_t close_progress; /* Value of `progress` at the last close tick. */
@@ -100,6 +102,7 @@ static enum paho_send paho_send_one(struct paho *paho, struct outbox_item *item)
     char id[OUTPUT_ID_BYTES_MAX];
     struct mqtt_publish publish = {.topic = text_of(item->topic),
                                    .output_id = output_id_format(item->output_id, id),
+                                   .reason = dead_letter_reason_name(item->reason),
                                    .payload = item->payload,
                                    .qos = item->delivery};
     size_t bytes = mqtt_publish_bytes(&publish, paho->link.is_v5);
@@ -170,6 +173,7 @@ static void paho_link_down(struct paho *paho)
 {
     tcp_link_drop(paho->diagnosis_link);
     paho->diagnosis_link = NULL;
+    paho->is_pinging = false;
     paho_link_destroy(&paho->link);
     if (paho->link.slots != NULL) paho_link_slots_reset(&paho->link);
     outbox_rewind(&paho->outbox);
@@ -360,6 +364,12 @@ static void paho_on_settled(struct paho *paho, const struct paho_event *event)
     }
     outbox_done(&paho->outbox, position);
 }
+static void paho_on_ping_response(struct paho *paho)
+{
+    paho->is_pinging = false;
+    if (paho->phase == PHASE_UP && paho->ping_received == paho->base.options.stats->messages_received)
+        paho->base.options.events->on_quiet(paho->base.options.self);
+}
 static void paho_on_event(struct paho *paho, const struct paho_event *event, uint32_t *published, uint32_t *failed)
 {
     switch (event->kind) {
@@ -367,6 +377,7 @@ static void paho_on_event(struct paho *paho, const struct paho_event *event, uin
     case PAHO_CONNECT_FAILED: paho_on_connect_failed(paho, event); return;
     case PAHO_LOST: paho_on_lost(paho, event); return;
     case PAHO_SUBSCRIBED: paho_on_subscribed(paho, event); return;
+    case PAHO_PING_RESPONSE: paho_on_ping_response(paho); return;
     case PAHO_UNSUBSCRIBED:
         if (paho->phase == PHASE_UP) paho_unsubscribe_previous(paho);
         return;
@@ -572,6 +583,15 @@ static void paho_ack(struct connection *connection, uint64_t ack)
     (void)connection;
     (void)ack; /* Paho has already acknowledged the input. */
 }
+static bool paho_ping(struct connection *connection)
+{
+    struct paho *paho = paho_of(connection);
+    struct bytes record;
+    if (paho->phase != PHASE_UP || paho->is_pinging) return false;
+    paho->ping_received = paho->base.options.stats->messages_received;
+    paho->is_pinging = !paho_queue_peek(&paho->link.messages, &record) && paho_link_ping(&paho->link) == 0;
+    return paho->is_pinging;
+}
 static void paho_resume(struct connection *connection)
 {
     paho_wake(paho_of(connection));
@@ -600,6 +620,7 @@ static const struct source_ops source_ops = {
     .subscribe = paho_subscribe,
     .ack = paho_ack,
     .resume = paho_resume,
+    .ping = paho_ping,
     .drain = paho_drain,
     .acks_early = true,
     .dropped_fix = MQTT_DROPPED_FIX,

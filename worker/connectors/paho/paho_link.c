@@ -29,6 +29,7 @@
 #include "common/base/url.h"
 
 #define CONNECT_TIMEOUT_S 5
+#define PING_FILTER "perun/unused-filter-for-pings"
 #define SLOT_NONE UINT32_MAX
 /* Limit on queued inputs. Backpressure is impossible, because Paho acknowledges automatically. */
 #define WAITING_BYTES_MAX (64u << 20)
@@ -306,6 +307,14 @@ static void on_unsubscribe_failed5(void *context, MQTTAsync_failureData5 *data)
     (void)data;
     push_event(context, &(struct paho_event){.kind = PAHO_UNSUBSCRIBED});
 }
+static void on_ping_response(void *context, MQTTAsync_successData *data UNUSED)
+{
+    push_event(context, &(struct paho_event){.kind = PAHO_PING_RESPONSE});
+}
+static void on_ping_response5(void *context, MQTTAsync_successData5 *data UNUSED)
+{
+    on_ping_response(context, NULL);
+}
 static void published(struct paho_slot *slot, enum paho_kind kind, int code)
 {
     push_event(slot->link,
@@ -542,6 +551,20 @@ int paho_link_unsubscribe(struct paho_link *link, char *const *filters, size_t c
     return rc;
 }
 
+int paho_link_ping(struct paho_link *link)
+{
+    MQTTAsync_responseOptions options = MQTTAsync_responseOptions_initializer;
+    options.context = link;
+    if (link->is_v5)
+        options.onSuccess5 = on_ping_response5;
+    else
+        options.onSuccess = on_ping_response;
+    (void)pthread_mutex_lock(&calls_lock);
+    int rc = MQTTAsync_unsubscribe(link->handle, PING_FILTER, &options);
+    (void)pthread_mutex_unlock(&calls_lock);
+    return rc;
+}
+
 /* ---- Sending ---- */
 void paho_link_slots_reset(struct paho_link *link)
 {
@@ -556,15 +579,19 @@ uint64_t paho_link_slot_release(struct paho_link *link, uint32_t slot)
     link->slot_free = slot;
     return link->slots[slot].position;
 }
-static void add_output_id(MQTTProperties *properties, struct output_id id)
+static void add_user_property(MQTTProperties *properties, struct text name, struct text value)
 {
-    char name[] = MQTT_OUTPUT_ID_PROPERTY, buffer[OUTPUT_ID_BYTES_MAX];
-    struct text value = output_id_format(id, buffer);
     if (value.length == 0) return;
     MQTTProperty property = {.identifier = MQTTPROPERTY_CODE_USER_PROPERTY};
-    property.value.data = (MQTTLenString){(int)strlen(name), name};
-    property.value.value = (MQTTLenString){(int)value.length, buffer + (value.data - buffer)};
-    (void)MQTTProperties_add(properties, &property);
+    property.value.data = (MQTTLenString){(int)name.length, (char *)name.data};
+    property.value.value = (MQTTLenString){(int)value.length, (char *)value.data};
+    (void)MQTTProperties_add(properties, &property); /* Copies both strings. */
+}
+static void add_user_properties(MQTTProperties *properties, const struct outbox_item *item)
+{
+    char id[OUTPUT_ID_BYTES_MAX];
+    add_user_property(properties, TEXT(MQTT_OUTPUT_ID_PROPERTY), output_id_format(item->output_id, id));
+    add_user_property(properties, TEXT(MQTT_REASON_PROPERTY), dead_letter_reason_name(item->reason));
 }
 enum paho_send paho_link_send(struct paho_link *link, const struct outbox_item *item)
 {
@@ -582,7 +609,7 @@ enum paho_send paho_link_send(struct paho_link *link, const struct outbox_item *
         options.onFailure = on_publish_failed;
     }
     (void)pthread_mutex_lock(&calls_lock);
-    if (link->is_v5) add_output_id(&options.properties, item->output_id);
+    if (link->is_v5) add_user_properties(&options.properties, item);
     int rc = MQTTAsync_send(link->handle, item->topic, (int)item->payload.length, item->payload.data, item->delivery,
                             item->retain, &options);
     MQTTProperties_free(&options.properties);

@@ -18,6 +18,7 @@ enum paho_kind {
     PAHO_LOST, /* `code` is the DISCONNECT reason, or 0 if there was no DISCONNECT packet. */
     PAHO_SUBSCRIBED, /* `code` is 0 on success. Otherwise `code` and `filter` describe the first rejected filter. */
     PAHO_UNSUBSCRIBED, /* Reported on both success and failure. */
+    PAHO_PING_RESPONSE,
     PAHO_PUBLISHED, /* Sets slot. */
     PAHO_PUBLISH_FAILED, /* Sets slot and code. */
 };
@@ -86,6 +87,9 @@ MUST_CHECK int paho_link_subscribe(struct paho_link *link, const struct connecti
                                    uint32_t subscription);
 /* Returns 0 or a Paho error code. On success, PAHO_UNSUBSCRIBED follows unless the connection ends. */
 MUST_CHECK int paho_link_unsubscribe(struct paho_link *link, char *const *filters, size_t count);
+/* Paho cannot send PINGREQ on demand, so this unsubscribes from an unused filter instead. Returns 0 or a Paho error
+ * code. On success, PAHO_PING_RESPONSE follows unless the connection ends. */
+MUST_CHECK int paho_link_ping(struct paho_link *link);
 enum paho_send { PAHO_SENT, PAHO_SEND_LATER, PAHO_SEND_NEVER };
 enum paho_send paho_link_send(struct paho_link *link, const struct outbox_item *item);
 /* Frees the slot and returns the outbox position of its publication. */

@@ -260,19 +260,6 @@ TEST(time_parser_accepts_offsets_and_fractions_and_rejects_invalid_input)
     }
 }
 
-TEST(event_clock_advances_when_the_wall_clock_is_set_back)
-{
-    int64_t ahead_ms = INT64_MIN;
-    CHECK_INT(clock_compute_event_ms(&ahead_ms, 10000000, 500), 10000000);
-    CHECK_INT(clock_compute_event_ms(&ahead_ms, 2800010, 510), 10000010); /* The wall clock is set back two hours. */
-    CHECK_INT(clock_compute_event_ms(&ahead_ms, 2801000, 1500), 10001000);
-    /* The wall clock jumps ahead of the event clock. */
-    CHECK_INT(clock_compute_event_ms(&ahead_ms, 10009000, 1600), 10009000);
-    CHECK_INT(clock_compute_event_ms(&ahead_ms, 10009100, 1700), 10009100);
-    uint64_t wall_ms = clock_wall_ms(), event_ms = clock_event_ms();
-    CHECK(event_ms >= wall_ms && clock_event_ms() >= event_ms);
-}
-
 TEST(rng_is_deterministic_and_generates_valid_uuids)
 {
     struct rng a, b;

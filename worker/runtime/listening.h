@@ -1,0 +1,16 @@
+/* Pings a source after each second without input, to distinguish silent devices from a connection that delivers
+ * nothing. The results go to timekeeping.h. Pipelines without event time or silence timers send no pings. */
+#pragma once
+
+#include "worker/runtime/instance.h"
+
+struct listening {
+    uv_timer_t timer; /* Fires for the next ping. */
+    uint64_t logged_index, logged_ms; /* The last seen index of the input log, and the monotonic time it appeared. */
+};
+
+void listening_on_ready(struct channel *channel);
+/* Call before the first input of a batch. Returns the wall-clock time of the batch. */
+uint64_t listening_on_input(struct channel *channel);
+void listening_on_quiet(void *self); /* Implements connection_events.on_quiet. */
+void listening_on_ended(struct channel *channel);

@@ -1,0 +1,173 @@
+/* Every reading of the clock first brings the engine up to date. A stalled process therefore pauses its sources before
+ * any overdue timer fires. */
+#include "worker/runtime/timekeeping.h"
+
+#include <inttypes.h>
+
+#include "common/base/clock.h"
+#include "common/base/log.h"
+#include "worker/runtime/runtime.h"
+
+#define STEP_MS 1000 /* A larger jump of the wall clock against the monotonic clock is a clock step. */
+#define PAUSE_LOG_INTERVAL_MS 60000u
+
+/* ---- Records ---- */
+int64_t timekeeping_apply(struct instance *instance, const struct input_record *record)
+{
+    int64_t step_ms = 0;
+    activity_begin(&instance->data->owner);
+    if (record->kind == INPUT_LISTENING) {
+        pipeline_set_listening(instance->pipeline, record->channel, record->subscription, record->number);
+    } else if (record->kind == INPUT_RESTART) {
+        step_ms = pipeline_restart(instance->pipeline, record->number);
+    } else {
+        pipeline_step_clock(instance->pipeline, record->position.offset, record->number);
+        step_ms = (int64_t)record->number - (int64_t)record->position.offset;
+    }
+    activity_end();
+    return step_ms;
+}
+
+static void submit(struct instance *instance, struct input_record record)
+{
+    replication_append(instance->replication, &record);
+    instance->data->time.records++;
+    int64_t step_ms = timekeeping_apply(instance, &record);
+    if (step_ms == 0) return;
+    instance->data->time.steps++;
+    instance->data->due_ms = DUE_UNKNOWN;
+    log_event(EVENT_CLOCK_STEPPED, "pipeline=%s by_ms=%" PRId64 " cause=%s fix=%s", log_quote(instance->label), step_ms,
+              log_quote(record.kind == INPUT_RESTART ? "the state was written by a clock that was ahead of this one"
+                                                     : "the system clock was set"),
+              log_quote("synchronize the clocks of all workers with NTP"));
+}
+
+/* The state must not change within a message, after a rescale barrier, or while it may be stale. */
+static bool accepts_changes(const struct instance *instance)
+{
+    return instance->data->suspended.channel == NULL && instance->data->barrier.phase != BARRIER_REACHED &&
+           !replication_needs_fence_check(instance->replication) && !instance_is_closing(instance);
+}
+
+/* ---- Listening ---- */
+static void submit_listening(struct channel *channel)
+{
+    struct channel_listening *listening = &channel->data->listening;
+    if (listening->applied == listening->observed) return;
+    listening->applied = listening->observed;
+    submit(channel->instance, (struct input_record){.kind = INPUT_LISTENING,
+                                                    .channel = (uint16_t)channel->index,
+                                                    .subscription = (uint16_t)listening->observed,
+                                                    .number = channel->instance->data->time.wall_ms});
+}
+
+static void report_pause(struct channel *channel)
+{
+    struct timekeeping *time = &channel->instance->data->time;
+    bool is_connected = channel->data->phase == CHANNEL_READY;
+    time->pauses++;
+    if (time->monotonic_ms < time->next_pause_log_ms) return;
+    time->next_pause_log_ms = time->monotonic_ms + PAUSE_LOG_INTERVAL_MS;
+    channel->data->listening.logged_pause_ms = time->monotonic_ms;
+    log_event(EVENT_LISTENING_PAUSED, "pipeline=%s connector=%s times=%" PRIu64 " cause=%s fix=%s",
+              log_quote(channel->instance->label), channel->name, time->pauses,
+              log_quote(is_connected ? "no input or ping response for 2 s" : "disconnected"),
+              log_quote(is_connected ? "check the broker, the network, the sinks and the worker's load"
+                                     : "check the broker and the network"));
+}
+
+static void update_listening(struct channel *channel)
+{
+    struct channel_listening *listening = &channel->data->listening;
+    if (listening->applied == listening->observed) return;
+    if (listening->observed == PIPELINE_NOT_LISTENING) {
+        report_pause(channel);
+    } else if (listening->logged_pause_ms != 0) {
+        log_event(EVENT_LISTENING_RESUMED, "pipeline=%s connector=%s paused_ms=%" PRIu64,
+                  log_quote(channel->instance->label), channel->name,
+                  channel->instance->data->time.monotonic_ms - listening->logged_pause_ms);
+        listening->logged_pause_ms = 0;
+    }
+    submit_listening(channel);
+}
+
+/* ---- Clock readings ---- */
+/* Reads both clocks again until no stall lies between the two readings, because a stall would look like a step. */
+static void read_clocks(uint64_t *monotonic_ms, uint64_t *wall_ms)
+{
+    do {
+        *monotonic_ms = clock_monotonic_ms();
+        *wall_ms = clock_wall_ms();
+    } while (clock_monotonic_ms() - *monotonic_ms > STEP_MS / 10);
+}
+
+uint64_t timekeeping_peek(const struct instance *instance)
+{
+    return instance->data->time.wall_ms + (clock_monotonic_ms() - instance->data->time.monotonic_ms);
+}
+
+uint64_t timekeeping_read(struct instance *instance)
+{
+    struct timekeeping *time = &instance->data->time;
+    uint64_t monotonic_ms, wall_ms;
+    if (!accepts_changes(instance)) return timekeeping_peek(instance);
+    read_clocks(&monotonic_ms, &wall_ms);
+    uint64_t expected_ms = time->wall_ms + (monotonic_ms - time->monotonic_ms);
+    if (!time->has_restarted) submit(instance, (struct input_record){.kind = INPUT_RESTART, .number = expected_ms});
+    time->has_restarted = true;
+    /* A pause starts at the previous reading, which is the last time that this thread is known to have run. */
+    for (uint32_t i = 0; time->tracked_count > 0 && i < instance->channels_count; i++) {
+        struct channel_listening *listening = &instance->channels[i].data->listening;
+        if (monotonic_ms > listening->until_ms) listening->observed = PIPELINE_NOT_LISTENING;
+        update_listening(&instance->channels[i]);
+    }
+    time->monotonic_ms = monotonic_ms;
+    time->wall_ms = wall_ms;
+    if (imaxabs((int64_t)(wall_ms - expected_ms)) > STEP_MS)
+        submit(instance,
+               (struct input_record){.kind = INPUT_CLOCK_STEP, .position.offset = expected_ms, .number = wall_ms});
+    return wall_ms;
+}
+
+uint64_t timekeeping_observe(struct channel *channel, enum pipeline_listening state)
+{
+    struct channel_listening *listening = &channel->data->listening;
+    const struct timekeeping *time = &channel->instance->data->time;
+    uint64_t wall_ms = timekeeping_read(channel->instance);
+    if (!listening->is_tracked) return wall_ms;
+    /* A quiet source only lets other sources advance the watermark, so a single source needs no such records. */
+    listening->observed = state == PIPELINE_QUIET && time->tracked_count == 1 ? PIPELINE_LISTENING : state;
+    listening->until_ms = time->monotonic_ms + (wall_ms - time->wall_ms) + LISTENING_MS;
+    if (accepts_changes(channel->instance)) update_listening(channel);
+    return wall_ms;
+}
+
+void timekeeping_start(struct instance *instance)
+{
+    struct timekeeping *time = &instance->data->time;
+    bool needs_listening = instance->is_stateful && pipeline_needs_listening(instance->pipeline);
+    read_clocks(&time->monotonic_ms, &time->wall_ms);
+    time->has_restarted = !instance->is_stateful;
+    time->tracked_count = 0;
+    for (uint32_t i = 0; i < instance->channels_count; i++) {
+        const struct channel *channel = &instance->channels[i];
+        channel->data->listening.is_tracked = needs_listening && channel->has_inputs && !channel->is_retired;
+        channel->data->listening.applied = PIPELINE_NOT_LISTENING;
+        time->tracked_count += channel->data->listening.is_tracked;
+    }
+    (void)timekeeping_read(instance);
+}
+
+void timekeeping_stop(struct instance *instance)
+{
+    /* The close would wait in vain for a lost standby to acknowledge the records. */
+    if (instance->data->time.tracked_count == 0 || !accepts_changes(instance) ||
+        primary_phase(instance->replication) == REPLICATION_LOST)
+        return;
+    (void)timekeeping_read(instance);
+    for (uint32_t i = 0; i < instance->channels_count; i++) {
+        instance->channels[i].data->listening.observed = PIPELINE_NOT_LISTENING;
+        submit_listening(&instance->channels[i]);
+    }
+    replication_flush(instance->replication);
+}
