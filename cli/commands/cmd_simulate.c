@@ -665,7 +665,7 @@ static int simulate(const struct simulate_options *options, const struct simulat
                                            .self = s.callback_target,
                                            .time_problems = &s.time_problems,
                                            .log_lines_per_s_max = UINT32_MAX,
-                                           .is_replay = true,
+                                           .is_replay = text_of(options->time).length == 0,
                                            .seed = rng_seed_from_system()};
     if (clock_parse_time(text_of(options->start), 0, &s.start_ms) != 0 || s.start_ms < 0)
         return command_usage("simulate", "--start must be a time in 1970 or later, such as 2026-03-01T10:00:00Z");

@@ -1,36 +1,158 @@
-"""Tests event times when the system clock is set back."""
+"""Tests how running pipelines treat outages, clock steps and late events."""
+import contextlib
 import json
-import queue
+import re
+import time
+
+import paho.mqtt.client as mqtt
+import pytest
 
 from tests.harness.cluster import Cluster
 from tests.harness.load import new_client
 from tests.harness.preload import rewindable_clock
 from tests.harness.process import wait_until
+from tests.process.standby_test import wait_in_sync
+from tests.process.state_test import placement_of, wait_moved
+
+ECHO = """stream In = R.from(mq, topic: "in"%s)
+stream Echo = In.emit(n, at: to_int(now())).to(mq, topic: "out/echo", qos: 1)
+"""
+SILENCE_MS = 2500
+SILENCE = ECHO % "" + f'stream Off = In.debounce({SILENCE_MS}ms).emit(n, at: to_int(now())).to(mq, topic: "out/off")'
+COUNTS = 'stream N = In.window(200ms).aggregate(n: sum(n), at: to_int(window_end())).to(mq, topic: "out/n")\n'
 
 
-def test_event_time_keeps_advancing_when_the_clock_is_set_back(tmp_path):
-    trigger, arrived = tmp_path / "back", queue.Queue()
-    with Cluster(coordinators=1, workers=1, env=rewindable_clock(trigger, 7200)) as cluster:
-        cluster.add_mqtt_connector()
-        source = 'stream S = R.from(mq, topic: "in").emit(at: to_int(event_time())).to(mq, topic: "out")'
-        response = cluster.api().post(
-            "pipeline-groups?wait=9", {"name": "g", "pipelines": [{"name": "p", "source": source}]}
-        )
+def now_ms():
+    return int(time.time() * 1000)
+
+
+class Device:
+    """Publishes inputs and collects the distinct outputs."""
+
+    def __init__(self, broker):
+        self.messages, subscriptions = [], []
+        self.client = new_client("test-device", clean=None, protocol=mqtt.MQTTv5)
+        self.client.on_message = lambda _client, _data, message: self.messages.append(message)
+        self.client.on_subscribe = lambda *_: subscriptions.append(True)
+        self.client.connect(broker.host, broker.port)
+        self.client.subscribe("out/#", 1)
+        self.client.loop_start()
+        wait_until(lambda: subscriptions, 30, "the subscription")
+
+    def outputs(self, name):
+        return [json.loads(p) for p in dict.fromkeys(m.payload for m in self.messages if m.topic == f"out/{name}")]
+
+    def wait(self, name, n):
+        """Returns the time of the output with the number `n`."""
+        return wait_until(lambda: [o["at"] for o in self.outputs(name) if o["n"] == n], 60, f"{name} {n}")[0]
+
+    def send(self, n, **fields):
+        """Returns the time that the pipeline assigned to the event."""
+        self.client.publish("in", json.dumps({"n": n, **fields}), qos=1)
+        return self.wait("echo", n)
+
+    def close(self):
+        self.client.disconnect()
+        self.client.loop_stop()
+
+
+@contextlib.contextmanager
+def running(source, client="native", workers=1, env=None):
+    with Cluster(coordinators=1, workers=workers, env=env) as cluster:
+        cluster.add_mqtt_connector(client=client)
+        cluster.add_mqtt_connector("other", client=client, keepalive="33")
+        group = {"name": "g", "pipelines": [{"name": "p", "source": source}]}
+        response = cluster.api().post("pipeline-groups?wait=9", group)
         assert response.status == 201 and response.json["status"] == "running", response
-        client = new_client("watch")
-        client.on_message = lambda _client_, _data, message: arrived.put(json.loads(message.payload)["at"])
-        client.connect(cluster.broker.host, cluster.broker.port)
-        client.subscribe("out", 1)
-        client.loop_start()
+        if workers > 1:
+            wait_in_sync(cluster)
+        with contextlib.closing(Device(cluster.broker)) as device:
+            yield cluster, cluster.worker(placement_of(cluster)[0]), device
 
-        def time_of_next_event():
-            client.publish("in", "{}", qos=1)
-            return arrived.get(timeout=30)
 
-        before = time_of_next_event()
+def metric(worker, name):
+    return float(re.search(rf"^perun_pipeline_{name}{{.*}} (\S+)$", worker.api.get("/metrics").text, re.M)[1])
+
+
+def assert_timer_was_paused(device, sent_ms, paused_ms, resumed_ms):
+    """Compares the pipeline's own timestamps. On a stalled machine, the timer may be due before the outage."""
+    due_ms, remaining_ms = device.wait("off", 1), sent_ms + SILENCE_MS - paused_ms
+    assert remaining_ms <= 0 or due_ms >= resumed_ms + remaining_ms
+    assert len(device.outputs("off")) == 1
+
+
+@pytest.mark.parametrize("stop", ["kill", "terminate"])
+def test_downtime_is_not_silence(stop):
+    with running(SILENCE) as (_, worker, device):
+        sent_ms = device.send(1)
+        if stop == "kill":
+            worker.kill()
+        else:
+            worker.process.terminate(60)
+        paused_ms = now_ms()
+        time.sleep(0.2)
+        resumed_ms = now_ms()
+        worker.start()
+        assert_timer_was_paused(device, sent_ms, paused_ms, resumed_ms)
+
+
+def test_a_hung_broker_is_not_silence_and_the_standby_agrees():
+    with running(SILENCE, workers=2) as (cluster, worker, device):
+        sent_ms = device.send(1)
+        cluster.broker.process.freeze()
+        paused_ms = now_ms() + 2000
+        wait_until(lambda: metric(worker, "sources_not_listening") == 1, 30, "the pause")
+        assert "connector=mq" in worker.process.wait_line("listening_paused")
+        resumed_ms = now_ms()
+        cluster.broker.process.thaw()
+        assert_timer_was_paused(device, sent_ms, paused_ms, resumed_ms)
+        device.send(2)  # This output waits until the standby has compared the previous one.
+        assert metric(worker, "state_diverged_total") == 0
+        worker.kill()
+        device.wait("off", 2)
+        assert [output["n"] for output in device.outputs("off")] == [1, 2]
+        assert cluster.events_of("state_lost") == []
+
+
+def test_clock_steps_keep_windows_and_timeouts_running_across_a_takeover(tmp_path):
+    trigger, hour_ms = tmp_path / "ahead", 3_600_000
+    source = ECHO % "" + COUNTS + 'stream Off = In.debounce(1h).to(mq, topic: "out/off")'
+    with running(source, workers=2, env=rewindable_clock(trigger, -7200)) as (cluster, worker, device):
+
+        def hours_ahead(n):
+            return [round((at - now_ms()) / hour_ms) for at in (device.send(n), device.wait("n", n))]
+
+        assert hours_ahead(1) == [0, 0]
         trigger.touch()
-        at = time_of_next_event()
-        assert before <= at < before + 3600000
-        wait_until(lambda: time_of_next_event() > at + 50, 30, "event time to advance")
-        client.disconnect()
-        client.loop_stop()
+        assert hours_ahead(2) == [2, 2]
+        trigger.unlink()
+        assert hours_ahead(3) == [0, 0]
+        trigger.touch()
+        assert hours_ahead(4) == [2, 2]
+        assert (metric(worker, "clock_steps_total"), metric(worker, "state_diverged_total")) == (3, 0)
+        standby = cluster.worker(wait_in_sync(cluster))
+        worker.process.freeze()
+        trigger.unlink()
+        worker.kill()
+        wait_moved(cluster, worker.id)
+        assert hours_ahead(5) == [0, 0]
+        assert "by_ms=-7" in standby.process.wait_line("clock_stepped")
+        assert device.outputs("off") == []
+
+
+@pytest.mark.parametrize("client", ["native", "paho"])
+def test_idle_sources_close_windows_and_late_inputs_become_one_dead_letter(client):
+    """The second connection never delivers anything, so only its pings let the watermark advance."""
+    source = ECHO % ', time: ts, idle: 100ms, dead_letter: "out/dead"' + COUNTS
+    source += 'stream Again = In.window(1s).aggregate(n: count())\nstream Q = Rare.from(other, topic: "q", time: ts)'
+    with running(source, client) as (_, worker, device):
+        sent_ms = device.send(1, ts=now_ms())
+        assert device.wait("n", 1) == sent_ms // 200 * 200 + 200
+        device.send(2, ts=sent_ms // 1000)
+        device.client.publish("in", "{}", qos=1)
+        wait_until(lambda: {} in device.outputs("dead"), 30, "the dead letters")
+        letters = [m for m in device.messages if m.topic == "out/dead"]
+        assert [dict(m.properties.UserProperty)["perun-reason"] for m in letters] == ["late", "no_time"]
+        assert letters[0].payload.decode() == json.dumps({"n": 2, "ts": sent_ms // 1000})
+        assert "last_topic=in" in worker.process.wait_line("events_late")
+        assert "time_unit" in worker.process.wait_line("event_time_invalid")

@@ -184,6 +184,10 @@ static void pipeline_series(struct series *s, struct slot_metrics *m)
     m->listening_pauses = counter(s, "perun_pipeline_listening_pauses_total", "Times that a source stopped listening");
     m->not_listening = gauge(s, "perun_pipeline_sources_not_listening",
                              "Source connections that are pausing silence timers and the watermark");
+    m->watermark_forced = counter(s, "perun_pipeline_watermark_forced_total",
+                                  "Times that the watermark was moved forward to stay within the state budget");
+    m->periods_skipped = counter(s, "perun_pipeline_timer_periods_skipped_total",
+                                 "Timer periods that did not fire because too many were due at once");
     m->last_event = gauge(s, "perun_pipeline_last_event_timestamp_seconds", "Time of the last input");
     for (size_t i = 0; i < ARRAY_COUNT(error_reasons); i++)
         m->errors[i] = visit_metric(s, metrics_counter(s->metrics, "perun_pipeline_errors_total", "Errors by reason",
@@ -277,6 +281,8 @@ static void export_counts(const struct slot_metrics *m, const struct host_counts
     metric_set(m->clock_steps, (double)c->clock_steps);
     metric_set(m->listening_pauses, (double)c->listening_pauses);
     metric_set(m->not_listening, (double)c->sources_not_listening);
+    metric_set(m->watermark_forced, (double)c->watermark_forced);
+    metric_set(m->periods_skipped, (double)c->timer_periods_skipped);
     metric_set(m->last_event, (double)c->last_event_wall_ms / 1e3);
     for (size_t i = 0; i < ARRAY_COUNT(errors); i++) metric_set(m->errors[i], (double)errors[i]);
     for (size_t i = 0; i < HOST_DEAD_LETTERS; i++) metric_set(m->dead_letters[i], (double)c->dead_letters[i]);

@@ -28,6 +28,8 @@ static void counts_collect(const struct instance *instance, struct host_counts *
                                 .outputs_refused = instance->data->outputs_refused,
                                 .lost = instance->data->refused_lost + instance->data->outputs_undelivered +
                                         c->outputs_dropped_topic + c->outputs_dropped_size,
+                                .watermark_forced = c->watermark_forced,
+                                .timer_periods_skipped = c->timer_periods_skipped,
                                 .clock_steps = instance->data->time.steps,
                                 .listening_pauses = instance->data->time.pauses,
                                 .errors_eval = c->errors_eval,

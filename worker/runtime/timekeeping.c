@@ -5,10 +5,10 @@
 #include <inttypes.h>
 
 #include "common/base/clock.h"
+#include "common/base/limits.h"
 #include "common/base/log.h"
 #include "worker/runtime/runtime.h"
 
-#define STEP_MS 1000 /* A larger jump of the wall clock against the monotonic clock is a clock step. */
 #define PAUSE_LOG_INTERVAL_MS 60000u
 
 /* ---- Records ---- */
@@ -98,7 +98,7 @@ static void read_clocks(uint64_t *monotonic_ms, uint64_t *wall_ms)
     do {
         *monotonic_ms = clock_monotonic_ms();
         *wall_ms = clock_wall_ms();
-    } while (clock_monotonic_ms() - *monotonic_ms > STEP_MS / 10);
+    } while (clock_monotonic_ms() - *monotonic_ms > LIMIT_CLOCK_STEP_MS / 10);
 }
 
 uint64_t timekeeping_peek(const struct instance *instance)
@@ -123,7 +123,7 @@ uint64_t timekeeping_read(struct instance *instance)
     }
     time->monotonic_ms = monotonic_ms;
     time->wall_ms = wall_ms;
-    if (imaxabs((int64_t)(wall_ms - expected_ms)) > STEP_MS)
+    if (imaxabs((int64_t)(wall_ms - expected_ms)) > LIMIT_CLOCK_STEP_MS)
         submit(instance,
                (struct input_record){.kind = INPUT_CLOCK_STEP, .position.offset = expected_ms, .number = wall_ms});
     return wall_ms;
