@@ -23,14 +23,29 @@ void event_reader_print_summary(const struct event_reader *reader)
             reader->input.path, reader->bad_lines - BAD_LINES_SHOWN);
 }
 
+/* Parses a Unix time, which may have a decimal comma. Returns other text as a string. */
+static struct value parse_number(struct text text)
+{
+    char copy[NUMBER_TEXT_BYTES];
+    uint64_t digits;
+    size_t length = text.length == 0 ? 0 : number_length(text.data, text.data + text.length);
+    if (length == 0 || text.length > sizeof copy) return value_string(text);
+    if (length == text.length)
+        return number_read_digits(text, &digits) ? value_int((int64_t)digits) : value_of_parsed(number_parse(text));
+    if (text.data[length] != ',') return value_string(text);
+    memcpy(copy, text.data, text.length);
+    copy[length] = '.';
+    if (number_length(copy, copy + text.length) != text.length) return value_null();
+    return value_of_parsed(number_parse(text_slice(copy, text.length)));
+}
+
 static int64_t parse_time(const struct event_columns *columns, struct text text)
 {
-    uint64_t digits;
     int64_t ms;
-    struct value value = number_read_digits(text, &digits) ? value_int((int64_t)digits) : value_string(text);
+    struct value value = parse_number(text);
     enum program_time_unit unit = columns->time_unit;
     if (value.kind == VALUE_INT && unit == PROGRAM_TIME_MS && time_is_plausible(value.integer)) return value.integer;
-    if (columns->detects_time_unit) unit = time_field_guess_unit(value, unit);
+    if (columns->detects_time_unit && value_is_number(value)) unit = time_field_guess_unit(value, unit);
     return time_field_convert(value, unit, &ms) ? ms : EVENT_NO_TIME;
 }
 
@@ -122,19 +137,20 @@ static struct text read_payload(struct event_reader *reader)
 
 static int read_row(struct event_reader *reader, struct recorded_event *out)
 {
-    int rc = csv_next(&reader->csv);
+    uint32_t column = reader->cells[COLUMN_TIME];
+    const struct csv_cell *time = column == CSV_NO_COLUMN ? NULL : &reader->csv.cells[column];
+    bool is_skimming = reader->input.is_time_scan && time != NULL;
+    int rc = is_skimming ? csv_skim(&reader->csv, column) : csv_next(&reader->csv);
     if (rc == ERR_PARSE) report_line(reader, reader->csv.line, reader->csv.error);
     if (rc != 0) return rc;
-    const struct csv_cell *time =
-        reader->cells[COLUMN_TIME] == CSV_NO_COLUMN ? NULL : &reader->csv.cells[reader->cells[COLUMN_TIME]];
-    out->time_ms = time != NULL && time->is_plain ? parse_time(&reader->columns, time->text) : EVENT_NO_TIME;
-    if (reader->input.is_time_scan && out->time_ms != EVENT_NO_TIME) return 0;
+    out->time_ms = time == NULL ? EVENT_NO_TIME : parse_time(&reader->columns, time->text);
+    if (is_skimming) return 0;
     out->topic = read_cell(reader, COLUMN_TOPIC);
     out->type = TEXT("");
     out->payload = read_payload(reader);
     out->line = reader->csv.line;
     out->offset_ms = EVENT_NO_TIME;
-    if (out->time_ms == EVENT_NO_TIME) out->time_ms = read_json_time(reader, out->payload);
+    if (time == NULL && reader->time_key != NULL) out->time_ms = read_json_time(reader, out->payload);
     if (reader->cells[COLUMN_TOPIC] == CSV_NO_COLUMN || out->topic.length > 0) return 0;
     report_line(reader, out->line, "the topic is empty; fill it in, or ignore the column with --topic-column=''");
     return ERR_PARSE;

@@ -84,7 +84,7 @@ void clock_format_rfc3339(int64_t ms, char out[CLOCK_RFC3339_BYTES])
     write_digits(out + 20, 3, rest % 1000);
 }
 
-static int read_digits(struct text *source, size_t count, unsigned *out)
+static inline int read_digits(struct text *source, size_t count, unsigned *out)
 {
     if (source->length < count) return ERR_PARSE;
     unsigned value = 0;
@@ -98,9 +98,12 @@ static int read_digits(struct text *source, size_t count, unsigned *out)
     return 0;
 }
 
-static int read_char(struct text *source, const char *allowed, char *out)
+static inline int read_char(struct text *source, const char *allowed, char *out)
 {
-    if (source->length == 0 || source->data[0] == '\0' || strchr(allowed, source->data[0]) == NULL) return ERR_PARSE;
+    if (source->length == 0) return ERR_PARSE;
+    /* Avoids strchr, because event times are parsed for every input. */
+    while (*allowed != source->data[0])
+        if (*++allowed == '\0') return ERR_PARSE;
     if (out != NULL) *out = source->data[0];
     *source = text_slice(source->data + 1, source->length - 1);
     return 0;

@@ -35,15 +35,29 @@ static inline void end_line(struct csv_reader *reader, const char *at)
     reader->lines_read++;
 }
 
+/* Returns the first byte that is `delimiter`, a quote, a backslash, a control character or not ASCII, or else `end`. */
+static inline const char *find_special(const char *at, const char *end, char delimiter)
+{
+    for (int8_t chunk __attribute__((vector_size(16))); end - at >= 16; at += 16) {
+        uint64_t halves[2]; /* Little-endian. */
+        memcpy(&chunk, at, sizeof chunk);
+        chunk = (chunk < ' ') | (chunk == '"') | (chunk == '\\') | (chunk == (int8_t)delimiter);
+        memcpy(halves, &chunk, sizeof halves);
+        if (halves[0] != 0) return at + __builtin_ctzll(halves[0]) / 8;
+        if (halves[1] != 0) return at + 8 + __builtin_ctzll(halves[1]) / 8;
+    }
+    while (at < end && (int8_t)*at >= ' ' && *at != '"' && *at != '\\' && *at != delimiter) at++;
+    return at;
+}
+
 /* Reads an unquoted cell and returns its end. */
-static inline const char *read_bare(const struct csv_reader *reader, const char *start, const char *end,
-                                    struct csv_cell *cell)
+static inline const char *read_bare(char delimiter, const char *start, const char *end, struct csv_cell *cell)
 {
     const char *at = start;
     bool is_plain = true;
     for (;; at++, is_plain = false) {
-        while (at < end && !reader->is_special[(uint8_t)*at]) at++;
-        if (at == end || *at == reader->delimiter || is_line_break(*at)) break;
+        at = find_special(at, end, delimiter);
+        if (at == end || *at == delimiter || is_line_break(*at)) break;
     }
     size_t length = (size_t)(at - start);
     while (length > 0 && start[length - 1] == ' ') length--;
@@ -52,19 +66,17 @@ static inline const char *read_bare(const struct csv_reader *reader, const char 
 }
 
 /* Reads a cell whose opening quote precedes `start`. Returns its end, or NULL if the closing quote is missing. */
-static const char *read_quoted(const struct csv_reader *reader, const char *start, const char *end,
-                               struct csv_cell *cell, uint64_t *line_breaks)
+static const char *read_quoted(const char *start, const char *end, struct csv_cell *cell, uint64_t *line_breaks)
 {
     bool is_plain = true;
-    for (const char *at = start; at < end; at++) {
-        if (!reader->is_special[(uint8_t)*at]) continue;
+    for (const char *at = start; (at = find_special(at, end, '"')) < end; at++) {
         if (*at == '"' && (++at == end || *at != '"')) {
             *cell = (struct csv_cell){text_slice(start, (size_t)(at - 1 - start)), true, is_plain};
             while (at < end && *at == ' ') at++;
             return at;
         }
         *line_breaks += *at == '\n';
-        is_plain &= *at == ',' || *at == ';' || *at == '|';
+        is_plain = false;
     }
     return NULL;
 }
@@ -77,6 +89,7 @@ static int read_row(struct csv_reader *reader, uint32_t cells_max, uint32_t *cou
     reader->line = reader->lines_read + 1;
     if (reader->rest.length == 0) return ERR_NOT_FOUND;
     const char *at = reader->rest.data, *end = at + reader->rest.length;
+    const char delimiter = reader->delimiter;
     uint64_t line_breaks = 0;
     uint32_t index = 0;
     bool is_utf8 = true;
@@ -84,10 +97,10 @@ static int read_row(struct csv_reader *reader, uint32_t cells_max, uint32_t *cou
         struct csv_cell *cell = index < cells_max ? &reader->cells[index] : &surplus;
         while (at < end && *at == ' ') at++;
         bool is_quoted = at < end && *at == '"';
-        at = is_quoted ? read_quoted(reader, at + 1, end, cell, &line_breaks) : read_bare(reader, at, end, cell);
+        at = is_quoted ? read_quoted(at + 1, end, cell, &line_breaks) : read_bare(delimiter, at, end, cell);
         if (at == NULL) break;
         if (UNLIKELY(!cell->is_plain)) is_utf8 &= text_is_utf8_without_nul(cell->text);
-        if (at == end || *at != reader->delimiter) break;
+        if (at == end || *at != delimiter) break;
     }
     if (at == NULL && reader->has_more && reader->rest.length <= LIMIT_PAYLOAD_BYTES_MAX) return ERR_NOT_FOUND;
     if (at == NULL || (at < end && !is_line_break(*at))) {
@@ -122,6 +135,19 @@ int csv_next(struct csv_reader *reader)
                 reader->columns_count,
                 count > reader->columns_count ? "put cells that contain the delimiter in quotes"
                                               : "add a delimiter for each empty cell");
+}
+
+int csv_skim(struct csv_reader *reader, uint32_t column)
+{
+    if (reader->rest.length == 0) return ERR_NOT_FOUND;
+    const char *at = reader->rest.data, *end = at + reader->rest.length, *line_end = find_special(at, end, '"');
+    if (line_end == end || !is_line_break(*line_end)) return csv_next(reader);
+    for (uint32_t i = 0; i < column && at < line_end; i++) at = find_special(at, end, reader->delimiter) + 1;
+    if (at >= line_end || *at == ' ' || *at == reader->delimiter) return csv_next(reader);
+    (void)read_bare(reader->delimiter, at, end, &reader->cells[column]);
+    end_line(reader, line_end);
+    reader->line = reader->lines_read;
+    return 0;
 }
 
 /* ---- Cells ---- */
@@ -247,8 +273,6 @@ static void detect_delimiter(struct csv_reader *reader)
     reader->delimiter = ',';
     for (const char *c = DELIMITERS; *c != '\0'; c++)
         if (counts[(uint8_t)*c] > counts[(uint8_t)reader->delimiter]) reader->delimiter = *c;
-    for (int c = 0; c < 256; c++)
-        reader->is_special[c] = c < ' ' || c > '~' || c == '"' || c == '\\' || c == reader->delimiter;
 }
 
 static int add_column(struct csv_reader *reader, const struct csv_cell *cell)

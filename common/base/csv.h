@@ -41,7 +41,6 @@ struct csv_reader {
     /* Private. */
     uint64_t lines_read;
     char delimiter;
-    bool is_special[256]; /* The bytes that end a run of plain characters. */
     struct arena arena;
 };
 
@@ -51,6 +50,8 @@ MUST_CHECK int csv_read_header(struct csv_reader *reader);
 /* Reads the next row into reader->cells. Returns ERR_NOT_FOUND if no complete row remains. Returns ERR_PARSE for an
  * invalid row, after which the caller may continue with the next row. */
 MUST_CHECK int csv_next(struct csv_reader *reader);
+/* A faster csv_next that may read only the cell of `column`, and may accept a row with the wrong number of cells. */
+MUST_CHECK int csv_skim(struct csv_reader *reader, uint32_t column);
 /* Returns the index of the column called `name`, or CSV_NO_COLUMN. */
 #define CSV_NO_COLUMN UINT32_MAX
 uint32_t csv_find_column(const struct csv_reader *reader, struct text name);

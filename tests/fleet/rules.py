@@ -76,6 +76,22 @@ RULES = {
         SELECT dev, start, sum(4 * kw * greatest(0, least(stop, start + 3600000) - greatest(ts, start))) AS area
         FROM spans JOIN hours USING (dev) GROUP BY ALL HAVING area > 0""",
     ),
+    "absence": Rule(
+        "In as a -> not In\n    .partition_by(dev).within(50m).emit(id: a.id)",
+        f"SELECT id FROM events QUALIFY lead(ts, 1, 1e15::BIGINT) {BY_DEVICE} - ts >= 3000000",
+    ),
+    "sequence": Rule(
+        "In where kw > 90 as a -> In where kw < 10 as b\n    .partition_by(dev).within(50m).emit(high: a.id, low: b.id)",
+        """SELECT a.id AS high, arg_min(b.id, b.ts) AS low FROM events a JOIN events b USING (dev)
+        WHERE a.kw > 90 AND b.kw < 10 AND b.ts - a.ts BETWEEN 1 AND 2999999 GROUP BY ALL""",
+    ),
+    "join": Rule(
+        "join(Low, High).on(Low.dev == High.dev).window(2h).emit(low: Low.ids, high: High.ids)",
+        """SELECT sum(id) FILTER (kw < 20) AS low, sum(id) FILTER (kw > 80) AS high FROM events
+        GROUP BY dev, hour_of(ts) HAVING low + high IS NOT NULL""",
+        streams="stream Low = In.where(kw < 20).partition_by(dev).window(1h).aggregate(dev, ids: sum(id))\n"
+        "stream High = In.where(kw > 80).partition_by(dev).window(1h).aggregate(dev, ids: sum(id))",
+    ),
     "trailing": Rule(
         f"{DEVICES}.window(last: 50m).aggregate(id: last(id), ids: sum(id))",
         "SELECT id, sum(id) OVER (PARTITION BY dev ORDER BY ts RANGE 2999999 PRECEDING) AS ids FROM events",

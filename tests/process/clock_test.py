@@ -71,7 +71,7 @@ def running(source, client="native", workers=1, env=None):
 
 
 def metric(worker, name):
-    return float(re.search(rf"^perun_pipeline_{name}{{.*}} (\S+)$", worker.api.get("/metrics").text, re.M)[1])
+    return float(re.search(rf"^perun_pipeline_{name}{{.*}} (\S+)$", worker.api.get("/metrics").body.decode(), re.M)[1])
 
 
 def assert_timer_was_paused(device, sent_ms, paused_ms, resumed_ms):

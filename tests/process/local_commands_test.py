@@ -761,7 +761,7 @@ def test_run_logs_late_events_and_rejects_future_events(tmp_path, broker):
     (tmp_path / "p.vpl").write_text(
         RUN.splitlines()[0].replace("PORT", str(broker.port))
         + """
-stream Next = E.from(Mq, topic: "in", time: ts, dead_letter: "dead").emit(x: x).to(Mq, topic: "next")
+stream Next = E.from(Mq, topic: "in", time: ts, dead_letter: "dead").changed(x).emit(x: x).to(Mq, topic: "next")
 """
     )
     listener = Listener(broker, ["next", "dead"])
@@ -769,9 +769,11 @@ stream Next = E.from(Mq, topic: "in", time: ts, dead_letter: "dead").emit(x: x).
     running.wait_line("running", 20)
     now_ms = int(time.time() * 1000)
     # Event 2 exceeds max_ahead, and event 4 is late.
-    for x, ahead_ms in ((1, 0), (2, 120_000), (3, 30_000), (4, 1_000), (5, 31_000)):
+    for x, ahead_ms in ((1, -31_000), (2, 600_000), (3, -1_000), (4, -30_000), (5, 0)):
         listener.client.publish("in", json.dumps({"x": x, "ts": now_ms + ahead_ms}), qos=1).wait_for_publish(10)
-    wait_until(lambda: len(listener.got) == 4, 60, "three outputs and a dead letter")
+        wait_until(lambda: len(listener.got) == x, 60, "an output or a dead letter")
+    assert [json.loads(payload)["x"] for topic, payload, *_ in listener.got if topic == "dead"] == [2, 4]
+    assert "increase max_ahead" in running.wait_line("event_time_invalid", 60)
     assert [json.loads(payload)["x"] for topic, payload, *_ in listener.got if topic == "next"] == [1, 3, 5]
     assert "events=1 last_late_by_ms=29000" in running.wait_line("events_late", 60)
     running.signal(signal.SIGINT)

@@ -586,14 +586,17 @@ def test_describe_shows_the_number_of_late_events():
     with Cluster(coordinators=1, workers=1) as cluster:
         deploy(
             cluster,
-            'stream In = Reading.from(mq, topic: "in/0", time: ts).to(mq, topic: "out/all")\n'
+            'stream In = Reading.from(mq, topic: "in/0", time: ts).changed(ts).emit(seq: ts).to(mq, topic: "out/in")\n'
             'stream Other = Other.from(mq, topic: "in/other", time: ts).to(mq, topic: "out/all")\n',
         )
         source = Source(cluster.broker.port, [])
-        begin_ms = int(time.time() * 1000)
+        sink = Sink(cluster.broker.port, ["out/in"])
+        begin_ms = int(time.time() * 1000) - 6000
         for topic, ms in (("in/0", 5000), ("in/0", 4000), ("in/other", 5500), ("in/0", 3000), ("in/0", 6000)):
             event = {"event_type": "Other" if topic == "in/other" else "Reading", "ts": begin_ms + ms}
             source.client.publish(topic, json.dumps(event), qos=1).wait_for_publish(20)
+            assert sink.wait_distinct(1)
+        sink.close()
 
         def counted():  # Operator counters are updated immediately, but pipeline counters only at the end of a batch.
             pipeline = cluster.api().get("pipelines/g/p").json
@@ -602,7 +605,7 @@ def test_describe_shows_the_number_of_late_events():
                 for o in pipeline["operators"] or []
             ]
 
-        expected = 2, [("In", "from", 4, 2, 2), ("Other", "from", 1, 1, 0)]
+        expected = 2, [("In", "from", 4, 4, 0), ("In", "changed", 4, 2, 2), ("Other", "from", 1, 1, 0)]
         wait_until(lambda: counted() == expected, 10, f"the counts {expected}")
         described = subprocess.run(
             [binary(), "describe", "pipeline", "g/p", "--server", cluster.coordinators[0].url],
@@ -648,7 +651,7 @@ def test_large_state_is_transferred_in_several_chunks():
 
 TIMED = """stream In = Reading.from(mq, topic: "in/0", time: ts, allowed_lateness: 5s)
 stream Dev = Device.from(mq, topic: "in/dev", time: ts, allowed_lateness: 5s)
-stream All = In.emit(seq).to(mq, topic: "out/all")
+stream All = In.changed(seq).emit(seq).to(mq, topic: "out/all")
 stream Fives = In.lookup(Dev, id: dev).emit(seq, most: Dev.max).window(5).aggregate(seq: last(seq), sum: sum(most)).to(mq, topic: "out/fives")
 stream Other = In.where(seq > %d).emit(seq)
 """
@@ -664,7 +667,7 @@ def test_update_keeps_event_time_buffers_and_lookup_tables():
         def publish(topic, **fields):
             source.publish(topic, json.dumps(fields), qos=1).wait_for_publish(20)
 
-        begin_ms = int(time.time() * 1000)
+        begin_ms = int(time.time() * 1000) - 60000
         publish("in/dev", event_type="Device", id=7, max=3, ts=begin_ms)
         for seq in range(20):
             publish("in/0", event_type="Reading", seq=seq, dev=7, ts=begin_ms + 1000 * seq)
@@ -680,11 +683,10 @@ def test_update_keeps_event_time_buffers_and_lookup_tables():
 
 
 def test_buffered_events_survive_a_new_source_and_a_scale_down():
-    """The update inserts a source and removes a replica. The removed replica must process its buffered events before it
-    stops."""
-    waiting = 'stream In = Reading.from(mq, topic: "in/0", time: ts, allowed_lateness: 5s).emit(seq).to(mq, topic: "out/all")\n'
+    """The update inserts a source and removes a replica. The events in its reorder buffer must not be lost."""
+    waiting = 'stream In = Reading.from(mq, topic: "in/0", time: ts, allowed_lateness: 5s).partition_by(seq).changed(ts).emit(seq).to(mq, topic: "out/all")\n'
     with Cluster(coordinators=1, workers=2) as cluster:
-        deploy(cluster, waiting, replicas=2)
+        deploy(cluster, waiting, replicas=2, partition_key="seq")
         sink = Sink(cluster.broker.port, ["out/all"])
         source = Source(cluster.broker.port, []).client
 
@@ -693,11 +695,14 @@ def test_buffered_events_survive_a_new_source_and_a_scale_down():
                 20
             )
 
-        begin_ms = int(time.time() * 1000)
+        begin_ms = int(time.time() * 1000) - 60000
         for seq in range(20):
             publish(seq, begin_ms + seq)
         other = 'stream Other = Door.from(mq, topic: "doors", time: ts, allowed_lateness: 5s)\n'
-        spec = {"name": "g", "pipelines": [{"name": "p", "source": other + waiting, "replicas": 1}]}
+        spec = {
+            "name": "g",
+            "pipelines": [{"name": "p", "source": other + waiting, "replicas": 1, "partition_key": "seq"}],
+        }
         assert cluster.api().put("pipeline-groups/g?wait=9", spec).json["status"] == "running"
         wait_until(lambda: len(cluster.placements()) == 1, 30, "the replica to be removed")
         publish(20, begin_ms + 30000)

@@ -173,12 +173,12 @@ TEST_EACH_CLIENT(backlog_at_the_previous_broker_address_is_drained)
 }
 #define TIMED ", time: ts, allowed_lateness: 1s"
 #define TIMED_X FROM("X", "mq", "in/a/+", TIMED)
-TEST_EACH_CLIENT(backlog_of_a_retired_session_is_buffered_for_event_time)
+TEST_EACH_CLIENT(backlog_of_a_retired_session_is_processed_with_event_time)
 {
-    check_two_brokers(TIMED_X, TIMED_X FROM("Y", "sink", "in/a/+", TIMED), 5);
+    check_two_brokers(TIMED_X, TIMED_X FROM("Y", "sink", "in/a/+", TIMED), 6);
     /* The backlog is in the third session, and the update needs only two. */
     check_two_brokers(FROM("A", "mq", "in/+/2", TIMED) FROM("B", "mq", "+/a/2", TIMED) FROM("X", "mq", "in/a/#", TIMED),
-                      TIMED_X FROM("Y", "mq", "in/+/1", TIMED) "stream E = Ev.where(true).to(mq, topic: \"x\")\n", 15);
+                      TIMED_X FROM("Y", "mq", "in/+/1", TIMED) "stream E = Ev.where(true).to(mq, topic: \"x\")\n", 18);
 }
 /* Cycles through programs that need different sessions. Every event published during the updates must reach topic x. */
 static void check_updates(const char *version)
