@@ -62,14 +62,13 @@ def test_a_broker_recording_is_unwrapped(tmp_path):
 
 
 def test_a_file_that_exceeds_the_sort_buffer_is_sorted_stably(tmp_path):
-    """The payloads contain line breaks, so rows also straddle the blocks in which the file is read."""
+    """The long column name makes each event large. Line breaks in cells make rows straddle the file's blocks."""
     rng = random.Random(1)
     times = [START_S + rng.randrange(3000) for _ in range(12000)]
     with open(tmp_path / "e.csv", "w", newline="") as file:
         writer = csv.writer(file)
-        writer.writerow(["ts", "topic", "payload"])
-        for n, time in enumerate(times):
-            writer.writerow([time, "m/a", '{"n":%d,\n"pad":"%s"\n}' % (n, "x" * (2700 if n % 1000 else 300000))])
+        writer.writerow(["ts", "n", "x" * 2800])
+        writer.writerows([time, n, "x\n" * (9 if n % 5000 else 100000)] for n, time in enumerate(times))
     result = backtest(tmp_path, "e.csv", None)
     assert outputs(result, "at", "n") == sorted((time * 1000, n) for n, time in enumerate(times))
     failed = subprocess.run(result.args, env={"TMPDIR": str(tmp_path / "none")}, capture_output=True, text=True)
