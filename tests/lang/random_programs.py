@@ -26,6 +26,8 @@ DERIVED_STREAMS = {  # Derived streams that deliver an input a second time, eith
     "Named": "B.where(k is not null).emit(k, s, w, n: 1)",
     "Sums": "A.window(2).aggregate(k: last(k), s: last(s), w: avg(w))",
     "Held": "B.debounce(2s)",
+    "EachA": "A.partition_by(k).window(5s).aggregate(k, s: last(s), w: avg(w))",
+    "EachB": "B.partition_by(k).window(5s).aggregate(k, s: first(s), w: sum(w)).where(w > 10)",
 }
 
 
@@ -36,6 +38,8 @@ class Generator:
         self.random = random.Random(seed)
         self.only = only
         self.has_sources = False
+        self.lateness_ms = None
+        self.delay_ms_max = 15000
 
     def pick(self, *choices):
         return self.random.choice(choices)
@@ -81,6 +85,7 @@ class Generator:
             "variance(%s)" % x,
             "ema(w, %d)" % self.pick(1, 3, 12),
             "max(w) - min(w)",
+            "[window_start(), window_end()]",
             "round(avg(w) * 10) / 10",
         ]
         if has_window:
@@ -136,13 +141,12 @@ class Generator:
         )
 
     def sources(self):
-        """Gives half of the programs MQTT sources for A and B. Half of those programs use event time."""
+        """Gives half of the programs MQTT sources for A and B. Most of those programs use event time."""
         if self.random.random() < 0.5:
             return []
         self.has_sources = True
-        time = self.pick(
-            "", "", "", ", time: ts", ", time: ts, allowed_lateness: 1s", ", time: ts, allowed_lateness: 10s"
-        )
+        self.lateness_ms = self.pick(None, None, 0, 1000, 10000)
+        time = "" if self.lateness_ms is None else ", time: ts, allowed_lateness: %dms" % self.lateness_ms
         return ['connector Mq = mqtt(host: "h")'] + [
             'stream From%s = %s.from(Mq, topic: "t"%s)' % (t, t, time) for t in TYPES[:2]
         ]
@@ -151,7 +155,10 @@ class Generator:
         streams = self.sources()
         for i in range(self.random.randrange(1, 4)):
             kind = self.random.choice(self.only)
-            source = self.pick(*TYPES[:2], *["S%d" % j for j in range(i)])
+            # The reference does not decide which events are late for a join or sequence. late_events.vpl covers that.
+            if kind not in ("window", "recall", "lookup") and self.lateness_ms is not None:
+                self.delay_ms_max = self.lateness_ms
+            source = self.pick(*TYPES[:2] * 2, "EachA", *["S%d" % j for j in range(i)])
             streams.append("stream S%d = %s" % (i, getattr(self, "make_" + kind)(source)))
         # Declare each derived stream at a random position, before or after its readers.
         for name, definition in DERIVED_STREAMS.items():
@@ -193,7 +200,7 @@ class Generator:
 
     # ---- Joins and lookups ----
     def make_join(self, _):
-        sides = self.random.sample(TYPES, self.pick(2, 2, 3))
+        sides = self.random.sample(self.pick(TYPES, TYPES, ["EachA", "EachB", "C"]), self.pick(2, 2, 3))
         names = ["l%d" % i if self.random.random() < 0.3 else side for i, side in enumerate(sides)]
         keys = self.random.sample(["k", "s", "v"], self.pick(1, 1, 2, 0))
         conditions = ["%s.%s == %s.%s" % (names[0], key, name, key) for key in keys for name in names[1:]] + [
@@ -338,9 +345,8 @@ class Generator:
             )
             if self.random.random() < 0.9:
                 fields.append('"s":"%s"' % self.pick("x", "y", "a longer word"))
-            fields.append(
-                '"ts":%d' % (20000 + max(0, now - self.pick(0, 0, 0, 500, 1500, self.random.randrange(15000))))
-            )
+            delay = min(self.delay_ms_max, self.pick(0, 0, 0, 500, 1500, self.random.randrange(15000)))
+            fields.append('"ts":%d' % (20000 + max(0, now - delay)))
             lines.append("@%dms %s{%s}" % (now, self.maybe(">t ") if self.has_sources else "", ",".join(fields)))
         return lines
 

@@ -230,13 +230,19 @@ bool pipeline_fire_next_timer(struct pipeline *p)
 }
 
 /* ---- End of input ---- */
+/* A running aggregate has no pending result, and its totals must survive the flush at a clock step. */
+static bool is_running_aggregate(const struct program_operator *op)
+{
+    return op->kind == OPERATOR_WINDOW && op->window->kind == PROGRAM_WINDOW_ALL;
+}
+
 /* Flushes the first `count` stateful stages. A flushed event can reach an earlier stage, so the earlier stages are
  * flushed again after each cell. */
 static void flush_stages(struct pipeline *p, uint32_t count)
 {
     for (uint32_t i = 0; i < count; i++) {
         struct stage *stage = p->stateful_stages[i];
-        if (stage->class->flush == NULL || stage->store.count == 0 || stage->timing.order == TIMING_ARRIVAL) continue;
+        if (stage->class->flush == NULL || stage->store.count == 0 || is_running_aggregate(stage->op)) continue;
         uint32_t cells_count = stage->store.count;
         struct cell **cells = store_cells_by_age(&stage->store);
         for (uint32_t j = 0; j < cells_count; j++) {
