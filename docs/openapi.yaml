@@ -591,7 +591,7 @@ schemas:
       worker_selector: [{additionalProperties: string}, "null"]
       replicas: [{type: integer, minimum: 0, maximum: LIMIT_REPLICAS_MAX}, "null"]
       partition_key: [string, "null"]
-      state: [{properties: {disk: [{enum: [lazy, sync, "off"]}, "null"], wait: [integer, string, "null"]}, optional: [disk, wait]}, "null"]
+      state: [{properties: {disk: [{enum: [lazy, sync, "off"]}, "null"], wait: [integer, string, "null"], budget: [{type: string, pattern: "^[0-9]+ ?[KMG]iB$"}, "null"]}, optional: [disk, wait, budget]}, "null"]
     optional: [worker_affinity, worker_selector, replicas, partition_key, state]
   Route: {properties: {from_pipeline: string, to_pipeline: string, event_types: {items: string, minItems: 1}}}
   Group:
@@ -850,9 +850,10 @@ schemas:
       repeated: integer
       lost: integer
       sessions_lost: integer
+      state_rejected: integer
       connector_health: {items: ConnectorHealth}
       journal_error: string
-    optional: [journal_error]
+    optional: [state_rejected, journal_error]
   ConnectorHealth:
     properties:
       connector_name: string

@@ -113,6 +113,7 @@ static void add_pipeline_metrics(void *arg, const struct host_view *view)
         .unaccounted = host_unaccounted(&view->counts),
         .repeated = view->counts.input_repeats,
         .lost = view->counts.lost,
+        .state_rejected = view->counts.state_rejected,
         .sessions_lost = view->sessions_lost,
         .journal_error = view->journal_errno == 0 ? NULL : copy(f->arena, strerror(view->journal_errno)),
         .health = health,

@@ -439,6 +439,7 @@ static void check_counters(struct doctor *d)
         add_counted_finding(d, FOUND_DEAD_LETTERS, path, json_u64_or(p, "rejected", 0), "input");
         add_counted_finding(d, FOUND_INPUTS_MISSING, path, json_u64_or(p, "missing", 0), "input");
         add_counted_finding(d, FOUND_EVENTS_LOST, path, json_u64_or(p, "lost", 0), "event");
+        add_counted_finding(d, FOUND_STATE_BUDGET, path, json_u64_or(p, "state_rejected", 0), "event");
         add_counted_finding(d, FOUND_SESSION_LOST, path, json_u64_or(p, "sessions_lost", 0), "time");
         for (const struct json *health = json_first(json_get(p, "connector_health")); health != NULL;
              health = json_next(health)) {

@@ -8,6 +8,7 @@
 #include "cli/local/program_file.h"
 #include "common/base/log.h"
 #include "common/base/rng.h"
+#include "common/base/state_budget.h"
 #include "common/net/loop.h"
 #include "worker/host/host.h"
 
@@ -73,8 +74,12 @@ static int run_start(struct run *run, const struct run_options *flags, const str
                                    .files = &file->imports,
                                    .is_local = true,
                                    .events = {.self = run, .on_state = on_state}};
-    struct run_assignment spec = {
-        .pipeline_id = run->pipeline_id, .group = "", .name = "run", .epoch = 1, .source = file->files[0].source.data};
+    struct run_assignment spec = {.pipeline_id = run->pipeline_id,
+                                  .group = "",
+                                  .name = "run",
+                                  .epoch = 1,
+                                  .state_budget_bytes = state_budget_parse(flags->state_budget),
+                                  .source = file->files[0].source.data};
     int rc = host_open(&run->host, net_loop_uv(run->loop), &options);
     if (rc == 0) rc = host_start(run->host, &spec);
     return rc;
@@ -147,6 +152,8 @@ int cmd_run(int argc, char **argv)
         exit_code = command_usage("run", "unexpected argument '%s'", rest.positional[0]);
     else if ((options.file == NULL) == (options.text == NULL))
         exit_code = command_usage("run", "specify exactly one of --file and --text");
+    else if (state_budget_parse(options.state_budget) == 0)
+        exit_code = command_usage("run", "--state-budget " STATE_BUDGET_SYNTAX);
     else if ((exit_code = configure_log(&options)) == EXIT_OK)
         exit_code = run(&options);
     options_free(option_rows, ARRAY_COUNT(option_rows), &options);

@@ -17,6 +17,7 @@
 #include "common/base/clock.h"
 #include "common/base/limits.h"
 #include "common/base/rng.h"
+#include "common/base/state_budget.h"
 #include "common/json/scan.h"
 #include "common/json/value.h"
 #include "common/net/base64.h"
@@ -505,15 +506,15 @@ static void print_evaluations(const struct simulation *s)
     print_limit("evaluations", outside_streams, meaning);
 }
 
-static void print_evictions(struct pipeline *pipeline)
+static void print_rejections(struct pipeline *pipeline)
 {
     if (pipeline_measure(pipeline) == 0) return;
     for (uint32_t i = 0; i < pipeline_operators_count(pipeline); i++) {
         struct pipeline_operator operator= pipeline_operator(pipeline, i);
         if (operator.rejected == 0) continue;
         fprintf(stderr,
-                LIMIT_PREFIX "stream=%.*s operator=\"%u %s\" evicted=%" PRIu64
-                             " (entries were evicted at the operator's state limit, so results may be wrong)\n",
+                LIMIT_PREFIX "stream=%.*s operator=\"%u %s\" rejected=%" PRIu64
+                             " (results are missing or marked as incomplete; raise --state-budget)\n",
                 TEXT_ARGS(operator.stream), operator.position, operator.name, operator.rejected);
     }
 }
@@ -522,10 +523,12 @@ static void print_limits(const struct simulation *s)
 {
     const struct pipeline_counters *c = pipeline_counters(s->file.pipeline);
     print_evaluations(s);
-    print_evictions(s->file.pipeline);
+    print_rejections(s->file.pipeline);
     print_limit("outputs_without_topic", c->outputs_dropped_topic,
                 "dropped because the topic was invalid or contained a null or nested value");
     print_limit("outputs_too_large", c->outputs_dropped_size, "dropped");
+    print_limit("outputs_withheld", c->outputs_dropped_incomplete,
+                "dropped because only a JSON object can be marked as incomplete");
     print_limit("watermark_forced", c->watermark_forced,
                 "events waiting for the watermark filled the state budget, so the watermark was moved forward");
     print_limit("timer_periods_skipped", c->timer_periods_skipped,
@@ -667,6 +670,8 @@ static int simulate(const struct simulate_options *options, const struct simulat
                                            .log_lines_per_s_max = UINT32_MAX,
                                            .is_replay = text_of(options->time).length == 0,
                                            .seed = rng_seed_from_system()};
+    s.pipeline.state_budget_bytes = state_budget_parse(options->state_budget);
+    if (s.pipeline.state_budget_bytes == 0) return command_usage("simulate", "--state-budget " STATE_BUDGET_SYNTAX);
     if (clock_parse_time(text_of(options->start), 0, &s.start_ms) != 0 || s.start_ms < 0)
         return command_usage("simulate", "--start must be a time in 1970 or later, such as 2026-03-01T10:00:00Z");
     s.now_ms = (uint64_t)s.start_ms;
@@ -675,6 +680,7 @@ static int simulate(const struct simulate_options *options, const struct simulat
         s.pipeline.replica = context->replica;
         s.pipeline.replicas = context->replicas;
         s.pipeline.partition_key = context->partition_key;
+        if (context->state_budget != NULL) s.pipeline.state_budget_bytes = state_budget_parse(context->state_budget);
         s.pipeline.is_inject_broadcast = true;
     }
     OWNED(known_connectors) known = {0};

@@ -52,6 +52,7 @@ static int fetch_program(struct client *client, char *const *arguments, struct c
     context->replica = (uint32_t)number;
     context->replicas = (uint32_t)json_u64_or(pipeline, "replicas", 1);
     context->partition_key = json_text_or(pipeline, "partition_key", NULL);
+    context->state_budget = json_text_or(json_get(pipeline, "state"), "budget", NULL);
     context->source = json_text_or(pipeline, "source", NULL);
     context->vpl.bundle = bundle_of(json_get(pipeline, "files"), arena);
     if (context->source != NULL) return EXIT_OK;

@@ -8,6 +8,7 @@ struct simulate_context {
     struct vpl_options vpl; /* Compiler options, including the cluster's connectors. */
     uint32_t replica, replicas; /* Index of the replica to simulate, and the total number of replicas. */
     const char *partition_key;
+    const char *state_budget; /* NULL for the default. */
     const char *source; /* Source of a deployed pipeline, or NULL. If set, --program is only a display name. */
     const struct json *checkpoint; /* State of the deployed pipeline. NULL if `source` is NULL. */
 };

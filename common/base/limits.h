@@ -150,7 +150,7 @@
 /* About 10,000 years. This covers the range of timestamps, and adding it to a timestamp cannot overflow. */
 #define LIMIT_VPL_DURATION_MS_MAX (INT64_C(3650000) * 86400000)
 #define LIMIT_VPL_STRING_BYTES_MAX (8u << 10)
-#define LIMIT_SEQUENCE_TOPICS_MAX 10000u /* Topics per connection whose sequence numbers are checked for gaps. */
+#define LIMIT_SEQUENCE_TOPICS_MAX 100000u /* Topics per connection whose sequence numbers are checked for gaps. */
 #define LIMIT_VPL_IDENTIFIER_BYTES_MAX 128u
 
 /* ---- Event processing ---- */
@@ -163,7 +163,6 @@
 #define LIMIT_CALL_DEPTH_MAX 32u
 /* The state budget, which all operators of a pipeline replica share. */
 #define LIMIT_STATE_BYTES_DEFAULT (256u << 20)
-#define LIMIT_STATE_BYTES_MIN (1u << 10)
 #define LIMIT_STATE_BYTES_MAX (2u << 30)
 /* Size of a snapshot. It must exceed the largest state, which is 110% of the budget, and fit into 32 bits. */
 #define LIMIT_STATE_SERIALIZED_BYTES_MAX (3u << 30)

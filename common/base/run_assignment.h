@@ -128,6 +128,7 @@ struct run_assignment {
     const char *partition_key; /* Optional. */
     struct run_dead_letter dead_letter;
     const char *state_disk; /* Overrides the worker's disk mode with "lazy", "sync" or "off". Optional. */
+    uint64_t state_budget_bytes; /* 0 selects the default. */
     bool is_paused; /* Prepare the instance, but do not connect until the same epoch is assigned without this flag. */
     bool is_standby; /* With is_paused, act as the standby and wait for the primary to connect. */
     /* With is_paused, report RUN_PREPARED only if the brokers are reachable. Otherwise report RUN_STARTING with the

@@ -423,7 +423,7 @@ static enum vpl_kind check_call(struct checker *c, struct scope *scope, struct e
                               signatures[call->builtin].signature);
     check_time_call(c, call);
     check_reading_input(c, scope, call);
-    if (call->builtin == BUILTIN_PREV) check_prev(c, scope, call);
+    if (call->builtin == BUILTIN_PREV || call->builtin == BUILTIN_LATEST) check_prev(c, scope, call);
     return kind_of_builtin(call->builtin);
 }
 

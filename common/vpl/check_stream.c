@@ -234,6 +234,7 @@ static void read_align(struct checker *c, const struct expr *expr, struct progra
 
 struct window_args {
     const struct expr *size, *sliding, *session, *keep, *align, *months, *zone;
+    bool is_trailing; /* The size was given as `last:`. */
     struct expr *value; /* The `while:` argument. */
 };
 
@@ -242,7 +243,8 @@ static bool classify_window_args(struct checker *c, const struct op *op, struct 
     for (uint32_t i = 0; i < op->args.count; i++) {
         const struct arg *arg = &op->args.items[i];
         const struct expr **place = NULL;
-        if (arg->name.text.length == 0)
+        out->is_trailing |= text_is(arg->name.text, "last");
+        if (arg->name.text.length == 0 || text_is(arg->name.text, "last"))
             place = &out->size;
         else if (text_is(arg->name.text, "sliding"))
             place = &out->sliding;
@@ -262,7 +264,8 @@ static bool classify_window_args(struct checker *c, const struct op *op, struct 
             *place = arg->value;
         } else if (place == NULL && !text_is(arg->name.text, "while")) {
             struct suggest suggest = suggest_start(c->front, arg->name.text);
-            static const char *const names[] = {"sliding", "session", "while", "align", "keep", "months", "zone"};
+            static const char *const names[] = {"sliding", "session", "while", "align",
+                                                "keep",    "months",  "zone",  "last"};
             for (uint32_t j = 0; j < ARRAY_COUNT(names); j++) suggest_offer(&suggest, text_of(names[j]));
             check_unknown_param(c, TEXT("window"), arg->name, &suggest);
             return false;
@@ -272,7 +275,7 @@ static bool classify_window_args(struct checker *c, const struct op *op, struct 
         }
     }
     bool is_valid = (out->size != NULL) + (out->months != NULL) + (out->session != NULL) + (out->value != NULL) == 1 &&
-                    (out->sliding == NULL || out->size != NULL);
+                    (out->sliding == NULL || (out->size != NULL && !out->is_trailing));
     if (!is_valid) check_bad_args(c, op, op->name.at);
     return is_valid;
 }
@@ -355,7 +358,12 @@ static void check_window(struct checker *c, struct stream_state *state, struct o
             report(c->front, E094, args.size->at, front_format(c->front, "the limit is %u", LIMIT_WINDOW_EVENTS_MAX),
                    "too many events in this window");
     }
-    if (!is_time) {
+    if (args.is_trailing) {
+        window->kind = is_time ? PROGRAM_WINDOW_TRAILING : PROGRAM_WINDOW_COUNT;
+        window->is_trailing = true;
+        window->slide = 1;
+    }
+    if (!is_time || args.is_trailing) {
         warn_ignored_param(c, args.zone, "zone", "it only applies to tumbling and sliding time windows");
         warn_ignored_param(c, args.align, "align", "it only applies to tumbling and sliding time windows");
         warn_ignored_param(c, args.keep, "keep", "it only applies to tumbling and sliding time windows");
@@ -471,7 +479,7 @@ const char *check_aggregate_hint(struct checker *c, struct text name)
 
 bool check_aggregate_field(struct checker *c, const struct scope *scope, struct name field)
 {
-    if (!scope->is_aggregate) return false;
+    if (!scope->is_aggregate || scope->is_trailing) return false;
     report(c->front, E073, field.at, front_format(c->front, "for example, `last(%.*s)`", TEXT_ARGS(field.text)),
            "field `%.*s` must be used inside an aggregate function", TEXT_ARGS(field.text));
     return true;
@@ -483,7 +491,7 @@ static void check_ops_before_aggregate(struct checker *c, const struct stream_st
 {
     if (state->window == NULL) return;
     for (const struct op *op = state->window + 1; op < aggregate; op++)
-        if (op->info != NULL && op->info->id != OP_ID_PARTITION_BY)
+        if (op->info != NULL && (op->info->id != OP_ID_PARTITION_BY || state->window->window.is_trailing))
             report(c->front, E023, op->name.at, "move it before `.window`",
                    "`%.*s` cannot be used between `.window` and `.aggregate`", TEXT_ARGS(op->name.text));
 }
@@ -497,6 +505,7 @@ static void check_aggregate(struct checker *c, struct stream_state *state, struc
         op->args.items[i].is_key = expr_equal(op->args.items[i].value, state->key);
     state->scope.is_aggregate = true;
     state->scope.has_window = state->window != NULL;
+    state->scope.is_trailing = state->window != NULL && state->window->window.is_trailing;
     struct shape *shape = check_items(c, state, op);
     state->scope.is_aggregate = false;
     op->group = state->group;
@@ -516,7 +525,7 @@ static void check_partition_by(struct checker *c, struct stream_state *state, st
     }
     state->key = op->args.items[0].value;
     check_expr(c, &state->scope, state->key);
-    if (state->window == NULL || state->aggregates > 0) return;
+    if (state->window == NULL || state->aggregates > 0 || state->window->window.is_trailing) return;
     report(c->front, W002, op->name.at, NULL,
            "`partition_by` after `.window` only groups the events within each window");
     state->group = state->key;
@@ -552,8 +561,11 @@ static void check_having(struct checker *c, struct stream_state *state, struct o
 /* `keep` produces results for empty windows, so it has no effect without .aggregate. */
 static void check_window_end(struct checker *c, struct stream_state *state)
 {
-    if (state->window != NULL && state->aggregates == 0)
-        warn_ignored_param(c, state->keep, "keep", "add `.aggregate(...)`");
+    if (state->window == NULL || state->aggregates > 0) return;
+    if (state->window->window.is_trailing)
+        report(c->front, E023, state->window->name.at, "add `.aggregate(...)`",
+               "`window(last: ...)` requires an `aggregate`");
+    warn_ignored_param(c, state->keep, "keep", "add `.aggregate(...)`");
 }
 
 /* ==== operators and streams =========================================================================================

@@ -261,7 +261,10 @@ static void emit_call(struct emitter *e, const struct expr *expr)
 {
     uint32_t count = expr->operands.count;
     if (expr->is_given) {
+        bool is_latest = expr->builtin == BUILTIN_LATEST;
+        if (is_latest) emit_expr(e, expr->operands.items[0]);
         emit_op(e, OP_GIVEN, expr->index, 0, 1);
+        if (is_latest) emit_op(e, OP_BUILTIN, BUILTIN_LATEST, 2, -1);
         return;
     }
     if (emit_length(e, expr)) return;

@@ -248,6 +248,7 @@ enum program_window_kind {
     PROGRAM_WINDOW_COUNT,
     PROGRAM_WINDOW_SESSION,
     PROGRAM_WINDOW_WHILE,
+    PROGRAM_WINDOW_TRAILING, /* `last:` with a duration. With a count, the kind is PROGRAM_WINDOW_COUNT. */
 };
 struct program_window {
     enum program_window_kind kind;
@@ -255,6 +256,7 @@ struct program_window {
     int64_t slide; /* The slide interval, or 0 for a tumbling window. */
     /* The pane boundaries of a time window. With a zone or months, `length` and `slide` are only nominal. */
     struct period period;
+    bool is_trailing; /* Set for `last:`. The slide is 1, and each event produces a result that can read its fields. */
     bool is_from_first; /* If true, boundaries are aligned to the partition's first event instead of 1970. */
     int64_t keep; /* How long a partition reports empty time windows after its last event, in ms. 0 disables this. */
     struct program_argument value; /* The `while:` expression. Consecutive events with equal values form one window. */

@@ -29,6 +29,7 @@ struct wire_pipeline_metrics {
     uint64_t unaccounted; /* Inputs without a recorded outcome. Must be 0. */
     uint64_t repeated; /* Inputs that may be duplicates. */
     uint64_t lost; /* Dropped inputs, plus outputs that reached neither a sink nor the dead letter topic. */
+    uint64_t state_rejected; /* Events that operators rejected at the state budget. */
     uint64_t sessions_lost; /* See sessions_lost in struct run_report. */
     const struct wire_connector_health *health;
     uint32_t health_count;

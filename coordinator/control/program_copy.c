@@ -46,7 +46,7 @@ static bool pipelines_equal(const struct spec_pipeline *a, const struct spec_pip
     return strcmp(a->source, b->source) == 0 && labels_equal(&a->files, &b->files) && a->replicas == b->replicas &&
            optional_equal(a->worker_affinity, b->worker_affinity) &&
            optional_equal(a->partition_key, b->partition_key) && optional_equal(a->state_disk, b->state_disk) &&
-           labels_equal(&a->worker_selector, &b->worker_selector);
+           optional_equal(a->state_budget, b->state_budget) && labels_equal(&a->worker_selector, &b->worker_selector);
 }
 
 bool program_views_equal(struct program_view a, struct program_view b)
@@ -95,6 +95,7 @@ const struct fields *program_copy_fields(void)
         {"replicas", FIELD_U32, offsetof(self, pipeline.replicas), NULL, NULL},
         {"partition_key", FIELD_TEXT, offsetof(self, pipeline.partition_key), NULL, NULL},
         {"state_disk", FIELD_TEXT, offsetof(self, pipeline.state_disk), NULL, NULL},
+        {"state_budget", FIELD_TEXT, offsetof(self, pipeline.state_budget), NULL, NULL},
         {"connectors", FIELD_TEXTS, offsetof(self, connectors), NULL, NULL},
         {"dead_letter_connector", FIELD_TEXT, offsetof(self, dead_letter_connector), NULL, NULL},
         {"dead_letter_topic", FIELD_TEXT, offsetof(self, dead_letter_topic), NULL, NULL},

@@ -7,6 +7,7 @@
 #include "common/base/limits.h"
 #include "common/base/map.h"
 #include "common/base/mem.h"
+#include "common/base/state_budget.h"
 #include "common/json/known_fields.h"
 
 struct reader {
@@ -186,6 +187,9 @@ static int read_state(struct reader *r, const struct json *item, struct spec_pip
     out->has_state_wait = field_of(state, "wait") != NULL;
     if (out->has_state_wait && !parse_wait(field_of(state, "wait"), &out->state_wait_ms))
         return reject(r, ERR_INVALID, "state.wait", "must be a number of seconds, a duration such as 10m, or forever");
+    if (field_of(state, "budget") != NULL) out->state_budget = mem_strdup(json_text_or(state, "budget", ""));
+    if (breaks_rule(r, state_budget_parse(out->state_budget) == 0))
+        return reject(r, ERR_INVALID, "state.budget", STATE_BUDGET_SYNTAX);
     if (field_of(state, "disk") == NULL) return 0;
     const char *disk = json_text_or(state, "disk", "");
     if (breaks_rule(r, strcmp(disk, "lazy") != 0 && strcmp(disk, "sync") != 0 && strcmp(disk, "off") != 0))
@@ -376,7 +380,7 @@ static int check_state_fields(const struct json *pipelines, struct text_builder 
     for (const struct json *item = json_first(pipelines); item != NULL && rc == 0; item = json_next(item)) {
         char where[48];
         (void)snprintf(where, sizeof where, "pipelines[%u].state.", at++);
-        rc = known_fields_check(json_get(item, "state"), "disk wait", where, why);
+        rc = known_fields_check(json_get(item, "state"), "disk wait budget", where, why);
     }
     return rc;
 }
@@ -444,6 +448,7 @@ static void free_pipeline(struct spec_pipeline *pipeline)
     labels_free(&pipeline->worker_selector);
     free(pipeline->partition_key);
     free(pipeline->state_disk);
+    free(pipeline->state_budget);
 }
 
 static void free_route(struct spec_route *route)

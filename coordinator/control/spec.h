@@ -29,6 +29,7 @@ struct spec_pipeline {
     uint32_t replicas; /* At least 1. */
     char *partition_key; /* May be NULL. */
     char *state_disk; /* "lazy", "sync", "off", or NULL for the worker's default. */
+    char *state_budget; /* A size such as "512MiB", or NULL for the default. */
     bool has_state_wait;
     uint64_t state_wait_ms; /* UINT64_MAX means forever. A change does not restart the pipeline. */
 };

@@ -24,10 +24,11 @@ static void write_pipeline(struct json_writer *w, const struct spec_pipeline *pi
     json_field_u64(w, "replicas", pipeline->replicas);
     json_field_cstr(w, "partition_key", pipeline->partition_key);
     /* Omitted when unset, so that the normal form matches that of versions without this field. */
-    if (pipeline->state_disk != NULL || pipeline->has_state_wait) {
+    if (pipeline->state_disk != NULL || pipeline->state_budget != NULL || pipeline->has_state_wait) {
         json_put_key(w, "state");
         json_begin_object(w);
         if (pipeline->state_disk != NULL) json_field_cstr(w, "disk", pipeline->state_disk);
+        if (pipeline->state_budget != NULL) json_field_cstr(w, "budget", pipeline->state_budget);
         if (pipeline->state_wait_ms == UINT64_MAX)
             json_field_cstr(w, "wait", "forever");
         else if (pipeline->has_state_wait)

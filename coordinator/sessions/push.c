@@ -5,6 +5,7 @@
 #include <stdlib.h>
 
 #include "common/base/mem.h"
+#include "common/base/state_budget.h"
 #include "common/net/ticket.h"
 #include "coordinator/control/copies.h"
 
@@ -200,6 +201,7 @@ static struct run_assignment assignment_of(const struct control *control, const 
         .partition_key = pipeline->partition_key,
         .dead_letter = {program.dead_letter_connector, program.dead_letter_topic},
         .state_disk = pipeline->state_disk,
+        .state_budget_bytes = pipeline->state_budget == NULL ? 0 : state_budget_parse(pipeline->state_budget),
         .is_paused = is_paused(instance, epoch),
         .must_reach_brokers = is_paused(instance, epoch) && instance_must_reach(instance),
         .is_draining = program.is_draining,

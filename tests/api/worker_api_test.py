@@ -408,13 +408,6 @@ def test_state_survives_shutdown_and_crash(tmp_path):
         assert "the journal is damaged" in sixth.process.wait_line("state_lost")
 
 
-def test_eviction_at_a_state_limit_is_logged(worker, worker_api):
-    pipeline_id = create(worker_api, "stream Pair = A as a -> B as b .within(1h).emit(n: a.n)\n")
-    events = [{"event_type": "A", "fields": {"n": n}} for n in range(10001)]  # Each event starts a partial match.
-    assert worker_api.post(f"{pipeline_id}/events-batch", {"events": events}).json["accepted"] == 10001
-    assert "evicted=1" in worker.process.wait_line("the program exceeded a runtime limit", TIMEOUT_S_MIN)
-
-
 def test_max_pipelines_is_enforced(tmp_path):
     with Standalone(tmp_path, "--max-pipelines", "2") as worker:
         create(worker.api)

@@ -352,22 +352,19 @@ def test_topics_and_outcomes_are_shown_on_request(tmp_path):
     )
 
 
-def test_eviction_is_identical_after_restoring_a_snapshot(tmp_path):
-    """Each of the 64 operators may use 4 MiB. Replacing a long string leaves spare capacity that a restored snapshot
-    does not have, which must not affect eviction."""
-    program = (
-        "for i in 1..=63:\n    stream X{i} = Never.distinct(x)\nstream S = E.partition_by(k).emit(k, n: len(prev(t)))\n"
-    )
+def test_rejections_are_identical_after_restoring_a_snapshot(tmp_path):
+    """Replacing a long string leaves spare capacity that a restored snapshot does not have, which must not count."""
+    program = "stream S = E.partition_by(k).emit(k, n: len(prev(t)))\n"
     lengths = [(0, 2000, 900), (0, 2000, 900), (0, 2000, 300), (0, 2000, 300), (2000, 5000, 900), (0, 4000, 100)]
     events = b"".join(
         b'{"event_type":"E","k":%d,"t":"%s"}\n' % (k, b"a" * length)
         for first, end, length in lengths
         for k in range(first, end)
     )
-    uninterrupted, restored = simulate(tmp_path, events, program=program), simulate(
-        tmp_path, events, "--restart-every", "8000", program=program
+    uninterrupted, restored = simulate(tmp_path, events, "--state-budget=4MiB", program=program), simulate(
+        tmp_path, events, "--state-budget=4MiB", "--restart-every", "8000", program=program
     )
-    assert b"evicted=" in uninterrupted.stderr and b"evicted=" in restored.stderr, uninterrupted.stderr
+    assert b"--state-budget" in uninterrupted.stderr and b"--state-budget" in restored.stderr, uninterrupted.stderr
     assert uninterrupted.stdout == restored.stdout
 
 
@@ -386,7 +383,6 @@ stream Loop = E.where(ts == 7).emit(never: forever(ts)).to(Mq, topic: "loop/${ne
         assert result.stderr.decode().split("\nEvents processed: ")[0].split("\nsimulate: ")[0].split("\n") == [
             "late: 1, first at event 100006: the clock had already passed the event's timestamp (use -v to list all)",
             "the program reached limits: stream=Loop evaluations=1 (too many steps, iterations, calls or values, so the result was null or omitted)",
-            'the program reached limits: stream=C operator="1 window" evicted=5 (entries were evicted at the operator\'s state limit, so results may be wrong)',
             "the program reached limits: outputs_without_topic=1 (dropped because the topic was invalid or contained a null or nested value)",
         ], flags
     assert b"reached limits" not in simulate(tmp_path, event(2)).stderr

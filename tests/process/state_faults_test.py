@@ -7,7 +7,7 @@ import subprocess
 
 import pytest
 
-from tests.harness.cluster import Cluster
+from tests.harness.cluster import Cluster, binary
 from tests.harness.load import Source
 from tests.harness.process import wait_until
 from tests.process.standby_test import wait_in_sync
@@ -149,14 +149,13 @@ def test_expired_inputs_are_reported_as_a_sequence_gap():
         assert [r["first"] for r in results.results["out/fives"]] == [0, 5, 10, 15, 20, 28]
 
 
-def test_primary_and_standby_evict_the_same_entries_at_the_state_limit():
-    """Each of the 64 operators may use 4 MiB."""
-    program = "".join(
-        f'stream Held{n} = Big.from(mq, topic: "big/{n}").partition_by(dev).window(2).select(seq, size: len(pad)).to(mq, topic: "out/fives", qos: 2)\n'
-        for n in range(64)
+def test_standby_rejects_the_same_keys_and_a_larger_budget_keeps_the_state():
+    program = (
+        'stream S = Big.from(mq, topic: "big/0").partition_by(dev)'
+        '.aggregate(seq: last(seq), n: count(), size: len(last(pad))).where(seq >= 100).to(mq, topic: "out/fives", qos: 2)'
     )
     with Cluster(coordinators=1, workers=2) as cluster:
-        deploy(cluster, program)
+        deploy(cluster, program, state={"budget": "4MiB"})
         results, source = Results(cluster.broker.port), Source(cluster.broker.port, [])
         wait_in_sync(cluster)
         primary = cluster.worker(placement_of(cluster)[0])
@@ -168,17 +167,32 @@ def test_primary_and_standby_evict_the_same_entries_at_the_state_limit():
 
         for dev in range(60):
             publish(dev, dev)
-        logged = primary.process.wait_line(" pipeline_error ")
-        assert "evicted=0" not in logged and "more replicas" in logged
-        publish(59, 100)
-        assert results.wait_distinct(2)
+
+        def update(budget):
+            pipelines = [{"name": "p", "source": program, "state": {"budget": budget}}]
+            return cluster.api().put("pipeline-groups/g?wait=9", {"name": "g", "pipelines": pipelines})
+
+        assert "budget_bytes=4194304" in primary.process.wait_line(" state_budget_reached ")
+        publish(0, 100)
+        assert results.wait_distinct(1)
+        wait_until(
+            lambda: [p.get("state_rejected") for p in cluster.api().get("metrics").json["pipelines"]] == [22],
+            30,
+            "the rejections to be reported",
+        )
+        doctor = [binary(), "doctor", "--server", cluster.wait_leader().url]
+        assert "state budget" in subprocess.run(doctor, capture_output=True, text=True, timeout=60).stdout
         primary.kill()
         wait_moved(cluster, primary.id)
-        for dev, seq in ((0, 101), (58, 102)):  # Device 0 was evicted, but the more recent device 58 was not.
+        publish(38, 101)  # Only the devices 0 to 37 fit.
+        publish(37, 102)
+        assert results.wait_distinct(2)
+        assert update("8 GB").status == 400 and update("8MiB").status == 200
+        for dev, seq in ((38, 103), (0, 104), (60, 105)):
             publish(dev, seq)
-        assert results.wait_distinct(4)
+        assert results.wait_distinct(5)
         results.close()
         source.client.disconnect()
-        assert [r["seq"] for r in results.results["out/fives"]] == [59, 100, 58, 102] and cluster.events_of(
-            "state_lost"
-        ) == []
+        published = [(r["seq"], r["n"], "_incomplete" in r) for r in results.results["out/fives"]]
+        assert published == [(100, 2, False), (102, 2, False), (103, 1, True), (104, 3, False), (105, 1, False)]
+        assert cluster.events_of("state_lost") == []

@@ -5,12 +5,24 @@
 
 #include "common/base/mem.h"
 #include "worker/engine/exact.h"
-#include "worker/engine/sort.h"
+#include "worker/engine/holistic.h"
 #include "worker/engine/top.h"
 
 /* A part is one accumulator for one argument. Aggregates share parts. For example, sum(t), avg(t) and stddev(t) all use
  * the same PART_SUM. */
-enum part_kind { PART_COUNT, PART_SUM, PART_SQUARES, PART_MIN, PART_MAX, PART_FIRST, PART_LAST, PART_EMA, PART_TOP };
+enum part_kind {
+    PART_COUNT,
+    PART_SUM,
+    PART_SQUARES,
+    PART_MIN,
+    PART_MAX,
+    PART_FIRST,
+    PART_LAST,
+    PART_EMA,
+    PART_PERCENTILE,
+    PART_DISTINCT,
+    PART_TOP
+};
 struct part {
     enum part_kind kind;
     uint32_t argument;
@@ -28,6 +40,7 @@ struct aggregates {
     bool is_unordered;
     struct part *parts;
     uint32_t parts_count;
+    bool has_holistic;
     uint32_t *part_of; /* Index of each aggregate's part, or PROGRAM_NONE. */
     uint32_t *buffered; /* Indexes of the arguments whose values are buffered. */
     uint32_t buffered_count;
@@ -43,6 +56,11 @@ struct aggregates {
 #define SUM_COUNT (HAS_TIMESTAMPS - 1)
 
 /* ---- Creation and record layout ---- */
+/* Returns NULL if the part is not a holistic aggregate. */
+static const struct holistic_class *holistic_class_of(enum part_kind kind)
+{
+    return kind == PART_PERCENTILE ? &percentile_class : kind == PART_DISTINCT ? &distinct_count_class : NULL;
+}
 static uint32_t part_bytes(enum part_kind kind)
 {
     switch (kind) {
@@ -52,6 +70,8 @@ static uint32_t part_bytes(enum part_kind kind)
     case PART_SUM: return (1 + EXACT_SUM_LIMBS) * 8;
     case PART_SQUARES: return EXACT_SQUARES_LIMBS * 8;
     case PART_EMA: return 16;
+    case PART_PERCENTILE:
+    case PART_DISTINCT: return HOLISTIC_WORDS * 8;
     case PART_MIN:
     case PART_MAX:
     case PART_TOP: return 0;
@@ -60,6 +80,7 @@ static uint32_t part_bytes(enum part_kind kind)
 }
 static uint32_t part_values(enum part_kind kind)
 {
+    if (holistic_class_of(kind) != NULL) return HOLISTIC_VALUES;
     if (kind == PART_TOP) return sizeof(struct top) / sizeof(struct retained);
     return kind != PART_COUNT && kind != PART_EMA;
 }
@@ -73,27 +94,24 @@ static uint32_t add_part(struct aggregates *a, enum part_kind kind, const struct
     struct part part = {.kind = kind,
                         .argument = aggregate->argument,
                         .output_argument = aggregate->result_argument,
-                        .number = aggregate->number,
+                        .number = kind == PART_PERCENTILE ? 0 : aggregate->number,
                         .time_argument = a->is_unordered ? a->window->arguments_count : 0,
                         .value = a->record.values,
                         .bytes = a->record.bytes};
     for (uint32_t i = 0; i < a->parts_count; i++)
         if (is_same_part(&a->parts[i], &part)) return i;
     a->parts[a->parts_count] = part;
+    a->has_holistic |= holistic_class_of(kind) != NULL;
     a->record.bytes += part_bytes(kind);
     a->record.values += part_values(kind);
     return a->parts_count++;
 }
 static bool needs_values(const struct program_window *window, const struct program_aggregate *aggregate)
 {
-    static const bool keeps[] = {
-#define X(name, text, args_min, args_max, keeps_values, signature) keeps_values,
-#include "common/vpl/aggregates.def"
-#undef X
-    };
     /* An EMA depends on the order of all events, so it cannot be merged from panes. */
     if (aggregate->kind == AGGREGATE_EMA) return window->slide > 0;
-    return keeps[aggregate->kind] && !(aggregate->kind == AGGREGATE_TOP && aggregate->number <= TOP_INCREMENTAL_MAX);
+    if (aggregate->kind == AGGREGATE_TOP) return aggregate->number > TOP_INCREMENTAL_MAX && window->slide > 0;
+    return aggregate->kind == AGGREGATE_COLLECT;
 }
 static uint32_t add_parts(struct aggregates *a, const struct program_aggregate *aggregate)
 {
@@ -110,11 +128,14 @@ static uint32_t add_parts(struct aggregates *a, const struct program_aggregate *
     case AGGREGATE_FIRST: return add_part(a, PART_FIRST, aggregate);
     case AGGREGATE_LAST: return add_part(a, PART_LAST, aggregate);
     case AGGREGATE_WINDOW_START: /* A window without fixed boundaries starts with its earliest event. */
-        if (a->window->kind == PROGRAM_WINDOW_TIME) return PROGRAM_NONE;
+        if (a->window->kind == PROGRAM_WINDOW_TIME || a->window->kind == PROGRAM_WINDOW_TRAILING) return PROGRAM_NONE;
         return add_part(
             a, PART_MIN,
             &(struct program_aggregate){.argument = a->window->arguments_count, .result_argument = PROGRAM_NONE});
     case AGGREGATE_EMA: return add_part(a, PART_EMA, aggregate);
+    case AGGREGATE_MEDIAN:
+    case AGGREGATE_PERCENTILE: return add_part(a, PART_PERCENTILE, aggregate);
+    case AGGREGATE_COUNT_DISTINCT: return add_part(a, PART_DISTINCT, aggregate);
     case AGGREGATE_TOP: return add_part(a, PART_TOP, aggregate);
     default: return PROGRAM_NONE;
     }
@@ -176,6 +197,14 @@ uint32_t aggregates_buffered_argument(const struct aggregates *a, uint32_t i)
 static uint64_t *numbers_at(const struct retained *record, uint32_t at)
 {
     return (uint64_t *)((uintptr_t)record + at);
+}
+static struct holistic holistic_of(const struct part *part, const struct retained *record)
+{
+    return (struct holistic){(struct retained *)(uintptr_t)&record[part->value], numbers_at(record, part->bytes)};
+}
+bool aggregates_can_grow(const struct aggregates *a)
+{
+    return a->has_holistic || a->buffered_count > 0;
 }
 uint64_t aggregates_count(const struct aggregates *a, const struct retained *record)
 {
@@ -351,6 +380,8 @@ __attribute__((noinline)) static void add_to_part(const struct part *part, struc
         if (claim_end(part, record, is_first, part->time_argument == 0 ? 0 : values[part->time_argument].integer))
             retained_set(pool, &record[part->value], work, v);
         return;
+    case PART_PERCENTILE:
+    case PART_DISTINCT: holistic_class_of(part->kind)->add(pool, holistic_of(part, record), work, v); return;
     case PART_EMA: add_ema((double *)(void *)numbers, part->number, v); return;
     case PART_TOP:
         top_add(pool, (void *)&record[part->value], (uint32_t)part->number, work, v,
@@ -405,6 +436,10 @@ __attribute__((noinline)) static void merge_part(const struct part *part, struct
             retained_copy(pool, own, other);
         return;
     case PART_TOP: top_merge(pool, (void *)own, (uint32_t)part->number, work, (const void *)other); return;
+    case PART_PERCENTILE:
+    case PART_DISTINCT:
+        holistic_class_of(part->kind)->merge(pool, holistic_of(part, record), holistic_of(part, later));
+        return;
     case PART_EMA: UNREACHABLE(); /* Sliding windows have no EMA part. See needs_values(). */
     }
     bool are_short = own->kind == VALUE_NULL && other->kind == VALUE_NULL;
@@ -424,14 +459,74 @@ static inline bool merge_fast(const struct part *part, struct retained *record, 
     *numbers = merged_counts(*numbers, *more);
     return true;
 }
+/* Returns true if the head record holds the part for the whole window. */
+static bool has_total(const struct aggregates *a, const struct part *part)
+{
+    return a->window->slide > 0 && holistic_class_of(part->kind) != NULL;
+}
 void aggregates_merge(const struct aggregates *a, struct pool *pool, struct retained *record, struct work *work,
                       const struct retained *later)
 {
     uint64_t *count = numbers_at(record, a->count_offset), more = aggregates_count(a, later);
     if (more == 0) return;
     for (const struct part *part = a->parts, *end = part + a->parts_count; part < end; part++)
-        if (UNLIKELY(!merge_fast(part, record, later))) merge_part(part, pool, record, work, later, *count == 0);
+        if (UNLIKELY(!merge_fast(part, record, later)) && !has_total(a, part))
+            merge_part(part, pool, record, work, later, *count == 0);
     *count += more;
+}
+void aggregates_enter(const struct aggregates *a, struct pool *pool, struct retained *head, struct work *work,
+                      struct closed_pane pane)
+{
+    aggregates_merge(a, pool, head, work, pane.record);
+    for (const struct part *part = a->parts; UNLIKELY(a->has_holistic) && part < a->parts + a->parts_count; part++)
+        if (has_total(a, part))
+            holistic_class_of(part->kind)
+                ->enter(pool, holistic_of(part, head), work, holistic_of(part, pane.record), pane.serial);
+}
+void aggregates_amend(const struct aggregates *a, struct pool *pool, struct retained *record, struct work *work,
+                      const struct value *values)
+{
+    bool is_first = (*numbers_at(record, a->count_offset))++ == 0;
+    for (const struct part *part = a->parts; part < a->parts + a->parts_count; part++)
+        if (!has_total(a, part)) add_to_part(part, pool, record, work, values, is_first);
+}
+void aggregates_amend_totals(const struct aggregates *a, struct pool *pool, struct retained *head, struct work *work,
+                             struct closed_pane pane, const struct value *values)
+{
+    for (const struct part *part = a->parts; part < a->parts + a->parts_count; part++) {
+        if (!has_total(a, part)) continue;
+        const struct holistic_class *class = holistic_class_of(part->kind);
+        struct holistic batch = {(struct retained[HOLISTIC_VALUES]){0}, (uint64_t[HOLISTIC_WORDS]){0}};
+        class->add(pool, batch, work, values[part->argument]);
+        class->enter(pool, holistic_of(part, head), work, batch, pane.serial);
+        class->merge(pool, holistic_of(part, pane.record), batch);
+        retained_release_all(pool, batch.values, HOLISTIC_VALUES);
+    }
+}
+void aggregates_leave(const struct aggregates *a, struct pool *pool, struct retained *head, const struct retained *pane)
+{
+    for (const struct part *part = a->parts; UNLIKELY(a->has_holistic) && part < a->parts + a->parts_count; part++)
+        if (has_total(a, part))
+            holistic_class_of(part->kind)->leave(pool, holistic_of(part, head), holistic_of(part, pane));
+}
+void aggregates_clear_back(const struct aggregates *a, struct pool *pool, struct retained *head)
+{
+    *numbers_at(head, a->count_offset) = 0;
+    for (const struct part *part = a->parts; part < a->parts + a->parts_count; part++) {
+        if (has_total(a, part)) continue;
+        for (uint32_t i = 0; i < part_values(part->kind); i++) retained_clear(pool, &head[part->value + i]);
+        memset(numbers_at(head, part->bytes), 0, part_bytes(part->kind));
+    }
+}
+/* Lets the scratch record borrow the totals of `head`. Sharing them would take time proportional to their size. */
+static void borrow_totals(const struct aggregates *a, struct pool *pool, const struct retained *head)
+{
+    for (const struct part *part = a->parts; part < a->parts + a->parts_count; part++) {
+        if (!has_total(a, part)) continue;
+        retained_release_all(pool, &a->merged[part->value], HOLISTIC_VALUES);
+        memcpy(&a->merged[part->value], &head[part->value], HOLISTIC_VALUES * sizeof *head);
+        memcpy(numbers_at(a->merged, part->bytes), numbers_at(head, part->bytes), part_bytes(part->kind));
+    }
 }
 const struct retained *aggregates_merged(const struct aggregates *a, struct pool *pool, const struct retained *first,
                                          struct work *work, const struct retained *later)
@@ -442,10 +537,13 @@ const struct retained *aggregates_merged(const struct aggregates *a, struct pool
          retained_may_have_block(pool) && value < end; value++)
         if (value->form != RETAINED_INLINE) retained_share(pool, value);
     aggregates_merge(a, pool, record, work, later);
+    if (UNLIKELY(a->has_holistic)) borrow_totals(a, pool, later);
     return record;
 }
 void aggregates_release_merged(const struct aggregates *a, struct pool *pool)
 {
+    for (const struct part *part = a->parts; UNLIKELY(a->has_holistic) && part < a->parts + a->parts_count; part++)
+        if (has_total(a, part)) memset(&a->merged[part->value], 0, HOLISTIC_VALUES * sizeof *a->merged);
     retained_release_all(pool, a->merged, a->record.values);
 }
 void aggregates_clear(const struct aggregates *a, struct pool *pool, struct retained *record)
@@ -466,13 +564,16 @@ static bool is_sum_valid(const struct retained *wide)
     memcpy(&top, retained_get(wide, &none).string + WIDE_BYTES - sizeof top, sizeof top);
     return top <= WIDE_TOP_MAX && top >= -WIDE_TOP_MAX;
 }
-bool aggregates_are_valid(const struct aggregates *a, const struct retained *record)
+bool aggregates_are_valid(const struct aggregates *a, const struct retained *record, bool is_head)
 {
     for (const struct part *part = a->parts, *end = part + a->parts_count; part < end; part++) {
         const struct retained *values = &record[part->value];
         bool is_valid = true;
         if (part->kind == PART_SUM || part->kind == PART_SQUARES)
             is_valid = is_sum_valid(values);
+        else if (holistic_class_of(part->kind) != NULL)
+            is_valid =
+                holistic_class_of(part->kind)->is_valid(holistic_of(part, record), is_head && has_total(a, part));
         else if (part->kind == PART_TOP)
             is_valid =
                 top_is_valid((const void *)values, (uint32_t)part->number, part->output_argument != PROGRAM_NONE);
@@ -511,9 +612,9 @@ __attribute__((noinline)) static struct value variance_result(const struct aggre
     double variance = exact_variance(sum.form, sum.limbs, square.form, square.limbs, count);
     return value_float(is_variance ? variance : sqrt(variance));
 }
-__attribute__((noinline)) static struct value part_result(const struct aggregates *a, enum aggregate kind,
-                                                          const struct part *part, const struct retained *record,
-                                                          struct work *work)
+__attribute__((noinline)) static struct value part_result(const struct aggregates *a,
+                                                          const struct program_aggregate *call, const struct part *part,
+                                                          const struct retained *record, struct work *work)
 {
     /* Not dereferenced here because some parts have no raw bytes. */
     uint64_t *numbers = numbers_at(record, part->bytes);
@@ -521,15 +622,18 @@ __attribute__((noinline)) static struct value part_result(const struct aggregate
     switch (part->kind) {
     case PART_COUNT: return value_int((int64_t)*numbers);
     case PART_SUM:
-        if ((*numbers & SUM_COUNT) == 0 && (kind == AGGREGATE_AVG || (*numbers & HAS_TIMESTAMPS) != 0))
+        if ((*numbers & SUM_COUNT) == 0 && (call->kind == AGGREGATE_AVG || (*numbers & HAS_TIMESTAMPS) != 0))
             return value_null();
         sum_load(part, record, work, &sum);
-        return kind == AGGREGATE_AVG ? mean_result(&sum, *numbers) : sum_result(&sum, *numbers);
-    case PART_SQUARES: return variance_result(a, part, record, work, kind == AGGREGATE_VARIANCE);
+        return call->kind == AGGREGATE_AVG ? mean_result(&sum, *numbers) : sum_result(&sum, *numbers);
+    case PART_SQUARES: return variance_result(a, part, record, work, call->kind == AGGREGATE_VARIANCE);
     case PART_MIN:
     case PART_MAX:
     case PART_FIRST:
     case PART_LAST: return retained_get(&record[part->value], work);
+    case PART_PERCENTILE:
+        return percentile_result(holistic_of(part, record), call->kind == AGGREGATE_MEDIAN ? 50 : call->number);
+    case PART_DISTINCT: return distinct_count_result(holistic_of(part, record));
     case PART_EMA: return ema_result((const double *)(const void *)numbers);
     case PART_TOP: return top_result((const void *)&record[part->value], work);
     }
@@ -537,42 +641,13 @@ __attribute__((noinline)) static struct value part_result(const struct aggregate
 }
 
 /* ---- Results computed from buffered values ---- */
-static bool is_less(const void *a, const void *b)
-{
-    return *(const double *)a < *(const double *)b;
-}
-/* Interpolates linearly between a and b. The midpoint is rounded only once, so the median of 0.2 and 3 is exactly
- * 1.6. */
-static double interpolate(double a, double b, double fraction)
-{
-    if (fraction < 0.5 || fraction > 0.5) return a + fraction * (b - a);
-    return isfinite(a + b) ? (a + b) / 2 : a / 2 + b / 2;
-}
-#define DURATION_MS_END 9223372036854775808.0 /* 2^63 */
-static struct value percentile(struct work *work, const struct value *column, uint32_t stride, uint64_t count, double p)
-{
-    double *numbers = work_alloc_uncharged(work, (2 * count + 1) * sizeof *numbers);
-    uint64_t n = 0;
-    for (uint64_t i = 0; numbers != NULL && i < count; i++)
-        if (value_is_number(column[i * stride])) numbers[n++] = value_as_double(column[i * stride]);
-    bool uses_durations = n == 0;
-    for (uint64_t i = 0; uses_durations && numbers != NULL && i < count; i++)
-        if (column[i * stride].kind == VALUE_DURATION) numbers[n++] = (double)column[i * stride].integer;
-    if (n == 0) return value_null();
-    sort_stable(numbers, numbers + count, n, sizeof *numbers, is_less);
-    double rank = p * (double)(n - 1) / 100;
-    uint64_t at = (uint64_t)rank;
-    double result = at + 1 >= n ? numbers[at] : interpolate(numbers[at], numbers[at + 1], rank - (double)at);
-    if (!uses_durations) return value_float(result);
-    return fabs(result) < DURATION_MS_END ? value_duration((int64_t)result) : value_null();
-}
 static struct value collect(struct work *work, const struct value *column, uint32_t stride, uint64_t count)
 {
     struct value *items = work_alloc_uncharged(work, (count + 1) * sizeof *items);
     uint64_t n = 0;
     for (uint64_t i = 0; items != NULL && i < count; i++)
         if (column[i * stride].kind != VALUE_NULL) items[n++] = column[i * stride];
-    /* Drop the oldest values, as a full window does. */
+    /* Drop the oldest values. The fault marks the result as incomplete. */
     uint64_t dropped = n > LIMIT_EXPRESSION_ELEMENTS_MAX ? n - LIMIT_EXPRESSION_ELEMENTS_MAX : 0;
     if (dropped > 0) work_fault(work, "a list has too many elements");
     return n == 0 ? value_null() : value_array(items + dropped, n - dropped);
@@ -582,40 +657,6 @@ static struct value ema(const struct value *column, uint32_t stride, uint64_t co
     double state[2] = {0};
     for (uint64_t i = 0; i < count; i++) add_ema(state, n, column[i * stride]);
     return ema_result(state);
-}
-/* count_distinct() sorts these entries so that equal values become adjacent. Unlike a hash table, sorting cannot be
- * slowed down by crafted input. */
-struct seen {
-    uint64_t hash; /* Compared first, which avoids most key comparisons. */
-    size_t at, length; /* Position of the encoded value in `keys`. */
-    const struct bytes_buffer *keys;
-};
-static struct text entry_key(const struct seen *seen)
-{
-    return text_slice((const char *)seen->keys->data + seen->at, seen->length);
-}
-static bool is_entry_less(const void *a, const void *b)
-{
-    const struct seen *x = a, *y = b;
-    return x->hash != y->hash ? x->hash < y->hash : text_compare(entry_key(x), entry_key(y)) < 0;
-}
-static struct value count_distinct(struct work *work, const struct value *column, uint32_t stride, uint64_t count)
-{
-    struct seen *seen = work_alloc_uncharged(work, (2 * count + 1) * sizeof *seen);
-    struct bytes_buffer *keys = &work->encode_buffer;
-    uint64_t n = 0, repeated = 0;
-    if (seen == NULL) return value_null();
-    keys->length = 0;
-    for (uint64_t i = 0; i < count; i++) {
-        size_t at = keys->length;
-        if (column[i * stride].kind == VALUE_NULL) continue;
-        key_append(work, keys, column[i * stride]);
-        struct key key = {.data = (const char *)keys->data + at, .length = (uint32_t)(keys->length - at)};
-        seen[n++] = (struct seen){.hash = key_hash(key, 0), .at = at, .length = key.length, .keys = keys};
-    }
-    sort_stable(seen, seen + count, n, sizeof *seen, is_entry_less);
-    for (uint64_t i = 1; i < n; i++) repeated += !is_entry_less(&seen[i - 1], &seen[i]);
-    return value_int((int64_t)(n - repeated));
 }
 
 __attribute__((noinline)) static struct value result_of_values(const struct aggregates *a,
@@ -628,24 +669,21 @@ __attribute__((noinline)) static struct value result_of_values(const struct aggr
     const struct value *outputs =
         aggregate->result_argument == PROGRAM_NONE ? column : rows + buffered_index(a, aggregate->result_argument);
     switch (aggregate->kind) {
-    case AGGREGATE_MEDIAN: return percentile(work, column, stride, count, 50);
-    case AGGREGATE_PERCENTILE: return percentile(work, column, stride, count, aggregate->number);
     case AGGREGATE_COLLECT: return collect(work, column, stride, count);
-    case AGGREGATE_COUNT_DISTINCT: return count_distinct(work, column, stride, count);
     case AGGREGATE_EMA: return ema(column, stride, count, aggregate->number);
     case AGGREGATE_TOP: return top_of_values(work, column, outputs, stride, count, (uint32_t)aggregate->number);
     default: UNREACHABLE();
     }
 }
 
-static inline struct value part_result_fast(const struct aggregates *a, enum aggregate kind, const struct part *part,
-                                            const struct retained *record, struct work *work)
+static inline struct value part_result_fast(const struct aggregates *a, const struct program_aggregate *call,
+                                            const struct part *part, const struct retained *record, struct work *work)
 {
     if (is_extreme(part)) return retained_get(&record[part->value], work);
     const uint64_t *numbers = numbers_at(record, part->bytes);
-    bool is_plain_mean = kind == AGGREGATE_AVG && is_plain_sum(part, record) && (*numbers & SUM_COUNT) > 0;
+    bool is_plain_mean = call->kind == AGGREGATE_AVG && is_plain_sum(part, record) && (*numbers & SUM_COUNT) > 0;
     return LIKELY(is_plain_mean) ? value_float(exact_mean(EXACT_SUM, numbers + 1, *numbers & SUM_COUNT))
-                                 : part_result(a, kind, part, record, work);
+                                 : part_result(a, call, part, record, work);
 }
 void aggregates_results(const struct aggregates *a, const struct retained *record, struct work *work,
                         struct aggregate_rows rows, struct value *results)
@@ -655,7 +693,7 @@ void aggregates_results(const struct aggregates *a, const struct retained *recor
                                         *end = aggregate + a->window->aggregates_count;
          aggregate < end; aggregate++) {
         if (*part != PROGRAM_NONE)
-            *results = part_result_fast(a, aggregate->kind, &a->parts[*part], record, work);
+            *results = part_result_fast(a, aggregate, &a->parts[*part], record, work);
         else if (aggregate->kind == AGGREGATE_COUNT)
             *results = value_int((int64_t)aggregates_count(a, record));
         else if (aggregate->kind == AGGREGATE_WINDOW_START || aggregate->kind == AGGREGATE_WINDOW_END)

@@ -4,7 +4,7 @@
  * stores one record per pane instead of its events. Sums are exact, so the result does not depend on how the events
  * were split across records.
  *
- * Some aggregates, such as median, need the individual values. The caller buffers those values. The caller also owns
+ * Some aggregates, such as collect, need the individual values. The caller buffers those values. The caller also owns
  * the records. Use these functions only on the pipeline's thread. */
 #pragma once
 
@@ -23,9 +23,11 @@ struct store_record aggregates_record(const struct aggregates *aggregates);
 uint32_t aggregates_buffered_count(const struct aggregates *aggregates);
 uint32_t aggregates_buffered_argument(const struct aggregates *aggregates, uint32_t i);
 
-/* Returns true if a record that was read from a snapshot is well formed. */
-bool aggregates_are_valid(const struct aggregates *aggregates, const struct retained *record);
+/* Returns true if a record that was read from a snapshot is well formed. `is_head` is false for a pane. */
+bool aggregates_are_valid(const struct aggregates *aggregates, const struct retained *record, bool is_head);
 
+/* Returns true if the state grows with the number of events. */
+bool aggregates_can_grow(const struct aggregates *aggregates);
 /* Returns the number of events in the record. */
 uint64_t aggregates_count(const struct aggregates *aggregates, const struct retained *record);
 /* Adds one event to the record. `values` has one value per window argument, followed by the event's time. */
@@ -34,8 +36,26 @@ void aggregates_add(const struct aggregates *aggregates, struct pool *pool, stru
 /* Merges `later` into `record`. The events in `later` must be newer than those in `record`. */
 void aggregates_merge(const struct aggregates *aggregates, struct pool *pool, struct retained *record,
                       struct work *work, const struct retained *later);
-/* Merges `first` and `later` into the single scratch record of `aggregates` and returns that record. The caller must
- * release it with aggregates_release_merged(). */
+struct closed_pane {
+    struct retained *record;
+    uint64_t serial; /* A number that increases from older to newer panes. May be 0 if panes only change in order. */
+};
+/* In a sliding window, the head record holds the holistic aggregates (holistic.h) of all closed panes, and
+ * aggregates_merge() skips them. aggregates_enter() merges a pane that has closed into the head. aggregates_leave()
+ * removes the oldest pane from the holistic aggregates. aggregates_clear_back() clears all other aggregates. */
+void aggregates_enter(const struct aggregates *aggregates, struct pool *pool, struct retained *head, struct work *work,
+                      struct closed_pane pane);
+void aggregates_leave(const struct aggregates *aggregates, struct pool *pool, struct retained *head,
+                      const struct retained *pane);
+void aggregates_clear_back(const struct aggregates *aggregates, struct pool *pool, struct retained *head);
+/* To add an event to a closed pane, call aggregates_amend() for each record that includes the pane, and
+ * aggregates_amend_totals() once. */
+void aggregates_amend(const struct aggregates *aggregates, struct pool *pool, struct retained *record,
+                      struct work *work, const struct value *values);
+void aggregates_amend_totals(const struct aggregates *aggregates, struct pool *pool, struct retained *head,
+                             struct work *work, struct closed_pane pane, const struct value *values);
+/* Merges the pane `first` and the head `later` into the single scratch record of `aggregates` and returns that record.
+ * The caller must release it with aggregates_release_merged(). */
 const struct retained *aggregates_merged(const struct aggregates *aggregates, struct pool *pool,
                                          const struct retained *first, struct work *work, const struct retained *later);
 void aggregates_release_merged(const struct aggregates *aggregates, struct pool *pool);

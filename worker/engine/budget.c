@@ -4,6 +4,7 @@
 #include "worker/engine/streams.h"
 
 #define FOREVER_MS INT64_MAX
+#define ZONE_SHIFT_MS_MAX (2 * 3600000) /* Daylight saving time can lengthen a window by this much. */
 #define RENEWALS_NEVER UINT32_MAX
 
 /* ---- The effect of a missing event ---- */
@@ -19,7 +20,9 @@ static struct effect window_effect(const struct program_window *window)
     switch (window->kind) {
     case PROGRAM_WINDOW_ALL: return (struct effect){.length_ms = FOREVER_MS};
     case PROGRAM_WINDOW_TIME: return (struct effect){.length_ms = window->length};
-    case PROGRAM_WINDOW_COUNT: return (struct effect){.renewals = (uint32_t)window->length, .ends_with_cell = true};
+    case PROGRAM_WINDOW_TRAILING: return (struct effect){.length_ms = window->length - 1};
+    case PROGRAM_WINDOW_COUNT:
+        return (struct effect){.renewals = (uint32_t)window->length, .ends_with_cell = window->slide == 0};
     case PROGRAM_WINDOW_SESSION: return (struct effect){window->length, RENEWALS_NEVER, true};
     case PROGRAM_WINDOW_WHILE: return (struct effect){.renewals = 1};
     }
@@ -35,10 +38,16 @@ static struct effect prev_effect(const struct program_prev *prev)
 /* Returns an upper bound for the lifetime of a partial match. */
 static int64_t match_length_ms(const struct program_match *match)
 {
-    int64_t length_ms = 0;
-    for (uint32_t i = 0; i < match->steps_count; i++)
-        if (match->steps[i].within_ms > length_ms) length_ms = match->steps[i].within_ms;
-    return match->steps[match->steps_count - 1].within_ms > 0 ? length_ms + 1 : FOREVER_MS;
+    int64_t length_ms = 0, gaps_ms = 0;
+    bool are_gaps_bounded = !match->is_absence;
+    for (uint32_t i = 0; i < match->steps_count; i++) {
+        const struct program_step *step = &match->steps[i];
+        length_ms = clock_later(length_ms, step->within_ms);
+        gaps_ms += step->since_previous_ms;
+        are_gaps_bounded &= step->loop == PROGRAM_LOOP_NONE && (i == 0 || step->since_previous_ms > 0);
+    }
+    if (match->steps[match->steps_count - 1].within_ms > 0) return length_ms + 1;
+    return are_gaps_bounded ? gaps_ms + 1 : FOREVER_MS;
 }
 static struct effect effect_of(const struct program_operator *op)
 {
@@ -56,9 +65,15 @@ static struct effect effect_of(const struct program_operator *op)
     }
 }
 /* Returns the last time at which the operator's results depend on an event at `event_ms`, apart from renewals. */
-static int64_t affected_until_ms(const struct program_operator *op, int64_t event_ms)
+static int64_t affected_until_ms(const struct stage *stage, int64_t event_ms)
 {
+    const struct program_operator *op = stage->op;
+    const struct period *period = stage->timing.period;
     int64_t until_ms;
+    if (period != NULL && event_ms <= CLOCK_MS_MAX) {
+        if (op->window->slide == 0) return period_end(period, event_ms);
+        if (period->zone != NULL) event_ms += ZONE_SHIFT_MS_MAX;
+    }
     return __builtin_add_overflow(event_ms, effect_of(op).length_ms, &until_ms) ? FOREVER_MS : until_ms;
 }
 /* Returns true if the key of each cell is the partition key of the operator's inputs and results. */
@@ -87,7 +102,7 @@ static void mark_cell(const struct stage *stage, struct cell *cell, int64_t unti
 static int64_t mark_stage(struct stage *stage, const struct key *key, int64_t lost_ms)
 {
     struct losses *losses = losses_get_or_create(&stage->store.losses);
-    int64_t until_ms = affected_until_ms(stage->op, lost_ms);
+    int64_t until_ms = affected_until_ms(stage, lost_ms);
     if (key == NULL) {
         if (until_ms > losses->all_until_ms) losses->all_until_ms = until_ms;
         return until_ms;
@@ -144,11 +159,17 @@ void stage_reject(struct pipeline *p, struct stage *stage, struct key key)
     mark_downstream(p, stage, key, mark_stage(stage, &key, p->vm.now_ms));
 }
 
+void stage_mark_result(struct pipeline *p, struct stage *stage, struct key key)
+{
+    stage->is_incomplete = true;
+    mark_downstream(p, stage, key, p->vm.now_ms);
+}
+
 /* ---- Selecting cells ---- */
 __attribute__((noinline)) static bool is_cell_incomplete(struct pipeline *p, const struct stage *stage,
                                                          struct cell *cell, struct key key)
 {
-    if (stage->op == NULL) return false;
+    if (stage->op == NULL) return false; /* Internal stages never record losses. */
     mark_cell(stage, cell, stage->store.losses->all_until_ms);
     if (p->vm.now_ms <= cell->incomplete_until_ms) return true;
     if (cell->renewals_left > 0) mark_downstream(p, stage, key, p->vm.now_ms);

@@ -39,6 +39,8 @@ struct cell *stage_find(struct pipeline *p, struct stage *stage, struct key key)
 MUST_CHECK bool stage_may_grow(struct pipeline *p, struct stage *stage, struct cell *cell);
 /* Counts the current event as rejected and marks the results that it could have affected. */
 void stage_reject(struct pipeline *p, struct stage *stage, struct key key);
+/* Marks only the stage's next result, and the results derived from it. Use it if a result cannot be built in full. */
+void stage_mark_result(struct pipeline *p, struct stage *stage, struct key key);
 /* Reports that the current event has replaced the oldest part of the cell's state. Operators whose state is not bounded
  * by time call this function, so that their results become complete again after a rejection. */
 void stage_renew(const struct pipeline *p, struct cell *cell);

@@ -68,6 +68,11 @@ BUILTIN(BUILTIN_IF_NULL)
 {
     return run_BUILTIN_COALESCE(vm, args, count);
 }
+/* The compiler passes prev(e) as a second argument. */
+BUILTIN(BUILTIN_LATEST)
+{
+    return run_BUILTIN_COALESCE(vm, args, count);
+}
 BUILTIN(BUILTIN_PREV)
 {
     UNREACHABLE();

@@ -362,6 +362,7 @@ struct pipeline_operator pipeline_operator(const struct pipeline *pipeline, uint
 uint64_t pipeline_measure(struct pipeline *pipeline);
 /* Returns the size of the operator state, as charged to the state budget. */
 uint64_t pipeline_memory_bytes(const struct pipeline *pipeline);
+uint64_t pipeline_budget_bytes(const struct pipeline *pipeline); /* May be called from any thread. */
 /* A source that has received messages of other types and has accepted none. Valid until pipeline_free. */
 struct pipeline_mismatch {
     struct text stream, filter;

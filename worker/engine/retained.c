@@ -15,6 +15,7 @@ struct retained_block {
 #define IS_SOURCE 0x10u
 #define HAS_TIME 0x20u
 #define LIST_TAG KIND_BITS /* Distinct from every enum value_kind. */
+#define SHRINK_BYTES_MIN 32u /* Prevents small blocks from shrinking and growing in turn. */
 #define REUSE_RATIO_MAX 2u /* A block is reused for data that fills at least half of it. */
 
 /* ---- Encoding helpers ---- */
@@ -236,7 +237,7 @@ void retained_share(struct pool *pool, const struct retained *copy)
     copy->block->refcount++;
     pool_charge(pool, logical_size(copy));
 }
-static struct text retained_text(const struct retained *retained)
+struct text retained_text(const struct retained *retained)
 {
     return text_slice(retained->form == RETAINED_SHARED ? retained->block->data : retained->text, retained->length);
 }
@@ -262,6 +263,28 @@ static char *grow(struct pool *pool, struct retained *retained, size_t length)
     pool_charge(pool, text_logical_size(retained->length));
     retained_clear(pool, &old);
     return data;
+}
+/* Moves a value that has shrunk to a smaller block. */
+static void shrink(struct pool *pool, struct retained *retained)
+{
+    if (retained->form != RETAINED_SHARED || retained->length + SHRINK_BYTES_MIN >= retained->block->capacity / 16 * 9)
+        return;
+    struct retained smaller = {0};
+    set_text(pool, &smaller, retained->kind, false, retained_text(retained));
+    retained_release(pool, retained);
+    *retained = smaller;
+}
+void retained_splice(struct pool *pool, struct retained *string, size_t at, size_t removed_bytes, struct text inserted)
+{
+    size_t length = string->length - removed_bytes + inserted.length;
+    bool stays_inline = string->form == RETAINED_INLINE && length <= RETAINED_INLINE_BYTES;
+    char *data = stays_inline ? string->text : grow(pool, string, length > string->length ? length : string->length);
+    if (inserted.length != removed_bytes)
+        memmove(data + at + inserted.length, data + at + removed_bytes, string->length - at - removed_bytes);
+    memcpy(data + at, inserted.data, inserted.length);
+    string->kind = VALUE_STRING;
+    set_length(pool, string, length);
+    if (removed_bytes > inserted.length) shrink(pool, string);
 }
 void retained_push(struct pool *pool, struct retained *array, struct work *work, struct value v)
 {
@@ -292,6 +315,7 @@ void retained_shift(struct pool *pool, struct retained *array, struct work *work
     memcpy(data, &left, sizeof left);
     memmove(data + sizeof left, in.data, in.length);
     set_length(pool, array, sizeof left + in.length);
+    shrink(pool, array);
 }
 
 /* ---- Buffers ---- */
@@ -339,7 +363,7 @@ static void unshare_list(struct pool *pool, struct retained *list, uint32_t capa
     struct retained copy = {.kind = VALUE_ARRAY,
                             .form = RETAINED_LIST,
                             .length = retained_list_count(list),
-                            .block = new_block(pool, bytes)};
+                            .block = new_block(pool, bytes + bytes / 8)};
     for (uint32_t i = 0; i < copy.length; i++) {
         items_of(&copy)[i] = items_of(list)[i];
         if (items_of(list)[i].form != RETAINED_INLINE) items_of(list)[i].block->refcount++;
@@ -359,6 +383,19 @@ struct retained *retained_list_insert(struct pool *pool, struct retained *list, 
     pool_charge(pool, (last + 1 - count) * sizeof *items);
     list->length = last + 1;
     return &items[at];
+}
+struct retained *retained_list_edit(struct pool *pool, struct retained *list, uint32_t at)
+{
+    unshare_list(pool, list, list->length);
+    return &items_of(list)[at];
+}
+void retained_list_remove(struct pool *pool, struct retained *list, uint32_t at)
+{
+    struct retained *item = retained_list_edit(pool, list, at);
+    retained_clear(pool, item);
+    memmove(item, item + 1, (--list->length - at) * sizeof *item);
+    pool_refund(pool, sizeof *item);
+    if (list->length == 0) retained_clear(pool, list);
 }
 static struct value value_of_list(const struct retained *list, struct work *work)
 {
@@ -430,8 +467,7 @@ static bool read_list(struct pool *pool, struct retained *list, struct bytes *in
 {
     uint32_t count;
     uint8_t tag;
-    if (!bytes_take(in, &count, sizeof count) || count > LIMIT_EXPRESSION_ELEMENTS_MAX || count > in->length)
-        return false;
+    if (!bytes_take(in, &count, sizeof count) || count > in->length) return false;
     unshare_list(pool, list, count);
     for (uint32_t i = 0; i < count; i++)
         if (!bytes_take(in, &tag, 1) || !read_one(pool, retained_list_insert(pool, list, i, count), tag, in))

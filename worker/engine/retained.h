@@ -82,6 +82,10 @@ void retained_shift(struct pool *pool, struct retained *array, struct work *work
 /* Decodes all elements of a queue, even beyond the size limit of VPL arrays. Returns NULL if the queue is null or the
  * memory budget is exhausted. */
 const struct value *retained_items(const struct retained *array, struct work *work, uint32_t *count);
+/* Returns the bytes of a string, which are valid until it changes. Null is an empty string. */
+struct text retained_text(const struct retained *retained);
+/* Replaces `removed_bytes` at offset `at` of a string with `inserted`, which must not point into that string. */
+void retained_splice(struct pool *pool, struct retained *string, size_t at, size_t removed_bytes, struct text inserted);
 /* Returns false if no value in the pool has a block. Old values can then be discarded without reading them, which
  * avoids cache misses. */
 static inline bool retained_may_have_block(const struct pool *pool)
@@ -128,6 +132,9 @@ const struct retained *retained_list_item(const struct retained *list, uint32_t 
 /* Inserts a null element at index `at`, which must be less than `max`, and returns it. If the list already has `max`
  * elements, the last one is dropped. */
 struct retained *retained_list_insert(struct pool *pool, struct retained *list, uint32_t at, uint32_t max);
+/* Returns an element that the caller may modify. */
+struct retained *retained_list_edit(struct pool *pool, struct retained *list, uint32_t at);
+void retained_list_remove(struct pool *pool, struct retained *list, uint32_t at);
 
 /* Serializes a retained value. Equal values that were built in the same way produce identical bytes. */
 void retained_write(const struct retained *retained, struct bytes_buffer *out);

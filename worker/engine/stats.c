@@ -112,6 +112,11 @@ uint64_t pipeline_memory_bytes(const struct pipeline *p)
 }
 
 /* ---- Functions for any thread ---- */
+uint64_t pipeline_budget_bytes(const struct pipeline *p)
+{
+    return p->budget.limit_bytes;
+}
+
 static uint64_t counter_load(const _Atomic uint64_t *number)
 {
     return atomic_load_explicit(number, memory_order_relaxed);

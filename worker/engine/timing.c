@@ -14,7 +14,8 @@ static bool has_ordered_aggregate(const struct program_window *window)
 static void describe_window(const struct program_window *window, bool is_event_time, struct timing *timing)
 {
     if (window->kind == PROGRAM_WINDOW_ALL && !has_ordered_aggregate(window)) timing->order = TIMING_ARRIVAL;
-    if (window->kind == PROGRAM_WINDOW_SESSION) timing->timeout_ms = window->length;
+    if (window->kind == PROGRAM_WINDOW_SESSION || window->kind == PROGRAM_WINDOW_TRAILING)
+        timing->timeout_ms = window->length;
     if (window->kind != PROGRAM_WINDOW_TIME) return;
     timing->is_time_window = timing->forwards_window = true;
     timing->timeout_ms = window->slide > 0 ? window->slide : window->length;

@@ -5,8 +5,8 @@
 
 #include "worker/engine/retained.h"
 
-/* The largest n that is maintained incrementally. For a larger n, the window buffers all values and sorts them for each
- * result. One long list per pane would need far more memory than the values do. */
+/* The largest n that is maintained incrementally. For a larger n, a sliding window buffers all values and sorts them
+ * for each result. One long list per pane would need far more memory than the values do. */
 #define TOP_INCREMENTAL_MAX 100u
 
 struct top { /* The highest-ranked events so far. A zeroed struct is empty. */

@@ -1,8 +1,8 @@
-/* Tumbling, sliding, session and `while` windows.
+/* Tumbling, sliding, trailing, session and `while` windows.
  *
  * A window without aggregates stores its events as the rows of a cell. A window with aggregates stores a single
  * aggregate record, or one record per pane if it slides. A pane is the span of time or events between two window
- * boundaries. Values for aggregates such as median are buffered in addition to the records.
+ * boundaries. Values for aggregates such as collect are buffered in addition to the records.
  *
  * Sliding windows use the two-stacks algorithm, so the amortized cost of a result does not depend on the window length
  * (Tangwongsan, Hirzel, Schneider and Wu, "General incremental sliding-window aggregation", 2015). Each front pane
@@ -11,6 +11,8 @@
  * On event time, a window that is aligned to the clock is unordered. It takes events in any order, so its closed panes
  * are followed by any number of open ones, sorted by time. Each pane then buffers its own values. A tumbling window
  * uses such panes for the events that are ahead of its current period.
+ *
+ * A trailing window slides by one event or millisecond, and closes its newest pane after each event.
  *
  * If partition_by follows the window, each group has its own cell. The window's cell then holds the timer and one row
  * per group. */
@@ -31,6 +33,8 @@ struct window { /* Record layout and scratch buffers of a window operator, creat
      * length and the slide. */
     int64_t step;
     bool is_sliding, is_unordered, has_panes, has_head;
+    bool grows_per_event; /* The window stores events or their values. */
+    const struct event *current; /* In a trailing window, the event whose result is being built. */
     bool adds_to_head; /* The head's aggregate record is all the state that the current window needs. */
     struct span {
         int64_t start, end;
@@ -76,6 +80,10 @@ static bool has_group(const struct window *w)
 {
     return UNLIKELY(w->program->group.code.count > 0);
 }
+static bool has_time_bounds(const struct stage *stage)
+{
+    return stage->timing.is_time_window || stage->op->window->kind == PROGRAM_WINDOW_TRAILING;
+}
 static bool has_pane_times(const struct window *w)
 {
     return UNLIKELY(w->program->keep > 0) && w->is_unordered;
@@ -119,8 +127,10 @@ static void window_open(struct stage *stage, struct store_layout *layout)
     w->given = mem_zalloc_array(program->aggregates_count + 1, sizeof *w->given);
     if (program->has_aggregate) w->aggregates = aggregates_create(program, w->is_unordered);
     if (program->has_aggregate) w->buffered_per_event = aggregates_buffered_count(w->aggregates);
+    w->grows_per_event = w->aggregates == NULL || aggregates_can_grow(w->aggregates);
     w->adds_to_head = !w->is_sliding && program->keep == 0 && !has_group(w) && w->buffered_per_event == 0;
-    w->has_head = w->is_unordered || !w->adds_to_head;
+    /* A count window also counts rejected events. It would otherwise never close and release its state. */
+    w->has_head = w->is_unordered || !w->adds_to_head || (program->kind == PROGRAM_WINDOW_COUNT && w->grows_per_event);
     window_layout(w, layout);
 }
 static void window_close(struct stage *stage)
@@ -287,6 +297,7 @@ static int64_t pane_end(const struct stage *stage, struct cell *window)
 {
     const struct window *w = stage->context;
     if (LIKELY(w->program->kind == PROGRAM_WINDOW_TIME)) return window->due_ms;
+    if (w->program->kind == PROGRAM_WINDOW_TRAILING) return stage->now_ms;
     int64_t before = head_of(stage, window)->seen - 1;
     return before - before % w->step + w->step;
 }
@@ -297,13 +308,19 @@ static void panes_to_front(struct pipeline *p, struct stage *stage, struct cell 
     for (uint32_t i = closed_panes(stage, cell) - 1; i > 0; i--)
         aggregates_merge(w->aggregates, &stage->store.pool, pane(stage, cell, i - 1), &p->vm.work,
                          pane(stage, cell, i));
-    aggregates_clear(w->aggregates, &stage->store.pool, record_of(w, cell));
+    aggregates_clear_back(w->aggregates, &stage->store.pool, record_of(w, cell));
     head_of(stage, cell)->front = closed_panes(stage, cell);
     head_of(stage, cell)->back = 0;
 }
 static bool has_open_pane(const struct stage *stage, struct cell *cell)
 {
     return cell->rows_count > closed_panes(stage, cell);
+}
+static struct closed_pane closed_pane_of(const struct stage *stage, struct retained *row)
+{
+    const struct window *w = stage->context;
+    return (struct closed_pane){row + w->pane_index,
+                                w->is_unordered ? (uint64_t)(end_of(stage, row)->at - CLOCK_MS_MIN) + 1 : 0};
 }
 /* Closes the open panes up to `end` and merges them into the back aggregate in the head. */
 static inline void close_panes(struct pipeline *p, struct stage *stage, struct cell *cell, int64_t end)
@@ -313,7 +330,8 @@ static inline void close_panes(struct pipeline *p, struct stage *stage, struct c
     for (uint32_t i = head->front + head->back; i < cell->rows_count; i++, head->back++) {
         struct retained *row = cell_row(&stage->store, cell, i);
         if (end_of(stage, row)->at > end) return;
-        aggregates_merge(w->aggregates, &stage->store.pool, record_of(w, cell), &p->vm.work, row + w->pane_index);
+        aggregates_enter(w->aggregates, &stage->store.pool, record_of(w, cell), &p->vm.work,
+                         closed_pane_of(stage, row));
         if (has_pane_times(w)) head->last_ms = clock_later(head->last_ms, *end_of(stage, row)->last_ms);
     }
 }
@@ -337,6 +355,7 @@ static void slide_to(struct pipeline *p, struct stage *stage, struct cell *cell,
     while (closed_panes(stage, cell) > 0 && row_at(stage, cell, 0) <= from) {
         if (head_of(stage, cell)->front == 0) panes_to_front(p, stage, cell);
         head_of(stage, cell)->front--;
+        aggregates_leave(w->aggregates, &stage->store.pool, record_of(w, cell), pane(stage, cell, 0));
         cell_shift(&stage->store, cell, 1);
     }
     if (LIKELY(w->buffered_per_event == 0)) return;
@@ -349,8 +368,8 @@ static struct retained *get_or_create_pane(struct pipeline *p, struct stage *sta
     const struct window *w = stage->context;
     bool is_new = !has_open_pane(stage, cell) || end_of(stage, last_row(stage, cell))->at != end;
     if (is_new) {
-        /* A time window can postpone sliding until its next result. With buffered values it must slide now, to stay
-         * within the buffer limit. */
+        /* A time window can postpone sliding until its next result. With buffered values it slides now, to release them
+         * early. */
         bool slides_soon = w->program->kind == PROGRAM_WINDOW_TIME && w->buffered_per_event == 0;
         if (slides_soon)
             close_panes(p, stage, cell, end);
@@ -376,7 +395,7 @@ static inline void insert_pane(struct pipeline *p, struct stage *stage, struct c
                      pane(stage, cell, index + 1));
     head->front++;
 }
-/* Adds the current event to the partial aggregates that include the closed pane `index`. */
+/* Adds the current event to the closed pane `index` and to the partial aggregates that include it. */
 __attribute__((noinline)) static void amend_stacks(struct pipeline *p, struct stage *stage, struct cell *cell,
                                                    uint32_t index)
 {
@@ -384,23 +403,27 @@ __attribute__((noinline)) static void amend_stacks(struct pipeline *p, struct st
     struct window_head *head = head_of(stage, cell);
     head->last_ms = clock_later(head->last_ms, stage->now_ms);
     if (index >= head->front)
-        aggregates_add(w->aggregates, &stage->store.pool, record_of(w, cell), &p->vm.work, w->values);
-    for (uint32_t i = 0; index < head->front && i < index; i++)
-        aggregates_add(w->aggregates, &stage->store.pool, pane(stage, cell, i), &p->vm.work, w->values);
+        aggregates_amend(w->aggregates, &stage->store.pool, record_of(w, cell), &p->vm.work, w->values);
+    for (uint32_t i = index < head->front ? 0 : index; i <= index; i++)
+        aggregates_amend(w->aggregates, &stage->store.pool, pane(stage, cell, i), &p->vm.work, w->values);
+    struct closed_pane closed = closed_pane_of(stage, cell_row(&stage->store, cell, index));
+    aggregates_amend_totals(w->aggregates, &stage->store.pool, record_of(w, cell), &p->vm.work, closed, w->values);
 }
 static inline void add_to_pane(struct pipeline *p, struct stage *stage, struct cell *cell, int64_t end)
 {
     const struct window *w = stage->context;
     uint32_t index = rows_up_to(stage, cell, end);
     bool is_new = index == 0 || row_at(stage, cell, index - 1) != end;
-    if ((is_new || w->buffered_per_event > 0) && !stage_may_grow(p, stage, cell)) return;
+    if (is_new && !stage_may_grow(p, stage, cell)) return;
     if (is_new)
         insert_pane(p, stage, cell, index, end);
     else
         index--;
     struct retained *row = cell_row(&stage->store, cell, index);
-    aggregates_add(w->aggregates, &stage->store.pool, row + w->pane_index, &p->vm.work, w->values);
-    if (UNLIKELY(index < closed_panes(stage, cell))) amend_stacks(p, stage, cell, index);
+    if (UNLIKELY(index < closed_panes(stage, cell)))
+        amend_stacks(p, stage, cell, index);
+    else
+        aggregates_add(w->aggregates, &stage->store.pool, row + w->pane_index, &p->vm.work, w->values);
     if (UNLIKELY(w->buffered_per_event > 0)) buffer_pane_values(p, stage, row + w->pane_index);
     if (has_pane_times(w)) *end_of(stage, row)->last_ms = clock_later(*end_of(stage, row)->last_ms, stage->now_ms);
 }
@@ -435,7 +458,8 @@ static void emit_result(struct pipeline *p, struct stage *stage, struct key key)
     event_init(&base, stage->op->type, stage->timing.is_time_window ? stage->now_ms : p->vm.now_ms);
     w->given[0] = key_is_set(key) ? key_value(&p->vm.work, key) : value_null();
     p->vm.given = w->given;
-    if (build_run(stage->build, &p->vm, &base, &result)) stage_emit(p, stage, key, &result);
+    if (build_run(stage->build, &p->vm, w->current != NULL ? w->current : &base, &result))
+        stage_emit(p, stage, key, &result);
 }
 static void emit_aggregates(struct pipeline *p, struct stage *stage, struct cell *cell, struct key key, int64_t end)
 {
@@ -443,12 +467,17 @@ static void emit_aggregates(struct pipeline *p, struct stage *stage, struct cell
     const struct retained *record = record_of(w, cell);
     struct aggregate_rows rows;
     bool has_front = w->is_sliding && head_of(stage, cell)->front > 0;
-    if (!load_values(p, stage, cell, &rows)) return;
+    uint64_t faults = p->vm.work.faults;
+    if (!load_values(p, stage, cell, &rows)) {
+        stage_mark_result(p, stage, key);
+        return;
+    }
     rows.end_ms = stage->timing.is_time_window ? end : p->vm.now_ms;
-    if (stage->timing.is_time_window) rows.start_ms = window_start(stage->context, end);
+    if (has_time_bounds(stage)) rows.start_ms = window_start(stage->context, end);
     if (has_front)
         record = aggregates_merged(w->aggregates, &stage->store.pool, pane(stage, cell, 0), &p->vm.work, record);
     aggregates_results(w->aggregates, record, &p->vm.work, rows, w->given + 1);
+    if (UNLIKELY(p->vm.work.faults != faults)) stage_mark_result(p, stage, key);
     emit_result(p, stage, key);
     if (has_front) aggregates_release_merged(w->aggregates, &stage->store.pool);
 }
@@ -508,7 +537,7 @@ static struct cell *get_or_create_group(struct pipeline *p, struct stage *stage,
 {
     struct cell *cell = stage_admit(p, stage, key_of_group(p, stage->context, cell_key(&stage->store, window), value));
     if (cell == NULL || head_of(stage, cell)->listed_tick > window->created_tick) return cell;
-    clear_all(stage, cell); /* The cell may contain data from an earlier window that was evicted. */
+    clear_all(stage, cell); /* The cell may contain data from an earlier window that was removed at the state budget. */
     struct retained *row = cell_push(&stage->store, window);
     retained_set(&stage->store.pool, &row[0], &p->vm.work, value);
     group_row_of(stage, row)->listed_tick = head_of(stage, cell)->listed_tick = stage->store.tick;
@@ -525,13 +554,17 @@ static int64_t emit_groups(struct pipeline *p, struct stage *stage, struct cell 
     const struct window *w = stage->context;
     struct work_mark mark = work_mark(&p->vm.work);
     int64_t next_end = STORE_NEVER;
+    stage_select(p, stage, window);
+    bool is_window_incomplete = stage->is_incomplete;
     for (uint32_t i = 0; i < window->rows_count; i++) {
         struct retained *row = cell_row(&stage->store, window, i);
         struct key key =
             key_of_group(p, stage->context, cell_key(&stage->store, window), retained_get(&row[0], &p->vm.work));
         struct cell *cell = store_find(&stage->store, key);
-        /* False if the group was evicted. */
+        /* False if the group was removed at the state budget. */
         bool is_listed = cell != NULL && head_of(stage, cell)->listed_tick == group_row_of(stage, row)->listed_tick;
+        if (is_listed) stage_select(p, stage, cell);
+        stage->is_incomplete |= is_window_incomplete;
         if (is_listed && w->has_panes) slide_to(p, stage, cell, end);
         if (is_listed && (!w->has_panes || closed_panes(stage, cell) > 0))
             emit_aggregates(p, stage, cell, group_of(stage, cell), end);
@@ -590,18 +623,21 @@ static int64_t close_window(struct pipeline *p, struct stage *stage, struct cell
 static void window_on_timer(struct pipeline *p, struct stage *stage, struct cell *cell, int64_t due_ms)
 {
     struct window *w = stage->context;
-    int64_t next_end = has_group(w) ? emit_groups(p, stage, cell, due_ms, false) : close_window(p, stage, cell, due_ms);
+    bool is_expired = w->program->is_trailing; /* A trailing window emits nothing when its last event leaves. */
+    int64_t next_end = is_expired     ? STORE_NEVER
+                       : has_group(w) ? emit_groups(p, stage, cell, due_ms, false)
+                                      : close_window(p, stage, cell, due_ms);
     if (next_end == STORE_NEVER)
         store_remove(&stage->store, cell);
     else
         stage_set_due(p, stage, cell, clock_later(next_end, boundary_after(w, due_ms)));
 }
-/* Only a window with `align: "first"` stores times that a clock step must move. */
+/* Only a trailing window or a window with `align: "first"` stores times that a clock step must move. */
 static void window_shift(struct pipeline *p, struct stage *stage, struct cell *cell, int64_t by_ms)
 {
     const struct window *w = stage->context;
     (void)p;
-    if (!stage->timing.is_time_window || !w->has_head) return;
+    if (!has_time_bounds(stage) || !w->has_head) return;
     head_of(stage, cell)->last_ms = clock_shifted(head_of(stage, cell)->last_ms, by_ms);
     for (uint32_t i = 0; w->is_sliding && i < cell->rows_count; i++)
         end_of(stage, cell_row(&stage->store, cell, i))->at = clock_shifted(row_at(stage, cell, i), by_ms);
@@ -621,10 +657,28 @@ static void read_values(struct pipeline *p, const struct window *w, const struct
 }
 static void buffer_event(struct pipeline *p, struct stage *stage, struct cell *cell, const struct event *event)
 {
-    if (!stage_may_grow(p, stage, cell)) return;
+    const struct program_window *program = stage->op->window;
+    bool replaces_oldest = program->kind == PROGRAM_WINDOW_COUNT && cell->rows_count >= program->length;
+    if (!replaces_oldest && !stage_may_grow(p, stage, cell)) return;
     struct retained *row = cell_insert(&stage->store, cell, events_before(stage, cell, stage->now_ms + 1));
     end_of(stage, row)->at = stage->now_ms;
     retained_event_set(p, stage, row, event);
+}
+/* Returns true if an event for the pane ending at `end` adds values, or adds a pane without replacing an expired one.
+ */
+static bool enlarges_window(const struct stage *stage, struct cell *cell, int64_t end)
+{
+    struct window *w = stage->context;
+    if (w->grows_per_event || !w->is_sliding) return w->grows_per_event;
+    if (cell->rows_count == 0) return true;
+    return row_at(stage, cell, cell->rows_count - 1) != end && row_at(stage, cell, 0) > window_start(w, end);
+}
+/* In a trailing window, the events of one millisecond share a pane while it is on the back stack. */
+static bool shares_closed_pane(const struct stage *stage, struct cell *cell, int64_t end)
+{
+    const struct program_window *program = stage->op->window;
+    return program->kind == PROGRAM_WINDOW_TRAILING && head_of(stage, cell)->back > 0 && !has_open_pane(stage, cell) &&
+           row_at(stage, cell, cell->rows_count - 1) == end;
 }
 static void aggregate_event(struct pipeline *p, struct stage *stage, struct cell *window, const struct event *event)
 {
@@ -633,7 +687,14 @@ static void aggregate_event(struct pipeline *p, struct stage *stage, struct cell
     read_values(p, w, event);
     struct cell *cell =
         has_group(w) ? get_or_create_group(p, stage, window, w->values[w->program->arguments_count + 1]) : window;
-    if (cell == NULL || ((w->is_sliding || w->buffered_per_event > 0) && !stage_may_grow(p, stage, cell))) return;
+    if (cell == NULL) return;
+    if (UNLIKELY(budget_is_full(&p->budget)) && enlarges_window(stage, cell, end) && !stage_may_grow(p, stage, cell))
+        return;
+    if (UNLIKELY(shares_closed_pane(stage, cell, end))) {
+        amend_stacks(p, stage, cell, cell->rows_count - 1);
+        if (w->buffered_per_event > 0) buffer_values(p, stage, cell);
+        return;
+    }
     struct retained *record = w->is_sliding ? get_or_create_pane(p, stage, cell, end) : record_of(w, cell);
     aggregates_add(w->aggregates, &stage->store.pool, record, &p->vm.work, w->values);
     if (w->buffered_per_event > 0) buffer_values(p, stage, cell);
@@ -655,8 +716,9 @@ static void advance_count_window(struct pipeline *p, struct stage *stage, struct
         store_remove(&stage->store, cell);
         return;
     }
+    stage_renew(p, cell);
     if (w->aggregates == NULL && cell->rows_count > program->length) cell_shift(&stage->store, cell, 1);
-    if (seen < first || (seen - first) % program->slide != 0) return;
+    if ((seen < first && !program->is_trailing) || (seen - first) % program->slide != 0) return;
     if (w->aggregates != NULL && !has_group(w)) slide_to(p, stage, cell, seen);
     emit_window(p, stage, cell, seen, false);
 }
@@ -669,6 +731,7 @@ static void advance_while_window(struct pipeline *p, struct stage *stage, struct
     if (!is_same) {
         emit_window(p, stage, cell, p->vm.now_ms, false);
         clear_all(stage, cell);
+        stage_renew(p, cell);
     }
     retained_set(&stage->store.pool, &cell->head[0], &p->vm.work, value);
 }
@@ -696,7 +759,7 @@ static void add_unordered(struct pipeline *p, struct stage *stage, const struct 
     }
     read_values(p, w, event);
     if (has_group(w)) cell = get_or_create_group(p, stage, cell, w->values[w->program->arguments_count + 1]);
-    if (cell == NULL) return;
+    if (cell == NULL || (w->grows_per_event && !stage_may_grow(p, stage, cell))) return;
     /* The head can hold the current window once no earlier window is open, unless the window already has a pane. */
     if (w->adds_to_head && w->last_pane.start < p->clock_ms && first_end(stage, cell) != end)
         aggregates_add(w->aggregates, &stage->store.pool, record_of(w, cell), &p->vm.work, w->values);
@@ -705,7 +768,7 @@ static void add_unordered(struct pipeline *p, struct stage *stage, const struct 
 }
 static bool window_on_event(struct pipeline *p, struct stage *stage, const struct event *event)
 {
-    const struct window *w = stage->context;
+    struct window *w = stage->context;
     const struct program_window *program = w->program;
     if (w->is_unordered) {
         add_unordered(p, stage, event);
@@ -723,21 +786,25 @@ static bool window_on_event(struct pipeline *p, struct stage *stage, const struc
     if (program->kind == PROGRAM_WINDOW_WHILE) advance_while_window(p, stage, cell, event);
     if (program->kind == PROGRAM_WINDOW_TIME && cell->due_ms == STORE_NEVER)
         stage_set_due(p, stage, cell, boundary_after(stage->context, now_ms));
-    if (program->kind == PROGRAM_WINDOW_SESSION) stage_set_due(p, stage, cell, now_ms + program->length);
+    if (program->kind == PROGRAM_WINDOW_SESSION || program->kind == PROGRAM_WINDOW_TRAILING)
+        stage_set_due(p, stage, cell, now_ms + program->length);
     if (w->aggregates == NULL)
         buffer_event(p, stage, cell, event);
     else
         aggregate_event(p, stage, cell, event);
+    if (program->is_trailing) w->current = event;
+    if (program->kind == PROGRAM_WINDOW_TRAILING) slide_to(p, stage, cell, now_ms);
     if (program->kind == PROGRAM_WINDOW_COUNT) advance_count_window(p, stage, cell);
-    if (program->kind == PROGRAM_WINDOW_ALL) emit_window(p, stage, cell, now_ms, false);
+    if (program->kind == PROGRAM_WINDOW_ALL || program->kind == PROGRAM_WINDOW_TRAILING)
+        emit_window(p, stage, cell, now_ms, false);
     return false;
 }
 static void window_flush(struct pipeline *p, struct stage *stage, struct cell *cell)
 {
     const struct window *w = stage->context;
     if (has_group(w) && is_group(stage, cell)) return; /* Groups are flushed through their window's cell. */
-    bool has_emitted =
-        w->program->kind == PROGRAM_WINDOW_ALL || (w->program->kind == PROGRAM_WINDOW_COUNT && w->is_sliding);
+    bool has_emitted = w->program->is_trailing || w->program->kind == PROGRAM_WINDOW_ALL ||
+                       (w->program->kind == PROGRAM_WINDOW_COUNT && w->is_sliding);
     if (!has_emitted && w->has_panes && !has_group(w)) slide_to(p, stage, cell, cell->due_ms);
     if (!has_emitted && !is_empty(stage, cell)) emit_window(p, stage, cell, cell->due_ms, true);
 }
@@ -780,7 +847,7 @@ static bool is_row_valid(struct pipeline *p, const struct stage *stage, struct r
     if (has_pane_times(w) && !clock_is_valid(*end_of(stage, row)->last_ms)) return false;
     int64_t end_max =
         w->program->kind == PROGRAM_WINDOW_TIME ? CLOCK_MS_MAX + LIMIT_VPL_DURATION_MS_MAX : EVENTS_SEEN_MAX + w->step;
-    return aggregates_are_valid(w->aggregates, row + w->pane_index) && end_of(stage, row)->at <= end_max &&
+    return aggregates_are_valid(w->aggregates, row + w->pane_index, false) && end_of(stage, row)->at <= end_max &&
            end_of(stage, row)->at >= CLOCK_MS_MIN;
 }
 static bool window_validate(struct pipeline *p, const struct stage *stage, struct cell *cell)
@@ -792,7 +859,7 @@ static bool window_validate(struct pipeline *p, const struct stage *stage, struc
     if (stage->timing.is_time_window && !is_group_cell && cell->due_ms == STORE_NEVER) return false;
     if (!retained_are_values(cell->head, w->aggregates == NULL ? stage->store.layout.head.values : w->record_index))
         return false;
-    if (w->aggregates != NULL && !aggregates_are_valid(w->aggregates, record_of(w, cell))) return false;
+    if (w->aggregates != NULL && !aggregates_are_valid(w->aggregates, record_of(w, cell), true)) return false;
     if (w->has_head && !is_head_valid(stage, cell, has_panes)) return false;
     for (uint32_t i = 0; i < cell->rows_count; i++) {
         if (!is_row_valid(p, stage, cell_row(&stage->store, cell, i), has_panes)) return false;

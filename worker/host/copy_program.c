@@ -123,6 +123,7 @@ static void code_assignment(struct codec *c, struct run_assignment *a)
     for (size_t i = 0; i < ARRAY_COUNT(optionals); i++) code_optional(c, optionals[i]);
     for (size_t i = 0; i < ARRAY_COUNT(numbers); i++) code_bytes(c, numbers[i], sizeof *numbers[i]);
     code_bytes(c, &a->epoch, sizeof a->epoch);
+    code_bytes(c, &a->state_budget_bytes, sizeof a->state_budget_bytes);
     code_bytes(c, &a->barrier.id, sizeof a->barrier.id);
     a->connectors = code_connectors(c, a->connectors, &a->connectors_count);
     code_files(c, &a->files);

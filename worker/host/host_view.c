@@ -206,6 +206,7 @@ static void state_series(struct series *s, struct slot_metrics *m, struct instan
     if (!instance->is_stateful) return;
     m->in_sync = gauge(s, "perun_pipeline_standby_in_sync", "1 if a standby has the complete state of the pipeline");
     m->state_bytes = gauge(s, "perun_pipeline_state_bytes", "Size of the pipeline's operator state in bytes");
+    m->state_budget = gauge(s, "perun_pipeline_state_budget_bytes", "State budget of the pipeline in bytes");
     m->state_lost =
         counter(s, "perun_pipeline_state_lost_total", "1 if the pipeline lost state when it started on this worker");
     own->diverged = counter(s, "perun_pipeline_state_diverged_total",
@@ -265,7 +266,7 @@ void slot_metrics_drop(struct pipeline_slot *slot)
 }
 static void export_counts(const struct slot_metrics *m, const struct host_counts *c)
 {
-    uint64_t errors[] = {c->errors_eval, c->errors_publish, c->errors_state};
+    uint64_t errors[] = {c->errors_eval, c->errors_publish, c->errors_state + c->state_rejected};
     metric_set(m->in, (double)c->events_in);
     metric_set(m->out, (double)c->events_out);
     metric_set(m->refused, (double)c->outputs_refused);
@@ -294,6 +295,7 @@ static void export_state(const struct pipeline_slot *slot)
     uint64_t bytes = 0;
     for (uint32_t i = 0; i < pipeline_operators_count(pipeline); i++) bytes += pipeline_operator(pipeline, i).bytes;
     metric_set(m->state_bytes, (double)bytes);
+    metric_set(m->state_budget, (double)pipeline_budget_bytes(pipeline));
     metric_set(m->in_sync, slot->standby != 0 ? 1 : 0);
     metric_set(m->state_lost, slot->state_lost != NULL ? 1 : 0);
 }
@@ -305,7 +307,7 @@ static const struct {
     {"perun_operator_events_out_total", "Events emitted by the operator"},
     {"perun_operator_partitions", "Partitions for which the operator has state"},
     {"perun_operator_state_bytes", "Size of the operator's state in bytes"},
-    {"perun_operator_rejected_total", "State entries that the operator evicted at a state limit"},
+    {"perun_operator_rejected_total", "Events that the operator rejected at the state budget"},
     {"perun_operator_late_total", "Late events received from the source"},
 };
 static void export_operator(struct host *host, const struct instance *instance,

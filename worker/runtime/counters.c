@@ -15,27 +15,28 @@ _Static_assert((int)HOST_DEAD_LETTERS == PIPELINE_REJECT_REASONS,
 static void counts_collect(const struct instance *instance, struct host_counts *out)
 {
     const struct pipeline_counters *c = pipeline_counters(instance->pipeline);
-    *out = (struct host_counts){.events_in = c->events_in,
-                                .events_matched = c->events_passed,
-                                .events_filtered = c->events_filtered + c->events_unrouted,
-                                .events_late = c->events_late,
-                                .events_unrouted = c->events_unrouted,
-                                .events_buffered = c->events_buffered,
-                                .events_of_others = c->events_for_other_replicas,
-                                .events_dead_lettered = c->events_rejected,
-                                .events_failed = c->events_failed,
-                                .events_out = c->outputs_published + c->outputs_terminal,
-                                .outputs_refused = instance->data->outputs_refused,
-                                .lost = instance->data->refused_lost + instance->data->outputs_undelivered +
-                                        c->outputs_dropped_topic + c->outputs_dropped_size,
-                                .watermark_forced = c->watermark_forced,
-                                .timer_periods_skipped = c->timer_periods_skipped,
-                                .clock_steps = instance->data->time.steps,
-                                .listening_pauses = instance->data->time.pauses,
-                                .errors_eval = c->errors_eval,
-                                .errors_publish =
-                                    instance->data->errors_publish + c->outputs_dropped_topic + c->outputs_dropped_size,
-                                .last_event_wall_ms = c->last_event_ms};
+    *out = (struct host_counts){
+        .events_in = c->events_in,
+        .events_matched = c->events_passed,
+        .events_filtered = c->events_filtered + c->events_unrouted,
+        .events_late = c->events_late,
+        .events_unrouted = c->events_unrouted,
+        .events_buffered = c->events_buffered,
+        .events_of_others = c->events_for_other_replicas,
+        .events_dead_lettered = c->events_rejected,
+        .events_failed = c->events_failed,
+        .events_out = c->outputs_published + c->outputs_terminal,
+        .outputs_refused = instance->data->outputs_refused,
+        .lost = instance->data->refused_lost + instance->data->outputs_undelivered + c->outputs_dropped_topic +
+                c->outputs_dropped_size + c->outputs_dropped_incomplete,
+        .state_rejected = instance->data->rejected,
+        .watermark_forced = c->watermark_forced,
+        .timer_periods_skipped = c->timer_periods_skipped,
+        .clock_steps = instance->data->time.steps,
+        .listening_pauses = instance->data->time.pauses,
+        .errors_eval = c->errors_eval,
+        .errors_publish = instance->data->errors_publish + c->outputs_dropped_topic + c->outputs_dropped_size,
+        .last_event_wall_ms = c->last_event_ms};
     for (uint32_t i = 0; i < HOST_DEAD_LETTERS; i++) out->dead_letters[i] = c->rejected_by_reason[i];
     for (uint32_t i = 0; i < TIME_PROBLEM_KINDS; i++) out->invalid_times += instance->data->time_problems.of[i].count;
     for (uint32_t i = 0; i < instance->channels_count; i++) {
@@ -122,17 +123,26 @@ static bool should_log(const struct instance *instance, struct log_throttle *thr
 static void log_limits(struct instance *instance)
 {
     const struct pipeline_counters *c = pipeline_counters(instance->pipeline);
-    uint64_t reached = c->errors_eval + c->outputs_dropped_topic + c->outputs_dropped_size + instance->data->rejected +
-                       c->watermark_forced + c->timer_periods_skipped;
+    uint64_t reached = c->errors_eval + c->outputs_dropped_topic + c->outputs_dropped_size + c->watermark_forced +
+                       c->timer_periods_skipped;
     if (!should_log(instance, &instance->data->limits_log, reached)) return;
-    const char *fix = instance->data->rejected > 0
-                          ? "use shorter windows, fewer fields, or more replicas with a partition_key"
-                          : "run perun trace to inspect the inputs";
     log_event(EVENT_PIPELINE_ERROR,
               "pipeline=%s evaluations=%" PRIu64 " outputs_without_topic=%" PRIu64 " outputs_too_large=%" PRIu64
-              " evicted=%" PRIu64 " watermark_forced=%" PRIu64 " timer_periods_skipped=%" PRIu64 " fix=%s",
+              " watermark_forced=%" PRIu64 " timer_periods_skipped=%" PRIu64 " fix=%s",
               log_quote(instance->label), c->errors_eval, c->outputs_dropped_topic, c->outputs_dropped_size,
-              instance->data->rejected, c->watermark_forced, c->timer_periods_skipped, log_quote(fix));
+              c->watermark_forced, c->timer_periods_skipped, log_quote("run perun trace to inspect the inputs"));
+}
+
+static void log_budget(struct instance *instance)
+{
+    uint64_t withheld = pipeline_counters(instance->pipeline)->outputs_dropped_incomplete;
+    if (!should_log(instance, &instance->data->budget_log, instance->data->rejected + withheld)) return;
+    log_event(EVENT_STATE_BUDGET_REACHED,
+              "pipeline=%s rejected=%" PRIu64 " outputs_withheld=%" PRIu64 " state_bytes=%" PRIu64
+              " budget_bytes=%" PRIu64 " fix=%s",
+              log_quote(instance->label), instance->data->rejected, withheld, pipeline_memory_bytes(instance->pipeline),
+              pipeline_budget_bytes(instance->pipeline),
+              log_quote("raise state.budget, or use shorter windows or more replicas with a partition_key"));
 }
 
 static void log_dropped(struct instance *instance)
@@ -196,6 +206,7 @@ static void log_mismatches(struct instance *instance)
 void instance_log_counts(struct instance *instance)
 {
     log_limits(instance);
+    log_budget(instance);
     log_late(instance);
     log_time_problems(instance);
     log_mismatches(instance);

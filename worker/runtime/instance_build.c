@@ -70,6 +70,7 @@ static int make_program(struct build_context *build)
                                                 .replicas = build->instance->partition_replicas,
                                                 .outputs_per_advance = OUTPUTS_AT_ONCE,
                                                 .steps_per_advance = SLICE_STEPS,
+                                                .state_budget_bytes = spec->state_budget_bytes,
                                                 .seed = rng_seed_from_system()};
     int rc = vpl_compile(&build->instance->program, text_of(spec->source), &options, &diagnostics);
     if (rc == 0)

@@ -32,6 +32,7 @@ struct host_counts {
     uint64_t errors_eval; /* One input can cause several errors. */
     uint64_t errors_publish;
     uint64_t errors_state;
+    uint64_t state_rejected; /* Events that operators rejected at the state budget. */
     uint64_t events_late; /* Filtered inputs that arrived after the watermark. */
     uint64_t events_unrouted; /* Filtered inputs whose type no stream reads. */
     uint64_t events_buffered; /* Matched inputs that produced no immediate output. */
@@ -63,7 +64,7 @@ static inline uint64_t host_outputs(const struct host_counts *c)
 
 static inline uint64_t host_errors(const struct host_counts *c)
 {
-    return c->errors_eval + c->errors_publish + c->errors_state;
+    return c->errors_eval + c->errors_publish + c->errors_state + c->state_rejected;
 }
 
 struct host_event { /* Borrowed only during host_inject. */

@@ -70,6 +70,7 @@ int tracer_start(struct instance *instance)
                                        .partition_key = instance->partition_key,
                                        .replica = instance->replica,
                                        .replicas = instance->partition_replicas,
+                                       .state_budget_bytes = pipeline_budget_bytes(instance->pipeline),
                                        .seed = rng_seed_from_system()};
     int rc = pipeline_create(&tracer->pipeline, instance->program, &options, &why);
     if (rc != 0) {

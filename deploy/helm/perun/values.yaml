@@ -36,7 +36,7 @@ workers:
   storageClass: null
   resources:
     requests: { cpu: 500m, memory: 128Mi }
-    limits: { memory: 512Mi }
+    limits: { memory: 1Gi }
   pod: {}
 
 # NetworkPolicy peers that may reach the API and the dashboard, such as `- namespaceSelector: {}`. An empty list allows

@@ -313,7 +313,7 @@ spec:
             capabilities: { drop: [ALL] }
           resources:
             limits:
-              memory: 512Mi
+              memory: 1Gi
             requests:
               cpu: 500m
               memory: 128Mi

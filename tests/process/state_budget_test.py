@@ -1,0 +1,132 @@
+"""Tests the state budget and large aggregates with `perun simulate`."""
+
+import bisect
+import collections
+import json
+import random
+import subprocess
+
+import pytest
+
+from tests.harness.cluster import binary
+
+SOURCES = {
+    "arrival": "stream In = R\n",
+    "event": 'connector Mq = mqtt(host: "h")\nstream In = R.from(Mq, topic: "in", time: ts)\n',
+}
+KEYED = "stream S = In.partition_by(dev)"
+SUMS = ".aggregate(dev, n: count(), s: sum(v))"
+PROGRAMS = {
+    "tumbling": KEYED + ".window(10s)" + SUMS,
+    "sliding": KEYED + ".window(10s, sliding: 2s).aggregate(dev, m: median(v), d: count_distinct(v))",
+    "trailing": KEYED + ".window(last: 5s)" + SUMS,
+    "trailing-count": KEYED + ".window(last: 3)" + SUMS,
+    "session": KEYED + ".window(session: 1500ms)" + SUMS,
+    "groups": "stream S = In.window(10s).partition_by(dev)" + SUMS,
+    "running": KEYED + SUMS,
+    "weighted": KEYED + ".window(10s).aggregate(dev, up: increase(v))",
+    "prev": KEYED + ".emit(dev, d: v - prev(v, 2), odd: latest(if v % 2 == 1 then v else null))",
+    "emit": KEYED + ".window(10s)" + SUMS + "\nstream T = S.where(n > 0).emit(dev, mean: s / n)",
+    "rollup": KEYED + ".window(2s)" + SUMS + "\nstream T = S.window(10s).aggregate(total: sum(s))",
+    "absence": "pattern P = SEQ(In as a, NOT In) within 4s partition by dev\nstream S = P.emit(dev: a.dev)",
+    "sequence": "stream S = In as a -> In as b .partition_by(dev).within(4s).emit(dev: a.dev, d: b.v - a.v)",
+    "join": "stream A = In.where(v % 2 == 0)\nstream B = In.where(v % 2 == 1)\n"
+    "stream S = join(A, B).on(dev).window(3s).emit(a: A.v, b: B.v)",
+    "lookup": "stream Rows = In.where(v % 3 == 0)\nstream S = In.lookup(Rows, dev: dev).emit(dev, row: Rows.v)",
+}
+# Fills the budget from 23 s to 25 s, and produces no output.
+BALLAST = "\nstream Ballast = In.where(pad is not null).partition_by(pad).debounce(2s).where(v < 0)\n"
+
+
+def simulate(directory, program, events, *flags):
+    """Returns the outputs and the report. The field `ts` is also the arrival time."""
+    (directory / "p.vpl").write_text(program)
+    lines = "".join(f'@{e["ts"]}ms {json.dumps({"type": "R", **e})}\n' for e in events)
+    command = [binary(), "simulate", "-p", directory / "p.vpl", "-e", "-", *flags]
+    result = subprocess.run(command, input=lines, capture_output=True, text=True, timeout=120)
+    assert result.returncode == 0, result.stderr
+    return [json.loads(line) for line in result.stdout.splitlines()], result.stderr
+
+
+def overload():
+    """Device 0 reports from the start. Devices 1 to 3 first report while the budget is exhausted."""
+    rng = random.Random(1)
+    events = [{"ts": 1000 * s + dev + 1, "dev": dev} for dev in range(4) for s in range(24 if dev else 0, 80)]
+    events += [{"ts": 23500, "dev": 99, "pad": f"{n:0200}"} for n in range(150)]
+    return [{**e, "v": rng.randrange(1000)} for e in sorted(events, key=lambda e: e["ts"])]
+
+
+@pytest.mark.parametrize("clock", SOURCES)
+@pytest.mark.parametrize("name", PROGRAMS)
+def test_results_are_exact_or_marked(tmp_path, name, clock):
+    program = SOURCES[clock] + PROGRAMS[name] + BALLAST
+    exact, _ = simulate(tmp_path, program, overload())
+    limited, report = simulate(tmp_path, program, overload(), "--state-budget", "64KiB")
+    unmarked = [r for r in limited if "_incomplete" not in r]
+    assert "stream=S operator=" in report and limited != exact
+    assert [r for r in unmarked if r not in exact] == []
+    if name not in ("absence", "sequence", "groups"):
+        assert [r for r in limited if r.get("dev") == 0] == [r for r in exact if r.get("dev") == 0]
+    if name not in ("running", "session", "absence"):  # The other operators recover.
+        assert limited[-2:] == exact[-2:]
+    flags = ("--state-budget", "64KiB", "--standby", "--restart-every", "40")
+    assert simulate(tmp_path, program, overload(), *flags)[0] == limited
+
+
+def test_custom_payload_is_marked_or_withheld(tmp_path):
+    program = SOURCES["event"] + PROGRAMS["tumbling"] + '.where(dev == 1).to(Mq, topic: "o", payload: %s)' + BALLAST
+    objects, _ = simulate(tmp_path, program % '{"n": n}', overload(), "--state-budget", "64KiB")
+    assert objects == [{"n": 4, "_incomplete": True}] + [{"n": 10}] * 5
+    numbers, report = simulate(tmp_path, program % "n", overload(), "--state-budget", "64KiB")
+    assert numbers == [10] * 5 and "outputs_withheld=1 " in report
+
+
+def test_full_count_window_still_closes(tmp_path):
+    events = [{"ts": n, "pad": "x" * (2000 if n < 100 else 1)} for n in range(200)]
+    results, _ = simulate(tmp_path, "stream S = R.window(100)", events, "--state-budget", "64KiB")
+    assert [r["ts"] for r in results if "_incomplete" not in r] == list(range(100, 200))
+    assert 100 < len(results) < 200
+
+
+def test_growing_strings_cannot_overdraw_the_budget(tmp_path):
+    events = [{"ts": size, "dev": dev, "s": "x" * size} for size in (1, 10000) for dev in range(50)]
+    program = "stream S = R.partition_by(dev).window(1h).aggregate(n: count(), size: len(last(s)))"
+    results, report = simulate(tmp_path, program, events, "--state-budget", "64KiB")
+    assert 0 < sum(r["size"] for r in results) <= 1.1 * 65536 and {r["n"] for r in results} == {2}
+    assert f" rejected={50 - len(results)} " in report
+
+
+def test_idle_rules_use_none_of_the_budget(tmp_path):
+    program = SOURCES["arrival"] + PROGRAMS["tumbling"]
+    idle = "\nfor i in 1..=200:\n    stream Idle{i} = Never.changed(v)\n"
+    events = [{"ts": 0, "dev": dev, "v": 1} for dev in range(1000)]
+    alone, beside = (simulate(tmp_path, p, events, "--state-budget", "64KiB")[0] for p in (program, program + idle))
+    assert alone == beside and 200 < len(alone) < 1000
+
+
+def test_distinct_count_stores_each_value_once(tmp_path):
+    events = [{"ts": 10 * n, "dev": n % 200} for n in range(20000)]
+    program = "stream S = R.window(200s, sliding: 2s).aggregate(n: count_distinct(dev))"
+    results, report = simulate(tmp_path, program, events, "--state-budget", "32KiB")
+    assert {r["n"] for r in results} == {200} and "reached limits" not in report
+
+
+def test_large_windows_match_a_sorted_list(tmp_path):
+    """The values drift, so that the leaves of the index split and become empty."""
+    rng = random.Random(2)
+    values = [n // 2 + rng.randrange(-2000, 0) for n in range(9000)]
+    program = "stream S = R.window(%s).aggregate(m: median(v), top: percentile(v, 100), d: count_distinct(s))"
+    events = [{"ts": n, "v": v, "s": str(v)} for n, v in enumerate(values)]
+    window, counts, expected = [], collections.Counter(), []
+    for n, value in enumerate(values):
+        bisect.insort(window, value)
+        counts[value] += 1
+        if n >= 3000:
+            old = window.pop(bisect.bisect_left(window, values[n - 3000]))
+            counts[old] -= 1
+            if counts[old] == 0:
+                del counts[old]
+        expected.append(((window[len(window) // 2] + window[(len(window) - 1) // 2]) / 2, window[-1], len(counts)))
+    for shape, rows in (("last: 3s", expected), ("3s", expected[2999::3000])):
+        results, _ = simulate(tmp_path, program % shape, events, "--restart-every", "1700")
+        assert [(r["m"], r["top"], r["d"]) for r in results] == rows
