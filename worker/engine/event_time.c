@@ -8,8 +8,9 @@
 #include "worker/engine/ordering.h"
 #include "worker/engine/time_field.h"
 
-#define PENDING_SHARE 8u /* The watermark is forced only if that can free one part in this many of the state budget. \
-                          */
+#define PENDING_SHARE \
+    8u /* The watermark is forced only if that can free one part in this many of the state budget. \
+        */
 
 void event_time_open(struct pipeline *p)
 {
@@ -133,9 +134,7 @@ static inline void record_progress(struct pipeline *p, const struct source *sour
     if (UNLIKELY(time->has_element_times)) time->is_unsettled = time->must_wait = true;
     if (!watermark_observe(&p->watermark, source->connection, time_ms)) return;
     time->newest_ms = clock_later(time->newest_ms, time_ms);
-    if (UNLIKELY(time->is_unsettled)) return;
-    event_time_advance(p);
-    if (UNLIKELY(time->is_behind)) time->is_unsettled = time->must_wait = true;
+    if (LIKELY(!time->is_unsettled)) event_time_advance(p);
 }
 
 void event_time_observe(struct pipeline *p, const struct source *source)
@@ -161,7 +160,11 @@ bool event_time_admit(struct pipeline *p, const struct source *source, struct te
     }
     record_progress(p, source, time_ms);
     p->vm.now_ms = time_ms;
-    return true;
+    if (LIKELY(!p->event_time->is_behind)) return true;
+    /* An injected event or an element of a batch cannot be passed again, so it overtakes the remaining timers. */
+    result->is_postponed = !p->event_time->is_unsettled && p->matched_route != PIPELINE_INJECTED;
+    if (!result->is_postponed) p->event_time->is_unsettled = p->event_time->must_wait = true;
+    return !result->is_postponed;
 }
 
 void event_time_report_late(struct pipeline *p, struct stage *stage)

@@ -24,7 +24,6 @@ static inline void begin_input(struct pipeline *p, uint64_t now_ms, struct pipel
     p->outputs = 0;
     p->dropped = 0;
     p->is_buffered = false;
-    p->counters.events_in++;
     p->counters.last_event_ms = (uint64_t)*wall_ms;
     *result = (struct pipeline_result){.outcome = PIPELINE_UNROUTED};
 }
@@ -33,6 +32,8 @@ static void end_input(struct pipeline *p, struct pipeline_result *result)
 {
     result->outputs = p->outputs;
     evaluation_end(p);
+    if (UNLIKELY(result->is_postponed)) return;
+    p->counters.events_in++;
     p->counters.events_by_outcome[result->outcome]++;
     if (result->outcome == PIPELINE_PASSED && result->outputs == 0) p->counters.events_buffered++;
     if (p->event_time != NULL && UNLIKELY(p->event_time->is_unsettled || p->due_ms <= p->clock_ms))

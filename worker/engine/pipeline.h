@@ -146,6 +146,9 @@ struct pipeline_result {
     uint64_t sequence_number;
     uint32_t outputs; /* Number of published and terminal outputs passed to on_output. */
     bool has_more; /* The message contains another event. Call pipeline_next() to process it. */
+    /* The message moved the watermark, and the timers that precede it paused at a limit. It has not been processed or
+     * counted. Call pipeline_catch_up() until it returns true, and then pass the message again. */
+    bool is_postponed;
     /* For a rejected input, one of pipeline_reject_reasons. For a failed input, an error message that is valid until
      * the next input. */
     const char *reason;

@@ -365,7 +365,7 @@ void event_time_open(struct pipeline *p);
 void event_time_advance(struct pipeline *p);
 /* Records the time of a scanned event that belongs to another replica, so that all replicas have the same watermark. */
 void event_time_observe(struct pipeline *p, const struct source *source);
-/* Reads the time of the scanned event into p->vm.now_ms. Returns false if the event was rejected. */
+/* Reads the time of the scanned event into p->vm.now_ms. Returns false if the event was rejected or postponed. */
 MUST_CHECK bool event_time_admit(struct pipeline *p, const struct source *source, struct text payload,
                                  struct pipeline_result *result);
 /* Completes an input. Releases the events that no longer have to wait, and reports whether the input was late. */

@@ -76,7 +76,8 @@ static inline bool evaluate(struct channel *channel, const struct connection_mes
     if (LIKELY(is_ready && !is_started)) {
         if (instance->data->tracer != NULL) trace_message(instance, channel, message, now_ms);
         pipeline_input(pipeline, channel->index, message->topic, message->payload, now_ms, &result);
-        channel_handle_result(channel, message, &result, now_ms);
+        is_ready = !result.is_postponed;
+        if (is_ready) channel_handle_result(channel, message, &result, now_ms);
     }
     uint64_t first_step = result.has_more ? pipeline_steps(pipeline) : 0;
     while (result.has_more && pipeline_steps(pipeline) - first_step < SLICE_STEPS) {

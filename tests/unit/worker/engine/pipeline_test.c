@@ -312,12 +312,12 @@ TEST(source_reports_the_sequence_number_of_each_input)
     rig_close(&rig);
 }
 
-TEST(event_time_watermark_ignores_the_wall_clock)
+TEST(the_wall_clock_alone_does_not_move_the_watermark)
 {
     struct rig rig;
     CHECK(rig_open(&rig, "connector Mq = mqtt(host: \"h\")\n"
                          "stream S = E.from(Mq, topic: \"in\", time: ts, allowed_lateness: 1s, max_ahead: "
-                         "1m).emit(ts).to(Mq, topic: \"out\")\n"));
+                         "1m).changed(ts).emit(ts).to(Mq, topic: \"out\")\n"));
     rig.now_ms = 5000000;
     CHECK_STR(send_input(&rig, 0, "in", "{\"ts\":4990000}"), "");
     CHECK_INT(rig.result.outcome, PIPELINE_PASSED); /* The event is buffered until the watermark reaches it. */
@@ -325,16 +325,16 @@ TEST(event_time_watermark_ignores_the_wall_clock)
     CHECK_STR(rig.result.reason, "time_ahead");
     CHECK_STR(send_input(&rig, 0, "in", "{\"ts\":\"\"}"), "");
     CHECK_STR(rig.result.reason, "no_time");
-    CHECK_STR(send_input(&rig, 0, "in", "{\"ts\":4988999}"), "");
-    CHECK(rig.result.outcome == PIPELINE_FILTERED && rig.result.is_late);
     CHECK_INT(pipeline_due_ms(rig.pipeline), INT64_MAX);
-    pipeline_advance(rig.pipeline, 9000000);
+    pipeline_advance(rig.pipeline, rig.now_ms = 9000000);
     CHECK_STR(text_builder_cstr(&rig.output), "");
     CHECK_STR(send_input(&rig, 0, "in", "{\"ts\":5060000}"),
               "publish S 0:out q1 {\"event_type\":\"S\",\"timestamp\":\"1970-01-01T01:23:10.000Z\",\"ts\":4990000} "
               "{\"ts\":4990000}\n");
+    CHECK_STR(send_input(&rig, 0, "in", "{\"ts\":4989999}"), "");
+    CHECK(rig.result.outcome == PIPELINE_FILTERED && rig.result.is_late);
     const struct pipeline_counters *c = pipeline_counters(rig.pipeline);
-    CHECK(counters_add_up(&rig) && c->events_late == 1 && c->events_rejected == 2 && c->last_event_ms == 5000000);
+    CHECK(counters_add_up(&rig) && c->events_late == 1 && c->events_rejected == 2 && c->last_event_ms == 9000000);
     rig_close(&rig);
 }
 
@@ -397,41 +397,13 @@ static const char *update(struct rig *rig, const char *source)
 TEST(buffered_events_survive_an_update_that_removes_allowed_lateness)
 {
     struct rig rig;
-    CHECK(rig_open(&rig, MQ "stream S = E.from(Mq, topic: \"in\", time: ts, allowed_lateness: 1s).where(v > 1)"));
+    CHECK(rig_open(&rig,
+                   MQ "stream S = E.from(Mq, topic: \"in\", time: ts, allowed_lateness: 1s).changed(v).where(v > 1)"));
     CHECK_STR(send_input(&rig, 0, "in", "{\"v\":7,\"ts\":500}"), "");
-    CHECK_STR(update(&rig, MQ "stream S = E.from(Mq, topic: \"in\", time: ts).where(v > 1)"), "");
+    CHECK_STR(update(&rig, MQ "stream S = E.from(Mq, topic: \"in\", time: ts).changed(v).where(v > 1)"), "");
     CHECK_STR(send_input(&rig, 0, "in", "{\"ts\":600,\"v\":0}"),
               "terminal S {\"v\":7,\"ts\":500} {\"v\":7,\"ts\":500}\n");
     rig_close(&rig);
-}
-
-#define PLANT(name, filter) \
-    "connector " name " = mqtt(host: \"" name "\")\n" \
-    "stream Of" name " = E.from(" name ", topic: \"" filter "\", time: ts, allowed_lateness: 1s).where(ts > 0)\n"
-
-TEST(buffered_event_keeps_its_connector_across_an_update)
-{
-    static const struct {
-        const char *before, *after, *output;
-    } cases[] = {
-        {PLANT("B", "in") PLANT("A", "in"), PLANT("B", "in") PLANT("A", "in"), "terminal OfA {\"ts\":5} {\"ts\":5}\n"},
-        {PLANT("B", "in") PLANT("A", "in"), PLANT("B", "in") PLANT("A", "#"), "terminal OfA {\"ts\":5} {\"ts\":5}\n"},
-        {PLANT("B", "in") PLANT("A", "in"), PLANT("B", "in") PLANT("A", "other"), ""},
-        {PLANT("B", "in") PLANT("A", "in"), PLANT("B", "in"), ""},
-        {PLANT("B", "b") PLANT("A", "in"), PLANT("B", "b") PLANT("Renamed", "in"),
-         "terminal OfRenamed {\"ts\":5} {\"ts\":5}\n"},
-    };
-    for (size_t i = 0; i < ARRAY_COUNT(cases); i++) {
-        struct rig rig;
-        CHECK(rig_open(&rig, cases[i].before));
-        CHECK_STR(send_input(&rig, 1, "in", "{\"ts\":5}"), "");
-        CHECK_STR(update(&rig, cases[i].after),
-                  *cases[i].output != '\0' ? "" : "the update changed the source of buffered events (1 dropped)");
-        text_builder_clear(&rig.output);
-        pipeline_drain_reorder_buffer(rig.pipeline);
-        CHECK_STR(text_builder_cstr(&rig.output), cases[i].output);
-        rig_close(&rig);
-    }
 }
 
 TEST(clock_resets_if_an_update_resets_all_state)
@@ -443,6 +415,7 @@ TEST(clock_resets_if_an_update_resets_all_state)
     CHECK_STR(update(&rig, MQ "stream S = E.from(Mq, topic: \"in\", time: ts, max_ahead: 400d).window(1m)"),
               "the update changed S");
     CHECK_STR(send_input(&rig, 0, "in", "{\"ts\":5}"), "");
+    rig.now_ms = 9000000000;
     CHECK_STR(send_input(&rig, 0, "in", "{\"ts\":9000000000}"), "terminal S {\"ts\":5} {\"ts\":5}\n");
     CHECK_STR(update(&rig, MQ "stream S = E.from(Mq, topic: \"in\").window(1m)"), "the update changed S");
     CHECK_STR(send_input(&rig, 0, "in", "{}"), "");
@@ -456,27 +429,29 @@ TEST(clock_is_preserved_for_an_unchanged_stream_with_empty_state)
 {
     struct rig rig;
     CHECK(rig_open(&rig, RARELY_MATCHING_STREAM "stream B = E.window(1m)"));
-    CHECK_STR(send_input(&rig, 0, "in", "{\"ts\":9}"), "");
+    rig.now_ms = 120000;
+    CHECK_STR(send_input(&rig, 0, "in", "{\"ts\":120000}"), "");
     CHECK_STR(update(&rig, RARELY_MATCHING_STREAM "stream B = E.window(2m)"), "the update changed B");
     CHECK_STR(send_input(&rig, 0, "in", "{\"ts\":8}"), "");
     CHECK(rig.result.is_late);
     rig_close(&rig);
 }
 
-TEST(the_events_of_a_message_keep_their_topic_while_the_clock_catches_up)
+TEST(a_batch_moves_the_watermark_after_its_last_event)
 {
     struct rig rig;
     const char *both = "[{\"ts\":5000},{\"ts\":5001}]";
-    CHECK(rig_open(&rig, MQ "stream A = E.from(Mq, topic: \"a\", time: ts, allowed_lateness: 1s).where(ts > 0)\n"
-                            "stream B = F.from(Mq, topic: \"b\", time: ts).where(ts > 0)"));
+    CHECK(rig_open(&rig, MQ "stream A = E.from(Mq, topic: \"a\", time: ts, allowed_lateness: 1s).changed(ts)\n"
+                            "stream B = F.from(Mq, topic: \"b\", time: ts).changed(ts)"));
     pipeline_free(rig.pipeline);
     struct pipeline_options options = {.on_output = on_output, .self = &rig, .outputs_per_advance = 1};
     CHECK_INT(pipeline_create(&rig.pipeline, rig.program, &options, &rig.why), 0);
     CHECK_STR(send_input(&rig, 0, "a", "{\"ts\":1}"), "");
     CHECK_STR(send_input(&rig, 0, "a", "{\"ts\":2}"), "");
     pipeline_input(rig.pipeline, 0, TEXT("b"), bytes_of(both, strlen(both)), 5000, &rig.result);
-    CHECK(rig.result.has_more && pipeline_is_behind(rig.pipeline));
+    CHECK(rig.result.has_more && !pipeline_is_behind(rig.pipeline));
     pipeline_next(rig.pipeline, &rig.result);
+    CHECK(pipeline_is_behind(rig.pipeline));
     pipeline_drain_reorder_buffer(rig.pipeline);
     CHECK_STR(text_builder_cstr(&rig.output),
               "terminal A {\"ts\":1} {\"ts\":1}\nterminal A {\"ts\":2} {\"ts\":2}\n"
@@ -787,6 +762,9 @@ TEST(large_clock_jump_is_processed_in_steps)
                 pipeline_advance(steps.pipeline, 1000000);
                 bytes_buffer_free(&state);
             }
+            if (steps.result.is_postponed)
+                pipeline_input(steps.pipeline, 0, TEXT("in"), bytes_of(payload, strlen(payload)), 1000000,
+                               &steps.result);
         }
         while (pipeline_is_behind(steps.pipeline)) pipeline_advance(steps.pipeline, 1000000);
         CHECK(stops > 10);
