@@ -642,6 +642,7 @@ schemas:
       state_bytes: integer
       rejected: integer
       late: integer
+      mistyped: integer
     optional: [condition]
   Operators:
     properties:

@@ -200,6 +200,7 @@ def suite_jobs(suite, build):
                     ("lang", "run.py"),
                     ("random programs", "random_programs.py"),
                     ("equivalent rules", "equivalent_rules.py"),
+                    ("local time", "local_time.py"),
                 )
             ]
         case "api":

@@ -536,6 +536,16 @@ static void print_limits(const struct simulation *s)
 }
 
 /* ---- Summary and command entry point ---- */
+static void print_mistyped(const struct pipeline *pipeline)
+{
+    for (uint32_t i = 0; i < pipeline_operators_count(pipeline); i++) {
+        struct pipeline_operator op = pipeline_operator(pipeline, i);
+        if (op.mistyped == 0) continue;
+        fprintf(stderr, "mistyped values: stream=%.*s operator=%s line=%u values=%" PRIu64 " (%s)\n",
+                TEXT_ARGS(op.stream), op.name, op.line, op.mistyped, op.mistyped_fix);
+    }
+}
+
 static void print_mismatches(const struct simulation *s)
 {
     struct pipeline_mismatch found;
@@ -561,6 +571,7 @@ static void print_summary(const struct simulation *s, uint64_t start_ns)
     print_discarded(s, "late", &s->late);
     print_time_problems(s);
     print_mismatches(s);
+    print_mistyped(s->file.pipeline);
     print_limits(s);
     if (s->events > 0) missing_fields_print(&s->missing);
     if (s->checkpoint != NULL && s->events + s->input->reader.bad_lines == 0)

@@ -103,6 +103,7 @@ struct scope {
     bool is_step; /* True in a step condition, where fields of the candidate event take precedence over parts. */
     bool is_aggregate; /* True inside .aggregate, where calls resolve to aggregate functions. */
     bool is_trailing; /* True if the .aggregate follows window(last:), where it can read the current event. */
+    bool has_group; /* True if a .partition_by is between the window and its .aggregate. */
     bool has_window; /* True if the .aggregate follows a window. */
     const struct stream_decl *merged; /* The stream if it merges several sources, otherwise NULL. */
     const struct expr *process; /* The call in .process, which is allowed to emit events, or NULL. */

@@ -429,6 +429,9 @@ static void check_arguments(struct checker *c, struct scope *scope, struct expr 
     if (aggregates[index].keeps_values && !scope->has_window)
         report(c->front, E071, call->at, "add `.window(...)` before `.aggregate`",
                "`%.*s` requires a window because it stores its input values", TEXT_ARGS(call->name));
+    if (aggregate_is_time_weighted((enum aggregate)index) && scope->has_group)
+        report(c->front, E023, call->at, "move `.partition_by` before `.window`",
+               "`%.*s` requires a separate window for each key", TEXT_ARGS(call->name));
     scope->is_aggregate = false;
     for (uint32_t i = 0; i < count; i++)
         if (aggregates[index].args_min < 2 || i != constant) check_expr(c, scope, call->operands.items[i]);
@@ -504,6 +507,7 @@ static void check_aggregate(struct checker *c, struct stream_state *state, struc
     for (uint32_t i = 0; i < op->args.count && state->key != NULL; i++)
         op->args.items[i].is_key = expr_equal(op->args.items[i].value, state->key);
     state->scope.is_aggregate = true;
+    state->scope.has_group = state->group != NULL;
     state->scope.has_window = state->window != NULL;
     state->scope.is_trailing = state->window != NULL && state->window->window.is_trailing;
     struct shape *shape = check_items(c, state, op);

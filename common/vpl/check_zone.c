@@ -32,9 +32,14 @@ static const char *unknown_zone_hint(struct checker *c, struct text wanted)
 static const struct zone *load_zone(struct checker *c, struct text name)
 {
     OWNED(text_builder) rules = {0};
-    const struct zone_database *database = c->front->options->zones;
+    const struct vpl_options *options = c->front->options;
     struct zone fixed;
-    if (!zone_init_fixed(&fixed, name) && (database == NULL || !database->read(name, &rules))) return NULL;
+    if (zone_init_fixed(&fixed, name)) return zone_parse(&c->front->arena, name, TEXT(""));
+    const char *file = front_format(c->front, PROGRAM_ZONE_FILE_PREFIX "%.*s",
+                                    TEXT_ARGS(text_prefix(name, LIMIT_VPL_IDENTIFIER_BYTES_MAX)));
+    const char *bundled = options->bundle.is_omitted ? "UTC0" : file_bundle_find(&options->bundle, text_of(file));
+    if (bundled != NULL) return zone_parse(&c->front->arena, name, text_of(bundled));
+    if (options->zones == NULL || !options->zones->read(name, &rules)) return NULL;
     return zone_parse(&c->front->arena, name, text_builder_view(&rules));
 }
 

@@ -43,6 +43,7 @@ static void emit_aggregates(struct emitter *e, const struct op *op, struct progr
     for (uint32_t i = 0; i < calls.count; i++) {
         struct expr *call = calls.items[i];
         aggregates[i] = aggregate_of(e, window, arguments, call);
+        window->is_time_weighted |= aggregate_is_time_weighted(aggregates[i].kind);
         call->index = i + 1;
     }
     window->arguments = arguments;
@@ -117,12 +118,14 @@ struct prev_values {
     LIST_OF(struct program_prev_value) histories;
 };
 
-static uint32_t find_value(struct emitter *e, struct prev_values *prev_values, struct expr *value)
+static uint32_t find_value(struct emitter *e, struct prev_values *prev_values, struct expr *value, bool keeps_nulls)
 {
     for (uint32_t i = 0; i < prev_values->values.count && i < DEDUP_SEARCH_MAX; i++)
-        if (expr_equal(prev_values->values.items[i], value)) return i;
+        if (prev_values->histories.items[i].keeps_nulls == keeps_nulls &&
+            expr_equal(prev_values->values.items[i], value))
+            return i;
     PUSH(e->front, &prev_values->values, value);
-    PUSH(e->front, &prev_values->histories, (struct program_prev_value){0});
+    PUSH(e->front, &prev_values->histories, (struct program_prev_value){.keeps_nulls = keeps_nulls});
     return prev_values->values.count - 1;
 }
 
@@ -149,7 +152,7 @@ static bool emit_prev(struct emitter *e, const struct op *op, struct program_ope
     for (uint32_t i = 0; i < calls.count; i++) {
         struct expr *of = calls.items[i]->operands.items[0];
         bool is_item = of->kind == EXPR_NAME && of->resolved == RESOLVED_ITEM;
-        uint32_t value = find_value(e, &prev_values, is_item ? op->args.items[of->index].value : of);
+        uint32_t value = find_value(e, &prev_values, is_item ? op->args.items[of->index].value : of, is_item);
         uint32_t back =
             calls.items[i]->operands.count == 1 ? 1 : (uint32_t)calls.items[i]->operands.items[1]->literal.integer;
         is_recursive |= is_item;

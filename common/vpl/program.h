@@ -233,6 +233,12 @@ enum aggregate {
 #undef X
     AGGREGATE_KINDS
 };
+
+/* True for the aggregates that carry the latest value of a key from one window into the next. */
+static inline bool aggregate_is_time_weighted(enum aggregate kind)
+{
+    return kind >= AGGREGATE_TIME_AVG && kind <= AGGREGATE_INCREASE;
+}
 /* An aggregate function call. OP_GIVEN reads the result of aggregate i at index i + 1, and the partition key at index
  * 0. */
 struct program_aggregate {
@@ -260,6 +266,7 @@ struct program_window {
     bool is_from_first; /* If true, boundaries are aligned to the partition's first event instead of 1970. */
     int64_t keep; /* How long a partition reports empty time windows after its last event, in ms. 0 disables this. */
     struct program_argument value; /* The `while:` expression. Consecutive events with equal values form one window. */
+    bool is_time_weighted; /* At least one aggregate is time-weighted, so events must arrive in time order. */
     bool has_aggregate; /* If false, the window releases its events one at a time. */
     const struct program_argument *arguments;
     uint32_t arguments_count;
@@ -272,6 +279,7 @@ struct program_window {
 /* ---- prev() and .changed ---- */
 struct program_prev_value {
     struct program_argument value; /* Evaluated for each event. */
+    bool keeps_nulls; /* True for the result of an item. Other null values are skipped. */
     uint32_t events; /* Number of past values stored per partition. */
 };
 struct program_prev_ref {
@@ -664,6 +672,8 @@ struct vpl_files { /* A callback through which the compiler reads imported files
     const struct vpl_file *(*open)(void *self, uint32_t from, struct text path, uint32_t *number, const char **why);
 };
 
+#define PROGRAM_ZONE_FILE_PREFIX "zoneinfo:" /* Precedes the name of a time zone whose rules are in a bundle. */
+
 struct vpl_options {
     enum vpl_mode mode; /* Determines which connector types and features are available. */
     /* A connector declared in the program shadows one here with the same name. */
@@ -671,7 +681,7 @@ struct vpl_options {
     uint32_t connectors_count;
     const struct vpl_files *files; /* NULL if imports are not available. */
     struct file_bundle bundle; /* Data files. Any that are not in the bundle are read through `files`. */
-    const struct zone_database *zones; /* Resolves time zone names. May be NULL. */
+    const struct zone_database *zones; /* Resolves time zones that are not in the bundle. May be NULL. */
     /* 0 means 1. Events are distributed across replicas by partition_key, or round-robin if that is NULL. */
     uint32_t replicas;
     const char *partition_key;

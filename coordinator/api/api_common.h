@@ -55,6 +55,7 @@ struct spec *api_read_spec(struct request *req, const char *path_name);
 void api_restore_secrets(struct spec *spec, const struct group *group);
 struct api_compiled { /* Owned by the request. */
     const struct plan_use *uses; /* The connectors that each pipeline uses. */
+    const char **zones; /* One list per pipeline (zone_rules.h). */
     const char **outlines; /* One per pipeline (outline.h). */
     const char *diagnostics; /* A JSON array. */
 };

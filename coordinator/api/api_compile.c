@@ -41,7 +41,7 @@ static uint64_t hash_inputs(const struct control *control, const struct spec *sp
 }
 
 /* The job's result is this header followed by NUL-terminated strings: first the diagnostics, then for each pipeline the
- * names of its connectors, an empty string and its outline. */
+ * names of its connectors, an empty string, its outline and its time zones. */
 struct result_header {
     uint64_t inputs_hash, pipelines_count;
 };
@@ -68,6 +68,7 @@ static void respond_compiled(struct request *req, const struct compiled *compile
         for (uint32_t k = 0; k < compiled->uses[i].count; k++) put_string(&out, compiled->uses[i].connectors[k]);
         put_string(&out, "");
         put_string(&out, compiled->outlines[i]);
+        put_string(&out, compiled->zones[i]);
     }
     request_respond_as(req, 200, "application/octet-stream", text_builder_view(&out));
 }
@@ -103,11 +104,14 @@ static void on_compiled(struct request *req, struct text body)
     memcpy(&header, copy, sizeof header);
     struct plan_use *uses = arena_zalloc(&req->arena, (header.pipelines_count + 1) * sizeof *uses);
     const char **outlines = arena_alloc(&req->arena, (header.pipelines_count + 1) * sizeof *outlines);
+    const char **zones = arena_alloc(&req->arena, (header.pipelines_count + 1) * sizeof *zones);
     compilation->inputs_hash = header.inputs_hash;
-    compilation->result = (struct api_compiled){.uses = uses, .outlines = outlines, .diagnostics = take_string(&at)};
+    compilation->result =
+        (struct api_compiled){.uses = uses, .outlines = outlines, .zones = zones, .diagnostics = take_string(&at)};
     for (uint32_t i = 0; i < header.pipelines_count; i++) {
         uses[i] = take_use(&req->arena, &at);
         outlines[i] = take_string(&at);
+        zones[i] = take_string(&at);
     }
     request_to_leader(req);
 }

@@ -7,6 +7,7 @@
 #include "common/vpl/secrets.h"
 #include "coordinator/api/api_common.h"
 #include "coordinator/api/cluster_metrics.h"
+#include "coordinator/api/zone_rules.h"
 
 #define ATTEMPTS_MAX 5u /* Limit on attempts when concurrent writes invalidate the plan. */
 #define MASK_SLICE_BYTES (256u << 10) /* Source text that a list request masks in one loop iteration. */
@@ -203,8 +204,18 @@ void api_restore_secrets(struct spec *spec, const struct group *group)
     }
 }
 
+/* Adds the parts of a stored spec that clients do not send, so that the two specs can be compared. */
+static void complete_spec(struct spec *spec, const struct group *group)
+{
+    api_restore_secrets(spec, group);
+    for (uint32_t i = 0; group != NULL && i < spec->pipelines.count; i++) {
+        const struct spec_pipeline *stored = spec_pipeline_find(group->spec, text_of(spec->pipelines.items[i].name));
+        if (stored != NULL) zone_rules_refresh(&spec->pipelines.items[i], stored);
+    }
+}
+
 struct put { /* Parameters of a create, update or rollback. */
-    const struct spec *spec;
+    struct spec *spec;
     const struct group *group; /* NULL when creating a group. */
     enum version_action action;
     unsigned status;
@@ -227,6 +238,8 @@ static void propose_put(struct request *req, const struct put *put)
     if (!api_query_wait(req, &wait_ms)) return;
     const struct api_compiled *compiled = api_compile(req, put->spec);
     if (compiled == NULL) return;
+    for (uint32_t i = 0; i < put->spec->pipelines.count; i++)
+        zone_rules_attach(&put->spec->pipelines.items[i], compiled->zones[i]);
     struct command *command =
         plan_group_put(&input, put->spec, compiled->uses, compiled->diagnostics, put->group, put->action, &unplaced);
     if (put->needs_worker && unplaced == spec_instances(put->spec)) {
@@ -247,7 +260,7 @@ void api_group_create(struct request *req)
     struct spec *spec = api_read_spec(req, NULL);
     if (spec != NULL) {
         const struct group *group = control_group(backend_control(req->backend), spec->name);
-        api_restore_secrets(spec, group);
+        complete_spec(spec, group);
         if (group == NULL)
             propose_put(req,
                         &(struct put){.spec = spec, .action = VERSION_CREATE, .status = 201, .needs_worker = true});
@@ -269,7 +282,7 @@ static void create_or_update(struct request *req)
                           .group = group,
                           .action = group == NULL ? VERSION_CREATE : VERSION_UPDATE,
                           .status = group == NULL ? 201 : 200};
-        api_restore_secrets(spec, group);
+        complete_spec(spec, group);
         if (req->is_dry_run)
             api_respond_dry_run(req, spec, group);
         else if (group != NULL && spec_equal(group->spec, spec))

@@ -8,6 +8,8 @@
 #include "common/vpl/program_key.h"
 #include "coordinator/api/inject.h"
 #include "coordinator/api/outline.h"
+#include "common/base/tzdata.h"
+#include "coordinator/api/zone_rules.h"
 
 /* ---- Feedback loops and mismatches between pipelines ---- */
 
@@ -300,7 +302,8 @@ struct vpl_options compile_options(const struct control *control, struct arena *
                                                      .params = params,
                                                      .params_count = spec->params.count};
     }
-    return (struct vpl_options){.mode = VPL_DEPLOY, .connectors = connectors, .connectors_count = count};
+    return (struct vpl_options){
+        .mode = VPL_DEPLOY, .zones = &tzdata, .connectors = connectors, .connectors_count = count};
 }
 
 /* ---- Diagnostics ---- */
@@ -390,6 +393,7 @@ static int compile_pipeline(struct compiled *out, const struct control *control,
         rc = fail_spec(why, "The dead letter topic is a source of pipeline '%s'", pipeline->name);
     } else {
         collect_connectors(out, &out->uses[at], program);
+        out->zones[at] = zone_rules_list(&out->arena, program);
         put_diags(warnings, &list, pipeline->name);
         out->loses_state[at] = put_state_losses(warnings, control, spec, at, program, options);
         *out_program = program;
@@ -424,6 +428,7 @@ int compile_group(struct compiled *out, const struct control *control, const str
     OWNED(text_builder) diagnostics = {0};
     struct json_writer w = json_writer_of(&diagnostics);
     struct vpl_options options = compile_options(control, &out->arena);
+    out->zones = arena_zalloc(&out->arena, (spec->pipelines.count + 1) * sizeof *out->zones);
     out->uses = arena_zalloc(&out->arena, (spec->pipelines.count + 1) * sizeof *out->uses);
     out->loses_state = arena_zalloc(&out->arena, (spec->pipelines.count + 1) * sizeof *out->loses_state);
     struct program **programs = mem_zalloc_array(spec->pipelines.count + 1, sizeof *programs);

@@ -1,5 +1,6 @@
 /* Compiles the programs of a pipeline group before it is stored, to find their diagnostics and the connectors they use.
- * These functions do no I/O. Their cost depends on user input, so compile only in a job (job.h). */
+ * These functions read only the time zone database. Their cost depends on user input, so compile only in a job (job.h).
+ */
 #pragma once
 
 #include "common/vpl/program.h"
@@ -8,6 +9,7 @@
 struct compiled { /* Free with compiled_free. */
     struct arena arena;
     struct plan_use *uses; /* The connectors that each pipeline uses. */
+    const char **zones; /* One list per pipeline (zone_rules.h). */
     const char **outlines; /* One per pipeline (outline.h). Empty if the pipeline uses no cluster connector. */
     bool *loses_state; /* For each pipeline, true if this update discards some of its state. */
     uint32_t pipelines_count;

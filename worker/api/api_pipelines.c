@@ -5,6 +5,7 @@
 #include "common/vpl/program.h"
 #include "common/vpl/secrets.h"
 #include "worker/api/call.h"
+#include "common/base/tzdata.h"
 
 #define WAIT_RUNNING_MS 5000u
 
@@ -69,7 +70,7 @@ static bool source_compiles(struct call *call, struct text source)
 {
     OWNED(diag_list) diagnostics = {0};
     struct program *program = NULL;
-    int rc = vpl_compile(&program, source, &(struct vpl_options){.mode = VPL_DEPLOY}, &diagnostics);
+    int rc = vpl_compile(&program, source, &(struct vpl_options){.mode = VPL_DEPLOY, .zones = &tzdata}, &diagnostics);
     program_free(program);
     if (rc != 0) {
         OWNED(text_builder) extra = {0};

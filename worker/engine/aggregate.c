@@ -7,6 +7,7 @@
 #include "worker/engine/exact.h"
 #include "worker/engine/holistic.h"
 #include "worker/engine/top.h"
+#include "worker/engine/mistyped.h"
 
 /* A part is one accumulator for one argument. Aggregates share parts. For example, sum(t), avg(t) and stddev(t) all use
  * the same PART_SUM. */
@@ -21,11 +22,13 @@ enum part_kind {
     PART_EMA,
     PART_PERCENTILE,
     PART_DISTINCT,
+    PART_WEIGHTED,
     PART_TOP
 };
 struct part {
     enum part_kind kind;
     uint32_t argument;
+    enum aggregate weighted; /* The aggregate of a PART_WEIGHTED. */
     uint32_t output_argument; /* The argument that top() outputs, or PROGRAM_NONE. */
     double number; /* The parameter n of ema() and top(). */
     /* For first() and last() of unordered events, the index of the time among the values, otherwise 0. */
@@ -35,9 +38,15 @@ struct part {
     uint32_t value;
     uint32_t bytes; /* Offset of the part's raw bytes from the start of the record. */
 };
+struct weighted_part { /* The raw bytes of a PART_WEIGHTED. */
+    struct weighted_sample latest;
+    struct weighted_span span;
+};
+
 struct aggregates {
     const struct program_window *window;
     bool is_unordered;
+    struct argument_types *types; /* One entry per argument. */
     struct part *parts;
     uint32_t parts_count;
     bool has_holistic;
@@ -72,6 +81,7 @@ static uint32_t part_bytes(enum part_kind kind)
     case PART_EMA: return 16;
     case PART_PERCENTILE:
     case PART_DISTINCT: return HOLISTIC_WORDS * 8;
+    case PART_WEIGHTED: return sizeof(struct weighted_part);
     case PART_MIN:
     case PART_MAX:
     case PART_TOP: return 0;
@@ -82,17 +92,18 @@ static uint32_t part_values(enum part_kind kind)
 {
     if (holistic_class_of(kind) != NULL) return HOLISTIC_VALUES;
     if (kind == PART_TOP) return sizeof(struct top) / sizeof(struct retained);
-    return kind != PART_COUNT && kind != PART_EMA;
+    return kind != PART_COUNT && kind != PART_EMA && kind != PART_WEIGHTED;
 }
 static bool is_same_part(const struct part *a, const struct part *b)
 {
-    return a->kind == b->kind && a->argument == b->argument && a->output_argument == b->output_argument &&
-           a->number >= b->number && a->number <= b->number;
+    return a->kind == b->kind && a->weighted == b->weighted && a->argument == b->argument &&
+           a->output_argument == b->output_argument && a->number >= b->number && a->number <= b->number;
 }
 static uint32_t add_part(struct aggregates *a, enum part_kind kind, const struct program_aggregate *aggregate)
 {
     struct part part = {.kind = kind,
                         .argument = aggregate->argument,
+                        .weighted = kind == PART_WEIGHTED ? aggregate->kind : AGGREGATE_KINDS,
                         .output_argument = aggregate->result_argument,
                         .number = kind == PART_PERCENTILE ? 0 : aggregate->number,
                         .time_argument = a->is_unordered ? a->window->arguments_count : 0,
@@ -116,6 +127,7 @@ static bool needs_values(const struct program_window *window, const struct progr
 static uint32_t add_parts(struct aggregates *a, const struct program_aggregate *aggregate)
 {
     if (needs_values(a->window, aggregate)) return PROGRAM_NONE;
+    if (aggregate_is_time_weighted(aggregate->kind)) return add_part(a, PART_WEIGHTED, aggregate);
     switch (aggregate->kind) {
     case AGGREGATE_COUNT:
         return aggregate->argument == PROGRAM_NONE ? PROGRAM_NONE : add_part(a, PART_COUNT, aggregate);
@@ -156,6 +168,8 @@ struct aggregates *aggregates_create(const struct program_window *window, bool i
     struct aggregates *a = mem_zalloc(sizeof *a);
     a->window = window;
     a->is_unordered = is_unordered;
+    a->types = mem_zalloc_array(window->arguments_count + 1, sizeof *a->types);
+    for (uint32_t i = 0; i < window->arguments_count; i++) a->types[i] = argument_types_of(window, i);
     a->parts = mem_zalloc_array(2 * window->aggregates_count + 1, sizeof *a->parts);
     a->part_of = mem_zalloc_array(window->aggregates_count + 1, sizeof *a->part_of);
     a->buffered = mem_zalloc_array(2 * window->aggregates_count + 1, sizeof *a->buffered);
@@ -175,6 +189,7 @@ void aggregates_free(struct aggregates *a)
 {
     if (a == NULL) return;
     free(a->parts);
+    free(a->types);
     free(a->part_of);
     free(a->buffered);
     free(a->merged);
@@ -209,6 +224,32 @@ bool aggregates_can_grow(const struct aggregates *a)
 uint64_t aggregates_count(const struct aggregates *a, const struct retained *record)
 {
     return *numbers_at(record, a->count_offset);
+}
+
+/* ---- Time-weighted aggregates ---- */
+static struct weighted_part *weighted_of(const struct part *part, const struct retained *record)
+{
+    return (void *)numbers_at(record, part->bytes);
+}
+
+void aggregates_add_weighted(const struct aggregates *a, struct retained *head, struct retained *record,
+                             const struct value *values, int64_t at_ms)
+{
+    for (const struct part *part = a->parts, *end = part + a->parts_count; part < end; part++)
+        if (part->kind == PART_WEIGHTED)
+            weighted_add(part->weighted, &weighted_of(part, head)->latest, &weighted_of(part, record)->span,
+                         values[part->argument], at_ms);
+}
+
+void aggregates_weighted_results(const struct aggregates *a, const struct retained *head, const struct retained *record,
+                                 struct weighted_interval window, struct value *results)
+{
+    for (uint32_t i = 0; i < a->window->aggregates_count; i++) {
+        if (!aggregate_is_time_weighted(a->window->aggregates[i].kind)) continue;
+        const struct part *part = &a->parts[a->part_of[i]];
+        results[i] =
+            weighted_result(part->weighted, &weighted_of(part, head)->latest, &weighted_of(part, record)->span, window);
+    }
 }
 
 /* ---- Sums in short and wide form ---- */
@@ -351,15 +392,16 @@ static void add_to_sum(const struct part *part, struct pool *pool, struct retain
 }
 /* Returns true if a value at `time_ms` replaces the current one of first() or last(), and then records that time. Equal
  * times count in their order of arrival. */
-static bool claim_end(const struct part *part, struct retained *record, bool is_first, int64_t time_ms)
+static bool claim_end(const struct part *part, struct retained *record, int64_t time_ms)
 {
+    bool is_first = record[part->value].kind == VALUE_NULL;
     int64_t *current_ms = (int64_t *)numbers_at(record, part->bytes);
     if (!is_first && (time_ms < *current_ms) != (part->kind == PART_FIRST)) return false;
     *current_ms = time_ms;
     return true;
 }
 __attribute__((noinline)) static void add_to_part(const struct part *part, struct pool *pool, struct retained *record,
-                                                  struct work *work, const struct value *values, bool is_first)
+                                                  struct work *work, const struct value *values)
 {
     uint64_t *numbers = numbers_at(record, part->bytes);
     struct value v = values[part->argument];
@@ -377,11 +419,13 @@ __attribute__((noinline)) static void add_to_part(const struct part *part, struc
         return;
     case PART_FIRST:
     case PART_LAST:
-        if (claim_end(part, record, is_first, part->time_argument == 0 ? 0 : values[part->time_argument].integer))
+        if (v.kind != VALUE_NULL &&
+            claim_end(part, record, part->time_argument == 0 ? 0 : values[part->time_argument].integer))
             retained_set(pool, &record[part->value], work, v);
         return;
     case PART_PERCENTILE:
     case PART_DISTINCT: holistic_class_of(part->kind)->add(pool, holistic_of(part, record), work, v); return;
+    case PART_WEIGHTED: return; /* See aggregates_add_weighted(). */
     case PART_EMA: add_ema((double *)(void *)numbers, part->number, v); return;
     case PART_TOP:
         top_add(pool, (void *)&record[part->value], (uint32_t)part->number, work, v,
@@ -399,20 +443,24 @@ static inline bool add_float(const struct part *part, struct retained *record, d
     *numbers = (*numbers + 1) | HAS_FLOATS;
     return true;
 }
+void aggregates_check_types(const struct aggregates *a, struct work *work, const struct value *values)
+{
+    for (uint32_t i = 0; i < a->window->arguments_count; i++) mistyped_check(work, &a->types[i], &values[i]);
+}
 void aggregates_add(const struct aggregates *a, struct pool *pool, struct retained *record, struct work *work,
                     const struct value *values)
 {
-    bool is_first = (*numbers_at(record, a->count_offset))++ == 0;
+    (*numbers_at(record, a->count_offset))++;
     for (const struct part *part = a->parts, *end = part + a->parts_count; part < end; part++) {
         const struct value *v = &values[part->argument];
         if (UNLIKELY(v->kind != VALUE_FLOAT || !add_float(part, record, v->number)))
-            add_to_part(part, pool, record, work, values, is_first);
+            add_to_part(part, pool, record, work, values);
     }
 }
 
 /* ---- Merging and validating records ---- */
 __attribute__((noinline)) static void merge_part(const struct part *part, struct pool *pool, struct retained *record,
-                                                 struct work *work, const struct retained *later, bool is_first)
+                                                 struct work *work, const struct retained *later)
 {
     uint64_t *numbers = numbers_at(record, part->bytes),
              more = part->kind == PART_SUM || part->kind == PART_COUNT ? *numbers_at(later, part->bytes) : 0;
@@ -432,7 +480,7 @@ __attribute__((noinline)) static void merge_part(const struct part *part, struct
         return;
     case PART_FIRST:
     case PART_LAST:
-        if (claim_end(part, record, is_first, (int64_t)*numbers_at(later, part->bytes)))
+        if (other->kind != VALUE_NULL && claim_end(part, record, (int64_t)*numbers_at(later, part->bytes)))
             retained_copy(pool, own, other);
         return;
     case PART_TOP: top_merge(pool, (void *)own, (uint32_t)part->number, work, (const void *)other); return;
@@ -440,6 +488,7 @@ __attribute__((noinline)) static void merge_part(const struct part *part, struct
     case PART_DISTINCT:
         holistic_class_of(part->kind)->merge(pool, holistic_of(part, record), holistic_of(part, later));
         return;
+    case PART_WEIGHTED: weighted_merge(&weighted_of(part, record)->span, &weighted_of(part, later)->span); return;
     case PART_EMA: UNREACHABLE(); /* Sliding windows have no EMA part. See needs_values(). */
     }
     bool are_short = own->kind == VALUE_NULL && other->kind == VALUE_NULL;
@@ -471,7 +520,7 @@ void aggregates_merge(const struct aggregates *a, struct pool *pool, struct reta
     if (more == 0) return;
     for (const struct part *part = a->parts, *end = part + a->parts_count; part < end; part++)
         if (UNLIKELY(!merge_fast(part, record, later)) && !has_total(a, part))
-            merge_part(part, pool, record, work, later, *count == 0);
+            merge_part(part, pool, record, work, later);
     *count += more;
 }
 void aggregates_enter(const struct aggregates *a, struct pool *pool, struct retained *head, struct work *work,
@@ -486,9 +535,9 @@ void aggregates_enter(const struct aggregates *a, struct pool *pool, struct reta
 void aggregates_amend(const struct aggregates *a, struct pool *pool, struct retained *record, struct work *work,
                       const struct value *values)
 {
-    bool is_first = (*numbers_at(record, a->count_offset))++ == 0;
+    (*numbers_at(record, a->count_offset))++;
     for (const struct part *part = a->parts; part < a->parts + a->parts_count; part++)
-        if (!has_total(a, part)) add_to_part(part, pool, record, work, values, is_first);
+        if (!has_total(a, part)) add_to_part(part, pool, record, work, values);
 }
 void aggregates_amend_totals(const struct aggregates *a, struct pool *pool, struct retained *head, struct work *work,
                              struct closed_pane pane, const struct value *values)
@@ -515,7 +564,8 @@ void aggregates_clear_back(const struct aggregates *a, struct pool *pool, struct
     for (const struct part *part = a->parts; part < a->parts + a->parts_count; part++) {
         if (has_total(a, part)) continue;
         for (uint32_t i = 0; i < part_values(part->kind); i++) retained_clear(pool, &head[part->value + i]);
-        memset(numbers_at(head, part->bytes), 0, part_bytes(part->kind));
+        if (part->kind == PART_WEIGHTED) weighted_of(part, head)->span = (struct weighted_span){0};
+else memset(numbers_at(head, part->bytes), 0, part_bytes(part->kind));
     }
 }
 /* Lets the scratch record borrow the totals of `head`. Sharing them would take time proportional to their size. */
@@ -549,7 +599,13 @@ void aggregates_release_merged(const struct aggregates *a, struct pool *pool)
 void aggregates_clear(const struct aggregates *a, struct pool *pool, struct retained *record)
 {
     retained_release_all(pool, record, a->record.values);
-    memset(record, 0, a->count_offset + a->record.bytes);
+    uint32_t from = 0;
+    for (uint32_t i = 0; UNLIKELY(a->window->is_time_weighted) && i < a->parts_count; i++) {
+        if (a->parts[i].kind != PART_WEIGHTED) continue;
+        memset(numbers_at(record, from), 0, a->parts[i].bytes - from);
+        from = a->parts[i].bytes + (uint32_t)offsetof(struct weighted_part, span);
+    }
+    memset(numbers_at(record, from), 0, a->count_offset + a->record.bytes - from);
 }
 
 /* Limit for the top limb of a restored wide sum. Real sums stay far below it. The headroom ensures that merging many
@@ -574,6 +630,8 @@ bool aggregates_are_valid(const struct aggregates *a, const struct retained *rec
         else if (holistic_class_of(part->kind) != NULL)
             is_valid =
                 holistic_class_of(part->kind)->is_valid(holistic_of(part, record), is_head && has_total(a, part));
+        else if (part->kind == PART_WEIGHTED)
+            is_valid = weighted_is_valid(&weighted_of(part, record)->latest, &weighted_of(part, record)->span);
         else if (part->kind == PART_TOP)
             is_valid =
                 top_is_valid((const void *)values, (uint32_t)part->number, part->output_argument != PROGRAM_NONE);
@@ -634,6 +692,7 @@ __attribute__((noinline)) static struct value part_result(const struct aggregate
     case PART_PERCENTILE:
         return percentile_result(holistic_of(part, record), call->kind == AGGREGATE_MEDIAN ? 50 : call->number);
     case PART_DISTINCT: return distinct_count_result(holistic_of(part, record));
+    case PART_WEIGHTED: return value_null(); /* See aggregates_weighted_results(). */
     case PART_EMA: return ema_result((const double *)(const void *)numbers);
     case PART_TOP: return top_result((const void *)&record[part->value], work);
     }

@@ -10,6 +10,7 @@
 
 #include "worker/engine/store.h"
 #include "worker/engine/vm.h"
+#include "worker/engine/time_weighted.h"
 
 struct aggregates;
 /* Computes the record layout for `window`, which is borrowed. Free the result with aggregates_free(). If
@@ -30,6 +31,8 @@ bool aggregates_are_valid(const struct aggregates *aggregates, const struct reta
 bool aggregates_can_grow(const struct aggregates *aggregates);
 /* Returns the number of events in the record. */
 uint64_t aggregates_count(const struct aggregates *aggregates, const struct retained *record);
+/* Counts the arguments that an aggregate cannot use. Call it once per event. */
+void aggregates_check_types(const struct aggregates *aggregates, struct work *work, const struct value *values);
 /* Adds one event to the record. `values` has one value per window argument, followed by the event's time. */
 void aggregates_add(const struct aggregates *aggregates, struct pool *pool, struct retained *record, struct work *work,
                     const struct value *values);
@@ -59,6 +62,7 @@ void aggregates_amend_totals(const struct aggregates *aggregates, struct pool *p
 const struct retained *aggregates_merged(const struct aggregates *aggregates, struct pool *pool,
                                          const struct retained *first, struct work *work, const struct retained *later);
 void aggregates_release_merged(const struct aggregates *aggregates, struct pool *pool);
+/* Removes all events. The latest samples of time-weighted aggregates are kept. */
 void aggregates_clear(const struct aggregates *aggregates, struct pool *pool, struct retained *record);
 struct aggregate_rows { /* Buffered argument values, one row per event. There may be none. */
     const struct value *values;
@@ -68,3 +72,10 @@ struct aggregate_rows { /* Buffered argument values, one row per event. There ma
 /* Writes one value per aggregate to `results`. */
 void aggregates_results(const struct aggregates *aggregates, const struct retained *record, struct work *work,
                         struct aggregate_rows rows, struct value *results);
+
+/* A window with time-weighted aggregates also calls these functions after aggregates_add() and aggregates_results().
+ * `head` is the one record of the key that holds its latest samples. It may be the same as `record`. */
+void aggregates_add_weighted(const struct aggregates *aggregates, struct retained *head, struct retained *record,
+                             const struct value *values, int64_t at_ms);
+void aggregates_weighted_results(const struct aggregates *aggregates, const struct retained *head,
+                                 const struct retained *record, struct weighted_interval window, struct value *results);

@@ -11,7 +11,10 @@ static bool read_zone(struct vm *vm, const struct value *args, uint32_t count, u
     struct text name = args[index].kind == VALUE_STRING ? value_text(args[index]) : TEXT("");
     if (zone_init_fixed(zone, name)) return true;
     const struct zone *named = program_zone_find(vm->program, name);
-    if (named != NULL) *zone = *named;
+    if (named != NULL)
+        *zone = *named;
+    else
+        mistyped_count(&vm->work, args[index], "a time zone must be a constant name or a UTC offset");
     return named != NULL;
 }
 

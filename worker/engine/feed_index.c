@@ -205,6 +205,13 @@ static void mark_thresholds(struct feed_index *index, const struct path_index *a
     }
 }
 
+/* Selects the feeds that test the path with <, <=, > or >=, so that each counts the mistyped value. */
+static void mark_mistyped(struct feed_index *index, const struct path_index *at)
+{
+    for (uint32_t i = 0; i < at->counts[ORDER_ABOVE]; i++) mark(index, at->thresholds[ORDER_ABOVE][i].feed);
+    for (uint32_t i = 0; i < at->counts[ORDER_BELOW]; i++) mark(index, at->thresholds[ORDER_BELOW][i].feed);
+}
+
 static void mark_texts(struct feed_index *index, const struct path_index *at, struct text text)
 {
     if (at->texts == NULL) return;
@@ -223,8 +230,9 @@ void feed_index_find(struct feed_index *index, struct vm *vm, const struct event
         struct value v = event_path(&vm->work, event, vm->program, index->paths[i].path);
         if (value_is_number(v))
             mark_thresholds(index, &index->paths[i], v);
-        else if (v.kind == VALUE_STRING)
-            mark_texts(index, &index->paths[i], value_text(v));
+        else if (!value_is_null(v))
+            mark_mistyped(index, &index->paths[i]);
+        if (v.kind == VALUE_STRING) mark_texts(index, &index->paths[i], value_text(v));
     }
 }
 

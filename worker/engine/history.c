@@ -27,7 +27,7 @@ static void prev_open(struct stage *stage, struct store_layout *layout)
         history->rings[i] = (struct ring){.first = layout->head.values, .size = program->values[i].events + 1};
         layout->head.values += history->rings[i].size;
     }
-    layout->head.bytes = sizeof(uint64_t); /* Holds the number of events seen. */
+    layout->head.bytes = program->values_count * sizeof(uint64_t); /* The number of values stored in each ring. */
     stage->context = history;
 }
 static void prev_close(struct stage *stage)
@@ -48,15 +48,16 @@ static bool prev_on_event(struct pipeline *p, struct stage *stage, const struct 
     for (uint32_t i = 0; i < program->refs_count; i++) {
         struct ring ring = history->rings[program->refs[i].value];
         history->given[i] = retained_get(
-            &cell->head[ring.first + (*seen + ring.size - program->refs[i].back) % ring.size], &p->vm.work);
+            &cell->head[ring.first + (seen[program->refs[i].value] + ring.size - program->refs[i].back) % ring.size],
+            &p->vm.work);
     }
     p->vm.given = history->given;
     for (uint32_t i = 0; i < program->values_count; i++)
         now[i] = stage_read(p, event, &program->values[i].value.code, program->values[i].value.path);
     for (uint32_t i = 0; i < program->values_count; i++)
-        retained_set(&stage->store.pool, &cell->head[history->rings[i].first + *seen % history->rings[i].size],
-                     &p->vm.work, now[i]);
-    (*seen)++;
+        if (!value_is_null(now[i]) || program->values[i].keeps_nulls)
+            retained_set(&stage->store.pool, &cell->head[history->rings[i].first + seen[i]++ % history->rings[i].size],
+                         &p->vm.work, now[i]);
     stage_renew(p, cell);
     return true;
 }
@@ -127,6 +128,7 @@ static bool changed_on_event(struct pipeline *p, struct stage *stage, const stru
     uint32_t count = changed->values_count;
     struct value all, *values = count == 0 ? &all : work_alloc_uncharged(work, count * sizeof *values);
     if (values == NULL) return false;
+    bool has_value = count == 0;
     bool should_forward =
         !forwarded->is_set || (changed->every_ms > 0 && stage->now_ms - forwarded->at_ms >= changed->every_ms);
     if (count == 0) {
@@ -137,11 +139,13 @@ static bool changed_on_event(struct pipeline *p, struct stage *stage, const stru
     }
     for (uint32_t i = 0; i < count; i++) {
         values[i] = stage_read(p, event, &changed->values[i].code, changed->values[i].path);
+        if (value_is_null(values[i])) continue; /* Null means unchanged. */
+        has_value = true;
         should_forward = should_forward || !is_same(p, changed, values[i], retained_get(&cell->head[i], work));
     }
-    if (!should_forward) return false;
+    if (!should_forward || !has_value) return false;
     for (uint32_t i = 0; i < stage->store.layout.head.values; i++)
-        retained_set(&stage->store.pool, &cell->head[i], work, values[i]);
+        if (!value_is_null(values[i])) retained_set(&stage->store.pool, &cell->head[i], work, values[i]);
     *forwarded = (struct forwarded){.at_ms = stage->now_ms, .is_set = true};
     stage_renew(p, cell);
     return true;

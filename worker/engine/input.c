@@ -130,6 +130,7 @@ static inline bool deliver_to(struct pipeline *p, const struct event *event, con
     }
     p->vm.event = event;
     if (feed->where != NULL) {
+        p->vm.work.mistyped = &p->stages[feed->stream]->mistyped;
         if (!predicate_is_true(p->predicates, &p->vm, feed->where)) return true;
         counter_add(&p->stages[feed->stream]->events_out, 1);
     }

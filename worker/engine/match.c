@@ -257,7 +257,7 @@ static bool is_comparison_true(struct work *work, enum predicate_kind kind, stru
 {
     if (kind == PREDICATE_EQUAL) return value_equal(work, a, b);
     if (kind == PREDICATE_NOT_EQUAL) return !value_equal(work, a, b);
-    return (orders_of(kind) >> value_compare_charged(work, a, b) & 1) != 0;
+    return (orders_of(kind) >> mistyped_compare(work, a, b) & 1) != 0;
 }
 static inline bool test_event(struct offer *offer, const struct program_condition *condition)
 {

@@ -349,11 +349,12 @@ struct pipeline_operator {
     uint32_t line; /* Source line of the operator, or of the stream if the operator is implicit. */
     const struct program_clause *clauses; /* The `and` clauses of a condition. Requires vpl_options.has_clauses. */
     uint32_t clauses_count;
+    const char *mistyped_fix; /* A static string. Set if `mistyped` is not 0. */
     union {
         struct {
-            uint64_t events_in, events_out, partitions, bytes, rejected, late;
+            uint64_t events_in, events_out, partitions, bytes, rejected, late, mistyped;
         };
-        uint64_t numbers[6];
+        uint64_t numbers[7];
     };
 };
 /* These two functions list the operators in program order and may be called from any thread. State sizes are those of
@@ -366,6 +367,8 @@ uint64_t pipeline_measure(struct pipeline *pipeline);
 /* Returns the size of the operator state, as charged to the state budget. */
 uint64_t pipeline_memory_bytes(const struct pipeline *pipeline);
 uint64_t pipeline_budget_bytes(const struct pipeline *pipeline); /* May be called from any thread. */
+/* Returns the number of values that operators could not use because of their type. */
+uint64_t pipeline_mistyped(const struct pipeline *pipeline);
 /* A source that has received messages of other types and has accepted none. Valid until pipeline_free. */
 struct pipeline_mismatch {
     struct text stream, filter;

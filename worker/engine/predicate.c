@@ -169,7 +169,7 @@ void predicate_set_free(struct predicate_set *set)
 
 __attribute__((noinline)) static bool range_is_true_slow(struct vm *vm, const struct predicate_test *test)
 {
-    return predicate_is_within(test, event_path(&vm->work, vm->event, vm->program, test->path));
+    return predicate_is_within(vm, test, event_path(&vm->work, vm->event, vm->program, test->path));
 }
 /* Evaluates a range test, with a fast path for a short, unparsed number in a top-level field. */
 __attribute__((noinline)) static bool range_is_true(struct vm *vm, const struct predicate_test *test)
@@ -198,7 +198,7 @@ static inline bool is_child_true(const struct predicate_set *set, struct vm *vm,
     const struct predicate_test *test = &set->tests[index];
     bool is_cached =
         test->is_range && vm->event->kind != EVENT_BUILT && vm->event->cache[test->path].kind != VALUE_UNSET;
-    return is_cached ? predicate_is_within(test, vm->event->cache[test->path]) : is_true(set, vm, test);
+    return is_cached ? predicate_is_within(vm, test, vm->event->cache[test->path]) : is_true(set, vm, test);
 }
 
 static bool all_children(const struct predicate_set *set, struct vm *vm, const struct predicate_test *test)
@@ -218,7 +218,7 @@ static bool any_child(const struct predicate_set *set, struct vm *vm, const stru
 static bool leaf_is_true(struct vm *vm, const struct predicate_test *test)
 {
     struct value v = event_path(&vm->work, vm->event, vm->program, test->path);
-    if (test->orders != 0) return (test->orders >> value_compare_charged(&vm->work, v, test->value) & 1) != 0;
+    if (test->orders != 0) return (test->orders >> mistyped_compare(&vm->work, v, test->value) & 1) != 0;
     switch (test->kind) {
     case PREDICATE_TRUE: return value_is_true(v);
     case PREDICATE_EQUAL: return value_equal(&vm->work, v, test->value);

@@ -52,7 +52,7 @@ static inline const struct predicate_test *predicate_get(const struct predicate_
 }
 
 /* Applies a range test to `v`. Requires test->is_range. */
-static inline bool predicate_is_within(const struct predicate_test *test, struct value v)
+static inline bool predicate_is_within(struct vm *vm, const struct predicate_test *test, struct value v)
 {
     const struct predicate_ranges *r = &test->ranges;
     bool is_inside = false;
@@ -60,6 +60,8 @@ static inline bool predicate_is_within(const struct predicate_test *test, struct
         is_inside = (r->float_low <= v.number) & (v.number <= r->float_high);
     else if (v.kind == VALUE_INT)
         is_inside = (r->int_low <= v.integer) & (v.integer <= r->int_high);
+    else if (test->orders != 0)
+        mistyped_count_comparison(&vm->work, v, test->value);
     return is_inside != test->is_negated;
 }
 
@@ -70,7 +72,8 @@ static inline bool predicate_is_true(const struct predicate_set *set, struct vm 
 {
     bool is_cached =
         test->is_range && vm->event->kind != EVENT_BUILT && vm->event->cache[test->path].kind != VALUE_UNSET;
-    return (is_cached ? predicate_is_within(test, vm->event->cache[test->path]) : predicate_evaluate(set, vm, test)) &&
+    return (is_cached ? predicate_is_within(vm, test, vm->event->cache[test->path])
+                      : predicate_evaluate(set, vm, test)) &&
            !work_is_exhausted(&vm->work);
 }
 

@@ -96,6 +96,7 @@ static void report_clauses(struct pipeline *p, uint32_t stream, const struct pro
     uint64_t steps_left = work->steps_left, faults = work->faults, stream_faults = work->budgets[stream].faults;
     uint32_t reported_branch = PROGRAM_NONE;
     void (*on_print)(void *self, const struct value *args, uint32_t args_count) = p->vm.on_print;
+    work->mistyped = NULL; /* The first evaluation has already counted the values. */
     p->vm.on_print = NULL; /* Suppress print(), which already ran in the first evaluation. */
     work->steps_left = LIMIT_EVALUATION_STEPS_MAX;
     for (uint32_t i = 0; i < count; i++)

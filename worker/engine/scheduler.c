@@ -62,11 +62,12 @@ static struct stage *next_due(const struct pipeline *p, int64_t *due_ms)
 /* Timers see an empty topic. The last input's topic is not part of the snapshot, so using it would change results after
  * a restore. */
 static const struct text_builder timer_empty_topic = {0};
-static void begin_timer_evaluation(struct pipeline *p, const struct stage *stage)
+static void begin_timer_evaluation(struct pipeline *p, struct stage *stage)
 {
     work_begin(&p->vm.work);
     p->event_number = p->vm.work.input_number;
     stream_begin(p, stage->stream);
+    p->vm.work.mistyped = stage->owner != NULL ? &stage->owner->mistyped : &stage->mistyped;
     p->vm.topic = &timer_empty_topic;
 }
 static void end_timer_evaluation(struct pipeline *p)

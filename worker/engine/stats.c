@@ -1,5 +1,5 @@
 /* Per-operator statistics, which show users where events are filtered or buffered. Operators that always forward their
- * input are omitted because their counts would equal those of their neighbors.
+ * input are omitted because their counts would equal those of their neighbors, unless they can count mistyped values.
  *
  * The feed index skips the first condition of a stream for most events. The input count of that condition is therefore
  * derived from the counts of the stream's sources. */
@@ -44,10 +44,12 @@ void stats_open(struct pipeline *p)
             p->stats_entries[p->stats_entries_count++] = (struct stats_entry){.stream = s};
         if (has_branches(&program->streams[s]))
             p->stats_entries[p->stats_entries_count++] = (struct stats_entry){.stream = s, .is_merge = true};
-        for (uint32_t i = 0; i < program->streams[s].operators_count; i++)
-            if (has_stats(&p->stages[s][i]))
-                p->stats_entries[p->stats_entries_count++] =
-                    (struct stats_entry){.stream = s, .stage = &p->stages[s][i]};
+        for (uint32_t i = 0; i < program->streams[s].operators_count; i++) {
+            struct stage *stage = &p->stages[s][i];
+            stage->counts_passing = !has_stats(stage) && mistyped_is_possible(program, stage->op);
+            if (has_stats(stage) || stage->counts_passing)
+                p->stats_entries[p->stats_entries_count++] = (struct stats_entry){.stream = s, .stage = stage};
+        }
     }
 }
 
@@ -65,15 +67,18 @@ const struct pipeline_counters *pipeline_counters(const struct pipeline *p)
 void pipeline_reset_counters(struct pipeline *p)
 {
     p->counters = (struct pipeline_counters){.last_event_ms = p->counters.last_event_ms};
-    p->vm.work.faults = 0;
+    p->vm.work.faults = p->vm.work.mistyped_total = 0;
     for (uint32_t i = 0; i < p->stats_entries_count; i++) {
         struct stage *stage = p->stats_entries[i].stage;
-        if (stage != NULL) stage->events_in = stage->events_out = stage->events_late = stage->store.rejected = 0;
+        if (stage != NULL)
+            stage->events_in = stage->events_out = stage->events_late = stage->mistyped.count = stage->store.rejected =
+                0;
     }
     for (uint32_t i = 0; i < p->sources_count; i++) p->sources[i].events_out = 0;
     for (uint32_t i = 0; i < p->sources_count; i++) p->sources[i].mismatch = (struct mismatch){0};
     for (uint32_t i = 0; i < p->program->types_count; i++) p->type_routes[i].events = 0;
-    for (uint32_t i = 0; i < p->program->streams_count; i++) p->merges[i].events_in = p->merges[i].events_out = 0;
+    for (uint32_t i = 0; i < p->program->streams_count; i++)
+        p->merges[i].events_in = p->merges[i].events_out = p->merges[i].mistyped.count = 0;
 }
 
 bool pipeline_next_mismatch(struct pipeline *p, struct pipeline_mismatch *out)
@@ -128,12 +133,20 @@ static const struct source *source_of(const struct pipeline *p, uint32_t stream,
     return source == PROGRAM_NONE ? NULL : p->sources[source].canonical;
 }
 
+static void add_mistyped(const struct mistyped *mistyped, struct pipeline_operator *out)
+{
+    out->mistyped = mistyped->count;
+    out->mistyped_fix = mistyped->fix;
+}
+
 static void add_stage(const struct pipeline *p, const struct stage *stage, struct pipeline_operator *out)
 {
     const struct program_stream *stream = &p->program->streams[stage->stream];
     /* Read the output count first so that it does not get ahead of the input count. */
     out->events_out = counter_load(&stage->events_out);
     out->events_in = counter_load(&stage->events_in);
+    if (stage->counts_passing) out->events_out = out->events_in;
+    add_mistyped(&stage->mistyped, out);
     out->partitions = counter_load(&stage->partitions);
     out->bytes = counter_load(&stage->bytes);
     if (stage->ordering != NULL)
@@ -165,6 +178,7 @@ struct pipeline_operator pipeline_operator(const struct pipeline *p, uint32_t in
     operator.line = p->program->streams[stats_entry->stream].line;
     if (stats_entry->is_merge) {
         operator.name = "merge";
+        add_mistyped(&p->merges[stats_entry->stream].mistyped, &operator);
         operator.events_out = counter_load(&p->merges[stats_entry->stream].events_out);
         operator.events_in = counter_load(&p->merges[stats_entry->stream].events_in);
     } else if (stats_entry->stage == NULL) {
@@ -188,4 +202,9 @@ uint32_t pipeline_streams_count(const struct pipeline *p)
 uint64_t pipeline_stream_errors(const struct pipeline *p, uint32_t stream)
 {
     return p->vm.work.budgets[stream].faults;
+}
+
+uint64_t pipeline_mistyped(const struct pipeline *p)
+{
+    return p->vm.work.mistyped_total;
 }

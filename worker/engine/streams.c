@@ -287,6 +287,7 @@ __attribute__((noinline)) bool stream_input_accepts(struct pipeline *p, uint32_t
                                                     const struct program_input *input, const struct event *event)
 {
     if (input->code.count == 0) return true;
+    p->vm.work.mistyped = &p->merges[stream].mistyped;
     bool is_accepted = is_condition_true(p, event, &input->code, input->predicate);
     counter_add(&p->merges[stream].events_in, 1);
     counter_add(&p->merges[stream].events_out, is_accepted);
@@ -389,6 +390,7 @@ void stage_emit(struct pipeline *p, struct stage *stage, struct key key, const s
     p->window_end_ms = window_end_ms;
     p->is_incomplete = was_incomplete;
     stream_begin(p, stage->stream);
+    work->mistyped = &stage->mistyped;
     p->input = input;
     work->floor = floor;
 }
@@ -440,6 +442,12 @@ void stage_resume(struct pipeline *p, struct stage *stage, struct key key, const
     p->is_incomplete = false;
 }
 
+static inline void stage_enter(struct pipeline *p, struct stage *stage)
+{
+    p->vm.work.mistyped = &stage->mistyped;
+    if (UNLIKELY(stage->counts_passing)) counter_add(&stage->events_in, 1);
+}
+
 static inline void run_end(struct pipeline *p, const struct program_stream *stream, const struct event *event)
 {
     if (stream->is_terminal) run_terminal(p, event);
@@ -454,6 +462,7 @@ __attribute__((noinline)) static void run_operators(struct pipeline *p, uint32_t
     struct event built[2]; /* Used alternately, because each built event is derived from the previous one. */
     for (uint32_t i = first; i < stream->operators_count; i++) {
         const struct program_operator *op = &stream->operators[i];
+        stage_enter(p, &stages[i]);
         switch (op->kind) {
         case OPERATOR_WHERE:
             counter_add(&stages[i].events_in, 1);
@@ -505,8 +514,10 @@ __attribute__((noinline)) static void run_operators(struct pipeline *p, uint32_t
 void stream_run(struct pipeline *p, uint32_t index, uint32_t first, const struct event *event)
 {
     const struct program_stream *stream = &p->program->streams[index];
-    if (first + 1 == stream->operators_count && stream->operators[first].kind == OPERATOR_TO)
+    if (first + 1 == stream->operators_count && stream->operators[first].kind == OPERATOR_TO) {
+        stage_enter(p, &p->stages[index][first]);
         run_to(p, event, &stream->operators[first++].sink);
+    }
     if (first >= stream->operators_count) {
         run_end(p, stream, event);
         return;

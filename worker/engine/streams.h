@@ -52,6 +52,8 @@ struct stage { /* The runtime instance of one operator in a stream. */
     int64_t paused_ms; /* The time at which the operator's silence timers were paused, or STORE_NEVER. */
     struct ordering *ordering; /* Set for an ordered operator on event time. See ordering.h. */
     struct stage *owner; /* For a helper stage of struct ordering, the operator's stage. Otherwise NULL. */
+    struct mistyped mistyped;
+    bool counts_passing; /* The operator forwards every event, but reports statistics because of `mistyped`. */
     struct build *build; /* Builds the output events of select, emit and window. NULL for other operators. */
     struct store store;
     uint32_t selected; /* Index of the cell selected for the current event, or PROGRAM_NONE. See stage_select(). */
@@ -150,6 +152,7 @@ struct pipeline {
     uint32_t stats_entries_count;
     /* For each stream, the events tested and accepted by its merge conditions. */
     struct merge_counters {
+        struct mistyped mistyped;
         _Atomic uint64_t events_in, events_out;
     } * merges;
     uint64_t partitioning_id; /* Hash of the partition key name and the replica count. */
@@ -311,6 +314,7 @@ static inline void evaluation_end(struct pipeline *p)
     p->counters.errors_eval = p->vm.work.faults;
     p->vm.work.stream = WORK_NO_STREAM;
     p->vm.event = NULL;
+    p->vm.work.mistyped = NULL;
     if (UNLIKELY(p->vm.work.bytes_used > WORK_RECLAIM_BYTES)) work_batch_end(&p->vm.work);
 }
 #define PIPELINE_CACHE_STEP 4u /* The value cache is cleared in groups of this many entries. */

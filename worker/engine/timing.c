@@ -8,7 +8,7 @@ static bool has_ordered_aggregate(const struct program_window *window)
 {
     for (uint32_t i = 0; i < window->aggregates_count; i++)
         if (window->aggregates[i].kind == AGGREGATE_EMA) return true;
-    return false;
+    return window->is_time_weighted;
 }
 
 static void describe_window(const struct program_window *window, bool is_event_time, struct timing *timing)

@@ -225,7 +225,7 @@ static struct value read_field(struct vm *vm, uint32_t path)
 
 static bool is_order(struct vm *vm, uint16_t opcode, struct value a, struct value b)
 {
-    enum value_order order = value_compare_charged(&vm->work, a, b);
+    enum value_order order = mistyped_compare(&vm->work, a, b);
     switch (opcode) {
     case OP_LESS: return order == VALUE_LESS;
     case OP_LESS_EQUAL: return order == VALUE_LESS || order == VALUE_EQUAL;

@@ -10,6 +10,7 @@
 #include "worker/engine/event.h"
 #include "worker/engine/value.h"
 #include "worker/engine/work.h"
+#include "worker/engine/mistyped.h"
 
 struct vm {
     const struct program *program; /* Borrowed from the caller. */

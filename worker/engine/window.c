@@ -461,6 +461,17 @@ static void emit_result(struct pipeline *p, struct stage *stage, struct key key)
     if (build_run(stage->build, &p->vm, w->current != NULL ? w->current : &base, &result))
         stage_emit(p, stage, key, &result);
 }
+/* Returns the time that the window ending at `end` covers. A window that is flushed ends at the current time. */
+static struct weighted_interval weighted_interval_of(const struct pipeline *p, struct window *w, int64_t end)
+{
+    int64_t now_ms = p->vm.now_ms;
+    if (w->program->kind == PROGRAM_WINDOW_TIME)
+        return (struct weighted_interval){window_start(w, end), end < now_ms ? end : now_ms};
+    if (w->program->kind == PROGRAM_WINDOW_TRAILING) return (struct weighted_interval){now_ms - w->program->length, now_ms};
+return (struct weighted_interval){
+        w->program->kind == PROGRAM_WINDOW_COUNT ? WEIGHTED_FROM_PREVIOUS : WEIGHTED_FROM_FIRST, now_ms};
+}
+
 static void emit_aggregates(struct pipeline *p, struct stage *stage, struct cell *cell, struct key key, int64_t end)
 {
     const struct window *w = stage->context;
@@ -478,6 +489,9 @@ static void emit_aggregates(struct pipeline *p, struct stage *stage, struct cell
         record = aggregates_merged(w->aggregates, &stage->store.pool, pane(stage, cell, 0), &p->vm.work, record);
     aggregates_results(w->aggregates, record, &p->vm.work, rows, w->given + 1);
     if (UNLIKELY(p->vm.work.faults != faults)) stage_mark_result(p, stage, key);
+    if (UNLIKELY(w->program->is_time_weighted))
+        aggregates_weighted_results(w->aggregates, record_of(w, cell), record, weighted_interval_of(p, stage->context, end),
+                                    w->given + 1);
     emit_result(p, stage, key);
     if (has_front) aggregates_release_merged(w->aggregates, &stage->store.pool);
 }
@@ -620,6 +634,18 @@ static int64_t close_window(struct pipeline *p, struct stage *stage, struct cell
         clear_all(stage, cell);
     return is_kept ? end : first_end(stage, cell);
 }
+/* Time-weighted aggregates need the key's latest samples for its next window, so their cell stays without a timer. */
+static void discard_window(struct stage *stage, struct cell *cell)
+{
+    const struct window *w = stage->context;
+    if (LIKELY(!w->program->is_time_weighted)) {
+        store_remove(&stage->store, cell);
+        return;
+    }
+    clear_all(stage, cell);
+    if (w->has_head) head_of(stage, cell)->seen = 0;
+}
+
 static void window_on_timer(struct pipeline *p, struct stage *stage, struct cell *cell, int64_t due_ms)
 {
     struct window *w = stage->context;
@@ -628,7 +654,7 @@ static void window_on_timer(struct pipeline *p, struct stage *stage, struct cell
                        : has_group(w) ? emit_groups(p, stage, cell, due_ms, false)
                                       : close_window(p, stage, cell, due_ms);
     if (next_end == STORE_NEVER)
-        store_remove(&stage->store, cell);
+        discard_window(stage, cell);
     else
         stage_set_due(p, stage, cell, clock_later(next_end, boundary_after(w, due_ms)));
 }
@@ -650,7 +676,8 @@ static void read_values(struct pipeline *p, const struct window *w, const struct
         const struct program_argument *argument = &w->program->arguments[i];
         w->values[i] = stage_read(p, event, &argument->code, argument->path);
     }
-    w->values[w->program->arguments_count] = (struct value){.kind = VALUE_TIMESTAMP, .integer = p->vm.now_ms};
+    aggregates_check_types(w->aggregates, &p->vm.work, w->values);
+w->values[w->program->arguments_count] = (struct value){.kind = VALUE_TIMESTAMP, .integer = p->vm.now_ms};
     if (has_group(w))
         w->values[w->program->arguments_count + 1] =
             stage_read(p, event, &w->program->group.code, w->program->group.path);
@@ -677,7 +704,8 @@ static bool enlarges_window(const struct stage *stage, struct cell *cell, int64_
 static bool shares_closed_pane(const struct stage *stage, struct cell *cell, int64_t end)
 {
     const struct program_window *program = stage->op->window;
-    return program->kind == PROGRAM_WINDOW_TRAILING && head_of(stage, cell)->back > 0 && !has_open_pane(stage, cell) &&
+    if (program->is_time_weighted) return false; /* Its aggregates cannot be amended. */
+return program->kind == PROGRAM_WINDOW_TRAILING && head_of(stage, cell)->back > 0 && !has_open_pane(stage, cell) &&
            row_at(stage, cell, cell->rows_count - 1) == end;
 }
 static void aggregate_event(struct pipeline *p, struct stage *stage, struct cell *window, const struct event *event)
@@ -697,6 +725,8 @@ static void aggregate_event(struct pipeline *p, struct stage *stage, struct cell
     }
     struct retained *record = w->is_sliding ? get_or_create_pane(p, stage, cell, end) : record_of(w, cell);
     aggregates_add(w->aggregates, &stage->store.pool, record, &p->vm.work, w->values);
+    if (UNLIKELY(w->program->is_time_weighted))
+        aggregates_add_weighted(w->aggregates, record_of(w, cell), record, w->values, p->vm.now_ms);
     if (w->buffered_per_event > 0) buffer_values(p, stage, cell);
 }
 static int64_t events_in(const struct stage *stage, struct cell *cell)
@@ -713,7 +743,7 @@ static void advance_count_window(struct pipeline *p, struct stage *stage, struct
     if (!w->is_sliding) {
         if (seen < program->length) return;
         emit_window(p, stage, cell, seen, false);
-        store_remove(&stage->store, cell);
+        discard_window(stage, cell);
         return;
     }
     stage_renew(p, cell);
@@ -722,12 +752,14 @@ static void advance_count_window(struct pipeline *p, struct stage *stage, struct
     if (w->aggregates != NULL && !has_group(w)) slide_to(p, stage, cell, seen);
     emit_window(p, stage, cell, seen, false);
 }
-/* Closes a `while` window and starts a new one if the event has a different value. */
+/* Closes a `while` window and starts a new one if the event has a different value. Null means unchanged. */
 static void advance_while_window(struct pipeline *p, struct stage *stage, struct cell *cell, const struct event *event)
 {
     const struct window *w = stage->context;
     struct value value = stage_read(p, event, &w->program->value.code, w->program->value.path);
-    bool is_same = is_empty(stage, cell) || value_equal(&p->vm.work, value, retained_get(&cell->head[0], &p->vm.work));
+    if (value_is_null(value)) return;
+    bool is_same = is_empty(stage, cell) || cell->head[0].kind == VALUE_NULL ||
+                   value_equal(&p->vm.work, value, retained_get(&cell->head[0], &p->vm.work));
     if (!is_same) {
         emit_window(p, stage, cell, p->vm.now_ms, false);
         clear_all(stage, cell);
@@ -803,7 +835,8 @@ static void window_flush(struct pipeline *p, struct stage *stage, struct cell *c
 {
     const struct window *w = stage->context;
     if (has_group(w) && is_group(stage, cell)) return; /* Groups are flushed through their window's cell. */
-    bool has_emitted = w->program->is_trailing || w->program->kind == PROGRAM_WINDOW_ALL ||
+    if (w->program->kind == PROGRAM_WINDOW_TIME && cell->due_ms == STORE_NEVER) return; /* No window is open. */
+bool has_emitted = w->program->is_trailing || w->program->kind == PROGRAM_WINDOW_ALL ||
                        (w->program->kind == PROGRAM_WINDOW_COUNT && w->is_sliding);
     if (!has_emitted && w->has_panes && !has_group(w)) slide_to(p, stage, cell, cell->due_ms);
     if (!has_emitted && !is_empty(stage, cell)) emit_window(p, stage, cell, cell->due_ms, true);

@@ -64,6 +64,8 @@ struct work {
     struct bytes_buffer encode_buffer; /* Scratch buffer for serializing values. */
     int64_t second; /* The second that second_text represents. Timestamps within it differ only in three digits. */
     char second_text[32]; /* Cached RFC 3339 timestamp, including its quotes. */
+    struct mistyped *mistyped; /* The counter of the running operator, or NULL. See mistyped.h. */
+    uint64_t mistyped_total; /* The sum over all operators. */
     struct work_fault fault; /* The most recent fault. */
 };
 

@@ -309,6 +309,7 @@ static const struct {
     {"perun_operator_state_bytes", "Size of the operator's state in bytes"},
     {"perun_operator_rejected_total", "Events that the operator rejected at the state budget"},
     {"perun_operator_late_total", "Late events received from the source"},
+    {"perun_operator_mistyped_total", "Values that the operator could not use because of their type"},
 };
 static void export_operator(struct host *host, const struct instance *instance,
                             const struct pipeline_operator *operator)

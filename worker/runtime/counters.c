@@ -4,6 +4,7 @@
 #include "common/base/log.h"
 #include "worker/runtime/runtime.h"
 
+#define MISTYPED_LINES_MAX 10u /* Operators logged per interval. The statistics list all of them. */
 #define LOG_INTERVAL_MS 60000u
 
 /* ---- Counters ---- */
@@ -188,6 +189,21 @@ static void log_time_problems(struct instance *instance)
     }
 }
 
+static void log_mistyped(struct instance *instance)
+{
+    if (instance->replication->standby != NULL) return;
+    if (!should_log(instance, &instance->data->mistyped_log, pipeline_mistyped(instance->pipeline))) return;
+    for (uint32_t i = 0, lines = 0; i < pipeline_operators_count(instance->pipeline) && lines < MISTYPED_LINES_MAX;
+         i++) {
+        struct pipeline_operator op = pipeline_operator(instance->pipeline, i);
+        if (op.mistyped == 0) continue;
+        log_event(EVENT_VALUES_MISTYPED, "pipeline=%s stream=%.*s operator=%s line=%u values=%" PRIu64 " fix=%s",
+                  log_quote(instance->label), TEXT_ARGS(op.stream), op.name, op.line, op.mistyped,
+                  log_quote(op.mistyped_fix));
+        lines++;
+    }
+}
+
 static void log_mismatches(struct instance *instance)
 {
     struct pipeline_mismatch found;
@@ -210,6 +226,7 @@ void instance_log_counts(struct instance *instance)
     log_late(instance);
     log_time_problems(instance);
     log_mismatches(instance);
+    log_mistyped(instance);
     log_dropped(instance);
     log_late_redeliveries(instance);
 }

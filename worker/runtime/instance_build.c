@@ -8,6 +8,7 @@
 #include "worker/runtime/runtime.h"
 #include "worker/runtime/session_layout.h"
 #include "worker/runtime/trace.h"
+#include "common/base/tzdata.h"
 
 /* After this many outputs, the engine yields so that they can be sent and other pipelines can run. */
 #define OUTPUTS_AT_ONCE 10000u
@@ -60,6 +61,8 @@ static int make_program(struct build_context *build)
                                   .connectors_count = spec->connectors_count,
                                   .files = build->spec->files,
                                   .bundle = spec->files,
+                                  /* A coordinator bundles the rules of all zones, which take precedence. */
+                                  .zones = &tzdata,
                                   .was_accepted = !build->spec->is_local,
                                   .has_clauses = true};
     struct pipeline_options pipeline_options = {.on_output = instance_on_output,
