@@ -376,7 +376,7 @@ static bool is_record_valid(const struct match_loop *loop, const struct retained
     const struct retained *raw = &row[loop->record + layout.values];
     return retained_is_buffer(raw, layout.bytes) && raw->length <= layout.bytes &&
            load_record(loop, row) <= (uint64_t)row[loop->count].integer &&
-           aggregates_are_valid(loop->aggregates, loop->scratch);
+           aggregates_are_valid(loop->aggregates, loop->scratch, false);
 }
 bool match_loop_is_valid(const struct match_loop *loop, const struct store *store, const struct cell *cell)
 {
