@@ -614,6 +614,8 @@ static struct event_file_flags input_flags(const struct simulate_options *option
     return (struct event_file_flags){.format = options->format,
                                      .order = options->order,
                                      .time_unit = options->time_unit,
+                                     .time_format = options->time_format,
+                                     .time_zone = options->time_zone,
                                      .columns = {options->time, options->topic_column, options->payload_column}};
 }
 

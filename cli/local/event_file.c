@@ -5,6 +5,8 @@
 #include <stdio.h>
 #include <strings.h>
 
+#include "common/base/tzdata.h"
+
 static bool is_flag(const char *flag, const char *value)
 {
     return text_is(text_of(flag), value);
@@ -18,8 +20,11 @@ const char *event_file_check_flags(const struct event_file_flags *flags)
         return "--order must be time or file";
     if (flags->time_unit != NULL && program_find_time_unit(text_of(flags->time_unit)) == PROGRAM_TIME_UNITS)
         return "--time-unit must be s, ms, us or ns";
-    if (flags->time_unit != NULL && flags->columns[COLUMN_TIME] == NULL)
-        return "--time-unit requires --time; for event time, set `time_unit` in .from";
+    if (time_pattern_find_unsupported(text_of(flags->time_format), TIME_PATTERN_PARSED).length > 0)
+        return "in --time-format, each % must be followed by one of " TIME_PATTERN_PARSED;
+    bool describes_time = flags->time_unit != NULL || flags->time_format != NULL || flags->time_zone != NULL;
+    if (describes_time && flags->columns[COLUMN_TIME] == NULL)
+        return "--time-unit, --time-format and --time-zone require --time";
     return NULL;
 }
 
@@ -76,8 +81,21 @@ static void select_columns(struct event_file *file, const struct event_file_flag
             names[COLUMN_TIME] = find_column(csv, usual_times[i]);
     }
     file->has_arrival_times = names[COLUMN_TIME].length > 0;
+    file->columns.time_pattern = text_of(flags->time_format);
     file->columns.detects_time_unit = flags->time_unit == NULL;
     if (flags->time_unit != NULL) file->columns.time_unit = program_find_time_unit(text_of(flags->time_unit));
+}
+
+static int load_zone(struct event_file *file, const char *name)
+{
+    OWNED(text_builder) rules = {0};
+    (void)tzdata.read(text_of(name), &rules); /* A fixed offset has no rules. */
+    file->columns.zone = zone_parse(&file->arena, text_of(name), text_builder_view(&rules));
+    if (file->columns.zone != NULL) return 0;
+    fprintf(stderr,
+            "perun %s: unknown time zone \"%s\"; use a name such as Europe/Berlin or an offset such as +02:00\n",
+            file->reader.input.command, name);
+    return ERR_INVALID;
 }
 
 static int check_csv_columns(const struct event_file *file)
@@ -160,6 +178,7 @@ int event_file_open(struct event_file *out, struct event_input input, const stru
     if (rc != 0) return rc;
     select_columns(out, flags, program);
     if (input.is_csv && check_csv_columns(out) != 0) return ERR_INVALID;
+    if (flags->time_zone != NULL && load_zone(out, flags->time_zone) != 0) return ERR_INVALID;
     omit_topic_field(out, program);
     bool has_time = out->columns.names[COLUMN_TIME].length > 0;
     bool is_export = input.is_csv || (out->has_arrival_times && can_read_twice(out));
@@ -199,7 +218,7 @@ void event_file_print_summary(const struct event_file *file)
     if (file->untimed > 0)
         fprintf(stderr,
                 "no valid time in `%.*s`: %" PRIu64 ", first at line %" PRIu64
-                ": the previous event's time was used; --time must name a column with Unix or ISO 8601 times\n",
+                ": the previous event's time was used; check --time, or describe the times with --time-format\n",
                 TEXT_ARGS(time), file->untimed, file->first_untimed_line);
     if (file->reader.input.is_csv && time.length == 0)
         fprintf(stderr, "no time column found, so all rows arrived at once and in file order; name it with --time\n");
@@ -209,5 +228,6 @@ void event_file_free(struct event_file *file)
 {
     event_reader_free(&file->reader);
     event_sort_free(file->sort);
+    arena_free(&file->arena);
     text_builder_free(&file->program_time);
 }

@@ -5,7 +5,7 @@
 #include "cli/local/event_sort.h"
 
 struct event_file_flags { /* The values of the flags in simulate_options.def, or NULL. */
-    const char *format, *order, *time_unit;
+    const char *format, *order, *time_unit, *time_format, *time_zone;
     const char *columns[COLUMN_ROLES];
 };
 
@@ -17,6 +17,7 @@ struct event_file {
 
     /* Private. */
     struct text_builder program_time; /* The path in the program's `time:`. */
+    struct arena arena; /* Owns the time zone. */
     struct event_sort *sort; /* NULL if the events are read in file order. */
     uint64_t sorted, returned; /* Numbers of events. */
     uint64_t untimed, first_untimed_line;

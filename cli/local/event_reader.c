@@ -39,14 +39,28 @@ static struct value parse_number(struct text text)
     return value_of_parsed(number_parse(text_slice(copy, text.length)));
 }
 
+/* A timestamp has its own offset if another default offset does not change its value `ms`. */
+static bool has_offset(struct text timestamp, int64_t ms)
+{
+    int64_t other_ms;
+    return text_ends_with(timestamp, "UTC") || (clock_parse_time(timestamp, 1, &other_ms) == 0 && other_ms == ms);
+}
+
 static int64_t parse_time(const struct event_columns *columns, struct text text)
 {
     int64_t ms;
+    if (columns->time_pattern.length > 0) {
+        bool is_time = time_pattern_parse(text, columns->time_pattern, columns->zone, &ms);
+        return is_time && clock_is_valid(ms) ? ms : EVENT_NO_TIME;
+    }
     struct value value = parse_number(text);
     enum program_time_unit unit = columns->time_unit;
     if (value.kind == VALUE_INT && unit == PROGRAM_TIME_MS && time_is_plausible(value.integer)) return value.integer;
     if (columns->detects_time_unit && value_is_number(value)) unit = time_field_guess_unit(value, unit);
-    return time_field_convert(value, unit, &ms) ? ms : EVENT_NO_TIME;
+    if (!time_field_convert(value, unit, &ms)) return EVENT_NO_TIME;
+    if (columns->zone != NULL && value.kind == VALUE_STRING && !has_offset(text, ms))
+        ms = zone_instant(columns->zone, ms);
+    return clock_is_valid(ms) ? ms : EVENT_NO_TIME;
 }
 
 /* ---- JSON ---- */

@@ -6,6 +6,7 @@
 #include "cli/local/missing_fields.h"
 #include "cli/ui/progress.h"
 #include "common/base/csv.h"
+#include "common/base/time_pattern.h"
 #include "common/json/scan.h"
 #include "common/wire/evt.h"
 
@@ -32,6 +33,8 @@ struct event_columns {
     struct text names[COLUMN_ROLES];
     enum program_time_unit time_unit;
     bool detects_time_unit; /* Use `time_unit` only for numbers that are not plausible in any unit. */
+    struct text time_pattern; /* A strftime pattern, or empty. */
+    const struct zone *zone; /* Applies to timestamps without an offset. NULL means UTC. */
 };
 
 struct event_input { /* All pointers are borrowed. */

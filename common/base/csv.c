@@ -124,12 +124,21 @@ static bool is_blank(const struct csv_reader *reader, uint32_t count)
     return true;
 }
 
+/* The header is repeated where several exports were concatenated. A single cell could be a real value. */
+static bool is_header(const struct csv_reader *reader, uint32_t count)
+{
+    if (count != reader->columns_count || count == 1) return false;
+    for (uint32_t i = 0; i < count; i++)
+        if (!text_equal_short(reader->cells[i].text, reader->columns[i].name)) return false;
+    return true;
+}
+
 int csv_next(struct csv_reader *reader)
 {
     uint32_t count = 0;
     int rc;
     do rc = read_row(reader, reader->columns_count, &count);
-    while (rc == 0 && is_blank(reader, count));
+    while (rc == 0 && (is_blank(reader, count) || is_header(reader, count)));
     if (rc != 0 || count == reader->columns_count) return rc;
     return fail(reader, "the row has %u cell%s, but the header has %u; %s", count, count == 1 ? "" : "s",
                 reader->columns_count,

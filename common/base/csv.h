@@ -1,8 +1,8 @@
 /* Reads CSV (RFC 4180) with a header row, and converts its rows to JSON objects.
  *
  * The reader also accepts what spreadsheets and databases export: a byte order mark, a "sep=;" line, InfluxDB
- * annotations, any line ending, blank lines and spaces around cells. The delimiter is a comma, semicolon, tab or
- * vertical bar, whichever is most frequent in the header.
+ * annotations, any line ending, blank lines, repeated headers and spaces around cells. The delimiter is a comma,
+ * semicolon, tab or vertical bar, whichever is most frequent in the header.
  *
  *     OWNED(csv_reader) csv = {.rest = source};
  *     int rc = csv_read_header(&csv);

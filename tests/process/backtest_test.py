@@ -51,6 +51,19 @@ def test_a_spreadsheet_export_is_replayed_in_time_order(tmp_path, parameters):
     assert (result.returncode, outputs(result, "n", "device", "at")) == (0, expected), result
 
 
+@pytest.mark.parametrize(
+    "times, flags",
+    [
+        (["2026-03-01 01:01:00", "2026-03-01T00:00:00Z"], []),
+        (["01.03.2026 01:01", "01.03.2026 01:00"], ["--time-format", "%d.%m.%Y %H:%M"]),
+    ],
+)
+def test_local_times_are_converted(tmp_path, times, flags):
+    rows = "n,Zeit,note\n" + "".join(f"1,{time},\n" for time in times)
+    result = backtest(tmp_path, "e.csv", rows, "--time", "Zeit", "--time-zone", "Europe/Berlin", *flags)
+    assert outputs(result, "at") == [(START_S * 1000,), (START_S * 1000 + 60000,)], result
+
+
 def test_a_broker_recording_is_unwrapped(tmp_path):
     rows = [
         {"tst": (START_S + 1) * 10**9, "topic": "m/b", "payload": '{"n":2}'},
@@ -83,6 +96,7 @@ def test_a_file_that_exceeds_the_sort_buffer_is_sorted_stably(tmp_path):
         ("ts,n\n1,LONG\n2,2\n", [], 1, 1, "e.csv:2: the row exceeds"),
         ("", [], 1, 0, "the file is empty"),
         ("at,n\n1,1\n", ["--time", "ts"], 1, 0, 'has no column "ts"; use one of "at", "n"'),
+        ("at,n\n1,1\n", ["--time", "at", "--time-zone", "Berlin"], 1, 0, "unknown time zone"),
         ("at,n\n1,1\n", [], 0, 1, "no time column found"),
         ("ts,n\n1,1\nsoon,2\n", [], 0, 2, "no valid time in `ts`: 1, first at line 3"),
     ],

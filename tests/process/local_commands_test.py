@@ -376,12 +376,12 @@ fn forever(x):
 stream C = E.from(Mq, topic: "in", time: ts).window(1h).aggregate(c: count_distinct(ts), m: median(ts))
 stream Loop = E.where(ts == 7).emit(never: forever(ts)).to(Mq, topic: "loop/${never}")
 """
-    events = b"".join(b'>in {"type":"E","ts":%d}\n' % n for n in [*range(100005), 3])
+    events = b"".join(b'>in {"type":"E","ts":%d}\n' % n for n in [*range(10), 3600000, 3])
     for flags in ([], ["-q"]):
         result = simulate(tmp_path, events, *flags, program=program)
         assert result.returncode == 0, result.stderr
         assert result.stderr.decode().split("\nEvents processed: ")[0].split("\nsimulate: ")[0].split("\n") == [
-            "late: 1, first at event 100006: the clock had already passed the event's timestamp (use -v to list all)",
+            "late: 1, first at event 12: its window had closed, or its key had already reached a later time (use -v to list all)",
             "the program reached limits: stream=Loop evaluations=1 (too many steps, iterations, calls or values, so the result was null or omitted)",
             "the program reached limits: outputs_without_topic=1 (dropped because the topic was invalid or contained a null or nested value)",
         ], flags
