@@ -56,6 +56,7 @@ nav:
           - reference/vpl/connectors.md
           - reference/vpl/windows.md
           - reference/vpl/joins.md
+          - reference/vpl/tables.md
           - reference/vpl/sequences.md
           - reference/vpl/diagnostics.md
           - reference/vpl/limits.md

@@ -1,7 +1,7 @@
 perun_library(common_base base LTO m)
 perun_library(common_json json HOT common_base PkgConfig::CJSON)
 perun_library(common_catalog catalog common_base)
-perun_library(common_vpl vpl common_catalog)
+perun_library(common_vpl vpl common_catalog common_json)
 perun_library(common_wire wire common_json)
 perun_library(common_net net common_json PkgConfig::LWS PkgConfig::UV PkgConfig::SSL PkgConfig::CRYPTO)
 

@@ -14,7 +14,7 @@ const TOKEN = new RegExp(
   'g',
 );
 const KEYWORD = new RegExp(
-  '^(stream|event|connector|type|let|const|var|fn|pattern|import|' +
+  '^(stream|event|connector|type|let|const|var|fn|pattern|table|import|' +
     'and|or|not|in|is|if|then|else|true|false|null|return|for|while|emit|extends)$',
 );
 

@@ -162,6 +162,44 @@ static int diff_connector(struct client *client, const struct spec_item *item, c
 /* The pipeline settings that are compared. */
 static const char *const settings[] = {"worker_affinity", "worker_selector", "replicas", "partition_key", "state"};
 
+#define FILE_LINES_SHOWN_MAX 20u
+
+/* Appends the lines of `text` that `other` does not have. The order of a table's rows is irrelevant. */
+static void append_own_lines(struct text_builder *out, char sign, struct text text, struct text other)
+{
+    OWNED(map) other_lines = {0};
+    struct text line;
+    uint32_t count = 0;
+    while (other.length > 0) {
+        (void)text_cut(other, '\n', &line, &other);
+        map_put(&other_lines, text_trim(line), out);
+    }
+    while (text.length > 0) {
+        (void)text_cut(text, '\n', &line, &text);
+        if (map_get(&other_lines, text_trim(line)) == NULL && count++ < FILE_LINES_SHOWN_MAX)
+            text_append_format(out, "      %c %.*s\n", sign, TEXT_ARGS(text_prefix(text_trim(line), 200)));
+    }
+    if (count > FILE_LINES_SHOWN_MAX)
+        text_append_format(out, "      %c and %u more\n", sign, count - FILE_LINES_SHOWN_MAX);
+}
+
+/* A name with a colon belongs to data that the coordinator adds, such as the rules of a time zone. */
+static void diff_files(const struct json *before, const struct json *after, struct text_builder *out)
+{
+    for (const struct json *file = json_first(before); file != NULL; file = json_next(file))
+        if (json_get(after, json_key(file)) == NULL && strchr(json_key(file), ':') == NULL)
+            text_append_format(out, "    file %s: removed\n", json_key(file));
+    for (const struct json *file = json_first(after); file != NULL; file = json_next(file)) {
+        const char *name = json_key(file), *old = json_text_or(before, name, NULL),
+                   *next = json_text_or(after, name, "");
+        if (strchr(name, ':') != NULL || (old != NULL && strcmp(old, next) == 0)) continue;
+        text_append_format(out, "    file %s: %s\n", name, old == NULL ? "added" : "changed");
+        if (old == NULL) continue;
+        append_own_lines(out, '-', text_of(old), text_of(next));
+        append_own_lines(out, '+', text_of(next), text_of(old));
+    }
+}
+
 #define NO_WORKER "no worker"
 
 static bool is_placement_of(const struct json *placement, const char *pipeline)
@@ -242,6 +280,7 @@ static void diff_pipeline(struct group_diff *diff, const struct json *desired)
     bool is_same = text_equal(before, text_builder_view(&masked));
     if (!is_same && !line_diff(before, text_builder_view(&masked), "    ", &changes))
         text_append_cstr(&changes, "    the final newline changed\n");
+    diff_files(json_get(old, "files"), json_get(desired, "files"), &changes);
     for (size_t i = 0; i < ARRAY_COUNT(settings); i++)
         (void)diff_value(json_get(old, settings[i]), json_get(desired, settings[i]), settings[i], "    ", &changes);
     const struct json *effect = spec_find_pipeline(diff->plan, text_of(name));

@@ -6,6 +6,7 @@
 #include <stdlib.h>
 #include <sys/stat.h>
 
+#include "cli/client/table_files.h"
 #include "cli/core/input.h"
 #include "cli/core/yaml.h"
 #include "common/base/mem.h"
@@ -46,7 +47,8 @@ static int put_pipeline(struct json_writer *w, const struct json *pipeline, cons
     const char *file = json_text_or(pipeline, "source_file", NULL);
     json_begin_object(w);
     for (const struct json *field = json_first(pipeline); field != NULL; field = json_next(field))
-        if (strcmp(json_key(field), "source_file") != 0) json_field_value(w, json_key(field), field);
+        if (strcmp(json_key(field), "source_file") != 0 && strcmp(json_key(field), "files") != 0)
+            json_field_value(w, json_key(field), field);
     int rc = 0;
     if (file != NULL) {
         char *resolved = input_resolve_path(path, file);
@@ -56,7 +58,10 @@ static int put_pipeline(struct json_writer *w, const struct json *pipeline, cons
             fprintf(stderr, "perun: %s: cannot read the source_file of pipeline %s\n", path,
                     json_text_or(pipeline, "name", "?"));
         if (rc == 0) json_field_text(w, "source", text_builder_view(&source));
+        if (rc == 0) rc = table_files_write(w, text_builder_view(&source), resolved, json_get(pipeline, "files"));
         free(resolved);
+    } else {
+        rc = table_files_write(w, text_of(json_text_or(pipeline, "source", "")), path, json_get(pipeline, "files"));
     }
     json_end_object(w);
     return rc;

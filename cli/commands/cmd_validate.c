@@ -2,6 +2,7 @@
 #include <stdlib.h>
 
 #include "cli/client/client.h"
+#include "cli/client/table_files.h"
 #include "cli/core/input.h"
 
 static int validate(struct client *client, char *const *arguments)
@@ -13,6 +14,7 @@ static int validate(struct client *client, char *const *arguments)
     OWNED(client_response) response = {0};
     json_begin_object(&w);
     json_field_text(&w, "source", text_builder_view(&source));
+    if (table_files_write(&w, text_builder_view(&source), path, NULL) != 0) return EXIT_FAILED;
     json_end_object(&w);
     int exit_code = client_call_checked(client, HTTP_POST, "/validate", text_builder_cstr(&body), &response);
     if (exit_code != EXIT_OK) return exit_code;

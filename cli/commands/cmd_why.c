@@ -8,6 +8,7 @@
 #include "cli/local/known_connectors.h"
 #include "cli/commands/simulate.h"
 #include "cli/client/spec_file.h"
+#include "cli/client/table_files.h"
 #include "common/base/clock.h"
 
 /* Sends a request to the pipeline's API path followed by `suffix`. */
@@ -18,15 +19,6 @@ static int pipeline_request(struct client *client, char *const *arguments, enum 
     client_append_pipeline(&path, arguments[0], arguments[1]);
     text_append_cstr(&path, suffix);
     return client_call_checked(client, method, text_builder_cstr(&path), method == HTTP_POST ? "{}" : NULL, out);
-}
-
-static struct file_bundle bundle_of(const struct json *files, struct arena *arena)
-{
-    struct named_text *items = arena_alloc(arena, (json_count(files) + 1) * sizeof *items);
-    uint32_t count = 0;
-    for (const struct json *file = json_first(files); file != NULL; file = json_next(file))
-        items[count++] = (struct named_text){json_key(file), json_text_or(files, json_key(file), "")};
-    return (struct file_bundle){.items = items, .items_count = count};
 }
 
 /* Fetches the program version that the pipeline is running, which may differ from the group's latest version. `context`
@@ -54,7 +46,7 @@ static int fetch_program(struct client *client, char *const *arguments, struct c
     context->partition_key = json_text_or(pipeline, "partition_key", NULL);
     context->state_budget = json_text_or(json_get(pipeline, "state"), "budget", NULL);
     context->source = json_text_or(pipeline, "source", NULL);
-    context->vpl.bundle = bundle_of(json_get(pipeline, "files"), arena);
+    context->vpl.bundle = table_files_of(json_get(pipeline, "files"), arena);
     if (context->source != NULL) return EXIT_OK;
     fprintf(stderr, "perun why: cannot read the program of %s/%s\n", arguments[0], arguments[1]);
     return EXIT_FAILED;

@@ -43,6 +43,7 @@ static const struct vpl_file *open_import(void *self, uint32_t from, struct text
                  : file_read(open(resolved, O_RDONLY | O_CLOEXEC), INPUT_BYTES_MAX, &source, &file->import_error);
     if (file->import_error.length > 0) *why = text_builder_cstr(&file->import_error);
     if (rc == 0 && !is_loaded) add_file(file, resolved, &source);
+    if (rc == 0) map_put(&file->opened, path, (void *)(uintptr_t)file->files[*number].source.data);
     free(name);
     free(resolved);
     return rc == 0 ? &file->files[*number] : NULL;
@@ -91,6 +92,7 @@ void program_file_free(struct program_file *file)
         free((void *)(uintptr_t)file->files[i].name);
         free((void *)(uintptr_t)file->files[i].source.data);
     }
+    map_free(&file->opened);
     free(file->files);
     *file = (struct program_file){0};
 }

@@ -70,6 +70,11 @@
 /* Total size of a pipeline's data files as JSON strings. They must fit into one request and one assignment. */
 #define LIMIT_BUNDLE_BYTES_MAX (900u << 10)
 #define LIMIT_BUNDLE_FILES_MAX 256u
+#define LIMIT_TABLE_FILE_ROWS_MAX 200000u
+/* Total size of a program's table rows as JSON objects, each of which repeats the column names. */
+#define LIMIT_TABLE_FILE_ROW_BYTES_MAX (24u << 20)
+#define LIMIT_TABLE_FILE_INDEXES_MAX 8u /* Different sets of lookup keys per file. Each needs its own index. */
+#define LIMIT_TABLE_LOAD_BYTES_MAX (256u << 20) /* Retained messages that one connection buffers for lookup tables. */
 #define LIMIT_PIPELINES_PER_GROUP_MAX 1000u
 #define LIMIT_ROUTES_PER_GROUP_MAX 1000u
 #define LIMIT_REPLICAS_MAX 64u

@@ -168,7 +168,7 @@ struct arg { /* An argument of an operator, source or connector: [NAME ":"] expr
     struct name name; /* Empty for a positional argument. */
     struct expr *value;
     /* The checker sets the remaining fields. */
-    bool is_key; /* True if this .aggregate item is the partition key. */
+    bool is_key; /* In .aggregate, the item is the partition key. In .lookup, `value` also applies to rows. */
 };
 
 struct arg_list {
@@ -198,6 +198,19 @@ struct connector_decl {
     struct name kind;
     struct arg_list params;
     bool has_syntax_error; /* Set after a syntax error. The name is declared, but the rest is not checked. */
+};
+
+struct table_decl { /* table Name = csv("path") or json("path") */
+    struct name name;
+    struct name path;
+    bool is_csv;
+    bool has_error; /* Set after a syntax error, or if the file cannot be used. */
+    /* The checker sets the remaining fields. */
+    LIST_OF(struct text) rows; /* Each row as a JSON object. */
+    LIST_OF(uint32_t) lines; /* The line on which each row starts. */
+    struct shape *shape; /* The columns, or NULL if unknown. */
+    uint64_t hash; /* Hash of the file's content. */
+    LIST_OF(uint64_t) checked_keys; /* The op.table.id of each set of keys that the rows were checked for. */
 };
 
 struct field_decl {
@@ -341,6 +354,11 @@ struct op {
     /* The checker sets the remaining fields. */
     bool configures_source; /* True if this only configures the stream's sequence or join and generates no operator. */
     struct sink sink;
+    struct { /* For .lookup. See struct program_lookup. */
+        enum program_table_kind kind;
+        uint64_t id;
+        struct table_decl *file;
+    } table;
     enum program_log_level level;
     struct program_window window; /* The settings of .window. The emitter adds the bytecode. */
     /* The event count of .limit and .first, or the interval in ms of .debounce, .throttle and .changed (`every`, 0 if
@@ -384,6 +402,14 @@ struct stream_decl {
     struct program_from from; /* For SOURCE_FROM. from.connector is an index into ast.uses. */
     struct expr *time; /* The `time:` expression of .from, or NULL. */
     struct period timer; /* The interval of timer(). */
+    struct table_role { /* The stream's relation to lookup tables. */
+        bool has_state; /* This stream or an upstream one is stateful. */
+        bool has_source; /* Events can arrive through a .from. */
+        bool has_readers;
+        bool feeds_table; /* Its events can reach a PROGRAM_TABLE_LOADED. */
+        bool has_other_use; /* Its events can reach an output or any other state. */
+        uint64_t lineage; /* Hash of this stream and of everything upstream. */
+    } role;
     uint32_t visit; /* Depth-first search state: VISIT_NEW, VISIT_OPEN or VISIT_DONE. */
 };
 
@@ -417,6 +443,7 @@ struct ast {
     LIST_OF(struct global_decl *) globals; /* Declarations and assignments, in source order. */
     LIST_OF(struct stream_decl *) streams;
     LIST_OF(struct pattern_decl *) patterns;
+    LIST_OF(struct table_decl *) tables;
     LIST_OF(struct named_arg) named_args;
     uint32_t statements_count;
     /* The checker sets the remaining fields. */

@@ -143,6 +143,16 @@ static void declare_streams(struct checker *c)
     }
 }
 
+static void declare_tables(struct checker *c)
+{
+    for (uint32_t i = 0; i < c->ast->tables.count; i++) {
+        struct name *name = &c->ast->tables.items[i]->name;
+        bool is_stream = map_get(&c->streams, name->text) != NULL;
+        check_declaration_limit(c, *name, "tables", i, LIMIT_BUNDLE_FILES_MAX);
+        declare(c, is_stream ? &c->streams : &c->tables, name, E002, is_stream ? "stream" : "table");
+    }
+}
+
 static void declare_globals(struct checker *c)
 {
     for (uint32_t i = 0; i < c->ast->globals.count; i++) {
@@ -186,6 +196,7 @@ static void check_declare(struct checker *c)
     for (uint32_t i = 0; i < ast->patterns.count; i++)
         declare(c, &c->patterns, &ast->patterns.items[i]->name, E006, "pattern");
     declare_streams(c);
+    declare_tables(c);
     declare_globals(c);
 }
 
@@ -290,9 +301,9 @@ static void check_events(struct checker *c)
 /* ---- Entry point ---- */
 static void free_maps(struct checker *c)
 {
-    struct map *maps[] = {&c->connectors,        &c->events,        &c->types,          &c->functions,    &c->globals,
-                          &c->streams,           &c->patterns,      &c->stream_indexes, &c->event_shapes, &c->type_ids,
-                          &c->types_with_source, &c->reported_types};
+    struct map *maps[] = {&c->connectors,        &c->events,         &c->types,          &c->functions,    &c->globals,
+                          &c->streams,           &c->patterns,       &c->stream_indexes, &c->event_shapes, &c->type_ids,
+                          &c->types_with_source, &c->reported_types, &c->tables};
     for (uint32_t i = 0; i < ARRAY_COUNT(maps); i++) map_free(maps[i]);
     for (struct shape *shape = c->shapes; shape != NULL; shape = shape->next) map_free(&shape->fields);
 }
@@ -306,6 +317,7 @@ void check_run(struct front *front, struct ast *ast)
     check_connectors(&c);
     check_globals(&c);
     check_functions(&c);
+    check_table_files(&c);
     check_patterns(&c);
     check_streams(&c);
     check_named_arguments(&c);

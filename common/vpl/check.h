@@ -126,6 +126,8 @@ struct checker {
     struct map globals; /* name -> global_info */
     struct map streams; /* name -> stream_decl */
     struct map patterns; /* name -> pattern_decl */
+    struct map tables; /* name -> table_decl */
+    LIST_OF(struct stream_decl *) order; /* The checked streams. Each follows the streams that it reads. */
     struct map stream_indexes; /* name -> index + 1 */
     struct map event_shapes; /* name -> shape */
     struct map type_ids; /* Maps each event type used as a source to its id + 1. */
@@ -262,7 +264,7 @@ void check_loop_can_start(struct checker *c, const struct step *step, const stru
 /* Sets the inferred keys of a sequence without .partition_by, or reports W028. Defined in check_match_key.c. */
 void check_infer_match_keys(struct checker *c, const struct stream_decl *stream);
 
-/* ---- Sequences, joins and lookups (check_match.c) ---- */
+/* ---- Sequences and joins (check_match.c) ---- */
 void check_patterns(struct checker *c);
 /* Sets `matches` and `match_key` if the stream is a sequence. */
 void check_find_matches(struct checker *c, struct stream_decl *stream);
@@ -277,4 +279,17 @@ const struct part *check_resolve_part(const struct checker *c, const struct scop
 /* Adds a part to the scope, replacing any part with the same name. */
 void check_add_part(struct checker *c, struct scope *scope, const struct part *part);
 void check_join(struct checker *c, struct stream_state *state);
+
+/* ---- Lookup tables (check_table.c and check_table_file.c) ---- */
 void check_lookup(struct checker *c, struct stream_state *state, struct op *op);
+/* Records a stream after its operators were checked. `is_stateful` refers to those operators. */
+void check_table_role(struct checker *c, struct stream_decl *stream, bool is_stateful);
+/* Completes the roles of all streams and the ids of all tables. */
+void check_tables(struct checker *c);
+void check_table_files(struct checker *c); /* Reads the rows of each `table` declaration. */
+void check_table_file_keys(struct checker *c, const struct op *lookup);
+
+/* ---- Keys (check_key.c) ---- */
+/* Returns the canonical name of a checked expression that reads a field or the topic, such as "ids.dev" or "topic(1)".
+ * Returns an empty string for any other expression. */
+struct text check_key_name(const struct checker *c, const struct expr *expr);

@@ -418,7 +418,9 @@ void check_find_matches(struct checker *c, struct stream_decl *stream)
 void check_collect_steps(struct checker *c, struct stream_decl *stream)
 {
     for (uint32_t i = 0; i < stream->ops.count; i++)
-        if (is_call(&stream->ops.items[i], OP_ID_LOOKUP)) PUSH(c->front, &stream->steps, &stream->ops.items[i].step);
+        if (is_call(&stream->ops.items[i], OP_ID_LOOKUP) &&
+            map_get(&c->tables, stream->ops.items[i].step.source.text) == NULL)
+            PUSH(c->front, &stream->steps, &stream->ops.items[i].step);
     for (uint32_t i = 0; i < stream->matches.count; i++) {
         struct match *match = stream->matches.items[i];
         for (uint32_t j = 0; j < match->steps.count; j++) PUSH(c->front, &stream->steps, &match->steps.items[j].step);
@@ -779,25 +781,4 @@ void check_join(struct checker *c, struct stream_state *state)
     if (stream->join.length_ms == 0) stream->join.length_ms = JOIN_WINDOW_DEFAULT_MS;
     number_keys(c, stream);
     check_partitioning_join(c, stream);
-}
-
-/* ---- Lookup ---- */
-
-void check_lookup(struct checker *c, struct stream_state *state, struct op *op)
-{
-    struct part part = {.name = op->step.source.text,
-                        .source = op->step.source.text,
-                        .shape = check_shape_of_step(c, &op->step),
-                        .is_looked_up = true};
-    if (op->args.count == 0) check_bad_args(c, op, op->name.at);
-    for (uint32_t i = 0; i < op->args.count; i++) {
-        const struct arg *arg = &op->args.items[i];
-        if (arg->name.text.length == 0) {
-            check_bad_args(c, op, arg->value->at);
-            continue;
-        }
-        check_expr(c, &state->scope, arg->value);
-        check_field(c, &(struct scope){.kind = SCOPE_STREAM, .shape = part.shape}, arg->name);
-    }
-    check_add_part(c, &state->scope, &part);
 }

@@ -130,7 +130,9 @@ void check_partitioning_join(struct checker *c, const struct stream_decl *stream
 static void check_partitioning_lookup(struct checker *c, const struct op *op)
 {
     const char *field = c->front->options->partition_key;
+    if (op->table.kind == PROGRAM_TABLE_FILE) return;
     c->is_stateful = true;
+    if (op->table.kind == PROGRAM_TABLE_LOADED && field != NULL) return;
     for (uint32_t i = 0; field != NULL && i < op->args.count; i++)
         if (text_is(op->args.items[i].name.text, field) && is_field(op->args.items[i].value, field)) return;
     if (c->front->options->replicas > 1)
@@ -145,6 +147,7 @@ void check_partitioning_op(struct checker *c, const struct stream_state *state, 
         check_key_overrides(c, &op->args);
     switch (op->info->id) {
     case OP_ID_DISTINCT: /* The value that .distinct compares is part of its state key. */
+        c->is_stateful = true;
         if (field != NULL && (op->args.count == 0 || is_part_of_key(op->args.items[0].value, field))) return;
         break;
     case OP_ID_LOOKUP: check_partitioning_lookup(c, op); return;

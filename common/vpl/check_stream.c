@@ -27,19 +27,15 @@ static bool has_time(const struct stream_decl *stream)
     return false;
 }
 
-/* A program has a single clock, so either all sources set `time:` or none does. */
+/* A program has a single clock, so either all sources set `time:` or none does. Table rows need no time. */
 static void check_times(struct checker *c)
 {
-    uint32_t sources = 0, timed = 0;
-    for (uint32_t i = 0; i < c->ast->streams.count; i++) {
-        const struct stream_decl *stream = c->ast->streams.items[i];
-        sources += stream->source == SOURCE_FROM;
-        timed += stream->source == SOURCE_FROM && has_time(stream);
-    }
-    c->has_event_time = timed > 0;
-    for (uint32_t i = 0; timed > 0 && timed < sources && i < c->ast->streams.count; i++) {
-        const struct stream_decl *stream = c->ast->streams.items[i];
-        if (stream->source == SOURCE_FROM && !has_time(stream))
+    bool has_clock = false;
+    for (uint32_t i = 0; i < c->order.count; i++)
+        has_clock |= c->order.items[i]->time != NULL && !c->order.items[i]->from.is_table_only;
+    for (uint32_t i = 0; has_clock && i < c->order.count; i++) {
+        const struct stream_decl *stream = c->order.items[i];
+        if (stream->source == SOURCE_FROM && !has_time(stream) && !stream->from.is_table_only)
             report(c->front, E036, stream->source_at, NULL,
                    "stream `%.*s` has no `time:` parameter, but other sources use event time",
                    TEXT_ARGS(stream->name.text));
@@ -49,10 +45,10 @@ static void check_times(struct checker *c)
 /* Assigns ids to the event types and records which types have a .from. */
 static void check_source_types(struct checker *c)
 {
-    check_times(c);
     for (uint32_t i = 0; i < c->ast->streams.count; i++) {
         const struct stream_decl *stream = c->ast->streams.items[i];
         if (stream->source == SOURCE_FROM) map_put(&c->types_with_source, stream->step.source.text, c);
+        c->has_event_time |= stream->source == SOURCE_FROM && has_time(stream);
         for (uint32_t j = 0; j < stream->steps.count; j++) add_type(c, stream->steps.items[j]);
     }
 }
@@ -830,6 +826,12 @@ static void check_type_use(struct checker *c, const struct stream_decl *stream, 
 {
     struct text type = step->source.text;
     if (step->stream != PROGRAM_NONE) return;
+    if (map_get(&c->tables, type) != NULL) {
+        report(c->front, E023, step->source.at,
+               front_format(c->front, "read it with `.lookup(%.*s, key)`", TEXT_ARGS(type)),
+               "table `%.*s` cannot be used as a source of events", TEXT_ARGS(type));
+        return;
+    }
     const struct pattern_decl *pattern = map_get(&c->patterns, type);
     if (pattern != NULL && pattern->matches.count > 0) /* A pattern without alternatives already has an error. */
         report(c->front, E023, step->source.at, "declare a stream that reads the pattern, and use that stream here",
@@ -877,10 +879,14 @@ static void check_stream(struct checker *c, uint32_t index)
     struct stream_decl *stream = c->ast->streams.items[index];
     if (stream->has_syntax_error) return;
     struct stream_state state = {.stream = stream, .index = index, .scope = {.kind = SCOPE_STREAM}};
+    bool was_stateful = c->is_stateful;
+    c->is_stateful = false;
     check_type_uses(c, stream);
     check_source(c, &state);
     check_ops(c, &state);
     check_window_end(c, &state);
+    check_table_role(c, stream, c->is_stateful);
+    c->is_stateful |= was_stateful;
     c->infos[index] =
         (struct stream_info){.shape = state.scope.shape, .roots = state.is_built ? NULL : state.scope.roots};
     check_chain_length(c, stream, &c->infos[index]);
@@ -957,4 +963,6 @@ void check_streams(struct checker *c)
                         .positions = arena_alloc(&c->front->arena, (count + 1) * sizeof(uint32_t))};
     for (uint32_t i = 0; i < count; i++)
         if (c->ast->streams.items[i]->visit == VISIT_NEW) walk_from(c, &walk, i);
+    check_tables(c);
+    check_times(c);
 }

@@ -32,12 +32,8 @@ struct matching { /* the sequence that is being emitted */
 
 struct table { /* A lookup table and the columns that expressions read from it. */
     struct program_table *out; /* Completed by emit_tables(). */
-    LIST_OF(struct program_capture) columns;
-    LIST_OF(uint32_t) ids; /* An id for each column, unique across all tables. */
-};
-struct lookup { /* An emitted .lookup. Its columns are filled in after all streams have been emitted. */
-    struct program_lookup *out;
-    uint32_t stream;
+    LIST_OF(uint32_t) columns;
+    LIST_OF(uint64_t) ids; /* The distinct values of program_lookup.id so far. */
 };
 
 struct emitter {
@@ -65,10 +61,6 @@ struct emitter {
     struct path_set *function_reads; /* Paths read by each function, indexed like ast.functions. */
     struct matching *matching; /* NULL unless a sequence is being emitted. */
     LIST_OF(struct table) tables;
-    LIST_OF(struct lookup) lookups;
-    uint32_t columns_count;
-    struct path_set *column_reads; /* Ids of the table columns that the current stream reads. NULL outside streams. */
-    uint32_t stream; /* Index of the current stream. */
     uint32_t code_start;
     uint32_t depth; /* Operand stack depth at the current instruction. */
     uint32_t depth_max;
@@ -122,19 +114,13 @@ bool emit_comparison_kind(enum opcode opcode, bool is_mirrored, enum predicate_k
 void emit_functions(struct emitter *e);
 void emit_global_initializers(struct emitter *e);
 
-/* ---- Sequences, joins and lookups (emit_match.c) ---- */
+/* ---- Sequences and joins (emit_match.c) ---- */
 static inline bool is_outer_join(const struct stream_decl *stream)
 {
     return stream->branches.count == 2 && program_loop_is_optional(stream->branches.items[1].loop);
 }
 /* `reads` holds the paths that are read from a joined event. The condition of an outer join adds its own. */
 struct program_operator emit_join(struct emitter *e, const struct stream_decl *stream, struct path_set *reads);
-struct program_operator emit_lookup(struct emitter *e, const struct op *op, uint32_t input);
-/* Completes the lookup tables. `found[i]` holds the columns read by stream i and its downstream streams. */
-void emit_tables(struct emitter *e, const struct path_set *found);
-/* Emits code that pushes a .lookup row or one of its fields. segments[0] is the table name. With `is_existence_test`,
- * the code only tests whether a row was found. */
-void emit_looked_up(struct emitter *e, const struct text *segments, uint32_t count, bool is_existence_test);
 /* Emits one alternative of a sequence. `reads` holds the paths that downstream operators read from a match. */
 struct program_operator emit_match(struct emitter *e, const struct stream_decl *decl,
                                    const struct program_stream *stream, const struct match *match,
@@ -143,6 +129,14 @@ struct program_operator emit_match(struct emitter *e, const struct stream_decl *
 uint32_t emit_captured(struct emitter *e, struct text name, const struct text *member);
 /* Returns the capture index for the event count of a repeated step, or PROGRAM_NONE if `name` is not one. */
 uint32_t emit_captured_count(struct emitter *e, struct text name);
+
+/* ---- Lookup tables (emit_table.c) ---- */
+/* `input` is the index of the next stream input. The caller adds that input if the result refers to it. */
+struct program_operator emit_lookup(struct emitter *e, const struct op *op, uint32_t input);
+/* Emits code that pushes a .lookup row or one of its fields. segments[0] is the table name. With `is_existence_test`,
+ * the code only tests whether a row was found. */
+void emit_looked_up(struct emitter *e, const struct text *segments, uint32_t count, bool is_existence_test);
+void emit_tables(struct emitter *e); /* Completes the tables after all streams have been emitted. */
 
 /* ---- Streams (emit_stream.c) ---- */
 void emit_streams(struct emitter *e);

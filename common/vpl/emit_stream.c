@@ -428,7 +428,8 @@ static struct program_input emit_from(struct emitter *e, const struct stream_dec
     input.from.sequence_path = input.from.sequence.length == 0 ? PROGRAM_NONE : emit_path(e, &input.from.sequence, 1);
     input.from.type_field = emit_text(e, stream->from.type_field);
     input.from.type_path = input.from.type_field.length == 0 ? PROGRAM_NONE : emit_path(e, &input.from.type_field, 1);
-    if (stream->time != NULL) input.from.time = emit_time(e, stream->time);
+    if (stream->time != NULL) input.from.row_time = emit_time(e, stream->time);
+    if (!input.from.is_table_only) input.from.time = input.from.row_time;
     e->types.items[input.type].has_from = true;
     return input;
 }
@@ -508,11 +509,13 @@ static uint32_t emit_steps_inputs(struct emitter *e, const struct stream_decl *s
 static struct program_operator emit_table(struct emitter *e, const struct op *op, struct program_stream *out,
                                           struct program_input *inputs)
 {
+    struct program_operator lookup = emit_lookup(e, op, out->inputs_count);
+    if (lookup.lookup->input == PROGRAM_NONE) return lookup;
     uint32_t input = out->inputs_count++;
     inputs[input] = input_of(e, &op->step);
     inputs[input].entry_operator = out->operators_count - 1;
     out->tables_count++;
-    return emit_lookup(e, op, input);
+    return lookup;
 }
 
 /* ---- One stream ---- */
@@ -713,26 +716,22 @@ void emit_streams(struct emitter *e)
     uint32_t count = e->ast->streams.count;
     struct program_stream *streams = arena_zalloc(&e->program->arena, (count + 1) * sizeof *streams);
     struct path_set *sets = arena_zalloc(&e->front->arena, (count + 1) * sizeof *sets);
-    struct path_set *found = arena_zalloc(&e->front->arena, (count + 1) * sizeof *found);
     for (uint32_t i = 0; i < count; i++) {
         e->reads = e->own_reads = &sets[i];
-        e->column_reads = &found[i];
-        e->stream = i;
         emit_stream(e, e->ast->streams.items[i], &streams[i]);
         streams[i].line = e->ast->streams.items[i]->name.at.line;
         streams[i].column = e->ast->streams.items[i]->name.at.column;
         streams[i].fingerprint = e->ast->streams.items[i]->fingerprint;
         streams[i].reads = emit_reads(e, &sets[i]);
+        streams[i].feeds_table = e->ast->streams.items[i]->role.feeds_table;
     }
     e->reads = NULL;
-    e->column_reads = NULL;
     register_other_types(e);
     link_feeds(e, streams, count);
     for (uint32_t i = 0; i < count; i++) streams[i].is_terminal = is_terminal(e->ast->streams.items[i], &streams[i]);
     propagate_upstream(e, streams, count, sets);
-    propagate_upstream(e, streams, count, found);
     type_reads(e, sets);
-    emit_tables(e, found);
+    emit_tables(e);
     e->program->streams = streams;
     e->program->streams_count = count;
 }

@@ -316,6 +316,26 @@ static bool parse_connector(struct parser *p)
     return true;
 }
 
+static bool parse_table(struct parser *p)
+{
+    static const char usage[] = "write `table Name = csv(\"name.csv\")` or `table Name = json(\"name.json\")`";
+    struct table_decl *table = arena_zalloc(&p->front->arena, sizeof *table);
+    struct bracket bracket;
+    table->has_error = true;
+    parser_consume(p);
+    if (!parser_expect_name(p, &table->name, "a table name")) return false;
+    PUSH(p->front, &p->ast->tables, table);
+    if (!parser_expect(p, TOKEN_IS, usage)) return false;
+    table->is_csv = parser_accept_word(p, "csv");
+    if (!table->is_csv && !parser_accept_word(p, "json")) return parser_fail(p, "`csv` or `json`", usage);
+    if (!parser_open(p, TOKEN_PAREN_OPEN, &bracket)) return false;
+    if (!parser_is(p, TOKEN_STRING)) return parser_fail(p, "a file name in quotes", usage);
+    const struct token *path = parser_consume(p);
+    table->path = (struct name){.text = path->text, .at = path->at};
+    table->has_error = !parser_close(p, TOKEN_PAREN_CLOSE, &bracket);
+    return !table->has_error;
+}
+
 static bool parse_field(struct parser *p, struct event_decl *event)
 {
     struct field_decl field = {0};
@@ -508,7 +528,7 @@ static const struct {
 } declarations[] = {
     {"connector", parse_connector}, {"event", parse_event},     {"type", parse_type},     {"fn", parse_fn},
     {"stream", parse_stream},       {"pattern", parse_pattern}, {"import", parse_import}, {"context", parse_context},
-    {"config", parse_config},
+    {"config", parse_config},       {"table", parse_table},
 };
 
 static bool is_global_word(struct text word)

@@ -61,8 +61,8 @@ bool parser_accept_word(struct parser *p, const char *word)
  * expression, so the test also works inside brackets. */
 bool parser_begins_declaration(const struct parser *p)
 {
-    static const char *const words[] = {"connector", "event",  "type",    "let",     "const",  "var",
-                                        "fn",        "stream", "pattern", "context", "config", "for"};
+    static const char *const words[] = {"connector", "event",   "type",    "let",    "const", "var",  "fn",
+                                        "stream",    "pattern", "context", "config", "for",   "table"};
     const struct token *token = &p->tokens.items[p->at], *next = parser_peek_at(p, 1);
     if (token->kind != TOKEN_NAME || !token->starts_line || token->indent > 0) return false;
     if (next->kind == TOKEN_ASSIGN || (next->kind == TOKEN_STRING && text_is(token->text, "import"))) return true;

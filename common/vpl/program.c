@@ -123,6 +123,9 @@ bool program_stream_is_stateful(const struct program_stream *stream)
         case OPERATOR_PRINT:
         case OPERATOR_LOG:
         case OPERATOR_PARTITION_BY: break;
+        case OPERATOR_LOOKUP:
+            if (stream->operators[i].lookup->input != PROGRAM_NONE) return true;
+            break;
         default: return true;
         }
     }
@@ -175,8 +178,11 @@ const struct program_stream *program_stream_find(const struct program *program, 
 /* ---- Subscriptions ---- */
 static struct program_subscription subscription_of(const struct program_from *from)
 {
-    return (struct program_subscription){
-        .connector = from->connector, .filter = from->topic, .share = from->share, .delivery = from->delivery};
+    return (struct program_subscription){.connector = from->connector,
+                                         .filter = from->topic,
+                                         .share = from->share,
+                                         .delivery = from->delivery,
+                                         .is_table_only = from->is_table_only};
 }
 
 /* True if `wide` makes `narrow` redundant. Shared subscriptions need identical filters, because the broker distributes
@@ -194,12 +200,19 @@ bool program_subscription_covers(const struct program_subscription *subscription
     return covers(subscription, &own);
 }
 
+static void merge_subscription(struct program_subscription *wide, const struct program_subscription *covered)
+{
+    if (wide->delivery < covered->delivery) wide->delivery = covered->delivery;
+    wide->is_table_only &= covered->is_table_only;
+}
+
 /* Adds a subscription, or raises the QoS of an identical one. Returns the new count. */
 static uint32_t add_subscription(struct program_subscription *all, uint32_t count, struct program_subscription added)
 {
     uint32_t at = 0;
     while (at < count && !(covers(&all[at], &added) && text_equal(all[at].filter, added.filter))) at++;
-    if (at == count || all[at].delivery < added.delivery) all[at] = added;
+    if (at == count) all[at] = added;
+    merge_subscription(&all[at], &added);
     return count + (at == count);
 }
 
@@ -207,7 +220,7 @@ static bool remove_if_covered(struct program_subscription *all, uint32_t count, 
 {
     for (uint32_t i = 0; i < count; i++) {
         if (i == index || !covers(&all[i], &all[index])) continue;
-        if (all[i].delivery < all[index].delivery) all[i].delivery = all[index].delivery;
+        merge_subscription(&all[i], &all[index]);
         memmove(&all[index], &all[index + 1], (count - index - 1) * sizeof *all);
         return true;
     }

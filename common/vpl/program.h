@@ -437,24 +437,35 @@ struct program_join {
     /* The conditions of an outer join other than its keys. In an inner join, they form the next operator. */
     struct program_code condition;
 };
-struct program_table { /* A stream or event type that is used as a .lookup table. */
+struct program_table { /* A stream, event type or file that is used as a .lookup table. */
     struct text name;
     uint32_t number; /* index into program.tables */
-    const struct program_capture *columns; /* The values that expressions read from the rows. */
+    /* The paths that expressions read from the rows. PROGRAM_NONE stands for the whole row. */
+    const uint32_t *columns;
     uint32_t columns_count;
+    const struct text *rows; /* The rows of a file, as valid JSON objects. */
+    uint32_t rows_count;
+    bool is_csv;
+};
+enum program_table_kind {
+    /* The rows come from a stateful stream or are injected. Each replica stores the rows of its own partitions. */
+    PROGRAM_TABLE_DERIVED,
+    /* Only stateless operators lie between the sources and the table, so the rows can be loaded from the sources. Each
+     * replica stores all rows. */
+    PROGRAM_TABLE_LOADED,
+    PROGRAM_TABLE_FILE, /* The rows are part of the program and are not state. */
 };
 #define PROGRAM_ROW_EXISTS UINT16_MAX /* A pseudo-column for OP_LOOKED_UP that tests whether a row was found. */
 struct program_lookup {
     const struct program_table *table;
-    uint32_t input; /* The stream input that delivers table rows directly to this operator. */
+    enum program_table_kind kind;
+    uint64_t id; /* Identifies the source and the key fields. Lookups with the same id share their rows. */
+    /* The stream input that delivers rows directly to this operator. It is PROGRAM_NONE for a file, and for all lookups
+     * but the first with the same id. Those operators have no state. */
+    uint32_t input;
     const struct program_argument *fields; /* The key fields of a row. */
     const struct program_argument *values; /* The expressions on the event that must equal `fields`. */
     uint32_t fields_count;
-    /* The columns read downstream of this lookup. They are sorted by name, so that other lookups do not affect the
-     * state layout. */
-    const struct program_capture *columns;
-    const uint32_t *column_indexes; /* The index of each column in table->columns. */
-    uint32_t columns_count;
 };
 
 struct program_term { /* A value that a condition reads from outside its event, such as prev(x) or a table field. */
@@ -543,9 +554,12 @@ struct program_from { /* The settings of a .from, with the connector's defaults 
     struct text type_field;
     uint32_t type_path; /* The path index of `type_field`, or PROGRAM_NONE. */
     bool is_value; /* If true, each payload v becomes the event {"value": v}. */
+    bool feeds_table; /* The events can reach a PROGRAM_TABLE_LOADED. */
+    bool is_table_only; /* The events have no other effect, so they need no event time. */
     enum program_time_unit time_unit;
     /* Yields the event time, as a number or string. If the code is empty, the arrival time is used. */
     struct program_argument time;
+    struct program_argument row_time; /* The `time:` of table rows. `time` is empty if is_table_only is set. */
     int64_t lateness_ms;
     int64_t idle_ms; /* The `idle` parameter, or 0. */
     int64_t ahead_ms_max; /* How far an event's time may be ahead of its arrival time. */
@@ -586,6 +600,7 @@ struct program_stream {
     struct program_span head;
     uint64_t fingerprint; /* A hash of the stream and the declarations that it uses. See fingerprint.h. */
     bool is_terminal; /* True if the stream's events are outputs of the program although it has no sink. */
+    bool feeds_table; /* True if the stream's events can reach a PROGRAM_TABLE_LOADED. */
 };
 
 /* True if the input only updates a lookup table, and therefore produces no output. */
@@ -714,6 +729,7 @@ struct program_subscription { /* A broker subscription. Its strings are borrowed
     struct text filter;
     struct text share;
     uint8_t delivery; /* The highest QoS of the sources that the subscription covers. */
+    bool is_table_only; /* True if that applies to all the sources that the subscription covers. */
 };
 /* Returns the subscriptions that the program needs. Filters covered by a wider one are omitted, because a broker may
  * deliver a message once per matching subscription. The caller frees the array. */

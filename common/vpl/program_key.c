@@ -50,7 +50,9 @@ bool program_key_position(const struct program *program, const struct program_st
     /* A timer has no key. Like events without a key, it belongs to the first replica. */
     case OPERATOR_TIMER: return true;
     case OPERATOR_JOIN: return find_in_join(program, op->join, field, &out->values_before);
-    case OPERATOR_LOOKUP: return find_in_lookup(program, op->lookup, field, &out->values_before);
+    case OPERATOR_LOOKUP:
+        return op->lookup->kind == PROGRAM_TABLE_LOADED ||
+               find_in_lookup(program, op->lookup, field, &out->values_before);
     case OPERATOR_MATCH: return op->code.count > 0 && is_field(program, op->path, field);
     case OPERATOR_DISTINCT: /* The state key is the distinct value followed by the partition key. */
         out->is_last = op->is_all || !is_field(program, op->path, field);

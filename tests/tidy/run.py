@@ -21,7 +21,7 @@ LAYERS = {
     "common/base": [],
     "common/catalog": ["common/base"],
     "common/json": ["common/base"],
-    "common/vpl": ["common/catalog", "common/base"],
+    "common/vpl": ["common/catalog", "common/json", "common/base"],
     "common/wire": ["common/json", "common/base"],
     "common/net": ["common/json", "common/base"],
     "raft": ["common/base"],

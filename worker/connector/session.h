@@ -9,6 +9,7 @@ struct connection_filter {
     char *filter; /* In the connector's own syntax. Owned. */
     uint32_t topic_at; /* Offset of the program's topic filter within `filter`. */
     uint8_t delivery; /* An enum delivery. */
+    bool skips_stored; /* A loader reads the stored messages, so the subscription does not need them. */
 };
 
 struct source_session { /* Owns its strings. A zeroed struct is empty. */

@@ -1,6 +1,7 @@
 /* The operations of a connector that delivers inputs. Results arrive through struct connection_events. */
 #pragma once
 
+#include "worker/connector/loader.h"
 #include "worker/connector/session.h"
 
 struct connection;
@@ -55,6 +56,9 @@ struct source_ops {
     /* Calls on_drained when the session is empty and every input is acknowledged, unless the connection ends first.
      * The connection must be up and have no subscriptions. */
     void (*drain)(struct connection *connection);
+    /* Starts reading the peer's stored messages. Returns NULL with a message in *why if the parameters are invalid.
+     * NULL if the peer stores none. */
+    struct loader *(*load)(const struct load_request *request, struct text_builder *why);
     /* Inputs are acknowledged on arrival, so unprocessed inputs are lost when the connection is freed. */
     bool acks_early;
     const char *dropped_fix; /* Advice for the user when connection_stats.messages_dropped grows. */

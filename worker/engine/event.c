@@ -185,12 +185,20 @@ struct value event_capture(struct work *work, const struct event *event, const s
     return event_has_field(event, program, capture->path) ? v : retained_missing();
 }
 
-struct value event_lookup_column(const struct event *event, uint32_t table, uint32_t column)
+struct value event_lookup_column(struct work *work, const struct event *event, const struct program *program,
+                                 uint32_t table, uint32_t column)
 {
     const struct event_lookup_result *found = event->lookups;
-    while (found != NULL && found->lookup->table->number != table) found = found->previous;
-    if (found == NULL || found->row == NULL) return value_null();
-    return column == PROGRAM_ROW_EXISTS ? value_bool(true) : found->row[column];
+    while (found != NULL && found->table->number != table) found = found->previous;
+    if (found == NULL || found->row.kind != VALUE_MAP) return value_null();
+    if (column == PROGRAM_ROW_EXISTS) return value_bool(true);
+    if (found->table->columns[column] == PROGRAM_NONE) return found->row;
+    const struct program_path *path = &program->paths[found->table->columns[column]];
+    if (!found->has_parts || text_is(path->segments[0], "timestamp"))
+        return follow_path(work, value_member(work, found->row, path->segments[0]), path);
+    struct event row;
+    row.fields = value_members(work, found->row, &row.fields_count);
+    return part_path(work, &row, path);
 }
 
 /* ---- Listing all fields ---- */

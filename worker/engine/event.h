@@ -20,8 +20,9 @@ enum event_kind {
 
 struct event_lookup_result { /* The result of one .lookup for an event. */
     const struct event_lookup_result *previous; /* The result of the preceding .lookup, or NULL. */
-    const struct value *row; /* The matching row, indexed by table column. NULL if no row matched. */
-    const struct program_lookup *lookup;
+    const struct program_table *table;
+    struct value row; /* The matching row as a map, or null if no row matched. */
+    bool has_parts; /* See event.has_parts. */
 };
 
 struct event_slot { /* The range of captures that can supply a path. The first capture that is present is used. */
@@ -99,8 +100,9 @@ struct value event_captured(struct work *work, const struct event *event, uint32
 bool event_has_field(const struct event *event, const struct program *program, uint32_t path);
 /* Returns a column of the row that .lookup found in `table`, or null if no row matched. For the pseudo-column
  * PROGRAM_ROW_EXISTS, the value is true if a row matched. */
-struct value event_lookup_column(const struct event *event, uint32_t table, uint32_t column);
-/* Returns the value that a sequence, join or lookup table stores for `capture`. This is a field, the event time or the
+struct value event_lookup_column(struct work *work, const struct event *event, const struct program *program,
+                                 uint32_t table, uint32_t column);
+/* Returns the value that a sequence or join stores for `capture`. This is a field, the event time or the
  * whole event. An absent field yields retained_missing(). */
 struct value event_capture(struct work *work, const struct event *event, const struct program *program,
                            const struct program_capture *capture);

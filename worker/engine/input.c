@@ -299,6 +299,7 @@ __attribute__((noinline)) static void deliver_to_each(struct pipeline *p, const 
     for (const struct feed *feed = p->feeds, *end = feed + p->feeds_count; feed < end; feed++) {
         const struct type_route *route = &p->type_routes[feed->type];
         if (feed->source == NULL ? !route->is_matched : !feed->source->is_accepting) continue;
+        if (p->rows_only != TABLES_NONE && !tables_need_input(p, feed->stream, feed->input_index)) continue;
         event->type = route->type;
         is_routed |= deliver_to(p, event, feed);
     }
@@ -457,8 +458,9 @@ __attribute__((noinline)) static struct source *timing_source(struct pipeline *p
     for (uint32_t i = 0; i < p->distinct_sources_count; i++) {
         struct source *source = p->distinct_sources[i];
         bool is_eligible = is_injected || source->from->is_value == p->pending_events.is_value;
-        if (is_eligible && (is_injected ? message_type.route : type_route_for(p, source, &message_type)) ==
-                               &p->type_routes[source->type])
+        if (is_eligible && !source->from->is_table_only &&
+            (is_injected ? message_type.route : type_route_for(p, source, &message_type)) ==
+                &p->type_routes[source->type])
             return source;
     }
     return NULL;
@@ -474,13 +476,32 @@ __attribute__((noinline)) static void process_with_event_time(struct pipeline *p
                                                               struct pipeline_result *result)
 {
     struct type_route *route = arrival->type.length > 0 ? NULL : find_type_route_fast(p);
-    bool all_accept = route != NULL && route == p->default_type_route;
+    bool all_accept = route != NULL && route == p->default_type_route && !p->distinct_sources[0]->from->is_table_only;
     struct source *source = all_accept ? p->distinct_sources[0] : timing_source(p, arrival);
     if (LIKELY(source != NULL) && !event_time_admit(p, source, arrival->payload, result)) return;
     if (LIKELY(route != NULL))
         run_original(p, route, arrival->json, arrival->payload, p->vm.now_ms, result);
     else
         input_run(p, arrival, p->vm.now_ms, result);
+}
+
+/* Delivers the scanned event only to the tables within `scope`. */
+__attribute__((noinline)) static void deliver_rows(struct pipeline *p, enum table_scope scope, struct text source,
+                                                   int64_t time_ms)
+{
+    bool feeds_table = false;
+    for (uint32_t i = 0; i < p->sources_count; i++)
+        feeds_table |= p->sources[i].is_matched && p->sources[i].from->feeds_table;
+    if (!feeds_table) return;
+    struct message_type message_type = read_message_type(p, source);
+    struct pipeline_result ignored;
+    if (!message_type.is_explicit && p->original.scan.is_envelope) read_flat(p, source);
+    p->vm.now_ms = p->original.time_ms = time_ms;
+    p->original.payload = source;
+    stream_clear_cache(p);
+    p->rows_only = scope;
+    deliver_to_each(p, &message_type, &ignored);
+    p->rows_only = TABLES_NONE;
 }
 
 /* Scans and processes one event. The source text is parsed, and the payload is published if the event is
@@ -496,6 +517,7 @@ __attribute__((always_inline)) static inline void read_original(struct pipeline 
     if (UNLIKELY(p->sequence_field != PROGRAM_NONE)) read_sequence_number(p, result);
     if (UNLIKELY(p->is_partitioned) && !owns_partition(p, true)) {
         if (p->event_time != NULL) observe_event_time(p, &(struct arrival){.json = source, .payload = payload});
+        if (p->tables_count > 0) deliver_rows(p, TABLES_LOADABLE, source, p->vm.now_ms);
         skip_for_other_replica(p, result);
         return;
     }
@@ -512,17 +534,14 @@ __attribute__((noinline)) static void read_original_noinline(struct pipeline *p,
     read_original(p, source, payload, result);
 }
 
-/* Processes the payload as the event {"value": payload}. A payload that is not valid JSON becomes a string. */
-static void read_value(struct pipeline *p, struct text payload, struct pipeline_result *result)
+/* Writes the event {"value": payload} to p->value. A payload that is not valid JSON becomes a string. */
+static enum scan_status wrap_value(struct pipeline *p, struct text payload)
 {
     struct text source = payload;
     struct scan_value value;
     if (text_starts_with(source, BYTE_ORDER_MARK)) source = text_slice(source.data + 3, source.length - 3);
     enum scan_status status = scan_document(source, &value);
-    if (status != SCAN_OK && status != SCAN_MALFORMED) {
-        reject(p, status, payload, result);
-        return;
-    }
+    if (status != SCAN_OK && status != SCAN_MALFORMED) return status;
     text_builder_clear(&p->value);
     text_append_cstr(&p->value, "{\"value\":");
     if (status == SCAN_OK)
@@ -530,6 +549,16 @@ static void read_value(struct pipeline *p, struct text payload, struct pipeline_
     else
         json_append_text(&p->value, source);
     text_append_char(&p->value, '}');
+    return SCAN_OK;
+}
+
+static void read_value(struct pipeline *p, struct text payload, struct pipeline_result *result)
+{
+    enum scan_status status = wrap_value(p, payload);
+    if (status != SCAN_OK) {
+        reject(p, status, payload, result);
+        return;
+    }
     p->pending_events.is_value = true;
     read_original_noinline(p, text_builder_view(&p->value), payload, result);
     p->pending_events.is_value = false;
@@ -557,6 +586,17 @@ __attribute__((noinline)) static void read_with_source_rules(struct pipeline *p,
     }
 }
 
+/* An empty payload deletes table rows. It is also an event for sources with format: "value" that have other uses. */
+__attribute__((noinline)) static void read_deletion(struct pipeline *p, struct pipeline_result *result)
+{
+    bool is_event = false;
+    for (const struct source *source = p->sources; source < p->sources + p->sources_count; source++)
+        is_event |= source->is_matched && source->from->is_value && !source->from->is_table_only;
+    result->outcome = PIPELINE_FILTERED;
+    if (is_event) read_value(p, TEXT(""), result);
+    tables_delete_topic(p);
+}
+
 void pipeline_input(struct pipeline *p, uint32_t route, struct text topic, struct bytes payload, uint64_t now_ms,
                     struct pipeline_result *result)
 {
@@ -565,7 +605,9 @@ void pipeline_input(struct pipeline *p, uint32_t route, struct text topic, struc
     begin_input(p, now_ms, result);
     if (route == PIPELINE_INJECTED) topic = text_slice(NULL, 0);
     if (LIKELY(input_match(p, route, topic))) {
-        if (UNLIKELY(p->has_source_rules))
+        if (UNLIKELY(source.length == 0) && tables_match_message(p))
+            read_deletion(p, result);
+        else if (UNLIKELY(p->has_source_rules))
             read_with_source_rules(p, source, result);
         else
             read_original(p, source, source, result);
@@ -642,6 +684,45 @@ void pipeline_inject(struct pipeline *p, struct text event_type, struct bytes fi
     else
         run_injected(p, event_type, p->vm.now_ms, result);
     end_input(p, result);
+}
+
+/* ---- Loading table rows ---- */
+static enum scan_status load_object(struct pipeline *p, enum table_scope scope, struct text source, uint64_t now_ms)
+{
+    enum scan_status status = scan_event(p->keys, source, &p->original.scan, p->values);
+    work_begin(&p->vm.work);
+    if (status == SCAN_OK) deliver_rows(p, scope, source, (int64_t)now_ms);
+    evaluation_end(p);
+    return status;
+}
+
+static enum scan_status load_objects(struct pipeline *p, enum table_scope scope, struct text source, uint64_t now_ms)
+{
+    struct scan_value element;
+    if (text_starts_with(source, BYTE_ORDER_MARK)) source = text_slice(source.data + 3, source.length - 3);
+    enum scan_status status = load_object(p, scope, source, now_ms);
+    if (status != SCAN_NOT_OBJECT || (status = open_array(p, source)) != SCAN_OK) return status;
+    while (scan_next_element(&p->pending_events.elements, &element)) {
+        enum scan_status element_status = load_object(p, scope, element.text, now_ms);
+        if (element_status != SCAN_OK) status = element_status;
+    }
+    return status;
+}
+
+const char *pipeline_load_rows(struct pipeline *p, enum table_scope scope, uint32_t route, struct text topic,
+                               struct bytes payload, uint64_t now_ms)
+{
+    struct text source = text_slice((const char *)payload.data, payload.length);
+    bool has_format[2] = {false, false}; /* Indexed by program_from.is_value. */
+    if (source.length == 0 || !input_match(p, route, topic)) return NULL;
+    for (const struct source *one = p->sources; one < p->sources + p->sources_count; one++)
+        has_format[one->from->is_value] |= one->is_matched && one->from->feeds_table;
+    enum scan_status status = has_format[false] ? load_objects(p, scope, source, now_ms) : SCAN_OK;
+    p->pending_events.is_value = true;
+    if (has_format[true] && (status = wrap_value(p, source)) == SCAN_OK)
+        status = load_object(p, scope, text_builder_view(&p->value), now_ms);
+    p->pending_events = (struct pending_events){0};
+    return status == SCAN_OK ? NULL : pipeline_reject_reasons[status - SCAN_MALFORMED];
 }
 
 void pipeline_batch_end(struct pipeline *p)

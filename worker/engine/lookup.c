@@ -1,78 +1,284 @@
-/* The .lookup operator, which attaches the latest table row with the same key to an event. */
+/* Lookup tables and the .lookup operator.
+ *
+ * All lookups with the same source and key fields share one table. Its rows are the state of the first of these
+ * lookups. A table stores whole rows, so its state does not depend on the fields that the program reads. */
 
 #include "common/base/mem.h"
 #include "worker/engine/streams.h"
+#include "worker/engine/time_field.h"
+#include "worker/engine/topic_index.h"
+
+/* The values of a row's cell. For a file, ROW_FIELDS is an index into program_table.rows. */
+enum { ROW_TOPIC = TOPIC_INDEX_VALUE, ROW_FIELDS, ROW_HAS_PARTS, ROW_VALUES };
+/* A cell with this key marks a table as loaded. No row has an empty key. */
+#define LOADED_KEY ((struct key){.data = ""})
+
+struct table {
+    struct stage *stage; /* The first lookup, whose store holds the rows. */
+    const struct program_lookup *lookup;
+    bool *has_source; /* Indexed like pipeline.sources. */
+    struct topic_index topics;
+    struct budget file_budget; /* A file does not count against the state budget. */
+};
 
 /* ---- Keys ---- */
-static struct value read_argument(struct pipeline *p, const struct event *event,
-                                  const struct program_argument *argument)
+
+/* CSV has no types, so the cell 42 must match both the number and the string, which may be a topic level. */
+static struct value as_csv_cell(struct value v)
 {
-    return stage_read(p, event, &argument->code, argument->path);
-}
-static struct key key_of_stage(const struct stage *stage)
-{
-    return (struct key){.data = (const char *)stage->key.data, .length = (uint32_t)stage->key.length};
-}
-/* Appends `v` to the stage's key. Returns false for null, which never matches. */
-static bool append_key(struct pipeline *p, struct stage *stage, struct value v)
-{
-    if (v.kind == VALUE_NULL) return false;
-    key_append(&p->vm.work, &stage->key, v);
-    return true;
+    struct scan_value parsed;
+    if (v.kind != VALUE_STRING || v.count == 0 || (v.string[0] != '-' && (v.string[0] < '0' || v.string[0] > '9')))
+        return v;
+    if (scan_document(value_text(v), &parsed) != SCAN_OK || parsed.text.length != v.count) return v;
+    struct value number = value_of_number(parsed.text);
+    return number.kind == VALUE_INT || (number.kind == VALUE_FLOAT && memchr(v.string, '.', v.count) != NULL) ? number
+                                                                                                              : v;
 }
 
-/* ---- Capturing fields ---- */
-static void store_captures(struct pipeline *p, struct stage *stage, const struct program_capture *captures,
-                           uint32_t count, struct cell *cell, uint32_t side, const struct event *event)
-{
-    /* Storing an event is free, so that it cannot affect the program's results. */
-    uint64_t steps_left = work_suspend(&p->vm.work);
-    for (uint32_t i = 0; i < count; i++)
-        if (captures[i].step == side)
-            retained_set(&stage->store.pool, &cell->head[i], &p->vm.work,
-                         event_capture(&p->vm.work, event, p->program, &captures[i]));
-    work_resume(&p->vm.work, steps_left);
-}
-
-/* ---- Lookup ---- */
-/* A lookup cell holds one table row. */
-static void lookup_open(struct stage *stage, struct store_layout *layout)
-{
-    layout->head.values = stage->op->lookup->columns_count;
-}
-static bool read_lookup_key(struct pipeline *p, struct stage *stage, const struct program_argument *arguments,
-                            const struct event *event)
-{
-    stage->key.length = 0;
-    for (uint32_t i = 0; i < stage->op->lookup->fields_count; i++)
-        if (!append_key(p, stage, read_argument(p, event, &arguments[i]))) return false;
-    return true;
-}
-static const struct value *read_row(struct pipeline *p, const struct program_lookup *lookup, const struct cell *cell)
-{
-    struct value *row = lookup_row(&p->vm.work, lookup);
-    for (uint32_t i = 0; row != NULL && i < lookup->columns_count; i++)
-        row[lookup->column_indexes[i]] = retained_get_field(&cell->head[i], &p->vm.work);
-    return row;
-}
-static bool lookup_on_event(struct pipeline *p, struct stage *stage, const struct event *event)
+/* Returns an unset key if any component is null, because null never matches. */
+static struct key read_key(struct pipeline *p, struct stage *stage, const struct program_argument *arguments,
+                           const struct event *event)
 {
     const struct program_lookup *lookup = stage->op->lookup;
-    bool is_row = p->input == lookup->input;
-    bool has_key = read_lookup_key(p, stage, is_row ? lookup->fields : lookup->values, event);
-    if (is_row) {
-        struct cell *row = has_key ? stage_admit(p, stage, key_of_stage(stage)) : NULL;
-        if (row == NULL) return false;
-        store_captures(p, stage, lookup->columns, lookup->columns_count, row, 0, event);
-        stage_renew(p, row);
-        return false;
+    stage->key.length = 0;
+    for (uint32_t i = 0; i < lookup->fields_count; i++) {
+        struct value v = stage_read(p, event, &arguments[i].code, arguments[i].path);
+        if (v.kind == VALUE_NULL) return (struct key){0};
+        key_append(&p->vm.work, &stage->key, lookup->table->is_csv ? as_csv_cell(v) : v);
     }
-    const struct cell *cell = has_key ? stage_find(p, stage, key_of_stage(stage)) : NULL;
-    struct event_lookup_result found = {
-        .previous = event->lookups, .lookup = lookup, .row = cell == NULL ? NULL : read_row(p, lookup, cell)};
+    return (struct key){.data = (const char *)stage->key.data, .length = (uint32_t)stage->key.length};
+}
+
+/* ---- Reading rows ---- */
+
+static struct value file_row(struct work *work, const struct program_table *file, int64_t index)
+{
+    return value_of_scan(work, &(struct scan_value){.kind = SCAN_OBJECT, .text = file->rows[index]});
+}
+
+void lookup_run(struct pipeline *p, struct stage *stage, const struct event *event)
+{
+    const struct program_lookup *lookup = stage->op->lookup;
+    const struct table *table = stage->context;
+    struct event_lookup_result found = {.previous = event->lookups, .table = lookup->table};
+    struct key key = read_key(p, stage, lookup->values, event);
+    const struct cell *cell = key_is_set(key) ? stage_find(p, table->stage, key) : NULL;
+    stage->is_incomplete = key_is_set(key) && table->stage->is_incomplete;
+    if (cell != NULL) {
+        found.row = retained_get(&cell->head[ROW_FIELDS], &p->vm.work);
+        found.has_parts = cell->head[ROW_HAS_PARTS].kind != VALUE_NULL;
+        if (lookup->kind == PROGRAM_TABLE_FILE) found.row = file_row(&p->vm.work, lookup->table, found.row.integer);
+    }
     struct event with_row = *event;
     with_row.lookups = &found;
+    counter_add(&stage->events_in, 1);
     stage_emit(p, stage, p->key, &with_row);
+}
+
+/* ---- Writing and deleting rows ---- */
+
+static void table_open(struct stage *stage, struct store_layout *layout)
+{
+    (void)stage;
+    layout->head.values = ROW_VALUES;
+}
+
+/* Returns the `time:` of the current message, because rows can bypass the event-time clock. */
+static int64_t row_time_ms(struct pipeline *p, const struct table *table, int64_t fallback_ms)
+{
+    for (uint32_t i = 0; table->lookup->kind == PROGRAM_TABLE_LOADED && i < p->sources_count; i++) {
+        const struct program_from *from = p->sources[i].from;
+        int64_t ms;
+        if (!table->has_source[i] || !p->sources[i].is_matched || from->row_time.code.count == 0) continue;
+        struct value time = stage_read(p, &p->original, &from->row_time.code, from->row_time.path);
+        if (time_field_read(time, from->time_unit, TEXT(""), NULL, &ms)) return ms;
+    }
+    return fallback_ms;
+}
+
+static bool table_on_row(struct pipeline *p, struct stage *stage, const struct event *event)
+{
+    struct table *table = stage->context;
+    struct work *work = &p->vm.work;
+    struct key key = read_key(p, stage, table->lookup->fields, event);
+    struct cell *cell = key_is_set(key) ? stage_admit(p, stage, key) : NULL;
+    if (cell == NULL) return false;
+    struct event row = *event;
+    row.time_ms = row_time_ms(p, table, event->time_ms);
+    /* Storing an event is free, so that it cannot affect the program's results. */
+    uint64_t steps_left = work_suspend(work);
+    bool has_parts = event->kind == EVENT_BUILT && event->has_parts;
+    retained_set(&stage->store.pool, &cell->head[ROW_TOPIC], work, value_string(text_builder_view(p->vm.topic)));
+    retained_set(&stage->store.pool, &cell->head[ROW_FIELDS], work, event_as_part(work, &row));
+    retained_set(&stage->store.pool, &cell->head[ROW_HAS_PARTS], work, has_parts ? value_bool(true) : value_null());
+    topic_index_update(&table->topics, &stage->store, work, cell);
+    work_resume(work, steps_left);
+    stage_renew(p, cell);
     return false;
 }
-const struct operator_class lookup_class = {.open = lookup_open, .on_event = lookup_on_event};
+
+static bool table_validate(struct pipeline *p, const struct stage *stage, struct cell *cell)
+{
+    struct table *table = stage->context;
+    (void)p;
+    topic_index_free(&table->topics); /* The index does not contain restored cells. */
+    return state_has_values(stage, cell);
+}
+
+const struct operator_class lookup_class = {.open = table_open, .on_event = table_on_row, .validate = table_validate};
+
+static bool matches_message(const struct pipeline *p, const struct table *table)
+{
+    for (uint32_t i = 0; i < p->sources_count; i++)
+        if (table->has_source[i] && p->sources[i].is_matched) return true;
+    return false;
+}
+
+bool tables_match_message(const struct pipeline *p)
+{
+    for (uint32_t i = 0; p->matched_route != PIPELINE_INJECTED && i < p->tables_count; i++)
+        if (matches_message(p, &p->tables[i])) return true;
+    return false;
+}
+
+void tables_delete_topic(struct pipeline *p)
+{
+    for (struct table *table = p->tables; table < p->tables + p->tables_count; table++)
+        if (matches_message(p, table))
+            topic_index_delete(&table->topics, &table->stage->store, &p->vm.work, text_builder_view(&p->matched_topic));
+}
+
+/* ---- Loading ---- */
+
+static bool is_in_scope(const struct table *table, enum table_scope scope)
+{
+    if (scope == TABLES_NONE || table->lookup->kind != PROGRAM_TABLE_LOADED) return false;
+    return scope == TABLES_LOADABLE || store_find(&table->stage->store, LOADED_KEY) == NULL;
+}
+
+bool tables_need_input(const struct pipeline *p, uint32_t stream, uint32_t input)
+{
+    const struct program_stream *definition = &p->program->streams[stream];
+    if (!program_is_table_input(definition, input)) return definition->feeds_table;
+    return is_in_scope(p->stages[stream][definition->inputs[input].entry_operator].context, p->rows_only);
+}
+
+uint32_t table_rows_count(struct store *store)
+{
+    return store->count - (store_find(store, LOADED_KEY) != NULL);
+}
+
+uint32_t pipeline_tables_count(const struct pipeline *p)
+{
+    return p->tables_count;
+}
+
+struct pipeline_table pipeline_table(const struct pipeline *p, uint32_t table)
+{
+    return (struct pipeline_table){p->tables[table].lookup->table->name,
+                                   table_rows_count(&p->tables[table].stage->store)};
+}
+
+bool pipeline_table_reads(const struct pipeline *p, uint32_t table, enum table_scope scope, uint32_t route)
+{
+    for (uint32_t i = 0; i < p->sources_count; i++)
+        if (p->tables[table].has_source[i] && p->sources[i].route == route)
+            return is_in_scope(&p->tables[table], scope);
+    return false;
+}
+
+struct text *pipeline_table_filters(const struct pipeline *p, enum table_scope scope, uint32_t route, uint32_t *count)
+{
+    struct text *filters = mem_zalloc_array(p->sources_count + 1, sizeof *filters);
+    *count = 0;
+    for (uint32_t i = 0; i < p->sources_count; i++) {
+        bool is_needed = false;
+        for (uint32_t k = 0; k < p->tables_count; k++)
+            is_needed |= p->tables[k].has_source[i] && is_in_scope(&p->tables[k], scope);
+        for (uint32_t k = 0; k < *count; k++) is_needed &= !text_equal(filters[k], p->sources[i].from->topic);
+        if (is_needed && p->sources[i].route == route) filters[(*count)++] = p->sources[i].from->topic;
+    }
+    return filters;
+}
+
+bool pipeline_mark_loaded(struct pipeline *p, uint32_t table)
+{
+    if (table >= p->tables_count || !is_in_scope(&p->tables[table], TABLES_LOADABLE)) return false;
+    (void)store_get_or_create(&p->tables[table].stage->store, LOADED_KEY);
+    return true;
+}
+
+/* ---- Creating tables ---- */
+
+/* Marks the sources upstream of a stream input. `is_visited` is indexed by stream. */
+static void find_sources(const struct pipeline *p, struct table *table, struct program_feed feed, bool *is_visited)
+{
+    const struct program_input *input = &p->program->streams[feed.stream].inputs[feed.input];
+    for (uint32_t i = 0; i < p->sources_count; i++)
+        table->has_source[i] |=
+            input->kind == PROGRAM_INPUT_TYPE ? p->sources[i].type == input->type : p->sources[i].from == &input->from;
+    if (input->kind != PROGRAM_INPUT_STREAM || is_visited[input->stream]) return;
+    const struct program_stream *upstream = &p->program->streams[input->stream];
+    is_visited[input->stream] = true;
+    for (uint32_t i = 0; !program_is_table_input(upstream, i); i++)
+        find_sources(p, table, (struct program_feed){input->stream, i}, is_visited);
+}
+
+static void index_file(struct pipeline *p, struct table *table)
+{
+    const struct program_table *file = table->lookup->table;
+    struct store *store = &table->stage->store;
+    struct work *work = &p->vm.work;
+    store_init(store, &(struct store_layout){.head.values = ROW_VALUES, .budget = &table->file_budget},
+               p->options.seed);
+    for (uint32_t i = 0; i < file->rows_count; i++) {
+        struct event row;
+        work_begin(work);
+        event_init(&row, file->name, 0);
+        row.fields = value_members_of_json(work, file->rows[i], false, &row.fields_count);
+        struct key key = read_key(p, table->stage, table->lookup->fields, &row);
+        if (key_is_set(key))
+            retained_set(&store->pool, &store_get_or_create(store, key)->head[ROW_FIELDS], work, value_int(i));
+        p->vm.event = NULL;
+        work_batch_end(work);
+    }
+}
+
+static struct table *table_of(struct pipeline *p, struct stage *stage)
+{
+    const struct program_lookup *lookup = stage->op->lookup;
+    for (uint32_t i = 0; i < p->tables_count; i++)
+        if (p->tables[i].lookup->table == lookup->table && p->tables[i].lookup->id == lookup->id) return &p->tables[i];
+    struct table *table = &p->tables[p->tables_count++];
+    *table = (struct table){
+        .stage = stage, .lookup = lookup, .has_source = mem_zalloc_array(p->sources_count + 1, sizeof(bool))};
+    if (lookup->kind == PROGRAM_TABLE_FILE)
+        index_file(p, table);
+    else
+        find_sources(p, table, (struct program_feed){stage->stream, lookup->input}, (bool[LIMIT_VPL_STREAMS_MAX]){0});
+    return table;
+}
+
+void tables_open(struct pipeline *p)
+{
+    const struct program_stream *streams = p->program->streams;
+    uint32_t lookups = 0;
+    for (uint32_t s = 0; s < p->program->streams_count; s++)
+        for (uint32_t i = 0; i < streams[s].operators_count; i++) lookups += streams[s].operators[i].lookup != NULL;
+    if (lookups == 0) return;
+    p->tables = mem_zalloc_array(lookups, sizeof *p->tables);
+    for (uint32_t s = 0; s < p->program->streams_count; s++)
+        for (uint32_t i = 0; i < streams[s].operators_count; i++)
+            if (streams[s].operators[i].lookup != NULL) p->stages[s][i].context = table_of(p, &p->stages[s][i]);
+}
+
+void tables_close(struct pipeline *p)
+{
+    for (uint32_t i = 0; i < p->tables_count; i++) {
+        struct table *table = &p->tables[i];
+        if (table->lookup->kind == PROGRAM_TABLE_FILE) store_free(&table->stage->store);
+        topic_index_free(&table->topics);
+        free(table->has_source);
+    }
+    free(p->tables);
+}

@@ -28,9 +28,9 @@ static bool load_globals(struct pipeline *p, struct diag_list *why)
     return is_ok;
 }
 
-static const struct operator_class *class_of(enum operator_kind kind)
+static const struct operator_class *class_of(const struct program_operator *op)
 {
-    switch (kind) {
+    switch (op->kind) {
     case OPERATOR_WINDOW: return &window_class;
     case OPERATOR_DISTINCT: return &distinct_class;
     case OPERATOR_LIMIT: return &limit_class;
@@ -40,7 +40,7 @@ static const struct operator_class *class_of(enum operator_kind kind)
     case OPERATOR_THROTTLE: return &throttle_class;
     case OPERATOR_MATCH: return &match_class;
     case OPERATOR_JOIN: return &join_class;
-    case OPERATOR_LOOKUP: return &lookup_class;
+    case OPERATOR_LOOKUP: return op->lookup->input == PROGRAM_NONE ? NULL : &lookup_class;
     case OPERATOR_TIMER: return &timer_class;
     default: return NULL;
     }
@@ -60,7 +60,7 @@ static void add_stateful_stage(struct pipeline *p, struct stage *stage)
 static void open_stage(struct pipeline *p, struct stage *stage, uint32_t stream, uint32_t index)
 {
     const struct program_operator *op = &p->program->streams[stream].operators[index];
-    *stage = (struct stage){.op = op, .class = class_of(op->kind), .stream = stream, .index = index};
+    *stage = (struct stage){.op = op, .class = class_of(op), .stream = stream, .index = index};
     if (op->kind == OPERATOR_SELECT || op->kind == OPERATOR_EMIT || op->kind == OPERATOR_WINDOW)
         stage->build = build_create(p->program, op);
     if (stage->class == NULL) return;
@@ -109,7 +109,6 @@ static void close_stages(struct pipeline *p)
     }
     free(p->stages);
     free(p->stateful_stages);
-    free(p->lookups);
     for (uint32_t i = 0; p->emits != NULL && i < p->program->emits_count; i++) build_free(p->emits[i]);
     free(p->emits);
     free(p->schedule);
@@ -182,6 +181,7 @@ int pipeline_create(struct pipeline **out, const struct program *program, const 
     routes_open(p);
     event_time_open(p);
     open_stages(p);
+    tables_open(p);
     state_open(p);
     stats_open(p);
     p->original = (struct event){.kind = EVENT_ORIGINAL, .values = p->values, .nested = p->nested, .cache = p->cache};
@@ -193,6 +193,7 @@ void pipeline_free(struct pipeline *p)
 {
     if (p == NULL) return;
     routes_close(p);
+    tables_close(p);
     close_stages(p);
     vm_free(&p->vm);
     predicate_set_free(p->predicates);

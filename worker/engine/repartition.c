@@ -19,7 +19,8 @@ uint32_t replica_of_value(struct value value, uint32_t replicas)
 
 bool repartition_is_supported(const struct pipeline *p, const struct stage *stage)
 {
-    return program_is_keyed_by(p->program, &p->program->streams[stage->stream], p->options.partition_key);
+    return stage_is_replicated(stage) ||
+           program_is_keyed_by(p->program, &p->program->streams[stage->stream], p->options.partition_key);
 }
 
 /* Extracts the value of the partition key from a cell. Returns false if the cell's key is malformed. */
@@ -40,7 +41,7 @@ static bool read_partition_value(struct pipeline *p, const struct stage *stage, 
     return true;
 }
 
-int repartition_write(struct pipeline *p, const struct stage *stage, struct pipeline_share from,
+int repartition_write(struct pipeline *p, const struct stage *stage, struct store *imported, struct pipeline_share from,
                       struct bytes_buffer *out)
 {
     struct cell **cells = store_cells_by_age(&stage->store);
@@ -48,6 +49,10 @@ int repartition_write(struct pipeline *p, const struct stage *stage, struct pipe
     int rc = 0;
     for (uint32_t i = 0; rc == 0 && i < stage->store.count; i++) {
         struct value value;
+        if (stage_is_replicated(stage)) {
+            if (store_find(imported, cell_key(&stage->store, cells[i])) == NULL) cells[owned_count++] = cells[i];
+            continue;
+        }
         if (!read_partition_value(p, stage, cells[i], &value)) rc = ERR_CORRUPT;
         /* A timer() cell exists on every replica, so it is not a conflict. */
         else if (replica_of_value(value, from.replicas) != from.replica)

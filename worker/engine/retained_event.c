@@ -23,33 +23,21 @@ static struct value text_of_event(struct work *work, const struct event *event)
     const struct value_member *fields = event_fields(work, event, &count);
     return value_map(fields, count);
 }
-static uint64_t id_of(const struct pipeline *p, const struct program_lookup *lookup)
-{
-    const struct lookup_entry *entry = p->lookups;
-    while (entry->lookup != lookup) entry++;
-    return entry->id;
-}
-static struct value value_of_row(struct work *work, const struct event_lookup_result *found)
-{
-    const struct program_lookup *lookup = found->lookup;
-    struct value *values =
-        found->row == NULL ? NULL : work_alloc_uncharged(work, (lookup->columns_count + 1) * sizeof *values);
-    for (uint32_t i = 0; values != NULL && i < lookup->columns_count; i++)
-        values[i] = found->row[lookup->column_indexes[i]];
-    return values == NULL ? value_null() : value_array(values, lookup->columns_count);
-}
-/* Encodes the lookup results as an array of alternating lookup ids and rows, newest first. The row is null if the
- * lookup found no match. */
+enum { LOOKUP_TABLE, LOOKUP_ROW, LOOKUP_HAS_PARTS, LOOKUP_VALUES };
+/* Encodes the lookup results as an array with LOOKUP_VALUES elements each, newest first. */
 static struct value encode_lookups(struct pipeline *p, const struct event *event)
 {
     struct work *work = &p->vm.work;
     uint32_t count = 0;
-    for (const struct event_lookup_result *found = event->lookups; found != NULL; found = found->previous) count += 2;
+    for (const struct event_lookup_result *found = event->lookups; found != NULL; found = found->previous)
+        count += LOOKUP_VALUES;
     struct value *items = count == 0 ? NULL : work_alloc_uncharged(work, count * sizeof *items), *next = items;
     if (items == NULL) return value_null();
     for (const struct event_lookup_result *found = event->lookups; found != NULL; found = found->previous) {
-        *next++ = value_int((int64_t)id_of(p, found->lookup));
-        *next++ = value_of_row(work, found);
+        next[LOOKUP_TABLE] = value_string(found->table->name);
+        next[LOOKUP_ROW] = found->row;
+        next[LOOKUP_HAS_PARTS] = value_bool(found->has_parts);
+        next += LOOKUP_VALUES;
     }
     return value_array(items, count);
 }
@@ -105,32 +93,29 @@ static bool read_scanned(struct pipeline *p, const struct retained *values, stru
     event->scan.timestamp.kind = SCAN_MISSING;
     return scan_fields(p->keys, text.source->text, &event->scan.body, found) == SCAN_OK;
 }
-static const struct program_lookup *lookup_of(const struct pipeline *p, uint64_t id)
+static const struct program_table *find_table(const struct program *program, struct value name)
 {
-    const struct lookup_entry *entry = p->lookups;
-    while (entry < p->lookups + p->lookups_count && entry->id != id) entry++;
-    return entry < p->lookups + p->lookups_count ? entry->lookup : NULL;
+    for (uint32_t i = 0; name.kind == VALUE_STRING && i < program->tables_count; i++)
+        if (text_equal(program->tables[i]->name, value_text(name))) return program->tables[i];
+    return NULL;
 }
+/* Skips the rows of tables that an update has removed. */
 static bool decode_lookups(struct pipeline *p, const struct retained *retained, struct event *event)
 {
     struct work *work = &p->vm.work;
-    uint32_t count = 0, values_count;
+    uint32_t count = 0;
     if (retained->kind == VALUE_NULL) return true;
     const struct value *items = value_items(work, retained_get(retained, work), &count);
-    struct event_lookup_result *found = work_alloc_uncharged(work, (count / 2 + 1) * sizeof *found);
-    if (items == NULL || found == NULL) return false;
-    for (uint32_t i = 0; i < count / 2; i++) {
-        const struct program_lookup *lookup = lookup_of(p, (uint64_t)items[2 * i].integer);
-        if (lookup == NULL) return false;
-        struct value *row = items[2 * i + 1].kind == VALUE_NULL ? NULL : lookup_row(work, lookup);
-        const struct value *values = row == NULL ? NULL : value_items(work, items[2 * i + 1], &values_count);
-        if (values != NULL && values_count != lookup->columns_count) return false;
-        for (uint32_t k = 0; values != NULL && k < lookup->columns_count; k++)
-            row[lookup->column_indexes[k]] = values[k];
-        found[i] = (struct event_lookup_result){
-            .lookup = lookup, .row = row, .previous = 2 * i + 2 < count ? &found[i + 1] : NULL};
+    struct event_lookup_result *found = work_alloc_uncharged(work, (count / LOOKUP_VALUES + 1) * sizeof *found);
+    if (items == NULL || found == NULL || count % LOOKUP_VALUES != 0) return false;
+    for (; count > 0; count -= LOOKUP_VALUES) {
+        const struct value *item = &items[count - LOOKUP_VALUES];
+        *found = (struct event_lookup_result){.previous = event->lookups,
+                                              .table = find_table(p->program, item[LOOKUP_TABLE]),
+                                              .row = item[LOOKUP_ROW],
+                                              .has_parts = value_is_true(item[LOOKUP_HAS_PARTS])};
+        if (found->table != NULL) event->lookups = found++;
     }
-    event->lookups = found;
     return true;
 }
 static bool read_event(struct pipeline *p, const struct retained *values, struct event *event)

@@ -18,7 +18,7 @@ static bool is_same_source(const struct source *a, const struct source *b)
 {
     const struct program_from *x = a->from, *y = b->from;
     return a->id == b->id && a->type == b->type && x->typing == y->typing && x->type_path == y->type_path &&
-           x->is_value == y->is_value;
+           x->is_value == y->is_value && x->is_table_only == y->is_table_only;
 }
 
 static void add_source(struct pipeline *p, uint32_t stream, const struct program_input *input)

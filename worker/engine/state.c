@@ -27,8 +27,7 @@ static bool stores_events(const struct program_operator *op)
     case OPERATOR_DEBOUNCE:
     case OPERATOR_THROTTLE:
     case OPERATOR_JOIN:
-    case OPERATOR_MATCH:
-    case OPERATOR_LOOKUP: return true;
+    case OPERATOR_MATCH: return true;
     case OPERATOR_WINDOW: return !op->window->has_aggregate;
     case OPERATOR_CHANGED: return op->changed->values_count == 0;
     case OPERATOR_DISTINCT: return op->is_all;
@@ -64,9 +63,7 @@ static uint64_t captures_id(const struct program *program, const struct program_
     if (op->join != NULL) return hash_captures(BYTES_HASH_SEED, program, op->join->captures, op->join->captures_count);
     if (op->match != NULL)
         return hash_captures(BYTES_HASH_SEED, program, op->match->captures, op->match->captures_count);
-    if (op->lookup == NULL) return 0;
-    return hash_captures(text_hash(BYTES_HASH_SEED, op->lookup->table->name), program, op->lookup->columns,
-                         op->lookup->columns_count);
+    return 0;
 }
 static void add_operator(struct pipeline *p, uint32_t stream, uint32_t at)
 {
@@ -76,9 +73,6 @@ static void add_operator(struct pipeline *p, uint32_t stream, uint32_t at)
     uint32_t *entered = mem_zalloc_array(p->program->streams_count, sizeof *entered);
     add_captures(p, stream, at, id, entered);
     free(entered);
-    if (op->lookup == NULL) return;
-    p->lookups = mem_realloc_array(p->lookups, p->lookups_count + 1, sizeof *p->lookups);
-    p->lookups[p->lookups_count++] = (struct lookup_entry){.id = id, .lookup = op->lookup};
 }
 
 static uint64_t partitioning_id_of(const struct pipeline *p, uint32_t replicas)
@@ -92,6 +86,8 @@ static uint64_t partitioning_id_of(const struct pipeline *p, uint32_t replicas)
 static uint64_t state_id_of(const struct pipeline *p, const struct stage *stage, uint64_t partitioning_id)
 {
     const struct store_layout *layout = &stage->store.layout;
+    if (stage->class == &lookup_class)
+        return stage->op->lookup->id + (stage_is_replicated(stage) ? 0 : partitioning_id);
     uint64_t role = stage->owner == NULL ? 0 : 1u + ordering_is_buffer(stage);
     uint64_t hashed[] = {p->program->streams[stage->stream].fingerprint, stage->captures_id, role};
     uint64_t id = bytes_hash(partitioning_id, hashed, sizeof hashed);
@@ -135,7 +131,7 @@ static void write_section(const struct pipeline *p, const struct stage *stage, s
 {
     struct text name = p->program->streams[stage->stream].name;
     /* Omit the name for timer(), which restarts by itself and is never reported as reset. */
-    if (stage->class->start != NULL) name = TEXT("");
+    if (stage->class->start != NULL || stage_is_replicated(stage)) name = TEXT("");
     struct section section = {.id = stage->state_id,
                               .paused_ms = stage->paused_ms,
                               .stream = stage->stream,
@@ -356,7 +352,7 @@ static int import_stage_share(struct pipeline *p, struct stage *stage, int64_t p
     /* The replicas may have paused at different times, so each share's pause ends at the clock of its snapshot. */
     if (rc == 0 && stage_is_paused(stage)) wall_clock_shift_stage(p, stage, p->clock_ms - paused_ms);
     stage->paused_ms = STORE_NEVER;
-    if (rc == 0) rc = repartition_write(p, stage, from, &owned);
+    if (rc == 0) rc = repartition_write(p, stage, &imported, from, &owned);
     store_free(&stage->store);
     stage->store = imported;
     content = bytes_buffer_view(&owned);

@@ -29,7 +29,8 @@ static bool has_branches(const struct program_stream *stream)
 
 static bool has_stats(const struct stage *stage)
 {
-    return stage->class != NULL || stage->op->kind == OPERATOR_WHERE || stage->op->kind == OPERATOR_PROCESS;
+    return stage->class != NULL || stage->op->kind == OPERATOR_LOOKUP || stage->op->kind == OPERATOR_WHERE ||
+           stage->op->kind == OPERATOR_PROCESS;
 }
 
 void stats_open(struct pipeline *p)
@@ -103,7 +104,8 @@ uint64_t pipeline_measure(struct pipeline *p)
     uint64_t rejected = 0;
     for (uint32_t i = 0; i < p->stateful_count; i++) {
         struct stage *stage = p->stateful_stages[i];
-        atomic_store_explicit(&stage->partitions, stage->store.count, memory_order_relaxed);
+        uint32_t partitions = stage->class == &lookup_class ? table_rows_count(&stage->store) : stage->store.count;
+        atomic_store_explicit(&stage->partitions, partitions, memory_order_relaxed);
         atomic_store_explicit(&stage->bytes, stage->store.pool.logical_bytes, memory_order_relaxed);
         atomic_store_explicit(&stage->rejected, stage->store.rejected, memory_order_relaxed);
         rejected += stage->store.rejected;

@@ -163,6 +163,7 @@ __attribute__((noinline)) static void run_to(struct pipeline *p, const struct ev
                                              const struct program_sink *sink)
 {
     struct pipeline_output output;
+    if (UNLIKELY(p->rows_only != TABLES_NONE)) return;
     begin_output(&output, PIPELINE_OUTPUT_PUBLISH, sink->connector);
     output.delivery = sink->delivery;
     output.retain = sink->is_retained;
@@ -190,6 +191,7 @@ __attribute__((noinline)) static void run_terminal(struct pipeline *p, const str
 static bool may_write_line(struct pipeline *p)
 {
     uint64_t second = (uint64_t)(p->event_time == NULL ? p->clock_ms : p->watermark.wall_ms) / 1000;
+    if (p->rows_only != TABLES_NONE) return false;
     if (second != p->lines_second) {
         p->lines_second = second;
         p->lines_count = 0;
@@ -358,6 +360,7 @@ __attribute__((noinline)) static void deliver_to_consumers(struct pipeline *p, c
     for (const struct program_feed *feed = stream->consumers, *end = feed + stream->consumers_count; feed < end;
          feed++) {
         const struct program_input *input = &p->program->streams[feed->stream].inputs[feed->input];
+        if (UNLIKELY(p->rows_only != TABLES_NONE) && !tables_need_input(p, feed->stream, feed->input)) continue;
         stream_begin(p, feed->stream);
         p->input = feed->input;
         if (!work_charge(work, WORK_STEPS_PER_DELIVERY)) continue;
@@ -416,8 +419,7 @@ __attribute__((always_inline)) static inline bool stage_process(struct pipeline 
                                                                 const struct event *event)
 {
     if (!stage_prepare(p, stage, event)) return false;
-    bool is_row = UNLIKELY(stage->op->kind == OPERATOR_LOOKUP) &&
-                  program_is_table_input(&p->program->streams[stage->stream], p->input);
+    bool is_row = stage->op->kind == OPERATOR_LOOKUP;
     counter_add(&stage->events_in, !is_row); /* Lookup rows are never forwarded, so they are not counted. */
     uint64_t events_out = stage->events_out;
     bool was_buffered = p->is_buffered;
@@ -446,6 +448,14 @@ static inline void stage_enter(struct pipeline *p, struct stage *stage)
 {
     p->vm.work.mistyped = &stage->mistyped;
     if (UNLIKELY(stage->counts_passing)) counter_add(&stage->events_in, 1);
+}
+
+__attribute__((noinline)) static void run_lookup(struct pipeline *p, struct stage *stage, const struct event *event)
+{
+    if (p->input == stage->op->lookup->input)
+        (void)stage_process(p, stage, event);
+    else
+        lookup_run(p, stage, event);
 }
 
 static inline void run_end(struct pipeline *p, const struct program_stream *stream, const struct event *event)
@@ -494,9 +504,9 @@ __attribute__((noinline)) static void run_operators(struct pipeline *p, uint32_t
         case OPERATOR_DEBOUNCE:
         case OPERATOR_THROTTLE:
         case OPERATOR_JOIN:
-        case OPERATOR_LOOKUP:
             if (!stage_process(p, &stages[i], event)) return;
             break;
+        case OPERATOR_LOOKUP: run_lookup(p, &stages[i], event); return;
         case OPERATOR_MATCH:
             if (first > 0) break; /* The event is the result of an earlier alternative, so skip the remaining ones. */
             (void)stage_process(p, &stages[i], event);

@@ -10,6 +10,7 @@
 #include "worker/engine/pipeline.h"
 #include "worker/engine/predicate.h"
 #include "worker/engine/store.h"
+#include "worker/engine/tables.h"
 #include "worker/engine/timing.h"
 #include "worker/engine/vm.h"
 #include "worker/engine/watermark.h"
@@ -156,12 +157,10 @@ struct pipeline {
         _Atomic uint64_t events_in, events_out;
     } * merges;
     uint64_t partitioning_id; /* Hash of the partition key name and the replica count. */
-    /* Stable ids by which retained events refer to lookups. */
-    struct lookup_entry {
-        uint64_t id;
-        const struct program_lookup *lookup;
-    } * lookups;
-    uint32_t lookups_count;
+    struct table *tables; /* The lookup tables, in the order of their first lookups. */
+    uint32_t tables_count;
+    /* Unless this is TABLES_NONE, the current event only updates these tables and produces no output. */
+    enum table_scope rows_only;
     /* The program clock, up to which timers have fired. It follows the watermark or the wall clock. Operators use the
      * time of the current event or timer instead, which is vm.now_ms. */
     int64_t clock_ms;
@@ -271,12 +270,21 @@ void routes_close(struct pipeline *p);
 /* Marks the sources that match the route and topic, and determines the default event type. */
 void routes_mark_sources(struct pipeline *p, uint32_t route, struct text topic);
 
-/* Allocates a lookup row with all columns set to null. Returns NULL if the memory budget is exhausted. */
-static inline struct value *lookup_row(struct work *work, const struct program_lookup *lookup)
+/* ---- lookup.c ---- */
+void tables_open(struct pipeline *p); /* Call after the stages are created. */
+void tables_close(struct pipeline *p);
+/* Attaches the matching row to the event and runs the rest of the stream. */
+void lookup_run(struct pipeline *p, struct stage *stage, const struct event *event);
+/* Returns true if the stream input leads to a table within p->rows_only. */
+bool tables_need_input(const struct pipeline *p, uint32_t stream, uint32_t input);
+bool tables_match_message(const struct pipeline *p); /* True if a source of the current message feeds a table. */
+/* Deletes the rows that were last written from the current message's topic. */
+void tables_delete_topic(struct pipeline *p);
+uint32_t table_rows_count(struct store *store);
+/* True if every replica stores the same state in this stage. */
+static inline bool stage_is_replicated(const struct stage *stage)
 {
-    struct value *row = work_alloc_uncharged(work, (lookup->table->columns_count + 1) * sizeof *row);
-    for (uint32_t i = 0; row != NULL && i < lookup->table->columns_count; i++) row[i] = value_null();
-    return row;
+    return stage->op != NULL && stage->op->lookup != NULL && stage->op->lookup->kind == PROGRAM_TABLE_LOADED;
 }
 
 /* ---- state.c ---- */
@@ -292,9 +300,9 @@ uint32_t replica_of_value(struct value value, uint32_t replicas);
 bool repartition_is_supported(const struct pipeline *p, const struct stage *stage);
 /* Serializes the cells that this replica owns, for store_read(). The stage must hold the state of replica `from`.
  * Writes nothing if no cell qualifies. Returns ERR_CONFLICT if a cell does not belong to `from`, or ERR_CORRUPT if a
- * key is malformed. */
-MUST_CHECK int repartition_write(struct pipeline *p, const struct stage *stage, struct pipeline_share from,
-                                 struct bytes_buffer *out);
+ * key is malformed. For a replicated stage, it writes the cells that are not yet in `imported`. */
+MUST_CHECK int repartition_write(struct pipeline *p, const struct stage *stage, struct store *imported,
+                                 struct pipeline_share from, struct bytes_buffer *out);
 
 /* ---- input.c ---- */
 void input_reject(struct pipeline *p, uint32_t reason, struct text payload, struct pipeline_result *result);

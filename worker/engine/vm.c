@@ -270,7 +270,7 @@ static struct value vm_run(struct vm *vm, const struct program_code *code, struc
         case OP_LOCAL: *top++ = locals[in.a]; break;
         case OP_GLOBAL: *top++ = vm->globals[in.a]; break;
         case OP_LOOKED_UP:
-            *top++ = vm->event == NULL ? value_null() : event_lookup_column(vm->event, in.a, in.b);
+            *top++ = vm->event == NULL ? value_null() : event_lookup_column(work, vm->event, vm->program, in.a, in.b);
             break;
         case OP_GIVEN: *top++ = vm->given[in.a]; break;
         case OP_POP: top--; break;

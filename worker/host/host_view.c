@@ -164,6 +164,7 @@ static void pipeline_series(struct series *s, struct slot_metrics *m)
     m->in = counter(s, "perun_pipeline_events_in_total", "Inputs received and injected");
     m->out = counter(s, "perun_pipeline_events_out_total", "Outputs passed to sinks");
     m->refused = counter(s, "perun_pipeline_outputs_refused_total", "Outputs that their sinks refused");
+    m->tables_incomplete = counter(s, "perun_pipeline_tables_incomplete_total", "Lookup tables that failed to load");
     m->lost = counter(s, "perun_pipeline_lost_total",
                       "Dropped inputs, plus outputs and dead letters that could not be delivered");
     m->filtered = counter(s, "perun_pipeline_events_filtered_total", "Inputs that caused no output");
@@ -270,6 +271,7 @@ static void export_counts(const struct slot_metrics *m, const struct host_counts
     metric_set(m->in, (double)c->events_in);
     metric_set(m->out, (double)c->events_out);
     metric_set(m->refused, (double)c->outputs_refused);
+    metric_set(m->tables_incomplete, (double)c->tables_incomplete);
     metric_set(m->lost, (double)c->lost);
     metric_set(m->filtered, (double)c->events_filtered);
     metric_set(m->in_flight, (double)c->events_in_flight);

@@ -24,6 +24,8 @@ enum input_kind {
     INPUT_MESSAGE,
     INPUT_CLOCK, /* Advances the clock without an input. */
     INPUT_EVENT, /* An injected event. `topic` is its type and `payload` contains its fields. */
+    INPUT_ROWS, /* A stored message for lookup tables. `position.offset` is the engine's enum table_scope. */
+    INPUT_TABLE_LOADED, /* `position.offset` is the index of a lookup table that is now complete. */
     /* The channel's outputs up to `number` are delivered. `payload` is connection.recovery_hint or empty. */
     INPUT_SETTLED,
     INPUT_ACKS_CONFIRMED, /* Only the channel's newest `number` messages can still be redelivered. */
@@ -39,7 +41,7 @@ enum input_kind {
 static inline bool input_kind_has_time(enum input_kind kind) /* True for the records that run the engine. */
 {
     return kind == INPUT_MESSAGE || kind == INPUT_CLOCK || kind == INPUT_EVENT || kind == INPUT_LISTENING ||
-           kind == INPUT_RESTART || kind == INPUT_CLOCK_STEP;
+           kind == INPUT_RESTART || kind == INPUT_CLOCK_STEP || kind == INPUT_ROWS || kind == INPUT_TABLE_LOADED;
 }
 #define INPUT_DIVERGED UINT64_MAX /* A standby sends this instead of a count if its output hash differs. */
 struct input_record { /* A decoded record borrows from the input buffer. */

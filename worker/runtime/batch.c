@@ -17,7 +17,7 @@ static bool channel_has_capacity(const struct channel *channel)
 
 static bool instance_has_capacity(const struct instance *instance)
 {
-    if (instance->data->barrier.phase == BARRIER_REACHED) return false;
+    if (instance->data->barrier.phase == BARRIER_REACHED || instance->data->loads.is_active) return false;
     if (instance_is_settling(instance) || replication_needs_fence_check(instance->replication) ||
         !deferred_has_capacity(&instance->data->deferred))
         return false;
@@ -122,7 +122,10 @@ void instance_inject(struct instance *instance, struct injection *injection)
     struct injection **last = &instance->data->pending_injection;
     while (*last != NULL) last = &(*last)->next;
     *last = injection;
-    if (instance->data->pending_injection == injection) continue_injection(instance);
+    if (instance->data->pending_injection == injection && instance->data->loads.is_active)
+        instance_set_due(instance, 0);
+    else if (instance->data->pending_injection == injection)
+        continue_injection(instance);
     if (instance_is_closing(instance)) instance_finish_injection(instance);
 }
 
@@ -137,7 +140,7 @@ static void on_due(uv_timer_t *timer)
         instance_set_due(instance, 0);
         return;
     }
-    if (!is_injecting && !instance_has_capacity(instance)) {
+    if (is_injecting ? instance->data->loads.is_active : !instance_has_capacity(instance)) {
         instance_set_due(instance, timekeeping_peek(instance) + DUE_RETRY_MS);
         return;
     }

@@ -328,6 +328,7 @@ void channel_on_connected(void *self, bool has_session)
     breaker_on_response(&channel->data->breaker, true);
     if (channel->data->has_been_up) atomic_fetch_add_explicit(&channel->shared.reconnects, 1, memory_order_relaxed);
     channel->data->has_been_up = true;
+    tables_on_connected(channel, has_session);
     channel_subscribe(channel);
 }
 /* Handles the end of an established connection and checks for a session takeover. */

@@ -28,6 +28,7 @@ static void counts_collect(const struct instance *instance, struct host_counts *
         .events_failed = c->events_failed,
         .events_out = c->outputs_published + c->outputs_terminal,
         .outputs_refused = instance->data->outputs_refused,
+        .tables_incomplete = instance->data->loads.incomplete,
         .lost = instance->data->refused_lost + instance->data->outputs_undelivered + c->outputs_dropped_topic +
                 c->outputs_dropped_size + c->outputs_dropped_incomplete,
         .state_rejected = instance->data->rejected,

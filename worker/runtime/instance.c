@@ -115,6 +115,7 @@ static void instance_end(struct instance *instance)
     uv_close((uv_handle_t *)&instance->data->listening.timer, on_timer_closed);
     uv_close((uv_handle_t *)&instance->data->due, on_timer_closed);
     uv_close((uv_handle_t *)&instance->data->barrier.timer, on_timer_closed);
+    tables_stop(instance, on_timer_closed);
 }
 
 /* Closes the sources before the sinks, because a closing source may still deliver inputs. */
@@ -257,11 +258,13 @@ void instance_open(struct instance *instance)
     open_timer(instance, &data->due);
     open_timer(instance, &data->listening.timer);
     open_timer(instance, &data->barrier.timer);
+    open_timer(instance, &data->loads.timer);
     data->due_ms = UINT64_MAX;
     data->slice.first_step = pipeline_steps(instance->pipeline);
     data->channel_events = &channel_events;
     for (uint32_t i = 0; i < instance->channels_count; i++)
         if (!instance->channels[i].is_retired) channel_open(&instance->channels[i]);
+    tables_start(instance);
     takeover_promote(instance);
     data->time_problems = (struct time_problems){0}; /* The previous primary has reported the replayed inputs. */
     timekeeping_start(instance);

@@ -236,6 +236,7 @@ static int make_session_filters(struct build_context *build, const struct layout
         append_group(&group, instance->is_load_balanced, build->spec->spec, all[i].share);
         channel->class->source->sessions->add_filter(&channel->data->session, all[i].filter, text_builder_view(&group),
                                                      (enum delivery)all[i].delivery);
+        channel->data->session.filters[channel->data->session.filters_count - 1].skips_stored = all[i].is_table_only;
     }
     return 0;
 }

@@ -33,7 +33,9 @@ static void on_ping_timer(uv_timer_t *timer)
         struct channel_data *data = instance->channels[i].data;
         if (!data->listening.is_tracked || data->phase != CHANNEL_READY) continue;
         if (data->listening.ping_at_ms <= now_ms) {
-            bool is_sent = instance->channels[i].class->source->ping(data->connection);
+            /* A response would advance the clock, but timers must wait for the lookup tables. */
+            bool is_sent =
+                !instance->data->loads.is_active && instance->channels[i].class->source->ping(data->connection);
             data->listening.ping_at_ms = now_ms + (is_sent ? PING_MS : PING_RETRY_MS);
         }
         if (data->listening.ping_at_ms < next_ms) next_ms = data->listening.ping_at_ms;

@@ -70,6 +70,8 @@ static int apply_record(void *self, const struct input_record *record, struct te
     case INPUT_LISTENING:
     case INPUT_RESTART:
     case INPUT_CLOCK_STEP: return apply_time(instance, record);
+    case INPUT_ROWS:
+    case INPUT_TABLE_LOADED: return tables_replay(instance, record);
     case INPUT_EVENT:
         activity_begin(&instance->data->owner);
         pipeline_inject(instance->pipeline, record->topic, record->payload, now_ms, &result);

@@ -5,6 +5,7 @@
 #include "worker/connector/activity.h"
 #include "worker/connector/outbox.h"
 #include "worker/engine/gap_watch.h"
+#include "worker/engine/tables.h"
 #include "worker/engine/time_field.h"
 #include "worker/replication/primary.h"
 #include "worker/runtime/circuit_breaker.h"
@@ -109,6 +110,26 @@ struct suspended_input { /* A message that needs another slice. It is part of th
     bool needs_ack; /* False if another instance received the message. */
 };
 
+struct table_load { /* The loading of table rows from one channel. See tables.c. */
+    enum { LOAD_IDLE, LOAD_WAITING, LOAD_READING, LOAD_APPLYING } phase;
+    enum table_scope scope; /* The tables that are being loaded. */
+    bool must_repeat; /* The channel may have missed updates since this load started. */
+    struct loader *loader; /* Set in LOAD_READING. */
+    uint32_t attempts;
+    uint64_t retry_at_ms; /* Loop time. */
+    struct bytes_buffer records; /* The messages as INPUT_ROWS records. */
+    size_t applied_bytes;
+    char *error; /* Why the last attempt failed, or NULL. */
+};
+
+struct table_loads {
+    bool is_active; /* Inputs and timers are paused. */
+    uv_timer_t timer;
+    uv_close_cb on_closed; /* Set while the timer waits for loaders before it is closed. */
+    uint64_t rejected; /* Invalid stored messages since the loads started. */
+    uint64_t incomplete; /* Number of times that a table failed to load. */
+};
+
 struct channel_data {
     struct channel *channel; /* Set by channel_open. */
     struct connection *connection; /* NULL before opening and after closing. */
@@ -148,6 +169,7 @@ struct channel_data {
     struct channel_listening listening;
     struct progress *progress; /* NULL unless the class is a source. */
     struct output_buffer standby_outputs;
+    struct table_load load;
     uint64_t last_output_number; /* Number of the channel's last output. It continues across instances. */
     struct bytes_buffer waiting_acks; /* Inputs with unsettled outputs on other channels. See acks.c. */
 };
@@ -174,6 +196,7 @@ struct instance_data {
     struct listening listening;
     struct time_problems time_problems;
     char late_topic[SHOWN_TOPIC_BYTES]; /* Topic of the last late input. */
+    struct table_loads loads;
     struct slice slice;
     struct suspended_input suspended;
     struct activity_owner owner;
@@ -319,6 +342,14 @@ void instance_batch_end(struct instance *instance);
 void instance_advance_soon(struct instance *instance); /* Advances the clock even if no timer is due. */
 void instance_finish_injection(struct instance *instance); /* Completes pending injections without yielding. */
 void instance_resume_inputs(struct instance *instance); /* Call when backpressure may have ended. */
+
+/* ---- tables.c ---- */
+
+void tables_start(struct instance *instance); /* Starts loading the tables that the state does not contain. */
+/* Call on every connect. Reloads the channel's tables if its session may have missed updates. */
+void tables_on_connected(struct channel *channel, bool has_session);
+void tables_stop(struct instance *instance, uv_close_cb on_closed); /* Cancels the loads and closes their timer. */
+MUST_CHECK int tables_replay(struct instance *instance, const struct input_record *record);
 
 /* ---- takeover.c ---- */
 

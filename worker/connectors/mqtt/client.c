@@ -667,7 +667,8 @@ static void client_write_subscribe(struct mqtt_client *c, const struct connectio
     c->qos_requested = 0;
     c->is_sharing = false;
     for (size_t i = 0; i < count; i++) {
-        list[i] = (struct mqtt_filter){.filter = filters[i].filter, .qos = filters[i].delivery};
+        list[i] = (struct mqtt_filter){
+            .filter = filters[i].filter, .qos = filters[i].delivery, .skips_retained = filters[i].skips_stored};
         if (filters[i].delivery > c->qos_requested) c->qos_requested = filters[i].delivery;
         c->is_sharing |= strncmp(filters[i].filter, "$share/", 7) == 0;
     }
@@ -869,6 +870,7 @@ static const struct source_ops source_ops = {
     .resume = client_resume,
     .ping = client_check_quiet,
     .drain = client_drain,
+    .load = mqtt_load,
     .dropped_fix = MQTT_DROPPED_FIX,
     .sessions = &mqtt_session_ops,
     .progress = &mqtt_progress_ops,

@@ -345,12 +345,13 @@ void mqtt_subscribe_write(struct bytes_buffer *out, const struct mqtt_subscribe 
     size_t properties = s->subscription > 0 ? 1 + varint_bytes(s->subscription) : 0,
            body = 2 + (is_v5 ? 1 + properties : 0);
     for (size_t i = 0; i < s->count; i++) body += 3 + strlen(s->filters[i].filter);
-    uint8_t retained_once = is_v5 ? 1u << 4 : 0;
     uint8_t *at = put_u16(begin(out, MQTT_SUBSCRIBE << 4 | 2, body), s->id);
     if (is_v5) at = put_varint(at, properties);
     if (is_v5 && properties > 0) at = put_varint(put_u8(at, 0x0b), s->subscription);
-    for (size_t i = 0; i < s->count; i++)
-        at = put_u8(put_string(at, text_of(s->filters[i].filter)), s->filters[i].qos | retained_once);
+    for (size_t i = 0; i < s->count; i++) {
+        uint8_t retain_handling = !is_v5 ? 0 : s->filters[i].skips_retained ? 2u << 4 : 1u << 4;
+        at = put_u8(put_string(at, text_of(s->filters[i].filter)), s->filters[i].qos | retain_handling);
+    }
     end(out, at);
 }
 

@@ -10,8 +10,9 @@ static void add_filter(struct source_session *session, struct text filter, struc
     if (group.length > 0) text_append_format(&full, "$share/%.*s/", TEXT_ARGS(group));
     uint32_t topic_at = (uint32_t)full.length;
     text_append(&full, filter);
-    source_session_add_filter(session,
-                              (struct connection_filter){text_builder_take(&full), topic_at, (uint8_t)delivery});
+    source_session_add_filter(session, (struct connection_filter){.filter = text_builder_take(&full),
+                                                                  .topic_at = topic_at,
+                                                                  .delivery = (uint8_t)delivery});
 }
 
 static uint32_t hash_of(struct text_builder *text)

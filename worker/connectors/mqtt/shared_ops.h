@@ -8,6 +8,8 @@ extern const struct progress_ops mqtt_progress_ops;
 extern const struct barrier_ops mqtt_barrier_ops;
 extern const struct probe_ops mqtt_probe_ops;
 extern const struct connection_metrics mqtt_metrics;
+struct loader *mqtt_load(const struct load_request *request,
+                         struct text_builder *why); /* Implements source_ops.load. */
 
 #define MQTT_DROPPED_FIX \
     "publish and subscribe with QoS 1 and use the native client, so that the broker queues the inputs"

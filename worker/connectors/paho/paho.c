@@ -618,6 +618,7 @@ static int paho_open(struct connection **out, const struct connection_options *o
 
 static const struct source_ops source_ops = {
     .subscribe = paho_subscribe,
+    .load = mqtt_load,
     .ack = paho_ack,
     .resume = paho_resume,
     .ping = paho_ping,

@@ -508,10 +508,11 @@ int paho_link_subscribe(struct paho_link *link, const struct connection_filter *
         topics[i] = filters[i].filter;
         qos[i] = filters[i].delivery == 2 && !link->is_v5 ? 1 : filters[i].delivery;
         each[i] = retained_once;
+        if (filters[i].skips_stored) each[i].retainHandling = 2;
     }
     MQTTAsync_responseOptions options = MQTTAsync_responseOptions_initializer;
     options.context = link;
-    options.subscribeOptions = retained_once; /* Used by Paho for a single filter. */
+    options.subscribeOptions = each[0]; /* Used by Paho for a single filter. */
     options.subscribeOptionsList = each; /* Used by Paho for multiple filters. */
     options.subscribeOptionsCount = (int)count;
     if (link->is_v5) {

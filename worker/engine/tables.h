@@ -1,0 +1,28 @@
+/* The engine's interface for loading lookup tables from their sources. The rules of pipeline.h apply. */
+#pragma once
+
+#include "worker/engine/pipeline.h"
+
+enum table_scope {
+    TABLES_NONE,
+    TABLES_UNLOADED, /* The loadable tables that have not been loaded yet. */
+    TABLES_LOADABLE, /* All tables that have only stateless operators between them and their sources. */
+};
+
+struct pipeline_table {
+    struct text name; /* Valid until pipeline_free(). */
+    uint32_t rows;
+};
+uint32_t pipeline_tables_count(const struct pipeline *pipeline);
+struct pipeline_table pipeline_table(const struct pipeline *pipeline, uint32_t table);
+/* Returns true if the table is within `scope` and has a source on `route`. */
+bool pipeline_table_reads(const struct pipeline *pipeline, uint32_t table, enum table_scope scope, uint32_t route);
+/* Returns the topic filters of those sources, which may overlap. The caller frees the array. */
+struct text *pipeline_table_filters(const struct pipeline *pipeline, enum table_scope scope, uint32_t route,
+                                    uint32_t *count);
+/* Writes the rows of one message to the tables within `scope`. This produces no output, does not advance the clock and
+ * does not count as an input. Returns NULL, or one of pipeline_reject_reasons if the payload is invalid. */
+const char *pipeline_load_rows(struct pipeline *pipeline, enum table_scope scope, uint32_t route, struct text topic,
+                               struct bytes payload, uint64_t now_ms);
+/* Records in the state that the table is complete. Returns false if it is not a loadable table. */
+bool pipeline_mark_loaded(struct pipeline *pipeline, uint32_t table);

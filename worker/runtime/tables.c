@@ -1,0 +1,242 @@
+/* Loads lookup tables from their sources while the pipeline's inputs and timers are paused.
+ *
+ * A channel's load starts after the channel has subscribed, so that no update falls between the two. The messages are
+ * buffered, because a loader cannot pause, and then pass through the input log in slices. A table counts as loaded only
+ * after a final record. An instance that takes over before that record repeats the load. */
+#include <inttypes.h>
+
+#include "common/base/limits.h"
+#include "common/base/log.h"
+#include "common/base/mem.h"
+#include "worker/runtime/runtime.h"
+
+#define ATTEMPTS_MAX 3u
+#define RETRY_MS 250u
+#define POLL_MS 20u
+#define SLICE_BYTES (128u << 10)
+#define REJECTIONS_LOGGED_MAX 5u
+
+/* ---- Applying records ---- */
+
+static const char *load_rows(struct instance *instance, const struct input_record *record)
+{
+    activity_begin(&instance->data->owner);
+    const char *rejection = pipeline_load_rows(instance->pipeline, (enum table_scope)record->position.offset,
+                                               record->channel, record->topic, record->payload, record->number);
+    activity_end();
+    return rejection;
+}
+
+int tables_replay(struct instance *instance, const struct input_record *record)
+{
+    uint64_t argument = record->position.offset;
+    if (record->kind == INPUT_TABLE_LOADED)
+        return pipeline_mark_loaded(instance->pipeline, (uint32_t)argument) ? 0 : ERR_PROTOCOL;
+    if (record->channel >= instance->channels_count || argument == TABLES_NONE || argument > TABLES_LOADABLE)
+        return ERR_PROTOCOL;
+    (void)load_rows(instance, record);
+    return 0;
+}
+
+static void log_rejection(struct instance *instance, struct text topic, const char *reason)
+{
+    if (instance->data->loads.rejected++ >= REJECTIONS_LOGGED_MAX) return;
+    text_builder_clear(&instance->data->scratch);
+    text_append(&instance->data->scratch, topic);
+    log_event(EVENT_TABLE_ROW_REJECTED, "pipeline=%s topic=%s reason=%s fix=%s", log_quote(instance->label),
+              log_quote(text_builder_cstr(&instance->data->scratch)), reason,
+              log_quote("replace or delete the retained message"));
+}
+
+static void apply_slice(struct channel *channel)
+{
+    struct instance *instance = channel->instance;
+    struct table_load *load = &channel->data->load;
+    uint64_t first_step = pipeline_steps(instance->pipeline), now_ms = timekeeping_peek(instance);
+    for (size_t end = load->applied_bytes + SLICE_BYTES; load->applied_bytes < load->records.length;) {
+        if (load->applied_bytes >= end || pipeline_steps(instance->pipeline) - first_step >= SLICE_STEPS) return;
+        struct bytes rest =
+            bytes_of(load->records.data + load->applied_bytes, load->records.length - load->applied_bytes);
+        struct input_record record;
+        enum input_found found = input_record_read(&rest, &record);
+        INVARIANT(found == INPUT_FOUND);
+        load->applied_bytes = load->records.length - rest.length;
+        record.number = now_ms;
+        record.position.offset = load->scope;
+        replication_append(instance->replication, &record);
+        const char *rejection = load_rows(instance, &record);
+        if (rejection != NULL) log_rejection(instance, record.topic, rejection);
+    }
+    bytes_buffer_free(&load->records);
+    load->applied_bytes = 0;
+    load->phase =
+        load->must_repeat || (load->error != NULL && load->attempts < ATTEMPTS_MAX) ? LOAD_WAITING : LOAD_IDLE;
+}
+
+/* ---- Reading from a source ---- */
+
+static void close_if_idle(struct instance *instance)
+{
+    struct table_loads *loads = &instance->data->loads;
+    for (uint32_t i = 0; i < instance->channels_count; i++)
+        if (instance->channels[i].data->load.loader != NULL) return;
+    for (uint32_t i = 0; i < instance->channels_count; i++) {
+        bytes_buffer_free(&instance->channels[i].data->load.records);
+        mem_free_at(&instance->channels[i].data->load.error);
+    }
+    uv_close((uv_handle_t *)&loads->timer, loads->on_closed);
+}
+
+static void on_message(void *self, struct text topic, struct bytes payload)
+{
+    const struct channel *channel = self;
+    struct table_load *load = &channel->data->load;
+    /* The engine rejects the payload at this length too. */
+    if (payload.length > LIMIT_BODY_BATCH_BYTES_MAX) payload.length = LIMIT_BODY_BATCH_BYTES_MAX;
+    input_record_write(&load->records, &(struct input_record){.kind = INPUT_ROWS,
+                                                              .channel = (uint16_t)channel->index,
+                                                              .topic = topic,
+                                                              .payload = payload});
+    if (load->records.length <= LIMIT_TABLE_LOAD_BYTES_MAX) return;
+    load->attempts = ATTEMPTS_MAX;
+    load->loader->cancel(load->loader, "the stored messages exceed 256 MiB");
+}
+
+/* The rows of a failed attempt are applied too, because a later attempt may receive fewer. */
+static void on_done(void *self, const char *error)
+{
+    const struct channel *channel = self;
+    struct table_load *load = &channel->data->load;
+    load->loader = NULL;
+    load->phase = LOAD_APPLYING;
+    load->retry_at_ms = uv_now(&channel->instance->thread->loop) + RETRY_MS;
+    mem_replace(&load->error, error);
+    if (channel->instance->data->loads.on_closed != NULL) close_if_idle(channel->instance);
+}
+
+static void start_attempt(struct channel *channel)
+{
+    OWNED(text_builder) why = {0};
+    struct table_load *load = &channel->data->load;
+    struct load_request request = {
+        .connection = channel->data->connection, .on_message = on_message, .on_done = on_done, .self = channel};
+    struct text *filters =
+        pipeline_table_filters(channel->instance->pipeline, load->scope, channel->index, &request.filters_count);
+    request.filters = filters;
+    load->phase = LOAD_READING;
+    load->must_repeat = false;
+    load->attempts++;
+    /* A restored checkpoint may have supplied the tables in the meantime. */
+    if (request.filters_count > 0) load->loader = channel->class->source->load(&request, &why);
+    if (load->loader == NULL) on_done(channel, why.length > 0 ? text_builder_cstr(&why) : NULL);
+    free(filters);
+}
+
+/* ---- Coordinating the channels ---- */
+
+static void finish_table(struct instance *instance, uint32_t index)
+{
+    struct pipeline_table table = pipeline_table(instance->pipeline, index);
+    const char *error = NULL;
+    bool was_loading = false;
+    for (uint32_t i = 0; i < instance->channels_count; i++) {
+        const struct table_load *load = &instance->channels[i].data->load;
+        if (!pipeline_table_reads(instance->pipeline, index, load->scope, i)) continue;
+        was_loading = true;
+        if (load->error != NULL) error = load->error;
+    }
+    if (error != NULL) {
+        instance->data->loads.incomplete++;
+        log_event(
+            EVENT_TABLE_INCOMPLETE, "pipeline=%s table=%.*s rows=%u cause=%s fix=%s", log_quote(instance->label),
+            TEXT_ARGS(table.name), table.rows, log_quote(error),
+            log_quote(
+                "check the broker's access rules and queue limit, then run perun migrate to load the table again"));
+    } else if (was_loading && pipeline_mark_loaded(instance->pipeline, index)) {
+        replication_append(instance->replication, &(struct input_record){.kind = INPUT_TABLE_LOADED,
+                                                                         .position.offset = index,
+                                                                         .number = timekeeping_peek(instance)});
+        log_event(EVENT_TABLE_LOADED, "pipeline=%s table=%.*s rows=%u rejected=%" PRIu64, log_quote(instance->label),
+                  TEXT_ARGS(table.name), table.rows, instance->data->loads.rejected);
+    }
+}
+
+static void finish(struct instance *instance)
+{
+    struct table_loads *loads = &instance->data->loads;
+    for (uint32_t i = 0; i < pipeline_tables_count(instance->pipeline); i++) finish_table(instance, i);
+    /* A failed channel keeps its scope, so that its tables stay incomplete until it loads them. */
+    for (uint32_t i = 0; i < instance->channels_count; i++)
+        if (instance->channels[i].data->load.error == NULL) instance->channels[i].data->load.scope = TABLES_NONE;
+    loads->rejected = 0;
+    loads->is_active = false;
+    instance_batch_end(instance);
+    instance_resume_inputs(instance);
+}
+
+static void on_timer(uv_timer_t *timer)
+{
+    struct instance *instance = timer->data;
+    bool is_done = true, has_applied = false;
+    if (instance_is_closing(instance)) return;
+    bool may_apply =
+        !replication_needs_fence_check(instance->replication) && !primary_is_ahead(instance->replication, 0);
+    for (uint32_t i = 0; i < instance->channels_count; i++) {
+        struct channel *channel = &instance->channels[i];
+        const struct table_load *load = &channel->data->load;
+        if (load->phase == LOAD_WAITING && channel->data->phase == CHANNEL_READY &&
+            uv_now(timer->loop) >= load->retry_at_ms)
+            start_attempt(channel);
+        if (load->phase == LOAD_APPLYING && may_apply) {
+            apply_slice(channel);
+            has_applied = true;
+        }
+        is_done &= load->phase == LOAD_IDLE;
+    }
+    if (has_applied) instance_batch_end(instance);
+    if (is_done)
+        finish(instance);
+    else
+        (void)uv_timer_start(timer, on_timer, has_applied ? 1 : POLL_MS, 0);
+}
+
+static void request_load(struct channel *channel, enum table_scope scope)
+{
+    struct instance *instance = channel->instance;
+    struct table_load *load = &channel->data->load;
+    bool is_needed = false;
+    if (scope < load->scope) scope = load->scope;
+    for (uint32_t i = 0; i < pipeline_tables_count(instance->pipeline); i++)
+        is_needed |= pipeline_table_reads(instance->pipeline, i, scope, channel->index);
+    if (!is_needed || channel->class->source->load == NULL || instance_is_closing(instance)) return;
+    load->scope = scope;
+    load->attempts = 0;
+    load->must_repeat = true;
+    if (load->phase == LOAD_IDLE) load->phase = LOAD_WAITING;
+    instance->data->loads.is_active = true;
+    (void)uv_timer_start(&instance->data->loads.timer, on_timer, POLL_MS, 0);
+}
+
+void tables_start(struct instance *instance)
+{
+    for (uint32_t i = 0; i < instance->channels_count; i++) request_load(&instance->channels[i], TABLES_UNLOADED);
+}
+
+void tables_on_connected(struct channel *channel, bool has_session)
+{
+    const struct source_session *session = &channel->data->session;
+    bool has_all_updates = has_session && session->is_persistent;
+    for (uint32_t i = 0; i < session->filters_count; i++)
+        has_all_updates &= !session->filters[i].skips_stored || session->filters[i].delivery > 0;
+    request_load(channel, has_all_updates ? TABLES_UNLOADED : TABLES_LOADABLE);
+}
+
+void tables_stop(struct instance *instance, uv_close_cb on_closed)
+{
+    instance->data->loads.on_closed = on_closed;
+    for (uint32_t i = 0; i < instance->channels_count; i++) {
+        struct loader *loader = instance->channels[i].data->load.loader;
+        if (loader != NULL) loader->cancel(loader, "the pipeline stopped");
+    }
+    close_if_idle(instance);
+}
