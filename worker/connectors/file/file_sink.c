@@ -7,10 +7,8 @@
 
 #include "common/base/limits.h"
 #include "common/base/mem.h"
-#include "worker/connector/outbox.h"
+#include "worker/connector/sink_queue.h"
 #include "worker/connectors/file/file_sink.h"
-
-#define FULL_BYTES (1u << 20)
 
 enum file_phase {
     FILE_IDLE,
@@ -21,27 +19,18 @@ enum file_phase {
 };
 
 struct sink {
-    struct connection base;
+    struct sink_queue queue;
     enum file_phase phase;
     const char *path; /* NULL for the console. */
     int fd; /* -1 if not open. */
     int error; /* The errno of the last failure. */
-    struct outbox outbox;
     struct bytes_buffer lines; /* The payloads in the outbox, each followed by a line break. */
     size_t written; /* Bytes of `lines` that are already in the file. */
-    bool is_awake;
-    struct thread_task wake;
 };
 
 static struct sink *sink_of(struct connection *connection)
 {
-    return container_of(connection, struct sink, base);
-}
-static void sink_wake(struct sink *sink)
-{
-    if (sink->is_awake) return;
-    sink->is_awake = true;
-    data_thread_post(sink->base.options.thread, &sink->wake);
+    return container_of(connection, struct sink, queue.base);
 }
 static void sink_fail(struct sink *sink, int error)
 {
@@ -85,7 +74,7 @@ static int sink_publish(struct connection *connection, const struct connection_p
     struct connection_publication line = *publication;
     line.topic = TEXT("");
     line.payload = bytes_of(sink->lines.data + start, sink->lines.length - start - 1);
-    outbox_append(&sink->outbox, &line);
+    sink_queue_append(&sink->queue, &line);
     return 0;
 }
 /* Writes as much as possible, and settles the outputs whose lines are complete. */
@@ -100,10 +89,10 @@ static void sink_write(struct sink *sink)
     }
     size_t complete = 0;
     struct outbox_item item;
-    while (outbox_peek(&sink->outbox, &item) && complete + item.payload.length < sink->written) {
+    while (outbox_peek(&sink->queue.outbox, &item) && complete + item.payload.length < sink->written) {
         complete += item.payload.length + 1;
-        outbox_sent(&sink->outbox);
-        outbox_done(&sink->outbox, item.position);
+        outbox_sent(&sink->queue.outbox);
+        sink_queue_deliver(&sink->queue, item.position);
     }
     if (complete > 0) bytes_buffer_consume(&sink->lines, complete);
     sink->written -= complete;
@@ -113,73 +102,57 @@ static void sink_flush(struct connection *connection)
     struct sink *sink = sink_of(connection);
     if (sink->phase != FILE_UP || sink->lines.length == 0) return;
     sink_write(sink);
-    sink_wake(sink);
-}
-static bool sink_is_full(const struct connection *connection)
-{
-    const struct sink *sink = container_of(connection, const struct sink, base);
-    return sink->phase != FILE_UP &&
-           (sink->outbox.waiting > LIMIT_SINK_BACKLOG_MAX || sink->lines.length >= FULL_BYTES);
+    sink_queue_wake(&sink->queue);
 }
 
 /* ---- Lifecycle ---- */
 static void sink_open_file(struct sink *sink)
 {
     OWNED(text_builder) full = {0};
-    if (sink->path[0] != '/') text_append_format(&full, "%s/", sink->base.options.workdir);
+    if (sink->path[0] != '/') text_append_format(&full, "%s/", sink->queue.base.options.workdir);
     text_append_cstr(&full, sink->path);
     sink->fd = open(text_builder_cstr(&full), O_WRONLY | O_CREAT | O_APPEND | O_CLOEXEC, 0644);
     if (sink->fd < 0) sink_fail(sink, errno);
 }
 static void sink_try_connect(struct sink *sink)
 {
-    const struct connection_options *options = &sink->base.options;
+    const struct connection_options *options = &sink->queue.base.options;
     if (sink->fd < 0) sink_open_file(sink);
     sink_write(sink);
     if (sink->phase == FILE_FAILED) return;
     sink->phase = FILE_UP;
     options->events->on_connected(options->self, false);
-    options->events->on_capacity(options->self);
 }
 static void sink_report_failure(struct sink *sink)
 {
     OWNED(text_builder) reason = {0};
     text_append_format(&reason, "file %s: %s", sink->path == NULL ? "stdout" : sink->path, strerror(sink->error));
     sink->phase = FILE_IDLE;
-    sink->base.options.events->on_ended(sink->base.options.self, sink->fd < 0 ? CONNECTION_REFUSED : CONNECTION_BUSY,
-                                        text_builder_cstr(&reason));
+    sink_queue_retry(&sink->queue, sink->fd < 0 ? CONNECTION_REFUSED : CONNECTION_BUSY, text_builder_cstr(&reason));
 }
-static void sink_free(struct sink *sink)
+static void on_close(struct sink_queue *queue)
 {
-    struct connection_options options = sink->base.options;
+    struct sink *sink = sink_of(&queue->base);
     if (sink->path != NULL && sink->fd >= 0) (void)close(sink->fd);
-    outbox_close(&sink->outbox, options.events, options.self);
     bytes_buffer_free(&sink->lines);
-    free(sink);
-    options.events->on_closed(options.self);
+    sink_queue_free(queue, sink);
 }
-static void on_wake(struct thread_task *task)
+static void on_wake(struct sink_queue *queue)
 {
-    struct sink *sink = container_of(task, struct sink, wake);
-    sink->is_awake = false;
+    struct sink *sink = sink_of(&queue->base);
     if (sink->phase == FILE_CONNECTING) sink_try_connect(sink);
-    if (sink->base.settled != sink->outbox.settled) {
-        sink->base.settled = sink->outbox.settled;
-        sink->base.options.events->on_settled(sink->base.options.self, 0);
-    }
     if (sink->phase == FILE_FAILED) sink_report_failure(sink);
-    /* If a callback above closed the sink, another wake-up is already queued. */
-    if (sink->phase == FILE_CLOSED && !sink->is_awake) sink_free(sink);
 }
+static const struct sink_queue_ops queue_ops = {
+    .waiting_max = LIMIT_SINK_BACKLOG_MAX, .on_wake = on_wake, .on_close = on_close};
+
 static struct connection *sink_new(const struct connection_options *options, const char *path)
 {
     struct sink *sink = mem_zalloc(sizeof *sink);
-    sink->base = (struct connection){
-        .class = path == NULL ? &console_class : &file_class, .outbox = &sink->outbox, .options = *options};
+    sink_queue_init(&sink->queue, path == NULL ? &console_class : &file_class, options, &queue_ops);
     sink->path = path;
     sink->fd = path == NULL ? STDOUT_FILENO : -1;
-    sink->wake.run = on_wake;
-    return &sink->base;
+    return &sink->queue.base;
 }
 static int console_open(struct connection **out, const struct connection_options *options,
                         struct text_builder *why UNUSED)
@@ -200,7 +173,7 @@ static int file_open(struct connection **out, const struct connection_options *o
 static void sink_connect(struct connection *connection)
 {
     sink_of(connection)->phase = FILE_CONNECTING;
-    sink_wake(sink_of(connection));
+    sink_queue_wake(&sink_of(connection)->queue);
 }
 static void sink_disconnect(struct connection *connection)
 {
@@ -210,10 +183,10 @@ static void sink_close(struct connection *connection, enum connection_close how,
 {
     if (how != CONNECTION_ABANDON) sink_flush(connection);
     sink_of(connection)->phase = FILE_CLOSED;
-    sink_wake(sink_of(connection));
+    sink_queue_close(&sink_of(connection)->queue);
 }
 
-static const struct sink_ops sink_ops = {.publish = sink_publish, .is_full = sink_is_full, .flush = sink_flush};
+static const struct sink_ops sink_ops = {.publish = sink_publish, .is_full = sink_queue_is_full, .flush = sink_flush};
 
 #define SINK_MEMBERS \
     .client = "", .sink = &sink_ops, .connect = sink_connect, .disconnect = sink_disconnect, .close = sink_close

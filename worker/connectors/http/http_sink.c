@@ -19,7 +19,7 @@
 #include "common/base/url.h"
 #include "common/net/http_head.h"
 #include "worker/connectors/http/http_sink.h"
-#include "worker/connector/outbox.h"
+#include "worker/connector/sink_queue.h"
 #include "worker/connector/tcp_link.h"
 #include "worker/connectors/http/probe.h"
 
@@ -31,7 +31,6 @@
 #define QUEUED_WHILE_DOWN 4u
 #define SUSPECTS_MAX 32u /* Consecutive suspects after which the server is considered at fault. */
 #define FULL_REQUESTS 32u /* Queue limit for a healthy server. It is small because a close drains the queue. */
-#define FULL_BYTES (1u << 20)
 #define SKIPPED_BYTES_MAX (1u << 20) /* A longer response body is not read. The connection is dropped instead. */
 
 enum http_phase {
@@ -42,25 +41,20 @@ enum http_phase {
     HTTP_CLOSED, /* The next wake-up frees the sink. */
 };
 struct http_sink {
-    struct connection base;
+    struct sink_queue queue;
     struct url url;
     char *head; /* Common request header, up to the value of content-length. */
     uint32_t timeout_ms;
     struct tls_context *tls; /* NULL for plain HTTP. */
-    struct outbox outbox;
     enum http_phase phase;
     struct tcp_link *link; /* If NULL, the next request opens a link. */
     bool is_open;
     bool is_used; /* The link has carried a response, so the server may close it between requests. */
     bool is_request_in_flight;
     uint64_t request_position; /* Outbox position of the request in flight. */
-    bool was_full;
-    /* Raises the queue limit from a server failure until the backlog is sent, so that other streams are not blocked. */
-    bool has_backlog;
     struct bytes_buffer in;
     size_t scanned;
     uint64_t skip_bytes; /* Bytes of the response body that remain to be skipped. */
-    uint32_t settled, failed; /* Not yet reported through on_settled. */
     uint32_t tries_max;
     uint32_t tries; /* Failed attempts since an output was last accepted, rejected or discarded. */
     uint32_t discarded; /* Consecutive discards. */
@@ -69,21 +63,13 @@ struct http_sink {
     uint64_t accepted_position;
     bool has_accepted; /* The server has accepted an event, so the URL and token are valid. */
     uv_timer_t timer;
-    struct thread_task wake;
-    bool is_awake;
 };
 
 static void sink_send_next(struct http_sink *sink);
 
 static struct http_sink *sink_of(struct connection *connection)
 {
-    return container_of(connection, struct http_sink, base);
-}
-static void sink_wake(struct http_sink *sink)
-{
-    if (sink->is_awake) return;
-    sink->is_awake = true;
-    data_thread_post(sink->base.options.thread, &sink->wake);
+    return container_of(connection, struct http_sink, queue.base);
 }
 
 /* ---- Disconnecting ---- */
@@ -102,28 +88,20 @@ static void sink_close_link(struct http_sink *sink)
 static void sink_drop_link(struct http_sink *sink)
 {
     sink_close_link(sink);
-    outbox_rewind(&sink->outbox);
+    outbox_rewind(&sink->queue.outbox);
 }
 static void sink_finish(struct http_sink *sink)
 {
     sink_drop_link(sink);
     sink->phase = HTTP_CLOSED;
-    sink_wake(sink);
-}
-static void sink_report_refused(const struct http_sink *sink, const struct outbox_item *item, const char *why)
-{
-    struct connection_publication publication = outbox_publication(item);
-    sink->base.options.events->on_refused(sink->base.options.self, &publication, why);
+    sink_queue_close(&sink->queue);
 }
 /* Discards `item`, which must be the next unsent output in the outbox. */
 static void sink_discard(struct http_sink *sink, const struct outbox_item *item)
 {
-    uint64_t position = item->position;
-    sink_report_refused(sink, item, sink->cause);
-    outbox_sent(&sink->outbox);
-    outbox_done(&sink->outbox, position);
-    sink->failed++;
-    sink_wake(sink);
+    outbox_sent(&sink->queue.outbox);
+    sink_queue_reject(&sink->queue, item->position, sink->cause);
+    sink_queue_wake(&sink->queue);
 }
 static bool sink_is_down(const struct http_sink *sink)
 {
@@ -139,14 +117,14 @@ static bool may_be_event_error(unsigned status)
 static void sink_count_try(struct http_sink *sink, unsigned status, bool is_alone, const char *why)
 {
     struct outbox_item item;
-    bool has_dead_letters = sink->base.options.has_dead_letters,
+    bool has_dead_letters = sink->queue.base.options.has_dead_letters,
          is_event_at_fault = is_alone && (may_be_event_error(status) || (has_dead_letters && status != 0));
     mem_replace(&sink->cause, why);
     sink->tries++;
     if ((sink->tries < sink->tries_max && !sink_is_down(sink)) || (!has_dead_letters && !is_event_at_fault)) return;
     sink->tries = 0;
     if (has_dead_letters) sink->discarded += is_event_at_fault ? 1 : DISCARDS_UNTIL_DOWN;
-    while (outbox_peek(&sink->outbox, &item)) {
+    while (outbox_peek(&sink->queue.outbox, &item)) {
         sink_discard(sink, &item);
         if (is_event_at_fault) return;
     }
@@ -158,15 +136,13 @@ static void sink_end_with_status(struct http_sink *sink, enum connection_end end
         return;
     }
     OWNED(text_builder) reason = {0};
-    bool is_alone = sink->outbox.sent <= 1;
+    bool is_alone = sink->queue.outbox.sent <= 1;
     text_append_format(&reason, "%s://%s: %s", sink->url.is_tls ? "https" : "http", sink->url.authority, why);
-    sink->base.was_reached = sink->is_open; /* A failover would not help, and it would reset the retry count. */
+    sink->queue.base.was_reached = sink->is_open; /* A failover would not help, and it would reset the retry count. */
     sink_drop_link(sink);
     sink_count_try(sink, status, is_alone, why);
     sink->phase = HTTP_IDLE;
-    sink->has_backlog = true;
-    sink_wake(sink); /* The outbox may have capacity again. */
-    sink->base.options.events->on_ended(sink->base.options.self, end, text_builder_cstr(&reason));
+    sink_queue_retry(&sink->queue, end, text_builder_cstr(&reason));
 }
 static void sink_end(struct http_sink *sink, enum connection_end end, const char *why)
 {
@@ -174,24 +150,6 @@ static void sink_end(struct http_sink *sink, enum connection_end end, const char
 }
 
 /* ---- Responses ---- */
-static bool sink_is_full(const struct connection *connection)
-{
-    const struct http_sink *sink = container_of(connection, const struct http_sink, base);
-    bool has_many = sink->has_backlog ? sink->outbox.sent + sink->outbox.waiting > LIMIT_SINK_BACKLOG_MAX
-                                      : sink->outbox.waiting > FULL_REQUESTS;
-    return has_many || sink->outbox.waiting_bytes >= FULL_BYTES;
-}
-static void sink_notify(struct http_sink *sink)
-{
-    const struct connection_events *events = sink->base.options.events;
-    uint32_t settled = sink->settled, failed = sink->failed;
-    sink->settled = sink->failed = 0;
-    sink->base.settled = sink->outbox.settled;
-    if (settled + failed > 0) events->on_settled(sink->base.options.self, failed);
-    if (!sink->was_full || sink_is_full(&sink->base)) return;
-    sink->was_full = false;
-    events->on_capacity(sink->base.options.self);
-}
 static bool is_event_error(unsigned status)
 {
     return status == 400 || status == 409 || status == 413 || status == 415 || status == 422;
@@ -207,20 +165,14 @@ static void sink_on_server_error(struct http_sink *sink, unsigned status, const 
     if (is_refusal(status) && !sink->has_accepted) end = CONNECTION_REFUSED; /* The URL or token is probably wrong. */
     sink_end_with_status(sink, end, status, why);
 }
-static void sink_event_refused(struct http_sink *sink, const char *why)
-{
-    struct outbox_item item;
-    outbox_get(&sink->outbox, sink->request_position, &item);
-    sink_report_refused(sink, &item, why);
-    sink->failed++;
-}
 /* Makes the failed output a suspect, so that the next output can show whether the server works. Returns false if the
  * output should be retried first, no other output is queued, or there are too many suspects. */
 static bool sink_add_suspect(struct http_sink *sink, unsigned status)
 {
     /* Reserve the last attempt for the retry after the following outputs. */
     bool was_tried = sink->tries + 2 >= sink->tries_max || sink_is_down(sink);
-    if ((!is_refusal(status) && !was_tried) || sink->outbox.waiting == 0 || sink->outbox.sent >= SUSPECTS_MAX)
+    if ((!is_refusal(status) && !was_tried) || sink->queue.outbox.waiting == 0 ||
+        sink->queue.outbox.sent >= SUSPECTS_MAX)
         return false;
     sink_close_link(sink); /* A server may disconnect after an error, which must not affect the next output. */
     return true;
@@ -237,16 +189,14 @@ static bool sink_on_response(struct http_sink *sink, unsigned status)
         return false;
     }
     if (is_done)
-        sink->settled++;
+        sink_queue_deliver(&sink->queue, sink->request_position);
     else
-        sink_event_refused(sink, why);
-    outbox_done(&sink->outbox, sink->request_position);
-    if (sink->outbox.sent > 0) { /* Retry the suspects once, because the server may have just recovered. */
+        sink_queue_reject(&sink->queue, sink->request_position, why);
+    if (sink->queue.outbox.sent > 0) { /* Retry the suspects once, because the server may have just recovered. */
         sink->accepted_position = sink->request_position;
-        outbox_rewind(&sink->outbox);
+        outbox_rewind(&sink->queue.outbox);
     }
     sink->has_accepted |= is_done;
-    sink->has_backlog &= sink->outbox.waiting > FULL_REQUESTS;
     sink->is_request_in_flight = false;
     sink->is_used = true;
     sink->tries = sink->discarded = 0;
@@ -281,7 +231,7 @@ static void sink_set_connected(struct http_sink *sink)
 {
     if (sink->phase != HTTP_CONNECTING) return;
     sink->phase = HTTP_UP;
-    sink->base.options.events->on_connected(sink->base.options.self, false);
+    sink->queue.base.options.events->on_connected(sink->queue.base.options.self, false);
 }
 static bool sink_awaits_response(const struct http_sink *sink)
 {
@@ -300,9 +250,9 @@ static void on_bytes(void *self, struct bytes bytes)
     }
     if (sink->phase == HTTP_IDLE || sink->phase == HTTP_CLOSED) return;
     if (!sink_awaits_response(sink)) (void)uv_timer_stop(&sink->timer);
-    if (sink->outbox.sent == 0) sink_set_connected(sink);
+    if (sink->queue.outbox.sent == 0) sink_set_connected(sink);
     sink_send_next(sink);
-    sink_notify(sink);
+    sink_queue_notify(&sink->queue);
 }
 
 /* ---- Requests ---- */
@@ -319,14 +269,14 @@ static void sink_write(struct http_sink *sink, const struct outbox_item *item)
     bytes_buffer_append(out, item->payload.data, item->payload.length);
     sink->request_position = item->position;
     sink->is_request_in_flight = true;
-    outbox_sent(&sink->outbox);
+    outbox_sent(&sink->queue.outbox);
     tcp_link_flush(sink->link);
 }
 static void on_open(void *self)
 {
     struct http_sink *sink = self;
-    sink->is_open = sink->base.was_reached = true;
-    if (outbox_is_empty(&sink->outbox)) {
+    sink->is_open = sink->queue.base.was_reached = true;
+    if (outbox_is_empty(&sink->queue.outbox)) {
         (void)uv_timer_stop(&sink->timer);
         sink_set_connected(sink);
     }
@@ -358,7 +308,7 @@ static void on_timeout(uv_timer_t *timer)
 static void sink_open_link(struct http_sink *sink)
 {
     struct tcp_link_target target = {.host = sink->url.host, .port = sink->url.port, .tls = sink->tls};
-    sink->link = tcp_link_open(&sink->base.options.thread->loop, &target, &link_events, sink);
+    sink->link = tcp_link_open(&sink->queue.base.options.thread->loop, &target, &link_events, sink);
     (void)uv_timer_start(&sink->timer, on_timeout, sink->timeout_ms, 0);
 }
 /* Sends the next request if none is in flight. Finishes a pending close when no output is left. */
@@ -366,7 +316,7 @@ static void sink_send_next(struct http_sink *sink)
 {
     struct outbox_item item;
     if (sink_awaits_response(sink) || sink->phase == HTTP_IDLE || sink->phase == HTTP_CLOSED) return;
-    if (!outbox_peek(&sink->outbox, &item)) {
+    if (!outbox_peek(&sink->queue.outbox, &item)) {
         if (sink->phase == HTTP_DRAINING) sink_finish(sink);
         return;
     }
@@ -385,12 +335,11 @@ static int sink_publish(struct connection *connection, const struct connection_p
     struct connection_publication request = *publication;
     struct outbox_item oldest;
     if (publication->payload.length > LIMIT_PAYLOAD_BYTES_MAX) return ERR_TOO_BIG;
-    while (sink_is_down(sink) && sink->outbox.sent + sink->outbox.waiting >= QUEUED_WHILE_DOWN &&
-           outbox_peek(&sink->outbox, &oldest))
+    while (sink_is_down(sink) && sink->queue.outbox.sent + sink->queue.outbox.waiting >= QUEUED_WHILE_DOWN &&
+           outbox_peek(&sink->queue.outbox, &oldest))
         sink_discard(sink, &oldest);
     request.topic = TEXT("");
-    outbox_append(&sink->outbox, &request);
-    sink->was_full |= sink_is_full(connection);
+    sink_queue_append(&sink->queue, &request);
     return 0;
 }
 static void sink_flush(struct connection *connection)
@@ -422,33 +371,29 @@ static void sink_close(struct connection *connection, enum connection_close how,
     if (uv_is_active((uv_handle_t *)&sink->timer) && uv_timer_get_due_in(&sink->timer) > timeout_ms)
         (void)uv_timer_start(&sink->timer, on_timeout, timeout_ms, 0);
     sink->phase = HTTP_DRAINING;
-    sink_wake(sink);
+    sink_queue_wake(&sink->queue);
 }
 /* ---- Lifecycle ---- */
 static void on_timer_closed(uv_handle_t *handle)
 {
     struct http_sink *sink = container_of((uv_timer_t *)handle, struct http_sink, timer);
-    const struct connection_events *events = sink->base.options.events;
-    void *self = sink->base.options.self;
-    outbox_close(&sink->outbox, events, self);
     bytes_buffer_free(&sink->in);
     tls_context_close(sink->tls);
     free(sink->head);
     free(sink->cause);
-    free(sink);
-    events->on_closed(self);
+    sink_queue_free(&sink->queue, sink);
 }
-static void on_wake(struct thread_task *task)
+static void on_close(struct sink_queue *queue)
 {
-    struct http_sink *sink = container_of(task, struct http_sink, wake);
-    bool is_last = sink->phase == HTTP_CLOSED;
-    sink->is_awake = is_last; /* Prevent further wake-ups while the sink is being freed. */
-    sink_notify(sink);
-    if (is_last)
-        uv_close((uv_handle_t *)&sink->timer, on_timer_closed);
-    else if (sink->phase == HTTP_DRAINING)
-        sink_send_next(sink);
+    uv_close((uv_handle_t *)&sink_of(&queue->base)->timer, on_timer_closed);
 }
+static void on_wake(struct sink_queue *queue)
+{
+    struct http_sink *sink = sink_of(&queue->base);
+    if (sink->phase == HTTP_DRAINING) sink_send_next(sink);
+}
+static const struct sink_queue_ops queue_ops = {.waiting_max = FULL_REQUESTS, .on_wake = on_wake, .on_close = on_close};
+
 static char *request_head(const struct http_sink *sink, const struct connector_params *params)
 {
     struct text_builder head = {0};
@@ -495,15 +440,14 @@ static int sink_open(struct connection **out, const struct connection_options *o
         free(sink);
         return rc;
     }
-    sink->base = (struct connection){.class = &http_class, .outbox = &sink->outbox, .options = *options};
+    sink_queue_init(&sink->queue, &http_class, options, &queue_ops);
     sink->head = request_head(sink, options->params);
-    sink->wake.run = on_wake;
     (void)uv_timer_init(&options->thread->loop, &sink->timer);
-    *out = &sink->base;
+    *out = &sink->queue.base;
     return 0;
 }
 
-static const struct sink_ops sink_ops = {.publish = sink_publish, .is_full = sink_is_full, .flush = sink_flush};
+static const struct sink_ops sink_ops = {.publish = sink_publish, .is_full = sink_queue_is_full, .flush = sink_flush};
 
 const struct connection_class http_class = {
     .type = "http",
