@@ -1,6 +1,7 @@
 /* The table of connector types, and the rules that involve several parameters. */
 #include "common/catalog/connector_type.h"
 
+#include "common/base/topic.h"
 #include "common/catalog/connector_params.h"
 
 /* ---- Combinations of parameters ---- */
@@ -66,13 +67,42 @@ static unsigned mqtt_capabilities(const struct connector_param_source *params)
     return is_clean ? 0 : CONNECTOR_RESCALE;
 }
 
+/* ---- Topics ---- */
+
+/* Rejects a `$share/group/t` filter. Its messages would arrive with the topic `t`, which the filter does not match. */
+static const char *mqtt_filter_problem(struct text filter, const char **hint)
+{
+    if (text_starts_with(filter, "$share/")) {
+        *hint = "for a shared subscription, write `topic: \"t\", share: \"group\"`";
+        return "topic filter must not start with `$share/`";
+    }
+    *hint = "a filter must be printable text, each wildcard must be a whole level, and `#` must come last";
+    return topic_is_filter(filter) ? NULL : "invalid topic filter";
+}
+
+static const struct topic_syntax mqtt_topics = {
+    .argument = "topic",
+    .separator = '/',
+    .any_level = '+',
+    .is_valid = topic_is_valid,
+    .invalid_hint = "a topic must not be empty or contain `+`, `#` or control characters",
+    .append_level = topic_append_level,
+    .filter_problem = mqtt_filter_problem,
+    .matches = topic_matches,
+    .covers = topic_filter_covers,
+    .overlaps = topic_filters_overlap,
+};
+
 /* ---- Types ---- */
 
 #define PARAMS(...) ((const char *const[]){__VA_ARGS__, NULL})
 
 static const struct connector_type types[] = {
     {.name = "mqtt",
-     .capabilities = CONNECTOR_SOURCE | CONNECTOR_TOPICS,
+     .capabilities = CONNECTOR_SOURCE,
+     .topics = &mqtt_topics,
+     .from_args = PARAMS("topic", "qos", "share"),
+     .to_args = PARAMS("topic", "qos", "retain"),
      .required = PARAMS("host", "url"),
      .endpoint = PARAMS("host", "port", "url", "tls", "ca", "ca_file", "cert_file", "key_file", "client", "websocket"),
      .param_capabilities = mqtt_capabilities,
@@ -90,6 +120,35 @@ const struct connector_type *connector_type_find(struct text name)
     for (size_t i = 0; i < ARRAY_COUNT(types); i++)
         if (text_is(name, types[i].name)) return &types[i];
     return NULL;
+}
+
+const struct topic_syntax *connector_topic_syntax(struct text type)
+{
+    const struct connector_type *found = connector_type_find(type);
+    return found == NULL || found->topics == NULL ? &mqtt_topics : found->topics;
+}
+
+const struct topic_syntax *connector_syntax_of_argument(struct text name)
+{
+    for (size_t i = 0; i < ARRAY_COUNT(types); i++)
+        if (types[i].topics != NULL && text_is(name, types[i].topics->argument)) return types[i].topics;
+    return NULL;
+}
+
+static bool lists_argument(const struct connector_type *type, bool is_source, struct text name)
+{
+    for (const char *const *at = is_source ? type->from_args : type->to_args; at != NULL && *at != NULL; at++)
+        if (text_is(name, *at)) return true;
+    return false;
+}
+
+bool connector_ignores_argument(struct text type, bool is_source, struct text name)
+{
+    const struct connector_type *found = connector_type_find(type);
+    if (found == NULL || lists_argument(found, is_source, name)) return false;
+    for (size_t i = 0; i < ARRAY_COUNT(types); i++)
+        if (lists_argument(&types[i], is_source, name)) return true;
+    return false;
 }
 
 void connector_append_types(struct text_builder *out)

@@ -2,6 +2,7 @@
 #pragma once
 
 #include "common/base/text.h"
+#include "common/catalog/topic_syntax.h"
 
 /* Gives access to the parameters of one connector, regardless of how the caller stores them. */
 struct connector_param_source {
@@ -21,10 +22,9 @@ bool connector_rules_conflict(struct text type, const struct connector_param_sou
 
 enum connector_capability {
     CONNECTOR_SOURCE = 1 << 0, /* Allowed in .from. Every type is allowed in .to. */
-    CONNECTOR_TOPICS = 1 << 1, /* Addresses messages by the topics of common/base/topic.h. */
-    CONNECTOR_LOCAL = 1 << 2, /* Not available in a deployed pipeline. */
-    CONNECTOR_ACKS_EARLY = 1 << 3, /* Acknowledges inputs on receipt, so a crash can lose them. */
-    CONNECTOR_RESCALE = 1 << 4, /* Can stop at a rescale barrier. */
+    CONNECTOR_LOCAL = 1 << 1, /* Not available in a deployed pipeline. */
+    CONNECTOR_ACKS_EARLY = 1 << 2, /* Acknowledges inputs on receipt, so a crash can lose them. */
+    CONNECTOR_RESCALE = 1 << 3, /* Can stop at a rescale barrier. */
 };
 
 struct connector_type {
@@ -33,11 +33,18 @@ struct connector_type {
     /* The remaining fields may be NULL. Lists end with NULL. */
     const char *const *required; /* At least one of these parameters must be set. */
     const char *const *endpoint; /* Parameters that determine where secrets are sent, and how they are protected. */
+    const struct topic_syntax *topics; /* If set, each .from and .to needs a topic. */
+    /* The arguments of .from and .to that apply to this type. An argument that no type lists applies to all. */
+    const char *const *from_args, *const *to_args;
     unsigned (*param_capabilities)(const struct connector_param_source *params);
     bool (*has_conflict)(const struct connector_param_source *params, struct connector_conflict *out);
 };
 
 const struct connector_type *connector_type_find(struct text name); /* Returns NULL for an unknown type. */
+/* True if the argument of .from (`is_source`) or .to applies only to other types. False for an unknown type. */
+bool connector_ignores_argument(struct text type, bool is_source, struct text name);
+/* Returns the syntax of the first type whose topic argument has this name, or NULL. */
+const struct topic_syntax *connector_syntax_of_argument(struct text name);
 void connector_append_types(struct text_builder *out); /* Appends the type names, separated by commas. */
 /* False for an unknown type. If `params` is NULL, only capabilities that do not depend on parameters are considered. */
 bool connector_has_capability(struct text type, const struct connector_param_source *params,

@@ -397,7 +397,7 @@ static uint32_t check_kind(struct checker *c, const struct expr *name, uint32_t 
     bool is_local = connector_has_capability(kind, NULL, CONNECTOR_LOCAL);
     enum vpl_mode mode = c->front->options->mode;
     bool is_running = mode == VPL_RUN || mode == VPL_DEPLOY, is_sink = connector_type_find(kind) != NULL;
-    *has_topics = connector_has_capability(kind, NULL, CONNECTOR_TOPICS);
+    *has_topics = is_sink && connector_type_find(kind)->topics != NULL;
     if (is_local && mode == VPL_DEPLOY)
         report(c->front, E035, name->at, NULL, "`%.*s` is not available in a deployed pipeline", TEXT_ARGS(kind));
     else if (connector_has_capability(kind, NULL, CONNECTOR_SOURCE) || (is_running && is_sink && !is_source))
@@ -413,7 +413,7 @@ static uint32_t check_kind(struct checker *c, const struct expr *name, uint32_t 
 }
 
 /* Resolves a connector name. Returns an index into ast.uses, or PROGRAM_NONE after an error. Sets *has_topics if the
- * connector uses MQTT topics. */
+ * connector needs a topic. */
 static uint32_t check_connector_use(struct checker *c, const struct expr *name, bool is_source, bool *has_topics)
 {
     *has_topics = false;
@@ -444,36 +444,45 @@ static void unknown_param(struct checker *c, const char *of, struct name name, c
     check_unknown_param(c, text_of(of), name, &suggest);
 }
 
+static struct text kind_of(const struct checker *c, uint32_t use)
+{
+    return use == PROGRAM_NONE ? TEXT("") : c->ast->uses.items[use].kind;
+}
+
+/* If the connector's type is unknown, the name of the topic argument selects the syntax. */
+static const struct topic_syntax *syntax_of(const struct checker *c, uint32_t use, const struct arg_list *args)
+{
+    for (uint32_t i = 0; kind_of(c, use).length == 0 && i < args->count; i++) {
+        const struct topic_syntax *syntax = connector_syntax_of_argument(args->items[i].name.text);
+        if (syntax != NULL) return syntax;
+    }
+    return connector_topic_syntax(kind_of(c, use));
+}
+
+static void warn_if_ignored(struct checker *c, uint32_t use, bool is_source, const struct arg *arg)
+{
+    struct text kind = kind_of(c, use);
+    if (connector_ignores_argument(kind, is_source, arg->name.text))
+        report(c->front, W020, arg->name.at,
+               front_format(c->front, "it does not apply to the connector type `%.*s`", TEXT_ARGS(kind)),
+               "parameter `%.*s` is ignored", TEXT_ARGS(arg->name.text));
+}
+
 /* ---- .from ---- */
 
 static const char *const from_params[] = {"topic",     "qos",  "share",     "dead_letter",
                                           "sequence",  "time", "time_unit", "allowed_lateness",
                                           "max_ahead", "idle", "type",      "format"};
 
-static void report_topic_error(struct checker *c, struct position at, const char *what, const char *hint)
+static void check_filter(struct checker *c, const struct topic_syntax *syntax, struct text filter, struct position at)
 {
-    report(c->front, E033, at, hint, "%s", what);
+    const char *hint = NULL, *problem = syntax->filter_problem(filter, &hint);
+    if (problem != NULL) report(c->front, E033, at, hint, "%s", problem);
 }
 
-/* Rejects a `$share/group/t` filter. Its messages would arrive with the topic `t`, which the filter does not match. */
-static void check_filter(struct checker *c, struct text filter, struct position at)
+static void check_topic(struct checker *c, const struct topic_syntax *syntax, struct text topic, struct position at)
 {
-    if (text_starts_with(filter, "$share/"))
-        report(c->front, E033, at, "for a shared subscription, write `topic: \"t\", share: \"group\"`",
-               "topic filter must not start with `$share/`");
-    else if (!topic_is_filter(filter))
-        report_topic_error(
-            c, at, "invalid topic filter",
-            "a filter must be printable text, each wildcard must be a whole level, and `#` must come last");
-}
-
-static bool check_plain_topic(struct checker *c, const struct arg *arg, struct text *out)
-{
-    if (!check_param_text(c, arg, out)) return false;
-    if (topic_is_valid(*out)) return true;
-    report_topic_error(c, arg->value->at, "invalid topic",
-                       "a topic must not be empty or contain `+`, `#` or control characters");
-    return false;
+    if (!syntax->is_valid(topic)) report(c->front, E033, at, syntax->invalid_hint, "invalid %s", syntax->argument);
 }
 
 static void check_share(struct checker *c, const struct arg *arg, struct text *out)
@@ -545,14 +554,16 @@ static void check_allowed_lateness(struct checker *c, const struct expr *expr, s
 static void check_from_param(struct checker *c, struct stream_decl *stream, const struct arg *arg)
 {
     struct program_from *from = &stream->from;
-    if (text_is(arg->name.text, "topic")) {
-        if (check_param_text(c, arg, &from->topic)) check_filter(c, from->topic, arg->value->at);
+    const struct topic_syntax *syntax = syntax_of(c, stream->from.connector, &stream->args);
+    warn_if_ignored(c, from->connector, true, arg);
+    if (text_is(arg->name.text, syntax->argument)) {
+        if (check_param_text(c, arg, &from->topic)) check_filter(c, syntax, from->topic, arg->value->at);
     } else if (text_is(arg->name.text, "qos")) {
         (void)check_param_qos(c, arg, &from->delivery);
     } else if (text_is(arg->name.text, "share")) {
         check_share(c, arg, &from->share);
     } else if (text_is(arg->name.text, "dead_letter")) {
-        (void)check_plain_topic(c, arg, &from->dead_letter);
+        if (check_param_text(c, arg, &from->dead_letter)) check_topic(c, syntax, from->dead_letter, arg->value->at);
     } else if (text_is(arg->name.text, "sequence")) {
         check_sequence(c, arg, &from->sequence);
     } else if (text_is(arg->name.text, "type")) {
@@ -657,11 +668,12 @@ void check_from(struct checker *c, struct stream_decl *stream)
         report(c->front, E022, stream->source_at, "remove `share` or `sequence`",
                "`sequence` cannot be combined with `share`, because each subscriber receives only some of the sequence "
                "numbers");
-    if (has_arg(&stream->args, "topic")) return;
-    if (!check_use_param(c, stream->from.connector, "topic", &stream->from.topic)) {
-        if (has_topics) report_topic_error(c, stream->source_at, "missing topic", NULL);
+    const struct topic_syntax *syntax = syntax_of(c, stream->from.connector, &stream->args);
+    if (has_arg(&stream->args, syntax->argument)) return;
+    if (!check_use_param(c, stream->from.connector, syntax->argument, &stream->from.topic)) {
+        if (has_topics) report(c->front, E033, stream->source_at, NULL, "missing %s", syntax->argument);
     } else if (has_topics) {
-        check_filter(c, stream->from.topic, stream->source_at);
+        check_filter(c, syntax, stream->from.topic, stream->source_at);
     }
 }
 
@@ -669,25 +681,23 @@ void check_from(struct checker *c, struct stream_decl *stream)
 
 static const char *const to_params[] = {"topic", "qos", "retain", "payload"};
 
-static bool is_valid_topic(const struct sink *sink)
-{
-    for (uint32_t i = 0; i < sink->pieces.count; i++)
-        if (sink->pieces.items[i].expr == NULL && !topic_is_valid(sink->pieces.items[i].literal)) return false;
-    return sink->pieces.count > 0;
-}
-
+/* Validates a template with a letter in place of each placeholder. */
 static void check_to_topic(struct checker *c, struct stream_state *state, struct op *op, struct text topic,
                            struct position at)
 {
-    if (check_template(c, &state->scope, topic, at, &op->sink) && !is_valid_topic(&op->sink))
-        report_topic_error(c, at, "invalid topic",
-                           "a topic must not be empty or contain `+`, `#` or control characters");
+    OWNED(text_builder) sample = {0};
+    if (!check_template(c, &state->scope, topic, at, &op->sink)) return;
+    for (uint32_t i = 0; i < op->sink.pieces.count; i++)
+        text_append(&sample, op->sink.pieces.items[i].expr == NULL ? op->sink.pieces.items[i].literal : TEXT("x"));
+    check_topic(c, syntax_of(c, op->sink.connector, &op->args), text_builder_view(&sample), at);
 }
 
 static void check_to_param(struct checker *c, struct stream_state *state, struct op *op, const struct arg *arg)
 {
     struct text topic;
-    if (text_is(arg->name.text, "topic")) {
+    const struct topic_syntax *syntax = syntax_of(c, op->sink.connector, &op->args);
+    warn_if_ignored(c, op->sink.connector, false, arg);
+    if (text_is(arg->name.text, syntax->argument)) {
         if (check_param_template(c, arg, &topic)) check_to_topic(c, state, op, topic, arg->value->at);
     } else if (text_is(arg->name.text, "qos")) {
         (void)check_param_qos(c, arg, &op->sink.delivery);
@@ -722,13 +732,14 @@ void check_to(struct checker *c, struct stream_state *state, struct op *op)
             check_to_param(c, state, op, arg);
     }
     struct text topic;
+    const struct topic_syntax *syntax = syntax_of(c, op->sink.connector, &op->args);
     /* An unnamed argument, as in `.to(Mq, "a")`, was probably meant as the topic. Do not also report a missing
      * topic. */
-    if (!is_found || has_unnamed || has_arg(&op->args, "topic")) return;
-    if (check_use_param(c, op->sink.connector, "topic", &topic))
+    if (!is_found || has_unnamed || has_arg(&op->args, syntax->argument)) return;
+    if (check_use_param(c, op->sink.connector, syntax->argument, &topic))
         check_to_topic(c, state, op, topic, op->name.at);
     else if (has_topics)
-        report_topic_error(c, op->name.at, "missing topic", NULL);
+        report(c->front, E033, op->name.at, NULL, "missing %s", syntax->argument);
 }
 
 /* ---- .log ---- */

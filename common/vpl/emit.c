@@ -200,6 +200,7 @@ static void copy_connectors(struct emitter *e)
             params[j] = (struct program_param){.name = emit_text(e, use->params.items[j].name),
                                                .value = emit_text(e, use->params.items[j].value)};
         connectors[i] = (struct program_connector){.name = emit_text(e, use->name),
+                                                   .topics = connector_topic_syntax(use->kind),
                                                    .kind = emit_text(e, use->kind),
                                                    .params = params,
                                                    .params_count = use->params.count,

@@ -3,7 +3,6 @@
 
 #include "common/base/limits.h"
 #include "common/base/mem.h"
-#include "common/base/topic.h"
 #include "common/base/url.h"
 
 #define TOPIC_BYTES_PER_STEP 64u /* Comparing long topics counts as several steps. */
@@ -146,22 +145,23 @@ struct text *feedback_sink_types(const struct program *program, const struct pro
     return types.items;
 }
 
-void feedback_append_filter(struct text_builder *out, const struct program_sink *sink)
+void feedback_append_filter(struct text_builder *out, const struct program *program, const struct program_sink *sink)
 {
+    const struct topic_syntax *topics = program->connectors[sink->connector].topics;
     size_t level = 0;
     bool is_open = false;
     for (uint32_t i = 0; i < sink->pieces_count; i++) {
         struct text literal = sink->pieces[i].literal;
         if (sink->pieces[i].code.count > 0) {
             out->length = level;
-            text_append_char(out, '+');
+            text_append_char(out, topics->any_level);
             is_open = true;
             continue;
         }
         for (size_t k = 0; k < literal.length; k++) {
-            if (literal.data[k] == '/') is_open = false;
+            if (literal.data[k] == topics->separator) is_open = false;
             if (!is_open) text_append_char(out, literal.data[k]);
-            if (literal.data[k] == '/') level = out->length;
+            if (literal.data[k] == topics->separator) level = out->length;
         }
     }
 }
@@ -231,7 +231,8 @@ static bool receives(struct graph *graph, const struct program *program, const s
                      const struct publication *sent)
 {
     graph->steps += (input->from.topic.length + sent->filter.length) / TOPIC_BYTES_PER_STEP;
-    return input->kind == PROGRAM_INPUT_FROM && topic_filters_overlap(input->from.topic, sent->filter) &&
+    return input->kind == PROGRAM_INPUT_FROM &&
+           program->connectors[input->from.connector].topics->overlaps(input->from.topic, sent->filter) &&
            is_same_broker(&program->connectors[input->from.connector], sent->connector);
 }
 
@@ -278,7 +279,7 @@ static struct receivers receivers_of_sink(struct graph *graph, const struct node
     struct receivers receivers = {0};
     OWNED(text_builder) filter = {0};
     const struct program *program = graph->programs[node->program];
-    feedback_append_filter(&filter, sink);
+    feedback_append_filter(&filter, program, sink);
     struct types types = types_of_sink(graph, node, at);
     for (uint32_t i = 0; sink->pieces_count > 0 && i < types.count; i++) {
         struct publication sent = {.connector = &program->connectors[sink->connector],
@@ -424,7 +425,7 @@ static void add_outputs(struct mismatch_search *search, uint32_t index, uint32_t
     struct publication sent = {.connector = &search->graph.programs[node->program]->connectors[sink->connector]};
     struct types types = types_of_sink(&search->graph, node, at);
     OWNED(text_builder) filter = {0};
-    feedback_append_filter(&filter, sink);
+    feedback_append_filter(&filter, search->graph.programs[node->program], sink);
     sent.filter = arena_text(&search->arena, text_builder_view(&filter));
     for (uint32_t i = 0; i < types.count && !is_over_budget(&search->graph); i++) {
         sent.type = types.items[i];

@@ -44,4 +44,4 @@ struct text *feedback_sink_types(const struct program *program, const struct pro
                                  uint32_t *count);
 /* Appends a filter that matches every topic the sink's template can produce. An inserted value never contains `/`, so
  * each level with a placeholder becomes `+`. */
-void feedback_append_filter(struct text_builder *out, const struct program_sink *sink);
+void feedback_append_filter(struct text_builder *out, const struct program *program, const struct program_sink *sink);

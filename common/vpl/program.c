@@ -4,7 +4,6 @@
 #include <ctype.h>
 
 #include "common/base/mem.h"
-#include "common/base/topic.h"
 #include "common/vpl/check.h"
 #include "common/vpl/emit.h"
 #include "common/vpl/expand.h"
@@ -176,9 +175,10 @@ const struct program_stream *program_stream_find(const struct program *program, 
 }
 
 /* ---- Subscriptions ---- */
-static struct program_subscription subscription_of(const struct program_from *from)
+static struct program_subscription subscription_of(const struct program_from *from, const struct topic_syntax *topics)
 {
     return (struct program_subscription){.connector = from->connector,
+                                         .topics = topics,
                                          .filter = from->topic,
                                          .share = from->share,
                                          .delivery = from->delivery,
@@ -191,12 +191,12 @@ static bool covers(const struct program_subscription *wide, const struct program
 {
     if (wide->connector != narrow->connector || !text_equal(wide->share, narrow->share)) return false;
     return text_equal(wide->filter, narrow->filter) ||
-           (wide->share.length == 0 && topic_filter_covers(wide->filter, narrow->filter));
+           (wide->share.length == 0 && wide->topics->covers(wide->filter, narrow->filter));
 }
 
 bool program_subscription_covers(const struct program_subscription *subscription, const struct program_from *from)
 {
-    struct program_subscription own = subscription_of(from);
+    struct program_subscription own = subscription_of(from, subscription->topics);
     return covers(subscription, &own);
 }
 
@@ -235,7 +235,9 @@ struct program_subscription *program_subscriptions(const struct program *program
     for (uint32_t s = 0; s < program->streams_count; s++)
         for (uint32_t i = 0; i < program->streams[s].inputs_count; i++) {
             const struct program_input *input = &program->streams[s].inputs[i];
-            if (input->kind == PROGRAM_INPUT_FROM) found = add_subscription(all, found, subscription_of(&input->from));
+            if (input->kind == PROGRAM_INPUT_FROM)
+                found = add_subscription(
+                    all, found, subscription_of(&input->from, program->connectors[input->from.connector].topics));
         }
     for (uint32_t i = 0; i < found;)
         if (remove_if_covered(all, found, i))

@@ -14,6 +14,7 @@
 #include "common/base/file_bundle.h"
 #include "common/base/period.h"
 #include "common/base/text.h"
+#include "common/catalog/topic_syntax.h"
 
 #define PROGRAM_NONE UINT32_MAX
 
@@ -150,6 +151,7 @@ struct program_param {
 struct program_connector { /* A connector used by a .from or .to. Connectors are stored in order of first use. */
     struct text name;
     struct text kind; /* The connector type, such as "mqtt", "console" or "file". */
+    const struct topic_syntax *topics; /* Never NULL. */
     const struct program_param *params;
     uint32_t params_count;
     bool is_external; /* True if the cluster provides the connector and the program does not declare it. */
@@ -725,6 +727,7 @@ bool program_stream_is_stateful(const struct program_stream *stream); /* True if
 
 struct program_subscription { /* A broker subscription. Its strings are borrowed from the program. */
     uint32_t connector;
+    const struct topic_syntax *topics;
     /* The topic filter without the "$share/<share>/" prefix, which the subscriber adds if `share` is set. */
     struct text filter;
     struct text share;

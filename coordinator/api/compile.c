@@ -2,7 +2,6 @@
 #include "coordinator/api/compile.h"
 
 #include "common/base/mem.h"
-#include "common/base/topic.h"
 #include "common/catalog/connector_type.h"
 #include "common/vpl/feedback.h"
 #include "common/vpl/program_key.h"
@@ -198,7 +197,7 @@ static bool is_one_connection(const struct program *program, const struct progra
                                        *first = &program->connectors[all[0].connector];
         if (!includes_connection(own, first) || !includes_connection(first, own)) return false;
         for (uint32_t k = 0; k < i; k++)
-            if (topic_filters_overlap(all[k].filter, all[i].filter)) return false;
+            if (all[i].topics->overlaps(all[k].filter, all[i].filter)) return false;
     }
     return count > 0;
 }
@@ -321,8 +320,9 @@ static bool consumes_dead_letters(const struct program *program, const struct sp
         for (uint32_t i = 0; i < stream->inputs_count; i++) {
             const struct program_input *input = &stream->inputs[i];
             if (input->kind != PROGRAM_INPUT_FROM) continue;
-            bool is_same = text_is(program->connectors[input->from.connector].name, spec->dead_letter_connector);
-            if (is_same && topic_matches(input->from.topic, text_of(spec->dead_letter_topic))) return true;
+            const struct program_connector *connector = &program->connectors[input->from.connector];
+            bool is_same = text_is(connector->name, spec->dead_letter_connector);
+            if (is_same && connector->topics->matches(input->from.topic, text_of(spec->dead_letter_topic))) return true;
         }
     }
     return false;

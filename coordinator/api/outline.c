@@ -78,7 +78,7 @@ static uint32_t put_outputs(struct writer *w, const struct program_stream *strea
         OWNED(text_builder) filter = {0};
         uint32_t count;
         struct text *types = feedback_sink_types(w->program, stream, at, &count);
-        feedback_append_filter(&filter, sink);
+        feedback_append_filter(&filter, w->program, sink);
         for (uint32_t i = 0; i < count; i++, total++) {
             put_text(w, types[i]);
             put_number(w, sink->connector);
@@ -179,8 +179,9 @@ static void take_connector(struct reader *r, struct program_connector *out, cons
         out->params = options->connectors[i].params;
         out->params_count = options->connectors[i].params_count;
     }
+    if (!out->is_external) out->kind = take_text(r);
+    out->topics = connector_topic_syntax(out->kind);
     if (out->is_external) return;
-    out->kind = take_text(r);
     struct program_param *params = take_list(r, &out->params_count, sizeof *params);
     for (uint32_t i = 0; i < out->params_count; i++) {
         params[i].name = take_text(r);

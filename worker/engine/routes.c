@@ -2,7 +2,6 @@
  * read it. */
 
 #include "common/base/mem.h"
-#include "common/base/topic.h"
 #include "worker/engine/wall_clock.h"
 
 /* ---- Sources and feeds ---- */
@@ -130,6 +129,11 @@ void routes_close(struct pipeline *p)
 }
 
 /* ---- Subscriptions ---- */
+static const struct topic_syntax *topics_of(const struct pipeline *p, const struct source *source)
+{
+    return p->program->connectors[source->from->connector].topics;
+}
+
 const struct program_subscription *pipeline_subscriptions(const struct pipeline *p, uint32_t *count)
 {
     *count = p->subscriptions_count;
@@ -152,7 +156,7 @@ void pipeline_set_previous_route(struct pipeline *p, uint32_t route, struct text
     for (uint32_t i = 0; i < p->sources_count; i++) {
         struct source *source = &p->sources[i];
         bool is_known = source->previous_routes_count > 0 && source->previous_route == previous_route;
-        if (source->route != route || is_known || !topic_filter_covers(filter, source->from->topic)) continue;
+        if (source->route != route || is_known || !topics_of(p, source)->covers(filter, source->from->topic)) continue;
         source->previous_route = previous_route;
         source->previous_routes_count++;
     }
@@ -167,7 +171,9 @@ void pipeline_set_origins(struct pipeline *p, const uint32_t *origins, uint32_t 
 bool pipeline_is_subscribed(const struct pipeline *p, uint32_t connector, struct text topic)
 {
     for (uint32_t i = 0; i < p->subscriptions_count; i++)
-        if (p->subscriptions[i].connector == connector && topic_matches(p->subscriptions[i].filter, topic)) return true;
+        if (p->subscriptions[i].connector == connector &&
+            p->subscriptions[i].topics->matches(p->subscriptions[i].filter, topic))
+            return true;
     return false;
 }
 
@@ -232,7 +238,7 @@ static bool mark_sources_of(struct pipeline *p, uint32_t route, struct text topi
         bool is_eligible = is_leftover
                                ? !has_copy_on_previous_route(source, route) && !has_other_origin(p, source, route)
                                : source->route == route;
-        source->is_matched = is_eligible && topic_matches(source->from->topic, topic);
+        source->is_matched = is_eligible && topics_of(p, source)->matches(source->from->topic, topic);
         has_matched |= source->is_matched;
     }
     return has_matched;
@@ -250,7 +256,7 @@ static void mark_earlier_copies(struct pipeline *p, uint32_t route, struct text 
         bool has_copy = broker == PROGRAM_NONE
                             ? has_copy_on_previous_route(source, route) && !has_other_origin(p, source, route)
                             : source->broker == broker && source->route < route;
-        source->has_earlier_copy = has_copy && topic_matches(source->from->topic, topic);
+        source->has_earlier_copy = has_copy && topics_of(p, source)->matches(source->from->topic, topic);
         p->has_source_rules |= source->has_earlier_copy;
     }
 }

@@ -2,7 +2,6 @@
  * one event are complete before the next event starts. */
 #include "worker/engine/streams.h"
 
-#include "common/base/topic.h"
 #include "worker/engine/ordering.h"
 #include "worker/engine/reason.h"
 
@@ -124,7 +123,8 @@ static bool finish_payload(struct pipeline *p, bool is_written, struct bytes *pa
     return drop_output(p, "output is too large", PROGRAM_NONE);
 }
 
-static bool append_piece(struct pipeline *p, const struct event *event, const struct program_piece *piece)
+static bool append_piece(struct pipeline *p, const struct event *event, const struct topic_syntax *syntax,
+                         const struct program_piece *piece)
 {
     if (piece->code.count == 0) {
         text_append(&p->topic, piece->literal);
@@ -137,7 +137,7 @@ static bool append_piece(struct pipeline *p, const struct event *event, const st
     text_builder_clear(&p->vm.work.text);
     if (!value_append_text(&p->vm.work.text, v, UINT16_MAX))
         return drop_output(p, "a value in the output topic is too long", piece->path);
-    topic_append_level(&p->topic, text_builder_view(&p->vm.work.text));
+    syntax->append_level(&p->topic, text_builder_view(&p->vm.work.text));
     return true;
 }
 
@@ -152,11 +152,12 @@ static bool write_topic(struct pipeline *p, const struct event *event, const str
         *topic = sink->pieces[0].literal; /* The compiler has already validated a constant topic. */
         return true;
     }
+    const struct topic_syntax *syntax = p->program->connectors[sink->connector].topics;
     text_builder_clear(&p->topic);
     for (uint32_t i = 0; i < sink->pieces_count; i++)
-        if (!append_piece(p, event, &sink->pieces[i])) return false;
+        if (!append_piece(p, event, syntax, &sink->pieces[i])) return false;
     *topic = text_builder_view(&p->topic);
-    return topic_is_valid(*topic) || drop_output(p, "output topic is invalid or too long", PROGRAM_NONE);
+    return syntax->is_valid(*topic) || drop_output(p, "output topic is invalid or too long", PROGRAM_NONE);
 }
 
 __attribute__((noinline)) static void run_to(struct pipeline *p, const struct event *event,
