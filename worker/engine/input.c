@@ -28,7 +28,7 @@ static inline void begin_input(struct pipeline *p, uint64_t now_ms, struct pipel
     *result = (struct pipeline_result){.outcome = PIPELINE_UNROUTED};
 }
 
-static void end_input(struct pipeline *p, struct pipeline_result *result)
+static inline void end_input(struct pipeline *p, struct pipeline_result *result)
 {
     result->outputs = p->outputs;
     evaluation_end(p);

@@ -106,7 +106,7 @@ static void store_event(struct pipeline *p, struct stage *stage, struct cell *ce
     struct side *side = (struct side *)cell_bytes(&stage->store, cell) + p->input;
     struct stored_event *stored = is_row ? push_row(stage, cell, side) : &side->latest;
     struct retained *values = is_row ? cell_row(&stage->store, cell, cell->rows_count - 1) : cell->head;
-    *stored = (struct stored_event){.expires_ms = p->vm.now_ms + join->length_ms,
+    *stored = (struct stored_event){.expires_ms = stage->now_ms + join->length_ms,
                                     .side = (uint16_t)p->input,
                                     .is_unmatched = join->is_outer && p->input == 0};
     /* Storing an event is free, so that it cannot affect the program's results. */
@@ -198,7 +198,7 @@ static void schedule(struct pipeline *p, struct stage *stage, struct cell *cell)
         if (sides[i].latest.expires_ms > expires_ms) expires_ms = sides[i].latest.expires_ms;
     if (cell->rows_count > 0) expires_ms = row_event(stage, cell, 0)->expires_ms;
     if (sides->latest.is_unmatched && sides->latest.expires_ms < expires_ms) expires_ms = sides->latest.expires_ms;
-    if (expires_ms < p->vm.now_ms)
+    if (expires_ms < stage->now_ms)
         store_remove(&stage->store, cell);
     else
         stage_set_due(p, stage, cell, expires_ms + 1);
@@ -206,7 +206,9 @@ static void schedule(struct pipeline *p, struct stage *stage, struct cell *cell)
 static bool join_on_event(struct pipeline *p, struct stage *stage, const struct event *event)
 {
     const struct program_join *join = stage->op->join;
-    bool can_match = read_join_key(p, stage, &join->sides[p->input], event);
+    /* On event time, join_read_key() has already read the key. It passes events without one only for an outer join. */
+    bool can_match =
+        (stage->ordering != NULL && !join->is_outer) || read_join_key(p, stage, &join->sides[p->input], event);
     if (!can_match && !(join->is_outer && p->input == 0)) return false;
     struct cell *cell = stage_admit(p, stage, key_of_stage(stage));
     if (cell == NULL) return false;
@@ -217,7 +219,7 @@ static bool join_on_event(struct pipeline *p, struct stage *stage, const struct 
     bool is_complete = !is_row || stage_may_grow(p, stage, cell);
     if (is_complete) store_event(p, stage, cell, event, is_row);
     for (uint32_t i = 0; i < join->sides_count; i++)
-        is_complete &= sides[i].latest.expires_ms >= p->vm.now_ms || sides[i].last_row > 0;
+        is_complete &= sides[i].latest.expires_ms >= stage->now_ms || sides[i].last_row > 0;
     if (is_complete && ((const struct join *)stage->context)->has_rows)
         (void)emit_combinations(p, stage, cell, 0);
     else if (is_complete)
@@ -230,8 +232,8 @@ static void join_on_timer(struct pipeline *p, struct stage *stage, struct cell *
     struct side *first = cell_bytes(&stage->store, cell);
     struct work_mark mark = work_mark(&p->vm.work);
     (void)due_ms;
-    if (first->latest.expires_ms < p->vm.now_ms) emit_if_unmatched(p, stage, &first->latest, cell->head);
-    while (cell->rows_count > 0 && row_event(stage, cell, 0)->expires_ms < p->vm.now_ms) {
+    if (first->latest.expires_ms < stage->now_ms) emit_if_unmatched(p, stage, &first->latest, cell->head);
+    while (cell->rows_count > 0 && row_event(stage, cell, 0)->expires_ms < stage->now_ms) {
         emit_if_unmatched(p, stage, row_event(stage, cell, 0), cell_row(&stage->store, cell, 0));
         remove_oldest_row(stage, cell);
         work_reclaim(&p->vm.work, mark);

@@ -747,6 +747,8 @@ static inline struct key key_at(const struct offer *offer, const struct program_
     struct stage *stage = offer->stage;
     const struct program_operator *op = stage->op;
     struct work *work = &offer->p->vm.work;
+    /* On event time, match_read_key() has already read the partition key. */
+    if (op->code.count > 0 && stage->ordering != NULL && !op->match->is_once) return stage->ordered_key;
     if (LIKELY(op->code.count > 0))
         return key_of(work, &stage->key, stage_read(offer->p, offer->event, &op->code, op->path));
     if (components == NULL) return (struct key){0};
@@ -940,8 +942,12 @@ static bool match_on_event(struct pipeline *p, struct stage *stage, const struct
 static bool match_read_key(struct pipeline *p, struct stage *stage, const struct event *event, struct key *key)
 {
     const struct program_match *program = stage->op->match;
-    const struct program_argument *components = program->key_count > 0 ? program->input_keys[p->input] : NULL;
     if (program->is_once && stage->index > 0) return false; /* The first alternative delivers the event. */
+    if (LIKELY(stage->op->code.count > 0)) {
+        *key = key_of(&p->vm.work, &stage->key, stage_read(p, event, &stage->op->code, stage->op->path));
+        return true;
+    }
+    const struct program_argument *components = program->key_count > 0 ? program->input_keys[p->input] : NULL;
     if (components == NULL && program->steps[0].input == p->input) components = program->key;
     *key = key_at(&(struct offer){.p = p, .stage = stage, .event = event}, components);
     return true;

@@ -29,7 +29,9 @@ __attribute__((noinline)) static struct cell *create_clock(struct pipeline *p, s
 static inline void retain_clock(struct pipeline *p, struct stage *stage, struct cell *cell, int64_t time_ms)
 {
     int64_t end_ms = timeout_end(stage, time_ms);
-    if (UNLIKELY(cell->due_ms == STORE_NEVER) || end_ms > cell->due_ms)
+    if (cell->due_ms != STORE_NEVER)
+        cell_postpone(cell, end_ms);
+    else if (end_ms != STORE_NEVER)
         stage_set_due(p, &stage->ordering->clocks, cell, end_ms);
 }
 void ordering_on_timer(struct pipeline *p, struct stage *stage, const struct cell *cell, int64_t due_ms)
@@ -143,12 +145,23 @@ void ordering_create(struct stage *stage)
     stage->ordering->clocks.class = &clocks_class;
 }
 
+/* An event for all keys is out of order as soon as it is behind the watermark, because any key may have passed it. */
+static bool is_behind_wildcard(struct stage *stage, struct key key, int64_t time_ms)
+{
+    struct store *store = &stage->ordering->clocks.store;
+    if (!stage->timing.has_wildcard_key) return false;
+    if (!key_is_set(key)) return true;
+    struct cell *cell = store_find(store, (struct key){0});
+    return cell != NULL && time_ms < ((const struct key_clock *)cell_bytes(store, cell))->newest_ms;
+}
+
 /* Checks an event that is behind the watermark. `clock` is NULL if the key has none. */
-__attribute__((noinline)) static bool admit_past_event(struct pipeline *p, struct stage *stage,
+__attribute__((noinline)) static bool admit_past_event(struct pipeline *p, struct stage *stage, struct key key,
                                                        const struct key_clock *clock)
 {
     int64_t time_ms = p->vm.now_ms;
-    if ((clock == NULL || time_ms >= clock->reached_ms) && timeout_end(stage, time_ms) > p->clock_ms) return true;
+    bool is_in_order = (clock == NULL || time_ms >= clock->reached_ms) && !is_behind_wildcard(stage, key, time_ms);
+    if (is_in_order && timeout_end(stage, time_ms) > p->clock_ms) return true;
     event_time_report_late(p, stage);
     if (!stage->timing.accepts_late || (clock != NULL && time_ms < clock->newest_ms)) {
         counter_add(&stage->events_in, 1);
@@ -162,17 +175,20 @@ bool ordering_admit(struct pipeline *p, struct stage *stage, const struct event 
 {
     struct store *store = &stage->ordering->clocks.store;
     int64_t time_ms = p->vm.now_ms;
-    struct key key = p->key;
-    if (stage->class->read_key != NULL && !stage->class->read_key(p, stage, event, &key)) {
+    if (stage->class->read_key == NULL) {
+        stage->ordered_key = p->key;
+    } else if (!stage->class->read_key(p, stage, event, &stage->ordered_key)) {
         counter_add(&stage->events_in, 1);
         return false;
     }
+    struct key key = stage->ordered_key;
     if (UNLIKELY(time_ms > p->clock_ms || p->event_time->must_wait)) {
         buffer_event(p, &stage->ordering->buffer, key, event);
         return false;
     }
     struct cell *cell = store_find(store, key);
-    if (UNLIKELY(time_ms < p->clock_ms) && !admit_past_event(p, stage, cell == NULL ? NULL : cell_bytes(store, cell)))
+    if (UNLIKELY(time_ms < p->clock_ms) &&
+        !admit_past_event(p, stage, key, cell == NULL ? NULL : cell_bytes(store, cell)))
         return false;
     if (UNLIKELY(cell == NULL) && (cell = create_clock(p, store, key)) == NULL) return true;
     struct key_clock *clock = cell_bytes(store, cell);

@@ -16,7 +16,7 @@ static struct stage *stage_of_rank(struct stage *stage, enum rank rank)
     if (stage->ordering != NULL && rank == RANK_KEY_CLOCKS) return &stage->ordering->clocks;
     if (stage->ordering != NULL && rank == RANK_REORDER_BUFFER) return &stage->ordering->buffer;
     if (stage->class == NULL || stage->class->on_timer == NULL) return NULL;
-    return rank == (stage->timing.is_time_window ? RANK_TIME_WINDOW : RANK_OPERATOR) ? stage : NULL;
+    return rank == (stage->timing.emits_windows ? RANK_TIME_WINDOW : RANK_OPERATOR) ? stage : NULL;
 }
 
 void scheduler_open(struct pipeline *p)
@@ -82,7 +82,7 @@ static inline void fire(struct pipeline *p, struct stage *stage, int64_t due_ms)
     struct cell *cell = store_pop_due(&stage->store, due_ms);
     stage->now_ms = due_ms;
     p->vm.now_ms = clock_earlier(due_ms, p->clock_ms);
-    p->window_end_ms = stage->timing.is_time_window ? due_ms : STORE_NEVER;
+    p->window_end_ms = stage->timing.emits_windows ? due_ms : STORE_NEVER;
     if (stage->ordering != NULL) ordering_on_timer(p, stage, cell, due_ms);
     stage_select(p, stage, cell);
     stage->class->on_timer(p, stage, cell, due_ms);

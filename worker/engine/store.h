@@ -158,6 +158,11 @@ __attribute__((always_inline)) static inline void store_prefetch(const void *fro
 
 /* ---- Timers ---- */
 void cell_set_due(struct store *store, struct cell *cell, int64_t due_ms);
+/* Moves a timer that is set to `due_ms`, if that is later. */
+static inline void cell_postpone(struct cell *cell, int64_t due_ms)
+{
+    if (due_ms > cell->due_ms) cell->due_ms = due_ms;
+}
 int64_t store_due_ms(struct store *store); /* Returns the time of the next timer, or STORE_NEVER. */
 struct cell *store_next_due(struct store *store); /* Returns the cell of the next timer, which must exist. */
 /* Quick check for due timers. It may return a false positive, but never a false negative. */

@@ -404,7 +404,7 @@ void stage_emit(struct pipeline *p, struct stage *stage, struct key key, const s
 static inline bool stage_prepare(struct pipeline *p, struct stage *stage, const struct event *event)
 {
     stage->now_ms = p->vm.now_ms;
-    if (UNLIKELY(p->window_end_ms != STORE_NEVER) && stage->timing.period != NULL) stage->now_ms = p->window_end_ms - 1;
+    if (UNLIKELY(p->window_end_ms != STORE_NEVER) && stage->timing.takes_windows) stage->now_ms = p->window_end_ms - 1;
     if (stage->timing.order != TIMING_ORDERED) return true;
     if (UNLIKELY(stage_is_paused(stage))) {
         /* A snapshot omits an empty stage, so the start of its pause must not matter. */

@@ -52,6 +52,7 @@ struct stage { /* The runtime instance of one operator in a stream. */
     int64_t now_ms;
     int64_t paused_ms; /* The time at which the operator's silence timers were paused, or STORE_NEVER. */
     struct ordering *ordering; /* Set for an ordered operator on event time. See ordering.h. */
+    struct key ordered_key; /* If `ordering` is set, the key under which it admitted the current event. */
     struct stage *owner; /* For a helper stage of struct ordering, the operator's stage. Otherwise NULL. */
     struct mistyped mistyped;
     bool counts_passing; /* The operator forwards every event, but reports statistics because of `mistyped`. */

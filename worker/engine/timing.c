@@ -17,10 +17,11 @@ static void describe_window(const struct program_window *window, bool is_event_t
     if (window->kind == PROGRAM_WINDOW_SESSION || window->kind == PROGRAM_WINDOW_TRAILING)
         timing->timeout_ms = window->length;
     if (window->kind != PROGRAM_WINDOW_TIME) return;
-    timing->is_time_window = timing->forwards_window = true;
+    timing->is_time_window = timing->emits_windows = timing->forwards_window = true;
     timing->timeout_ms = window->slide > 0 ? window->slide : window->length;
     if (window->is_from_first) return;
     timing->period = &window->period;
+    timing->takes_windows = true;
     if (is_event_time && !has_ordered_aggregate(window)) timing->order = TIMING_PANES;
 }
 
@@ -54,8 +55,14 @@ struct timing timing_of(const struct program_operator *op, bool is_event_time)
         timing.accepts_late = true;
         break;
     case OPERATOR_WINDOW: describe_window(op->window, is_event_time, &timing); break;
-    case OPERATOR_MATCH: timing.timeout_ms = sequence_timeout(op->match); break;
-    case OPERATOR_JOIN: timing.timeout_ms = op->join->length_ms + 1; break;
+    case OPERATOR_MATCH:
+        timing.timeout_ms = sequence_timeout(op->match);
+        timing.has_wildcard_key = op->match->key_count > 0;
+        break;
+    case OPERATOR_JOIN:
+        timing.timeout_ms = op->join->length_ms + 1;
+        timing.emits_windows = timing.takes_windows = op->join->pairs_windows;
+        break;
     default: break;
     }
     return timing;

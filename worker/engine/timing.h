@@ -16,6 +16,9 @@ struct timing {
     int64_t timeout_ms;
     const struct period *period; /* The boundaries of a window that is aligned to the clock, otherwise NULL. */
     bool is_time_window; /* A tumbling or sliding time window. */
+    bool emits_windows; /* The outputs of a timer are the results of the window that ends at its deadline. */
+    bool takes_windows; /* The result of an upstream window counts at the last millisecond of that window. */
+    bool has_wildcard_key; /* An event with the empty key affects all keys. */
     bool measures_silence; /* With processing time, the timers pause while a source is not listening. */
     bool accepts_late; /* A late event is reported but still processed, unless its key has seen a newer event. */
     bool forwards_window; /* The outputs keep pipeline.window_end_ms, so that rollups assign them to that window. */

@@ -168,8 +168,7 @@ static void pipeline_series(struct series *s, struct slot_metrics *m)
     m->lost = counter(s, "perun_pipeline_lost_total",
                       "Dropped inputs, plus outputs and dead letters that could not be delivered");
     m->filtered = counter(s, "perun_pipeline_events_filtered_total", "Inputs that caused no output");
-    m->late =
-        counter(s, "perun_pipeline_events_late_total", "Late events dropped because they arrived after the watermark");
+    m->late = counter(s, "perun_pipeline_events_late_total", "Inputs that were late for at least one operator");
     m->in_flight = gauge(s, "perun_pipeline_events_in_flight", "Inputs received and not processed yet");
     m->unaccounted = gauge(s, "perun_pipeline_events_unaccounted",
                            "Inputs minus matched, filtered, dead-lettered, failed and in flight; must be 0");

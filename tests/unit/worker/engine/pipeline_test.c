@@ -567,28 +567,22 @@ TEST(operator_statistics_use_vpl_names)
     rig_close(&rig);
 }
 
-TEST(each_source_counts_its_late_events)
+TEST(each_operator_counts_its_late_events)
 {
     struct rig rig;
-    CHECK(rig_open(&rig, "connector Mq = mqtt(host: \"h\")\n"
-                         "stream A = E.from(Mq, topic: \"a\", time: ts, allowed_lateness: 1ms).first()\n"
-                         "stream B = F.from(Mq, topic: \"b\", time: ts)\n"
-                         "stream C = E.from(Mq, topic: \"+\", time: ts)\n"));
-    static const char *const events[][2] = {
-        {"a", "{\"ts\":100}"}, {"b", "{\"ts\":50}"}, {"a", "{\"ts\":99}"}, {"a", "{}"}, {"a", "{\"ts\":98}"}};
-    for (size_t i = 0; i < ARRAY_COUNT(events); i++) (void)send_input(&rig, 0, events[i][0], events[i][1]);
-    CHECK_INT(pipeline_operators_count(rig.pipeline), 4);
-    (void)pipeline_measure(rig.pipeline);
-    struct pipeline_operator a = pipeline_operator(rig.pipeline, 0), b = pipeline_operator(rig.pipeline, 2);
-    CHECK(text_is(a.stream, "A") && text_is(b.stream, "B") && strcmp(a.name, "from") == 0 && a.position == 0);
+    CHECK(rig_open(&rig, MQ "stream In = E.from(Mq, topic: \"a\", time: ts)\n"
+                            "stream W = In.window(100ms).aggregate(n: count())\nstream C = In.changed(ts)\n"));
+    static const char *const events[] = {"{\"ts\":150}", "{\"ts\":140}", "{}", "{\"ts\":99}"};
+    for (size_t i = 0; i < ARRAY_COUNT(events); i++) (void)send_input(&rig, 0, "a", events[i]);
+    CHECK_INT(pipeline_operators_count(rig.pipeline), 3);
     /* The event without a timestamp was rejected and is not counted here. */
-    CHECK(a.events_in == 3 && a.events_out == 1 && a.late == 1 && a.partitions == 1 && a.bytes > 0);
-    CHECK(b.events_in == 1 && b.events_out == 0 && b.late == 1 && b.partitions == 0);
-    struct pipeline_operator c = pipeline_operator(rig.pipeline, 3);
-    /* Stream C also reads the message on topic "b" as an event of type E. */
-    CHECK(c.events_in == 4 && c.events_out == 1 && c.late == 2);
+    for (uint32_t i = 0; i < 3; i++) {
+        CHECK_INT(pipeline_operator(rig.pipeline, i).events_in, 3);
+        CHECK_INT(pipeline_operator(rig.pipeline, i).late, i);
+    }
+    CHECK_INT(pipeline_counters(rig.pipeline)->events_late, 2);
     pipeline_reset_counters(rig.pipeline);
-    CHECK_INT((int64_t)pipeline_operator(rig.pipeline, 0).late, 0);
+    CHECK_INT(pipeline_operator(rig.pipeline, 2).late, 0);
     rig_close(&rig);
 }
 

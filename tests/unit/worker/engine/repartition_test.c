@@ -137,12 +137,33 @@ TEST(rescaled_replicas_match_a_single_pipeline)
         "stream Rows = In.where(v == 0)\nstream T = In.lookup(Rows, k: k).emit(n, row: Rows.n)",
         "stream T = timer(1s).emit(at: now())",
     };
-    for (size_t i = 0; i < 2 * ARRAY_COUNT(streams); i++) {
+    /* With the last source, many events are behind the watermark and some are late. */
+    static const char *const sources[] = {SOURCE(""), SOURCE(", time: ts, allowed_lateness: 500ms"),
+                                          SOURCE(", time: ts")};
+    for (size_t i = 0; i < ARRAY_COUNT(sources) * ARRAY_COUNT(streams); i++) {
         OWNED(text_builder) source = {0};
-        text_append_format(&source, "%s%s", i % 2 == 0 ? SOURCE("") : SOURCE(", time: ts, allowed_lateness: 500ms"),
-                           streams[i / 2]);
+        text_append_format(&source, "%s%s", sources[i % ARRAY_COUNT(sources)], streams[i / ARRAY_COUNT(sources)]);
         check_matches_single_pipeline(text_builder_cstr(&source));
     }
+}
+
+TEST(paused_silence_timers_keep_their_remaining_duration_across_a_rescale)
+{
+    struct program *program = compile(SOURCE("") "stream T = In.partition_by(k).debounce(10s)");
+    struct replicas all = {.program = program};
+    open_all(&all, 2);
+    for (uint32_t n = 0; n < 10; n++) send_input(&all, n);
+    for (uint32_t i = 0; i < 2; i++) {
+        pipeline_set_listening(all.items[i], 0, PIPELINE_NOT_LISTENING, 102000 + i * 3000);
+        pipeline_advance(all.items[i], 200000);
+    }
+    CHECK_INT(rescale(&all, 1), 0);
+    pipeline_set_listening(all.items[0], 0, PIPELINE_LISTENING, 300000);
+    CHECK_INT(pipeline_due_ms(all.items[0]) / 1000, 305);
+    pipeline_advance(all.items[0], 306000);
+    CHECK_INT(pipeline_due_ms(all.items[0]) / 1000, 308);
+    close_all(&all);
+    program_free(program);
 }
 
 TEST(merging_replicas_fires_timers_due_between_their_clocks)
