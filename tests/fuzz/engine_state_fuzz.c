@@ -52,6 +52,12 @@ static const char *const programs[] = {
     "stream X = A as a -> B as b .not(A where v > 8).within(4s).emit(v: a.v)\n"
     "stream Y = A as a .not(B where k == a.k).within(2s).emit(t: a.t)\n",
 
+    "stream J = join(all A, all B?).on(k and A.v < B.v).window(3s).emit(t: A.t, v: B.v)\n"
+    "stream S = A{2,} as a -> B where v > avg(a.v) .within(3s).emit(c: collect(a.t), d: stddev(a.v), f: a[0])\n"
+    "stream K = A as a -> A+ where k == a.k as b -> B where v > 6 .within(5s).where(max(b.t) != b[1].t)\n"
+    "pattern P = A{2} as a OR SEQ(A as x, B, NOT B) within 1s\n"
+    "stream O = P.strict().once().emit(s: sum(a.v), t: x.t)\n",
+
     "connector Mq = mqtt(host: \"h\")\n"
     "stream In = A.from(Mq, topic: \"in\", time: ts, allowed_lateness: 2s)\n"
     "stream W = In.partition_by(k).window(3s, sliding: 1s).aggregate(k, n: count(), s: sum(v))\n"

@@ -17,6 +17,7 @@
 
 #define NO_STEP UINT8_MAX
 #define EXACT_MAX (INT64_C(1) << 53) /* Integers up to this value convert to double exactly. */
+#define STRING_BOUND_MIN 0x1p60 /* Bounds from this value up may be hashes of strings. */
 
 struct run { /* The progress of a partial match. Most events need only these fields to rule out a run. */
     int64_t deadline_ms; /* The last time at which the run can advance, or STORE_NEVER. */
@@ -206,23 +207,33 @@ static double bound_of(const struct retained *retained)
                ? (double)retained->integer
                : (double)NAN;
 }
-static double bound_of_value(struct value v)
+/* An equality can also rule out runs by the hash of a string. */
+static inline double bound_of_value(enum predicate_kind kind, struct value v)
 {
+    if (UNLIKELY(v.kind == VALUE_STRING) && kind == PREDICATE_EQUAL)
+        return STRING_BOUND_MIN + (double)text_hash(BYTES_HASH_SEED, value_text(v));
     return bound_of(&(struct retained){.kind = v.kind, .integer = v.integer});
 }
-__attribute__((noinline)) static double compute_bound(const struct offer *offer, const struct program_code *code,
-                                                      struct retained *row)
+static struct value run_value_of(const struct offer *offer, const struct program_comparison *comparison,
+                                 struct retained *row)
+{
+    return comparison->capture == PROGRAM_NONE ? evaluate(offer, &comparison->run_value, row)
+                                               : retained_get_field(&row[comparison->capture], &offer->p->vm.work);
+}
+__attribute__((noinline)) static double compute_bound(const struct offer *offer,
+                                                      const struct program_comparison *comparison, struct retained *row)
 {
     struct work_mark mark = begin_evaluation(offer);
-    double bound = bound_of_value(evaluate(offer, code, row));
+    double bound = bound_of_value(comparison->kind, run_value_of(offer, comparison, row));
     end_evaluation(offer, mark);
     return bound;
 }
 static inline double bound_at(const struct offer *offer, const struct step_plan *plan, struct retained *row)
 {
     if (plan->bound == NULL) return 0;
-    return LIKELY(plan->bound->capture != PROGRAM_NONE) ? bound_of(&row[plan->bound->capture])
-                                                        : compute_bound(offer, &plan->bound->run_value, row);
+    uint32_t index = plan->bound->capture;
+    bool is_direct = index != PROGRAM_NONE && row[index].kind != VALUE_STRING;
+    return LIKELY(is_direct) ? bound_of(&row[index]) : compute_bound(offer, plan->bound, row);
 }
 static inline void capture(struct offer *offer, const struct match *m, struct retained *row, struct run *run,
                            uint32_t step)
@@ -280,10 +291,7 @@ static bool test_captures(struct offer *offer, const struct program_condition *c
     for (uint32_t i = 0; is_true && i < condition->comparisons_count; i++) {
         const struct program_comparison *comparison = &condition->comparisons[i];
         struct value event_value = read_argument(offer, &comparison->event_value);
-        struct value run_value = comparison->capture == PROGRAM_NONE
-                                     ? evaluate(offer, &comparison->run_value, row)
-                                     : retained_get_field(&row[comparison->capture], work);
-        is_true = is_comparison_true(work, comparison->kind, event_value, run_value);
+        is_true = is_comparison_true(work, comparison->kind, event_value, run_value_of(offer, comparison, row));
     }
     if (is_true && condition->rest.count > 0) is_true = value_is_true(evaluate(offer, &condition->rest, row));
     end_evaluation(offer, mark);
@@ -372,11 +380,10 @@ static inline void compute_prefilter(struct offer *offer, const struct match *m,
     prefilter->is_exact =
         condition->comparisons_count <= 1 && condition->rest.count == 0 && m->step_plans[at + 1].loop == NULL;
     if (condition->comparisons_count == 0) return;
-    double number = bound_of_value(read_argument(offer, &condition->comparisons[0].event_value));
-    if (isnan(number))
-        prefilter->is_exact = false;
-    else
-        find_range(prefilter, condition->comparisons[0].kind, number);
+    double number =
+        bound_of_value(condition->comparisons[0].kind, read_argument(offer, &condition->comparisons[0].event_value));
+    prefilter->is_exact &= number < STRING_BOUND_MIN;
+    if (!isnan(number)) find_range(prefilter, condition->comparisons[0].kind, number);
 }
 
 /* ---- Runs ---- */
@@ -599,8 +606,13 @@ static void emit_match(const struct offer *offer, uint32_t index)
     event_init(&event, stage->op->type, offer->p->vm.now_ms);
     event.has_parts = true;
     if (!m->program->is_whole) event.captures = &captures;
+    uint64_t faults = offer->p->vm.work.faults;
     if (UNLIKELY(m->has_computed) && !m->program->is_whole) captures.values = compute_result(offer, row);
-    if (!m->program->is_whole || add_parts(offer, row, &event)) stage_emit(offer->p, stage, key, &event);
+    if (m->program->is_whole && !add_parts(offer, row, &event)) return;
+    bool was_incomplete = stage->is_incomplete;
+    stage->is_incomplete |= offer->p->vm.work.faults > faults; /* A loop did not fit in an array. */
+    stage_emit(offer->p, stage, key, &event);
+    stage->is_incomplete = was_incomplete;
 }
 static bool is_run_finished(const void *run)
 {

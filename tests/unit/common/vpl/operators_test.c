@@ -55,8 +55,8 @@ TEST(sequences_are_checked)
 {
     CHECK_CODES(FROM "\nstream Q = S as a -> S where id == a.id as b -> all S as c .within(1m).emit(x: a.id)", "");
     CHECK_CODES(FROM "\nstream Q = sequence(a: S, b: all S where id == a.id .within(5s)).within(1m)", "");
-    CHECK_CODES(FROM "\nstream Q = S -> S", "W016 3:12");
-    CHECK_CODES(FROM "\nstream Q = S -> S.where(x) -> S .within(1m)", "W011 3:19");
+    CHECK_CODES(FROM "\nstream Q = S -> S", "W016 3:12|W028 3:12");
+    CHECK_CODES(FROM "\nstream Q = S -> S.where(x) -> S .within(1m)", "W028 3:12|W011 3:19");
     CHECK_CODES(FROM "\nstream Q = S -> not S", "E024 3:14");
     CHECK_CODES(FROM "\nstream Q = S as a .not(S where x == a.x).within(30s)", "");
     CHECK_CODES(FROM "\nstream Q = S.within(5s)", "E020 3:14");
@@ -64,7 +64,7 @@ TEST(sequences_are_checked)
                 "W025 1:66");
     CHECK_CODES("pattern P = NOT SEQ(A, B)", "E025 1:13");
     CHECK_CODES("pattern P = NOT (A AND B)", "E025 1:13");
-    CHECK_CODES("pattern P = SEQ(A, B)\nstream S = P.emit(x: A.x)", "W031 1:17|W031 1:20|W016 2:12");
+    CHECK_CODES("pattern P = SEQ(A, B)\nstream S = P.emit(x: A.x)", "W031 1:17|W031 1:20|W016 2:12|W028 2:12");
     CHECK_CODES("pattern P = SEQ(NOT A, B?)", "E025 1:17|W025 1:24");
     CHECK_CODES("pattern P = SEQ(A*, B?)", "W025 1:17");
     CHECK_STR(codes_of_text(repeated("pattern P = SEQ(A", ", A", 31, ")"), VPL_CHECK), "");

@@ -134,6 +134,9 @@ TEST(rescaled_replicas_match_a_single_pipeline)
         "stream T = In where v == 0 as a -> In where v == 1 as b .within(2s).partition_by(k).emit(a: a.n, b: b.n)",
         "stream A = In.where(v < 2)\nstream B = In.where(v >= 2)\nstream T = join(A, B).on(A.k == "
         "B.k).window(2s).emit(a: A.n, b: B.n)",
+        "stream T = In{2,} as a -> In where v == 1 .within(2s).partition_by(k).once().emit(a: a[0].n, s: sum(a.n))",
+        "stream A = In.where(v < 2)\nstream B = In.where(v >= 2)\n"
+        "stream T = join(all A, B?).on(k).window(2s).emit(a: A.n, b: B.n)",
         "stream Rows = In.where(v == 0)\nstream T = In.lookup(Rows, k: k).emit(n, row: Rows.n)",
         "stream T = timer(1s).emit(at: now())",
     };
