@@ -228,6 +228,25 @@ TEST(results_are_correct_and_delivered_exactly_once_under_faults)
     CHECK(count < 30 || sum.stale > 0); /* About one seed in three produces a stale standby. */
 }
 
+/* Inputs never pause. If `Silent` fired, the broker would report a repeated result. */
+TEST(an_outage_is_not_mistaken_for_silence)
+{
+    struct cluster *cluster = cluster_new(
+        &(struct cluster_options){.coordinators = 3, .workers = SYSTEM_WORKERS + 1, .seed = 1, .model = &system_model});
+    INVARIANT(sim_run_until_leader(cluster->sim, 5000) != 0);
+    sim_run_ms(cluster->sim, 2000);
+    update(cluster, "stream Silent = Out.debounce(2500ms).to(mq, topic: \\\"out\\\", qos: 2)\\n");
+    CHECK(wait_until_settled(cluster));
+    for (char worker[] = "w1"; worker[1] <= '3'; worker[1]++) sim_partition(cluster->sim, worker, SYSTEM_BROKER);
+    sim_run_ms(cluster->sim, 3000);
+    sim_kill(cluster->sim, pipeline_of(cluster)->current.worker->id);
+    sim_run_ms(cluster->sim, 3000);
+    cluster_repair(cluster);
+    CHECK(wait_until_settled(cluster));
+    CHECK_INT(pipeline_of(cluster)->states_lost, 0);
+    cluster_free(cluster);
+}
+
 static uint64_t releases_after_crash(struct cluster *cluster)
 {
     uint64_t before = system_broker_counts(broker_of(cluster)).unmatched_releases;
