@@ -61,7 +61,7 @@ class Generator:
         """Returns a `top` call. A size of 200 makes the engine buffer all values instead of keeping a short list."""
         return "top(%d, %s%s)" % (self.pick(1, 2, 3, 4, 5, 200), rank, self.pick("", ", s", ", w", ", v"))
 
-    def aggregate(self, has_window):
+    def aggregate(self, has_window, fields=()):
         x = self.pick(
             "v",
             "w",
@@ -88,14 +88,12 @@ class Generator:
             "[window_start(), window_end()]",
             "round(avg(w) * 10) / 10",
         ]
+        calls += ["count_distinct(%s)" % x, self.top(x), self.top("v"), *fields]
         if has_window:
             calls += [
                 "median(%s)" % x,
                 "percentile(w, %d)" % self.pick(0, 33, 90, 100),
                 "collect(%s)" % x,
-                "count_distinct(%s)" % x,
-                self.top(x),
-                self.top("v"),
             ]
         return ".aggregate(%s)" % ", ".join(
             "r%d: %s" % (i, self.random.choice(calls)) for i in range(self.random.randrange(1, 5))
@@ -118,6 +116,9 @@ class Generator:
     def windowed(self, has_key=False):
         if self.random.random() < 0.15:
             return self.aggregate(False)
+        if self.random.random() < 0.2:
+            size = self.pick("1", "2", "7", "1ms", "1s", "5s", "1m")
+            return ".window(last: %s)" % size + self.aggregate(True, ["w", "w - avg(w)", "v ?? last(s)"])
         if self.random.random() < 0.2:
             window = self.window()
             return window if "keep" not in window else ".window(7s)"
@@ -171,6 +172,8 @@ class Generator:
 
     # ---- Change detection ----
     def previous(self):
+        if self.random.random() < 0.3:
+            return "latest(%s)" % self.pick("v", "k", "v * 2")
         return "prev(%s%s)" % (
             self.pick("v", "w", "w * 2", "k", "s"),
             self.maybe(", %d" % self.random.randrange(1, 4), 0.3),

@@ -28,7 +28,8 @@ PROGRAMS = {
     "prev": KEYED + ".emit(dev, d: v - prev(v, 2), odd: latest(if v % 2 == 1 then v else null))",
     "emit": KEYED + ".window(10s)" + SUMS + "\nstream T = S.where(n > 0).emit(dev, mean: s / n)",
     "rollup": KEYED + ".window(2s)" + SUMS + "\nstream T = S.window(10s).aggregate(total: sum(s))",
-    "absence": "pattern P = SEQ(In as a, NOT In) within 4s partition by dev\nstream S = P.emit(dev: a.dev)",
+    "absence": "pattern P = SEQ(In as a, NOT In where v > 990) within 4s partition by dev\n"
+    "stream S = P.emit(dev: a.dev)",
     "sequence": "stream S = In as a -> In as b .partition_by(dev).within(4s).emit(dev: a.dev, d: b.v - a.v)",
     "join": "stream A = In.where(v % 2 == 0)\nstream B = In.where(v % 2 == 1)\n"
     "stream S = join(A, B).on(dev).window(3s).emit(a: A.v, b: B.v)",
@@ -67,7 +68,7 @@ def test_results_are_exact_or_marked(tmp_path, name, clock):
     assert [r for r in unmarked if r not in exact] == []
     if name not in ("absence", "sequence", "groups"):
         assert [r for r in limited if r.get("dev") == 0] == [r for r in exact if r.get("dev") == 0]
-    if name not in ("running", "session", "absence"):  # The other operators recover.
+    if name not in ("running", "session"):  # The other operators recover.
         assert limited[-2:] == exact[-2:]
     flags = ("--state-budget", "64KiB", "--standby", "--restart-every", "40")
     assert simulate(tmp_path, program, overload(), *flags)[0] == limited

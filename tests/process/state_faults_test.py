@@ -152,7 +152,7 @@ def test_expired_inputs_are_reported_as_a_sequence_gap():
 def test_standby_rejects_the_same_keys_and_a_larger_budget_keeps_the_state():
     program = (
         'stream S = Big.from(mq, topic: "big/0").partition_by(dev)'
-        '.aggregate(seq: last(seq), n: count(), size: len(last(pad))).where(seq >= 100).to(mq, topic: "out/fives", qos: 2)'
+        '.aggregate(seq: last(seq), sum: count(), size: len(last(pad))).where(seq >= 100).to(mq, topic: "out/fives", qos: 2)'
     )
     with Cluster(coordinators=1, workers=2) as cluster:
         deploy(cluster, program, state={"budget": "4MiB"})
@@ -187,12 +187,12 @@ def test_standby_rejects_the_same_keys_and_a_larger_budget_keeps_the_state():
         publish(38, 101)  # Only the devices 0 to 37 fit.
         publish(37, 102)
         assert results.wait_distinct(2)
-        assert update("8 GB").status == 400 and update("8MiB").status == 200
+        assert update("8 GB").status == 422 and update("8MiB").status == 200
         for dev, seq in ((38, 103), (0, 104), (60, 105)):
             publish(dev, seq)
         assert results.wait_distinct(5)
         results.close()
         source.client.disconnect()
-        published = [(r["seq"], r["n"], "_incomplete" in r) for r in results.results["out/fives"]]
+        published = [(r["seq"], r["sum"], "_incomplete" in r) for r in results.results["out/fives"]]
         assert published == [(100, 2, False), (102, 2, False), (103, 1, True), (104, 3, False), (105, 1, False)]
         assert cluster.events_of("state_lost") == []

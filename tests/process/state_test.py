@@ -35,7 +35,9 @@ class Results(Sink):
 
     def _on_message(self, client, data, message):
         fields = json.loads(message.payload)
-        self.results[message.topic].append({k: v for k, v in fields.items() if k in ("first", "seq", "sum")})
+        self.results[message.topic].append(
+            {k: v for k, v in fields.items() if k in ("first", "seq", "sum", "_incomplete")}
+        )
         super()._on_message(client, data, message)
 
 

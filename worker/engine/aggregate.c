@@ -542,6 +542,7 @@ void aggregates_amend(const struct aggregates *a, struct pool *pool, struct reta
 void aggregates_amend_totals(const struct aggregates *a, struct pool *pool, struct retained *head, struct work *work,
                              struct closed_pane pane, const struct value *values)
 {
+    for (uint32_t i = 0; i < a->window->arguments_count; i++) mistyped_check(work, &a->types[i], &values[i]);
     for (const struct part *part = a->parts; part < a->parts + a->parts_count; part++) {
         if (!has_total(a, part)) continue;
         const struct holistic_class *class = holistic_class_of(part->kind);
@@ -564,8 +565,10 @@ void aggregates_clear_back(const struct aggregates *a, struct pool *pool, struct
     for (const struct part *part = a->parts; part < a->parts + a->parts_count; part++) {
         if (has_total(a, part)) continue;
         for (uint32_t i = 0; i < part_values(part->kind); i++) retained_clear(pool, &head[part->value + i]);
-        if (part->kind == PART_WEIGHTED) weighted_of(part, head)->span = (struct weighted_span){0};
-else memset(numbers_at(head, part->bytes), 0, part_bytes(part->kind));
+        if (part->kind == PART_WEIGHTED)
+            weighted_of(part, head)->span = (struct weighted_span){0};
+        else
+            memset(numbers_at(head, part->bytes), 0, part_bytes(part->kind));
     }
 }
 /* Lets the scratch record borrow the totals of `head`. Sharing them would take time proportional to their size. */

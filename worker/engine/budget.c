@@ -28,6 +28,12 @@ static struct effect window_effect(const struct program_window *window)
     }
     UNREACHABLE();
 }
+/* Time-weighted aggregates carry the latest sample into the next window, however late that window starts. */
+static struct effect weighted_effect(const struct program_window *window)
+{
+    struct effect effect = window_effect(window);
+    return (struct effect){.length_ms = effect.length_ms, .renewals = effect.ends_with_cell ? 2 : effect.renewals + 1};
+}
 static struct effect prev_effect(const struct program_prev *prev)
 {
     struct effect effect = {.length_ms = prev->is_recursive ? FOREVER_MS : 0};
@@ -52,7 +58,7 @@ static int64_t match_length_ms(const struct program_match *match)
 static struct effect effect_of(const struct program_operator *op)
 {
     switch (op->kind) {
-    case OPERATOR_WINDOW: return window_effect(op->window);
+    case OPERATOR_WINDOW: return op->window->is_time_weighted ? weighted_effect(op->window) : window_effect(op->window);
     case OPERATOR_PREV: return prev_effect(op->prev);
     case OPERATOR_CHANGED:
     case OPERATOR_DISTINCT:
@@ -138,15 +144,16 @@ static void mark_operators(struct walk *walk, uint32_t index, uint32_t first, co
             mark_operators(walk, feed.stream, entry, NULL, lost_ms);
     }
 }
-/* Records that the stage's results for `key` may be wrong or missing up to `lost_ms`. Marking only the events that flow
- * downstream would not be enough, because a rollup is also wrong if one of its inputs never arrives. */
-__attribute__((noinline)) static void mark_downstream(struct pipeline *p, const struct stage *stage, struct key key,
-                                                      int64_t lost_ms)
+/* Records that the stage's results for `key`, or for all keys if it is NULL, may be wrong or missing up to `lost_ms`.
+ * Marking only the events that flow downstream would not be enough, because a rollup is also wrong if one of its inputs
+ * never arrives. */
+__attribute__((noinline)) static void mark_downstream(struct pipeline *p, const struct stage *stage,
+                                                      const struct key *key, int64_t lost_ms)
 {
     struct walk walk;
     walk.p = p;
     for (uint32_t i = 0; i < p->program->streams_count; i++) walk.lost_ms[i] = LOSSES_NONE;
-    mark_operators(&walk, stage->stream, stage->index + 1, is_keyed_by_partition(stage->op) ? &key : NULL, lost_ms);
+    mark_operators(&walk, stage->stream, stage->index + 1, is_keyed_by_partition(stage->op) ? key : NULL, lost_ms);
 }
 
 void stage_reject(struct pipeline *p, struct stage *stage, struct key key)
@@ -156,13 +163,25 @@ void stage_reject(struct pipeline *p, struct stage *stage, struct key key)
     p->dropped++;
     p->drop = (struct work_fault){"the state budget is exhausted", stage->stream};
     p->drop_path = PROGRAM_NONE;
-    mark_downstream(p, stage, key, mark_stage(stage, &key, p->vm.now_ms));
+    mark_downstream(p, stage, &key, mark_stage(stage, &key, p->vm.now_ms));
 }
 
 void stage_mark_result(struct pipeline *p, struct stage *stage, struct key key)
 {
     stage->is_incomplete = true;
-    mark_downstream(p, stage, key, p->vm.now_ms);
+    mark_downstream(p, stage, &key, p->vm.now_ms);
+}
+
+void budget_mark_forced(struct pipeline *p, int64_t to_ms)
+{
+    for (uint32_t i = 0; i < p->stateful_count; i++) {
+        struct stage *stage = p->stateful_stages[i];
+        bool is_affected = stage->owner == NULL && (stage->timing.is_time_window || stage->timing.measures_silence);
+        if (!is_affected || store_due_ms(&stage->store) > to_ms) continue;
+        struct losses *losses = losses_get_or_create(&stage->store.losses);
+        losses->all_until_ms = clock_later(losses->all_until_ms, to_ms);
+        mark_downstream(p, stage, NULL, to_ms);
+    }
 }
 
 /* ---- Selecting cells ---- */
@@ -172,7 +191,7 @@ __attribute__((noinline)) static bool is_cell_incomplete(struct pipeline *p, con
     if (stage->op == NULL) return false; /* Internal stages never record losses. */
     mark_cell(stage, cell, stage->store.losses->all_until_ms);
     if (p->vm.now_ms <= cell->incomplete_until_ms) return true;
-    if (cell->renewals_left > 0) mark_downstream(p, stage, key, p->vm.now_ms);
+    if (cell->renewals_left > 0) mark_downstream(p, stage, &key, p->vm.now_ms);
     return cell->renewals_left > 0;
 }
 void stage_select(struct pipeline *p, struct stage *stage, struct cell *cell)
@@ -230,6 +249,14 @@ bool stage_may_grow(struct pipeline *p, struct stage *stage, struct cell *cell)
 void stage_renew(const struct pipeline *p, struct cell *cell)
 {
     if (UNLIKELY(cell->renewals_left > 0) && p->vm.now_ms > cell->incomplete_until_ms) cell->renewals_left--;
+}
+void stage_renew_sample(struct pipeline *p, struct stage *stage, struct cell *cell)
+{
+    if (cell->renewals_left == 0 || p->vm.now_ms <= cell->incomplete_until_ms) return;
+    struct key key = cell_key(&stage->store, cell);
+    cell->renewals_left = 0;
+    cell->incomplete_until_ms = affected_until_ms(stage, p->vm.now_ms);
+    mark_downstream(p, stage, &key, cell->incomplete_until_ms);
 }
 bool stage_shed(struct pipeline *p, struct stage *stage)
 {

@@ -41,9 +41,15 @@ MUST_CHECK bool stage_may_grow(struct pipeline *p, struct stage *stage, struct c
 void stage_reject(struct pipeline *p, struct stage *stage, struct key key);
 /* Marks only the stage's next result, and the results derived from it. Use it if a result cannot be built in full. */
 void stage_mark_result(struct pipeline *p, struct stage *stage, struct key key);
+/* Marks the results of the windows and timeouts that end by `to_ms`. Call it before forcing the watermark to that time,
+ * because their remaining events will then be late. */
+void budget_mark_forced(struct pipeline *p, int64_t to_ms);
 /* Reports that the current event has replaced the oldest part of the cell's state. Operators whose state is not bounded
  * by time call this function, so that their results become complete again after a rejection. */
 void stage_renew(const struct pipeline *p, struct cell *cell);
+/* Like stage_renew(), for a new sample of a time-weighted aggregate. The time windows that contain the sample remain
+ * incomplete, because they also use the previous sample. */
+void stage_renew_sample(struct pipeline *p, struct stage *stage, struct cell *cell);
 /* Removes the selected cell if the budget is overdrawn. Call it after an event has enlarged the stage's state. Returns
  * true if the cell was removed. */
 bool stage_shed(struct pipeline *p, struct stage *stage);

@@ -71,6 +71,7 @@ static void force_watermark(struct pipeline *p)
     int64_t next_ms;
     while (budget_is_tight(&p->budget) && !p->event_time->is_behind && (next_ms = next_release_ms(p)) != STORE_NEVER) {
         p->counters.watermark_forced++;
+        budget_mark_forced(p, next_ms);
         advance_to(p, next_ms);
     }
 }

@@ -54,11 +54,14 @@ static bool prev_on_event(struct pipeline *p, struct stage *stage, const struct 
     p->vm.given = history->given;
     for (uint32_t i = 0; i < program->values_count; i++)
         now[i] = stage_read(p, event, &program->values[i].value.code, program->values[i].value.path);
-    for (uint32_t i = 0; i < program->values_count; i++)
-        if (!value_is_null(now[i]) || program->values[i].keeps_nulls)
-            retained_set(&stage->store.pool, &cell->head[history->rings[i].first + seen[i]++ % history->rings[i].size],
-                         &p->vm.work, now[i]);
-    stage_renew(p, cell);
+    uint32_t stored = 0;
+    for (uint32_t i = 0; i < program->values_count; i++) {
+        if (value_is_null(now[i]) && !program->values[i].keeps_nulls) continue;
+        retained_set(&stage->store.pool, &cell->head[history->rings[i].first + seen[i]++ % history->rings[i].size],
+                     &p->vm.work, now[i]);
+        stored++;
+    }
+    if (stored == program->values_count) stage_renew(p, cell);
     return true;
 }
 const struct operator_class prev_class = {.open = prev_open, .close = prev_close, .on_event = prev_on_event};

@@ -231,10 +231,13 @@ bool pipeline_fire_next_timer(struct pipeline *p)
 }
 
 /* ---- End of input ---- */
-/* A running aggregate has no pending result, and its totals must survive the flush at a clock step. */
-static bool is_running_aggregate(const struct program_operator *op)
+/* Returns true for a window that has emitted all its results. It keeps its state during a flush, because flushed events
+ * may still reach it. */
+static bool has_no_pending_results(const struct program_operator *op)
 {
-    return op->kind == OPERATOR_WINDOW && op->window->kind == PROGRAM_WINDOW_ALL;
+    if (op->kind != OPERATOR_WINDOW) return false;
+    const struct program_window *window = op->window;
+    return window->kind == PROGRAM_WINDOW_ALL || (window->kind != PROGRAM_WINDOW_TIME && window->slide > 0);
 }
 
 /* Flushes the first `count` stateful stages. A flushed event can reach an earlier stage, so the earlier stages are
@@ -243,7 +246,7 @@ static void flush_stages(struct pipeline *p, uint32_t count)
 {
     for (uint32_t i = 0; i < count; i++) {
         struct stage *stage = p->stateful_stages[i];
-        if (stage->class->flush == NULL || stage->store.count == 0 || is_running_aggregate(stage->op)) continue;
+        if (stage->class->flush == NULL || stage->store.count == 0 || has_no_pending_results(stage->op)) continue;
         uint32_t cells_count = stage->store.count;
         struct cell **cells = store_cells_by_age(&stage->store);
         for (uint32_t j = 0; j < cells_count; j++) {
@@ -263,4 +266,11 @@ void pipeline_flush(struct pipeline *p)
 {
     pipeline_drain_reorder_buffer(p);
     flush_stages(p, p->stateful_count);
+    /* Sliding count windows and trailing windows end last. */
+    for (uint32_t i = 0; i < p->stateful_count; i++) {
+        struct stage *stage = p->stateful_stages[i];
+        if (stage->class != &window_class || stage->op->window->slide == 0) continue;
+        for (uint32_t k = 0; k < stage->store.cells_used; k++)
+            if (stage->store.cells[k] != NULL) store_remove(&stage->store, stage->store.cells[k]);
+    }
 }

@@ -458,8 +458,9 @@ static void emit_result(struct pipeline *p, struct stage *stage, struct key key)
     event_init(&base, stage->op->type, stage->timing.is_time_window ? stage->now_ms : p->vm.now_ms);
     w->given[0] = key_is_set(key) ? key_value(&p->vm.work, key) : value_null();
     p->vm.given = w->given;
-    if (build_run(stage->build, &p->vm, w->current != NULL ? w->current : &base, &result))
-        stage_emit(p, stage, key, &result);
+    if (!build_run(stage->build, &p->vm, w->current != NULL ? w->current : &base, &result)) return;
+    result.time_ms = base.time_ms;
+    stage_emit(p, stage, key, &result);
 }
 /* Returns the time that the window ending at `end` covers. A window that is flushed ends at the current time. */
 static struct weighted_interval weighted_interval_of(const struct pipeline *p, struct window *w, int64_t end)
@@ -467,8 +468,9 @@ static struct weighted_interval weighted_interval_of(const struct pipeline *p, s
     int64_t now_ms = p->vm.now_ms;
     if (w->program->kind == PROGRAM_WINDOW_TIME)
         return (struct weighted_interval){window_start(w, end), end < now_ms ? end : now_ms};
-    if (w->program->kind == PROGRAM_WINDOW_TRAILING) return (struct weighted_interval){now_ms - w->program->length, now_ms};
-return (struct weighted_interval){
+    if (w->program->kind == PROGRAM_WINDOW_TRAILING)
+        return (struct weighted_interval){now_ms - w->program->length, now_ms};
+    return (struct weighted_interval){
         w->program->kind == PROGRAM_WINDOW_COUNT ? WEIGHTED_FROM_PREVIOUS : WEIGHTED_FROM_FIRST, now_ms};
 }
 
@@ -490,8 +492,8 @@ static void emit_aggregates(struct pipeline *p, struct stage *stage, struct cell
     aggregates_results(w->aggregates, record, &p->vm.work, rows, w->given + 1);
     if (UNLIKELY(p->vm.work.faults != faults)) stage_mark_result(p, stage, key);
     if (UNLIKELY(w->program->is_time_weighted))
-        aggregates_weighted_results(w->aggregates, record_of(w, cell), record, weighted_interval_of(p, stage->context, end),
-                                    w->given + 1);
+        aggregates_weighted_results(w->aggregates, record_of(w, cell), record,
+                                    weighted_interval_of(p, stage->context, end), w->given + 1);
     emit_result(p, stage, key);
     if (has_front) aggregates_release_merged(w->aggregates, &stage->store.pool);
 }
@@ -635,7 +637,7 @@ static int64_t close_window(struct pipeline *p, struct stage *stage, struct cell
     return is_kept ? end : first_end(stage, cell);
 }
 /* Time-weighted aggregates need the key's latest samples for its next window, so their cell stays without a timer. */
-static void discard_window(struct stage *stage, struct cell *cell)
+static void discard_window(const struct pipeline *p, struct stage *stage, struct cell *cell)
 {
     const struct window *w = stage->context;
     if (LIKELY(!w->program->is_time_weighted)) {
@@ -643,6 +645,7 @@ static void discard_window(struct stage *stage, struct cell *cell)
         return;
     }
     clear_all(stage, cell);
+    if (!has_time_bounds(stage)) stage_renew(p, cell);
     if (w->has_head) head_of(stage, cell)->seen = 0;
 }
 
@@ -654,7 +657,7 @@ static void window_on_timer(struct pipeline *p, struct stage *stage, struct cell
                        : has_group(w) ? emit_groups(p, stage, cell, due_ms, false)
                                       : close_window(p, stage, cell, due_ms);
     if (next_end == STORE_NEVER)
-        discard_window(stage, cell);
+        discard_window(p, stage, cell);
     else
         stage_set_due(p, stage, cell, clock_later(next_end, boundary_after(w, due_ms)));
 }
@@ -677,7 +680,7 @@ static void read_values(struct pipeline *p, const struct window *w, const struct
         w->values[i] = stage_read(p, event, &argument->code, argument->path);
     }
     aggregates_check_types(w->aggregates, &p->vm.work, w->values);
-w->values[w->program->arguments_count] = (struct value){.kind = VALUE_TIMESTAMP, .integer = p->vm.now_ms};
+    w->values[w->program->arguments_count] = (struct value){.kind = VALUE_TIMESTAMP, .integer = p->vm.now_ms};
     if (has_group(w))
         w->values[w->program->arguments_count + 1] =
             stage_read(p, event, &w->program->group.code, w->program->group.path);
@@ -705,7 +708,7 @@ static bool shares_closed_pane(const struct stage *stage, struct cell *cell, int
 {
     const struct program_window *program = stage->op->window;
     if (program->is_time_weighted) return false; /* Its aggregates cannot be amended. */
-return program->kind == PROGRAM_WINDOW_TRAILING && head_of(stage, cell)->back > 0 && !has_open_pane(stage, cell) &&
+    return program->kind == PROGRAM_WINDOW_TRAILING && head_of(stage, cell)->back > 0 && !has_open_pane(stage, cell) &&
            row_at(stage, cell, cell->rows_count - 1) == end;
 }
 static void aggregate_event(struct pipeline *p, struct stage *stage, struct cell *window, const struct event *event)
@@ -727,6 +730,7 @@ static void aggregate_event(struct pipeline *p, struct stage *stage, struct cell
     aggregates_add(w->aggregates, &stage->store.pool, record, &p->vm.work, w->values);
     if (UNLIKELY(w->program->is_time_weighted))
         aggregates_add_weighted(w->aggregates, record_of(w, cell), record, w->values, p->vm.now_ms);
+    if (UNLIKELY(cell->renewals_left > 0) && has_time_bounds(stage)) stage_renew_sample(p, stage, cell);
     if (w->buffered_per_event > 0) buffer_values(p, stage, cell);
 }
 static int64_t events_in(const struct stage *stage, struct cell *cell)
@@ -743,7 +747,7 @@ static void advance_count_window(struct pipeline *p, struct stage *stage, struct
     if (!w->is_sliding) {
         if (seen < program->length) return;
         emit_window(p, stage, cell, seen, false);
-        discard_window(stage, cell);
+        discard_window(p, stage, cell);
         return;
     }
     stage_renew(p, cell);
@@ -836,10 +840,8 @@ static void window_flush(struct pipeline *p, struct stage *stage, struct cell *c
     const struct window *w = stage->context;
     if (has_group(w) && is_group(stage, cell)) return; /* Groups are flushed through their window's cell. */
     if (w->program->kind == PROGRAM_WINDOW_TIME && cell->due_ms == STORE_NEVER) return; /* No window is open. */
-bool has_emitted = w->program->is_trailing || w->program->kind == PROGRAM_WINDOW_ALL ||
-                       (w->program->kind == PROGRAM_WINDOW_COUNT && w->is_sliding);
-    if (!has_emitted && w->has_panes && !has_group(w)) slide_to(p, stage, cell, cell->due_ms);
-    if (!has_emitted && !is_empty(stage, cell)) emit_window(p, stage, cell, cell->due_ms, true);
+    if (w->has_panes && !has_group(w)) slide_to(p, stage, cell, cell->due_ms);
+    if (!is_empty(stage, cell)) emit_window(p, stage, cell, cell->due_ms, true);
 }
 
 /* ---- Validating snapshot data ---- */
@@ -889,7 +891,8 @@ static bool window_validate(struct pipeline *p, const struct stage *stage, struc
     bool is_group_cell = has_group(w) && is_group(stage, cell),
          has_panes = w->aggregates != NULL && w->has_panes && is_group_cell == has_group(w);
     if (!is_key_valid(stage, cell, is_group_cell) || (is_group_cell && cell->due_ms != STORE_NEVER)) return false;
-    if (stage->timing.is_time_window && !is_group_cell && cell->due_ms == STORE_NEVER) return false;
+    if (stage->timing.is_time_window && !is_group_cell && !w->program->is_time_weighted && cell->due_ms == STORE_NEVER)
+        return false;
     if (!retained_are_values(cell->head, w->aggregates == NULL ? stage->store.layout.head.values : w->record_index))
         return false;
     if (w->aggregates != NULL && !aggregates_are_valid(w->aggregates, record_of(w, cell), true)) return false;
