@@ -58,6 +58,7 @@ nav:
           - reference/vpl/joins.md
           - reference/vpl/tables.md
           - reference/vpl/sequences.md
+          - reference/vpl/updates.md
           - reference/vpl/diagnostics.md
           - reference/vpl/limits.md
           - reference/vpl/examples.md

@@ -222,7 +222,7 @@ coordinator:
     summary: Roll a pipeline group back to an earlier version
     headers: [if-match]
     request: {properties: {version: integer}, additionalProperties: true}
-    responses: {200: Group}
+    responses: {200: [Group, Plan]}
     errors: [group_not_found, version_not_found, superseded, version_mismatch, invalid_spec, invalid_vpl]
   group_inject:
     summary: Inject an event into a pipeline group
@@ -700,8 +700,9 @@ schemas:
       moves: boolean
       has_state: boolean
       keeps_state: boolean
+      state_losses: {items: string}
       worker_id: [string, "null"]
-    optional: [restarts, moves, has_state, keeps_state, worker_id]
+    optional: [restarts, moves, has_state, keeps_state, state_losses, worker_id]
   PlannedPlacement:
     properties: {pipeline_name: string, worker_id: string, reason: string, candidates: {items: Candidate}}
   Candidate:

@@ -135,6 +135,16 @@ export function describeEffect(c, plan, workersOf) {
   });
 }
 
+// Lists the state that the change discards in `pipelines`, entries of `plan.pipelines`. Returns '' if there is none.
+export function describeLosses(pipelines) {
+  const losses = pipelines.flatMap(c =>
+    (c.state_losses || []).map(text => html`<li>Pipeline <b>${c.name}</b>: ${text.replaceAll('`', '')}</li>`),
+  );
+  return losses.length
+    ? html`<p class="bad">This change discards state. A rollback cannot restore it.</p><ul id="losses">${losses}</ul>`
+    : '';
+}
+
 export const details = c =>
   html`${c.settings.map(text => html`<p class="why"><code>${text}</code></p>`)}${
     c.lines.some(l => l[0] !== ' ') ? renderDiff(c.lines) : ''

@@ -3,7 +3,7 @@
 import { html, icon, render, plural, $ } from './dom.js';
 import { get, send } from './api.js';
 import { workersInGroup, state } from './store.js';
-import { changes, details, describeEffect, placementsOf, describeUnaffected, describeChange } from './changes.js';
+import { changes, details, describeEffect, describeLosses, placementsOf, describeUnaffected, describeChange } from './changes.js';
 import { captureInputs, rows, summarize, testEvents } from './trial.js';
 import { highlight, completions } from './vpl.js';
 
@@ -155,7 +155,7 @@ export function mount(root, [group = '', name = '']) {
           aria-label="Program" aria-describedby="check"></textarea></div>
       <div class="chips offers" id="offers" role="group"
       aria-label="Completions. Press Tab to accept the first one."></div></section>
-      <div class="steps" id="steps"></div></div>`,
+      <div class="steps" id="steps"></div></div><dialog id="reset" class="ask" aria-labelledby="question"></dialog>`,
   );
   const source = $('#source'),
     value = id => $(id).value.trim(),
@@ -229,6 +229,12 @@ export function mount(root, [group = '', name = '']) {
       at = list.findIndex(p => p.name === value('#name'));
     return { ...spec, name: value('#group'), pipelines: at < 0 ? [...list, edited()] : list.with(at, edited()) };
   };
+  const explain = () =>
+    send(
+      'POST',
+      '/explain',
+      spec?.pipelines.length > PLANNED_MAX ? { ...desiredSpec(), routes: [], pipelines: [edited()] } : desiredSpec(),
+    );
   const against = () => (running === null ? undefined : `${value('#group')}/${value('#name')}`);
   const runTest = async () => {
     const requestId = checks;
@@ -266,11 +272,7 @@ export function mount(root, [group = '', name = '']) {
       paint();
       steps();
       if (!response.valid) return;
-      const dryRun = await send(
-        'POST',
-        '/explain',
-        spec?.pipelines.length > PLANNED_MAX ? { ...desiredSpec(), routes: [], pipelines: [edited()] } : desiredSpec(),
-      );
+      const dryRun = await explain();
       if (requestId !== checks || !isMounted()) return;
       plan = dryRun;
       steps();
@@ -308,14 +310,37 @@ export function mount(root, [group = '', name = '']) {
     if (source.value) check();
     else steps();
   };
+  // Resolves to true if the edit keeps all state or the user accepts the loss. `plan` may be outdated, so it is not used.
+  const confirmReset = async () => {
+    if (running === null) return true;
+    const pipeline = value('#name'),
+      losses = describeLosses((await explain()).pipelines.filter(c => c.name === pipeline));
+    if (!losses || !isMounted()) return isMounted();
+    const dialog = $('#reset');
+    render(
+      dialog,
+      html`<h2 id="question">Reset state of ${pipeline}?</h2>${losses}
+      <p class="fields"><button type="button" class="button main" id="sure">Reset state and deploy</button><button
+      type="button" class="button" id="stay" autofocus>Cancel</button></p>`,
+    );
+    dialog.returnValue = '';
+    dialog.onclick = e => {
+      if (e.target.matches('button')) dialog.close(e.target.id);
+    };
+    dialog.showModal();
+    await new Promise(resolve => dialog.addEventListener('close', resolve, { once: true }));
+    return dialog.returnValue === 'sure';
+  };
   const deploy = async () => {
-    const since = performance.now();
+    const desired = desiredSpec();
     busy = true;
     steps();
     try {
+      if (!(await confirmReset())) return;
+      const since = performance.now();
       const g = spec
-        ? await send('PUT', path(), desiredSpec(), { 'if-match': `"${version}"` })
-        : await send('POST', '/pipeline-groups', desiredSpec());
+        ? await send('PUT', path(), desired, { 'if-match': `"${version}"` })
+        : await send('POST', '/pipeline-groups', desired);
       result =
         g.status === 'running'
           ? { text: `Deployed in ${Math.round(performance.now() - since)} ms` }
@@ -331,9 +356,10 @@ export function mount(root, [group = '', name = '']) {
         bad: true,
         text: e.status === 412 ? 'This group was changed by someone else. Reload the page and try again.' : e.message,
       };
+    } finally {
+      busy = false;
+      steps();
     }
-    busy = false;
-    steps();
   };
 
   // ---- Editor actions ----

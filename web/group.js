@@ -2,7 +2,7 @@
 import { html, icon, render, ago, $ } from './dom.js';
 import { workersInGroup, state, watch, STATE_LABELS } from './store.js';
 import { get, send } from './api.js';
-import { changes, details, describeEffect, isAffected, describeUnaffected, describeChange } from './changes.js';
+import { changes, details, describeEffect, describeLosses, isAffected, describeUnaffected, describeChange } from './changes.js';
 
 const RETRY_MS = 1000,
   INITIAL_ITEMS = 30; // Lists show INITIAL_ITEMS pipelines until the user expands them.
@@ -153,7 +153,7 @@ export function mount(root, [group]) {
     let plan = null,
       why = '';
     try {
-      plan = await send('POST', '/explain', specs.get(to));
+      plan = await send('POST', `${path}/rollback?dry_run=true`, { version: to });
     } catch (e) {
       why = e.message;
     }
@@ -167,8 +167,9 @@ export function mount(root, [group]) {
       dialog,
       html`<h2 id="question">Roll back to version ${to} of ${group}?</h2>
       <ul>${list.map(text => html`<li>${text}</li>`)}${list.length ? '' : html`<li>No pipelines will change.</li>`}</ul>
+      ${describeLosses(plan?.pipelines || [])}
       <p class="why">${
-        plan ? describeUnaffected(plan) : `Could not determine which pipelines will restart: ${why}.`
+        plan ? describeUnaffected(plan) : `Could not determine which pipelines will restart or lose state: ${why}.`
       } The rollback creates a new version, so you can undo it.
         If a pipeline fails to start, the rollback is reverted automatically.</p>
       <p class="fields"><button type="button" class="button main" id="sure">Roll back to version ${to}</button><button

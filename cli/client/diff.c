@@ -311,7 +311,9 @@ static void diff_specs(struct group_diff *diff)
         diff_pipeline(diff, desired);
     for (const struct json *old = json_first(json_get(diff->before, "pipelines")); old != NULL; old = json_next(old)) {
         if (spec_find_pipeline(diff->after, text_of(json_text_or(old, "name", ""))) != NULL) continue;
-        text_append_format(&diff->out, "  pipeline %s: removed\n", json_text_or(old, "name", ""));
+        const struct json *effect = spec_find_pipeline(diff->plan, text_of(json_text_or(old, "name", "")));
+        text_append_format(&diff->out, "  pipeline %s: removed%s\n", json_text_or(old, "name", ""),
+                           json_get(effect, "state_losses") != NULL ? "; its state will be discarded" : "");
         diff->has_changes = true;
     }
     if (diff->before == NULL) return;

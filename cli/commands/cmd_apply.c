@@ -5,6 +5,7 @@
  * - `perun explain` prints where each pipeline would be placed, and why. */
 
 #include "cli/client/client.h"
+#include "cli/client/confirm.h"
 #include "cli/client/diff.h"
 #include "cli/ui/table.h"
 
@@ -19,13 +20,14 @@ enum action { ACTION_APPLY, ACTION_DEPLOY, ACTION_EXPLAIN, ACTION_DRY_RUN, ACTIO
 struct apply_options {
     struct client_options client;
     struct option_list files;
-    bool is_dry_run;
+    bool is_dry_run, allows_state_reset;
     const char *command;
     enum action action;
 };
-static const struct option rows[] = {OPTION_ROW(struct apply_options, files, "file|f", LIST, NULL, FILES_HELP)
-                                         OPTION_ROW(struct apply_options, is_dry_run, "dry-run", BOOL, "false",
-                                                    "show the changes without applying them")};
+static const struct option rows[] = {
+    OPTION_ROW(struct apply_options, files, "file|f", LIST, NULL, FILES_HELP) OPTION_ROW(
+        struct apply_options, is_dry_run, "dry-run", BOOL, "false", "show the changes without applying them")
+        OPTION_ROW(struct apply_options, allows_state_reset, "allow-state-reset", BOOL, "false", CONFIRM_RESET_HELP)};
 
 static void report(const struct client *client, const char *kind, const char *name, const char *change,
                    const struct client_response *response)
@@ -153,11 +155,23 @@ struct before { /* Values of an existing group before it is updated. */
     uint64_t states_lost;
 };
 
+/* Previews the update of an existing group, and returns EXIT_OK if it may proceed. */
+static int confirm_update(struct client *client, const struct spec_item *item)
+{
+    OWNED(client_response) plan = {0};
+    if (container_of(client->options, struct apply_options, client)->allows_state_reset) return EXIT_OK;
+    int exit_code = client_call(client, HTTP_POST, "/explain", item->body, &plan);
+    if (exit_code != EXIT_OK) return exit_code;
+    if (client_exit_code(&plan) != EXIT_OK) return report_rejection(client, item, &plan);
+    return confirm_state_reset(item->name, plan.json) ? EXIT_OK : EXIT_FAILED;
+}
+
 /* Creates or updates a group with PUT, after recording its current values in *before. */
 static int put_group(struct client *client, const struct spec_item *item, struct client_response *response,
                      struct before *before)
 {
     int exit_code = send_item(client, HTTP_GET, "/pipeline-groups/", item, response);
+    if (exit_code == EXIT_OK && response->status != 404) exit_code = confirm_update(client, item);
     if (exit_code != EXIT_OK) return exit_code;
     *before = (struct before){.update = rollout_version(response), .states_lost = states_lost(response->json)};
     client_response_free(response);
@@ -274,12 +288,12 @@ static int execute(struct client *client, char *const *arguments)
     return exit_code;
 }
 
-/* Runs apply, deploy, explain or diff. Only apply accepts --dry-run, which must be the last entry in `rows`. */
+/* Runs apply, deploy, explain or diff. Only apply accepts the entries of `rows` after the first. */
 static int run(const char *name, enum action action, int argc, char **argv)
 {
     const struct client_command command = {.name = name,
                                            .rows = rows,
-                                           .rows_count = ARRAY_COUNT(rows) - (action != ACTION_APPLY),
+                                           .rows_count = action == ACTION_APPLY ? ARRAY_COUNT(rows) : 1,
                                            .usage = NO_FILES,
                                            .execute = execute};
     return client_run(&command, &(struct apply_options){.command = name, .action = action}, argc, argv);

@@ -122,6 +122,7 @@ struct expr {
     /* True for a call of an aggregate or prev(), whose result the operator supplies. The checker stores the enum
      * aggregate in `index`. The emitter replaces it with the operand of OP_GIVEN. */
     bool is_given;
+    uint64_t id; /* Identifies the value across program versions. See lineage.h. */
 };
 
 /* Compares two expressions structurally, ignoring positions. */
@@ -369,6 +370,7 @@ struct op {
     bool has_partition; /* True if .aggregate adds the partition key as a first field named `_partition`. */
     struct expr *message; /* The message of .log, or NULL. */
     struct expr *data;
+    struct state_identity *identity; /* Identifies the state of the operator or of its prev() calls. May be NULL. */
 };
 
 struct join_key { /* A field of one join side that must equal fields of the other sides. */
@@ -410,6 +412,7 @@ struct stream_decl {
         bool has_other_use; /* Its events can reach an output or any other state. */
         uint64_t lineage; /* Hash of this stream and of everything upstream. */
     } role;
+    uint32_t first_identity; /* Index of the stream's first operator in the state manifest. */
     uint32_t visit; /* Depth-first search state: VISIT_NEW, VISIT_OPEN or VISIT_DONE. */
 };
 

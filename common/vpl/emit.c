@@ -2,6 +2,8 @@
 
 #include "common/vpl/emit.h"
 
+#include "common/vpl/identity.h"
+
 /* ---- Instructions, constants and paths ---- */
 uint32_t emit_here(const struct emitter *e)
 {
@@ -243,6 +245,7 @@ struct program *emit_run(struct front *front, const struct ast *ast)
     program->statements_count = ast->statements_count;
     struct emitter e = {.front = front, .ast = ast, .program = program};
     copy_zones(program, ast);
+    program->manifest = identity_run(front, ast, &program->arena);
     emit_functions(&e);
     emit_global_initializers(&e);
     emit_streams(&e);

@@ -324,7 +324,7 @@ struct program_code emit_expr_code(struct emitter *e, const struct expr *expr)
 
 struct program_argument emit_argument(struct emitter *e, const struct expr *expr)
 {
-    return (struct program_argument){.path = emit_path_of(e, expr), .code = emit_expr_code(e, expr)};
+    return (struct program_argument){.id = expr->id, .path = emit_path_of(e, expr), .code = emit_expr_code(e, expr)};
 }
 
 static bool collect_stateful_call(void *self, struct expr *expr)

@@ -112,12 +112,22 @@ static void emit_captures(struct emitter *e, const struct path_set *reads, const
     for (uint32_t i = 0; i < paths_count; i++) capture_path(e, captured, names, count, paths[i]);
 }
 
+/* Stores the event of a step or side unparsed, so that a later version of the program can read any of its fields. */
+static void capture_source(struct emitter *e, struct capture_set *captured, uint32_t part)
+{
+    struct program_capture capture = {.kind = PROGRAM_CAPTURE_SOURCE, .step = part, .path = PROGRAM_NONE};
+    PUSH(e->front, &captured->captures, capture);
+    capture.kind = PROGRAM_CAPTURE_SOURCE_TIME;
+    PUSH(e->front, &captured->captures, capture);
+}
+
 static void find_captures(struct emitter *e, const struct path_set *reads, struct program_join *join)
 {
     struct capture_set captured = {0};
     struct text *names = arena_alloc(&e->front->arena, join->sides_count * sizeof *names);
     for (uint32_t i = 0; i < join->sides_count; i++) names[i] = join->sides[i].name;
     emit_captures(e, reads, names, join->sides_count, &captured);
+    for (uint32_t i = 0; i < join->sides_count && !reads->is_all; i++) capture_source(e, &captured, i);
     join->is_whole = reads->is_all;
     join->captures = emit_copy(e, captured.captures.items, captured.captures.count, sizeof *join->captures);
     join->captures_count = captured.captures.count;
@@ -411,6 +421,11 @@ struct program_operator emit_match(struct emitter *e, const struct stream_decl *
     for (uint32_t i = 0; i < compiled->steps_count; i++) names[i] = steps[i].name;
     emit_captures(e, reads, names, compiled->steps_count, &matching.capture_set);
     resolve_loop_reads(e, &matching);
+    for (uint32_t i = 0; i < compiled->steps_count; i++) {
+        bool ends_run = i + 1 == compiled->steps_count && match->groups.count == 1 && match->absence == NULL;
+        if (program_loop_repeats(steps[i].loop) || (!reads->is_all && !ends_run))
+            capture_source(e, &matching.capture_set, i);
+    }
     e->matching = NULL;
     compiled->captures = emit_copy(e, matching.capture_set.captures.items, matching.capture_set.captures.count,
                                    sizeof *compiled->captures);

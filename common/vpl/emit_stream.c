@@ -21,7 +21,7 @@ static struct program_aggregate aggregate_of(struct emitter *e, struct program_w
                                              struct program_argument *arguments, const struct expr *call)
 {
     struct program_aggregate aggregate = {
-        .kind = (enum aggregate)call->index, .argument = PROGRAM_NONE, .result_argument = PROGRAM_NONE};
+        .kind = (enum aggregate)call->index, .id = call->id, .argument = PROGRAM_NONE, .result_argument = PROGRAM_NONE};
     struct expr *const *args = call->operands.items;
     bool is_top = aggregate.kind == AGGREGATE_TOP;
     if (call->operands.count > is_top) aggregate.argument = add_argument(e, window, arguments, args[is_top]);
@@ -567,6 +567,7 @@ static void emit_chain(struct emitter *e, const struct stream_decl *decl, struct
             *(next = &operators[out->operators_count++]) = emit_operator(e, decl, op);
         else
             *next = emit_operator(e, decl, op);
+        first->identity = named->identity;
         next->display_name = named->info->name;
         next->line = named->name.at.line;
         first->span = next->span = merge_spans(named->span, op->span);
@@ -632,6 +633,9 @@ static void emit_stream(struct emitter *e, const struct stream_decl *decl, struc
         emit_with_parts(e, decl, out, inputs, operators);
     else
         emit_chain(e, decl, out, inputs, operators);
+    uint32_t sources_count = decl->matches.count + (decl->source == SOURCE_JOIN || decl->source == SOURCE_TIMER);
+    for (uint32_t i = 0; i < sources_count; i++)
+        operators[i].identity = e->program->manifest.operators[decl->first_identity + i];
     out->head = decl->source_span;
     for (uint32_t i = 0; i < decl->ops.count && decl->ops.items[i].configures_source; i++)
         out->head = merge_spans(out->head, decl->ops.items[i].span);

@@ -1,4 +1,4 @@
-/* Stream fingerprints decide whether a stream keeps its state when the program is updated.
+/* Stream fingerprints ensure that an input log is replayed only by the program that wrote it.
  *
  * A fingerprint is a hash of the stream's tokens and of all declarations that it uses, directly or indirectly. It
  * excludes connector declarations, comments, the stream's formatting, and the arguments of .to, .print and .log.

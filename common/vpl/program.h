@@ -15,6 +15,7 @@
 #include "common/base/period.h"
 #include "common/base/text.h"
 #include "common/catalog/topic_syntax.h"
+#include "common/vpl/state_manifest.h"
 
 #define PROGRAM_NONE UINT32_MAX
 
@@ -192,6 +193,7 @@ struct program_function {
 };
 
 struct program_argument { /* An expression that is evaluated on each event. */
+    uint64_t id; /* Identifies the value across program versions, if an operator stores it. See lineage.h. */
     struct program_code code;
     uint32_t path; /* The path index if `code` only reads a field, otherwise PROGRAM_NONE. */
 };
@@ -245,6 +247,7 @@ static inline bool aggregate_is_time_weighted(enum aggregate kind)
  * 0. */
 struct program_aggregate {
     enum aggregate kind;
+    uint64_t id; /* Identifies the call across program versions. */
     uint32_t argument; /* Index into program_window.arguments, or PROGRAM_NONE for count(). */
     uint32_t result_argument; /* The argument whose values top() returns, or PROGRAM_NONE. */
     double number; /* The constant argument of percentile(), ema() or top(). */
@@ -277,6 +280,12 @@ struct program_window {
     /* The window produces one result per value of this expression, or a single result if the code is empty. */
     struct program_argument group;
 };
+
+/* True if the start of the window does not depend on its events. */
+static inline bool program_window_has_bounds(const struct program_window *window)
+{
+    return window->kind == PROGRAM_WINDOW_TIME || window->kind == PROGRAM_WINDOW_TRAILING;
+}
 
 /* ---- prev() and .changed ---- */
 struct program_prev_value {
@@ -328,6 +337,9 @@ enum program_capture_kind {
     PROGRAM_CAPTURE_TIME, /* The `timestamp` field, or the event time if there is no such field. */
     PROGRAM_CAPTURE_EVENT, /* The whole event, or an array of all events for a repeated step. */
     PROGRAM_CAPTURE_COUNT, /* The number of events matched by a repeated step. */
+    /* The unparsed fields and the time of the step's last event, from which an update computes new captures. */
+    PROGRAM_CAPTURE_SOURCE,
+    PROGRAM_CAPTURE_SOURCE_TIME,
     PROGRAM_CAPTURE_ELEMENT, /* The event at `index` in a repeated step. A negative index counts from the end. */
     PROGRAM_CAPTURE_AGGREGATE, /* The `aggregate` of `argument` over the events of a repeated step. */
 };
@@ -499,6 +511,7 @@ struct program_span {
 
 struct program_operator {
     enum operator_kind kind;
+    const struct state_identity *identity; /* An entry of program.manifest. NULL for a stateless operator. */
     const char *display_name; /* The name shown to users. For example, an OPERATOR_LIMIT may be called "first". */
     /* The condition of .where, the key of .partition_by or .distinct, or the call of .process. */
     struct program_code code;
@@ -660,6 +673,7 @@ struct program {
     uint32_t streams_count;
     const struct zone *const *zones; /* The time zones that the program names. */
     uint32_t zones_count;
+    struct state_manifest manifest;
     uint32_t statements_count; /* Number of top-level statements, reported by `perun check`. */
     struct arena arena; /* Owns all of the program's memory, including this struct. */
 };

@@ -164,7 +164,8 @@ static void put_change(struct json_writer *w, const struct update *u, const stru
         json_field_bool(w, "restarts", effect.restarts);
         json_field_bool(w, "moves", e->moves);
         json_field_bool(w, "has_state", effect.has_state);
-        json_field_bool(w, "keeps_state", !u->compiled->loses_state[at]);
+        json_field_bool(w, "keeps_state", strcmp(u->compiled->state_losses[at], "[]") == 0);
+        if (effect.has_state) json_field_raw(w, "state_losses", text_of(u->compiled->state_losses[at]));
         json_field_cstr(w, "worker_id", e->first_worker);
     }
     json_end_object(w);
@@ -178,6 +179,8 @@ static void put_removed(struct json_writer *w, const struct update *u)
         json_begin_object(w);
         json_field_cstr(w, "name", name);
         json_field_cstr(w, "change", "gone");
+        if (compile_has_state(u->group, i))
+            json_field_raw(w, "state_losses", TEXT("[\"all state is discarded because the pipeline was removed\"]"));
         json_end_object(w);
     }
 }

@@ -302,14 +302,14 @@ void api_group_put(struct request *req)
 }
 
 /* ---- Rolling back a group ---- */
-void api_group_rollback(struct request *req)
+static void roll_back(struct request *req)
 {
     uint64_t number;
     if (!api_is_u64(json_get(req->body, "version"), &number)) {
         request_fail(req, 400, "invalid_request", "version must be an integer");
         return;
     }
-    if (resume_deploy(req, 200)) return;
+    if (!req->is_dry_run && resume_deploy(req, 200)) return;
     const struct group *group = api_group(req);
     if (group == NULL || !api_check_if_match(req, group)) return;
     const struct group_version *version = find_version(group, number);
@@ -318,11 +318,21 @@ void api_group_rollback(struct request *req)
         return;
     }
     struct spec *spec = spec_of_normal_form(text_of(version->spec));
-    if (spec_equal(group->spec, spec))
+    if (req->is_dry_run)
+        api_respond_dry_run(req, spec, group);
+    else if (spec_equal(group->spec, spec))
         api_respond_group(req, 200, group);
     else
         propose_put(req, &(struct put){.spec = spec, .group = group, .action = VERSION_ROLLBACK, .status = 200});
     spec_free(spec);
+}
+
+void api_group_rollback(struct request *req)
+{
+    if (req->is_dry_run)
+        job_start(req, JOB_COMPILE, roll_back, NULL);
+    else
+        roll_back(req);
 }
 
 /* ---- Deleting a group ---- */

@@ -147,7 +147,7 @@ static void put_feedback(struct json_writer *w, const struct control *control, c
 
 /* ---- State lost by an update ---- */
 
-static bool has_state(const struct group *group, uint32_t pipeline)
+bool compile_has_state(const struct group *group, uint32_t pipeline)
 {
     for (uint32_t i = 0; i < group->instances.count; i++)
         if (group->instances.items[i]->pipeline == pipeline && group->instances.items[i]->has_state) return true;
@@ -242,21 +242,60 @@ static bool can_repartition(const struct group *group, const struct spec_pipelin
     return rescale_preserves_state(first, next);
 }
 
-static void put_reset_warning(struct json_writer *w, const struct program_stream *stream, const char *pipeline)
+struct loss_report {
+    struct json_writer *diagnostics, *losses;
+    const char *pipeline;
+    const struct program *program; /* The new program. */
+};
+
+/* Writes a diagnostic at `successor`, or else at the stream, or else at the start of the program. A warning is also
+ * listed as a loss. */
+static void put_state_message(const struct loss_report *report, enum diag_severity severity, struct text stream_name,
+                              const struct state_identity *successor, const char *message)
 {
-    OWNED(text_builder) message = {0};
-    text_append_format(&message, "the state of `%.*s` is reset by this update", TEXT_ARGS(stream->name));
-    json_put_diag(
-        w,
-        &(struct diag){
-            .severity = DIAG_WARNING, .line = stream->line, .column = stream->column, .message = message.data},
-        "pipeline", pipeline);
+    const struct program_stream *stream = program_stream_find(report->program, stream_name);
+    struct diag diag = {.severity = severity, .line = 1, .column = 1, .message = mem_strdup(message)};
+    if (successor != NULL || stream != NULL) {
+        diag.line = successor != NULL ? successor->line : stream->line;
+        diag.column = successor != NULL ? successor->column : stream->column;
+    }
+    json_put_diag(report->diagnostics, &diag, "pipeline", report->pipeline);
+    if (severity == DIAG_WARNING) json_put_cstr(report->losses, message);
+    free(diag.message);
 }
 
-/* Writes a warning for each stream whose state the update resets. `program` is the new program of pipeline `at` in
- * `spec`. Returns true if any state is lost, including the state of removed streams. */
-static bool put_state_losses(struct json_writer *w, const struct control *control, const struct spec *spec, uint32_t at,
-                             const struct program *program, const struct vpl_options *options)
+/* Reports the effect of an update on each stateful operator of `old`, the program of `before`. */
+static void put_state_changes(const struct loss_report *report, const struct group *group, const struct program *old,
+                              const struct spec_pipeline *before, const struct spec_pipeline *next)
+{
+    OWNED(arena) arena = {0};
+    const struct state_change *changes = state_manifest_compare(&old->manifest, &report->program->manifest, &arena);
+    bool uses_barrier = can_repartition(group, before, next) && can_stop_at_barrier(old, report->program);
+    const struct program_stream *reported = NULL;
+    for (uint32_t i = 0; i < old->manifest.count; i++) {
+        const struct state_change *change = &changes[i];
+        struct text name = old->manifest.operators[i]->stream;
+        const struct program_stream *stream =
+            change->successor == NULL ? NULL : &report->program->streams[change->successor->stream_index];
+        if (old->manifest.operators[i]->is_rebuilt) continue;
+        if (stream == NULL || has_same_partitioning(before, next) ||
+            (uses_barrier && program_is_keyed_by(report->program, stream, next->partition_key))) {
+            if (change->loss != NULL) put_state_message(report, DIAG_WARNING, name, change->successor, change->loss);
+            if (change->note != NULL) put_state_message(report, DIAG_INFO, name, change->successor, change->note);
+        } else if (stream != reported) {
+            OWNED(text_builder) message = {0};
+            text_append_format(&message,
+                               "the state of `%.*s` is reset because its partitioning across replicas changes",
+                               TEXT_ARGS(name));
+            put_state_message(report, DIAG_WARNING, name, NULL, message.data);
+            reported = stream;
+        }
+    }
+}
+
+/* Reports the state that is lost if pipeline `at` of `spec` replaces the deployed pipeline of the same name. */
+static void put_state_losses(const struct loss_report *report, const struct control *control, const struct spec *spec,
+                             uint32_t at, const struct vpl_options *options)
 {
     const struct spec_pipeline *pipeline = &spec->pipelines.items[at];
     const struct group *group = control_group(control, spec->name);
@@ -264,25 +303,16 @@ static bool put_state_losses(struct json_writer *w, const struct control *contro
         group == NULL ? NULL : spec_pipeline_find(group->spec, text_of(pipeline->name));
     OWNED(diag_list) ignored = {0};
     struct program *old = NULL;
-    if (before == NULL || !has_state(group, (uint32_t)(before - group->spec->pipelines.items))) return false;
+    if (before == NULL || !compile_has_state(group, (uint32_t)(before - group->spec->pipelines.items))) return;
     OWNED(arena) arena = {0};
     struct vpl_options old_options = *options;
     old_options.bundle = spec_bundle(&before->files, &arena);
-    if (vpl_compile(&old, text_of(before->source), &old_options, &ignored) != 0) return true;
-    bool loses_state = false,
-         uses_barrier = can_repartition(group, before, pipeline) && can_stop_at_barrier(old, program);
-    for (uint32_t i = 0; i < old->streams_count; i++) {
-        const struct program_stream *previous = &old->streams[i],
-                                    *stream = program_stream_find(program, previous->name);
-        bool keeps_partitions = has_same_partitioning(before, pipeline) ||
-                                (uses_barrier && program_is_keyed_by(old, previous, pipeline->partition_key));
-        bool is_same = stream != NULL && previous->fingerprint == stream->fingerprint && keeps_partitions;
-        if (is_same || !program_stream_is_stateful(previous)) continue;
-        if (stream != NULL) put_reset_warning(w, stream, pipeline->name);
-        loses_state = true;
-    }
+    if (vpl_compile(&old, text_of(before->source), &old_options, &ignored) == 0)
+        put_state_changes(report, group, old, before, pipeline);
+    else
+        put_state_message(report, DIAG_WARNING, TEXT(""), NULL,
+                          "any state may be reset because the deployed program no longer compiles");
     program_free(old);
-    return loses_state;
 }
 
 /* ---- Compiler options ---- */
@@ -395,7 +425,12 @@ static int compile_pipeline(struct compiled *out, const struct control *control,
         collect_connectors(out, &out->uses[at], program);
         out->zones[at] = zone_rules_list(&out->arena, program);
         put_diags(warnings, &list, pipeline->name);
-        out->loses_state[at] = put_state_losses(warnings, control, spec, at, program, options);
+        OWNED(text_builder) losses = {0};
+        struct json_writer w = json_writer_of(&losses);
+        json_begin_array(&w);
+        put_state_losses(&(struct loss_report){warnings, &w, pipeline->name, program}, control, spec, at, options);
+        json_end_array(&w);
+        out->state_losses[at] = arena_strndup(&out->arena, losses.data, losses.length);
         *out_program = program;
     }
     if (rc != 0) program_free(program);
@@ -430,7 +465,7 @@ int compile_group(struct compiled *out, const struct control *control, const str
     struct vpl_options options = compile_options(control, &out->arena);
     out->zones = arena_zalloc(&out->arena, (spec->pipelines.count + 1) * sizeof *out->zones);
     out->uses = arena_zalloc(&out->arena, (spec->pipelines.count + 1) * sizeof *out->uses);
-    out->loses_state = arena_zalloc(&out->arena, (spec->pipelines.count + 1) * sizeof *out->loses_state);
+    out->state_losses = arena_zalloc(&out->arena, (spec->pipelines.count + 1) * sizeof *out->state_losses);
     struct program **programs = mem_zalloc_array(spec->pipelines.count + 1, sizeof *programs);
     int rc = check_dead_letter(control, spec, why);
     json_begin_array(&w);

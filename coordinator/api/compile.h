@@ -11,7 +11,7 @@ struct compiled { /* Free with compiled_free. */
     struct plan_use *uses; /* The connectors that each pipeline uses. */
     const char **zones; /* One list per pipeline (zone_rules.h). */
     const char **outlines; /* One per pipeline (outline.h). Empty if the pipeline uses no cluster connector. */
-    bool *loses_state; /* For each pipeline, true if this update discards some of its state. */
+    const char **state_losses; /* For each pipeline, a JSON array that describes the state that the update discards. */
     uint32_t pipelines_count;
     char *diagnostics; /* Warnings and notes as a JSON array, or NULL. */
 };
@@ -30,6 +30,8 @@ MUST_CHECK int compile_group(struct compiled *out, const struct control *control
 void compiled_free(struct compiled *compiled);
 void compile_failure_free(struct compile_failure *why);
 
+/* Returns true if a replica of the group's pipeline with this index has reported that it holds state. */
+bool compile_has_state(const struct group *group, uint32_t pipeline);
 /* Returns compiler options that declare the cluster's connectors. The result points into `control` and `arena`. */
 struct vpl_options compile_options(const struct control *control, struct arena *arena);
 /* Compiles one program against the cluster's connectors and appends {"valid":..,"diagnostics":[..]} to `out`. */

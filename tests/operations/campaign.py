@@ -4,12 +4,13 @@ import re
 from random import Random
 
 from tests.operations.oracle import Oracle, program
-from tests.operations.steps import COORDINATORS, FAULTS, NODES, WORKERS
+from tests.operations.steps import COORDINATORS, EXCLUSIVE, FAULTS, NODES, WORKERS
 
 HOT_KEYS, KINDS = 24, 12
 BURST = 2500  # Exceeds the in-flight windows of the broker and the workers.
 TICK_S = 0.05
 TIMEOUT_S = 100  # Shorter than the default state wait, so a needless wait counts as a stall.
+EXPECTED_RESET = "the update changed Total"
 MISSED_MARKER = re.compile(r"marker|barrier")
 
 
@@ -17,7 +18,9 @@ class Pipeline:
     def __init__(self, name, qos):
         self.name, self.qos, self.path = name, qos, f"pipeline-groups/{name}"
         self.oracle = Oracle(qos)
-        self.revision, self.replicas, self.last_key = 0, 1, 0
+        self.revision, self.generation, self.replicas, self.last_key = 0, 0, 1, 0
+        self.is_idle = False  # True while the pipeline receives no load.
+        self.expected_resets = 0
         self.group = None  # The API object, as of the last check.
         self.may_miss_marker = False  # True during a step that disturbs a rescale of this pipeline.
 
@@ -50,7 +53,7 @@ class Campaign:
 
     def publish(self, pipeline, count, hot_share=0.7):
         """Publishes to a few hot keys, whose windows and patterns stay active, and to all other keys in turn."""
-        for _ in range(count):
+        for _ in range(0 if pipeline.is_idle else count):
             if self.load_random.random() < hot_share:
                 key = self.load_random.randrange(HOT_KEYS)
             else:
@@ -82,6 +85,14 @@ class Campaign:
         while problem := find_problem():
             assert self.cluster.now() < deadline, f"no progress for {TIMEOUT_S} s: {problem}"
             yield 0.25
+
+    def quiesce(self, pipeline):
+        """Stops the load and waits for all results. The state then equals the oracle's, with its windows still open."""
+        pipeline.is_idle = True
+        for payload in pipeline.oracle.add_ticks(range(HOT_KEYS)):
+            self.cluster.publish(f"in/{pipeline.name}", payload)
+        yield from self.wait(lambda: self.result_problem(pipeline, pipeline.oracle.inputs))
+        yield from self.wait(self.cluster_problem)
 
     # Nodes. Concurrent steps may choose the same node, so each method accepts a node in any state.
     def _apply(self, function, nodes):
@@ -143,9 +154,15 @@ class Campaign:
 
         yield from self.wait(attempt)
 
+    def call_primary(self, placement, action, body=None):
+        path = f"{placement['pipeline_id']}/{action}"
+        status, response = self.cluster.request(placement["worker_id"], "POST", path, body)
+        assert status == 200, f"POST {path} returned {status} {response}"
+        return response
+
     def deploy(self, pipeline):
         self.note(f"deploy {pipeline.name}, revision {pipeline.revision}, replicas {pipeline.replicas}")
-        source = program(pipeline.name, pipeline.qos, pipeline.revision)
+        source = program(pipeline.name, pipeline.qos, pipeline.revision, pipeline.generation)
         spec = {"name": "p", "source": source, "replicas": pipeline.replicas, "partition_key": "k"}
         yield from self.call("PUT", f"{pipeline.path}?wait=0", {"pipelines": [spec]})
 
@@ -188,6 +205,9 @@ class Campaign:
             self.last_event = event["index"]
         for pipeline in list(self.pipelines):
             reasons = [e["why"] for e in page["events"] if e["subject"]["id"].startswith(f"{pipeline.name}/")]
+            while pipeline.expected_resets and EXPECTED_RESET in reasons:
+                pipeline.expected_resets -= 1
+                reasons.remove(EXPECTED_RESET)
             if reasons:
                 is_permitted = pipeline.may_miss_marker and any(map(MISSED_MARKER.search, reasons))
                 assert is_permitted, f"{pipeline.name} was reset although a copy existed: {reasons[0]}"
@@ -250,6 +270,7 @@ class Campaign:
         random = Random(f"{self.options.seed}/{self.step}")
         choices = self.options.only + [action for action in self.options.only if action in FAULTS]
         self.actions = random.sample(choices, min(len(choices), 2 if random.random() < self.options.pairs else 1))
+        self.actions = [action for action in self.actions if action in EXCLUSIVE][:1] or self.actions
         names = [action.__name__ for action in self.actions]
         self.counts.update(names)
         pairs = [

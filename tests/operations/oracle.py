@@ -2,48 +2,57 @@
 
 An input has a key `k`, a kind `v` and a serial number `n`, which is also its event time in milliseconds."""
 import collections
+import copy
 import json
+import re
 
-SUM = ".aggregate(k, r: sum(n))"
+LATENESS_MS, TICK = 20, -1
+
+# Text in «» occurs only in odd revisions. It changes the layout of the state, but must not change any result.
+SUM = ".aggregate(k, «x: max(v), y: median(n), z: collect(v), »r: sum(n))"
 STREAMS = {
-    "Total": "In.partition_by(k).aggregate(k, r: [count(), sum(n)])",
+    "Total": "In.partition_by(k).aggregate(k, «x: stddev(v), »r: [count(), sum(n + 0 * generation)])",
     "Tumbling": "A.partition_by(k).window(500ms)" + SUM,
     "Sliding": "A.partition_by(k).window(600ms, sliding: 300ms)" + SUM,
     "Session": "A.partition_by(k).window(session: 300ms)" + SUM,
-    "Counted": "In.partition_by(k).window(8).aggregate(k, r: [count_distinct(v), median(n)])",
-    "Recent": "B.partition_by(k).window(4, sliding: 2).aggregate(k, r: collect(n))",
+    "Counted": "In.partition_by(k).window(8).aggregate(k, «x: median(v), »r: [count_distinct(v), median(n)])",
+    "Recent": "B.partition_by(k).window(4, sliding: 2).aggregate(k, «x: collect(v), »r: collect(n))",
     "Run": "B.partition_by(k).window(while: n % 2)" + SUM,
-    "Previous": "B.partition_by(k).emit(k, r: prev(n, 2) ?? 0)",
-    "Distinct": "B.partition_by(k).distinct(n % 100).emit(k, r: n)",
-    "Limited": "B.partition_by(k).limit(2).emit(k, r: n)",
-    "Changed": "B.partition_by(k).changed(n % 2).emit(k, r: n)",
-    "Debounced": "A.partition_by(k).debounce(300ms).emit(k, r: n)",
-    "Throttled": "A.partition_by(k).throttle(400ms).emit(k, r: n)",
-    "Joined": "join(A, B).on(A.k == B.k).window(400ms).emit(k: A.k, r: [A.n, B.n])",
-    "Found": "B.lookup(A, k).emit(k, r: A.n ?? 0)",
-    "Followed": "A as a -> B as b .partition_by(k).within(400ms).emit(k: a.k, r: [a.n, b.n])",
-    "Absent": "A as a .not(B).partition_by(k).within(400ms).emit(k: a.k, r: a.n)",
+    "Previous": "B.partition_by(k).emit(k, «x: prev(v), y: prev(n, 4), »r: prev(n, 2) ?? 0)",
+    "Distinct": "B«.select(k, n)».partition_by(k).distinct(n % 100).emit(k, r: n)",
+    "Limited": "B«.where(n > 0)».partition_by(k).limit(2).emit(k, r: n)",
+    "Changed": "B.partition_by(k).changed(n % 2«, by: 1»).emit(k, r: n)",
+    "Debounced": "A.partition_by(k).debounce(300ms).emit(k, r: n« + v»)",
+    "Throttled": "A«.select(*, x: 1)».partition_by(k).throttle(400ms).emit(k, r: n)",
+    "Joined": "join(A, B).on(A.k == B.k).window(400ms).emit(k: A.k, r: [A.n« + A.v», B.n« * B.v»])",
+    "Found": "B.lookup(A, k).emit(k, r: (A.n« + A.v») ?? 0)",
+    "Followed": "A as a -> B as b .partition_by(k).within(400ms).emit(k: a.k, r: [a.n« + a.v», b.n])",
+    "Absent": "A as a .not(B).partition_by(k).within(400ms)«.where(a.v == 0)».emit(k: a.k, r: a.n)",
+    "Tick": f"All.where(v == {TICK}).emit(k, r: n)",
 }
 
 
-def program(name, qos, revision):
-    """Revisions differ in the name of one stateless stream, so an edit must preserve all state."""
+def program(name, qos, revision, generation):
+    """A new revision must preserve all state. A new generation redefines the sum in Total and renames all other
+    streams, which must reset everything except the count in Total and the lookup table."""
     streams = {**STREAMS, f"Revision_{revision}": "In.where(v == 2).emit(k, r: n)"}
-    return (
-        f'stream In = Input.from(mq, topic: "in/{name}", time: n, allowed_lateness: 20ms)\n'
-        "stream A = In.where(v == 0)\nstream B = In.where(v == 1)\n"
-    ) + "".join(
-        f'stream {stream} = {body}.to(mq, topic: "out/{name}", qos: {qos}, payload: ["{stream}", k, r])\n'
-        for stream, body in streams.items()
+    source = (
+        f"let generation = {generation}\n"
+        f'stream All = Input.from(mq, topic: "in/{name}", time: n, allowed_lateness: {LATENESS_MS}ms)\n'
+        f"stream In = All.where(v != {TICK})\nstream A = In.where(v == 0)\nstream B = In.where(v == 1)\n"
     )
+    for stream, body in streams.items():
+        source += f"stream {'' if stream == 'Total' else f'G{generation}'}{stream} = {body}"
+        source += f'.to(mq, topic: "out/{name}", qos: {qos}, payload: ["{stream}", k, r])\n'
+    return re.sub("«(.*?)»", r"\1" if revision % 2 else "", source)
 
 
 class KeyModel:
     """Computes the results of one key from its history of inputs."""
 
-    def __init__(self, key, oracle):
-        self.key, self.oracle = key, oracle
-        self.count = self.total = self.session = self.run = 0
+    def __init__(self, key, oracle, count=0, row=0):
+        self.key, self.oracle, self.count, self.row = key, oracle, count, row
+        self.total = self.session = self.run = 0
         self.batch, self.a, self.b, self.unmatched, self.distinct = [], [], [], [], set()
         self.is_throttling = False
 
@@ -77,6 +86,7 @@ class KeyModel:
                 if not self.a or self.a[-1] < end - length:
                     self.at(end, self.close_window, stream, len(self.a))
         self.a.append(n)
+        self.row = n
         self.session += n
         self.at(n + 300, self.close_session, n)
         self.unmatched.append(n)
@@ -100,7 +110,7 @@ class KeyModel:
             self.distinct.add(n % 100)
             self.emit("Distinct", n)
         self.emit("Previous", self.b[-3] if len(self.b) > 2 else 0)
-        self.emit("Found", self.a[-1] if self.a else 0)
+        self.emit("Found", self.row)
         for first in self.unmatched:
             self.emit("Followed", [first, n])
         self.unmatched = []
@@ -146,6 +156,24 @@ class Oracle:
             self.models[key] = KeyModel(key, self)
         self.models[key].add(self.inputs, kind)
         return b'{"n":%d,"k":%d,"v":%d}' % (self.inputs, key, kind)
+
+    def add_ticks(self, keys):
+        """Returns payloads that change no state. The first moves the watermark to the last input. The results of the
+        others show that the replica of each key has processed the first."""
+        ticks = [(self.inputs + LATENESS_MS, 0), *((1, key) for key in keys)]
+        for n, key in ticks:
+            self.expect("Tick", key, n)
+        return [b'{"n":%d,"k":%d,"v":%d}' % (n, key, TICK) for n, key in ticks]
+
+    def start_generation(self):
+        self.models = {key: KeyModel(key, self, model.count, model.row) for key, model in self.models.items()}
+        self.timers.clear()
+
+    def checkpoint(self):
+        return copy.deepcopy((self.inputs, self.models, self.timers), {id(self): self})
+
+    def restore(self, checkpoint):
+        self.inputs, self.models, self.timers = checkpoint
 
     def expect(self, stream, key, result):
         self.pending.setdefault((stream, key), []).append((self.inputs, result))

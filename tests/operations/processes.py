@@ -9,7 +9,7 @@ from tests.drills.wall import Wall
 from tests.harness.cluster import Cluster
 from tests.harness.process import fatal_errors, wait_until
 from tests.operations import mqtt
-from tests.operations.steps import NODES
+from tests.operations.steps import NODES, WORKERS
 
 
 class ProcessCluster:
@@ -66,7 +66,7 @@ class ProcessCluster:
 
     def request(self, node, method, path, body):
         with contextlib.suppress(ConnectionError):
-            response = self.nodes[node].api.request(method, path, body, timeout=2)
+            response = self.nodes[node].api.request(method, path, body, timeout=60 if node in WORKERS else 2)
             return response.status, response.json
         return 0, None
 

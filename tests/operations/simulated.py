@@ -61,7 +61,8 @@ class SimulatedCluster:
 
     def request(self, node, method, path, body):
         self.response = None
-        self._command(method, f"http://{node}:9100/api/v1/cluster/{path}", *([json.dumps(body)] if body else []))
+        base = "9000/api/v1/pipelines" if node in WORKERS else "9100/api/v1/cluster"
+        self._command(method, f"http://{node}:{base}/{path}", *([json.dumps(body)] if body else []))
         while self.response is None:
             self._run(100)
         return self.response

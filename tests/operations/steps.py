@@ -90,6 +90,53 @@ def rollback(test, random):
     yield from test.call("POST", f"{pipeline.path}/rollback?wait=0", {"version": version})
 
 
+def await_reset(test, pipeline):
+    """Requires one reported reset per replica, and resumes the load."""
+    pipeline.expected_resets = pipeline.replicas
+    yield from test.wait(lambda: test.cluster_problem() or (pipeline.expected_resets and "a reset was not reported"))
+    pipeline.oracle.start_generation()
+    pipeline.is_idle = False
+
+
+def resetting_edit(test, random):
+    """Deploys an edit that resets state. A rollback may follow, which must not bring the old state back."""
+    pipeline = random.choice(test.pipelines)
+    version = pipeline.group["version"]
+    yield from test.quiesce(pipeline)
+    pipeline.generation += 1
+    yield from test.deploy(pipeline)
+    yield from await_reset(test, pipeline)
+    if random.random() < 0.5:
+        test.publish(pipeline, 500)
+        yield from test.quiesce(pipeline)
+        test.note(f"roll {pipeline.name} back to version {version}")
+        pipeline.generation -= 1
+        yield from test.call("POST", f"{pipeline.path}/rollback?wait=0", {"version": version})
+        yield from await_reset(test, pipeline)
+
+
+def restore(test, random):
+    """Takes a checkpoint of every replica and restores it later, possibly after an edit and before a crash."""
+    pipeline = random.choice(test.pipelines)
+    yield from test.quiesce(pipeline)
+    test.note(f"take a checkpoint of {pipeline.name}")
+    saved = [test.call_primary(placement, "checkpoint")["checkpoint"] for placement in pipeline.group["placements"]]
+    expected, pipeline.is_idle = pipeline.oracle.checkpoint(), False
+    test.publish(pipeline, 500)
+    if random.random() < 0.5:
+        pipeline.revision += 1
+        yield from test.deploy(pipeline)
+    yield from test.quiesce(pipeline)
+    test.note(f"restore the checkpoint of {pipeline.name}")
+    for placement, checkpoint in zip(pipeline.group["placements"], saved):
+        test.call_primary(placement, "restore", {"checkpoint": checkpoint})
+    pipeline.oracle.restore(expected)
+    yield from test.quiesce(pipeline)
+    pipeline.is_idle = False
+    if random.random() < 0.5:
+        yield from kill(test, random)
+
+
 def drain(test, random):
     worker = random.choice(random.choice(test.pipelines).pair(random.random()))
     test.note(f"drain {worker}")
@@ -109,4 +156,5 @@ def rescale(test, random):
 
 
 FAULTS = [kill, pause, isolate]
-OPERATIONS = [restart, rolling_restart, staggered_boot, restart_broker, edit, rollback, drain, rescale]
+EXCLUSIVE = [resetting_edit, restore]  # These never overlap with another action.
+OPERATIONS = [restart, rolling_restart, staggered_boot, restart_broker, edit, rollback, drain, rescale, *EXCLUSIVE]

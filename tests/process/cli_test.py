@@ -458,7 +458,7 @@ def test_apply_reports_a_state_reset_and_drain_reports_remaining_pipelines(singl
         (tmp_path / "w.json").write_text(
             json.dumps({"groups": [{"name": "g", "pipelines": [{"name": "p", "source": source}]}]})
         )
-        return perun(single, "apply", "-f", str(tmp_path / "w.json"))
+        return perun(single, "apply", "-f", str(tmp_path / "w.json"), "--allow-state-reset")
 
     single.add_mqtt_connector()
     assert apply(50).returncode == 0

@@ -273,6 +273,27 @@ def change_source(page, old, new):
     )
 
 
+def test_edit_and_rollback_ask_before_they_reset_state(single, page):
+    api, source = single.api(), "stream Total = Pour.aggregate(s: sum(l), n: count())"
+    api.post("pipeline-groups?wait=9", {"name": "g", "pipelines": [{"name": "p", "source": source}]})
+    api.post("pipeline-groups/g/inject", {"event_type": "Pour", "fields": {"l": 3}})
+    wait_until(lambda: api.get("pipeline-groups/g").json["placements"][0]["has_state"], 30, "state")
+    page.open(f"{single.coordinators[0].url}/ui/#/deploy/g/p")
+    page.wait_text("no changes")
+    change_source(page, "sum(l)", "sum(ml)")
+    page.wait_text("will be reset", "#change")
+    for button, status, version in ("#stay", "Deploy changes", 1), ("#sure", "Deployed in", 2):
+        page.run("document.querySelector('#deploy').click()")
+        page.wait_text("the state of sum(l) in Total is reset", "dialog[open]")
+        page.run(f"document.querySelector('{button}').click()")
+        page.wait_text(status, "#go")
+        assert api.get("pipeline-groups/g").json["version"] == version
+    page.open(f"{single.coordinators[0].url}/ui/#/g/g")
+    page.wait_text("Roll back", "#back")
+    page.run("document.querySelector('#back').click()")
+    page.wait_text("the state of sum(ml) in Total is reset", "dialog[open]")
+
+
 def test_compile_error_is_shown_and_fixed_by_a_click(deployed, page):
     page.open(f"{deployed.coordinators[0].url}/ui/#/deploy/filters/p0")
     page.wait_text("no changes")

@@ -1,9 +1,12 @@
 """Tests `perun diff`, `apply --dry-run`, `explain` and `rollback`, and the parsing of spec files."""
 import json
+import os
+import pty
+import subprocess
 
 import pytest
 
-from tests.harness.cluster import Cluster
+from tests.harness.cluster import Cluster, binary
 from tests.harness.load import Source
 from tests.harness.process import wait_until
 from tests.process import state_test
@@ -119,6 +122,42 @@ def test_diff_validates_a_connector_and_lists_all_affected_pipelines(single, tmp
     assert result.returncode == 1 and "keepalive" in result.stderr, result
 
 
+def test_apply_and_rollback_require_confirmation_to_reset_state(single, tmp_path):
+    path = tmp_path / "g.json"
+
+    def apply(items, *flags, name="p"):
+        source = f"stream Total = Pour.aggregate({items})"
+        path.write_text(json.dumps({"name": "g", "pipelines": [{"name": name, "source": source}]}))
+        return perun(single, "apply", "-f", path, *flags)
+
+    def pour():
+        response = single.api().post("pipeline-groups/g/inject", {"event_type": "Pour", "fields": {"l": 3}})
+        wait_until(lambda: single.api().get("pipeline-groups/g").json["placements"][0]["has_state"], 30, "state")
+        fields = response.json["worker_response"]["output_events"][0]["fields"]
+        return fields["s"], fields.get("n")
+
+    def roll_back_on_terminal(answer):
+        keyboard, terminal = pty.openpty()
+        with open(keyboard, "wb"), open(terminal, "wb"):
+            os.write(keyboard, answer)
+            argv = [binary(), "rollback", "g", "--server", single.coordinators[0].url]
+            return subprocess.run(argv, stdin=terminal, stderr=terminal, timeout=60, check=False).returncode
+
+    assert (apply("s: sum(l)").returncode, pour()) == (0, (3, None))
+    result = apply("s: sum(l), n: count()")
+    assert (result.returncode, pour()) == (0, (6, 1)) and "`count()` will start empty" in result.stderr
+    result = apply("s: sum(l * 10), n: count()")
+    assert (result.returncode, pour()) == (1, (9, 2))
+    assert "pipeline p: the state of `sum(l)` in `Total` is reset" in result.stderr
+    assert "pass --allow-state-reset" in result.stderr
+    assert (apply("s: sum(l), n: count()", name="renamed").returncode, pour()) == (1, (12, 3))
+    assert (apply("s: sum(l * 10), n: count()", "--allow-state-reset").returncode, pour()) == (0, (30, 4))
+    assert (perun(single, "rollback", "g").returncode, pour()) == (1, (60, 5))
+    assert (roll_back_on_terminal(b"\n"), pour()) == (1, (90, 6))
+    assert (roll_back_on_terminal(b"y\n"), pour()) == (0, (3, 7))
+    assert (perun(single, "rollback", "g", "--allow-state-reset").returncode, pour()) == (0, (30, 8))
+
+
 def test_diff_hides_passwords_and_reports_state_resets(single, tmp_path):
     program = (
         'connector own = mqtt(host: "127.0.0.1", port: %d, password: "s3cret")\n' % single.broker.port
@@ -149,7 +188,7 @@ def test_diff_hides_passwords_and_reports_state_resets(single, tmp_path):
         result.returncode == 6
         and "s3cret" not in result.stdout
         and 'host: "localhost"' in result.stdout
-        and "the state of `Sums` is reset by this update" in result.stderr
+        and "the state of `window` in `Sums` is reset because its key or definition changed" in result.stderr
     ), result
     assert "state will be kept" not in result.stdout and "some of its state will be reset" in result.stdout
     path.write_text(json.dumps(spec).replace("Sums", "Renamed"))

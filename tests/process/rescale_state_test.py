@@ -204,7 +204,9 @@ def test_unavoidable_state_reset_is_predicted_and_reported(source, connector, ca
     with Cluster(coordinators=1, workers=1) as cluster:
         sums, events = deploy(cluster, 2, source, **connector)
         assert cluster.api().post("explain", group(3, source)).json["pipelines"][0]["keeps_state"] is False
-        assert rescale(cluster, 3, source) == ["the state of `Sums` is reset by this update"]
+        assert rescale(cluster, 3, source) == [
+            "the state of `Sums` is reset because its partitioning across replicas changes"
+        ]
         assert reset_causes(cluster, 2) == {"the update changed the partitioning of Sums" + cause}
         check_state_reset(sums, events)
 

@@ -525,7 +525,7 @@ def test_update_keeps_the_state_of_unchanged_streams():
         assert response.json["status"] == "running"
         notes = [d for d in response.json["diagnostics"] if "state" in d["message"]]
         assert [(d["severity"], d["pipeline"], d["message"]) for d in notes] == [
-            ("warning", "p", "the state of `Long` is reset by this update")
+            ("warning", "p", "the state of `window` in `Long` is reset because its key or definition changed")
         ]
         source.publish(2).close()
         assert results.wait_distinct(2)

@@ -27,6 +27,9 @@ enum part_kind {
 };
 struct part {
     enum part_kind kind;
+    /* The id of the call in a running aggregate, otherwise 0. An update can add calls to a running aggregate at any
+     * time, so they cover different events and cannot share parts. */
+    uint64_t call_id;
     uint32_t argument;
     enum aggregate weighted; /* The aggregate of a PART_WEIGHTED. */
     uint32_t output_argument; /* The argument that top() outputs, or PROGRAM_NONE. */
@@ -58,6 +61,9 @@ struct aggregates {
     struct retained *merged; /* Scratch record for aggregates_merged(). */
 };
 #define COUNT_BYTES 8u /* The raw bytes of a record start with the event count. */
+/* The gap bitmap follows the count. Bit i + 1 is set if the record contains events from before an update added call i.
+ * Bit 0 is set if any other bit is. */
+#define GAP_WORDS(a) ((a)->window->aggregates_count / 64 + 1)
 /* The first word of a sum holds the number of terms and the following flags. */
 #define HAS_FLOATS (UINT64_C(1) << 63)
 #define IS_DURATION_SUM (UINT64_C(1) << 62) /* Only durations have been added so far. */
@@ -96,12 +102,13 @@ static uint32_t part_values(enum part_kind kind)
 }
 static bool is_same_part(const struct part *a, const struct part *b)
 {
-    return a->kind == b->kind && a->weighted == b->weighted && a->argument == b->argument &&
+    return a->kind == b->kind && a->call_id == b->call_id && a->weighted == b->weighted && a->argument == b->argument &&
            a->output_argument == b->output_argument && a->number >= b->number && a->number <= b->number;
 }
 static uint32_t add_part(struct aggregates *a, enum part_kind kind, const struct program_aggregate *aggregate)
 {
     struct part part = {.kind = kind,
+                        .call_id = a->window->kind == PROGRAM_WINDOW_ALL ? aggregate->id : 0,
                         .argument = aggregate->argument,
                         .weighted = kind == PART_WEIGHTED ? aggregate->kind : AGGREGATE_KINDS,
                         .output_argument = aggregate->result_argument,
@@ -126,11 +133,15 @@ static bool needs_values(const struct program_window *window, const struct progr
 }
 static uint32_t add_parts(struct aggregates *a, const struct program_aggregate *aggregate)
 {
+    /* Applies a part to the event's time, which follows the arguments and is never null. */
+    struct program_aggregate of_time = {
+        .id = aggregate->id, .argument = a->window->arguments_count, .result_argument = PROGRAM_NONE};
     if (needs_values(a->window, aggregate)) return PROGRAM_NONE;
     if (aggregate_is_time_weighted(aggregate->kind)) return add_part(a, PART_WEIGHTED, aggregate);
     switch (aggregate->kind) {
     case AGGREGATE_COUNT:
-        return aggregate->argument == PROGRAM_NONE ? PROGRAM_NONE : add_part(a, PART_COUNT, aggregate);
+        if (aggregate->argument != PROGRAM_NONE) return add_part(a, PART_COUNT, aggregate);
+        return a->window->kind == PROGRAM_WINDOW_ALL ? add_part(a, PART_COUNT, &of_time) : PROGRAM_NONE;
     case AGGREGATE_SUM:
     case AGGREGATE_AVG: return add_part(a, PART_SUM, aggregate);
     case AGGREGATE_STDDEV:
@@ -140,10 +151,7 @@ static uint32_t add_parts(struct aggregates *a, const struct program_aggregate *
     case AGGREGATE_FIRST: return add_part(a, PART_FIRST, aggregate);
     case AGGREGATE_LAST: return add_part(a, PART_LAST, aggregate);
     case AGGREGATE_WINDOW_START: /* A window without fixed boundaries starts with its earliest event. */
-        if (a->window->kind == PROGRAM_WINDOW_TIME || a->window->kind == PROGRAM_WINDOW_TRAILING) return PROGRAM_NONE;
-        return add_part(
-            a, PART_MIN,
-            &(struct program_aggregate){.argument = a->window->arguments_count, .result_argument = PROGRAM_NONE});
+        return program_window_has_bounds(a->window) ? PROGRAM_NONE : add_part(a, PART_MIN, &of_time);
     case AGGREGATE_EMA: return add_part(a, PART_EMA, aggregate);
     case AGGREGATE_MEDIAN:
     case AGGREGATE_PERCENTILE: return add_part(a, PART_PERCENTILE, aggregate);
@@ -173,7 +181,7 @@ struct aggregates *aggregates_create(const struct program_window *window, bool i
     a->parts = mem_zalloc_array(2 * window->aggregates_count + 1, sizeof *a->parts);
     a->part_of = mem_zalloc_array(window->aggregates_count + 1, sizeof *a->part_of);
     a->buffered = mem_zalloc_array(2 * window->aggregates_count + 1, sizeof *a->buffered);
-    a->record.bytes = COUNT_BYTES;
+    a->record.bytes = COUNT_BYTES + GAP_WORDS(a) * 8;
     for (uint32_t i = 0; i < window->aggregates_count; i++) {
         const struct program_aggregate *aggregate = &window->aggregates[i];
         a->part_of[i] = add_parts(a, aggregate);
@@ -220,6 +228,10 @@ static struct holistic holistic_of(const struct part *part, const struct retaine
 bool aggregates_can_grow(const struct aggregates *a)
 {
     return a->has_holistic || a->buffered_count > 0;
+}
+static uint64_t *gaps_of(const struct aggregates *a, const struct retained *record)
+{
+    return numbers_at(record, a->count_offset + COUNT_BYTES);
 }
 uint64_t aggregates_count(const struct aggregates *a, const struct retained *record)
 {
@@ -489,7 +501,9 @@ __attribute__((noinline)) static void merge_part(const struct part *part, struct
         holistic_class_of(part->kind)->merge(pool, holistic_of(part, record), holistic_of(part, later));
         return;
     case PART_WEIGHTED: weighted_merge(&weighted_of(part, record)->span, &weighted_of(part, later)->span); return;
-    case PART_EMA: UNREACHABLE(); /* Sliding windows have no EMA part. See needs_values(). */
+    case PART_EMA: /* Only tumbling windows have an EMA part, and all of its events are in one pane. */
+        if (*numbers_at(later, part->bytes) != 0) memcpy(numbers, numbers_at(later, part->bytes), part_bytes(PART_EMA));
+        return;
     }
     bool are_short = own->kind == VALUE_NULL && other->kind == VALUE_NULL;
     if (!are_short || !exact_merge(short_form(part), short_limbs(part, record), short_limbs(part, later)))
@@ -522,6 +536,8 @@ void aggregates_merge(const struct aggregates *a, struct pool *pool, struct reta
         if (UNLIKELY(!merge_fast(part, record, later)) && !has_total(a, part))
             merge_part(part, pool, record, work, later);
     *count += more;
+    for (uint32_t i = 0; UNLIKELY(*gaps_of(a, later) != 0) && i < GAP_WORDS(a); i++)
+        gaps_of(a, record)[i] |= gaps_of(a, later)[i];
 }
 void aggregates_enter(const struct aggregates *a, struct pool *pool, struct retained *head, struct work *work,
                       struct closed_pane pane)
@@ -561,7 +577,7 @@ void aggregates_leave(const struct aggregates *a, struct pool *pool, struct reta
 }
 void aggregates_clear_back(const struct aggregates *a, struct pool *pool, struct retained *head)
 {
-    *numbers_at(head, a->count_offset) = 0;
+    memset(numbers_at(head, a->count_offset), 0, COUNT_BYTES + GAP_WORDS(a) * 8);
     for (const struct part *part = a->parts; part < a->parts + a->parts_count; part++) {
         if (has_total(a, part)) continue;
         for (uint32_t i = 0; i < part_values(part->kind); i++) retained_clear(pool, &head[part->value + i]);
@@ -665,7 +681,7 @@ __attribute__((noinline)) static struct value variance_result(const struct aggre
 {
     const struct part *part = a->parts;
     struct sum sum, square;
-    while (part->kind != PART_SUM || part->argument != squares->argument) part++;
+    while (part->kind != PART_SUM || part->argument != squares->argument || part->call_id != squares->call_id) part++;
     uint64_t numbers = *numbers_at(record, part->bytes), count = numbers & SUM_COUNT;
     if (count < 2 || (numbers & IS_DURATION_SUM) != 0) return value_null();
     sum_load(part, record, work, &sum);
@@ -764,4 +780,52 @@ void aggregates_results(const struct aggregates *a, const struct retained *recor
             *results = result_of_values(a, aggregate, work, rows.values, rows.count);
         part++, results++;
     }
+}
+
+/* ---- Updates ---- */
+enum { COLUMN_COUNT = AGGREGATES_COLUMN_MIN, COLUMN_GAPS };
+
+static uint64_t argument_id(const struct aggregates *a, uint32_t argument)
+{
+    return argument < a->window->arguments_count ? a->window->arguments[argument].id : 0;
+}
+void aggregates_describe(const struct aggregates *a, uint32_t area, uint32_t first_value, struct schema *schema)
+{
+    schema_add(schema, (struct column){COLUMN_COUNT, area, .size.bytes = COUNT_BYTES});
+    schema_add(schema, (struct column){COLUMN_GAPS, area, .at.bytes = COUNT_BYTES, .size.bytes = GAP_WORDS(a) * 8});
+    for (uint32_t i = 0; i < a->window->aggregates_count; i++)
+        schema_add(schema, (struct column){a->window->aggregates[i].id, area, .number = i});
+    for (const struct part *part = a->parts; part < a->parts + a->parts_count; part++) {
+        uint64_t id = SCHEMA_ID(part->kind, part->kind == PART_WEIGHTED ? part->weighted : 0, part->call_id,
+                                argument_id(a, part->argument), argument_id(a, part->output_argument));
+        schema_add(schema, (struct column){bytes_hash(id, &part->number, sizeof part->number), area,
+                                           .at = {first_value + part->value, part->bytes - a->count_offset},
+                                           .size = {part_values(part->kind), part_bytes(part->kind)}});
+    }
+}
+static bool has_gap(const uint64_t *gaps, uint64_t call)
+{
+    return (gaps[(call + 1) / 64] >> (call + 1) % 64 & 1) != 0;
+}
+void aggregates_convert(const struct aggregates *a, const struct conversion *c, uint32_t area, struct record_view old,
+                        struct retained *record)
+{
+    struct record_view old_gaps = conversion_get(c, area, COLUMN_GAPS, old);
+    uint64_t *gaps = memset(gaps_of(a, record), 0, GAP_WORDS(a) * sizeof *gaps);
+    if (a->window->kind == PROGRAM_WINDOW_ALL || aggregates_count(a, record) == 0) return;
+    for (uint32_t i = 0; i < a->window->aggregates_count; i++) {
+        const struct program_aggregate *call = &a->window->aggregates[i];
+        const struct column *before = conversion_find(c, area, call->id);
+        bool is_known = before != NULL && before->number + UINT64_C(1) < old_gaps.size.bytes * 8;
+        bool is_bound = call->kind == AGGREGATE_WINDOW_END ||
+                        (call->kind == AGGREGATE_WINDOW_START && program_window_has_bounds(a->window));
+        if (is_bound || (is_known && !has_gap(old_gaps.bytes, before->number))) continue;
+        gaps[0] |= 1;
+        gaps[(i + 1) / 64] |= UINT64_C(1) << (i + 1) % 64;
+    }
+}
+void aggregates_hide_partial(const struct aggregates *a, const struct retained *record, struct value *results)
+{
+    for (uint32_t i = 0; UNLIKELY(*gaps_of(a, record) != 0) && i < a->window->aggregates_count; i++)
+        if (has_gap(gaps_of(a, record), i)) results[i] = value_null();
 }

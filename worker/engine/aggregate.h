@@ -8,7 +8,7 @@
  * the records. Use these functions only on the pipeline's thread. */
 #pragma once
 
-#include "worker/engine/store.h"
+#include "worker/engine/conversion.h"
 #include "worker/engine/vm.h"
 #include "worker/engine/time_weighted.h"
 
@@ -79,3 +79,14 @@ void aggregates_add_weighted(const struct aggregates *aggregates, struct retaine
                              const struct value *values, int64_t at_ms);
 void aggregates_weighted_results(const struct aggregates *aggregates, const struct retained *head,
                                  const struct retained *record, struct weighted_interval window, struct value *results);
+
+/* ---- Updates ---- */
+#define AGGREGATES_COLUMN_MIN 100u /* Smaller column ids are free for the caller. */
+/* Describes a record whose values start at index `first_value` of `area`, and whose raw bytes come first. */
+void aggregates_describe(const struct aggregates *aggregates, uint32_t area, uint32_t first_value,
+                         struct schema *schema);
+/* Marks the calls that have missed events of a converted record. Running aggregates have no such marks. */
+void aggregates_convert(const struct aggregates *aggregates, const struct conversion *c, uint32_t area,
+                        struct record_view old, struct retained *record);
+/* Replaces the results of the marked calls with null. */
+void aggregates_hide_partial(const struct aggregates *aggregates, const struct retained *record, struct value *results);

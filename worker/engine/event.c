@@ -177,7 +177,12 @@ struct value event_item(struct work *work, const struct event *event, const stru
 struct value event_capture(struct work *work, const struct event *event, const struct program *program,
                            const struct program_capture *capture)
 {
-    if (capture->kind == PROGRAM_CAPTURE_EVENT) return event_as_part(work, event);
+    if (capture->kind == PROGRAM_CAPTURE_SOURCE_TIME) return value_int(event->time_ms);
+    if (capture->kind == PROGRAM_CAPTURE_SOURCE && event->kind != EVENT_BUILT &&
+        event->scan.timestamp.kind == SCAN_MISSING)
+        return value_of_scan(work, &(struct scan_value){.kind = SCAN_OBJECT, .text = event->scan.body});
+    if (capture->kind == PROGRAM_CAPTURE_EVENT || capture->kind == PROGRAM_CAPTURE_SOURCE)
+        return event_as_part(work, event);
     if (capture->kind == PROGRAM_CAPTURE_ITEM) return event_item(work, event, program, capture->path);
     struct value v = event_path(work, event, program, capture->path);
     if (v.kind != VALUE_NULL) return v;

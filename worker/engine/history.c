@@ -64,7 +64,37 @@ static bool prev_on_event(struct pipeline *p, struct stage *stage, const struct 
     if (stored == program->values_count) stage_renew(p, cell);
     return true;
 }
-const struct operator_class prev_class = {.open = prev_open, .close = prev_close, .on_event = prev_on_event};
+static uint64_t ring_id(const struct program_prev_value *value)
+{
+    return SCHEMA_ID(value->value.id, value->keeps_nulls);
+}
+static void prev_describe(const struct program *program UNUSED, const struct stage *stage, struct schema *schema)
+{
+    const struct history *history = stage->context;
+    for (uint32_t i = 0; i < stage->op->prev->values_count; i++)
+        schema_add(schema, (struct column){.id = ring_id(&stage->op->prev->values[i]),
+                                           .at = {history->rings[i].first, i * (uint32_t)sizeof(uint64_t)},
+                                           .size = {history->rings[i].size, sizeof(uint64_t)}});
+}
+/* Copies the newest values of each ring whose size has changed. */
+static void prev_convert(const struct conversion *c, uint32_t area, struct record_view old, struct record_view new)
+{
+    const struct history *history = c->stage->context;
+    for (uint32_t i = 0; i < c->stage->op->prev->values_count; i++) {
+        struct ring ring = history->rings[i];
+        struct record_view from = conversion_get(c, area, ring_id(&c->stage->op->prev->values[i]), old);
+        uint32_t size = from.size.values;
+        if (from.size.bytes != sizeof(uint64_t) || size == ring.size) continue;
+        for (uint32_t back = 1; back < size && back < ring.size; back++)
+            retained_copy(&c->stage->store.pool, &new.values[ring.first + ring.size - back],
+                          &from.values[(*(uint64_t *)from.bytes + size - back) % size]);
+    }
+}
+const struct operator_class prev_class = {.open = prev_open,
+                                          .close = prev_close,
+                                          .on_event = prev_on_event,
+                                          .describe = prev_describe,
+                                          .convert_record = prev_convert};
 
 /* ---- Changed ---- */
 /* Describes the last forwarded event and follows its values in the cell head. `changed` compares with that event rather
@@ -209,7 +239,7 @@ static bool limit_on_event(struct pipeline *p, struct stage *stage, const struct
     if (cell == NULL) return false;
     int64_t *forwarded = cell_bytes(&stage->store, cell);
     (void)event;
-    if (*forwarded == stage->op->number) return false;
+    if (*forwarded >= stage->op->number) return false;
     (*forwarded)++;
     return true;
 }
@@ -217,7 +247,7 @@ static bool limit_validate(struct pipeline *p, const struct stage *stage, struct
 {
     const int64_t *forwarded = cell_bytes(&stage->store, cell);
     (void)p;
-    return *forwarded >= 0 && *forwarded <= stage->op->number;
+    return *forwarded >= 0; /* The count exceeds the limit if an update has lowered the limit. */
 }
 const struct operator_class limit_class = {.open = limit_open, .on_event = limit_on_event, .validate = limit_validate};
 
@@ -259,6 +289,7 @@ static void debounce_on_timer(struct pipeline *p, struct stage *stage, struct ce
 const struct operator_class debounce_class = {.open = pending_open,
                                               .on_event = debounce_on_event,
                                               .on_timer = debounce_on_timer,
+                                              .convert_cell = conversion_retime_cell,
                                               .flush = emit_pending,
                                               .validate = pending_validate};
 
@@ -288,5 +319,6 @@ static void throttle_on_timer(struct pipeline *p, struct stage *stage, struct ce
 const struct operator_class throttle_class = {.open = pending_open,
                                               .on_event = throttle_on_event,
                                               .on_timer = throttle_on_timer,
+                                              .convert_cell = conversion_retime_cell,
                                               .flush = emit_pending,
                                               .validate = pending_validate};

@@ -4,7 +4,7 @@
  * order, so they expire from the front, and the rows of each side form a linked list. */
 
 #include "common/base/mem.h"
-#include "worker/engine/streams.h"
+#include "worker/engine/capture.h"
 
 #define NO_EVENT INT64_MIN
 
@@ -285,10 +285,36 @@ static bool join_validate(struct pipeline *p, const struct stage *stage, struct 
     return linked_count == cell->rows_count && state_has_values(stage, cell);
 }
 
+/* ---- Updates ---- */
+static void join_describe(const struct program *program, const struct stage *stage, struct schema *schema)
+{
+    const struct program_join *join = stage->op->join;
+    capture_describe(program, join->captures, join->captures_count, AREA_HEAD, schema);
+    if (stage->store.row_bytes > 0) capture_describe(program, join->captures, join->captures_count, AREA_ROW, schema);
+}
+/* An event that has already expired stays expired. */
+static void retime(const struct conversion *c, struct stored_event *stored)
+{
+    if (stored->expires_ms >= c->now_ms) stored->expires_ms = conversion_retime(c, stored->expires_ms);
+}
+static void join_convert_record(const struct conversion *c, uint32_t area, struct record_view old,
+                                struct record_view new)
+{
+    const struct program_join *join = c->stage->op->join;
+    for (uint32_t i = 0; i < join->captures_count; i++)
+        capture_convert(c, area, old, &join->captures[i], &new.values[i]);
+    if (area == AREA_ROW) retime(c, new.bytes);
+    for (uint32_t i = 0; area == AREA_HEAD && i < join->sides_count; i++)
+        retime(c, &((struct side *)new.bytes)[i].latest);
+}
+
 const struct operator_class join_class = {.open = join_open,
                                           .close = join_close,
                                           .on_event = join_on_event,
                                           .read_key = join_read_key,
                                           .shift = join_shift,
                                           .on_timer = join_on_timer,
-                                          .validate = join_validate};
+                                          .validate = join_validate,
+                                          .describe = join_describe,
+                                          .convert_record = join_convert_record,
+                                          .convert_cell = conversion_retime_cell};

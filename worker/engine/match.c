@@ -12,6 +12,7 @@
 #include <math.h>
 
 #include "common/base/mem.h"
+#include "worker/engine/capture.h"
 #include "worker/engine/match_plan.h"
 #include "worker/engine/sort.h"
 
@@ -1027,10 +1028,82 @@ static bool match_validate(struct pipeline *p, const struct stage *stage, struct
     return !is_key_forwarded || key_is_valid(cell_key(&stage->store, cell));
 }
 
+/* ---- Updates ---- */
+enum { COLUMN_EXTRA };
+
+static void match_describe(const struct program *program, const struct stage *stage, struct schema *schema)
+{
+    const struct match *m = stage->context;
+    capture_describe(program, m->program->captures, m->program->captures_count, AREA_ROW, schema);
+    if (m->has_extra)
+        schema_add(schema, (struct column){COLUMN_EXTRA, AREA_ROW, .at.bytes = sizeof(struct run),
+                                           .size.bytes = sizeof(struct run_extra)});
+    for (uint32_t i = 0; i < m->program->steps_count; i++) {
+        const struct program_step *step = &m->program->steps[i];
+        /* This empty column causes a conversion if one of the step's time limits changes. */
+        schema_add(schema,
+                   (struct column){.id = SCHEMA_ID(i, (uint64_t)step->within_ms, (uint64_t)step->since_previous_ms)});
+        if (m->step_plans[i].loop != NULL) match_loop_describe(m->step_plans[i].loop, schema);
+    }
+}
+/* Reconstructs the times of a run that had no struct run_extra. */
+static struct run_extra derive_extra(const struct conversion *c, struct record_view old, const struct run *run)
+{
+    struct run_extra extra = {.first_ms = c->now_ms, .last_ms = c->now_ms};
+    struct event event;
+    if (run->deadline_ms != STORE_NEVER && c->old.header.timeout_ms != STORE_NEVER)
+        extra.first_ms = clock_shifted(run->deadline_ms, 1 - c->old.header.timeout_ms);
+    else if (capture_old_event(c, AREA_ROW, old, 0, &event))
+        extra.first_ms = event.time_ms;
+    if (capture_old_event(c, AREA_ROW, old, run->last_step[0], &event)) extra.last_ms = event.time_ms;
+    return extra;
+}
+/* Applies the new time limits to a run. A run that has already expired stays expired. */
+static void convert_deadline(const struct conversion *c, struct record_view old, struct run *run)
+{
+    const struct match *m = c->stage->context;
+    struct record_view stored = conversion_get(c, AREA_ROW, COLUMN_EXTRA, old);
+    struct run_extra extra =
+        stored.size.bytes == sizeof extra ? *(struct run_extra *)stored.bytes : derive_extra(c, old, run);
+    if (m->has_extra) *extra_of(run) = extra;
+    if (run->deadline_ms < c->now_ms || !are_steps_valid(m, run) || !clock_is_valid(extra.first_ms) ||
+        !clock_is_valid(extra.last_ms))
+        return;
+    if (m->has_extra)
+        update_deadline(m, run);
+    else
+        run->deadline_ms = deadline_after(extra.first_ms, m->length_ms);
+    /* An overdue absence matches at the time of the update. */
+    if (m->program->is_absence) run->deadline_ms = clock_later(run->deadline_ms, c->now_ms - 1);
+}
+static void match_convert_record(const struct conversion *c, uint32_t area, struct record_view old,
+                                 struct record_view new)
+{
+    const struct match *m = c->stage->context;
+    for (uint32_t i = 0; i < m->program->steps_count; i++)
+        if (m->step_plans[i].loop != NULL) match_loop_convert(m->step_plans[i].loop, c, area, old, new);
+    if (area == AREA_HEAD) return;
+    for (uint32_t i = 0; i < m->program->captures_count; i++) {
+        const struct program_capture *capture = &m->program->captures[i];
+        if (capture->kind != PROGRAM_CAPTURE_COUNT && !match_loop_computes(m->program, capture))
+            capture_convert(c, area, old, capture, &new.values[i]);
+    }
+    ((struct run *)new.bytes)->bound = (double)NAN;
+    convert_deadline(c, old, new.bytes);
+}
+static void match_convert_cell(const struct conversion *c, struct cell *cell)
+{
+    cell_set_due(&c->stage->store, cell, STORE_NEVER);
+    if (cell->rows_count > 0) schedule_expiry(c->p, c->stage, cell, run_at(c->stage, cell, cell->rows_count - 1));
+}
+
 const struct operator_class match_class = {.open = match_open,
                                            .close = match_close,
                                            .on_event = match_on_event,
                                            .read_key = match_read_key,
                                            .shift = match_shift,
                                            .on_timer = match_on_timer,
-                                           .validate = match_validate};
+                                           .validate = match_validate,
+                                           .describe = match_describe,
+                                           .convert_record = match_convert_record,
+                                           .convert_cell = match_convert_cell};

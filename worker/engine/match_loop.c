@@ -3,6 +3,7 @@
 
 #include "common/base/mem.h"
 #include "worker/engine/aggregate.h"
+#include "worker/engine/capture.h"
 
 #define TRIM_ENTRIES_MIN 4u /* The log grows by at least this many entries between two trims. */
 
@@ -27,7 +28,7 @@ struct match_loop {
     bool can_expire, logs_events, logs_arguments, has_direct_elements;
     uint32_t log; /* Index of the log in the head. */
     /* Indexes in the row. The values of the aggregate record are followed by a string with its raw bytes. */
-    uint32_t count, ranges, record;
+    uint32_t count, source, ranges, record;
     struct program_window window; /* Lists the arguments, and all aggregates other than collect(). */
     struct program_argument *arguments;
     struct program_aggregate *calls;
@@ -53,6 +54,7 @@ static void plan_capture(struct match_loop *loop, uint32_t index)
 {
     const struct program_capture *capture = &loop->program->captures[index];
     if (capture->kind == PROGRAM_CAPTURE_COUNT) loop->count = index;
+    if (capture->kind == PROGRAM_CAPTURE_SOURCE) loop->source = index;
     if (!match_loop_computes(loop->program, capture)) return;
     if (capture->kind != PROGRAM_CAPTURE_AGGREGATE) {
         loop->has_direct_elements |= is_direct_element(loop, capture);
@@ -65,7 +67,10 @@ static void plan_capture(struct match_loop *loop, uint32_t index)
     if (capture->aggregate == AGGREGATE_COLLECT) return;
     loop->result_of[index] = loop->window.aggregates_count;
     loop->calls[loop->window.aggregates_count++] =
-        (struct program_aggregate){.kind = capture->aggregate, .argument = argument, .result_argument = PROGRAM_NONE};
+        (struct program_aggregate){.kind = capture->aggregate,
+                                   .id = SCHEMA_ID(capture->aggregate, capture->argument.id),
+                                   .argument = argument,
+                                   .result_argument = PROGRAM_NONE};
 }
 static void plan_layout(struct match_loop *loop, struct store_layout *layout)
 {
@@ -258,6 +263,10 @@ static struct value read_aggregate(const struct match_loop *loop, struct loop_ru
 }
 
 /* ---- Adding and dropping events ---- */
+static bool is_positive(const struct retained *count)
+{
+    return count->kind == VALUE_INT && count->integer > 0;
+}
 void match_loop_prepare(const struct match_loop *loop, struct loop_run run, const struct event *event, int64_t now_ms)
 {
     for (uint32_t i = 0; i < loop->window.arguments_count; i++)
@@ -301,14 +310,45 @@ void match_loop_drop(const struct match_loop *loop, struct loop_run run)
         retained_buffer_shift(&run.store->pool, ranges, sizeof oldest);
     else
         set_range(ranges, 0, oldest.first + 1, oldest.count - 1);
-    for (uint32_t i = 0; i < loop->program->captures_count; i++)
-        if (loop->program->captures[i].step == loop->step && loop->program->captures[i].kind == PROGRAM_CAPTURE_COUNT)
-            run.row[i].integer--;
+    for (uint32_t i = 0; i < loop->program->captures_count; i++) {
+        const struct program_capture *capture = &loop->program->captures[i];
+        bool is_count = capture->kind == PROGRAM_CAPTURE_COUNT ||
+                        (capture->kind == PROGRAM_CAPTURE_AGGREGATE && is_positive(&run.row[i]));
+        if (capture->step == loop->step && is_count) run.row[i].integer--;
+    }
     for (uint32_t i = 0; loop->aggregates != NULL && i <= aggregates_record(loop->aggregates).values; i++)
         retained_clear(&run.store->pool, &run.row[loop->record + i]);
 }
 
-/* ---- Reading captures ---- */
+/* ---- Reading captures ----
+ *
+ * An update can add captures to a run that already has events. The log then lacks the oldest events, or has null in
+ * their place. The row's value for an aggregate capture counts the events that the aggregate has missed. */
+static int64_t unlogged_count(const struct match_loop *loop, const struct retained *row)
+{
+    int64_t count = row[loop->count].integer;
+    for (uint32_t i = 0; i < ranges_count(&row[loop->ranges]); i++) count -= range_at(&row[loop->ranges], i).count;
+    return count;
+}
+/* Returns a run's event that the log lacks. Only the last event is available, and the others are null. */
+static struct value unlogged_event(const struct match_loop *loop, struct loop_run run, int64_t at)
+{
+    struct event event;
+    bool is_known = at == run.row[loop->count].integer - 1 &&
+                    capture_restore_event(&run.p->vm.work, &run.row[loop->source], &run.row[loop->source + 1], &event);
+    return is_known ? event_as_part(&run.p->vm.work, &event) : value_null();
+}
+/* Pads the logged events, which are the newest ones, to the run's event count. */
+static struct value pad_events(const struct match_loop *loop, struct loop_run run, struct value logged)
+{
+    int64_t count = run.row[loop->count].integer, missing = count - logged.count;
+    if (LIKELY(missing == 0) || logged.kind != VALUE_ARRAY || count > LIMIT_EXPRESSION_ELEMENTS_MAX) return logged;
+    struct value *items = work_alloc_uncharged(&run.p->vm.work, (size_t)count * sizeof *items);
+    if (items == NULL) return value_null();
+    for (int64_t i = 0; i < count; i++)
+        items[i] = i < missing ? unlogged_event(loop, run, i) : logged.items[i - missing];
+    return value_array(items, (uint32_t)count);
+}
 /* Returns an array of the non-null values in one column of the run's entries. */
 static struct value read_column(const struct match_loop *loop, struct loop_run run, uint32_t column)
 {
@@ -330,13 +370,20 @@ static struct value read_column(const struct match_loop *loop, struct loop_run r
 struct value match_loop_read(const struct match_loop *loop, struct loop_run run, uint32_t index)
 {
     const struct program_capture *capture = &loop->program->captures[index];
-    if (capture->kind == PROGRAM_CAPTURE_EVENT) return read_column(loop, run, event_column(loop));
+    if (capture->kind == PROGRAM_CAPTURE_EVENT)
+        return pad_events(loop, run, read_column(loop, run, event_column(loop)));
     if (is_direct_element(loop, capture)) return retained_get(&run.row[index], &run.p->vm.work);
     if (capture->kind == PROGRAM_CAPTURE_ELEMENT) {
         int64_t count = run.row[loop->count].integer, at = capture->index < 0 ? count + capture->index : capture->index;
         if (at < 0 || at >= count) return value_null();
-        return decode_entry(loop, run, entry_of(&run.row[loop->ranges], (uint32_t)at), event_column(loop));
+        int64_t logged_at = at - unlogged_count(loop, run.row);
+        struct value event =
+            logged_at < 0
+                ? value_null()
+                : decode_entry(loop, run, entry_of(&run.row[loop->ranges], (uint32_t)logged_at), event_column(loop));
+        return value_is_null(event) ? unlogged_event(loop, run, at) : event;
     }
+    if (UNLIKELY(is_positive(&run.row[index]))) return value_null();
     if (capture->aggregate != AGGREGATE_COLLECT) return read_aggregate(loop, run, loop->result_of[index]);
     struct value values = read_column(loop, run, loop->result_of[index]);
     return values.count == 0 ? value_null() : values;
@@ -357,7 +404,7 @@ static bool is_log_valid(const struct match_loop *loop, const struct retained *l
     }
     return in.length == 0;
 }
-/* The ranges must ascend, lie within the log and contain `count` entries in total. */
+/* The ranges must ascend, lie within the log and contain at most `count` entries in total. */
 static bool are_ranges_valid(const struct retained *ranges, const struct retained *log, int64_t count)
 {
     uint64_t end = 0;
@@ -368,7 +415,7 @@ static bool are_ranges_valid(const struct retained *ranges, const struct retaine
         end = (uint64_t)range.first + range.count;
         count -= range.count;
     }
-    return count == 0 && end <= entries_count(log);
+    return count >= 0 && end <= entries_count(log);
 }
 static bool is_record_valid(const struct match_loop *loop, const struct retained *row)
 {
@@ -386,7 +433,99 @@ bool match_loop_is_valid(const struct match_loop *loop, const struct store *stor
     for (uint32_t i = 0; i < cell->rows_count; i++) {
         const struct retained *row = cell_row(store, cell, i);
         if (has_log && !are_ranges_valid(&row[loop->ranges], log, row[loop->count].integer)) return false;
+        if (loop->can_expire && unlogged_count(loop, row) > 0) return false;
         if (loop->aggregates != NULL && !is_record_valid(loop, row)) return false;
     }
     return true;
+}
+
+/* ---- Updates ---- */
+/* COLUMN_LOG has the number of values per entry. COLUMN_LOGGED has the position of one value in an entry. */
+enum { COLUMN_LOG, COLUMN_LOGGED, COLUMN_RANGES, COLUMN_RECORD };
+
+static uint32_t entry_width(const struct match_loop *loop)
+{
+    return event_column(loop) + loop->logs_events;
+}
+static uint64_t logged_id(const struct match_loop *loop, uint32_t column)
+{
+    return SCHEMA_ID(COLUMN_LOGGED, loop->step, column < event_column(loop),
+                     column < event_column(loop) ? loop->arguments[column].id : 0);
+}
+void match_loop_describe(const struct match_loop *loop, struct schema *schema)
+{
+    if (match_loop_has_log(loop)) {
+        schema_add(schema, (struct column){SCHEMA_ID(COLUMN_LOG, loop->step), AREA_HEAD, entry_width(loop),
+                                           .at.values = loop->log, .size.values = LOG_VALUES});
+        schema_add(schema, (struct column){SCHEMA_ID(COLUMN_RANGES, loop->step), AREA_ROW, .at.values = loop->ranges,
+                                           .size.values = 1});
+    }
+    for (uint32_t i = 0; i < entry_width(loop); i++)
+        schema_add(schema, (struct column){logged_id(loop, i), .number = i});
+    if (loop->aggregates == NULL) return;
+    schema_add(schema, (struct column){SCHEMA_ID(COLUMN_RECORD, loop->step), AREA_ROW, .at.values = loop->record,
+                                       .size.values = aggregates_record(loop->aggregates).values + 1});
+    aggregates_describe(loop->aggregates, AREA_NESTED + loop->step, 0, schema);
+}
+/* Appends the encoded value that `column` locates in an old entry, or null. */
+static void append_old_value(struct pool *pool, struct retained *data, struct bytes entry, const struct column *column)
+{
+    bool is_found = column != NULL;
+    for (uint32_t i = 0; is_found && i < column->number; i++) is_found = value_skip(&entry);
+    struct bytes rest = entry;
+    if (is_found && value_skip(&rest))
+        retained_buffer_append(pool, data, entry.data, entry.length - rest.length);
+    else
+        retained_buffer_append(pool, data, &(uint8_t){VALUE_NULL}, 1);
+}
+static void convert_log(const struct match_loop *loop, const struct conversion *c, struct record_view old,
+                        struct retained *log)
+{
+    struct pool *pool = &c->stage->store.pool;
+    struct record_view from = conversion_get(c, AREA_HEAD, SCHEMA_ID(COLUMN_LOG, loop->step), old);
+    if (from.size.values != LOG_VALUES || !retained_is_buffer(&from.values[LOG_DATA], 1) ||
+        !retained_is_buffer(&from.values[LOG_ENTRIES], sizeof(struct entry)))
+        return;
+    const struct retained *data = &from.values[LOG_DATA];
+    retained_clear(pool, &log[LOG_DATA]);
+    retained_clear(pool, &log[LOG_ENTRIES]);
+    for (uint32_t i = 0; i < entries_count(from.values) && entry_at(from.values, i)->offset <= data->length; i++) {
+        struct entry entry = *entry_at(from.values, i);
+        struct bytes values = bytes_of((char *)retained_buffer(data) + entry.offset, data->length - entry.offset);
+        entry.offset = log[LOG_DATA].length;
+        retained_buffer_append(pool, &log[LOG_ENTRIES], &entry, sizeof entry);
+        for (uint32_t k = 0; k < entry_width(loop); k++)
+            append_old_value(pool, &log[LOG_DATA], values, conversion_find(c, AREA_HEAD, logged_id(loop, k)));
+    }
+}
+static void convert_aggregates(const struct match_loop *loop, const struct conversion *c, struct record_view old,
+                               struct loop_run run)
+{
+    struct store_record size = aggregates_record(loop->aggregates);
+    struct record_view from = conversion_get(c, AREA_ROW, SCHEMA_ID(COLUMN_RECORD, loop->step), old);
+    if (from.size.values == 0) return;
+    const struct retained *raw = &from.values[from.size.values - 1];
+    if (!retained_is_buffer(raw, 1) || raw->length == 0) return;
+    for (uint32_t i = 0; i <= size.values; i++) retained_clear(&run.store->pool, &run.row[loop->record + i]);
+    (void)load_record(loop, run.row);
+    conversion_copy(c, AREA_NESTED + loop->step,
+                    (struct record_view){from.values, retained_buffer(raw), {from.size.values - 1, raw->length}},
+                    (struct record_view){loop->scratch, loop->scratch + size.values, size});
+    save_record(loop, run);
+}
+void match_loop_convert(const struct match_loop *loop, const struct conversion *c, uint32_t area,
+                        struct record_view old, struct record_view new)
+{
+    struct loop_run run = {.p = c->p, .store = &c->stage->store, .row = new.values};
+    if (area == AREA_HEAD && match_loop_has_log(loop)) convert_log(loop, c, old, &new.values[loop->log]);
+    if (area == AREA_HEAD || !is_positive(&run.row[loop->count])) return;
+    if (loop->aggregates != NULL) convert_aggregates(loop, c, old, run);
+    for (uint32_t i = 0; i < loop->program->captures_count; i++) {
+        const struct program_capture *capture = &loop->program->captures[i];
+        if (capture->step != loop->step || conversion_find(c, area, capture_id(c->p->program, capture)) != NULL)
+            continue;
+        if (capture->kind == PROGRAM_CAPTURE_AGGREGATE) run.row[i] = run.row[loop->count];
+        if (is_direct_element(loop, capture))
+            retained_set(&run.store->pool, &run.row[i], &c->p->vm.work, unlogged_event(loop, run, capture->index));
+    }
 }

@@ -41,3 +41,7 @@ void match_loop_shift(const struct match_loop *loop, struct cell *cell, int64_t 
 struct value match_loop_read(const struct match_loop *loop, struct loop_run run, uint32_t capture);
 /* Validates the loop's state in a cell from a snapshot. The event counts must already be valid. */
 bool match_loop_is_valid(const struct match_loop *loop, const struct store *store, const struct cell *cell);
+/* The loop's share of the `describe` and `convert_record` callbacks of the sequence operator. */
+void match_loop_describe(const struct match_loop *loop, struct schema *schema);
+void match_loop_convert(const struct match_loop *loop, const struct conversion *c, uint32_t area,
+                        struct record_view old, struct record_view new);

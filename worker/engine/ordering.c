@@ -62,8 +62,10 @@ static bool clocks_validate(struct pipeline *p, const struct stage *stage, struc
     return clock->newest_ms >= CLOCK_MS_MIN && clock->newest_ms <= clock->reached_ms &&
            clock->reached_ms <= p->clock_ms;
 }
-static const struct operator_class clocks_class = {
-    .open = clocks_open, .on_timer = clocks_on_timer, .validate = clocks_validate};
+static const struct operator_class clocks_class = {.open = clocks_open,
+                                                   .on_timer = clocks_on_timer,
+                                                   .validate = clocks_validate,
+                                                   .convert_cell = conversion_retime_cell};
 
 /* ---- Reorder buffer ---- */
 enum { WAITING_KEY = RETAINED_EVENT_VALUES, WAITING_VALUES }; /* The key's bytes follow the retained event. */

@@ -66,7 +66,8 @@ static void open_stage(struct pipeline *p, struct stage *stage, uint32_t stream,
     if (stage->class == NULL) return;
     stage->timing = timing_of(op, p->event_time != NULL);
     add_stateful_stage(p, stage);
-    if (p->event_time == NULL || stage->timing.order != TIMING_ORDERED) return;
+    /* An update can remove a window's last ordered call while events are waiting, so every window has a buffer. */
+    if (p->event_time == NULL || (stage->timing.order != TIMING_ORDERED && op->kind != OPERATOR_WINDOW)) return;
     ordering_create(stage);
     add_stateful_stage(p, &stage->ordering->buffer);
     add_stateful_stage(p, &stage->ordering->clocks);
@@ -93,10 +94,13 @@ static void close_stage(struct stage *stage)
     bytes_buffer_free(&stage->key);
     if (stage->class == NULL) return;
     store_free(&stage->store);
+    schema_free(&stage->schema);
     if (stage->class->close != NULL) stage->class->close(stage);
     if (stage->ordering == NULL) return;
     store_free(&stage->ordering->buffer.store);
     store_free(&stage->ordering->clocks.store);
+    schema_free(&stage->ordering->buffer.schema);
+    schema_free(&stage->ordering->clocks.schema);
     free(stage->ordering);
 }
 

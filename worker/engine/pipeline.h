@@ -261,12 +261,12 @@ bool pipeline_has_state(const struct pipeline *pipeline);
 /* Appends a snapshot of the operator state and the clock, followed by a checksum. Identical histories produce identical
  * bytes. */
 void pipeline_write_state(const struct pipeline *pipeline, struct bytes_buffer *out);
-/* Restores a snapshot into a new pipeline. A stream's state is discarded if its definition or the partitioning across
+/* Restores a snapshot into a new pipeline. An operator's state is discarded if its identity or the partitioning across
  * replicas has changed. The reason and the affected streams are appended to `reset_reason`. On ERR_CORRUPT, the
  * pipeline is left without state. */
 MUST_CHECK int pipeline_read_state(struct pipeline *pipeline, struct bytes state, struct text_builder *reset_reason);
 
-/* Replaces the state of a running pipeline. Returns ERR_INVALID if the snapshot does not fully match the program, or
+/* Replaces the state of a running pipeline. Returns ERR_INVALID if some of the snapshot would be discarded, or
  * ERR_CORRUPT if it is malformed. The state is unchanged on error. */
 MUST_CHECK int pipeline_replace_state(struct pipeline *pipeline, struct bytes state);
 

@@ -83,7 +83,7 @@ static inline void fire(struct pipeline *p, struct stage *stage, int64_t due_ms)
     stage->now_ms = due_ms;
     p->vm.now_ms = clock_earlier(due_ms, p->clock_ms);
     p->window_end_ms = stage->timing.emits_windows ? due_ms : STORE_NEVER;
-    if (stage->ordering != NULL) ordering_on_timer(p, stage, cell, due_ms);
+    if (stage->ordering != NULL && stage->timing.order == TIMING_ORDERED) ordering_on_timer(p, stage, cell, due_ms);
     stage_select(p, stage, cell);
     stage->class->on_timer(p, stage, cell, due_ms);
     p->window_end_ms = STORE_NEVER;

@@ -516,7 +516,22 @@ static bool read_record(struct store *store, struct store_record layout, struct 
         if (!retained_read(&store->pool, &values[i], in)) return false;
     return bytes_take(in, bytes, layout.bytes);
 }
-static bool read_cell(struct store *store, struct bytes *in, uint64_t tick_offset)
+static bool read_converted(struct store *store, const struct store_source *source, bool is_row, struct retained *values,
+                           void *bytes, struct bytes *in)
+{
+    struct record_view new = {values, bytes, is_row ? store->layout.row : store->layout.head};
+    if (source == NULL) return read_record(store, new.size, values, bytes, in);
+    struct record_view old = {.size = is_row ? source->row : source->head};
+    if (is_row && record_bytes(old.size) == 0) return false; /* Such rows would consume no input. */
+    old.values = mem_zalloc(record_bytes(old.size) + 1);
+    old.bytes = old.values + old.size.values;
+    bool is_read = read_record(store, old.size, old.values, old.bytes, in);
+    if (is_read) source->convert(source, is_row, old, new);
+    retained_release_all(&store->pool, old.values, old.size.values);
+    free(old.values);
+    return is_read;
+}
+static bool read_cell(struct store *store, struct bytes *in, uint64_t tick_offset, const struct store_source *source)
 {
     struct cell_header header;
     struct bytes name;
@@ -535,19 +550,23 @@ static bool read_cell(struct store *store, struct bytes *in, uint64_t tick_offse
     cell->incomplete_until_ms = header.incomplete_until_ms;
     cell->renewals_left = header.renewals_left;
     if (header.due_ms != STORE_NEVER) cell_set_due(store, cell, header.due_ms);
-    if (!read_record(store, store->layout.head, cell->head, cell_bytes(store, cell), in)) return false;
+    if (!read_converted(store, source, false, cell->head, cell_bytes(store, cell), in)) return false;
     for (uint32_t i = 0; i < header.rows_count; i++) {
         struct retained *row = cell_push(store, cell);
-        if (!read_record(store, store->layout.row, row, cell_row_bytes(store, cell, i), in)) return false;
+        if (!read_converted(store, source, true, row, cell_row_bytes(store, cell, i), in)) return false;
     }
     return true;
 }
 int store_read(struct store *store, struct bytes *in)
 {
+    return store_read_from(store, in, NULL);
+}
+int store_read_from(struct store *store, struct bytes *in, const struct store_source *source)
+{
     uint64_t numbers[2], tick_offset = store->tick;
     if (!bytes_take(in, numbers, sizeof numbers)) return ERR_CORRUPT;
     for (uint64_t i = 0; i < numbers[1]; i++)
-        if (!read_cell(store, in, tick_offset)) return ERR_CORRUPT;
+        if (!read_cell(store, in, tick_offset, source)) return ERR_CORRUPT;
     store->tick = tick_offset + numbers[0];
     return losses_read(&store->losses, in) ? 0 : ERR_CORRUPT;
 }

@@ -183,3 +183,16 @@ void store_write_cells(const struct store *store, struct cell *const *cells, uin
 /* Adds serialized cells to a store with the same layout. They count as newer than the existing cells. On ERR_CORRUPT,
  * some cells may already have been added. */
 MUST_CHECK int store_read(struct store *store, struct bytes *in);
+
+struct record_view { /* A head, a row or a part of one. */
+    struct retained *values;
+    void *bytes;
+    struct store_record size;
+};
+struct store_source { /* The layout of serialized cells, if it differs from that of the store. */
+    struct store_record head, row;
+    /* Fills the zeroed record `new`. The values of `old` are in the store's pool and are released afterwards. */
+    void (*convert)(const struct store_source *source, bool is_row, struct record_view old, struct record_view new);
+};
+/* Like store_read(), but converts each record if `source` is not NULL. */
+MUST_CHECK int store_read_from(struct store *store, struct bytes *in, const struct store_source *source);

@@ -6,6 +6,7 @@
 
 #include "worker/engine/budget.h"
 #include "worker/engine/build.h"
+#include "worker/engine/conversion.h"
 #include "worker/engine/feed_index.h"
 #include "worker/engine/pipeline.h"
 #include "worker/engine/predicate.h"
@@ -41,6 +42,12 @@ struct operator_class {
     /* Validates a cell from a snapshot so that the other callbacks can trust it. p->vm.now_ms is the snapshot's clock.
      * If NULL, the cell only has to contain valid values. */
     bool (*validate)(struct pipeline *p, const struct stage *stage, struct cell *cell);
+    /* Lists the columns of the records (conversion.h). NULL if edits that keep the state never change the layout. */
+    void (*describe)(const struct program *program, const struct stage *stage, struct schema *schema);
+    /* Completes a head or row from another schema, after its unchanged columns have been copied. May be NULL. */
+    void (*convert_record)(const struct conversion *c, uint32_t area, struct record_view old, struct record_view new);
+    /* Adjusts the timer of a converted cell, or removes the cell. It runs before `validate`. May be NULL. */
+    void (*convert_cell)(const struct conversion *c, struct cell *cell);
 };
 struct stage { /* The runtime instance of one operator in a stream. */
     const struct program_operator *op;
@@ -51,7 +58,7 @@ struct stage { /* The runtime instance of one operator in a stream. */
      * p->vm.now_ms, except during a pause, for a late event and for the result of an upstream window. */
     int64_t now_ms;
     int64_t paused_ms; /* The time at which the operator's silence timers were paused, or STORE_NEVER. */
-    struct ordering *ordering; /* Set for an ordered operator on event time. See ordering.h. */
+    struct ordering *ordering; /* Set for a window or an ordered operator on event time. See ordering.h. */
     struct key ordered_key; /* If `ordering` is set, the key under which it admitted the current event. */
     struct stage *owner; /* For a helper stage of struct ordering, the operator's stage. Otherwise NULL. */
     struct mistyped mistyped;
@@ -62,8 +69,7 @@ struct stage { /* The runtime instance of one operator in a stream. */
     bool is_incomplete; /* The selected cell may have missed an event. */
     struct bytes_buffer key; /* Buffer for the encoded key of the current event. */
     void *context; /* Operator-specific data, created by the `open` callback. */
-    uint64_t captures_id; /* Hash of the captured fields in the events that this stage stores. */
-    uint64_t state_id; /* State can be restored only into a stage with the same id. */
+    struct schema schema; /* Describes the layout of `store` in snapshots. */
     /* If a stream's first condition is tested during routing, events_in omits those events. See stats.c. */
     _Atomic uint64_t events_in, events_out, events_late;
     _Atomic uint64_t partitions, bytes, rejected; /* Store statistics as of the last pipeline_measure(). */
@@ -289,7 +295,7 @@ static inline bool stage_is_replicated(const struct stage *stage)
 }
 
 /* ---- state.c ---- */
-/* Computes the state ids that match snapshot sections to stages. Call it after the stages are created. */
+/* Describes the stages for snapshots. Call it after the stages are created. */
 void state_open(struct pipeline *p);
 /* Returns true if the cell's head and rows contain only valid VPL values. */
 bool state_has_values(const struct stage *stage, const struct cell *cell);

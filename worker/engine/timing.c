@@ -22,6 +22,7 @@ static void describe_window(const struct program_window *window, bool is_event_t
     if (window->is_from_first) return;
     timing->period = &window->period;
     timing->takes_windows = true;
+    timing->has_open_panes = is_event_time;
     if (is_event_time && !has_ordered_aggregate(window)) timing->order = TIMING_PANES;
 }
 

@@ -15,6 +15,9 @@ struct timing {
     /* The longest time after an event at which a timer that it started can be due. INT64_MAX if there is no limit. */
     int64_t timeout_ms;
     const struct period *period; /* The boundaries of a window that is aligned to the clock, otherwise NULL. */
+    /* An aligned window on event time. It uses the layout of TIMING_PANES even if its calls are ordered, so that an
+     * update can add or remove such calls. */
+    bool has_open_panes;
     bool is_time_window; /* A tumbling or sliding time window. */
     bool emits_windows; /* The outputs of a timer are the results of the window that ends at its deadline. */
     bool takes_windows; /* The result of an upstream window counts at the last millisecond of that window. */

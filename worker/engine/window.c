@@ -118,7 +118,7 @@ static void window_open(struct stage *stage, struct store_layout *layout)
     struct window *w = mem_zalloc(sizeof *w);
     stage->context = w;
     *w = (struct window){.program = program, .is_sliding = program->slide > 0, .last_window.end = INT64_MIN};
-    w->is_unordered = stage->timing.order == TIMING_PANES;
+    w->is_unordered = stage->timing.has_open_panes;
     w->has_panes = w->is_sliding || w->is_unordered;
     w->step = !w->is_sliding                         ? program->length
               : program->kind == PROGRAM_WINDOW_TIME ? program->slide
@@ -187,6 +187,15 @@ static inline uint32_t rows_up_to(const struct stage *stage, const struct cell *
 static uint32_t closed_panes(const struct stage *stage, struct cell *cell)
 {
     return head_of(stage, cell)->front + head_of(stage, cell)->back;
+}
+/* Adds the current event to one of the cell's aggregate records. */
+static inline void add_to_record(struct pipeline *p, struct stage *stage, struct cell *cell, struct retained *record)
+{
+    const struct window *w = stage->context;
+    aggregates_add(w->aggregates, &stage->store.pool, record, &p->vm.work, w->values);
+    if (UNLIKELY(w->program->is_time_weighted))
+        aggregates_add_weighted(w->aggregates, record_of(w, cell), record, w->values, p->vm.now_ms);
+    if (UNLIKELY(cell->renewals_left > 0) && has_time_bounds(stage)) stage_renew_sample(p, stage, cell);
 }
 
 /* ---- Value buffer ---- */
@@ -423,7 +432,7 @@ static inline void add_to_pane(struct pipeline *p, struct stage *stage, struct c
     if (UNLIKELY(index < closed_panes(stage, cell)))
         amend_stacks(p, stage, cell, index);
     else
-        aggregates_add(w->aggregates, &stage->store.pool, row + w->pane_index, &p->vm.work, w->values);
+        add_to_record(p, stage, cell, row + w->pane_index);
     if (UNLIKELY(w->buffered_per_event > 0)) buffer_pane_values(p, stage, row + w->pane_index);
     if (has_pane_times(w)) *end_of(stage, row)->last_ms = clock_later(*end_of(stage, row)->last_ms, stage->now_ms);
 }
@@ -494,6 +503,7 @@ static void emit_aggregates(struct pipeline *p, struct stage *stage, struct cell
     if (UNLIKELY(w->program->is_time_weighted))
         aggregates_weighted_results(w->aggregates, record_of(w, cell), record,
                                     weighted_interval_of(p, stage->context, end), w->given + 1);
+    aggregates_hide_partial(w->aggregates, record, w->given + 1);
     emit_result(p, stage, key);
     if (has_front) aggregates_release_merged(w->aggregates, &stage->store.pool);
 }
@@ -727,10 +737,7 @@ static void aggregate_event(struct pipeline *p, struct stage *stage, struct cell
         return;
     }
     struct retained *record = w->is_sliding ? get_or_create_pane(p, stage, cell, end) : record_of(w, cell);
-    aggregates_add(w->aggregates, &stage->store.pool, record, &p->vm.work, w->values);
-    if (UNLIKELY(w->program->is_time_weighted))
-        aggregates_add_weighted(w->aggregates, record_of(w, cell), record, w->values, p->vm.now_ms);
-    if (UNLIKELY(cell->renewals_left > 0) && has_time_bounds(stage)) stage_renew_sample(p, stage, cell);
+    add_to_record(p, stage, cell, record);
     if (w->buffered_per_event > 0) buffer_values(p, stage, cell);
 }
 static int64_t events_in(const struct stage *stage, struct cell *cell)
@@ -798,7 +805,7 @@ static void add_unordered(struct pipeline *p, struct stage *stage, const struct 
     if (cell == NULL || (w->grows_per_event && !stage_may_grow(p, stage, cell))) return;
     /* The head can hold the current window once no earlier window is open, unless the window already has a pane. */
     if (w->adds_to_head && w->last_pane.start < p->clock_ms && first_end(stage, cell) != end)
-        aggregates_add(w->aggregates, &stage->store.pool, record_of(w, cell), &p->vm.work, w->values);
+        add_to_record(p, stage, cell, record_of(w, cell));
     else
         add_to_pane(p, stage, cell, end);
 }
@@ -891,8 +898,8 @@ static bool window_validate(struct pipeline *p, const struct stage *stage, struc
     bool is_group_cell = has_group(w) && is_group(stage, cell),
          has_panes = w->aggregates != NULL && w->has_panes && is_group_cell == has_group(w);
     if (!is_key_valid(stage, cell, is_group_cell) || (is_group_cell && cell->due_ms != STORE_NEVER)) return false;
-    if (stage->timing.is_time_window && !is_group_cell && !w->program->is_time_weighted && cell->due_ms == STORE_NEVER)
-        return false;
+    bool may_be_idle = is_group_cell || (w->program->is_time_weighted && cell->rows_count == 0);
+    if (stage->timing.is_time_window && !may_be_idle && cell->due_ms == STORE_NEVER) return false;
     if (!retained_are_values(cell->head, w->aggregates == NULL ? stage->store.layout.head.values : w->record_index))
         return false;
     if (w->aggregates != NULL && !aggregates_are_valid(w->aggregates, record_of(w, cell), true)) return false;
@@ -904,10 +911,92 @@ static bool window_validate(struct pipeline *p, const struct stage *stage, struc
     return true;
 }
 
+/* ---- Updates ---- */
+enum { COLUMN_HEAD, COLUMN_BUFFER, COLUMN_PANE_TIME };
+
+static uint64_t buffered_id(const struct window *w, uint32_t index)
+{
+    return SCHEMA_ID(w->program->arguments[aggregates_buffered_argument(w->aggregates, index)].id);
+}
+static void window_describe(const struct program *program UNUSED, const struct stage *stage, struct schema *schema)
+{
+    const struct window *w = stage->context;
+    uint32_t width = w->buffered_per_event;
+    if (w->has_head)
+        schema_add(schema,
+                   (struct column){COLUMN_HEAD, .at.bytes = w->head_offset, .size.bytes = sizeof(struct window_head)});
+    if (has_pane_times(w))
+        schema_add(schema,
+                   (struct column){COLUMN_PANE_TIME, AREA_ROW, .at.bytes = w->row_end_offset + 8, .size.bytes = 8});
+    if (w->aggregates == NULL) return;
+    aggregates_describe(w->aggregates, AREA_HEAD, w->record_index, schema);
+    if (w->has_panes) aggregates_describe(w->aggregates, AREA_ROW, w->pane_index, schema);
+    if (width == 0) return;
+    schema_add(schema,
+               (struct column){COLUMN_BUFFER, AREA_HEAD, width, .at.values = w->buffer_index, .size.values = 1});
+    if (w->is_unordered)
+        schema_add(schema,
+                   (struct column){COLUMN_BUFFER, AREA_ROW, width, .at.values = w->pane_index - 1, .size.values = 1});
+    for (uint32_t i = 0; i < width; i++) schema_add(schema, (struct column){buffered_id(w, i), .number = i});
+}
+/* Rewrites a value buffer with the new arguments. In a pane, each event's values follow its time. */
+static void convert_buffer(const struct conversion *c, uint32_t area, struct record_view old, struct retained *buffer)
+{
+    const struct window *w = c->stage->context;
+    struct pool *pool = &c->stage->store.pool;
+    struct work *work = &c->p->vm.work;
+    struct record_view from = conversion_get(c, area, COLUMN_BUFFER, old);
+    if (from.size.values != 1 || !is_buffer_valid(from.values)) return;
+    uint32_t count = 0, first = area == AREA_ROW;
+    uint64_t width = conversion_find(c, area, COLUMN_BUFFER)->number;
+    const struct value *values = retained_items(from.values, work, &count);
+    retained_clear(pool, buffer);
+    for (uint64_t at = first; values != NULL && width > 0 && at + width <= count; at += first + width) {
+        if (first > 0) retained_push(pool, buffer, work, values[at - 1]);
+        for (uint32_t i = 0; i < w->buffered_per_event; i++) {
+            const struct column *column = conversion_find(c, AREA_HEAD, buffered_id(w, i));
+            retained_push(pool, buffer, work,
+                          column != NULL && column->number < width ? values[at + column->number] : value_null());
+        }
+    }
+}
+static void window_convert_record(const struct conversion *c, uint32_t area, struct record_view old,
+                                  struct record_view new)
+{
+    const struct window *w = c->stage->context;
+    if (w->aggregates == NULL || (area == AREA_ROW && !w->has_panes)) return;
+    struct retained *record = new.values + (area == AREA_ROW ? w->pane_index : w->record_index);
+    aggregates_convert(w->aggregates, c, area, old, record);
+    if (w->buffered_per_event > 0 && (area == AREA_HEAD || w->is_unordered)) convert_buffer(c, area, old, record - 1);
+}
+/* If the old program did not store the time of the last event, a new `keep` counts from the update. */
+static void window_convert_cell(const struct conversion *c, struct cell *cell)
+{
+    struct stage *stage = c->stage;
+    const struct window *w = stage->context;
+    if (w->program->kind == PROGRAM_WINDOW_SESSION) conversion_retime_cell(c, cell);
+    /* Only time-weighted calls keep a cell between windows. */
+    if (!w->program->is_time_weighted && cell->due_ms == STORE_NEVER && cell->rows_count == 0 &&
+        is_empty(stage, cell) && !(has_group(w) && is_group(stage, cell))) {
+        store_remove(&stage->store, cell);
+        return;
+    }
+    if (!w->has_head || w->aggregates == NULL) return;
+    struct window_head *head = head_of(stage, cell);
+    if (conversion_find(c, AREA_HEAD, COLUMN_HEAD) == NULL)
+        *head = (struct window_head){.last_ms = c->now_ms,
+                                     .seen = (int64_t)aggregates_count(w->aggregates, record_of(w, cell))};
+    if (has_pane_times(w) && conversion_find(c, AREA_ROW, COLUMN_PANE_TIME) == NULL) head->last_ms = c->now_ms;
+    if (w->buffered_per_event == 0) head->buffered = head->expired = 0;
+}
+
 const struct operator_class window_class = {.open = window_open,
                                             .close = window_close,
                                             .on_event = window_on_event,
                                             .on_timer = window_on_timer,
                                             .shift = window_shift,
                                             .flush = window_flush,
-                                            .validate = window_validate};
+                                            .validate = window_validate,
+                                            .describe = window_describe,
+                                            .convert_record = window_convert_record,
+                                            .convert_cell = window_convert_cell};

@@ -358,7 +358,7 @@ TEST(timer_starts_with_the_clock_and_runs_in_one_replica)
     rig_close(&rig);
 }
 
-TEST(changing_a_timer_reports_a_reset_only_for_downstream_state)
+TEST(changing_a_timer_restarts_it_without_reporting_a_reset)
 {
     struct rig old, new;
     struct bytes_buffer state = {0};
@@ -369,7 +369,7 @@ TEST(changing_a_timer_reports_a_reset_only_for_downstream_state)
     pipeline_advance(old.pipeline, 10000);
     pipeline_write_state(old.pipeline, &state);
     CHECK_INT(pipeline_read_state(new.pipeline, bytes_buffer_view(&state), &reset_message), 0);
-    CHECK_STR(text_builder_cstr(&reset_message), "the update changed B");
+    CHECK_STR(text_builder_cstr(&reset_message), "");
     CHECK_INT(pipeline_due_ms(new.pipeline), 0);
     text_builder_free(&reset_message);
     bytes_buffer_free(&state);
@@ -393,6 +393,19 @@ static const char *update(struct rig *rig, const char *source)
     return text_builder_cstr(&rig->output);
 }
 #define MQ "connector Mq = mqtt(host: \"h\")\n"
+
+TEST(each_reset_stream_is_listed_once_even_if_its_name_is_part_of_the_message)
+{
+    struct rig rig;
+    CHECK(rig_open(
+        &rig, "stream Total2 = E.distinct(a).changed(a)\nstream Total = E.distinct(a)\nstream update = E.distinct(a)"));
+    (void)send_input(&rig, PIPELINE_INJECTED, "", "{\"event_type\":\"E\",\"a\":1}");
+    CHECK_STR(
+        update(&rig,
+               "stream Total2 = E.distinct(b).changed(b)\nstream Total = E.distinct(b)\nstream update = E.distinct(b)"),
+        "the update changed Total2, Total, update");
+    rig_close(&rig);
+}
 
 TEST(buffered_events_survive_an_update_that_removes_allowed_lateness)
 {
@@ -460,7 +473,7 @@ TEST(a_batch_moves_the_watermark_after_its_last_event)
 }
 
 /* Corrupts a snapshot of `program` and checks that the snapshot is rejected. The bytes `replacement` are written
- * `offset` bytes after the start of the first occurrence of `marker`. */
+ * `offset` bytes after the start of the last occurrence of `marker`. */
 static void check_corrupt_snapshot(const char *program, struct bytes marker, size_t offset, struct bytes replacement)
 {
     const char *payload = "{\"event_type\":\"A\",\"k\":\"some text\"}";
@@ -470,8 +483,9 @@ static void check_corrupt_snapshot(const char *program, struct bytes marker, siz
     CHECK(rig_open(&rig, program));
     for (int i = 0; i < 2; i++) (void)send_input(&rig, PIPELINE_INJECTED, "", payload);
     pipeline_write_state(rig.pipeline, &state);
-    uint8_t *at = memmem(state.data, state.length, marker.data, marker.length);
-    CHECK(at != NULL);
+    uint8_t *at = state.data + state.length - marker.length;
+    while (at > state.data && memcmp(at, marker.data, marker.length) != 0) at--;
+    CHECK(at > state.data);
     CHECK_INT(pipeline_replace_state(rig.pipeline, bytes_buffer_view(&state)), 0);
     memcpy(at + offset, replacement.data, replacement.length);
     state.length -= BYTES_CRC_BYTES;
