@@ -202,6 +202,7 @@ def suite_jobs(suite, build):
                     ("equivalent rules", "equivalent_rules.py"),
                     ("local time", "local_time.py"),
                 )
+                if script != "equivalent_rules.py" or build == "release"  # Its input is too large for slow builds.
             ]
         case "api":
             return pytest_jobs(suite, build, TESTS.glob("api/*_test.py"))
