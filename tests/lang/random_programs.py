@@ -148,8 +148,9 @@ class Generator:
         self.has_sources = True
         self.lateness_ms = self.pick(None, None, 0, 1000, 10000)
         time = "" if self.lateness_ms is None else ", time: ts, allowed_lateness: %dms" % self.lateness_ms
+        # Each source gets a reader, because a source that feeds only lookup tables does not move the watermark.
         return ['connector Mq = mqtt(host: "h")'] + [
-            'stream From%s = %s.from(Mq, topic: "t"%s)' % (t, t, time) for t in TYPES[:2]
+            'stream From%s = %s.from(Mq, topic: "t"%s).where(w < 0)' % (t, t, time) for t in TYPES[:2]
         ]
 
     def program(self):
