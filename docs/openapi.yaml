@@ -243,7 +243,7 @@ coordinator:
     errors: [group_not_found, invalid_events, routing_failed]
   validate:
     summary: Validate a program without deploying it
-    request: {properties: {source: string, against: string}, optional: [against], additionalProperties: true}
+    request: {properties: {source: string, files: {additionalProperties: string}, against: string}, optional: [files, against], additionalProperties: true}
     responses: {200: {properties: {valid: boolean, diagnostics: {items: Diagnostic}}}}
     errors: [pipeline_not_found, invalid_spec]
   explain:
@@ -254,8 +254,8 @@ coordinator:
   trial:
     summary: Run a program on sample events without publishing outputs
     request:
-      properties: {source: string, against: string, events: [{items: Message}, {const: live}]}
-      optional: [against]
+      properties: {source: string, files: {additionalProperties: string}, against: string, events: [{items: Message}, {const: live}]}
+      optional: [files, against]
     responses:
       200:
         properties:
@@ -587,12 +587,13 @@ schemas:
     properties:
       name: *name
       source: string
+      files: [{additionalProperties: string}, "null"]
       worker_affinity: [string, "null"]
       worker_selector: [{additionalProperties: string}, "null"]
       replicas: [{type: integer, minimum: 0, maximum: LIMIT_REPLICAS_MAX}, "null"]
       partition_key: [string, "null"]
       state: [{properties: {disk: [{enum: [lazy, sync, "off"]}, "null"], wait: [integer, string, "null"], budget: [{type: string, pattern: "^[0-9]+ ?[KMG]iB$"}, "null"]}, optional: [disk, wait, budget]}, "null"]
-    optional: [worker_affinity, worker_selector, replicas, partition_key, state]
+    optional: [files, worker_affinity, worker_selector, replicas, partition_key, state]
   Route: {properties: {from_pipeline: string, to_pipeline: string, event_types: {items: string, minItems: 1}}}
   Group:
     properties:

@@ -56,3 +56,22 @@ static inline uint32_t partition_of_bool(bool is_true, uint32_t replicas)
 {
     return partition_of_bytes('b', is_true ? "1" : "0", 1, replicas);
 }
+
+/* ---- Keys in the topic ---- */
+#define PARTITION_TOPIC_LEVEL_MAX 255
+#define PARTITION_WHOLE_TOPIC INT32_MAX
+/* Parses a key of the form "topic(1)", "topic(-1)" or "topic()". Any other key is a field name, with dots between the
+ * levels of a nested field. */
+static inline bool partition_parse_topic(struct text key, int32_t *level)
+{
+    uint64_t number;
+    *level = PARTITION_WHOLE_TOPIC;
+    if (text_is(key, "topic()")) return true;
+    if (!text_starts_with(key, "topic(") || !text_ends_with(key, ")")) return false;
+    bool is_negative = text_starts_with(key, "topic(-");
+    size_t start = strlen("topic(") + is_negative;
+    if (text_parse_u64(text_slice(key.data + start, key.length - start - 1), PARTITION_TOPIC_LEVEL_MAX, &number) != 0)
+        return false;
+    *level = is_negative ? -(int32_t)number : (int32_t)number;
+    return true;
+}

@@ -24,6 +24,8 @@
 
 enum websocket_state { WS_HANDSHAKE, WS_OPEN, WS_CLOSING, WS_CLOSED };
 
+#define MONITORED_QUEUE_FACTOR 32u /* Raises the queue limit if a stall timeout detects a peer that stops reading. */
+
 struct websocket {
     struct net_loop *loop;
     struct loop_member member;
@@ -377,8 +379,9 @@ int websocket_send(struct websocket *ws, struct text message)
 {
     if (ws->state != WS_OPEN) return ERR_CLOSED;
     if (message.length > LIMIT_WS_MESSAGE_BYTES_MAX) return ERR_TOO_BIG;
-    if (connection_unsent_bytes(ws->connection) + message.length > LIMIT_WS_QUEUE_BYTES_MAX || is_stalled(ws))
-        return ERR_FULL;
+    /* A worker receives all of its assignments at once, and each can carry table files. */
+    size_t queue_bytes_max = LIMIT_WS_QUEUE_BYTES_MAX * (ws->stall_timeout_ms > 0 ? MONITORED_QUEUE_FACTOR : 1);
+    if (connection_unsent_bytes(ws->connection) + message.length > queue_bytes_max || is_stalled(ws)) return ERR_FULL;
     send_frame(ws, WEBSOCKET_TEXT, message);
     return 0;
 }

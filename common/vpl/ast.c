@@ -79,3 +79,30 @@ void expr_visit(struct expr *expr, bool (*visit)(void *self, struct expr *expr),
         expr_visit(expr->suffixes.items[i].to, visit, self);
     }
 }
+
+/* ---- Key names ---- */
+
+static struct text topic_name(struct front *front, const struct expr *call)
+{
+    if (call->builtin != BUILTIN_TOPIC) return TEXT("");
+    if (call->operands.count == 0) return TEXT("topic()");
+    const struct expr *level = call->operands.items[0];
+    if (level->kind != EXPR_LITERAL || level->literal.kind != CONSTANT_INT) return TEXT("");
+    return text_of(front_format(front, "topic(%lld)", (long long)level->literal.integer));
+}
+
+struct text expr_key_name(struct front *front, const struct expr *expr)
+{
+    OWNED(text_builder) name = {0};
+    if (expr->kind == EXPR_CALL) return topic_name(front, expr);
+    const struct expr *first = expr->kind == EXPR_ACCESS ? expr->operands.items[0] : expr;
+    if (first->kind != EXPR_NAME || (first->resolved != RESOLVED_FIELD && first->resolved != RESOLVED_QUALIFIER))
+        return TEXT("");
+    if (first->resolved == RESOLVED_FIELD) text_append(&name, first->name);
+    for (uint32_t i = 0; expr != first && i < expr->suffixes.count; i++) {
+        if (expr->suffixes.items[i].kind != SUFFIX_MEMBER) return TEXT("");
+        if (name.length > 0) text_append_char(&name, '.');
+        text_append(&name, expr->suffixes.items[i].name.text);
+    }
+    return arena_text(&front->arena, text_builder_view(&name));
+}

@@ -63,6 +63,7 @@ enum resolved {
     RESOLVED_ITEM, /* The argument of prev(name) refers to item `index` of the same select or emit list. */
     RESOLVED_PART, /* An event matched by an earlier sequence step. See also expr.is_field. */
     RESOLVED_LOOKED_UP, /* The table row found by .lookup. */
+    RESOLVED_KEY, /* The partition key, inside .aggregate. */
     /* The `X` in `X.field`, where X is the source, an alias or the root type of the current event. */
     RESOLVED_QUALIFIER
 };
@@ -125,6 +126,8 @@ struct expr {
     uint64_t id; /* Identifies the value across program versions. See lineage.h. */
 };
 
+/* Returns the name of a checked expression as a key component. See struct program_key_names. */
+struct text expr_key_name(struct front *front, const struct expr *expr);
 /* Compares two expressions structurally, ignoring positions. */
 bool expr_equal(const struct expr *a, const struct expr *b);
 /* Visits `expr` and its subexpressions in pre-order. The children of a node are skipped if `visit` returns false.

@@ -108,6 +108,9 @@ struct scope {
     const struct stream_decl *merged; /* The stream if it merges several sources, otherwise NULL. */
     const struct expr *process; /* The call in .process, which is allowed to emit events, or NULL. */
     bool allows_prev; /* True if prev() is allowed. */
+    bool is_join_condition; /* True in .on, where a bare topic() call is a join key. */
+    const struct expr *key; /* In and after .aggregate, its partition key or NULL. */
+    struct text key_field; /* After .aggregate, the field that holds `key`. */
 };
 
 struct global_call { /* A function call in the initializer of a global. */
@@ -290,6 +293,7 @@ void check_table_files(struct checker *c); /* Reads the rows of each `table` dec
 void check_table_file_keys(struct checker *c, const struct op *lookup);
 
 /* ---- Keys (check_key.c) ---- */
-/* Returns the canonical name of a checked expression that reads a field or the topic, such as "ids.dev" or "topic(1)".
- * Returns an empty string for any other expression. */
-struct text check_key_name(const struct checker *c, const struct expr *expr);
+/* If `expr` repeats the key of an .aggregate or one of its components, makes it read that value and returns true. */
+bool check_key_reference(struct checker *c, const struct scope *scope, struct expr *expr);
+/* True if the value of a topic() call can be recovered from the partition key `key`, which may be NULL. */
+bool check_key_has_topic(struct checker *c, const struct expr *key, const struct expr *call);

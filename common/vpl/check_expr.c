@@ -91,28 +91,35 @@ static void check_aggregate_of_join(struct checker *c, const struct stream_state
 }
 
 /* ---- Pitfalls of topic() ---- */
+struct timer_result {
+    struct checker *c;
+    const struct expr *key; /* The partition key of the operator that a timer triggers, or NULL. */
+    const char *origin;
+};
 static bool warn_of_null_topic(void *self, struct expr *expr)
 {
-    struct checker *c = self;
-    if (is_call(expr, "topic") && map_get(&c->functions, expr->name) == NULL)
-        report(c->front, W035, expr->at, "keep the topic in a field: `.aggregate(room: last(topic(1)), ...)`",
-               "`topic()` is always null for the result of a time or session window");
-    return true;
+    const struct timer_result *result = self;
+    if (expr->kind == EXPR_CALL && expr->builtin == BUILTIN_TOPIC && !check_key_has_topic(result->c, result->key, expr))
+        report(result->c->front, W035, expr->at,
+               "add it to the key, as in `.partition_by(topic(1))`, or copy it into a field first",
+               "this `topic()` is always null for the result of %s", result->origin);
+    /* The arguments of aggregate functions are evaluated for each input event, which has a topic. */
+    return !expr->is_given;
 }
 static void check_topic_after_window(struct checker *c, const struct stream_state *state, const struct op *op)
 {
-    if (state->window == NULL || state->aggregates == 0) return;
-    if (state->window->window.kind != PROGRAM_WINDOW_TIME && state->window->window.kind != PROGRAM_WINDOW_SESSION)
+    const struct stream_decl *stream = state->stream;
+    const struct program_window *window =
+        state->window == NULL || state->aggregates == 0 ? NULL : &state->window->window;
+    struct timer_result result = {c, stream->match_key, "an absence"};
+    if (window != NULL && !window->is_trailing &&
+        (window->kind == PROGRAM_WINDOW_TIME || window->kind == PROGRAM_WINDOW_SESSION))
+        result = (struct timer_result){c, state->group == NULL ? state->scope.key : NULL, "a time or session window"};
+    else if (op->configures_source || stream->matches.count != 1 || stream->matches.items[0]->absence == NULL)
         return;
-    for (uint32_t i = 0; i < op->args.count; i++) {
-        /* The arguments of aggregate functions are evaluated for each input event, which has a topic. */
-        if (is_op(op, OP_ID_AGGREGATE))
-            (void)warn_of_null_topic(c, op->args.items[i].value);
-        else
-            expr_visit(op->args.items[i].value, warn_of_null_topic, c);
-    }
+    for (uint32_t i = 0; i < op->args.count; i++) expr_visit(op->args.items[i].value, warn_of_null_topic, &result);
     for (uint32_t i = 0; is_op(op, OP_ID_TO) && i < op->sink.pieces.count; i++)
-        expr_visit(op->sink.pieces.items[i].expr, warn_of_null_topic, c);
+        expr_visit(op->sink.pieces.items[i].expr, warn_of_null_topic, &result);
 }
 
 /* ---- Pitfalls of prev() ---- */
@@ -424,6 +431,9 @@ static enum vpl_kind check_call(struct checker *c, struct scope *scope, struct e
     check_time_call(c, call);
     check_reading_input(c, scope, call);
     if (call->builtin == BUILTIN_PREV || call->builtin == BUILTIN_LATEST) check_prev(c, scope, call);
+    if (call->builtin == BUILTIN_TOPIC && scope->kind == SCOPE_STREAM && call->operands.count == 1)
+        (void)check_fold(c, call->operands.items[0], &(struct constant){0});
+    if (call->builtin == BUILTIN_TOPIC && scope->is_join_condition) return KIND_UNKNOWN;
     return kind_of_builtin(call->builtin);
 }
 
@@ -775,6 +785,7 @@ static enum vpl_kind check_if(struct checker *c, struct scope *scope, struct exp
 
 enum vpl_kind check_expr(struct checker *c, struct scope *scope, struct expr *expr)
 {
+    if (check_key_reference(c, scope, expr)) return KIND_UNKNOWN;
     switch (expr->kind) {
     case EXPR_ERROR: return KIND_UNKNOWN;
     case EXPR_LITERAL: return check_literal(c, scope, expr);

@@ -603,8 +603,10 @@ static bool add_equality(struct checker *c, const struct scope *scope, struct st
     return true;
 }
 
-static struct expr *field_of_side(struct checker *c, const struct part *part, const struct expr *name)
+static const struct expr *field_of_side(struct checker *c, const struct part *part, const struct expr *key)
 {
+    if (key->kind == EXPR_CALL) return key;
+    const struct expr *name = key->kind == EXPR_ACCESS ? key->operands.items[0] : key;
     struct expr *side = arena_zalloc(&c->front->arena, sizeof *side),
                 *field = arena_zalloc(&c->front->arena, sizeof *field);
     struct suffix member = {.kind = SUFFIX_MEMBER, .name = {.text = name->name, .at = name->at}};
@@ -612,20 +614,22 @@ static struct expr *field_of_side(struct checker *c, const struct part *part, co
     *field = (struct expr){.kind = EXPR_ACCESS, .at = name->at};
     PUSH(c->front, &field->operands, side);
     PUSH(c->front, &field->suffixes, member);
+    for (uint32_t i = 0; key != name && i < key->suffixes.count; i++)
+        PUSH(c->front, &field->suffixes, key->suffixes.items[i]);
     return field;
 }
 
-/* Handles the shorthand `.on(k)`, which requires field k to be equal on all sides. Returns false if a side is known to
- * lack the field. */
+/* Handles the shorthand `.on(k)`, which requires the field or topic level k to be equal on all sides. Returns false if
+ * a side is known to lack the field. */
 static bool add_common_field(struct checker *c, const struct scope *scope, struct stream_decl *stream,
                              const struct expr *expr)
 {
     enum vpl_kind kind;
-    if (expr->kind != EXPR_NAME || expr->resolved != RESOLVED_FIELD || check_find_part(scope, expr->name) != NULL)
-        return false;
-    for (uint32_t i = 0; i < scope->parts.count; i++)
-        if (scope->parts.items[i].shape != NULL && !shape_get(scope->parts.items[i].shape, expr->name, &kind))
-            return false;
+    struct text name, nested;
+    (void)text_cut(expr_key_name(c->front, expr), '.', &name, &nested);
+    if (name.length == 0 || check_find_part(scope, name) != NULL) return false;
+    for (uint32_t i = 0; expr->kind != EXPR_CALL && i < scope->parts.count; i++)
+        if (scope->parts.items[i].shape != NULL && !shape_get(scope->parts.items[i].shape, name, &kind)) return false;
     uint32_t first = key_of(c, stream, 0, field_of_side(c, &scope->parts.items[0], expr));
     for (uint32_t i = 1; i < scope->parts.count; i++)
         merge_keys(stream, first, key_of(c, stream, i, field_of_side(c, &scope->parts.items[i], expr)));
@@ -740,7 +744,9 @@ static void check_on(struct checker *c, struct stream_state *state, const struct
         check_bad_args(c, op, op->name.at);
         return;
     }
+    state->scope.is_join_condition = true;
     check_condition(c, &state->scope, op->args.items[0].value);
+    state->scope.is_join_condition = false;
     split_join_condition(c, &state->scope, state->stream, op->args.items[0].value);
 }
 

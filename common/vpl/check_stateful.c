@@ -12,28 +12,22 @@ static bool is_local(const struct expr *expr)
 {
     return expr->kind == EXPR_NAME && expr->resolved == RESOLVED_LOCAL;
 }
-static bool is_variable(const struct expr *expr)
-{
-    return is_local(expr) || (expr->kind == EXPR_NAME && expr->resolved == RESOLVED_GLOBAL);
-}
 
-static bool is_field(const struct expr *expr, const char *field)
+/* True if `expr` reads the field or topic level `field`, directly or from a part such as a join side. */
+static bool is_field(const struct checker *c, const struct expr *expr, const char *field)
 {
-    if (expr->kind == EXPR_NAME) return text_is(expr->name, field) && !is_variable(expr);
-    if (expr->kind != EXPR_ACCESS || expr->suffixes.count != 1) return false;
-    const struct expr *event = expr->operands.items[0];
-    const struct suffix *suffix = &expr->suffixes.items[0];
-    return event->kind == EXPR_NAME && !is_variable(event) && suffix->kind == SUFFIX_MEMBER &&
-           text_is(suffix->name.text, field);
+    struct text name = expr_key_name(c->front, expr), part, rest;
+    if (expr->kind == EXPR_NAME && !is_local(expr) && expr->resolved != RESOLVED_GLOBAL) name = expr->name;
+    return text_is(name, field) || (text_cut(name, '.', &part, &rest) && text_is(rest, field));
 }
 
 /* True if `key` includes `field`. `_partition` also counts, because it is an upstream key that was already checked. */
-static bool is_part_of_key(const struct expr *key, const char *field)
+static bool is_part_of_key(const struct checker *c, const struct expr *key, const char *field)
 {
     if (key == NULL) return false;
     for (uint32_t i = 0; key->kind == EXPR_ARRAY && i < key->operands.count; i++)
-        if (is_part_of_key(key->operands.items[i], field)) return true;
-    return key->kind == EXPR_ERROR || is_field(key, field) || is_field(key, "_partition");
+        if (is_part_of_key(c, key->operands.items[i], field)) return true;
+    return key->kind == EXPR_ERROR || is_field(c, key, field) || is_field(c, key, "_partition");
 }
 
 static void report_partition_mismatch(struct checker *c, struct position at, const char *what, const char *hint)
@@ -43,27 +37,27 @@ static void report_partition_mismatch(struct checker *c, struct position at, con
         report(c->front, E101, at, "set `partition_key` on the pipeline and use the same field in `.partition_by`",
                "`%s` is stateful, but events are distributed round-robin across %u replicas", what, options->replicas);
     else
-        report(c->front, E101, at,
-               strchr(options->partition_key, '.') == NULL
-                   ? hint
-                   : "`partition_key` must be a top-level field, not a nested one",
-               "`%s` is stateful, but is not keyed by the pipeline's partition key `%s`", what, options->partition_key);
+        report(c->front, E101, at, hint, "`%s` is stateful, but is not keyed by the pipeline's partition key `%s`",
+               what, options->partition_key);
 }
 
 /* True if `value` preserves the partition key. Within one partition, `last(key)` and `prev(key)` equal the key. */
-static bool preserves_key(const struct expr *value, const char *field)
+static bool preserves_key(const struct checker *c, const struct expr *value, const char *field)
 {
+    if (value->kind == EXPR_ACCESS && value->operands.items[0]->resolved == RESOLVED_KEY) return true;
     bool is_stateful_call = value->kind == EXPR_CALL && value->is_given && value->operands.count > 0;
-    return is_part_of_key(is_stateful_call ? value->operands.items[0] : value, field);
+    return is_part_of_key(c, is_stateful_call ? value->operands.items[0] : value, field);
 }
 
 /* Returns the item that gives the partition key field a different value, or NULL. */
 static const struct arg *find_key_override(const struct checker *c, const struct arg_list *items)
 {
     const char *field = c->front->options->partition_key;
+    /* A nested key is redefined by replacing its top-level field. */
+    if (field != NULL) field = front_format(c->front, "%.*s", (int)strcspn(field, "."), field);
     for (uint32_t i = 0; field != NULL && c->front->options->replicas > 1 && i < items->count; i++) {
         const struct arg *arg = &items->items[i];
-        if (text_is(arg->name.text, field) && arg->value != NULL && !preserves_key(arg->value, field)) return arg;
+        if (text_is(arg->name.text, field) && arg->value != NULL && !preserves_key(c, arg->value, field)) return arg;
     }
     return NULL;
 }
@@ -90,8 +84,8 @@ void check_partitioning_process(struct checker *c, const struct fn_decl *functio
 {
     uint32_t param = function->key_override_param;
     if (function->key_override == NULL || c->key_override != NULL) return;
-    bool is_given =
-        param < call->operands.count && is_part_of_key(call->operands.items[param], c->front->options->partition_key);
+    bool is_given = param < call->operands.count &&
+                    is_part_of_key(c, call->operands.items[param], c->front->options->partition_key);
     if (!is_given) c->key_override = function->key_override;
 }
 
@@ -106,7 +100,7 @@ void check_partitioning(struct checker *c, const struct expr *key, struct positi
 {
     const char *field = c->front->options->partition_key;
     c->is_stateful = true;
-    if (c->front->options->replicas <= 1 || (field != NULL && is_part_of_key(key, field))) return;
+    if (c->front->options->replicas <= 1 || (field != NULL && is_part_of_key(c, key, field))) return;
     report_partition_mismatch(c, at, what,
                               field == NULL ? NULL : front_format(c->front, "add `.partition_by(%s)`", field));
 }
@@ -121,7 +115,7 @@ void check_partitioning_join(struct checker *c, const struct stream_decl *stream
         const struct join_key *key = &stream->join.keys.items[i];
         if (key->number != number) sides = 0;
         number = key->number;
-        sides += key->side == sides && is_field(key->field, field);
+        sides += key->side == sides && is_field(c, key->field, field);
     }
     if (c->front->options->replicas <= 1 || sides == stream->branches.count) return;
     report_partition_mismatch(c, stream->source_at, "join", "add the partition key to the join condition");
@@ -134,7 +128,7 @@ static void check_partitioning_lookup(struct checker *c, const struct op *op)
     c->is_stateful = true;
     if (op->table.kind == PROGRAM_TABLE_LOADED && field != NULL) return;
     for (uint32_t i = 0; field != NULL && i < op->args.count; i++)
-        if (text_is(op->args.items[i].name.text, field) && is_field(op->args.items[i].value, field)) return;
+        if (text_is(op->args.items[i].name.text, field) && is_field(c, op->args.items[i].value, field)) return;
     if (c->front->options->replicas > 1)
         report_partition_mismatch(c, op->name.at, "lookup", "add the partition key to the lookup keys");
 }
@@ -148,7 +142,7 @@ void check_partitioning_op(struct checker *c, const struct stream_state *state, 
     switch (op->info->id) {
     case OP_ID_DISTINCT: /* The value that .distinct compares is part of its state key. */
         c->is_stateful = true;
-        if (field != NULL && (op->args.count == 0 || is_part_of_key(op->args.items[0].value, field))) return;
+        if (field != NULL && (op->args.count == 0 || is_part_of_key(c, op->args.items[0].value, field))) return;
         break;
     case OP_ID_LOOKUP: check_partitioning_lookup(c, op); return;
     case OP_ID_AGGREGATE:

@@ -502,6 +502,7 @@ static void check_aggregate(struct checker *c, struct stream_state *state, struc
     if (state->aggregates == 1) check_ops_before_aggregate(c, state, op);
     for (uint32_t i = 0; i < op->args.count && state->key != NULL; i++)
         op->args.items[i].is_key = expr_equal(op->args.items[i].value, state->key);
+    state->scope.key = state->key;
     state->scope.is_aggregate = true;
     state->scope.has_group = state->group != NULL;
     state->scope.has_window = state->window != NULL;
@@ -512,6 +513,9 @@ static void check_aggregate(struct checker *c, struct stream_state *state, struc
     op->has_partition = state->key != NULL;
     for (uint32_t i = 0; i < op->args.count; i++) op->has_partition &= !op->args.items[i].is_key;
     if (op->has_partition) shape_put(shape, TEXT("_partition"), KIND_UNKNOWN);
+    state->scope.key_field = TEXT("_partition");
+    for (uint32_t i = 0; i < op->args.count; i++)
+        if (op->args.items[i].is_key) state->scope.key_field = op->args.items[i].name.text;
     reset_scope_for_new_event(state, shape);
 }
 

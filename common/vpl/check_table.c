@@ -28,7 +28,7 @@ static void check_lookup_key(struct checker *c, struct scope *scope, const struc
 {
     check_expr(c, scope, key->value);
     if (key->name.text.length > 0) return;
-    struct text name = check_key_name(c, key->value), first, rest;
+    struct text name = expr_key_name(c->front, key->value), first, rest;
     (void)text_cut(name, '.', &first, &rest);
     key->is_key = true;
     if (name.length == 0 || check_find_part(scope, first) != NULL)

@@ -100,6 +100,7 @@ static void emit_name(struct emitter *e, const struct expr *expr)
     switch (expr->resolved) {
     case RESOLVED_LOCAL: emit_op(e, OP_LOCAL, expr->index, 0, 1); return;
     case RESOLVED_GLOBAL: emit_op(e, OP_GLOBAL, expr->index, 0, 1); return;
+    case RESOLVED_KEY: emit_op(e, OP_GIVEN, 0, 0, 1); return;
     case RESOLVED_PART: emit_part(e, expr); return;
     case RESOLVED_LOOKED_UP: emit_looked_up(e, &expr->name, 1, false); return;
     case RESOLVED_FIELD:

@@ -16,6 +16,7 @@
 /* Compiles the join key `A.k` as the field `k`, for evaluation on an event of side A. */
 static struct program_argument own_field(struct emitter *e, const struct expr *field)
 {
+    if (field->kind == EXPR_CALL) return emit_argument(e, field);
     struct expr name = *field->operands.items[0], own = *field, *names[] = {&name};
     name.resolved = RESOLVED_QUALIFIER;
     own.operands.items = names;
@@ -31,6 +32,22 @@ static struct program_key key_of(struct emitter *e, const struct stream_decl *st
         if (key->number == number && key->side == side) fields[count++] = own_field(e, key->field);
     }
     return (struct program_key){.fields = emit_copy(e, fields, count, sizeof fields[0]), .fields_count = count};
+}
+
+/* A component has a name only if it is the same field or topic level on all sides. */
+static struct program_key_names name_join_keys(struct emitter *e, const struct stream_decl *stream)
+{
+    struct text *names = arena_zalloc(&e->program->arena, (stream->join.keys_count + 1) * sizeof *names);
+    for (uint32_t i = 0; i < stream->join.keys.count; i++) {
+        const struct join_key *key = &stream->join.keys.items[i];
+        struct text name = expr_key_name(e->front, key->field), side;
+        if (key->field->kind != EXPR_CALL) (void)text_cut(name, '.', &side, &name);
+        if (i == 0 || key[-1].number != key->number)
+            names[key->number] = emit_text(e, name);
+        else if (key[-1].side != key->side && !text_equal(names[key->number], name))
+            names[key->number] = TEXT("");
+    }
+    return (struct program_key_names){.items = names, .count = stream->join.keys_count};
 }
 
 static const struct program_side *emit_sides(struct emitter *e, const struct stream_decl *stream)
@@ -151,6 +168,7 @@ struct program_operator emit_join(struct emitter *e, const struct stream_decl *s
     find_captures(e, reads, join);
     return (struct program_operator){.kind = OPERATOR_JOIN,
                                      .display_name = "join",
+                                     .key_names = name_join_keys(e, stream),
                                      .path = PROGRAM_NONE,
                                      .predicate = PROGRAM_NONE,
                                      .type = emit_text(e, stream->name.text),
@@ -443,6 +461,7 @@ struct program_operator emit_match(struct emitter *e, const struct stream_decl *
     if (match->key.count > 0) emit_inferred_key(e, stream, match, compiled);
     if (decl->match_key == NULL) return out;
     out.path = emit_path_of(e, decl->match_key);
+    out.key_names = emit_key_names(e, decl->match_key);
     out.code = emit_expr_code(e, decl->match_key);
     return out;
 }

@@ -310,9 +310,20 @@ static void emit_sink(struct emitter *e, const struct sink *sink, struct program
     if (sink->payload != NULL) out->payload = emit_argument(e, sink->payload);
 }
 
+struct program_key_names emit_key_names(struct emitter *e, const struct expr *key)
+{
+    bool is_array = key->kind == EXPR_ARRAY;
+    uint32_t count = is_array ? key->operands.count : 1;
+    struct text *names = arena_alloc(&e->program->arena, (count + 1) * sizeof *names);
+    for (uint32_t i = 0; i < count; i++)
+        names[i] = emit_text(e, expr_key_name(e->front, is_array ? key->operands.items[i] : key));
+    return (struct program_key_names){names, count, is_array};
+}
+
 static void emit_value(struct emitter *e, const struct expr *value, struct program_operator *out)
 {
     out->path = emit_path_of(e, value);
+    out->key_names = emit_key_names(e, value);
     out->code = emit_expr_code(e, value);
 }
 

@@ -53,6 +53,7 @@ struct program_operator emit_lookup(struct emitter *e, const struct op *op, uint
     struct program_lookup *lookup = arena_zalloc(&e->program->arena, sizeof *lookup);
     struct program_argument *fields = arena_zalloc(&e->program->arena, op->args.count * sizeof *fields);
     struct program_argument *values = arena_zalloc(&e->program->arena, op->args.count * sizeof *values);
+    struct text *names = arena_zalloc(&e->program->arena, op->args.count * sizeof *names);
     struct path_set *reads = e->reads;
     for (uint32_t i = 0; i < op->args.count; i++) {
         const struct arg *key = &op->args.items[i];
@@ -61,6 +62,7 @@ struct program_operator emit_lookup(struct emitter *e, const struct op *op, uint
         fields[i] = emit_argument(e, key->is_key ? key->value : &field);
         e->reads = reads;
         values[i] = emit_argument(e, key->value);
+        if (text_equal(key->name.text, expr_key_name(e->front, key->value))) names[i] = emit_text(e, key->name.text);
     }
     uint32_t number = table_of(e, op->step.source.text);
     struct table *table = &e->tables.items[number];
@@ -73,8 +75,11 @@ struct program_operator emit_lookup(struct emitter *e, const struct op *op, uint
                                       .fields = fields,
                                       .values = values,
                                       .fields_count = op->args.count};
-    return (struct program_operator){
-        .kind = OPERATOR_LOOKUP, .path = PROGRAM_NONE, .predicate = PROGRAM_NONE, .lookup = lookup};
+    return (struct program_operator){.kind = OPERATOR_LOOKUP,
+                                     .path = PROGRAM_NONE,
+                                     .predicate = PROGRAM_NONE,
+                                     .lookup = lookup,
+                                     .key_names = {.items = names, .count = op->args.count}};
 }
 
 void emit_tables(struct emitter *e)

@@ -509,6 +509,14 @@ struct program_span {
     uint32_t line, column, end_line, end_column;
 };
 
+/* The components of a key. A name has the form "ids.dev", "topic(1)" or "topic()", and is empty for a computed value.
+ */
+struct program_key_names {
+    const struct text *items;
+    uint32_t count;
+    bool is_array; /* The key is a single array of the components. */
+};
+
 struct program_operator {
     enum operator_kind kind;
     const struct state_identity *identity; /* An entry of program.manifest. NULL for a stateless operator. */
@@ -535,6 +543,7 @@ struct program_operator {
     const struct program_changed *changed;
     const struct program_join *join;
     const struct program_lookup *lookup;
+    struct program_key_names key_names; /* For .partition_by, .distinct, a sequence, a join or a lookup. */
     int64_t number; /* The event count of .limit, or the interval in ms of .debounce, .throttle or timer(). */
 };
 

@@ -5,12 +5,16 @@
 #include "common/vpl/program.h"
 
 struct program_key_position { /* The position of the partition key field within an operator's state key. */
-    uint32_t values_before;
+    uint32_t values_before; /* Values that precede the components of the key. */
+    bool is_array; /* The components are the elements of an array. */
+    uint32_t index; /* Index among the components. */
     bool is_last; /* True if the field is encoded as the trailing partition key, and not as one of several values. */
 };
 /* Locates `field` in the state key of the stateful operator at index `at`. Returns false if the key is computed or the
  * position of the field is unknown. */
-bool program_key_position(const struct program *program, const struct program_stream *stream, uint32_t at,
-                          const char *field, struct program_key_position *out);
+bool program_key_position(const struct program_stream *stream, uint32_t at, const char *field,
+                          struct program_key_position *out);
 /* True if `field` can be located in the state key of every stateful operator of the stream. */
 bool program_is_keyed_by(const struct program *program, const struct program_stream *stream, const char *field);
+/* Returns the components of the join key or partition key of the operator at index `at`. */
+const struct program_key_names *program_key_names(const struct program_stream *stream, uint32_t at);

@@ -20,10 +20,21 @@ uint32_t inject_pipeline(const struct group *group, struct text event_type)
     return 0;
 }
 
+static const struct json *find_nested(const struct json *value, struct text path)
+{
+    OWNED(arena) arena = {0};
+    struct text name;
+    while (text_cut(path, '.', &name, &path)) value = json_get(value, arena_text(&arena, name).data);
+    return json_get(value, name.data);
+}
+
 uint32_t inject_replica(const struct spec_pipeline *pipeline, const struct json *fields, uint64_t round_robin)
 {
     if (pipeline->replicas <= 1) return 0;
-    const struct json *value = pipeline->partition_key == NULL ? NULL : json_get(fields, pipeline->partition_key);
+    /* An injected event has no topic, and replica 0 owns the null key. */
+    if (partition_parse_topic(text_of(pipeline->partition_key), &(int32_t){0})) return 0;
+    const struct json *value =
+        pipeline->partition_key == NULL ? NULL : find_nested(fields, text_of(pipeline->partition_key));
     struct text text;
     double number;
     bool is_true;

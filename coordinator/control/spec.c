@@ -7,6 +7,7 @@
 #include "common/base/limits.h"
 #include "common/base/map.h"
 #include "common/base/mem.h"
+#include "common/base/partition.h"
 #include "common/base/state_budget.h"
 #include "common/json/known_fields.h"
 
@@ -198,6 +199,16 @@ static int read_state(struct reader *r, const struct json *item, struct spec_pip
     return 0;
 }
 
+static int read_partition_key(struct reader *r, const struct json *item, char **out)
+{
+    int32_t level;
+    int rc = read_text(r, item, "partition_key", false, out);
+    if (*out == NULL || strpbrk(*out, "([") == NULL || !breaks_rule(r, !partition_parse_topic(text_of(*out), &level)))
+        return rc;
+    return reject(r, ERR_INVALID, "partition_key",
+                  "must be a field such as dev or ids.dev, or a topic level such as topic(1)");
+}
+
 static int read_pipeline(struct reader *r, const struct json *item, struct spec_pipeline *out, struct map *names)
 {
     if (!json_is(item, JSON_OBJECT)) return reject(r, ERR_TYPE, "", "must be an object");
@@ -210,7 +221,7 @@ static int read_pipeline(struct reader *r, const struct json *item, struct spec_
     if (rc == 0) rc = read_text(r, item, "worker_affinity", false, &out->worker_affinity);
     if (rc == 0) rc = read_labels(r, item, "worker_selector", &out->worker_selector);
     if (rc == 0) rc = read_replicas(r, item, &out->replicas);
-    if (rc == 0) rc = read_text(r, item, "partition_key", false, &out->partition_key);
+    if (rc == 0) rc = read_partition_key(r, item, &out->partition_key);
     if (rc == 0) rc = read_state(r, item, out);
     return rc;
 }

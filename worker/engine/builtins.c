@@ -1,6 +1,8 @@
 /* Dispatch table of the built-in functions, and the functions for types, time, topics and printing. */
 #include "worker/engine/builtins.h"
 
+#include "worker/engine/key_topic.h"
+
 BUILTIN(BUILTIN_TYPE_OF)
 {
     return value_string(text_of(value_kind_name((enum value_kind)args[0].kind)));
@@ -36,25 +38,12 @@ BUILTIN(BUILTIN_EVENT_TIME)
     return vm->event == NULL ? value_null() : value_timestamp(vm->event->time_ms);
 }
 
-/* Returns level n of the topic, counting from 0. A negative n counts from the end. */
-static struct value topic_level(struct text topic, int64_t n)
-{
-    int64_t levels = 1;
-    for (size_t i = 0; i < topic.length; i++) levels += topic.data[i] == '/';
-    if (n < 0) n += levels;
-    if (n < 0 || n >= levels) return value_null();
-    struct text level, rest = topic;
-    do (void)text_cut(rest, '/', &level, &rest);
-    while (n-- > 0);
-    return value_string(level);
-}
-
 BUILTIN(BUILTIN_TOPIC)
 {
     struct text topic = vm->topic == NULL ? text_slice(NULL, 0) : text_builder_view(vm->topic);
     if (topic.length == 0 || !work_charge(&vm->work, topic.length / 8)) return value_null();
-    if (count == 0) return value_string(topic);
-    return args[0].kind == VALUE_INT ? topic_level(topic, args[0].integer) : value_null();
+    if (count == 0) return key_topic_whole(topic);
+    return args[0].kind == VALUE_INT ? key_topic_level(topic, args[0].integer) : value_null();
 }
 
 BUILTIN(BUILTIN_PRINT)

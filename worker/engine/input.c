@@ -1,5 +1,6 @@
 /* Processes one input message. Matches it to sources, splits it into events, determines their types and delivers them
  * to streams. */
+#include "common/base/partition.h"
 #include "worker/engine/reason.h"
 
 const char *const pipeline_reject_reasons[PIPELINE_REJECT_REASONS] = {
@@ -54,12 +55,27 @@ static inline bool input_match(struct pipeline *p, uint32_t route, struct text t
     return p->has_matched;
 }
 
+static struct value read_partition_key(struct pipeline *p)
+{
+    struct text topic = text_builder_view(&p->matched_topic), name;
+    if (p->partition_field == PROGRAM_NONE)
+        return p->partition_level == PARTITION_WHOLE_TOPIC ? key_topic_whole(topic)
+                                                           : key_topic_level(topic, p->partition_level);
+    struct scan_value value = p->values[p->partition_field];
+    for (struct text path = p->partition_path; path.length > 0;) {
+        if (value.kind != SCAN_OBJECT) return value_null();
+        (void)text_cut(path, '.', &name, &path);
+        value = scan_member(value.text, name);
+    }
+    return value_of_scan(&p->vm.work, &value);
+}
+
 __attribute__((noinline)) static bool owns_partition(struct pipeline *p, bool is_event)
 {
     if (p->options.partition_key == NULL || (p->matched_route == PIPELINE_INJECTED && !p->options.is_inject_broadcast))
         return true;
     if (!is_event) return p->options.replica == 0;
-    struct value value = value_of_scan(&p->vm.work, &p->values[p->partition_field]);
+    struct value value = read_partition_key(p);
     if (replica_of_value(value, p->options.replicas) == p->options.replica) return true;
     return p->alternate_replicas > 0 && replica_of_value(value, p->alternate_replicas) == p->options.replica;
 }

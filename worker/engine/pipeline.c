@@ -2,6 +2,7 @@
 #include "worker/engine/pipeline.h"
 
 #include "common/base/mem.h"
+#include "common/base/partition.h"
 #include "worker/engine/blame.h"
 #include "worker/engine/ordering.h"
 
@@ -48,6 +49,7 @@ static const struct operator_class *class_of(const struct program_operator *op)
 
 static void add_stateful_stage(struct pipeline *p, struct stage *stage)
 {
+    if (stage->owner == NULL) stage->key_topic = key_topic_create(&p->program->streams[stage->stream], stage->index);
     struct store_layout layout = {.budget = &p->budget};
     stage->paused_ms = STORE_NEVER;
     if (stage->class->open != NULL) stage->class->open(stage, &layout);
@@ -91,6 +93,7 @@ static void open_stages(struct pipeline *p)
 static void close_stage(struct stage *stage)
 {
     build_free(stage->build);
+    key_topic_free(stage->key_topic);
     bytes_buffer_free(&stage->key);
     if (stage->class == NULL) return;
     store_free(&stage->store);
@@ -146,13 +149,15 @@ static void create_keys(struct pipeline *p)
 {
     const struct program *program = p->program;
     struct text key = text_of(p->options.partition_key == NULL ? "" : p->options.partition_key);
+    bool is_topic = partition_parse_topic(key, &p->partition_level);
+    (void)text_cut(key, '.', &key, &p->partition_path);
     struct text *names = mem_zalloc_array(program->fields_count + 1, sizeof *names);
     uint32_t at = 0;
     for (uint32_t i = 0; i < program->fields_count; i++) names[i] = program->fields[i];
     while (at < program->fields_count && !text_equal(names[at], key)) at++;
     names[at] = key;
-    p->partition_field = at;
-    bool has_key = p->options.partition_key != NULL;
+    p->partition_field = is_topic ? PROGRAM_NONE : at;
+    bool has_key = p->options.partition_key != NULL && !is_topic;
     p->keys = scan_keys_create(names, program->fields_count + (has_key && at == program->fields_count));
     add_paths(p);
     p->values = mem_zalloc_array(scan_keys_count(p->keys) + 1, sizeof *p->values);

@@ -29,16 +29,8 @@ static bool read_partition_value(struct pipeline *p, const struct stage *stage, 
 {
     struct program_key_position place;
     struct key key = ordering_is_buffer(stage) ? ordering_key(p, cell) : cell_key(&stage->store, cell);
-    struct bytes rest = bytes_of(key.data, key.length);
-    (void)program_key_position(p->program, &p->program->streams[stage->stream], stage->index, p->options.partition_key,
-                               &place);
-    for (uint32_t i = 0; i < place.values_before; i++)
-        if (!key_read_component(&rest, out)) return false;
-    *out = value_null();
-    if (place.is_last && rest.length == 0) return true;
-    if (!place.is_last || rest.data[0] != VALUE_STRING) return key_read_component(&rest, out);
-    *out = value_string(text_slice((const char *)rest.data + 1, rest.length - 1));
-    return true;
+    (void)program_key_position(&p->program->streams[stage->stream], stage->index, p->options.partition_key, &place);
+    return key_read_at(key, place, out);
 }
 
 int repartition_write(struct pipeline *p, const struct stage *stage, struct store *imported, struct pipeline_share from,

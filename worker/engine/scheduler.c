@@ -70,6 +70,13 @@ static void begin_timer_evaluation(struct pipeline *p, struct stage *stage)
     p->vm.work.mistyped = stage->owner != NULL ? &stage->owner->mistyped : &stage->mistyped;
     p->vm.topic = &timer_empty_topic;
 }
+/* Topic levels that are part of the cell's key are the exception to the empty topic of timers. */
+static inline void select_cell(struct pipeline *p, struct stage *stage, struct cell *cell)
+{
+    stage_select(p, stage, cell);
+    if (UNLIKELY(stage->key_topic != NULL))
+        p->vm.topic = key_topic_build(stage->key_topic, cell_key(&stage->store, cell));
+}
 static void end_timer_evaluation(struct pipeline *p)
 {
     evaluation_end(p);
@@ -84,7 +91,7 @@ static inline void fire(struct pipeline *p, struct stage *stage, int64_t due_ms)
     p->vm.now_ms = clock_earlier(due_ms, p->clock_ms);
     p->window_end_ms = stage->timing.emits_windows ? due_ms : STORE_NEVER;
     if (stage->ordering != NULL && stage->timing.order == TIMING_ORDERED) ordering_on_timer(p, stage, cell, due_ms);
-    stage_select(p, stage, cell);
+    select_cell(p, stage, cell);
     stage->class->on_timer(p, stage, cell, due_ms);
     p->window_end_ms = STORE_NEVER;
 }
@@ -252,7 +259,7 @@ static void flush_stages(struct pipeline *p, uint32_t count)
         for (uint32_t j = 0; j < cells_count; j++) {
             begin_timer_evaluation(p, stage);
             stage->now_ms = p->vm.now_ms = p->clock_ms;
-            stage_select(p, stage, cells[j]);
+            select_cell(p, stage, cells[j]);
             stage->class->flush(p, stage, cells[j]);
             store_remove(&stage->store, cells[j]);
             end_timer_evaluation(p);

@@ -8,6 +8,7 @@
 #include "worker/engine/build.h"
 #include "worker/engine/conversion.h"
 #include "worker/engine/feed_index.h"
+#include "worker/engine/key_topic.h"
 #include "worker/engine/pipeline.h"
 #include "worker/engine/predicate.h"
 #include "worker/engine/store.h"
@@ -69,6 +70,7 @@ struct stage { /* The runtime instance of one operator in a stream. */
     bool is_incomplete; /* The selected cell may have missed an event. */
     struct bytes_buffer key; /* Buffer for the encoded key of the current event. */
     void *context; /* Operator-specific data, created by the `open` callback. */
+    struct key_topic *key_topic; /* Supplies the topic for timers. May be NULL. */
     struct schema schema; /* Describes the layout of `store` in snapshots. */
     /* If a stream's first condition is tested during routing, events_in omits those events. See stats.c. */
     _Atomic uint64_t events_in, events_out, events_late;
@@ -118,7 +120,10 @@ struct pipeline {
     bool is_incomplete; /* The current event is derived from state that may have missed an event. */
     /* Input processing. */
     struct scan_keys *keys; /* The fields to scan for, which are program->fields and the partition key. */
-    uint32_t partition_field; /* Index of the partition key in `values`. */
+    uint32_t
+        partition_field; /* Index of the partition key's top-level field in `values`, or PROGRAM_NONE for a topic. */
+    struct text partition_path; /* The rest of a nested partition key, such as "dev" for "ids.dev". */
+    int32_t partition_level; /* See partition_parse_topic(). */
     bool is_partitioned; /* Some events may belong to other replicas. */
     uint32_t alternate_replicas; /* A second replica count under which this replica also accepts events, or 0. */
     struct scan_path *scan_paths; /* The nested paths that the scanner resolves. */

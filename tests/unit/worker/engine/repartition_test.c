@@ -130,6 +130,9 @@ TEST(rescaled_replicas_match_a_single_pipeline)
         "stream T = In.partition_by(k).changed(v).throttle(1s)",
         "stream T = In.partition_by(k).debounce(300ms).limit(40)",
         "stream T = In.distinct(k)",
+        "stream T = In.distinct([v, k])",
+        "stream T = In.partition_by([v, k]).window(2s).aggregate(v, sum: sum(n))",
+        "stream Rows = In.where(n % 7 == 0)\nstream T = In.lookup(Rows, v).emit(n, row: Rows.n)",
         "stream T = In.partition_by(k).distinct([v, \"a\"])",
         "stream T = In where v == 0 as a -> In where v == 1 as b .within(2s).partition_by(k).emit(a: a.n, b: b.n)",
         "stream A = In.where(v < 2)\nstream B = In.where(v >= 2)\nstream T = join(A, B).on(A.k == "
@@ -193,7 +196,7 @@ TEST(merging_replicas_fires_timers_due_between_their_clocks)
 TEST(streams_not_keyed_by_the_partition_key_are_reset_and_reported_once)
 {
     struct program *program = compile(
-        SOURCE("") "stream A = In.partition_by([k, v]).window(500).limit(9)\nstream B = In.partition_by(k).limit(9)\n"
+        SOURCE("") "stream A = In.partition_by(k ?? 0).window(500).limit(9)\nstream B = In.partition_by(k).limit(9)\n"
                    "stream C = In.distinct()");
     struct replicas all = {.program = program};
     open_all(&all, 2);

@@ -1,0 +1,150 @@
+"""Tests lookup tables and topic keys with a real broker. PERUN_TABLE_ROWS sets the size of the large table."""
+import json
+import os
+import subprocess
+
+import pytest
+
+from tests.harness.cluster import Broker, Cluster, binary
+from tests.harness.load import new_client
+from tests.harness.process import Process, free_port, wait_until
+
+ROWS = int(os.environ.get("PERUN_TABLE_ROWS", "3000"))
+RETAINED = 'stream Limits = Limit.from(mq, topic: "limit/+")\n'
+RULE = """stream Out = Level.from(mq, topic: "level/+").lookup(Limits, tank)
+    .to(mq, topic: "out", payload: [tank, Limits.%s])
+"""
+
+
+class Devices:
+    """Publishes inputs and collects the outputs."""
+
+    def __init__(self, broker):
+        self.outputs = []
+        self.client = new_client("devices")
+        self.client.on_message = lambda _client, _data, message: self.outputs.append(json.loads(message.payload))
+        self.client.connect("127.0.0.1", broker.port)
+        self.client.loop_start()
+        self.client.subscribe("out", 1)
+
+    def publish(self, topic, payload, retain=False):
+        self.client.publish(topic, "" if payload is None else json.dumps(payload), 1, retain).wait_for_publish()
+
+    def retain_rows(self, count):
+        for tank in range(count):
+            self.client.publish(f"limit/{tank}", json.dumps({"tank": tank, "high": tank + 1, "low": -tank}), 0, True)
+        self.publish("sync", {})
+
+    def take(self, count):
+        wait_until(lambda: len(self.outputs) >= count, 60, f"{count} outputs")
+        outputs, self.outputs = self.outputs, []
+        return sorted(outputs)
+
+    def look_up(self, *tanks):
+        for tank in tanks:
+            self.publish(f"level/d{tank}", {"tank": tank})
+        return [value for _, value in self.take(len(tanks))]
+
+
+@pytest.fixture
+def plant():
+    with Cluster(coordinators=1, workers=2) as cluster:
+        cluster.add_mqtt_connector()
+        devices = Devices(cluster.broker)
+        yield cluster, devices
+        devices.client.loop_stop()
+
+
+def deploy(cluster, source, **fields):
+    spec = {"name": "g", "pipelines": [{"name": "p", "source": source, **fields}]}
+    cluster.api().put("pipeline-groups/g?wait=9", spec).require_success()
+
+
+def loads(cluster):
+    return [line for worker in cluster.workers for line in worker.process.lines if "table_loaded" in line]
+
+
+def test_a_table_survives_edits_and_a_takeover_during_loading(plant):
+    cluster, devices = plant
+    devices.retain_rows(ROWS)
+    deploy(cluster, RETAINED + RULE % "high")
+    assert devices.look_up(0, ROWS - 1) == [1, ROWS]
+    devices.publish("limit/1", None, retain=True)
+    devices.publish("limit/extra", {"tank": ROWS, "low": 5})
+    deploy(cluster, RETAINED + RULE.replace("Out", "Renamed") % "low")
+    assert devices.look_up(1, 2, ROWS) == [None, -2, 5]
+    assert [f" rows={ROWS} " in line for line in loads(cluster)] == [True]
+
+    deploy(cluster, RETAINED + "    .where(tank != 2)\n" + RULE % "low")
+
+    def placement():
+        return cluster.api().get("pipelines/g/p").json
+
+    wait_until(lambda: (placement()["standby"] or {}).get("in_sync"), 30, "the standby")
+    cluster.worker(placement()["worker_id"]).kill()
+    assert devices.look_up(1, 2, ROWS - 1, ROWS) == [None, None, 1 - ROWS, None]
+
+
+@pytest.mark.parametrize("key", ["topic(1)", "ids.dev"])
+def test_rescaled_replicas_keep_the_whole_table_and_their_totals(plant, key):
+    cluster, devices = plant
+    devices.retain_rows(3)
+    rule = f"""stream Sum = Level.from(mq, topic: "level/+").lookup(Limits, tank).partition_by([tank, {key}])
+        .aggregate(total: sum(Limits.high)).to(mq, topic: "out", payload: [{key}, total])"""
+    for step, replicas in enumerate((2, 3), 1):
+        deploy(cluster, RETAINED + rule, replicas=replicas, partition_key=key)
+        if step == 1:
+            devices.publish("limit/extra", {"tank": 3, "high": 4})
+        for n in range(20):
+            devices.publish(f"level/d{n}", {"tank": n % 4, "ids": {"dev": f"d{n}"}})
+        assert devices.take(20) == sorted([f"d{n}", step * (n % 4 + 1)] for n in range(20))
+
+
+def test_a_file_is_deployed_compared_and_rolled_back(plant, tmp_path):
+    cluster, devices = plant
+    spec, table = tmp_path / "g.json", tmp_path / "limits.csv"
+    (tmp_path / "p.vpl").write_text('table Limits = csv("limits.csv")\n' + RULE % "high")
+    spec.write_text(json.dumps({"name": "g", "pipelines": [{"name": "p", "source_file": "p.vpl", "replicas": 2}]}))
+    rows = "tank,high,name\n" + "".join(f"{n},{n + 1},{'x' * 70}\n" for n in range(10000))
+
+    def perun(*arguments):
+        argv = [binary(), *arguments, "--server", cluster.coordinators[0].url]
+        return subprocess.run(argv, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, timeout=60)
+
+    table.write_text(rows)
+    assert perun("apply", "-f", spec).returncode == 0
+    assert devices.look_up(0, 9999) == [1, 10000]
+    table.write_text(rows.replace("\n0,1,", "\n0,7,"))
+    assert "file limits.csv: changed\n      - 0,1," in perun("diff", "-f", spec).stdout
+    assert perun("apply", "-f", spec).returncode == 0
+    assert devices.look_up(0, 0) == [7, 7]
+    assert perun("rollback", "g").returncode == 0
+    for content, error in ((rows + "1,2,3,4\n", "line 10002"), (rows * 2, "the limit is 900 KiB")):
+        table.write_text(content)
+        result = perun("apply", "-f", spec)
+        assert result.returncode == 1 and error in result.stdout, result.stdout
+    assert devices.look_up(0, 0) == [1, 1]
+
+
+@pytest.mark.parametrize("client", ["native", "paho"])
+def test_a_pipeline_runs_after_a_refused_load(client, tmp_path):
+    """The broker's second listener accepts only the pipeline's own connection."""
+    limited = free_port()
+    broker = Broker(tmp_path, extra=f"listener {limited} 127.0.0.1\nmax_connections 1")
+    broker.start()
+    devices, program = Devices(broker), tmp_path / "p.vpl"
+    try:
+        devices.retain_rows(1)
+        for port, event, high in ((limited, "table_incomplete", None), (broker.port, "table_loaded", 1)):
+            connector = f'connector mq = mqtt(host: "127.0.0.1", port: {port}, client: "{client}")\n'
+            program.write_text(connector + RETAINED + RULE % "high")
+            run = Process("run", [binary(), "run", "--file", program], tmp_path)
+            run.start()
+            try:
+                run.wait_line(event, 60)
+                assert devices.look_up(0) == [high]
+            finally:
+                run.stop()
+    finally:
+        devices.client.loop_stop()
+        broker.stop()
