@@ -70,7 +70,7 @@ static void apply_slice(struct channel *channel)
     bytes_buffer_free(&load->records);
     load->applied_bytes = 0;
     load->phase =
-        load->must_repeat || (load->error != NULL && load->attempts < ATTEMPTS_MAX) ? LOAD_WAITING : LOAD_IDLE;
+        (load->must_repeat || load->error != NULL) && load->attempts < ATTEMPTS_MAX ? LOAD_WAITING : LOAD_IDLE;
 }
 
 /* ---- Reading from a source ---- */
@@ -210,7 +210,8 @@ static void request_load(struct channel *channel, enum table_scope scope)
         is_needed |= pipeline_table_reads(instance->pipeline, i, scope, channel->index);
     if (!is_needed || channel->class->source->load == NULL || instance_is_closing(instance)) return;
     load->scope = scope;
-    load->attempts = 0;
+    /* A load can stall the broker until the channel reconnects, so a reconnect must not extend the load. */
+    if (load->phase == LOAD_IDLE) load->attempts = 0;
     load->must_repeat = true;
     if (load->phase == LOAD_IDLE) load->phase = LOAD_WAITING;
     instance->data->loads.is_active = true;
@@ -228,7 +229,7 @@ void tables_on_connected(struct channel *channel, bool has_session)
     bool has_all_updates = has_session && session->is_persistent;
     for (uint32_t i = 0; i < session->filters_count; i++)
         has_all_updates &= !session->filters[i].skips_stored || session->filters[i].delivery > 0;
-    request_load(channel, has_all_updates ? TABLES_UNLOADED : TABLES_LOADABLE);
+    if (!has_all_updates) request_load(channel, TABLES_LOADABLE);
 }
 
 void tables_stop(struct instance *instance, uv_close_cb on_closed)
