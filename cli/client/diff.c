@@ -251,7 +251,7 @@ static void append_effect(struct group_diff *diff, const char *pipeline, const s
 static const char *describe_hidden_change(const char *change)
 {
     static const char *const descriptions[][2] = {{"program", "a password changed"},
-                                                  {"settings", "the group's dead_letter changed"},
+                                                  {"settings", "time zone rules or the group's dead_letter changed"},
                                                   {"connector", "a connector changed"}};
     for (size_t i = 0; i < ARRAY_COUNT(descriptions); i++)
         if (strcmp(change, descriptions[i][0]) == 0) return descriptions[i][1];

@@ -406,6 +406,7 @@ struct stream_decl {
     } join;
     struct program_from from; /* For SOURCE_FROM. from.connector is an index into ast.uses. */
     struct expr *time; /* The `time:` expression of .from, or NULL. */
+    const struct program_from *element_source; /* The source whose time settings apply to .unnest, or NULL. */
     struct period timer; /* The interval of timer(). */
     struct table_role { /* The stream's relation to lookup tables. */
         bool has_state; /* This stream or an upstream one is stateful. */

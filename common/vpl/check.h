@@ -267,6 +267,10 @@ void check_loop_can_start(struct checker *c, const struct step *step, const stru
 /* Sets the inferred keys of a sequence without .partition_by, or reports W028. Defined in check_match_key.c. */
 void check_infer_match_keys(struct checker *c, const struct stream_decl *stream);
 
+/* ---- Batches (check_unnest.c) ---- */
+void check_unnest(struct checker *c, struct stream_state *state, struct op *op);
+void check_unnest_sources(struct checker *c); /* Call it after all streams have been checked. */
+
 /* ---- Sequences and joins (check_match.c) ---- */
 void check_patterns(struct checker *c);
 /* Sets `matches` and `match_key` if the stream is a sequence. */

@@ -751,6 +751,7 @@ static void check_op(struct checker *c, struct stream_state *state, struct op *o
     case OP_ID_SELECT: check_select(c, state, op); return;
     case OP_ID_EMIT: check_emit(c, state, op); return;
     case OP_ID_PROCESS: check_process(c, state, op); return;
+    case OP_ID_UNNEST: check_unnest(c, state, op); return;
     case OP_ID_TO: check_to(c, state, op); return;
     case OP_ID_PRINT: check_print(c, state, op); return;
     case OP_ID_LOG: check_log(c, state, op); return;
@@ -969,4 +970,5 @@ void check_streams(struct checker *c)
         if (c->ast->streams.items[i]->visit == VISIT_NEW) walk_from(c, &walk, i);
     check_tables(c);
     check_times(c);
+    check_unnest_sources(c);
 }

@@ -327,6 +327,26 @@ static void emit_value(struct emitter *e, const struct expr *value, struct progr
     out->code = emit_expr_code(e, value);
 }
 
+/* In `time:`, the name `timestamp` always means the payload field, because the event has no time yet. */
+static struct program_argument emit_time(struct emitter *e, struct expr *time)
+{
+    if (time->kind == EXPR_NAME && time->resolved == RESOLVED_TIMESTAMP) time->resolved = RESOLVED_FIELD;
+    return emit_argument(e, time);
+}
+
+static struct program_operator emit_unnest(struct emitter *e, const struct stream_decl *stream, const struct op *op)
+{
+    struct program_operator out = {.kind = OPERATOR_UNNEST, .predicate = PROGRAM_NONE};
+    e->reads->is_all = true;
+    emit_value(e, op->args.items[0].value, &out);
+    if (op->args.count == 1) return out;
+    struct program_element_time time = {.value = emit_time(e, op->args.items[1].value),
+                                        .unit = stream->element_source->time_unit,
+                                        .ahead_ms_max = stream->element_source->ahead_ms_max};
+    out.element_time = emit_copy(e, &time, 1, sizeof time);
+    return out;
+}
+
 static struct program_operator emit_counted(enum operator_kind kind, const struct op *op)
 {
     return (struct program_operator){
@@ -378,6 +398,7 @@ static struct program_operator emit_operator(struct emitter *e, const struct str
         else
             emit_value(e, op->args.items[0].value, &out);
         return out;
+    case OP_ID_UNNEST: return emit_unnest(e, stream, op);
     case OP_ID_CHANGED: return emit_changed(e, op);
     case OP_ID_DEBOUNCE: return emit_counted(OPERATOR_DEBOUNCE, op);
     case OP_ID_THROTTLE: return emit_counted(OPERATOR_THROTTLE, op);
@@ -418,13 +439,6 @@ static struct program_input input_of(struct emitter *e, const struct step *step)
     input.kind = PROGRAM_INPUT_TYPE;
     input.type = type_of(e, step->source.text);
     return input;
-}
-
-/* In `time:`, the name `timestamp` always means the payload field, because the event has no time yet. */
-static struct program_argument emit_time(struct emitter *e, struct expr *time)
-{
-    if (time->kind == EXPR_NAME && time->resolved == RESOLVED_TIMESTAMP) time->resolved = RESOLVED_FIELD;
-    return emit_argument(e, time);
 }
 
 static struct program_input emit_from(struct emitter *e, const struct stream_decl *stream)

@@ -111,7 +111,7 @@ static void add_types_before(struct type_walk *walk, const struct program_stream
             add_type(&walk->types, built_type(program, op));
             return;
         }
-        is_built |= op->kind == OPERATOR_SELECT;
+        is_built |= op->kind == OPERATOR_SELECT || op->kind == OPERATOR_UNNEST;
     }
     for (uint32_t i = 0; i < stream->inputs_count - stream->tables_count && !is_over_budget(walk->graph); i++) {
         const struct program_input *input = &stream->inputs[i];

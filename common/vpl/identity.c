@@ -219,6 +219,24 @@ static void identify_stateful(struct builder *b, struct flow *flow, struct op *o
     flow->inputs = lineage_mix(flow->inputs, id);
 }
 
+/* Each field comes from either the element or the parent event, so it depends on both. */
+static void identify_unnest(struct builder *b, struct flow *flow, const struct op *op)
+{
+    uint64_t array = lineage_of(&b->lineage, &flow->scope, op->args.items[0].value);
+    struct lineage_fields parent = flow->scope.fields, fields = {.rest = lineage_mix(parent.rest, array)};
+    for (uint32_t i = 0; i < parent.count; i++) {
+        struct state_member field = parent.items[i];
+        field.id = lineage_mix(field.id, array);
+        lineage_add(&b->lineage, &fields, field);
+    }
+    lineage_sort(&fields);
+    flow->scope.fields = fields;
+    flow->inputs = lineage_mix(flow->inputs, array);
+    if (op->args.count == 2)
+        flow->scope.time =
+            lineage_mix(flow->scope.time, lineage_of(&b->lineage, &flow->scope, op->args.items[1].value));
+}
+
 static struct flow flow_of(const struct builder *b, const struct step *step)
 {
     if (step->stream == PROGRAM_NONE)
@@ -265,6 +283,7 @@ static uint32_t identify_operator(struct builder *b, struct flow *flow, uint32_t
         break;
     case OP_ID_PRINT:
     case OP_ID_LOG: (void)identify_arguments(b, flow, op); break;
+    case OP_ID_UNNEST: identify_unnest(b, flow, op); break;
     case OP_ID_PROCESS: flow->scope.fields = (struct lineage_fields){.rest = hash_operator(b, &flow->scope, op)}; break;
     case OP_ID_PARTITION_BY: flow->key = lineage_of(&b->lineage, &flow->scope, op->args.items[0].value); break;
     case OP_ID_LOOKUP: identify_lookup(b, flow, op); break;

@@ -118,6 +118,7 @@ bool program_stream_is_stateful(const struct program_stream *stream)
         case OPERATOR_SELECT:
         case OPERATOR_EMIT:
         case OPERATOR_PROCESS:
+        case OPERATOR_UNNEST:
         case OPERATOR_TO:
         case OPERATOR_PRINT:
         case OPERATOR_LOG:

@@ -536,6 +536,7 @@ struct program_operator {
     bool is_all; /* True if the operator uses the whole event, as in .select(*), .emit(*), .distinct() and .print(). */
     struct program_sink sink;
     struct program_log log;
+    const struct program_element_time *element_time; /* The `time:` of .unnest, or NULL. */
     struct period period; /* The times at which timer() fires. */
     const struct program_window *window;
     const struct program_match *match; /* For a sequence. `code` holds the partition key, if there is one. */
@@ -587,6 +588,12 @@ struct program_from { /* The settings of a .from, with the connector's defaults 
     int64_t lateness_ms;
     int64_t idle_ms; /* The `idle` parameter, or 0. */
     int64_t ahead_ms_max; /* How far an event's time may be ahead of its arrival time. */
+};
+
+struct program_element_time { /* The unit and the limit are those of the source. */
+    struct program_argument value;
+    enum program_time_unit unit;
+    int64_t ahead_ms_max;
 };
 
 /* One input of a stream. A merge has one input per distinct source, even if several branches use it. */

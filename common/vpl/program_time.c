@@ -37,6 +37,7 @@ bool program_forwards_window(const struct program_operator *op)
     switch (op->kind) {
     case OPERATOR_WINDOW: return op->window->kind == PROGRAM_WINDOW_ALL || op->window->is_trailing;
     case OPERATOR_JOIN: return op->join->pairs_windows;
+    case OPERATOR_UNNEST: return op->element_time == NULL;
     case OPERATOR_DEBOUNCE:
     case OPERATOR_MATCH: return false;
     default: return true;

@@ -6,6 +6,7 @@
 #include "common/base/mem.h"
 #include "common/vpl/secrets.h"
 #include "coordinator/api/api_common.h"
+#include "coordinator/api/zone_rules.h"
 
 /* Writes the "unreachable_connectors" field, which lists the connectors that the candidate worker cannot reach. Also
  * appends them to `reason`. */
@@ -223,6 +224,8 @@ void api_respond_dry_run(struct request *req, struct spec *spec, const struct gr
         api_fail_compile(req, &why);
         return;
     }
+    for (uint32_t i = 0; i < spec->pipelines.count; i++)
+        zone_rules_attach(&spec->pipelines.items[i], compiled.zones[i]);
     struct update update = {
         .group = group, .spec = spec, .compiled = &compiled, .is_same = group != NULL && spec_equal(group->spec, spec)};
     struct json_writer *w = request_json(req);

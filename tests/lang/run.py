@@ -331,7 +331,7 @@ def check_example(perun, directory, program, events, expected, ignored, mode=())
     """Runs one example and returns a list of failures. A comment such as `# with --end flush` in the events adds
     simulation options."""
     (directory / "example.vpl").write_text(program, encoding="utf-8")
-    options = " ".join(re.findall(r"^# with (--.*)$", events, re.M)).split() + list(mode)
+    options = " ".join(re.findall(r"^# (?:with|simulate:) (--.*)$", events, re.M)).split() + list(mode)
     process = subprocess.run(
         [perun, "simulate", "--topic", "-p", directory / "example.vpl", "-e", "-", *options],
         input=events,
@@ -374,6 +374,8 @@ def dead_links(text):
 
 def check_document(perun, directory, name, ignored):
     text, directory = (ROOT / name).read_text(encoding="utf-8"), pathlib.Path(tempfile.mkdtemp(dir=directory))
+    for table in ROOT.glob("examples/*/*.csv"):
+        (directory / table.name).symlink_to(table)
     blocks, failures, count = BLOCKS.findall(text), dead_links(text), 0
     failures += [
         "line %d is longer than %d characters" % (number, LINE_LENGTH_MAX)
@@ -413,6 +415,7 @@ def main():
     paths = [pathlib.Path(name) for name in sys.argv[2:]] or found
     golden = [path for path in paths if path.resolve().parent.name == "golden"]
     paths = [path for path in paths if path not in golden]
+    golden += [] if sys.argv[2:] else sorted(ROOT.glob("examples/*/rule.vpl"))
     with tempfile.TemporaryDirectory() as directory:
         scripts = [Script(path, pathlib.Path(directory)) for path in paths]
         if sys.argv[1] == "--index":

@@ -13,8 +13,8 @@ static bool read_zone(struct vm *vm, const struct value *args, uint32_t count, u
     const struct zone *named = program_zone_find(vm->program, name);
     if (named != NULL)
         *zone = *named;
-    else
-        mistyped_count(&vm->work, args[index], "a time zone must be a constant name or a UTC offset");
+    else if (!value_is_null(args[index]))
+        mistyped_count(&vm->work, "a time zone must be a constant name or a UTC offset");
     return named != NULL;
 }
 

@@ -12,6 +12,14 @@
     8u /* The watermark is forced only if that can free one part in this many of the state budget. \
         */
 
+static bool has_element_times(const struct program *program)
+{
+    for (uint32_t s = 0; s < program->streams_count; s++)
+        for (uint32_t i = 0; i < program->streams[s].operators_count; i++)
+            if (program->streams[s].operators[i].element_time != NULL) return true;
+    return false;
+}
+
 void event_time_open(struct pipeline *p)
 {
     struct watermark *w = &p->watermark;
@@ -30,6 +38,7 @@ void event_time_open(struct pipeline *p)
     }
     if (!is_timed) return;
     p->event_time = mem_zalloc(sizeof *p->event_time);
+    p->event_time->has_element_times = has_element_times(p->program);
     p->event_time->target_ms = WATERMARK_NONE;
 }
 

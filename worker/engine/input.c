@@ -21,7 +21,7 @@ static inline void begin_input(struct pipeline *p, uint64_t now_ms, struct pipel
     *wall_ms = clock_later(*wall_ms, (int64_t)now_ms);
     p->vm.now_ms = p->clock_ms;
     work_begin(&p->vm.work);
-    p->event_number = p->vm.work.input_number;
+    p->event_number = p->vm.work.input_number << PIPELINE_ELEMENT_BITS;
     p->outputs = 0;
     p->dropped = 0;
     p->is_buffered = false;

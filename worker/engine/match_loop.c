@@ -271,6 +271,7 @@ void match_loop_prepare(const struct match_loop *loop, struct loop_run run, cons
 {
     for (uint32_t i = 0; i < loop->window.arguments_count; i++)
         loop->prepared[i] = stage_read(run.p, event, &loop->arguments[i].code, loop->arguments[i].path);
+    if (loop->aggregates != NULL) aggregates_check_types(loop->aggregates, &run.p->vm.work, loop->prepared);
     uint64_t steps_left = work_suspend(&run.p->vm.work);
     if (match_loop_has_log(loop)) append_entry(loop, run, event, now_ms);
     work_resume(&run.p->vm.work, steps_left);

@@ -11,10 +11,10 @@
          */
 #define QUOTED_FIX "a number is in quotes, so convert it with to_float()"
 
-void mistyped_count(struct work *work, struct value v, const char *fix)
+void mistyped_count(struct work *work, const char *fix)
 {
     struct mistyped *mistyped = work->mistyped;
-    if (mistyped == NULL || value_is_null(v)) return;
+    if (mistyped == NULL) return;
     work->mistyped_total++;
     atomic_store_explicit(&mistyped->fix, fix, memory_order_relaxed);
     atomic_store_explicit(&mistyped->count, mistyped->count + 1, memory_order_release);
@@ -28,11 +28,10 @@ static bool is_quoted_number(struct value v)
 
 void mistyped_count_comparison(struct work *work, struct value a, struct value b)
 {
-    if (value_is_null(b) || work_is_exhausted(work)) return;
-    mistyped_count(work, a,
-                   is_quoted_number(a) || is_quoted_number(b)
-                       ? QUOTED_FIX
-                       : "the operands of a comparison have no order, so convert them to the same type");
+    if (value_is_null(a) || value_is_null(b) || work_is_exhausted(work)) return;
+    mistyped_count(work, is_quoted_number(a) || is_quoted_number(b)
+                             ? QUOTED_FIX
+                             : "the operands of a comparison have no order, so convert them to the same type");
 }
 
 /* ---- Aggregates ---- */
@@ -70,9 +69,9 @@ struct argument_types argument_types_of(const struct program_window *window, uin
 void mistyped_check_slow(struct work *work, struct argument_types *types, struct value v)
 {
     if (is_quoted_number(v))
-        mistyped_count(work, v, QUOTED_FIX);
+        mistyped_count(work, QUOTED_FIX);
     else if ((types->usable & TYPE(v.kind)) == 0)
-        mistyped_count(work, v, "an aggregate does not support the type, so convert or filter the value");
+        mistyped_count(work, "an aggregate does not support the type, so convert or filter the value");
     else if (value_is_number(v))
         types->usable = types->verified = NUMBERS | TYPE(VALUE_NULL);
 }

@@ -13,7 +13,7 @@ struct mistyped { /* The count of one operator. Only the pipeline's thread write
 };
 
 /* Counts a value at the operator that is running. `fix` must be a static string. */
-void mistyped_count(struct work *work, struct value v, const char *fix);
+void mistyped_count(struct work *work, const char *fix);
 /* Counts a comparison of two values that have no order, unless one of them is null. */
 void mistyped_count_comparison(struct work *work, struct value a, struct value b);
 /* Compares the operands of <, <=, > or >=. */

@@ -65,7 +65,7 @@ static const struct text_builder timer_empty_topic = {0};
 static void begin_timer_evaluation(struct pipeline *p, struct stage *stage)
 {
     work_begin(&p->vm.work);
-    p->event_number = p->vm.work.input_number;
+    p->event_number = p->vm.work.input_number << PIPELINE_ELEMENT_BITS;
     stream_begin(p, stage->stream);
     p->vm.work.mistyped = stage->owner != NULL ? &stage->owner->mistyped : &stage->mistyped;
     p->vm.topic = &timer_empty_topic;
@@ -176,7 +176,7 @@ __attribute__((noinline)) static bool fire_apart_from_input(struct pipeline *p, 
     if (work->input_number == input_number) return has_reached;
     work_begin(work);
     work->output_bytes_left = output_bytes_left;
-    p->event_number = work->input_number;
+    p->event_number = work->input_number << PIPELINE_ELEMENT_BITS;
     p->outputs = p->dropped = 0;
     p->is_buffered = false;
     return has_reached;

@@ -30,7 +30,7 @@ static bool has_branches(const struct program_stream *stream)
 static bool has_stats(const struct stage *stage)
 {
     return stage->class != NULL || stage->op->kind == OPERATOR_LOOKUP || stage->op->kind == OPERATOR_WHERE ||
-           stage->op->kind == OPERATOR_PROCESS;
+           stage->op->kind == OPERATOR_PROCESS || stage->op->kind == OPERATOR_UNNEST;
 }
 
 void stats_open(struct pipeline *p)

@@ -4,6 +4,7 @@
 
 #include "worker/engine/ordering.h"
 #include "worker/engine/reason.h"
+#include "worker/engine/unnest.h"
 
 struct output_context { /* The target of pipeline_output.event. */
     struct work *work;
@@ -491,6 +492,7 @@ __attribute__((noinline)) static void run_operators(struct pipeline *p, uint32_t
             break;
         }
         case OPERATOR_PROCESS: run_process(p, index, i, event); return;
+        case OPERATOR_UNNEST: unnest_run(p, &stages[i], event); return;
         case OPERATOR_TO: run_to(p, event, &op->sink); break;
         case OPERATOR_PRINT: run_print(p, event, op); break;
         case OPERATOR_LOG: run_log(p, event, &op->log); break;

@@ -110,6 +110,8 @@ struct arrival { /* A received event in raw form. */
     struct text type;
 };
 
+#define PIPELINE_ELEMENT_BITS 19u /* Enough for all elements of the largest payload. */
+
 struct pipeline {
     const struct program *program; /* Borrowed from the caller. */
     struct pipeline_options options;
@@ -177,7 +179,8 @@ struct pipeline {
      * time of the current event or timer instead, which is vm.now_ms. */
     int64_t clock_ms;
     int64_t window_end_ms; /* If the current event is the result of a time window, its end. Otherwise STORE_NEVER. */
-    uint64_t event_number; /* Identifies the input or timer that caused the current event. */
+    /* Identifies the input or timer that caused the current event. The low bits number the elements of .unnest. */
+    uint64_t event_number;
     struct watermark watermark; /* With processing time, only the wall clock and the listening states are used. */
     int64_t due_ms; /* Lower bound for the time of the next timer. */
     int64_t review_ms; /* Wall-clock time of the next pool_review(). Not included in snapshots. */

@@ -290,6 +290,7 @@ static void dump_operator(const struct program *p, const struct program_operator
     text_append_format(out, "  %s", names[op->kind]);
     switch (op->kind) {
     case OPERATOR_WHERE:
+    case OPERATOR_UNNEST:
     case OPERATOR_PROCESS: dump_condition(p, op->code, op->predicate, out); return;
     case OPERATOR_EMIT:
         text_append_format(out, " %.*s", TEXT_ARGS(op->type));

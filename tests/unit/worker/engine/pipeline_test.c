@@ -825,7 +825,7 @@ TEST(collect_drops_values_beyond_the_array_limit_and_counts_an_error)
             (void)send_input(&rig, 0, "in", payload);
         }
         CHECK_INT(pipeline_counters(rig.pipeline)->errors_eval, 0);
-        const char *output = send_input(&rig, 0, "in", "{}");
+        const char *output = send_input(&rig, 0, "in", "{\"k\":-1}");
         CHECK(strstr(output, run == 0   ? "{\"n\":9999,\"f\":0}"
                              : run == 1 ? "{\"n\":10000,\"f\":0}"
                                         : "{\"n\":10000,\"f\":1}") != NULL);

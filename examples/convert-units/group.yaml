@@ -1,0 +1,4 @@
+name: convert-units
+pipelines:
+  - name: rule
+    source_file: rule.vpl

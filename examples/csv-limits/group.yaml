@@ -1,0 +1,4 @@
+name: csv-limits
+pipelines:
+  - name: rule
+    source_file: rule.vpl

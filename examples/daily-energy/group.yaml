@@ -1,0 +1,4 @@
+name: daily-energy
+pipelines:
+  - name: rule
+    source_file: rule.vpl

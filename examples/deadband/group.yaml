@@ -1,0 +1,4 @@
+name: deadband
+pipelines:
+  - name: rule
+    source_file: rule.vpl

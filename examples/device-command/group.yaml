@@ -1,0 +1,4 @@
+name: device-command
+pipelines:
+  - name: rule
+    source_file: rule.vpl

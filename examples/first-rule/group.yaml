@@ -1,0 +1,4 @@
+name: first-rule
+pipelines:
+  - name: rule
+    source_file: rule.vpl

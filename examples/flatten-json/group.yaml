@@ -1,0 +1,4 @@
+name: flatten-json
+pipelines:
+  - name: rule
+    source_file: rule.vpl

@@ -1,0 +1,4 @@
+name: gateway-batch
+pipelines:
+  - name: rule
+    source_file: rule.vpl

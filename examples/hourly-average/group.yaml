@@ -1,0 +1,4 @@
+name: hourly-average
+pipelines:
+  - name: rule
+    source_file: rule.vpl

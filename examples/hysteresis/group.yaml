@@ -1,0 +1,4 @@
+name: hysteresis
+pipelines:
+  - name: rule
+    source_file: rule.vpl

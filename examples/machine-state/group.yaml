@@ -1,0 +1,4 @@
+name: machine-state
+pipelines:
+  - name: rule
+    source_file: rule.vpl

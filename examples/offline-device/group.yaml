@@ -1,0 +1,4 @@
+name: offline-device
+pipelines:
+  - name: rule
+    source_file: rule.vpl

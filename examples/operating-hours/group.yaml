@@ -1,0 +1,4 @@
+name: operating-hours
+pipelines:
+  - name: rule
+    source_file: rule.vpl

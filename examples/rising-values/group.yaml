@@ -1,0 +1,4 @@
+name: rising-values
+pipelines:
+  - name: rule
+    source_file: rule.vpl

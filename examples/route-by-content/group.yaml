@@ -1,0 +1,4 @@
+name: route-by-content
+pipelines:
+  - name: rule
+    source_file: rule.vpl

@@ -1,0 +1,4 @@
+name: shift-availability
+pipelines:
+  - name: rule
+    source_file: rule.vpl

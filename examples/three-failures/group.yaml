@@ -1,0 +1,4 @@
+name: three-failures
+pipelines:
+  - name: rule
+    source_file: rule.vpl

@@ -1,0 +1,4 @@
+name: top-five
+pipelines:
+  - name: rule
+    source_file: rule.vpl

@@ -1,0 +1,22 @@
+"""Deploys the rules in examples/ to a real cluster."""
+import pathlib
+import shutil
+import subprocess
+
+from tests.process.cli_test import perun
+
+EXAMPLES = pathlib.Path(__file__).resolve().parents[2] / "examples"
+
+
+def test_all_examples_deploy_without_warnings_and_command_a_device(single, tmp_path):
+    folder, port = shutil.copytree(EXAMPLES, tmp_path / "examples"), str(single.broker.port)
+    (folder / "plant.yaml").write_text((EXAMPLES / "plant.yaml").read_text().replace("1883", port))
+    result = perun(single, "apply", "-f", str(folder))
+    groups = sorted(f"group {rule.parent.name}: created, running" for rule in folder.glob("*/rule.vpl"))
+    assert (result.returncode, result.stderr) == (0, "")
+    assert sorted(result.stdout.splitlines()) == ["connector plant: created", *groups]
+    assert perun(single, "diff", "-f", str(folder)).returncode == 0
+    subprocess.run(["mosquitto_pub", "-p", port, "-q", "1", "-t", "rooms/hall", "-m", '{"celsius":30}'], check=True)
+    assert (
+        subprocess.check_output(["mosquitto_sub", "-p", port, "-t", "fans/hall/set", "-C", "1"], timeout=60) == b"ON\n"
+    )

@@ -1,0 +1,58 @@
+"""Values of an unusable type are counted at the operator that received them."""
+import re
+import subprocess
+
+import pytest
+
+from tests.harness.cluster import binary
+from tests.harness.process import wait_until
+
+VALUES = ["1", '"9.5"', "null", "2.5", '"n/a"']
+# A stream, and the operator that cannot use the two strings.
+RULES = [
+    ("In.where(v > 0)", "where"),
+    ("In.where(v == 7 or 0 + 1 <= v)", "where"),
+    ("In.emit(high: v > 2)", "emit"),
+    ('In.to(mq, topic: "o", payload: v >= 2)', "to"),
+    ("In.changed(v < 2)", "changed"),
+    ("merge(In.where(v > 2))", "merge"),
+    ("In.window(1m, sliding: 10s).aggregate(s: sum(v), m: max(v))", "window"),
+    ("In.window(last: 1m).aggregate(m: median(v))", "window"),
+    ("In.window(1m).aggregate(m: max(v))", "window"),
+    ("In.window(1m).aggregate(m: time_avg(v))", "window"),
+    ("In.window(1m).where(v > 0)", "where"),
+    ("In as a -> In where v > 99 as b .within(1m)", "sequence"),
+    ("In.where(v != 1).window(1m).aggregate(n: count(v), v: last(v), t: max(type_of(v)))", None),
+    *[(f"E.where(v > {limit})", "where") for limit in range(20)],  # Enough conditions to be indexed.
+]
+
+
+@pytest.mark.parametrize("time, flags", [("", []), ("", ["--why"]), (", time: t, allowed_lateness: 5s", [])])
+def test_simulate_counts_each_value_once_per_operator(tmp_path, time, flags):
+    streams = "".join(f"stream S{i} = {rule}\n" for i, (rule, _) in enumerate(RULES))
+    (tmp_path / "p.vpl").write_text(f'stream In = E.from(mq, topic: "in"{time})\n{streams}')
+    events = "".join(f'>in {{"t":1772359200000,"v":{v}}}\n' for v in VALUES)
+    done = subprocess.run(
+        [binary(), "simulate", "-p", tmp_path / "p.vpl", "-e", "-", *flags],
+        input=events,
+        capture_output=True,
+        text=True,
+        timeout=60,
+    )
+    found = re.findall(r"^mistyped values: stream=(\w+) operator=(\w+) line=\d+ values=(\d+)", done.stderr, re.M)
+    assert found == [(f"S{i}", operator, "2") for i, (_, operator) in enumerate(RULES) if operator], done.stderr
+
+
+def test_a_worker_logs_and_reports_quoted_numbers(single):
+    def counts():
+        operators = single.api().get("pipelines/g/p").json["operators"] or []
+        return [(operator["operator"], operator["mistyped"]) for operator in operators]
+
+    single.add_mqtt_connector()
+    source = 'stream Hot = E.from(mq, topic: "in").where(v > 5).to(mq, topic: "out")'
+    single.api().put("pipeline-groups/g?wait=9", {"pipelines": [{"name": "p", "source": source}]}).require_success()
+    subprocess.run(
+        ["mosquitto_pub", "-p", str(single.broker.port), "-q", "1", "-t", "in", "-m", '{"v":"9.5"}'], check=True
+    )
+    single.workers[0].process.wait_line('stream=Hot operator=where line=1 values=1 fix="a number is in quotes')
+    wait_until(lambda: counts() == [("from", 0), ("where", 1)], 60, "the statistics")

@@ -1,0 +1,131 @@
+/* Builds the events of .unnest from the fields of the parent event and of each element. */
+#include "worker/engine/unnest.h"
+
+#include "worker/engine/time_field.h"
+
+#define COMPARISONS_PER_STEP 8u
+
+struct fields {
+    const struct value_member *items;
+    uint32_t count;
+};
+
+/* Returns a copy of `fields` without the field at the path. */
+static struct fields without(struct work *work, struct fields fields, const struct text *path, uint32_t depth)
+{
+    struct value_member *kept = work_alloc_uncharged(work, (fields.count + 1) * sizeof *kept);
+    uint32_t count = 0;
+    for (uint32_t i = 0; kept != NULL && i < fields.count; i++) {
+        struct value_member field = fields.items[i];
+        bool is_on_path = text_equal(field.key, *path);
+        if (is_on_path && depth == 1) continue;
+        if (is_on_path && field.value.kind == VALUE_MAP) {
+            struct fields inner;
+            inner.items = value_members(work, field.value, &inner.count);
+            inner = without(work, inner, path + 1, depth - 1);
+            field.value = value_map(inner.items, inner.count);
+        }
+        kept[count++] = field;
+    }
+    return (struct fields){kept, count};
+}
+
+static struct fields without_path(struct pipeline *p, struct fields fields, uint32_t index)
+{
+    if (index == PROGRAM_NONE) return fields;
+    return without(&p->vm.work, fields, p->program->paths[index].segments, p->program->paths[index].segments_count);
+}
+
+/* Elements do not inherit the array, which would make the output quadratic. Elements with their own time do not inherit
+ * the fields that would stand in for it. */
+static struct fields inherited_fields(struct pipeline *p, const struct program_operator *op, const struct event *parent)
+{
+    struct fields fields;
+    fields.items = event_fields(&p->vm.work, parent, &fields.count);
+    fields = without_path(p, fields, op->path);
+    if (op->element_time == NULL) return fields;
+    return without(&p->vm.work, without_path(p, fields, op->element_time->value.path), &TEXT("timestamp"), 1);
+}
+
+/* Sets the fields of the event. Returns false if a budget is exhausted. */
+static bool combine(struct work *work, struct fields inherited, struct value element, struct event *event)
+{
+    struct value_member plain = {.key = TEXT("value"), .value = element};
+    struct fields own = {&plain, 1};
+    if (element.kind == VALUE_MAP) own.items = value_members(work, element, &own.count);
+    struct value_member *fields = work_alloc(work, ((size_t)inherited.count + own.count + 1) * sizeof *fields);
+    if (fields == NULL || !work_charge(work, (uint64_t)inherited.count * own.count / COMPARISONS_PER_STEP))
+        return false;
+    for (uint32_t i = 0; i < inherited.count; i++) fields[i] = inherited.items[i];
+    event->fields = fields;
+    event->fields_count = inherited.count;
+    for (uint32_t i = 0; i < own.count; i++) {
+        if (value_is_null(own.items[i].value) || text_is(own.items[i].key, "event_type")) continue;
+        uint32_t at = 0;
+        while (at < inherited.count && !text_equal(fields[at].key, own.items[i].key)) at++;
+        fields[at < inherited.count ? at : event->fields_count++] = own.items[i];
+    }
+    return true;
+}
+
+/* Gives the event its own time. Returns false after recording a time that is invalid or too far ahead. */
+static bool assign_time(struct pipeline *p, const struct program_element_time *time, struct event *event)
+{
+    struct value field = stage_read(p, event, &time->value.code, time->value.path);
+    struct text topic = text_builder_view(p->vm.topic);
+    if (!time_field_read(field, time->unit, topic, p->options.time_problems, &event->time_ms)) return false;
+    if (p->watermark.is_capped && event->time_ms - p->watermark.wall_ms > time->ahead_ms_max) {
+        time_field_record_ahead(p->options.time_problems, topic, event->time_ms, p->watermark.wall_ms);
+        return false;
+    }
+    p->vm.now_ms = event->time_ms;
+    p->window_end_ms = STORE_NEVER;
+    return true;
+}
+
+static void run_element(struct pipeline *p, struct stage *stage, struct event *event)
+{
+    int64_t now_ms = p->vm.now_ms, window_end_ms = p->window_end_ms;
+    p->vm.work.mistyped = &stage->mistyped;
+    if (stage->op->element_time != NULL && !assign_time(p, stage->op->element_time, event)) {
+        mistyped_count(&p->vm.work, "an element was dropped because its time is missing, invalid or beyond max_ahead");
+        return;
+    }
+    counter_add(&stage->events_out, 1);
+    stream_run(p, stage->stream, stage->index + 1, event);
+    p->vm.now_ms = now_ms;
+    p->window_end_ms = window_end_ms;
+}
+
+void unnest_run(struct pipeline *p, struct stage *stage, const struct event *parent)
+{
+    struct work *work = &p->vm.work;
+    struct value array = stage_read(p, parent, &stage->op->code, stage->op->path);
+    counter_add(&stage->events_in, 1);
+    if (array.kind != VALUE_ARRAY) {
+        if (!value_is_null(array)) mistyped_count(work, "unnest requires an array");
+        return;
+    }
+    uint32_t count, input = p->input;
+    const struct value *elements = value_items(work, array, &count);
+    struct fields inherited = inherited_fields(p, stage->op, parent);
+    struct key key = p->key;
+    uint64_t event_number = p->event_number;
+    struct work_mark floor = work->floor;
+    work->floor = work_mark(work); /* Protects the elements while temporary data is freed between them. */
+    for (uint32_t i = 0; i < count; i++) {
+        struct event event;
+        stream_begin(p, stage->stream);
+        work_refill(work);
+        p->key = key;
+        p->input = input;
+        p->event_number++; /* Sequences must treat the elements as different events. */
+        event_init(&event, parent->type, parent->time_ms);
+        event.has_parts = parent->kind == EVENT_BUILT && parent->has_parts;
+        event.lookups = parent->lookups;
+        if (combine(work, inherited, elements[i], &event)) run_element(p, stage, &event);
+    }
+    work->floor = floor;
+    /* An enclosing .unnest continues the numbering. */
+    if (event_number % (1u << PIPELINE_ELEMENT_BITS) == 0) p->event_number = event_number;
+}
