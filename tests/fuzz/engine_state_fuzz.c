@@ -101,16 +101,37 @@ static struct pipeline *create(const struct program *program, uint32_t *outputs)
     return p;
 }
 
-static const struct program *program_at(size_t at) /* Each program is compiled once and cached. */
+/* Appends a version of `source` that has the same state, but with other layouts and timeouts. */
+static void append_edited(struct text_builder *out, const char *source)
 {
-    static struct program *compiled[ARRAY_COUNT(programs)];
+    static const char *const insertions[][2] = {{".aggregate(s: ", "collect(ts), y: max(ts), z: "},
+                                                {".aggregate(k, ", "y: min(ts), "},
+                                                {"n: len(b), ", "y: collect(b.ts), z: b[-2].v, "},
+                                                {"n: len(a), ", "y: max(a.ts), "},
+                                                {".emit(a: ", "a.ts, z: "},
+                                                {".emit(k: ", "ts, z: "},
+                                                {"two: ", "prev(v, 3), z: "},
+                                                {".within(", "1"},
+                                                {".debounce(", "1"},
+                                                {"session: ", "1"}};
+    for (; *source != '\0'; source++) {
+        text_append_char(out, *source);
+        for (size_t i = 0; i < ARRAY_COUNT(insertions); i++)
+            if (text_ends_with(text_builder_view(out), insertions[i][0])) text_append_cstr(out, insertions[i][1]);
+    }
+}
+
+static const struct program *program_at(size_t at, bool is_edited) /* Each program is compiled once and cached. */
+{
+    static struct program *compiled[ARRAY_COUNT(programs)][2];
     struct vpl_options vpl = {.mode = VPL_SIMULATE};
-    struct diag_list why = {0};
-    if (compiled[at] != NULL) return compiled[at];
-    int rc = vpl_compile(&compiled[at], text_of(programs[at]), &vpl, &why);
+    OWNED(diag_list) why = {0};
+    OWNED(text_builder) edited = {0};
+    if (compiled[at][is_edited] != NULL) return compiled[at][is_edited];
+    append_edited(&edited, programs[at]);
+    int rc = vpl_compile(&compiled[at][is_edited], text_of(is_edited ? edited.data : programs[at]), &vpl, &why);
     INVARIANT(rc == 0);
-    diag_list_free(&why);
-    return compiled[at];
+    return compiled[at][is_edited];
 }
 
 /* Overwrites part of the state. The four bytes in `data` select the offset, width and value. */
@@ -143,17 +164,18 @@ static void corrupt_state(struct bytes_buffer *state, const uint8_t *data)
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
 {
     uint32_t outputs = 0, events = size > 1 ? data[1] % 32 : 0;
-    const struct program *program = program_at(size > 0 ? data[0] % ARRAY_COUNT(programs) : 0);
+    /* Two bits select whether the edited program writes and whether it reads the snapshot. */
+    size_t at = size > 0 ? data[0] % ARRAY_COUNT(programs) : 0, versions = size > 1 ? data[1] / 32 : 0;
     struct bytes_buffer state = {0};
     struct text_builder reset_operators = {0};
-    struct pipeline *p = create(program, &outputs);
+    struct pipeline *p = create(program_at(at, (versions & 1) != 0), &outputs);
     feed_events(p, 0, events);
     pipeline_write_state(p, &state);
     pipeline_free(p);
     state.length -= BYTES_CRC_BYTES;
     for (size_t i = 2; i + 4 <= size; i += 4) corrupt_state(&state, data + i);
     bytes_buffer_append_crc(&state, 0); /* A wrong checksum would hide the validation behind it. */
-    p = create(program, &outputs);
+    p = create(program_at(at, (versions & 2) != 0), &outputs);
     int rc = pipeline_read_state(p, bytes_buffer_view(&state), &reset_operators);
     INVARIANT(rc == 0 || size >= 6); /* Shorter inputs leave the state intact, so it must be accepted. */
     if (rc == 0) {

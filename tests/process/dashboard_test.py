@@ -289,6 +289,8 @@ def test_edit_and_rollback_ask_before_they_reset_state(single, page):
         page.wait_text(status, "#go")
         assert api.get("pipeline-groups/g").json["version"] == version
     page.open(f"{single.coordinators[0].url}/ui/#/g/g")
+    page.wait_text("create by anonymous", "#versions")
+    page.run("document.querySelector('[data-version=\"1\"]').click()")
     page.wait_text("Roll back", "#back")
     page.run("document.querySelector('#back').click()")
     page.wait_text("the state of sum(ml) in Total is reset", "dialog[open]")
