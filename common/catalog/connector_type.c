@@ -146,6 +146,7 @@ bool connector_ignores_argument(struct text type, bool is_source, struct text na
 {
     const struct connector_type *found = connector_type_find(type);
     if (found == NULL || lists_argument(found, is_source, name)) return false;
+    if (is_source && !(found->capabilities & CONNECTOR_SOURCE)) return false; /* The whole clause is invalid. */
     for (size_t i = 0; i < ARRAY_COUNT(types); i++)
         if (lists_argument(&types[i], is_source, name)) return true;
     return false;
