@@ -190,13 +190,14 @@ static void identify_aggregate(struct builder *b, struct flow *flow, struct op *
     uint64_t shape = op == aggregate ? 0 : hash_operator(b, &scope, op),
              group = lineage_of(&b->lineage, &scope, aggregate->group);
     scope.state = lineage_mix(lineage_mix(shape, flow->key), group);
+    if (aggregate->group != NULL) flow->key = group;
+    scope.key = flow->key;
     (void)hash_operator(b, &scope, aggregate);
     op->identity = add_identity(b, flow, op->info->name, op->name.at, scope.state,
                                 find_calls(b, aggregate, program_window_has_bounds(&op->window)).members);
     op->identity->is_windowed = op != aggregate;
     op->identity->holds_times =
         op != aggregate && op->window.kind != PROGRAM_WINDOW_COUNT && op->window.kind != PROGRAM_WINDOW_WHILE;
-    if (aggregate->group != NULL) flow->key = group;
     flow->scope.fields = built_fields(b, flow, aggregate);
 }
 static bool has_positional_argument(const struct op *op)

@@ -203,6 +203,7 @@ static uint64_t hash_name(const struct walk *walk, const struct expr *name)
             return walk->arguments->items[name->index]->id;
         return lineage_mix(RESOLVED_LOCAL, name->index);
     case RESOLVED_GLOBAL: return walk->lineage->globals[name->index];
+    case RESOLVED_KEY: return walk->scope->key;
     case RESOLVED_ITEM: return walk->scope->items == NULL ? 0 : walk->scope->items[name->index];
     case RESOLVED_QUALIFIER:
         return charge(walk->lineage, walk->scope->fields.count) ? lineage_of_event(&walk->scope->fields) : 0;

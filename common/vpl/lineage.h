@@ -17,6 +17,7 @@ struct lineage_scope {
     struct lineage_fields fields;
     uint64_t time; /* Identifies the event's time. */
     uint64_t state; /* Identifies the operator that evaluates stateful calls. */
+    uint64_t key; /* Identifies the partition key, within .aggregate. */
     const uint64_t *items; /* The ids of the items that prev() can refer to, or NULL. */
 };
 struct lineage { /* Everything is allocated in front->arena. */

@@ -170,6 +170,11 @@ TEST(upstream_items_constants_and_functions_are_substituted)
     static const struct edit edits[] = {
         {"A.select(x: v<<| * 2>>).aggregate(s: sum(x), n: count())", "A3 | A1", "s:2,n:2", RESET},
         {"stream U = A.emit(*<<|, v: v * 2>>)\nstream S = U" SUM, "A3 | A1", "s:2", RESET},
+        {"stream U = A.partition_by([<<v|w>>, k]).aggregate(x: <<v|w>> + 0, n: count())\nstream S = U.aggregate(s: "
+         "sum(x))",
+         "A3 | A1", "s:10", RESET},
+        {"A.partition_by(topic(<<0|1>>))" SUM ".emit(s)", "A3 | A1", "s:1", RESET},
+        {"A.partition_by(topic()).window(2).aggregate(<<|t: topic(), >>s: sum(v))", "A3 | A1", "t:in,s:4", KEPT},
         {"A.select(v, y: <<1|2>>)" SUM, "A3 | A1", "s:4", KEPT},
         {"A.select(<<x|y>>: v).aggregate(s: sum(<<x|y>>))", "A3 | A1", "s:4", KEPT},
         {"A<<|.select(x: v + w)>>.aggregate(s: sum(<<v + w|x>> + 1))", "A3 | A1", "s:46", KEPT},
