@@ -165,7 +165,9 @@ WEIGHTED_WINDOWS = {
     ".window(10s, sliding: 5s, keep: 25s)": lambda events: time_windows(events, 10, 5, 25),
     ".window(3)": lambda events: count_windows(events, 3, 3),
     ".window(4, sliding: 2)": lambda events: count_windows(events, 4, 2),
-    ".window(last: 9s)": lambda events: (([x for x in events if 0 <= e["s"] - x["s"] < 9], e["s"] - 9, e["s"]) for e in events),
+    ".window(last: 9s)": lambda events: (
+        ([x for x in events if 0 <= e["s"] - x["s"] < 9], e["s"] - 9, e["s"]) for e in events
+    ),
     ".window(session: 8s)": lambda events: sessions(events, 8),
     "": lambda events: ((events[: i + 1], 0, e["s"]) for i, e in enumerate(events)),
 }

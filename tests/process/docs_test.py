@@ -130,6 +130,7 @@ TESTED_BY = {
     "docs/reference/api/README.md": {"Example": THIS_FILE},
     "docs/getting-started/first-rule.md": {"Simulate the rule": "tests/process/cli_test.py"},
     "docs/how-to/test-rules.md": {"Record the expected output": "tests/process/cli_test.py"},
+    "docs/how-to/backtest.md": {"Run a rule on a CSV file": "tests/process/backtest_test.py"},
     "docs/how-to/deploy-rules.md": {"Deploy to a cluster": "tests/process/cli_test.py"},
     "docs/getting-started/quickstart.md": dict.fromkeys(
         ["Start a cluster", "Deploy a rule", "Publish events", "Trigger a failover", "Check a rule for errors"],

@@ -20,7 +20,7 @@ static int read_savepoint(struct rig *rig, uint64_t epoch, uint64_t for_epoch, s
                                chunk);
 }
 
-TEST(next_epoch_keeps_the_state_unless_the_program_changes)
+TEST(next_epoch_keeps_the_state_of_unchanged_aggregates)
 {
     struct rig rig;
     rig_open(&rig, HOST_LINK_STANDALONE);
@@ -32,6 +32,8 @@ TEST(next_epoch_keeps_the_state_unless_the_program_changes)
     CHECK_STR(inject(&rig, "{\"n\":4}"), "Threes {\"sum\":7}\n");
     CHECK_STR(inject(&rig, "{\"n\":8}"), "");
     start(&rig, 4, "stream Threes = Ev.window(3).aggregate(sum: sum(n), n: count())");
+    CHECK_STR(inject(&rig, "{\"n\":1}"), "");
+    CHECK_STR(inject(&rig, "{\"n\":1}"), "Threes {\"sum\":10}\n"); /* The new call is null in the open window. */
     CHECK_STR(inject(&rig, "{\"n\":1}"), "");
     CHECK_STR(inject(&rig, "{\"n\":1}"), "");
     CHECK_STR(inject(&rig, "{\"n\":1}"), "Threes {\"sum\":3,\"n\":3}\n");
