@@ -245,6 +245,14 @@ static void find_modifiers(struct checker *c, struct stream_decl *stream)
     }
 }
 
+static void limit_steps(struct match *match, int64_t within)
+{
+    for (uint32_t i = 0; within > 0 && i < match->steps.count; i++) {
+        struct match_step *step = &match->steps.items[i];
+        if (step->within == 0 || within < step->within) step->within = within;
+    }
+}
+
 static void build_chain(struct checker *c, struct stream_decl *stream)
 {
     struct match *match = new_match(c);
@@ -267,6 +275,9 @@ static void build_chain(struct checker *c, struct stream_decl *stream)
             add_within(c, op, &match->steps.items[match->steps.count - 1].within);
         op->configures_source |= is_step(op) || is_not || is_within;
     }
+    /* The final limit applies to the whole sequence, even if a match does not include the last step. */
+    const struct match_step *last = &match->steps.items[match->steps.count - 1];
+    if (program_loop_is_optional(last->step.loop)) limit_steps(match, last->within);
     finish_match(c, match);
     PUSH(c->front, &stream->matches, match);
 }
@@ -346,14 +357,6 @@ static struct match_list alternatives_of(struct checker *c, const struct pattern
         if (is_and) all = joined;
     }
     return all;
-}
-
-static void limit_steps(struct match *match, int64_t within)
-{
-    for (uint32_t i = 0; within > 0 && i < match->steps.count; i++) {
-        struct match_step *step = &match->steps.items[i];
-        if (step->within == 0 || within < step->within) step->within = within;
-    }
 }
 
 /* Copies a pattern's steps into a stream. Each stream needs its own copy, because it may shorten the time limit and

@@ -29,6 +29,7 @@ uint32_t *program_stream_order(const struct program *program)
 bool program_measures_silence(const struct program_operator *op)
 {
     return op->kind == OPERATOR_DEBOUNCE || (op->kind == OPERATOR_MATCH && op->match->is_absence) ||
+           (op->kind == OPERATOR_JOIN && op->join->is_outer && !op->join->pairs_windows) ||
            (op->kind == OPERATOR_WINDOW && op->window->kind == PROGRAM_WINDOW_SESSION);
 }
 

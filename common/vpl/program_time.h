@@ -6,7 +6,7 @@
 /* Returns the indexes of all streams, each after the streams that it reads and otherwise in declaration order. The
  * caller frees the array. */
 uint32_t *program_stream_order(const struct program *program);
-/* True for the operators that report the lack of events: debounce, session windows and absence patterns. */
+/* True for the operators that report the lack of events: debounce, session windows, outer joins and absences. */
 bool program_measures_silence(const struct program_operator *op);
 /* True if an immediate output of the operator belongs to the same upstream window as the input that caused it. */
 bool program_forwards_window(const struct program_operator *op);

@@ -74,6 +74,15 @@ def test_results_are_exact_or_marked(tmp_path, name, clock):
     assert simulate(tmp_path, program, overload(), *flags)[0] == limited
 
 
+def test_outer_join_marks_an_event_whose_earlier_partner_was_rejected(tmp_path):
+    program = SOURCES["arrival"] + "stream A = In.where(v == 1)\nstream B = In.where(v == 2)\n"
+    program += "stream S = join(all A, B?).on(dev).window(10s).emit(dev: A.dev)" + BALLAST
+    events = [{"ts": 0, "v": 0, "pad": f"{n:0200}"} for n in range(150)]
+    events += [{"ts": ts, "dev": 1, "v": v} for ts, v in ((1000, 2), (11000, 1), (11001, 1))]
+    results, _ = simulate(tmp_path, program, events, "--state-budget", "64KiB")
+    assert ["_incomplete" in r for r in results] == [True, False]
+
+
 def test_custom_payload_is_marked_or_withheld(tmp_path):
     program = SOURCES["event"] + PROGRAMS["tumbling"] + '.where(dev == 1).to(Mq, topic: "o", payload: %s)' + BALLAST
     objects, _ = simulate(tmp_path, program % '{"n": n}', overload(), "--state-budget", "64KiB")

@@ -8,6 +8,7 @@
 #include "worker/engine/holistic.h"
 #include "worker/engine/top.h"
 #include "worker/engine/mistyped.h"
+#include "worker/engine/value_limits.h"
 
 /* A part is one accumulator for one argument. Aggregates share parts. For example, sum(t), avg(t) and stddev(t) all use
  * the same PART_SUM. */
@@ -725,10 +726,7 @@ static struct value collect(struct work *work, const struct value *column, uint3
     uint64_t n = 0;
     for (uint64_t i = 0; items != NULL && i < count; i++)
         if (column[i * stride].kind != VALUE_NULL) items[n++] = column[i * stride];
-    /* Drop the oldest values. The fault marks the result as incomplete. */
-    uint64_t dropped = n > LIMIT_EXPRESSION_ELEMENTS_MAX ? n - LIMIT_EXPRESSION_ELEMENTS_MAX : 0;
-    if (dropped > 0) work_fault(work, "a list has too many elements");
-    return n == 0 ? value_null() : value_array(items + dropped, n - dropped);
+    return n == 0 ? value_null() : value_array_of_state(work, items, n);
 }
 static struct value ema(const struct value *column, uint32_t stride, uint64_t count, double n)
 {

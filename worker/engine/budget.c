@@ -1,6 +1,7 @@
 /* Rejects events at the state budget and tracks the results that the rejections affect. */
 #include "worker/engine/budget.h"
 
+#include "worker/engine/ordering.h"
 #include "worker/engine/streams.h"
 
 #define FOREVER_MS INT64_MAX
@@ -65,7 +66,8 @@ static struct effect effect_of(const struct program_operator *op)
     case OPERATOR_LOOKUP: return (struct effect){.renewals = 1};
     case OPERATOR_DEBOUNCE: return (struct effect){op->number, RENEWALS_NEVER, true};
     case OPERATOR_THROTTLE: return (struct effect){.length_ms = op->number};
-    case OPERATOR_JOIN: return (struct effect){.length_ms = op->join->length_ms + 1};
+    /* The partner of a missing event can arrive one window later. An outer join emits it after another window. */
+    case OPERATOR_JOIN: return (struct effect){.length_ms = op->join->length_ms * (op->join->is_outer ? 2 : 1) + 1};
     case OPERATOR_MATCH: return (struct effect){.length_ms = match_length_ms(op->match)};
     default: return (struct effect){.length_ms = FOREVER_MS};
     }
@@ -176,12 +178,42 @@ void budget_mark_forced(struct pipeline *p, int64_t to_ms)
 {
     for (uint32_t i = 0; i < p->stateful_count; i++) {
         struct stage *stage = p->stateful_stages[i];
-        bool is_affected = stage->owner == NULL && (stage->timing.is_time_window || stage->timing.measures_silence);
-        if (!is_affected || store_due_ms(&stage->store) > to_ms) continue;
+        if (store_due_ms(&stage->store) > to_ms) continue;
+        if (ordering_is_buffer(stage)) mark_downstream(p, stage->owner, NULL, mark_stage(stage->owner, NULL, to_ms));
+        if (stage->owner != NULL || !(stage->timing.is_time_window || stage->timing.measures_silence)) continue;
         struct losses *losses = losses_get_or_create(&stage->store.losses);
         losses->all_until_ms = clock_later(losses->all_until_ms, to_ms);
         mark_downstream(p, stage, NULL, to_ms);
     }
+}
+
+/* ---- Clock steps and paused timers ---- */
+/* Aligned windows do not move with the clock. An active mark must then cover the windows at the new time. */
+static void shift_mark(const struct stage *stage, int64_t *until_ms, int64_t from_ms, int64_t by_ms)
+{
+    if (*until_ms == LOSSES_NONE || *until_ms == FOREVER_MS) return;
+    if (stage->timing.period != NULL && *until_ms > from_ms)
+        *until_ms = affected_until_ms(stage, from_ms + by_ms);
+    else if (__builtin_add_overflow(*until_ms, by_ms, until_ms))
+        *until_ms = FOREVER_MS;
+}
+void stage_shift_marks(struct stage *stage, int64_t from_ms, int64_t by_ms)
+{
+    struct store *store = &stage->store;
+    if (store->losses == NULL) return;
+    shift_mark(stage, &store->losses->all_until_ms, from_ms, by_ms);
+    for (uint32_t i = 0; i < LOSSES_SLOTS; i++) shift_mark(stage, &store->losses->until_ms[i], from_ms, by_ms);
+    for (uint32_t i = 0; i < store->cells_used; i++)
+        if (store->cells[i] != NULL) shift_mark(stage, &store->cells[i]->incomplete_until_ms, from_ms, by_ms);
+}
+void stage_propagate_marks(struct pipeline *p, const struct stage *stage)
+{
+    const struct losses *losses = stage->store.losses;
+    if (losses == NULL || stage->op == NULL) return;
+    int64_t until_ms = losses->all_until_ms;
+    for (uint32_t i = 0; i < LOSSES_SLOTS; i++) until_ms = clock_later(until_ms, losses->until_ms[i]);
+    /* Permanent marks do not move, and they are already recorded downstream. */
+    if (until_ms > p->clock_ms && until_ms != FOREVER_MS) mark_downstream(p, stage, NULL, until_ms);
 }
 
 /* ---- Selecting cells ---- */

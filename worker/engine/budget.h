@@ -41,9 +41,13 @@ MUST_CHECK bool stage_may_grow(struct pipeline *p, struct stage *stage, struct c
 void stage_reject(struct pipeline *p, struct stage *stage, struct key key);
 /* Marks only the stage's next result, and the results derived from it. Use it if a result cannot be built in full. */
 void stage_mark_result(struct pipeline *p, struct stage *stage, struct key key);
-/* Marks the results of the windows and timeouts that end by `to_ms`. Call it before forcing the watermark to that time,
- * because their remaining events will then be late. */
+/* Marks the results of the windows and timeouts that end by `to_ms`, and of the operators whose buffered events are
+ * released by then. Call it before forcing the watermark to that time, because older events will then be late. */
 void budget_mark_forced(struct pipeline *p, int64_t to_ms);
+/* Moves the end of the stage's marks along with its state. `from_ms` is the program clock before the move. */
+void stage_shift_marks(struct stage *stage, int64_t from_ms, int64_t by_ms);
+/* Extends the marks of downstream operators to cover those of the stage. Call it after all marks have been shifted. */
+void stage_propagate_marks(struct pipeline *p, const struct stage *stage);
 /* Reports that the current event has replaced the oldest part of the cell's state. Operators whose state is not bounded
  * by time call this function, so that their results become complete again after a rejection. */
 void stage_renew(const struct pipeline *p, struct cell *cell);

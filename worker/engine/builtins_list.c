@@ -1,11 +1,11 @@
 /* Built-in functions for arrays and maps. */
 #include "worker/engine/builtins.h"
 #include "worker/engine/sort.h"
+#include "worker/engine/value_limits.h"
 
-/* Allocates `count` uninitialized elements. Returns NULL if that would exceed the element limit or the budget. */
+/* Allocates `count` uninitialized elements. Returns NULL if that would exceed the budget. */
 static struct value *new_items(struct vm *vm, uint64_t count)
 {
-    if (count > LIMIT_EXPRESSION_ELEMENTS_MAX) return NULL;
     return work_alloc(&vm->work, (size_t)count * sizeof(struct value));
 }
 
@@ -57,7 +57,7 @@ BUILTIN(BUILTIN_PUSH)
     if (longer == NULL) return value_null();
     copy_items(longer, items, length);
     longer[length] = args[1];
-    return value_array(longer, (size_t)length + 1);
+    return value_depth_checked(&vm->work, value_array(longer, (size_t)length + 1));
 }
 
 BUILTIN(BUILTIN_POP)
@@ -71,7 +71,7 @@ BUILTIN(BUILTIN_POP)
 
 static struct value reverse_text(struct vm *vm, struct text source)
 {
-    if (source.length > LIMIT_EXPRESSION_BYTES_MAX) return value_null();
+    if (source.length > LIMIT_EXPRESSION_BYTES_MAX) return value_string_too_long(&vm->work);
     char *reversed = work_alloc(&vm->work, source.length + 1);
     if (reversed == NULL) return value_null();
     size_t end = source.length;
@@ -158,9 +158,9 @@ BUILTIN(BUILTIN_ZIP)
     for (uint32_t i = 0; i < length; i++) {
         cells[2 * i] = a[i];
         cells[2 * i + 1] = b[i];
-        pairs[i] = value_array(&cells[2 * i], 2);
+        pairs[i] = value_depth_checked(&vm->work, value_array(&cells[2 * i], 2));
     }
-    return value_array(pairs, length);
+    return value_depth_checked(&vm->work, value_array(pairs, length));
 }
 
 /* ---- sort() and range() ---- */
@@ -232,15 +232,13 @@ static struct value set_member(struct vm *vm, struct value map, struct text key,
 {
     uint32_t length, at = 0;
     const struct value_member *members = value_members(&vm->work, map, &length);
-    if (length >= LIMIT_EXPRESSION_ELEMENTS_MAX + 1 ||
-        !work_charge(&vm->work, length / 16 + length * (key.length / WORK_BYTES_PER_STEP)))
-        return value_null();
+    if (!work_charge(&vm->work, length / 16 + length * (key.length / WORK_BYTES_PER_STEP))) return value_null();
     struct value_member *copies = work_alloc(&vm->work, ((size_t)length + 1) * sizeof *copies);
     if (copies == NULL) return value_null();
     if (length > 0) memcpy(copies, members, length * sizeof *copies);
     while (at < length && !text_equal(copies[at].key, key)) at++;
     copies[at] = (struct value_member){.key = key, .value = v};
-    return value_map(copies, at == length ? (size_t)length + 1 : length);
+    return value_depth_checked(&vm->work, value_map(copies, at == length ? (size_t)length + 1 : length));
 }
 
 BUILTIN(BUILTIN_SET)
@@ -255,5 +253,5 @@ BUILTIN(BUILTIN_SET)
     if (copy == NULL) return value_null();
     copy_items(copy, items, length);
     copy[at] = args[2];
-    return value_array(copy, length);
+    return value_depth_checked(&vm->work, value_array(copy, length));
 }

@@ -2,6 +2,7 @@
 #include "common/base/utf8.h"
 #include "worker/engine/builtins.h"
 #include "worker/engine/letter_case.h"
+#include "worker/engine/value_limits.h"
 
 #define BYTES_MAX LIMIT_EXPRESSION_BYTES_MAX
 
@@ -14,7 +15,8 @@ static struct text_builder *scratch(struct vm *vm)
 
 static bool fits(struct vm *vm, size_t charged_bytes)
 {
-    return work_charge(&vm->work, charged_bytes / WORK_BYTES_PER_STEP) && vm->work.text.length <= BYTES_MAX;
+    return work_charge(&vm->work, charged_bytes / WORK_BYTES_PER_STEP) &&
+           !value_is_null(value_string_checked(&vm->work, text_builder_view(&vm->work.text)));
 }
 
 static struct value finish(struct vm *vm)
@@ -26,13 +28,16 @@ static bool append(struct vm *vm, struct value v)
 {
     size_t before = vm->work.text.length;
     bool is_ok = value_append_text(&vm->work.text, v, BYTES_MAX);
-    return fits(vm, vm->work.text.length - before) && is_ok;
+    if (!fits(vm, vm->work.text.length - before)) return false;
+    if (!is_ok) (void)value_string_too_long(&vm->work);
+    return is_ok;
 }
 
 /* ---- Case and whitespace ---- */
 static struct value map_case(struct vm *vm, struct value v, uint32_t (*map)(uint32_t point))
 {
-    if (v.kind != VALUE_STRING || v.count > BYTES_MAX) return value_null();
+    if (v.kind != VALUE_STRING) return value_null();
+    if (v.count > BYTES_MAX) return value_string_too_long(&vm->work);
     if (!work_charge(&vm->work, v.count / 8)) return value_null();
     /* Case mapping at most doubles the UTF-8 length of a character. */
     char *mapped = work_alloc(&vm->work, (size_t)v.count * 2 + 4);
@@ -43,7 +48,7 @@ static struct value map_case(struct vm *vm, struct value v, uint32_t (*map)(uint
         i += utf8_decode(v.string + i, &point);
         length += utf8_encode(map(point), mapped + length);
     }
-    return length > BYTES_MAX ? value_null() : value_string(text_slice(mapped, length));
+    return value_string_checked(&vm->work, text_slice(mapped, length));
 }
 
 BUILTIN(BUILTIN_LOWER)
@@ -56,15 +61,10 @@ BUILTIN(BUILTIN_UPPER)
     return map_case(vm, args[0], letter_upper);
 }
 
-static struct value limited(struct text text)
-{
-    return text.length > BYTES_MAX ? value_null() : value_string(text);
-}
-
 BUILTIN(BUILTIN_TRIM)
 {
     if (args[0].kind != VALUE_STRING || !work_charge(&vm->work, args[0].count / 8)) return value_null();
-    return limited(text_trim(value_text(args[0])));
+    return value_string_checked(&vm->work, text_trim(value_text(args[0])));
 }
 
 /* ---- Searching ---- */
@@ -89,7 +89,7 @@ BUILTIN(BUILTIN_REPLACE)
 {
     if (!are_strings(args, 3) || !work_charge(&vm->work, args[0].count / WORK_BYTES_PER_STEP)) return value_null();
     struct text rest = value_text(args[0]), from = value_text(args[1]), to = value_text(args[2]);
-    if (from.length == 0) return limited(rest);
+    if (from.length == 0) return value_string_checked(&vm->work, rest);
     struct text_builder *out = scratch(vm);
     for (const char *at; (at = find(rest, from)) != NULL; rest = suffix_from(rest, at + from.length)) {
         text_append(out, text_slice(rest.data, (size_t)(at - rest.data)));
@@ -154,7 +154,6 @@ BUILTIN(BUILTIN_SPLIT)
     if (!are_strings(args, 2) || !work_charge(&vm->work, args[0].count / WORK_BYTES_PER_STEP)) return value_null();
     struct text rest = value_text(args[0]), separator = value_text(args[1]);
     size_t parts = count_parts(rest, separator);
-    if (parts > LIMIT_EXPRESSION_ELEMENTS_MAX) return value_null();
     struct value *items = work_alloc(&vm->work, parts * sizeof *items);
     if (items == NULL) return value_null();
     bool is_last;

@@ -611,7 +611,7 @@ static void emit_match(const struct offer *offer, uint32_t index)
     if (UNLIKELY(m->has_computed) && !m->program->is_whole) captures.values = compute_result(offer, row);
     if (m->program->is_whole && !add_parts(offer, row, &event)) return;
     bool was_incomplete = stage->is_incomplete;
-    stage->is_incomplete |= offer->p->vm.work.faults > faults; /* A loop did not fit in an array. */
+    if (UNLIKELY(offer->p->vm.work.faults > faults)) stage_mark_result(offer->p, stage, key);
     stage_emit(offer->p, stage, key, &event);
     stage->is_incomplete = was_incomplete;
 }

@@ -4,6 +4,7 @@
 #include "common/base/mem.h"
 #include "worker/engine/aggregate.h"
 #include "worker/engine/capture.h"
+#include "worker/engine/value_limits.h"
 
 #define TRIM_ENTRIES_MIN 4u /* The log grows by at least this many entries between two trims. */
 
@@ -343,30 +344,30 @@ static struct value unlogged_event(const struct match_loop *loop, struct loop_ru
 static struct value pad_events(const struct match_loop *loop, struct loop_run run, struct value logged)
 {
     int64_t count = run.row[loop->count].integer, missing = count - logged.count;
-    if (LIKELY(missing == 0) || logged.kind != VALUE_ARRAY || count > LIMIT_EXPRESSION_ELEMENTS_MAX) return logged;
+    if (LIKELY(missing == 0) || logged.kind != VALUE_ARRAY) return logged;
     struct value *items = work_alloc_uncharged(&run.p->vm.work, (size_t)count * sizeof *items);
     if (items == NULL) return value_null();
     for (int64_t i = 0; i < count; i++)
         items[i] = i < missing ? unlogged_event(loop, run, i) : logged.items[i - missing];
     return value_array(items, (uint32_t)count);
 }
-/* Returns an array of the non-null values in one column of the run's entries. */
+/* Returns an array of the non-null values in one column of the run's entries, or null at the memory limit. */
 static struct value read_column(const struct match_loop *loop, struct loop_run run, uint32_t column)
 {
     struct work *work = &run.p->vm.work;
     const struct retained *ranges = &run.row[loop->ranges];
     struct value *items = work_alloc_uncharged(work, ((size_t)run.row[loop->count].integer + 1) * sizeof *items);
+    uint64_t faults = work->faults;
     uint32_t count = 0;
     for (uint32_t i = 0; items != NULL && i < ranges_count(ranges); i++) {
-        struct range left = range_at(ranges, i);
-        for (; left.count > 0 && count <= LIMIT_EXPRESSION_ELEMENTS_MAX; left.count--) {
+        for (struct range left = range_at(ranges, i); left.count > 0; left.count--) {
             items[count] = decode_entry(loop, run, left.first++, column);
+            if (work->faults != faults) return value_null();
             count += !value_is_null(items[count]);
         }
     }
     work_record(work, count);
-    if (count > LIMIT_EXPRESSION_ELEMENTS_MAX) work_fault(work, "a repeated step has too many events for an array");
-    return items == NULL ? value_null() : value_array(items, count);
+    return items == NULL ? value_null() : value_array_of_state(work, items, count);
 }
 struct value match_loop_read(const struct match_loop *loop, struct loop_run run, uint32_t index)
 {

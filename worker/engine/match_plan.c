@@ -106,7 +106,7 @@ static void plan_run_layout(struct match *m)
                    program->is_absence || program->is_strict || program->is_once || has_unkeyed_step(program);
     for (uint32_t i = 0; i < program->steps_count; i++) {
         int64_t within_ms = program->steps[i].within_ms;
-        m->has_extra |= m->step_plans[i].since_last != STORE_NEVER || m->step_plans[i].since_first != m->length_ms ||
+        m->has_extra |= program->steps[i].since_previous_ms > 0 || m->step_plans[i].since_first != m->length_ms ||
                         (within_ms > 0 && within_ms != m->length_ms);
     }
 }

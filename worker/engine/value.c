@@ -2,6 +2,8 @@
  * float. */
 #include "worker/engine/value.h"
 
+#include "worker/engine/value_limits.h"
+
 #include <math.h>
 
 const char *value_kind_name(enum value_kind kind)
@@ -224,12 +226,12 @@ static size_t point_offset(struct text source, size_t point)
     return at;
 }
 
-static struct value slice_of_text(struct text source, size_t from, size_t to)
+static struct value slice_of_text(struct work *work, struct text source, size_t from, size_t to)
 {
     size_t start = point_offset(source, from);
     struct text rest = text_slice(source.data + start, source.length - start);
     size_t length = point_offset(rest, to - from);
-    return length > LIMIT_EXPRESSION_BYTES_MAX ? value_null() : value_string(text_slice(rest.data, length));
+    return value_string_checked(work, text_slice(rest.data, length));
 }
 
 /* Gets the length of an array, or of a string in code points. Returns false for other types or if the budget is
@@ -255,7 +257,7 @@ struct value value_index(struct work *work, struct value container, struct value
     if (index.kind != VALUE_INT || !get_length(work, container, &length)) return value_null();
     int64_t at = index.integer < 0 ? index.integer + length : index.integer;
     if (at < 0 || at >= length) return value_null();
-    if (container.kind == VALUE_STRING) return slice_of_text(value_text(container), (size_t)at, (size_t)at + 1);
+    if (container.kind == VALUE_STRING) return slice_of_text(work, value_text(container), (size_t)at, (size_t)at + 1);
     uint32_t count;
     return value_items(work, container, &count)[at];
 }
@@ -276,9 +278,10 @@ struct value value_slice(struct work *work, struct value container, const struct
     int64_t end = length;
     if (!read_bound(from, length, &start) || !read_bound(to, length, &end)) return value_null();
     if (start > end) end = start;
-    if (container.kind == VALUE_STRING) return slice_of_text(value_text(container), (size_t)start, (size_t)end);
+    if (container.kind == VALUE_STRING) return slice_of_text(work, value_text(container), (size_t)start, (size_t)end);
     uint32_t count;
     const struct value *items = value_items(work, container, &count);
+    if (!work_charge(work, (uint64_t)(end - start) / 16)) return value_null();
     return value_array(items == NULL ? NULL : items + start, (size_t)(end - start));
 }
 
@@ -287,7 +290,10 @@ struct value value_range(struct work *work, struct value from, struct value to, 
     if (from.kind != VALUE_INT || to.kind != VALUE_INT) return value_null();
     int128 count = (int128)to.integer - from.integer + is_inclusive;
     if (count <= 0) return value_array(NULL, 0);
-    if (count > LIMIT_EXPRESSION_ELEMENTS_MAX) return value_null();
+    if (count > LIMIT_EXPRESSION_ELEMENTS_MAX) {
+        work_fault(work, "a range has too many elements");
+        return value_null();
+    }
     struct value *items = work_alloc(work, (size_t)count * sizeof *items);
     if (items == NULL) return value_null();
     for (int64_t i = 0; i < (int64_t)count; i++) items[i] = value_int(from.integer + i);

@@ -128,7 +128,7 @@ static inline struct value value_unparsed(struct text number)
     return (struct value){.kind = VALUE_UNSET, .count = (uint32_t)number.length, .string = number.data};
 }
 /* value_array() and value_map() borrow their elements. They return null if the result would exceed
- * LIMIT_EXPRESSION_ELEMENTS_MAX or this nesting depth. */
+ * this nesting depth. */
 #define VALUE_DEPTH_MAX 64u
 struct value value_array(const struct value *items, size_t count);
 struct value value_map(const struct value_member *members, size_t count);

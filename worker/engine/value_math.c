@@ -3,6 +3,7 @@
 
 #include "worker/engine/natural.h"
 #include "worker/engine/value.h"
+#include "worker/engine/value_limits.h"
 
 double value_as_double(struct value number)
 {
@@ -33,7 +34,7 @@ static bool have_types(struct value a, enum value_kind a_kind, struct value b, e
 static struct value concatenate(struct work *work, struct value a, struct value b)
 {
     size_t length = (size_t)a.count + b.count;
-    if (length > LIMIT_EXPRESSION_BYTES_MAX) return value_null();
+    if (length > LIMIT_EXPRESSION_BYTES_MAX) return value_string_too_long(work);
     char *joined = work_alloc(work, length + 1);
     if (joined == NULL) return value_null();
     if (a.count > 0) memcpy(joined, a.string, a.count);

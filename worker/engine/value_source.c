@@ -2,6 +2,7 @@
  * result is cached. They are serialized from their original text. */
 #include "common/json/number.h"
 #include "worker/engine/value.h"
+#include "worker/engine/value_limits.h"
 
 /* ---- Arrays and maps ---- */
 static uint8_t depth_with(uint8_t depth, struct value v)
@@ -13,7 +14,6 @@ static uint8_t depth_with(uint8_t depth, struct value v)
 struct value value_array(const struct value *items, size_t count)
 {
     uint8_t depth = 1;
-    if (count > LIMIT_EXPRESSION_ELEMENTS_MAX) return value_null();
     for (size_t i = 0; i < count; i++) depth = depth_with(depth, items[i]);
     if (depth > VALUE_DEPTH_MAX) return value_null();
     return (struct value){.kind = VALUE_ARRAY, .depth = depth, .count = (uint32_t)count, .items = items};
@@ -22,7 +22,6 @@ struct value value_array(const struct value *items, size_t count)
 struct value value_map(const struct value_member *members, size_t count)
 {
     uint8_t depth = 1;
-    if (count > LIMIT_EXPRESSION_ELEMENTS_MAX) return value_null();
     for (size_t i = 0; i < count; i++) depth = depth_with(depth, members[i].value);
     if (depth > VALUE_DEPTH_MAX) return value_null();
     return (struct value){.kind = VALUE_MAP, .depth = depth, .count = (uint32_t)count, .members = members};
@@ -185,18 +184,18 @@ const struct value_member *value_members(struct work *work, struct value map, ui
 static struct value materialize(struct work *work, struct value v)
 {
     uint32_t count;
-    if (v.kind == VALUE_STRING) return v.count > LIMIT_EXPRESSION_BYTES_MAX ? value_null() : v;
+    if (v.kind == VALUE_STRING) return v.count > LIMIT_EXPRESSION_BYTES_MAX ? value_string_too_long(work) : v;
     if (v.kind == VALUE_ARRAY) {
         const struct value *items = value_items(work, v, &count);
         struct value *copies = work_alloc(work, count * sizeof *copies);
-        if (copies == NULL || count > LIMIT_EXPRESSION_ELEMENTS_MAX) return value_null();
+        if (copies == NULL) return value_null();
         for (uint32_t i = 0; i < count; i++) copies[i] = materialize(work, items[i]);
         return value_array(copies, count);
     }
     if (v.kind == VALUE_MAP) {
         const struct value_member *members = value_members(work, v, &count);
         struct value_member *copies = work_alloc(work, count * sizeof *copies);
-        if (copies == NULL || count > LIMIT_EXPRESSION_ELEMENTS_MAX) return value_null();
+        if (copies == NULL) return value_null();
         for (uint32_t i = 0; i < count; i++)
             copies[i] = (struct value_member){.key = members[i].key, .value = materialize(work, members[i].value)};
         return value_map(copies, count);

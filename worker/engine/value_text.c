@@ -1,6 +1,7 @@
 /* Converts values to JSON and to plain text. */
 #include "common/json/number.h"
 #include "worker/engine/value.h"
+#include "worker/engine/value_limits.h"
 
 /* Returns the maximum nesting depth of valid JSON text. */
 static uint32_t nesting_of(struct text json)
@@ -110,7 +111,7 @@ bool value_append_text(struct text_builder *out, struct value v, size_t length_m
 
 struct value value_string_copy(struct work *work, struct text source)
 {
-    if (source.length > LIMIT_EXPRESSION_BYTES_MAX) return value_null();
+    if (source.length > LIMIT_EXPRESSION_BYTES_MAX) return value_string_too_long(work);
     char *copy = work_alloc(work, source.length + 1);
     if (copy == NULL) return value_null();
     if (source.length > 0) memcpy(copy, source.data, source.length);

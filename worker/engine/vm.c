@@ -2,6 +2,7 @@
 #include "worker/engine/vm.h"
 
 #include "common/base/mem.h"
+#include "worker/engine/value_limits.h"
 
 /* 1 MiB. A call that needs more stack fails as if it exceeded the call depth limit. */
 #define STACK_VALUES_MAX 65536u
@@ -125,9 +126,7 @@ static void loop_start(struct value *slots, struct value iterable, int128 count)
 {
     slots[0] = iterable;
     slots[1] = value_int(0);
-    slots[2] = value_int(count < 0                           ? 0
-                         : count > LIMIT_LOOP_ITERATIONS_MAX ? LIMIT_LOOP_ITERATIONS_MAX + 1
-                                                             : (int64_t)count);
+    slots[2] = value_int(count < 0 ? 0 : count > INT64_MAX ? INT64_MAX : (int64_t)count);
 }
 
 static void loop_start_iterable(struct vm *vm, struct value *slots, struct value iterable)
@@ -166,10 +165,6 @@ static bool loop_next(struct vm *vm, struct value *slots, struct value *element)
     int64_t at = slots[1].integer;
     uint32_t count;
     if (at >= slots[2].integer) return false;
-    if (at == LIMIT_LOOP_ITERATIONS_MAX) {
-        (void)fault(vm, "`for` loop exceeded the iteration limit");
-        return false;
-    }
     slots[1].integer++;
     if (slots[0].kind == VALUE_INT)
         *element = value_int(slots[0].integer + at);
@@ -190,9 +185,9 @@ static bool count_while_iteration(struct vm *vm, struct value *slots)
 static struct value make_array(struct vm *vm, const struct value *items, uint32_t count)
 {
     struct value *copy = work_alloc(&vm->work, count * sizeof *copy);
-    if (copy == NULL || count > LIMIT_EXPRESSION_ELEMENTS_MAX) return value_null();
+    if (copy == NULL) return value_null();
     if (count > 0) memcpy(copy, items, count * sizeof *copy);
-    return value_array(copy, count);
+    return value_depth_checked(&vm->work, value_array(copy, count));
 }
 
 static struct value make_map(struct vm *vm, const struct value *pairs, uint32_t count, bool has_duplicates)
@@ -208,7 +203,7 @@ static struct value make_map(struct vm *vm, const struct value *pairs, uint32_t 
         members[at] = (struct value_member){.key = key, .value = pairs[2 * i + 1]};
         done += at == done;
     }
-    return done > LIMIT_EXPRESSION_ELEMENTS_MAX ? value_null() : value_map(members, done);
+    return value_depth_checked(&vm->work, value_map(members, done));
 }
 
 static struct value read_timestamp(struct vm *vm, uint32_t path)

@@ -39,6 +39,7 @@ void wall_clock_shift_stage(struct pipeline *p, struct stage *stage, int64_t by_
         if (stage->class->shift != NULL) stage->class->shift(p, stage, cell, by_ms);
         if (p->vm.work.bytes_used > WORK_RECLAIM_BYTES) work_batch_end(&p->vm.work);
     }
+    stage_shift_marks(stage, p->clock_ms, by_ms);
     p->due_ms = INT64_MIN;
 }
 
@@ -75,7 +76,10 @@ void wall_clock_update_pauses(struct pipeline *p)
     for (uint32_t i = 0; i < p->stateful_count; i++) {
         struct stage *stage = p->stateful_stages[i];
         if (!stage->timing.measures_silence || is_down[stage->stream] == stage_is_paused(stage)) continue;
-        if (stage_is_paused(stage)) wall_clock_shift_stage(p, stage, last_reading(p) - stage->paused_ms);
+        if (stage_is_paused(stage)) {
+            wall_clock_shift_stage(p, stage, last_reading(p) - stage->paused_ms);
+            stage_propagate_marks(p, stage);
+        }
         stage->paused_ms = is_down[stage->stream] ? p->clock_ms : STORE_NEVER;
     }
     free(is_down);
@@ -123,9 +127,19 @@ static void step_processing_time(struct pipeline *p, int64_t to_ms)
             stage->class->start(p, stage, to_ms);
         else if (stage->timing.period == NULL)
             wall_clock_shift_stage(p, stage, by_ms);
+        else
+            stage_shift_marks(stage, p->clock_ms, by_ms);
         if (stage_is_paused(stage)) stage->paused_ms = clock_shifted(stage->paused_ms, by_ms);
     }
     p->clock_ms = to_ms;
+    for (uint32_t i = 0; i < p->stateful_count; i++) stage_propagate_marks(p, p->stateful_stages[i]);
+}
+
+static void step_event_time_back(struct pipeline *p, int64_t to_ms)
+{
+    int64_t from_ms = p->clock_ms;
+    event_time_reset(p);
+    for (uint32_t i = 0; i < p->stateful_count; i++) stage_shift_marks(p->stateful_stages[i], from_ms, to_ms - from_ms);
 }
 
 void pipeline_step_clock(struct pipeline *p, uint64_t from_ms, uint64_t to_ms)
@@ -136,7 +150,7 @@ void pipeline_step_clock(struct pipeline *p, uint64_t from_ms, uint64_t to_ms)
     if (p->event_time == NULL)
         step_processing_time(p, (int64_t)to_ms);
     else if ((int64_t)to_ms < clock_earlier(before_ms, p->clock_ms))
-        event_time_reset(p);
+        step_event_time_back(p, (int64_t)to_ms);
     watermark_shift(&p->watermark, (int64_t)to_ms - before_ms);
 }
 

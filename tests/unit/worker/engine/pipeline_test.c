@@ -812,28 +812,6 @@ TEST(window_discards_panes_that_it_no_longer_needs)
     rig_close(&rig);
 }
 
-TEST(collect_drops_values_beyond_the_array_limit_and_counts_an_error)
-{
-    struct rig rig;
-    char payload[64];
-    CHECK(rig_open(&rig, "connector Mq = mqtt(host: \"h\")\n"
-                         "stream W = E.from(Mq, topic: \"in\").window(while: k).aggregate(all: collect(v)).select(n: "
-                         "len(all), f: all[0])\n"));
-    for (unsigned run = 0; run < 3; run++) {
-        for (unsigned i = 0; i < LIMIT_EXPRESSION_ELEMENTS_MAX - 1 + run; i++) {
-            (void)snprintf(payload, sizeof payload, "{\"k\":%u,\"v\":%u}", run, i);
-            (void)send_input(&rig, 0, "in", payload);
-        }
-        CHECK_INT(pipeline_counters(rig.pipeline)->errors_eval, 0);
-        const char *output = send_input(&rig, 0, "in", "{\"k\":-1}");
-        CHECK(strstr(output, run == 0   ? "{\"n\":9999,\"f\":0}"
-                             : run == 1 ? "{\"n\":10000,\"f\":0}"
-                                        : "{\"n\":10000,\"f\":1}") != NULL);
-    }
-    CHECK_INT(pipeline_counters(rig.pipeline)->errors_eval, 1);
-    rig_close(&rig);
-}
-
 /* The output omits an oversized key, so only the error counter distinguishes this case from a missing key. */
 TEST(key_too_long_for_the_output_counts_as_an_error)
 {

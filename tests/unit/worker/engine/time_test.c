@@ -199,6 +199,20 @@ TEST(silence_timers_pause_while_their_connection_is_not_listening)
     EXPECT("D@100 S@515{\"n\":1} N@515{\"k\":0} ", WAIT, 516);
 }
 
+TEST(an_outer_join_waits_for_partners_that_an_outage_delays)
+{
+    OWNED(twins) t = {0};
+    twins_open(&t, UNTIMED "stream Pay = B.from(M, topic: \"b\")\n"
+                           "stream J = join(In, Pay?).on(k).window(20s).emit(k: In.k, paid: Pay.k)");
+    EXPECT("", SEND, 100, 0, 0, 1);
+    EXPECT("", SEND, 100, 0, 0, 2);
+    EXPECT("", LISTEN, 105, 1, PIPELINE_NOT_LISTENING);
+    EXPECT("", WAIT, 400);
+    EXPECT("", LISTEN, 500, 1, PIPELINE_LISTENING);
+    EXPECT("J@501{\"k\":1,\"paid\":1} ", SEND, 501, 1, 0, 1);
+    EXPECT("J@515{\"k\":2} ", WAIT, 516);
+}
+
 TEST(an_event_during_a_pause_starts_a_full_timeout)
 {
     OWNED(twins) t = {0};
@@ -248,4 +262,42 @@ TEST(a_step_closes_the_windows_that_do_not_contain_the_new_time)
     EXPECT("", SEND, 2501, 0);
     EXPECT("Each@2510{\"n\":1} ", STEP, 2502, 0, 1500);
     EXPECT("T@2000{} T@3000{} Hour@3600{\"n\":2} ", WAIT, 3600);
+}
+
+/* ---- Incomplete results ---- */
+/* Exhausts the budget at 1001 s, so that key 100 is rejected. */
+static void overload(struct twins *t, const char *streams)
+{
+    t->options.state_budget_bytes = 1024;
+    twins_open(t, streams);
+    for (uint32_t key = 80; key <= 100; key++) (void)act(t, (struct action){.kind = SEND, 1001, 0, 0, key});
+}
+
+TEST(incomplete_marks_follow_a_forward_clock_step)
+{
+    OWNED(twins) t = {0};
+    overload(&t, UNTIMED "stream K = In.partition_by(k).throttle(1s)\n"
+                         "stream S = K.window(last: 20s).aggregate(k, n: count()).where(k == 1).emit(k)");
+    EXPECT("", STEP, 1005, 0, 5005);
+    EXPECT("S@5006{\"k\":1,\"_incomplete\":true} ", SEND, 5006, 0, 0, 1);
+    EXPECT("S@5030{\"k\":1} ", SEND, 5030, 0, 0, 1);
+}
+
+TEST(incomplete_marks_expire_after_a_backward_clock_step)
+{
+    OWNED(twins) t = {0};
+    overload(&t, UNTIMED "stream S = In.partition_by(k).window(10s).aggregate(k, n: count()).where(k == 100).emit(n)");
+    EXPECT("", STEP, 1005, 0, 105);
+    EXPECT("", SEND, 121, 0, 0, 100);
+    EXPECT("S@130{\"n\":1} ", WAIT, 130);
+}
+
+TEST(a_forced_watermark_marks_the_results_of_ordered_operators)
+{
+    OWNED(twins) t = {.options.state_budget_bytes = 4096};
+    twins_open(&t, TIMED(", allowed_lateness: 1d") "stream S = In.window(last: 1m).aggregate(n: count())");
+    const char *output = "";
+    for (uint64_t s = 10; s <= 4000 && output[0] == '\0'; s += 10)
+        output = act(&t, (struct action){.kind = SEND, 5000, 0, s});
+    CHECK(strstr(output, "S@10{\"n\":1,\"_incomplete\":true}") == output);
 }
