@@ -84,6 +84,8 @@ pkg_check_modules(RAFT REQUIRED IMPORTED_TARGET raft=0.15.0)
 pkg_check_modules(YAML REQUIRED IMPORTED_TARGET yaml-0.1)
 pkg_check_modules(CRYPTO REQUIRED IMPORTED_TARGET libcrypto)
 pkg_check_modules(ZLIB REQUIRED IMPORTED_TARGET zlib)
+# Since 10.41, PCRE2 reuses its backtracking memory from one search to the next.
+pkg_check_modules(PCRE2 REQUIRED IMPORTED_TARGET libpcre2-8>=10.41)
 pkg_check_modules(SSL REQUIRED IMPORTED_TARGET libssl)
 find_library(PAHO_LIBRARY paho-mqtt3as REQUIRED)
 

@@ -1,4 +1,4 @@
-perun_library(common_base base LTO m)
+perun_library(common_base base LTO m PkgConfig::PCRE2)
 perun_library(common_json json HOT common_base PkgConfig::CJSON)
 perun_library(common_catalog catalog common_base)
 perun_library(common_vpl vpl common_catalog common_json)

@@ -13,7 +13,7 @@ ARG BINARIES=build
 
 FROM ${BASE_IMAGE} AS build
 RUN apt-get update && apt-get install -y --no-install-recommends -o "DPkg::Options::=--path-exclude=/usr/share/cmake-*/Help/*" \
-        cmake ninja-build pkg-config gcc libc6-dev libuv1-dev libwebsockets-dev libpaho-mqtt-dev libraft-dev libcjson-dev libyaml-dev libssl-dev zlib1g-dev \
+        cmake ninja-build pkg-config gcc libc6-dev libuv1-dev libwebsockets-dev libpaho-mqtt-dev libraft-dev libcjson-dev libyaml-dev libssl-dev zlib1g-dev libpcre2-dev \
     && rm -rf /var/lib/apt/lists/*
 COPY . /src
 ARG PERUN_COMMIT=
@@ -32,7 +32,7 @@ HEALTHCHECK --interval=5s --timeout=3s --start-period=60s --retries=4 CMD ["/usr
 ENTRYPOINT ["perun"]
 WORKDIR /data
 RUN apt-get update && apt-get install -y --no-install-recommends libuv1 libwebsockets17 libwebsockets-evlib-uv libpaho-mqtt1.3 libraft2 \
-        libcjson1 libyaml-0-2 libssl3 zlib1g curl ca-certificates tzdata \
+        libcjson1 libyaml-0-2 libpcre2-8-0 libssl3 zlib1g curl ca-certificates tzdata \
     && rm -rf /var/lib/apt/lists/* /var/cache/debconf/*-old \
     && groupadd -g 10001 perun && useradd -M -u 10001 -g perun -d /data -s /usr/sbin/nologin perun \
     && mkdir /secret && chown perun:perun /data /secret && chmod 700 /data /secret

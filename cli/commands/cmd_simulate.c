@@ -22,6 +22,7 @@
 #include "common/json/value.h"
 #include "common/net/base64.h"
 #include "worker/engine/explanation.h"
+#include "worker/engine/rule_metrics.h"
 #include "worker/engine/time_field.h"
 
 struct simulate_options {
@@ -546,6 +547,22 @@ static void print_mistyped(const struct pipeline *pipeline)
     }
 }
 
+static void print_rule_metrics(const struct simulation *s)
+{
+    OWNED(text_builder) text = {0};
+    struct metrics *registry = metrics_new();
+    (void)rule_metrics_export(s->file.pipeline, registry, "", UINT32_MAX);
+    metrics_render(registry, &text);
+    metrics_free(registry);
+    fputs(text_builder_cstr(&text), stderr);
+    for (uint32_t i = 0; i < s->file.program->metrics_count; i++) {
+        uint64_t count = rule_metrics_overflows(s->file.pipeline, i);
+        if (count > 0)
+            fprintf(stderr, LIMIT_PREFIX "metric=%s overflow=%" PRIu64 " (" RULE_METRICS_OVERFLOW_FIX ")\n",
+                    s->file.program->metrics[i].name, count);
+    }
+}
+
 static void print_mismatches(const struct simulation *s)
 {
     struct pipeline_mismatch found;
@@ -577,6 +594,7 @@ static void print_summary(const struct simulation *s, uint64_t start_ns)
     if (s->checkpoint != NULL && s->events + s->input->reader.bad_lines == 0)
         fprintf(stderr, "perun why: %s contains no events\n", s->options->events);
     if (s->is_embedded) return;
+    print_rule_metrics(s);
     /* Keep stdout valid NDJSON, unless --quiet suppresses the outputs. */
     FILE *out = s->options->is_quiet ? stdout : stderr;
     fprintf(out, "Events processed: %" PRIu64 "\nOutput events emitted: %" PRIu64 "\nEvent rate: %.0f events/s\n",

@@ -144,6 +144,15 @@
 #define LIMIT_WINDOW_MONTHS_MAX 1200 /* Keeps calendar arithmetic far from overflow. */
 #define LIMIT_VPL_ZONES_MAX 64u /* Time zones per program. Each adds up to 6 KiB to a deployment. */
 #define LIMIT_TZDATA_FILE_BYTES_MAX (1u << 20) /* The largest file of the time zone database has about 110 KiB. */
+#define LIMIT_VPL_REGEXES_MAX 256u /* Different regular expressions per program. Each compiles to at most 64 KiB. */
+#define LIMIT_REGEX_GROUPS_MAX 64u /* Capture groups per pattern. Every backtracking step copies all of them. */
+#define LIMIT_REGEX_STACK_BYTES_MAX (4u << 20) /* Backtracking memory of one search. A pipeline keeps it for reuse. */
+/* These limits bound the memory of `.tap` metrics and the cardinality that inputs can cause in Prometheus. */
+#define LIMIT_TAP_METRICS_MAX 32u /* Metric names per program. */
+#define LIMIT_TAP_LABELS_MAX 8u /* Labels per metric. */
+#define LIMIT_TAP_LABEL_BYTES_MAX 128u /* Length of a label value. */
+#define LIMIT_TAP_SERIES_MAX 1000u /* Label combinations per metric and pipeline. */
+#define LIMIT_TAP_WORKER_SERIES_MAX 50000u /* Series in one scrape, which runs on the worker's control loop. */
 #define LIMIT_VPL_STREAMS_MAX 256u
 #define LIMIT_VPL_OPERATORS_MAX 64u /* Per stream. */
 /* Operators along a chain of streams. Each may use over 1 KiB of stack. */

@@ -49,21 +49,18 @@ struct metrics *metrics_new(void)
     return mem_zalloc(sizeof(struct metrics));
 }
 
-static void family_clear(struct family *family)
+static void family_free(struct family *family)
 {
     MAP_EACH (entry, &family->series) free(entry->value);
     map_free(&family->series);
+    free(family->help);
+    free(family);
 }
 
 void metrics_free(struct metrics *metrics)
 {
     if (metrics == NULL) return;
-    MAP_EACH (entry, &metrics->families) {
-        struct family *family = entry->value;
-        family_clear(family);
-        free(family->help);
-        free(family);
-    }
+    MAP_EACH (entry, &metrics->families) family_free(entry->value);
     map_free(&metrics->families);
     free(metrics);
 }
@@ -123,8 +120,8 @@ void metric_release(struct metric *metric)
 
 void metrics_remove_named(struct metrics *metrics, const char *name)
 {
-    struct family *family = map_get_cstr(&metrics->families, name);
-    if (family != NULL) family_clear(family);
+    struct family *family = map_remove_cstr(&metrics->families, name);
+    if (family != NULL) family_free(family);
 }
 
 void metric_labels(struct text_builder *out, const char *key, const char *value)

@@ -17,6 +17,11 @@ const struct connector_rule *connector_rule_find(struct text type, struct text n
     return NULL;
 }
 
+struct text connector_param_canonical(struct text type, struct text name)
+{
+    return text_is(type, "http") && text_is(name, "base_url") ? TEXT("url") : name;
+}
+
 bool connector_param_is_file(struct text name)
 {
     for (size_t i = 0; i < ARRAY_COUNT(rules); i++)

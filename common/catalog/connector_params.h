@@ -33,6 +33,8 @@ struct connector_rule {
 
 /* Returns the rule for a parameter, or NULL if the connector type has no such parameter. */
 const struct connector_rule *connector_rule_find(struct text type, struct text name);
+/* Resolves an alias that VPL source may use for a parameter. Returns any other name unchanged. */
+struct text connector_param_canonical(struct text type, struct text name);
 bool connector_param_is_file(struct text name); /* True if this parameter holds a file name in any connector type. */
 struct nearest connector_rule_nearest(struct text type, struct text name);
 /* True if `value` satisfies the rule. References ("env:PERUN_SECRET_X", "file:NAME") always pass, because only the

@@ -116,7 +116,7 @@ struct expr {
     };
     /* The checker sets the remaining fields. */
     enum resolved resolved; /* For EXPR_NAME. */
-    uint32_t index; /* Index of the local slot, global, list item or called function. */
+    uint32_t index; /* Index of the local slot, global, list item, called function or regular expression. */
     uint32_t builtin; /* The called built-in (enum builtin), or BUILTIN_COUNT for a user-defined function. */
     bool is_field; /* For RESOLVED_PART, true if a field of the current event with the same name takes precedence. */
     bool is_loop; /* For RESOLVED_FIELD, true if the name refers to a repeated step of a match. */
@@ -363,6 +363,11 @@ struct op {
         uint64_t id;
         struct table_decl *file;
     } table;
+    struct { /* For .tap. The expressions are part of `args`. */
+        uint32_t metric; /* Index into ast.metrics. */
+        struct expr *value; /* NULL if omitted. */
+        struct arg_list labels;
+    } tap;
     enum program_log_level level;
     struct program_window window; /* The settings of .window. The emitter adds the bytecode. */
     /* The event count of .limit and .first, or the interval in ms of .debounce, .throttle and .changed (`every`, 0 if
@@ -374,6 +379,17 @@ struct op {
     struct expr *message; /* The message of .log, or NULL. */
     struct expr *data;
     struct state_identity *identity; /* Identifies the state of the operator or of its prev() calls. May be NULL. */
+};
+
+struct metric_use { /* A metric, as defined by its first .tap. */
+    struct name name;
+    struct arg_list labels;
+    bool is_gauge;
+};
+
+struct regex_use {
+    struct text pattern;
+    uint32_t groups_count;
 };
 
 struct join_key { /* A field of one join side that must equal fields of the other sides. */
@@ -456,6 +472,8 @@ struct ast {
     /* The checker sets the remaining fields. */
     LIST_OF(struct connector_use) uses; /* Connectors in order of first use. */
     LIST_OF(const struct zone *) zones; /* The time zones that the program names. */
+    LIST_OF(struct regex_use) regexes;
+    LIST_OF(struct metric_use) metrics;
     LIST_OF(struct loop_read) loop_reads;
     uint32_t globals_count; /* Number of declared globals, excluding assignments. */
 };

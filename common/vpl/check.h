@@ -139,6 +139,7 @@ struct checker {
     struct shape *shapes;
     struct stream_info *infos;
     uint32_t merge_work; /* Number of fields copied into merged shapes, limited by MERGE_WORK_MAX. */
+    uint64_t regex_cost; /* The sum of regex_compile_cost() over the patterns so far. */
     LIST_OF(struct global_call) global_calls;
     bool has_event_time; /* True if the sources set `time:`. */
     bool is_stateful; /* True if any operator is stateful. The partition key must then not be redefined. */
@@ -172,6 +173,8 @@ bool check_is_builtin(struct text name);
 /* Gets the value of a literal, or of a global that is set to a literal and never reassigned. Returns false for other
  * expressions. */
 bool check_constant(const struct checker *c, const struct expr *expr, struct constant *out);
+/* Like check_constant() for an argument of a checked call. Returns false if the argument is missing. */
+bool check_call_constant(const struct checker *c, const struct expr *call, uint32_t index, struct constant *out);
 /* Like check_constant(), but also replaces the expression with its value. */
 bool check_fold(const struct checker *c, struct expr *expr, struct constant *out);
 
@@ -183,6 +186,9 @@ void check_time_call(struct checker *c, const struct expr *call); /* Ignores cal
 /* Sets the zone of a period that already has its length. */
 void check_period_zone(struct checker *c, const struct expr *zone, struct period *period);
 
+/* ---- Regular expressions (check_regex.c) ---- */
+void check_regex_call(struct checker *c, struct expr *call); /* Ignores calls of other built-in functions. */
+
 /* ---- Connectors (check_connector.c) ---- */
 void check_connectors(struct checker *c);
 void check_unknown_connectors(struct checker *c); /* Reports one W033 that lists the undeclared connectors. */
@@ -191,6 +197,7 @@ void check_unknown_connectors(struct checker *c); /* Reports one W033 that lists
 void check_unknown_param(struct checker *c, struct text of, struct name name, const struct suggest *suggest);
 /* True if `text` contains `opening` followed by something that looks like a field or a call. */
 bool check_has_placeholder(struct text text, const char *opening);
+size_t check_name_length(struct text text); /* Returns the length of the ASCII identifier that starts `text`. */
 
 /* ---- Streams and their operators ---- */
 struct stream_state { /* The checker's state while it walks the operators of one stream. */
@@ -225,6 +232,7 @@ void check_time(struct checker *c, struct stream_state *state);
 void check_lateness(struct checker *c, struct stream_state *state, struct op *op);
 void check_to(struct checker *c, struct stream_state *state, struct op *op);
 void check_log(struct checker *c, struct stream_state *state, struct op *op);
+void check_tap(struct checker *c, struct stream_state *state, struct op *op);
 /* Reads a positive constant duration in ms, or reports E062. */
 void check_duration(struct checker *c, const struct expr *expr, int64_t *out);
 /* Returns true if `call` was handled as an aggregate and needs no further checks. */

@@ -88,7 +88,7 @@ static uint8_t check_default_qos(const struct checker *c, uint32_t use)
 
 /* ---- Templates ---- */
 
-static size_t name_length(struct text text)
+size_t check_name_length(struct text text)
 {
     size_t length = 0;
     while (length < text.length &&
@@ -103,7 +103,8 @@ bool check_has_placeholder(struct text text, const char *opening)
     for (size_t i = 0; i < text.length; i++) {
         struct text rest = text_slice(text.data + i, text.length - i);
         if (!text_starts_with(rest, opening)) continue;
-        size_t start = strlen(opening), end = start + name_length(text_slice(rest.data + start, rest.length - start));
+        size_t start = strlen(opening),
+               end = start + check_name_length(text_slice(rest.data + start, rest.length - start));
         if (end > start && end < rest.length && memchr("}.([ ", rest.data[end], 5) != NULL) return true;
     }
     return false;
@@ -298,7 +299,9 @@ static void check_connector(struct checker *c, const struct connector_decl *conn
     bool has_rules = connector_type_find(connector->kind.text) != NULL;
     OWNED(map) seen = {0};
     for (uint32_t i = 0; i < connector->params.count; i++) {
-        check_unique_name(c, &seen, &connector->params.items[i].name);
+        struct name *name = &connector->params.items[i].name;
+        name->text = connector_param_canonical(connector->kind.text, name->text);
+        check_unique_name(c, &seen, name);
         if (has_rules) check_param(c, connector, &connector->params.items[i]);
     }
     check_param_combination(c, connector);

@@ -429,6 +429,7 @@ static enum vpl_kind check_call(struct checker *c, struct scope *scope, struct e
         report_argument_count(c, call, signatures[call->builtin].args_min, signatures[call->builtin].args_max,
                               signatures[call->builtin].signature);
     check_time_call(c, call);
+    check_regex_call(c, call);
     check_reading_input(c, scope, call);
     if (call->builtin == BUILTIN_PREV || call->builtin == BUILTIN_LATEST) check_prev(c, scope, call);
     if (call->builtin == BUILTIN_TOPIC && scope->kind == SCOPE_STREAM && call->operands.count == 1)
@@ -826,6 +827,13 @@ bool check_constant(const struct checker *c, const struct expr *expr, struct con
         expr = global->decl->value;
     }
     return false;
+}
+
+bool check_call_constant(const struct checker *c, const struct expr *call, uint32_t index, struct constant *out)
+{
+    if (index >= call->operands.count) return false;
+    const struct expr *arg = call->operands.items[index];
+    return (arg->kind != EXPR_NAME || arg->resolved == RESOLVED_GLOBAL) && check_constant(c, arg, out);
 }
 
 bool check_fold(const struct checker *c, struct expr *expr, struct constant *out)

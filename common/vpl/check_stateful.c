@@ -176,6 +176,7 @@ bool check_allows_prev(const struct op *op)
     case OP_ID_SELECT:
     case OP_ID_EMIT:
     case OP_ID_PRINT:
+    case OP_ID_TAP:
     case OP_ID_LOG: return true;
     default: return false;
     }

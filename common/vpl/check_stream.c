@@ -755,6 +755,7 @@ static void check_op(struct checker *c, struct stream_state *state, struct op *o
     case OP_ID_TO: check_to(c, state, op); return;
     case OP_ID_PRINT: check_print(c, state, op); return;
     case OP_ID_LOG: check_log(c, state, op); return;
+    case OP_ID_TAP: check_tap(c, state, op); return;
     case OP_ID_HAVING: check_having(c, state, op); return;
     case OP_ID_PARTITION_BY: check_partition_by(c, state, op); return;
     case OP_ID_WINDOW: check_window(c, state, op); return;

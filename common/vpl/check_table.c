@@ -81,7 +81,8 @@ void check_table_role(struct checker *c, struct stream_decl *stream, bool is_sta
     role->has_other_use = role->has_state;
     for (uint32_t i = 0; i < stream->ops.count; i++) {
         const struct op *op = &stream->ops.items[i];
-        role->has_other_use |= is_op(op, OP_ID_TO) || is_op(op, OP_ID_PRINT) || is_op(op, OP_ID_LOG);
+        role->has_other_use |=
+            is_op(op, OP_ID_TO) || is_op(op, OP_ID_PRINT) || is_op(op, OP_ID_LOG) || is_op(op, OP_ID_TAP);
     }
     PUSH(c->front, &c->order, stream);
 }

@@ -76,17 +76,10 @@ void check_period_zone(struct checker *c, const struct expr *zone, struct period
                "with `zone`, the interval must divide a day or be a whole number of days");
 }
 
-static bool read_constant_arg(const struct checker *c, const struct expr *call, uint32_t index, struct constant *out)
-{
-    if (index >= call->operands.count) return false;
-    const struct expr *arg = call->operands.items[index];
-    return (arg->kind != EXPR_NAME || arg->resolved == RESOLVED_GLOBAL) && check_constant(c, arg, out);
-}
-
 static void check_pattern(struct checker *c, const struct expr *call, const char *letters)
 {
     struct constant pattern;
-    if (!read_constant_arg(c, call, 1, &pattern)) return;
+    if (!check_call_constant(c, call, 1, &pattern)) return;
     struct position at = call->operands.items[1]->at;
     if (pattern.kind != CONSTANT_STRING || pattern.string.length == 0 ||
         memchr(pattern.string.data, '%', pattern.string.length) == NULL) {
@@ -112,5 +105,5 @@ void check_time_call(struct checker *c, const struct expr *call)
     case BUILTIN_PARSE_TIME: check_pattern(c, call, TIME_PATTERN_PARSED); break;
     default: return;
     }
-    if (read_constant_arg(c, call, zone_index, &zone)) (void)resolve_zone(c, call->operands.items[zone_index]);
+    if (check_call_constant(c, call, zone_index, &zone)) (void)resolve_zone(c, call->operands.items[zone_index]);
 }

@@ -237,6 +237,28 @@ static void copy_zones(struct program *program, const struct ast *ast)
     program->zones_count = ast->zones.count;
 }
 
+static void copy_regexes(struct program *program, const struct ast *ast)
+{
+    struct text *patterns = arena_zalloc(&program->arena, (ast->regexes.count + 1) * sizeof *patterns);
+    for (uint32_t i = 0; i < ast->regexes.count; i++)
+        patterns[i] = arena_text(&program->arena, ast->regexes.items[i].pattern);
+    program->regexes = patterns;
+    program->regexes_count = ast->regexes.count;
+}
+
+static void copy_metrics(struct program *program, const struct ast *ast)
+{
+    struct program_metric *metrics = arena_zalloc(&program->arena, (ast->metrics.count + 1) * sizeof *metrics);
+    for (uint32_t i = 0; i < ast->metrics.count; i++) {
+        const struct metric_use *use = &ast->metrics.items[i];
+        metrics[i].name = arena_strndup(&program->arena, use->name.text.data, use->name.text.length);
+        metrics[i].is_gauge = use->is_gauge;
+        metrics[i].has_labels = use->labels.count > 0;
+    }
+    program->metrics = metrics;
+    program->metrics_count = ast->metrics.count;
+}
+
 struct program *emit_run(struct front *front, const struct ast *ast)
 {
     struct arena arena = {.block_bytes = PROGRAM_BLOCK_BYTES};
@@ -245,6 +267,8 @@ struct program *emit_run(struct front *front, const struct ast *ast)
     program->statements_count = ast->statements_count;
     struct emitter e = {.front = front, .ast = ast, .program = program};
     copy_zones(program, ast);
+    copy_regexes(program, ast);
+    copy_metrics(program, ast);
     program->manifest = identity_run(front, ast, &program->arena);
     emit_functions(&e);
     emit_global_initializers(&e);

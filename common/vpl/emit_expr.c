@@ -269,7 +269,9 @@ static void emit_call(struct emitter *e, const struct expr *expr)
         return;
     }
     if (emit_length(e, expr)) return;
-    for (uint32_t i = 0; i < count; i++) emit_expr(e, expr->operands.items[i]);
+    struct expr regex = {.kind = EXPR_LITERAL, .literal = {.kind = CONSTANT_INT, .integer = expr->index}};
+    for (uint32_t i = 0; i < count; i++)
+        emit_expr(e, i == 1 && builtin_takes_regex(expr->builtin) ? &regex : expr->operands.items[i]);
     if (expr->builtin != BUILTIN_COUNT) {
         emit_op(e, OP_BUILTIN, expr->builtin, count, 1 - (int32_t)count);
         return;

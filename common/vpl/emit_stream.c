@@ -353,6 +353,15 @@ static struct program_operator emit_counted(enum operator_kind kind, const struc
         .kind = kind, .predicate = PROGRAM_NONE, .path = PROGRAM_NONE, .number = op->number};
 }
 
+static struct program_operator emit_tap(struct emitter *e, const struct op *op)
+{
+    struct program_operator out = {
+        .kind = OPERATOR_TAP, .predicate = PROGRAM_NONE, .path = PROGRAM_NONE, .metric = op->tap.metric};
+    if (op->tap.labels.count > 0) emit_items(e, &(struct op){.info = op->info, .args = op->tap.labels}, &out);
+    if (op->tap.value != NULL) emit_value(e, op->tap.value, &out);
+    return out;
+}
+
 static struct program_operator emit_operator(struct emitter *e, const struct stream_decl *stream, const struct op *op)
 {
     struct program_operator out = {.predicate = PROGRAM_NONE, .path = PROGRAM_NONE};
@@ -399,6 +408,7 @@ static struct program_operator emit_operator(struct emitter *e, const struct str
             emit_value(e, op->args.items[0].value, &out);
         return out;
     case OP_ID_UNNEST: return emit_unnest(e, stream, op);
+    case OP_ID_TAP: return emit_tap(e, op);
     case OP_ID_CHANGED: return emit_changed(e, op);
     case OP_ID_DEBOUNCE: return emit_counted(OPERATOR_DEBOUNCE, op);
     case OP_ID_THROTTLE: return emit_counted(OPERATOR_THROTTLE, op);

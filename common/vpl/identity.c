@@ -283,6 +283,7 @@ static uint32_t identify_operator(struct builder *b, struct flow *flow, uint32_t
         flow->scope.fields = built_fields(b, flow, op);
         break;
     case OP_ID_PRINT:
+    case OP_ID_TAP:
     case OP_ID_LOG: (void)identify_arguments(b, flow, op); break;
     case OP_ID_UNNEST: identify_unnest(b, flow, op); break;
     case OP_ID_PROCESS: flow->scope.fields = (struct lineage_fields){.rest = hash_operator(b, &flow->scope, op)}; break;

@@ -122,6 +122,7 @@ bool program_stream_is_stateful(const struct program_stream *stream)
         case OPERATOR_TO:
         case OPERATOR_PRINT:
         case OPERATOR_LOG:
+        case OPERATOR_TAP:
         case OPERATOR_PARTITION_BY: break;
         case OPERATOR_LOOKUP:
             if (stream->operators[i].lookup->input != PROGRAM_NONE) return true;

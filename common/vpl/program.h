@@ -52,6 +52,12 @@ enum builtin {
     BUILTIN_COUNT
 };
 
+/* True if the second argument is a regular expression. Bytecode passes it as an index into program.regexes. */
+static inline bool builtin_takes_regex(uint32_t builtin)
+{
+    return builtin == BUILTIN_MATCHES || builtin == BUILTIN_EXTRACT;
+}
+
 struct instruction {
     uint16_t opcode; /* enum opcode */
     uint16_t b;
@@ -228,6 +234,12 @@ struct program_log {
     enum program_log_level level;
     struct program_code message; /* Empty if the argument was omitted. */
     struct program_code data; /* Empty if the argument was omitted. */
+};
+
+struct program_metric { /* A Prometheus metric that one or more .tap operators update. */
+    const char *name;
+    bool is_gauge; /* Otherwise the metric is a counter. */
+    bool has_labels;
 };
 
 /* ---- Windows and aggregates ---- */
@@ -536,6 +548,7 @@ struct program_operator {
     bool is_all; /* True if the operator uses the whole event, as in .select(*), .emit(*), .distinct() and .print(). */
     struct program_sink sink;
     struct program_log log;
+    uint32_t metric; /* For .tap, an index into program.metrics. */
     const struct program_element_time *element_time; /* The `time:` of .unnest, or NULL. */
     struct period period; /* The times at which timer() fires. */
     const struct program_window *window;
@@ -689,6 +702,10 @@ struct program {
     uint32_t streams_count;
     const struct zone *const *zones; /* The time zones that the program names. */
     uint32_t zones_count;
+    const struct text *regexes; /* The distinct regular expressions. regex_compile() accepts all of them. */
+    uint32_t regexes_count;
+    const struct program_metric *metrics;
+    uint32_t metrics_count;
     struct state_manifest manifest;
     uint32_t statements_count; /* Number of top-level statements, reported by `perun check`. */
     struct arena arena; /* Owns all of the program's memory, including this struct. */

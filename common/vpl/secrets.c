@@ -134,7 +134,7 @@ static void mask_connector(struct scan *scan, uint32_t at)
         depth -= is_close(tokens[at].kind);
         if (depth == 1 && is_kind(scan, at, TOKEN_NAME) && is_kind(scan, at + 1, TOKEN_COLON)) {
             param = arena_alloc(&scan->front.arena, sizeof *param);
-            *param = (struct param){.type = type, .name = tokens[at++].text};
+            *param = (struct param){.type = type, .name = connector_param_canonical(type, tokens[at++].text)};
             param->is_secret = text_is(masked_value(scan, param, TEXT("x")), CONNECTOR_MASK);
         } else if (param != NULL && at >= name_end) {
             if (is_kind(scan, at, TOKEN_NAME)) (void)name_at(scan, at, &name_end);

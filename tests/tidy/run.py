@@ -160,6 +160,7 @@ FOREIGN = {
     "MQTTAsync.h": {"worker/connectors/paho"},
     "MQTTClientPersistence.h": {"worker/connectors/paho"},
     "cjson/cJSON.h": {"common/json"},
+    "pcre2.h": {"common/base"},
 }
 PURE = ["common/catalog", "common/json", "common/vpl", "common/wire", "coordinator/control", "worker/engine"]
 PURE_FILES = {"worker/agent/session.c", "worker/agent/session.h"}

@@ -1,4 +1,5 @@
 /* Built-in functions for strings. */
+#include "common/base/regex.h"
 #include "common/base/utf8.h"
 #include "worker/engine/builtins.h"
 #include "worker/engine/letter_case.h"
@@ -208,4 +209,31 @@ BUILTIN(BUILTIN_TO_STRING)
 BUILTIN(BUILTIN_PARSE)
 {
     return args[0].kind == VALUE_STRING ? value_parse(&vm->work, value_text(args[0])) : value_null();
+}
+
+/* ---- Regular expressions ---- */
+/* A search that reaches a limit ends the stream's evaluation, so that `not matches(...)` does not become true. */
+BUILTIN(BUILTIN_MATCHES)
+{
+    struct work *work = &vm->work;
+    if (args[0].kind != VALUE_STRING) {
+        if (!value_is_null(args[0]))
+            mistyped_count(work, "a regular expression requires a string, so convert the value with to_string()");
+        return value_null();
+    }
+    if (work_is_exhausted(work)) return value_null();
+    enum regex_result result =
+        regex_search(vm->matcher, vm->regexes[args[1].integer], value_text(args[0]), &work->steps_left);
+    if (result == REGEX_MATCH || result == REGEX_NO_MATCH) return value_bool(result == REGEX_MATCH);
+    work_fault(work, result == REGEX_TOO_DEEP ? "a regular expression exceeded the backtracking limit"
+                                              : "a regular expression exceeded the step limit");
+    work->steps_left = 0;
+    return value_null();
+}
+
+BUILTIN(BUILTIN_EXTRACT)
+{
+    struct text group;
+    if (args[2].kind != VALUE_INT || !value_is_true(run_BUILTIN_MATCHES(vm, args, 2))) return value_null();
+    return regex_group(vm->matcher, (uint64_t)args[2].integer, &group) ? value_string(group) : value_null();
 }

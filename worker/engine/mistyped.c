@@ -92,12 +92,14 @@ static bool can_count(const struct program *program, struct program_code code)
         if (opcode == OP_LESS || opcode == OP_LESS_EQUAL || opcode == OP_GREATER || opcode == OP_GREATER_EQUAL)
             return true;
         if (opcode == OP_CALL || (opcode == OP_BUILTIN && has_zone_argument(instruction))) return true;
+        if (opcode == OP_BUILTIN && builtin_takes_regex(instruction->a)) return true;
     }
     return false;
 }
 
 bool mistyped_is_possible(const struct program *program, const struct program_operator *op)
 {
+    if (op->kind == OPERATOR_TAP && op->code.count > 0) return true;
     for (uint32_t i = 0; i < op->items_count; i++)
         if (can_count(program, op->items[i].code)) return true;
     for (uint32_t i = 0; i < op->sink.pieces_count; i++)

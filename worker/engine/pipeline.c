@@ -193,6 +193,7 @@ int pipeline_create(struct pipeline **out, const struct program *program, const 
     tables_open(p);
     state_open(p);
     stats_open(p);
+    rule_metrics_open(p);
     p->original = (struct event){.kind = EVENT_ORIGINAL, .values = p->values, .nested = p->nested, .cache = p->cache};
     *out = p;
     return 0;
@@ -203,6 +204,7 @@ void pipeline_free(struct pipeline *p)
     if (p == NULL) return;
     routes_close(p);
     tables_close(p);
+    rule_metrics_close(p);
     close_stages(p);
     vm_free(&p->vm);
     predicate_set_free(p->predicates);

@@ -69,6 +69,7 @@ void pipeline_reset_counters(struct pipeline *p)
 {
     p->counters = (struct pipeline_counters){.last_event_ms = p->counters.last_event_ms};
     p->vm.work.faults = p->vm.work.mistyped_total = 0;
+    rule_metrics_reset_counters(p);
     for (uint32_t i = 0; i < p->stats_entries_count; i++) {
         struct stage *stage = p->stats_entries[i].stage;
         if (stage != NULL)

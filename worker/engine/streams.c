@@ -496,6 +496,7 @@ __attribute__((noinline)) static void run_operators(struct pipeline *p, uint32_t
         case OPERATOR_TO: run_to(p, event, &op->sink); break;
         case OPERATOR_PRINT: run_print(p, event, op); break;
         case OPERATOR_LOG: run_log(p, event, &op->log); break;
+        case OPERATOR_TAP: rule_metrics_update(p, op, event); break;
         case OPERATOR_PARTITION_BY:
             p->key = key_of(&p->vm.work, &stages[i].key, stage_read(p, event, &op->code, op->path));
             break;

@@ -165,6 +165,7 @@ struct pipeline {
     uint32_t *stream_order; /* See program_stream_order(). */
     struct stats_entry *stats_entries; /* The operators that report statistics, in program order. */
     uint32_t stats_entries_count;
+    struct rule_metric *metrics; /* Indexed like program->metrics. */
     /* For each stream, the events tested and accepted by its merge conditions. */
     struct merge_counters {
         struct mistyped mistyped;
@@ -272,6 +273,13 @@ static inline void counter_add(_Atomic uint64_t *number, uint64_t amount)
     atomic_store_explicit(number, atomic_load_explicit(number, memory_order_relaxed) + amount, memory_order_relaxed);
 }
 void stats_open(struct pipeline *p);
+
+/* ---- rule_metrics.c ---- */
+void rule_metrics_open(struct pipeline *p);
+void rule_metrics_close(struct pipeline *p);
+/* Runs a `.tap` operator. Allocates only for a new series. */
+void rule_metrics_update(struct pipeline *p, const struct program_operator *op, const struct event *event);
+void rule_metrics_reset_counters(struct pipeline *p); /* Gauges keep their values. */
 
 /* ---- prefetch.c ---- */
 void prefetch_free(struct prefetch *prefetch);

@@ -2,6 +2,7 @@
 #include "worker/engine/vm.h"
 
 #include "common/base/mem.h"
+#include "common/base/regex.h"
 #include "worker/engine/value_limits.h"
 
 /* 1 MiB. A call that needs more stack fails as if it exceeded the call depth limit. */
@@ -38,6 +39,17 @@ static uint32_t call_stack_size(const struct program *program)
     return needed > STACK_VALUES_MAX ? STACK_VALUES_MAX : (uint32_t)needed;
 }
 
+static void compile_regexes(struct vm *vm)
+{
+    struct regex_error error;
+    vm->matcher = regex_matcher_create();
+    vm->regexes = arena_alloc(&vm->persistent, vm->program->regexes_count * sizeof(struct regex *));
+    for (uint32_t i = 0; i < vm->program->regexes_count; i++) {
+        vm->regexes[i] = regex_compile(vm->program->regexes[i], &error);
+        INVARIANT(vm->regexes[i] != NULL);
+    }
+}
+
 void vm_init(struct vm *vm, const struct program *program)
 {
     *vm = (struct vm){.program = program};
@@ -49,10 +61,13 @@ void vm_init(struct vm *vm, const struct program *program)
     for (uint32_t i = 0; i < program->constants_count; i++) vm->constants[i] = constant_value(vm, i);
     vm->globals = mem_zalloc_array(program->globals_count + 1, sizeof *vm->globals);
     vm->calls_size = call_stack_size(program);
+    if (program->regexes_count > 0) compile_regexes(vm);
 }
 
 void vm_free(struct vm *vm)
 {
+    for (uint32_t i = 0; vm->regexes != NULL && i < vm->program->regexes_count; i++) regex_free(vm->regexes[i]);
+    regex_matcher_free(vm->matcher);
     work_free(&vm->work);
     arena_free(&vm->persistent);
     free(vm->constants);

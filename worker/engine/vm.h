@@ -33,6 +33,8 @@ struct vm {
     /* Called for the statement program.emits[emit] with the values of its fields. */
     void (*on_emit)(void *self, uint32_t emit, const struct value *values);
     void *self;
+    struct regex **regexes; /* Indexed like program->regexes. */
+    struct regex_matcher *matcher; /* NULL if the program has no regular expressions. */
 };
 
 /* Initializes the VM with all globals set to null. Borrows `program` until vm_free(). */

@@ -32,6 +32,7 @@ static void host_free(struct host *host)
     for (uint32_t i = 0; i < host->threads_count; i++) data_thread_join(host->threads[i]);
     MAP_EACH (at, &host->slots) slot_free(at->value);
     map_free(&host->slots);
+    map_free(&host->rule_metric_names);
     copy_store_free(&host->copies);
     free(host->threads);
     free(host->loads);

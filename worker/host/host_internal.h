@@ -55,6 +55,7 @@ struct host {
     enum host_link link;
     uint32_t silence_ms;
     struct metrics *metrics;
+    struct map rule_metric_names; /* The set of `.tap` metrics that the last scrape added to `metrics`. */
     struct host_events events;
     struct map slots; /* Maps pipeline_id to struct pipeline_slot, in the order of first start. */
     struct list stopped; /* Stopped slots, oldest first. */

@@ -2,6 +2,8 @@
 
 #include "common/base/limits.h"
 #include "common/base/mem.h"
+#include "common/vpl/program.h"
+#include "worker/engine/rule_metrics.h"
 #include "worker/host/host_internal.h"
 
 static const char *const error_reasons[] = {"eval", "publish", "state"};
@@ -350,9 +352,52 @@ static void export_operators(struct host *host)
                       "Operators that can filter or buffer events; only the first 1000 have per-operator metrics", ""),
         count);
 }
+
+/* ---- Metrics that rules define with .tap, which are also recreated on each scrape ---- */
+#define TAP_OVERFLOW_METRIC "perun_tap_overflow_total"
+/* Exports at most `series_max` series. Returns the number of series that the instance has. */
+static uint32_t export_taps_of(struct host *host, const struct instance *instance, uint32_t series_max)
+{
+    OWNED(text_builder) labels = {0};
+    metric_labels(&labels, "group", instance->group);
+    metric_labels(&labels, "pipeline", instance->name);
+    for (uint32_t i = 0; i < instance->program->metrics_count; i++) {
+        OWNED(text_builder) named = {0};
+        const char *name = instance->program->metrics[i].name;
+        map_put_cstr(&host->rule_metric_names, name, host);
+        text_append(&named, text_builder_view(&labels));
+        metric_labels(&named, "metric", name);
+        metric_set(metrics_counter(host->metrics, TAP_OVERFLOW_METRIC, "Events whose labels exceeded a limit of .tap",
+                                   text_builder_cstr(&named)),
+                   (double)rule_metrics_overflows(instance->pipeline, i));
+    }
+    return rule_metrics_export(instance->pipeline, host->metrics, text_builder_cstr(&labels), series_max);
+}
+static void export_taps(struct host *host)
+{
+    uint32_t capacity = LIMIT_TAP_WORKER_SERIES_MAX, omitted = 0;
+    if (host->metrics == NULL) return;
+    metrics_remove_named(host->metrics, TAP_OVERFLOW_METRIC);
+    MAP_EACH (name, &host->rule_metric_names) {
+        metrics_remove_named(host->metrics, name->key);
+        (void)map_remove_cstr(&host->rule_metric_names, name->key);
+    }
+    MAP_EACH (at, &host->slots) {
+        const struct pipeline_slot *slot = at->value;
+        if (slot->instance == NULL || slot->instance->program->metrics_count == 0) continue;
+        uint32_t count = export_taps_of(host, slot->instance, capacity), exported = count < capacity ? count : capacity;
+        capacity -= exported;
+        omitted += count - exported;
+    }
+    metric_set(metrics_gauge(host->metrics, "perun_worker_tap_series_omitted",
+                             "Series of .tap metrics that exceed the limit of the worker", ""),
+               omitted);
+}
+
 void host_collect_metrics(struct host *host)
 {
     export_operators(host);
+    export_taps(host);
     MAP_EACH (at, &host->slots) {
         struct pipeline_slot *slot = at->value;
         const struct slot_metrics *m = &slot->metrics;

@@ -2,6 +2,7 @@
 #include <inttypes.h>
 
 #include "common/base/log.h"
+#include "worker/engine/rule_metrics.h"
 #include "worker/runtime/runtime.h"
 
 #define MISTYPED_LINES_MAX 10u /* Operators logged per interval. The statistics list all of them. */
@@ -205,6 +206,20 @@ static void log_mistyped(struct instance *instance)
     }
 }
 
+static void log_tap_overflows(struct instance *instance)
+{
+    const struct program *program = instance->program;
+    uint64_t total = 0;
+    for (uint32_t i = 0; i < program->metrics_count; i++) total += rule_metrics_overflows(instance->pipeline, i);
+    if (instance->replication->standby != NULL || !should_log(instance, &instance->data->tap_log, total)) return;
+    for (uint32_t i = 0; i < program->metrics_count; i++) {
+        uint64_t count = rule_metrics_overflows(instance->pipeline, i);
+        if (count > 0)
+            log_event(EVENT_TAP_OVERFLOW, "pipeline=%s metric=%s events=%" PRIu64 " fix=%s", log_quote(instance->label),
+                      program->metrics[i].name, count, log_quote(RULE_METRICS_OVERFLOW_FIX));
+    }
+}
+
 static void log_mismatches(struct instance *instance)
 {
     struct pipeline_mismatch found;
@@ -228,6 +243,7 @@ void instance_log_counts(struct instance *instance)
     log_time_problems(instance);
     log_mismatches(instance);
     log_mistyped(instance);
+    log_tap_overflows(instance);
     log_dropped(instance);
     log_late_redeliveries(instance);
 }

@@ -298,6 +298,11 @@ static void dump_operator(const struct program *p, const struct program_operator
         return;
     case OPERATOR_SELECT:
     case OPERATOR_PRINT: dump_items(p, op, out); return;
+    case OPERATOR_TAP:
+        text_append_format(out, " %s", p->metrics[op->metric].name);
+        dump_items(p, op, out);
+        dump_code(p, op->code, out);
+        return;
     case OPERATOR_TO: dump_sink(p, &op->sink, out); return;
     case OPERATOR_LOG:
         text_append_format(out, " %s%s%s\n", levels[op->log.level], op->log.message.count > 0 ? " message" : "",

@@ -27,6 +27,8 @@ TEST(passwords_are_masked)
               "topic: \"t\")");
     CHECK_STR(masked("connector A = http(url: \"https://u:pw@h/x\", token: \"t\")"),
               "connector A = http(url: \"https://u:***@h/***\", token: \"***\")");
+    CHECK_STR(masked("connector A = http(base_url: \"https://h/x\")"),
+              "connector A = http(base_url: \"https://h/***\")");
     CHECK_STR(masked("connector A = mqtt(url: \"mqtt://u@h:1/x:y@z\", pasword: \"pw\")"),
               "connector A = mqtt(url: \"mqtt://u@h:1/x:y@z\", pasword: \"***\")");
     CHECK_STR(

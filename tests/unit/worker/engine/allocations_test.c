@@ -113,6 +113,12 @@ TEST(building_events_does_not_allocate)
     check_program(".emit(event_type: \"T\" + s, v: v).emit().where(v != 3).select(v)");
 }
 
+TEST(regular_expressions_and_metrics_do_not_allocate)
+{
+    check_program(".emit(n: extract(s, \"([0-9]+)$\", 1), is_deep: matches(s, \"^(?:(x?)y?){300}v\"))");
+    check_program(".tap(counter: \"bounded\", labels: [v, o.w]).tap(counter: \"overflowing\", labels: [s])");
+}
+
 TEST(many_streams_on_one_input_do_not_allocate)
 {
     static const char *const conditions[] = {
