@@ -34,6 +34,7 @@ nav:
       - how-to/detect-patterns.md
       - how-to/test-rules.md
       - how-to/backtest.md
+      - how-to/from-sql.md
       - how-to/deploy-rules.md
   - Operations:
       - operations/cluster.md

@@ -201,6 +201,7 @@ def suite_jobs(suite, build):
                     ("random programs", "random_programs.py"),
                     ("equivalent rules", "equivalent_rules.py"),
                     ("local time", "local_time.py"),
+                    ("SQL pairs", "from_sql.py"),
                 )
                 if script != "equivalent_rules.py" or build == "release"  # Its input is too large for slow builds.
             ]
