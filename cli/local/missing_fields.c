@@ -17,10 +17,23 @@ static void mark_name_seen(struct missing_fields *fields, struct text name)
         if (text_equal(fields->program->fields[i], name)) mark_seen(fields, i);
 }
 
+static bool is_copy(const struct program *program, const struct program_item *item)
+{
+    return item->path != PROGRAM_NONE && text_equal(program->paths[item->path].segments[0], item->name);
+}
+/* A name that stands for the whole event first tries the field with that name, which is normally absent. */
+static void mark_event_names(struct missing_fields *fields)
+{
+    const struct instruction *code = fields->program->instructions;
+    for (uint32_t i = 2; i < fields->program->instructions_count; i++)
+        if (code[i].opcode == OP_EVENT && code[i - 1].opcode == OP_COALESCE && code[i - 2].opcode == OP_FIELD)
+            mark_seen(fields, fields->program->paths[code[i - 2].a].field);
+}
 /* Marks the names that an operator defines as seen, because input events do not need to contain them. */
 static void mark_defined_names(struct missing_fields *fields, const struct program_operator *op)
 {
-    for (uint32_t i = 0; i < op->items_count; i++) mark_name_seen(fields, op->items[i].name);
+    for (uint32_t i = 0; i < op->items_count; i++)
+        if (!is_copy(fields->program, &op->items[i])) mark_name_seen(fields, op->items[i].name);
     for (uint32_t i = 0; op->match != NULL && i < op->match->steps_count; i++)
         mark_name_seen(fields, op->match->steps[i].name);
     for (uint32_t i = 0; op->join != NULL && i < op->join->sides_count; i++)
@@ -33,6 +46,7 @@ void missing_fields_open(struct missing_fields *fields, const struct program *pr
     static const char *const builtin[] = {"event_type", "type",       "timestamp",
                                           "value",      "_partition", PROGRAM_LENGTH_MEMBER};
     for (size_t i = 0; i < ARRAY_COUNT(builtin); i++) mark_name_seen(fields, text_of(builtin[i]));
+    mark_event_names(fields);
     for (uint32_t i = 0; i < program->emits_count; i++) mark_defined_names(fields, &program->emits[i]);
     for (uint32_t i = 0; i < program->streams_count; i++)
         for (uint32_t k = 0; k < program->streams[i].operators_count; k++)

@@ -158,6 +158,10 @@
 /* Operators along a chain of streams. Each may use over 1 KiB of stack. */
 #define LIMIT_VPL_CHAIN_OPERATORS_MAX 1024u
 #define LIMIT_VPL_ITEMS_MAX 256u /* Per list. */
+/* References to earlier items are expanded. These limits bound the added expression nodes per program, and the depth of
+ * a referenced expression, which the compiler visits recursively. */
+#define LIMIT_VPL_ITEM_NODES_MAX 100000u
+#define LIMIT_VPL_ITEM_DEPTH_MAX 256u
 #define LIMIT_VPL_FUNCTIONS_MAX 256u
 #define LIMIT_VPL_CONNECTORS_MAX 32u
 #define LIMIT_VPL_STEPS_MAX 32u

@@ -61,6 +61,10 @@ enum resolved {
     RESOLVED_EVENT_TYPE,
     RESOLVED_TIMESTAMP,
     RESOLVED_ITEM, /* The argument of prev(name) refers to item `index` of the same select or emit list. */
+    /* An earlier item of the same list. The only operand is that item's expression, which is shared and not copied. See
+     * also expr.is_field. */
+    RESOLVED_EARLIER_ITEM,
+    RESOLVED_EVENT, /* The current event as a map. See also expr.is_field. */
     RESOLVED_PART, /* An event matched by an earlier sequence step. See also expr.is_field. */
     RESOLVED_LOOKED_UP, /* The table row found by .lookup. */
     RESOLVED_KEY, /* The partition key, inside .aggregate. */
@@ -90,6 +94,7 @@ struct suffix {
 struct chain_link { /* A binary operator in a chain. Link i is between operands i and i + 1. */
     enum opcode opcode;
     struct position at;
+    bool is_concat; /* Set by the checker for a `+` with an operand that is known to be a string. */
 };
 
 struct map_entry_expr {
@@ -118,7 +123,7 @@ struct expr {
     enum resolved resolved; /* For EXPR_NAME. */
     uint32_t index; /* Index of the local slot, global, list item, called function or regular expression. */
     uint32_t builtin; /* The called built-in (enum builtin), or BUILTIN_COUNT for a user-defined function. */
-    bool is_field; /* For RESOLVED_PART, true if a field of the current event with the same name takes precedence. */
+    bool is_field; /* True if a field of the current event with the same name takes precedence over `resolved`. */
     bool is_loop; /* For RESOLVED_FIELD, true if the name refers to a repeated step of a match. */
     /* True for a call of an aggregate or prev(), whose result the operator supplies. The checker stores the enum
      * aggregate in `index`. The emitter replaces it with the operand of OP_GIVEN. */

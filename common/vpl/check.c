@@ -46,25 +46,33 @@ static const struct {
 } mixed[] = {
     {OP_ADD, KIND_STRING, KIND_STRING, KIND_STRING},
     {OP_ADD, KIND_TIMESTAMP, KIND_DURATION, KIND_TIMESTAMP},
+    {OP_ADD, KIND_DURATION, KIND_TIMESTAMP, KIND_TIMESTAMP},
     {OP_ADD, KIND_DURATION, KIND_DURATION, KIND_DURATION},
     {OP_SUBTRACT, KIND_TIMESTAMP, KIND_DURATION, KIND_TIMESTAMP},
     {OP_SUBTRACT, KIND_TIMESTAMP, KIND_TIMESTAMP, KIND_DURATION},
     {OP_SUBTRACT, KIND_DURATION, KIND_DURATION, KIND_DURATION},
     {OP_MULTIPLY, KIND_DURATION, KIND_NUMBER, KIND_DURATION},
+    {OP_MULTIPLY, KIND_NUMBER, KIND_DURATION, KIND_DURATION},
+    {OP_REMAINDER, KIND_DURATION, KIND_DURATION, KIND_DURATION},
     {OP_DIVIDE, KIND_DURATION, KIND_NUMBER, KIND_DURATION},
     {OP_DIVIDE, KIND_DURATION, KIND_DURATION, KIND_NUMBER},
 };
 
+static bool may_be(enum vpl_kind kind, enum vpl_kind wanted)
+{
+    return kind == KIND_UNKNOWN || kind == wanted;
+}
+
 enum vpl_kind kind_of_arithmetic(enum opcode opcode, enum vpl_kind a, enum vpl_kind b, bool *is_possible)
 {
-    *is_possible = true;
-    bool is_only_numeric = opcode != OP_ADD && opcode != OP_SUBTRACT && opcode != OP_MULTIPLY && opcode != OP_DIVIDE;
-    if (a == KIND_UNKNOWN || b == KIND_UNKNOWN) return is_only_numeric ? KIND_NUMBER : KIND_UNKNOWN;
-    if (a == KIND_NUMBER && b == KIND_NUMBER) return KIND_NUMBER;
-    for (uint32_t i = 0; i < ARRAY_COUNT(mixed); i++)
-        if (mixed[i].opcode == opcode && mixed[i].left == a && mixed[i].right == b) return mixed[i].result;
-    *is_possible = false;
-    return KIND_UNKNOWN;
+    *is_possible = may_be(a, KIND_NUMBER) && may_be(b, KIND_NUMBER);
+    enum vpl_kind result = *is_possible ? KIND_NUMBER : KIND_UNKNOWN;
+    for (uint32_t i = 0; i < ARRAY_COUNT(mixed); i++) {
+        if (mixed[i].opcode != opcode || !may_be(a, mixed[i].left) || !may_be(b, mixed[i].right)) continue;
+        result = *is_possible ? kind_join(result, mixed[i].result) : mixed[i].result;
+        *is_possible = true;
+    }
+    return result;
 }
 
 bool kind_can_order(enum vpl_kind a, enum vpl_kind b)

@@ -107,6 +107,7 @@ struct scope {
     bool has_window; /* True if the .aggregate follows a window. */
     const struct stream_decl *merged; /* The stream if it merges several sources, otherwise NULL. */
     const struct expr *process; /* The call in .process, which is allowed to emit events, or NULL. */
+    struct item_scope *items; /* The item list that contains the expression, or NULL. */
     bool allows_prev; /* True if prev() is allowed. */
     bool is_join_condition; /* True in .on, where a bare topic() call is a join key. */
     const struct expr *key; /* In and after .aggregate, its partition key or NULL. */
@@ -138,6 +139,7 @@ struct checker {
     struct map reported_types; /* The event types already checked for W030 and W031. */
     struct shape *shapes;
     struct stream_info *infos;
+    uint32_t expanded_nodes; /* Expression nodes that references to earlier items have added to the program. */
     uint32_t merge_work; /* Number of fields copied into merged shapes, limited by MERGE_WORK_MAX. */
     uint64_t regex_cost; /* The sum of regex_compile_cost() over the patterns so far. */
     LIST_OF(struct global_call) global_calls;
@@ -180,6 +182,18 @@ bool check_fold(const struct checker *c, struct expr *expr, struct constant *out
 
 void check_globals(struct checker *c);
 void check_functions(struct checker *c);
+
+/* ---- Item lists (check_items.c) ---- */
+/* Checks the items of .select, .emit, .aggregate or an `emit` statement. `of` and `signature` describe that construct
+ * in diagnostics. Returns the shape of the new event, which is named `event`. */
+struct shape *check_item_list(struct checker *c, struct scope *scope, const struct arg_list *items, struct text event,
+                              const char *of, const char *signature);
+/* Returns true and sets *kind if `name` was resolved to an earlier item of the enclosing list. */
+bool check_item_reference(struct checker *c, const struct scope *scope, struct expr *name, enum vpl_kind *kind);
+
+/* ---- Arguments of built-in functions (check_builtin.c) ---- */
+/* Warns about arguments that the function cannot use. `first` is the type of the first argument. */
+void check_builtin_arguments(struct checker *c, const struct expr *call, enum vpl_kind first);
 
 /* ---- Time zones (check_zone.c) ---- */
 void check_time_call(struct checker *c, const struct expr *call); /* Ignores calls of other built-in functions. */

@@ -60,7 +60,8 @@ static bool check_aggregated_condition(void *self, struct expr *expr)
 static bool check_function_of_array(void *self, struct expr *expr)
 {
     struct checker *c = self;
-    bool is_aggregate = is_call(expr, "sum") || is_call(expr, "avg") || is_call(expr, "first") || is_call(expr, "last");
+    bool is_aggregate = is_call(expr, "sum") || is_call(expr, "avg") || is_call(expr, "first") ||
+                        is_call(expr, "last") || is_call(expr, "min") || is_call(expr, "max");
     if (is_aggregate && expr->operands.count == 1 && expr->operands.items[0]->kind == EXPR_NAME)
         report(c->front, W035, expr->at,
                front_format(c->front, "write `.window(...).aggregate(x: %.*s(...))`", TEXT_ARGS(expr->name)),
@@ -414,7 +415,8 @@ bool check_is_function(const struct checker *c, struct text name)
 static enum vpl_kind check_call(struct checker *c, struct scope *scope, struct expr *call)
 {
     if (check_aggregate_call(c, scope, call)) return KIND_UNKNOWN;
-    for (uint32_t i = 0; i < call->operands.count; i++) check_operand(c, scope, call->operands.items[i]);
+    enum vpl_kind first = call->operands.count == 0 ? KIND_UNKNOWN : check_operand(c, scope, call->operands.items[0]);
+    for (uint32_t i = 1; i < call->operands.count; i++) check_operand(c, scope, call->operands.items[i]);
     struct fn_decl *function = map_get(&c->functions, call->name);
     if (function != NULL) return check_function_call(c, scope, call, function);
     if (check_loop_aggregate(c, scope, call)) return KIND_UNKNOWN;
@@ -428,6 +430,8 @@ static enum vpl_kind check_call(struct checker *c, struct scope *scope, struct e
         call->operands.count > signatures[call->builtin].args_max)
         report_argument_count(c, call, signatures[call->builtin].args_min, signatures[call->builtin].args_max,
                               signatures[call->builtin].signature);
+    else
+        check_builtin_arguments(c, call, first);
     check_time_call(c, call);
     check_regex_call(c, call);
     check_reading_input(c, scope, call);
@@ -435,6 +439,7 @@ static enum vpl_kind check_call(struct checker *c, struct scope *scope, struct e
     if (call->builtin == BUILTIN_TOPIC && scope->kind == SCOPE_STREAM && call->operands.count == 1)
         (void)check_fold(c, call->operands.items[0], &(struct constant){0});
     if (call->builtin == BUILTIN_TOPIC && scope->is_join_condition) return KIND_UNKNOWN;
+    if (call->builtin == BUILTIN_ABS && (first == KIND_NUMBER || first == KIND_DURATION)) return first;
     return kind_of_builtin(call->builtin);
 }
 
@@ -505,6 +510,8 @@ static enum vpl_kind check_event_name(struct checker *c, struct scope *scope, st
         report_field_in_global(c, expr->at, expr->name);
         return KIND_UNKNOWN;
     }
+    enum vpl_kind kind;
+    if (check_item_reference(c, scope, expr, &kind)) return kind;
     if (check_aggregate_field(c, scope, (struct name){.text = expr->name, .at = expr->at})) return KIND_UNKNOWN;
     if (scope->function != NULL && scope->function->reads == NULL)
         scope->function->reads = front_format(c->front, "%.*s", TEXT_ARGS(expr->name));
@@ -520,6 +527,12 @@ static enum vpl_kind check_event_name(struct checker *c, struct scope *scope, st
     if (text_is(expr->name, "timestamp")) {
         expr->resolved = RESOLVED_TIMESTAMP;
         return KIND_UNKNOWN;
+    }
+    if (check_is_qualifier(c, scope, expr->name) &&
+        (scope->shape == NULL || !shape_get(scope->shape, expr->name, &kind))) {
+        expr->resolved = RESOLVED_EVENT;
+        expr->is_field = scope->shape == NULL;
+        return expr->is_field ? KIND_UNKNOWN : KIND_MAP;
     }
     expr->resolved = RESOLVED_FIELD;
     return check_field(c, scope, (struct name){.text = expr->name, .at = expr->at});
@@ -578,6 +591,9 @@ static const char *symbol_of(enum opcode opcode)
 static const char *conversion_hint(enum vpl_kind a, enum vpl_kind b)
 {
     if (a == KIND_TIMESTAMP || b == KIND_TIMESTAMP) return "convert with `timestamp(x)`";
+    if (a == KIND_ARRAY || b == KIND_ARRAY) return "to combine arrays, use `push(a, v)` or `flatten([a, b])`";
+    if (a == KIND_NULL || b == KIND_NULL) return "test for null with `is null`, or supply a default with `??`";
+    if (a == KIND_DURATION || b == KIND_DURATION) return "multiply a number by its unit, as in `x * 1s`";
     if (a == KIND_STRING && b == KIND_NUMBER) return "convert with `to_float(x)` or `to_string(x)`";
     if (a == KIND_NUMBER && b == KIND_STRING) return "convert with `to_string(x)` or `to_float(x)`";
     return NULL;
@@ -596,11 +612,20 @@ static enum vpl_kind check_arithmetic(struct checker *c, struct chain_link link,
 static void check_comparison(struct checker *c, struct chain_link link, enum vpl_kind a, enum vpl_kind b)
 {
     bool is_equality = link.opcode == OP_EQUAL || link.opcode == OP_NOT_EQUAL;
-    if (link.opcode == OP_IN || link.opcode == OP_NOT_IN) return;
+    if (link.opcode == OP_IN || link.opcode == OP_NOT_IN) {
+        bool has_strings = b == KIND_STRING || b == KIND_MAP;
+        if (has_strings ? a != KIND_UNKNOWN && a != KIND_STRING : b != KIND_UNKNOWN && b != KIND_ARRAY)
+            report(c->front, W024, link.at, "write the values as an array: `x in [1, 2]`", "`%s in %s` is always false",
+                   kind_name(a), kind_name(b));
+        return;
+    }
     if (!is_equality) {
         if (!kind_can_order(a, b))
             report(c->front, E061, link.at, conversion_hint(a, b), "invalid operand types: `%s %s %s`", kind_name(a),
                    symbol_of(link.opcode), kind_name(b));
+        else if (!kind_can_order(a, a) || !kind_can_order(b, b))
+            report(c->front, W024, link.at, "only numbers, strings, timestamps and durations have an order",
+                   "comparison of %s and %s is always false", kind_name(a), kind_name(b));
         return;
     }
     bool is_known = a != KIND_UNKNOWN && b != KIND_UNKNOWN && a != KIND_NULL && b != KIND_NULL;
@@ -620,6 +645,30 @@ static void check_timestamp_operands(struct checker *c, const struct expr *chain
                    "`timestamp` reads the payload field of that name if there is one, and it may be a string");
 }
 
+/* JSON has no timestamps or durations. Warns if an input field is compared with or added to one, as in `now() - ts`. */
+static void check_time_operand(struct checker *c, const struct scope *scope, enum opcode opcode,
+                               const struct expr *operand, enum vpl_kind other)
+{
+    const struct expr *first = operand->kind == EXPR_ACCESS ? operand->operands.items[0] : operand;
+    bool needs_time = opcode == OP_ADD || opcode == OP_SUBTRACT || (opcode >= OP_EQUAL && opcode <= OP_GREATER_EQUAL);
+    if (!needs_time || (other != KIND_TIMESTAMP && other != KIND_DURATION)) return;
+    if (first->kind == EXPR_NAME && first->resolved == RESOLVED_FIELD && scope->merged == NULL && is_original(c, scope))
+        report(c->front, W035, operand->at, "convert it with `timestamp(x)`, or multiply it by its unit: `x * 1s`",
+               "an input field is never a timestamp or duration, so it cannot be combined with this %s",
+               kind_name(other));
+}
+
+/* True if operator `at` of a chain appends to a string. `topic(1) + 1` is excluded because it is meant as a sum. */
+static bool is_concatenation(const struct expr *chain, uint32_t at, enum vpl_kind a, enum vpl_kind b)
+{
+    if (chain->links.items[at].opcode != OP_ADD || (a != KIND_STRING && b != KIND_STRING)) return false;
+    if (a == KIND_NULL || b == KIND_NULL) return false;
+    if (at > 0 || (a != KIND_NUMBER && b != KIND_NUMBER)) return true;
+    const struct expr *number = chain->operands.items[b == KIND_NUMBER],
+                      *string = chain->operands.items[b == KIND_STRING];
+    return number->kind != EXPR_LITERAL || string->kind == EXPR_LITERAL;
+}
+
 static enum vpl_kind check_chain(struct checker *c, struct scope *scope, struct expr *expr)
 {
     uint32_t count = expr->operands.count;
@@ -627,6 +676,8 @@ static enum vpl_kind check_chain(struct checker *c, struct scope *scope, struct 
     for (uint32_t i = 0; i < count; i++) kinds[i] = check_expr(c, scope, expr->operands.items[i]);
     check_timestamp_operands(c, expr);
     enum opcode opcode = expr->links.items[0].opcode;
+    for (uint32_t i = 0; i < 2; i++)
+        if (kinds[i] == KIND_UNKNOWN) check_time_operand(c, scope, opcode, expr->operands.items[i], kinds[1 - i]);
     for (uint32_t i = 0; i < count && (opcode == OP_AND || opcode == OP_OR); i++)
         if (kinds[i] != KIND_UNKNOWN && kinds[i] != KIND_BOOL)
             report(c->front, W035, expr->operands.items[i]->at,
@@ -645,7 +696,11 @@ static enum vpl_kind check_chain(struct checker *c, struct scope *scope, struct 
         for (uint32_t i = count - 1; i > 0; i--)
             kind = check_arithmetic(c, expr->links.items[i - 1], kinds[i - 1], kind);
     } else {
-        for (uint32_t i = 1; i < count; i++) kind = check_arithmetic(c, expr->links.items[i - 1], kind, kinds[i]);
+        for (uint32_t i = 1; i < count; i++) {
+            struct chain_link *link = &expr->links.items[i - 1];
+            link->is_concat = is_concatenation(expr, i - 1, kind, kinds[i]);
+            kind = link->is_concat ? KIND_STRING : check_arithmetic(c, *link, kind, kinds[i]);
+        }
     }
     return kind;
 }

@@ -4,6 +4,7 @@
 
 #include "common/base/mem.h"
 #include "common/vpl/check.h"
+#include "common/vpl/step_expr.h"
 
 /* ==== sequences =====================================================================================================
  */
@@ -64,22 +65,48 @@ static void check_conditions(struct checker *c, struct match *match)
             check_step_condition(c, &scope, &match->negations.items[j].step);
 }
 
-/* Warns if an unconditional negation has the same source as the following step. Negations are tested first, so that
+/* True if each `and` operand of the negation's condition is also required by the step. */
+static bool covers_step(struct checker *c, const struct step *negation, const struct step *step)
+{
+    struct expr_list negated = {0}, required = {0};
+    if (!text_equal(negation->source.text, step->source.text)) return false;
+    step_expr_split(c->front, negation->where, &negated);
+    step_expr_split(c->front, step->where, &required);
+    bool is_covered = negated.count <= LIMIT_VPL_STEPS_MAX; /* Bounds the compile time. */
+    for (uint32_t i = 0; is_covered && i < negated.count; i++) {
+        is_covered = false;
+        for (uint32_t k = 0; !is_covered && k < required.count; k++)
+            is_covered = expr_equal(negated.items[i], required.items[k]);
+    }
+    return is_covered;
+}
+
+/* Warns if a negation accepts every event that the following step accepts. Negations are tested first, so that
  * step can never match. A trailing negation has no following step and is not affected. */
 static void check_negations(struct checker *c, const struct match *match)
 {
     for (uint32_t i = 0; i < match->negations.count; i++) {
         const struct match_negation *negation = &match->negations.items[i];
-        for (uint32_t j = 0; negation->step.where == NULL && j + 1 < match->steps.count; j++) {
+        for (uint32_t j = 0; j + 1 < match->steps.count; j++) {
             bool precedes_step = negation->active == UINT32_C(1) << j || negation->active == UINT32_MAX;
-            if (!precedes_step || !text_equal(negation->step.source.text, match->steps.items[j + 1].step.source.text))
-                continue;
-            report(c->front, W027, negation->step.source.at, NULL,
+            if (!precedes_step || !covers_step(c, &negation->step, &match->steps.items[j + 1].step)) continue;
+            report(c->front, W027, negation->step.source.at,
+                   negation->step.where == NULL ? NULL
+                                                : "give the negation a condition that the step's events do not satisfy",
                    "this sequence can never match, because every `%.*s` triggers the negation before the next step can "
                    "match it",
                    TEXT_ARGS(negation->step.source.text));
         }
     }
+}
+
+/* A sequence is complete before its final `B?`, so that step never receives an event. */
+static void check_optional_end(struct checker *c, const struct match *match)
+{
+    const struct step *last = &match->steps.items[match->steps.count - 1].step;
+    if (last->loop == PROGRAM_LOOP_MAYBE && match->absence == NULL && match->groups.count == 1)
+        report(c->front, W035, last->source.at, "to wait for an event that may not arrive, use `join(A, B?)`",
+               "the sequence matches without waiting for this optional last step");
 }
 
 /* A trailing negation requires a time limit. Other sequences without a limit get a warning, because their runs never
@@ -508,6 +535,7 @@ void check_begin_match(struct checker *c, struct stream_state *state)
         struct match *match = stream->matches.items[i];
         if (!is_pattern) check_conditions(c, match);
         check_negations(c, match);
+        check_optional_end(c, match);
         if (i == 0) check_limits(c, match, stream->source_at);
         add_visible(c, &state->scope, match);
     }

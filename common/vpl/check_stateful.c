@@ -201,7 +201,9 @@ void check_prev(struct checker *c, const struct scope *scope, struct expr *call)
 struct item_names {
     const struct checker *c;
     struct map items; /* name -> index + 1 */
-    struct map fields; /* The names that the list reads outside prev(). */
+    struct map fields; /* The input fields that the list reads outside prev(). */
+    struct map reused; /* The items that later items read outside prev(). */
+    uint32_t current; /* Index of the item that is being visited. */
 };
 
 static bool is_prev(const struct item_names *names, const struct expr *expr)
@@ -212,7 +214,8 @@ static bool is_prev(const struct item_names *names, const struct expr *expr)
 static bool collect_field(void *self, struct expr *expr)
 {
     struct item_names *names = self;
-    if (expr->kind == EXPR_NAME) map_put(&names->fields, expr->name, expr);
+    if (expr->kind == EXPR_NAME)
+        map_put(map_get(&names->items, expr->name) != NULL ? &names->reused : &names->fields, expr->name, expr);
     return !is_prev(names, expr);
 }
 
@@ -222,7 +225,8 @@ static bool resolve_item(void *self, struct expr *expr)
     struct expr *of = is_prev(names, expr) && expr->operands.count > 0 ? expr->operands.items[0] : NULL;
     if (of == NULL || of->kind != EXPR_NAME || map_get(&names->fields, of->name) != NULL) return true;
     uintptr_t item = (uintptr_t)map_get(&names->items, of->name);
-    if (item == 0) return true;
+    /* In `f: t * 2, d: f - prev(f)`, both uses of `f` must resolve in the same way. */
+    if (item == 0 || (item <= names->current && map_get(&names->reused, of->name) != NULL)) return true;
     of->resolved = RESOLVED_ITEM;
     of->index = (uint32_t)item - 1;
     return true;
@@ -245,11 +249,13 @@ void check_prev_items(struct checker *c, const struct op *op)
     struct item_names names = {.c = c};
     for (uint32_t i = 0; i < op->args.count; i++) {
         struct arg *item = &op->args.items[i];
-        map_put(&names.items, item->name.text, (void *)(uintptr_t)(i + 1));
         if (is_prev_of_own_name(&names, item)) map_put(&names.fields, item->name.text, item);
         expr_visit(item->value, collect_field, &names);
+        map_put(&names.items, item->name.text, (void *)(uintptr_t)(i + 1));
     }
-    for (uint32_t i = 0; i < op->args.count; i++) expr_visit(op->args.items[i].value, resolve_item, &names);
+    for (; names.current < op->args.count; names.current++)
+        expr_visit(op->args.items[names.current].value, resolve_item, &names);
+    map_free(&names.reused);
     map_free(&names.items);
     map_free(&names.fields);
 }

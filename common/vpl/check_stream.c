@@ -592,39 +592,15 @@ static void reset_scope_for_new_event(struct stream_state *state, struct shape *
     state->scope.roots = NULL;
 }
 
-static bool is_envelope_field(struct text name)
-{
-    return text_is(name, "event_type") || text_is(name, "timestamp");
-}
-
-static struct shape *shape_of_items(struct checker *c, struct scope *scope, const struct arg_list *items,
-                                    struct text event, const char *of, const char *signature)
-{
-    struct shape *shape = shape_new(c, event);
-    OWNED(map) seen = {0};
-    for (uint32_t i = 0; i < items->count; i++) {
-        struct arg *item = &items->items[i];
-        enum vpl_kind kind = item->is_key ? KIND_UNKNOWN : check_expr(c, scope, item->value);
-        if (item->name.text.length == 0) {
-            report(c->front, E022, item->value->at, signature, "this expression in `%s` needs a field name", of);
-            continue;
-        }
-        check_unique_name(c, &seen, &item->name);
-        if (!is_envelope_field(item->name.text))
-            shape_put(shape, item->name.text, kind == KIND_NULL ? KIND_UNKNOWN : kind);
-    }
-    return shape;
-}
-
 struct shape *check_emit_items(struct checker *c, struct scope *scope, const struct stmt *emit)
 {
-    return shape_of_items(c, scope, &emit->items, emit->name.text, "emit", "usage: emit T(name: expression, ...)");
+    return check_item_list(c, scope, &emit->items, emit->name.text, "emit", "usage: emit T(name: expression, ...)");
 }
 
 /* Checks that the operator's items have unique names (E009, E022). Returns the shape of the new event. */
 static struct shape *check_items(struct checker *c, struct stream_state *state, struct op *op)
 {
-    return shape_of_items(c, &state->scope, &op->args, state->stream->name.text, op->info->name, op->info->signature);
+    return check_item_list(c, &state->scope, &op->args, state->stream->name.text, op->info->name, op->info->signature);
 }
 
 static void check_where(struct checker *c, struct stream_state *state, struct op *op)

@@ -82,16 +82,22 @@ static void emit_event_name(struct emitter *e, struct text name)
         emit_op(e, text_is(name, "timestamp") ? OP_TIMESTAMP : OP_FIELD, emit_path(e, &name, 1), 0, 1);
 }
 
-/* In a step condition, pushes the event matched by an earlier step. A field of the current event with the same name
- * takes precedence. */
-static void emit_part(struct emitter *e, const struct expr *expr)
+/* Pushes the value of a name that a field of the current event may shadow. */
+static void emit_shadowable(struct emitter *e, const struct expr *expr)
 {
     uint32_t end = 0;
     if (expr->is_field) {
         emit_op(e, OP_FIELD, emit_path(e, &expr->name, 1), 0, 1);
         end = emit_op(e, OP_COALESCE, 0, 0, -1);
     }
-    emit_op(e, OP_GIVEN, emit_captured(e, expr->name, NULL), 0, 1);
+    if (expr->resolved == RESOLVED_EARLIER_ITEM) {
+        emit_expr(e, expr->operands.items[0]);
+    } else if (expr->resolved == RESOLVED_EVENT) {
+        e->reads->is_all = true;
+        emit_op(e, OP_EVENT, 0, 0, 1);
+    } else {
+        emit_op(e, OP_GIVEN, expr->resolved == RESOLVED_KEY ? 0 : emit_captured(e, expr->name, NULL), 0, 1);
+    }
     if (expr->is_field) emit_patch(e, end);
 }
 
@@ -100,8 +106,10 @@ static void emit_name(struct emitter *e, const struct expr *expr)
     switch (expr->resolved) {
     case RESOLVED_LOCAL: emit_op(e, OP_LOCAL, expr->index, 0, 1); return;
     case RESOLVED_GLOBAL: emit_op(e, OP_GLOBAL, expr->index, 0, 1); return;
-    case RESOLVED_KEY: emit_op(e, OP_GIVEN, 0, 0, 1); return;
-    case RESOLVED_PART: emit_part(e, expr); return;
+    case RESOLVED_EARLIER_ITEM:
+    case RESOLVED_KEY:
+    case RESOLVED_EVENT:
+    case RESOLVED_PART: emit_shadowable(e, expr); return;
     case RESOLVED_LOOKED_UP: emit_looked_up(e, &expr->name, 1, false); return;
     case RESOLVED_FIELD:
     case RESOLVED_EVENT_TYPE:
@@ -211,7 +219,8 @@ static void emit_chain(struct emitter *e, const struct expr *expr)
     emit_expr(e, expr->operands.items[0]);
     for (uint32_t i = 1; i < count; i++) {
         emit_expr(e, expr->operands.items[i]);
-        if (opcode != OP_POWER) emit_op(e, expr->links.items[i - 1].opcode, 0, 0, -1);
+        const struct chain_link *link = &expr->links.items[i - 1];
+        if (opcode != OP_POWER) emit_op(e, link->is_concat ? OP_CONCAT : link->opcode, 0, 0, -1);
     }
     /* `**` is right-associative. */
     for (uint32_t i = 1; opcode == OP_POWER && i < count; i++) emit_op(e, OP_POWER, 0, 0, -1);
@@ -334,7 +343,7 @@ static bool collect_stateful_call(void *self, struct expr *expr)
 {
     struct stateful_calls *calls = self;
     if (expr->kind == EXPR_CALL && expr->is_given) PUSH(calls->e->front, calls, expr);
-    return true;
+    return expr->resolved != RESOLVED_EARLIER_ITEM; /* The calls of an earlier item were already collected. */
 }
 
 void emit_find_stateful_calls(struct stateful_calls *calls, struct expr *expr)

@@ -195,6 +195,14 @@ static uint64_t hash_field(const struct lineage_scope *scope, struct text name)
         id = lineage_mix(0, lineage_name(name));
     return text_is(name, "timestamp") ? lineage_mix(id, scope->time) : id;
 }
+/* A reference has the id of the item's expression, unless a field that is computed upstream can shadow the item. */
+static uint64_t hash_earlier_item(const struct lineage_fields *fields, const struct expr *name)
+{
+    const struct state_member *field =
+        name->is_field ? state_member_find(fields->items, fields->count, lineage_name(name->name)) : NULL;
+    uint64_t id = name->operands.items[0]->id;
+    return field == NULL ? id : lineage_mix(field->id, id);
+}
 static uint64_t hash_name(const struct walk *walk, const struct expr *name)
 {
     switch (name->resolved) {
@@ -205,6 +213,8 @@ static uint64_t hash_name(const struct walk *walk, const struct expr *name)
     case RESOLVED_GLOBAL: return walk->lineage->globals[name->index];
     case RESOLVED_KEY: return walk->scope->key;
     case RESOLVED_ITEM: return walk->scope->items == NULL ? 0 : walk->scope->items[name->index];
+    case RESOLVED_EARLIER_ITEM: return hash_earlier_item(&walk->scope->fields, name);
+    case RESOLVED_EVENT:
     case RESOLVED_QUALIFIER:
         return charge(walk->lineage, walk->scope->fields.count) ? lineage_of_event(&walk->scope->fields) : 0;
     default: return hash_field(walk->scope, name->name);

@@ -158,7 +158,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
     struct vpl_options options = {.mode = VPL_SIMULATE};
     struct diag_list why = {0};
     struct program *program = NULL;
-    o.is_too_large = false;
+    o.is_undecided = false;
     o.time_ms = TIME_MS;
     unsigned want = expression_byte(&bytes, WANT_TIME + 3);
     bool has_conditions = want >= WANT_TIME + 1 || want == WANT_BOOL;
@@ -171,7 +171,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
     append_expected(&expected, &o, node, has_conditions);
     if (vpl_compile(&program, text_builder_view(&source), &options, &why) != 0)
         check_compile_errors(&why, text_builder_view(&source));
-    else if (!o.is_too_large)
+    else if (!o.is_undecided)
         run(program, text_builder_view(&source), text_builder_view(&event), text_builder_view(&expected));
     program_free(program);
     diag_list_free(&why);

@@ -56,7 +56,7 @@ struct oracle {
     struct arena arena;
     struct oracle_value event; /* The fields of the current event, as a map. */
     int64_t time_ms;
-    bool is_too_large; /* Set when a value is large enough that it might hit an engine limit. */
+    bool is_undecided; /* Set when the result depends on an engine limit or on type inference. */
 };
 
 /* ---- Values and operators (oracle_value.c) ---- */

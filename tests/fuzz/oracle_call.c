@@ -297,7 +297,7 @@ static struct oracle_value range(struct oracle *o, struct oracle_value from, str
 {
     if (from.kind != O_INT || to.kind != O_INT) return oracle_null();
     oracle_wide_int count = (oracle_wide_int)to.integer - from.integer;
-    o->is_too_large |= count > 200;
+    o->is_undecided |= count > 200;
     if (count > 10000) return oracle_null();
     struct oracle_value out = oracle_array(o, count < 0 ? 0 : (size_t)count);
     for (size_t i = 0; i < out.count; i++) out.items[i] = oracle_int(from.integer + (int64_t)i);
@@ -368,7 +368,7 @@ static struct oracle_value call_number(struct oracle *o, const char *name, const
     if (is(name, "pow"))
         return oracle_is_number(a[0]) && oracle_is_number(a[1]) ? oracle_arithmetic(o, "**", a[0], a[1])
                                                                 : oracle_null();
-    if (!oracle_is_number(a[0])) return oracle_null();
+    if (!oracle_is_number(a[0]) && !(is(name, "abs") && a[0].kind == O_DURATION)) return oracle_null();
     double f = a[0].kind == O_INT ? (double)a[0].integer : a[0].number;
     if (is(name, "abs"))
         return a[0].kind == O_FLOAT ? oracle_float(fabs(f)) : a[0].integer < 0 ? oracle_negate(a[0]) : a[0];

@@ -10,7 +10,7 @@
 struct text oracle_copy_text(struct oracle *o, struct text_builder *built)
 {
     struct text copy = arena_text(&o->arena, text_builder_view(built));
-    o->is_too_large |= copy.length > 4096;
+    o->is_undecided |= copy.length > 4096;
     text_builder_free(built);
     return copy;
 }

@@ -45,7 +45,7 @@ struct oracle_value oracle_wide(wide exact)
 
 struct oracle_value oracle_array(struct oracle *o, size_t count)
 {
-    o->is_too_large |= count > LARGE_ARRAY_COUNT;
+    o->is_undecided |= count > LARGE_ARRAY_COUNT;
     struct oracle_value *items = arena_zalloc(&o->arena, (count + 1) * sizeof *items);
     return (struct oracle_value){.kind = O_ARRAY, .items = items, .count = count};
 }
@@ -217,7 +217,14 @@ static struct oracle_value time_arithmetic(char operator, struct oracle_value a,
     if (operator== '-' &&(is_duration || is_time)) return oracle_time(a.kind, (wide)a.integer - b.integer);
     if (operator== '-' && a.kind == O_TIMESTAMP && b.kind == O_TIMESTAMP)
         return oracle_time(O_DURATION, (wide)a.integer - b.integer);
+    if (operator== '*' && oracle_is_number(a) && b.kind == O_DURATION) return time_arithmetic('*', b, a);
     if (a.kind != O_DURATION) return oracle_null();
+    if (operator== '+' && b.kind == O_TIMESTAMP) return time_arithmetic('+', b, a);
+    if (operator== '%' && is_duration && b.integer != 0) return oracle_time(O_DURATION, (wide)a.integer % b.integer);
+    if (b.kind == O_FLOAT && (operator== '*' ||(operator== '/' && b.number != 0))) {
+        double ms = round(operator== '*' ? (double)a.integer * b.number : (double)a.integer / b.number);
+        return fabs(ms) < 0x1p63 ? oracle_time(O_DURATION, (wide)ms) : oracle_null();
+    }
     if (operator== '*' && b.kind == O_INT) return oracle_time(O_DURATION, (wide)a.integer * b.integer);
     if (operator!= '/' || b.integer == 0) return oracle_null();
     if (b.kind == O_INT) return oracle_time(O_DURATION, (wide)a.integer / b.integer);

@@ -39,10 +39,16 @@ static struct oracle_value walk_binary(struct oracle *o, const struct oracle_nod
         bool is_inclusive = is(op, "..=") && b.kind == O_INT;
         /* Skip this case, because the exclusive upper bound would overflow. */
         if (is_inclusive && b.integer == INT64_MAX) {
-            o->is_too_large = true;
+            o->is_undecided = true;
             return oracle_null();
         }
         return oracle_call(o, "range", (struct oracle_value[]){a, is_inclusive ? oracle_int(b.integer + 1) : b}, 2);
+    }
+    if (is(op, "+") && (a.kind == O_STRING) != (b.kind == O_STRING) && a.kind != O_NULL && b.kind != O_NULL) {
+        /* The result depends on the static type of the string, which the oracle has only for literals and fields. */
+        enum oracle_node_kind string = node->children[b.kind == O_STRING]->kind;
+        if (string == NODE_LITERAL) return oracle_call(o, "concat", (struct oracle_value[]){a, b}, 2);
+        o->is_undecided |= string != NODE_FIELD;
     }
     return oracle_arithmetic(o, op, a, b);
 }
@@ -114,6 +120,6 @@ static struct oracle_value walk(struct oracle *o, const struct oracle_node *node
 /* Evaluation stops once a value is too large. Such results are never compared and would be slow to compute. */
 struct oracle_value oracle_walk(struct oracle *o, const struct oracle_node *node)
 {
-    struct oracle_value v = o->is_too_large ? oracle_null() : walk(o, node);
-    return o->is_too_large ? oracle_null() : v;
+    struct oracle_value v = o->is_undecided ? oracle_null() : walk(o, node);
+    return o->is_undecided ? oracle_null() : v;
 }

@@ -8,7 +8,7 @@
 BUILTIN(BUILTIN_ABS)
 {
     if (args[0].kind == VALUE_FLOAT) return value_float(fabs(args[0].number));
-    if (args[0].kind != VALUE_INT) return value_null();
+    if (args[0].kind != VALUE_INT && args[0].kind != VALUE_DURATION) return value_null();
     return args[0].integer < 0 ? value_negate(args[0]) : args[0];
 }
 
@@ -105,14 +105,29 @@ static struct value choose(struct vm *vm, struct value a, struct value b, enum v
     return order == wanted ? b : a;
 }
 
+/* Like the aggregates min and max, considers only the elements with the highest value_rank(). */
+static struct value choose_element(struct vm *vm, struct value array, enum value_order wanted)
+{
+    struct value best = value_null();
+    uint32_t count;
+    if (array.kind != VALUE_ARRAY) return best;
+    const struct value *items = value_items(&vm->work, array, &count);
+    if (!work_charge(&vm->work, count / 4)) return best;
+    for (uint32_t i = 0; i < count; i++)
+        if (value_rank(items[i].kind) > value_rank(best.kind) ||
+            value_compare_charged(&vm->work, items[i], best) == wanted)
+            best = items[i];
+    return best;
+}
+
 BUILTIN(BUILTIN_MIN)
 {
-    return choose(vm, args[0], args[1], VALUE_LESS);
+    return count == 1 ? choose_element(vm, args[0], VALUE_LESS) : choose(vm, args[0], args[1], VALUE_LESS);
 }
 
 BUILTIN(BUILTIN_MAX)
 {
-    return choose(vm, args[0], args[1], VALUE_GREATER);
+    return count == 1 ? choose_element(vm, args[0], VALUE_GREATER) : choose(vm, args[0], args[1], VALUE_GREATER);
 }
 
 BUILTIN(BUILTIN_CLAMP)

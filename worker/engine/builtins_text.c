@@ -183,21 +183,6 @@ BUILTIN(BUILTIN_CONCAT)
     return finish(vm);
 }
 
-BUILTIN(BUILTIN_FORMAT)
-{
-    if (args[0].kind != VALUE_STRING || !work_charge(&vm->work, args[0].count / WORK_BYTES_PER_STEP))
-        return value_null();
-    struct text rest = value_text(args[0]);
-    struct text_builder *out = scratch(vm);
-    uint32_t next = 1;
-    for (const char *at; next < count && (at = find(rest, TEXT("{}"))) != NULL; rest = suffix_from(rest, at + 2)) {
-        text_append(out, text_slice(rest.data, (size_t)(at - rest.data)));
-        if (!append(vm, args[next++])) return value_null();
-    }
-    text_append(out, rest);
-    return fits(vm, args[0].count) ? finish(vm) : value_null();
-}
-
 /* ---- Conversions ---- */
 BUILTIN(BUILTIN_TO_STRING)
 {

@@ -6,6 +6,8 @@
 
 #include <math.h>
 
+#include "worker/engine/array_index.h"
+
 const char *value_kind_name(enum value_kind kind)
 {
     static const char *const names[] = {"null",      "bool",     "int",   "float", "string",
@@ -190,6 +192,7 @@ bool value_in(struct work *work, struct value element, struct value container)
         return element.kind == VALUE_STRING && find_member(work, members, count, value_text(element)) != NULL;
     }
     if (container.kind != VALUE_ARRAY) return false;
+    if (container.is_indexed) return array_index_contains(work, container, element);
     const struct value *items = value_items(work, container, &count);
     if (!work_charge(work, count / 16)) return false;
     for (uint32_t i = 0; i < count; i++)

@@ -44,7 +44,8 @@ struct value {
     uint8_t depth; /* Nesting depth of an array or map built by expressions. Limiting it bounds all recursion. */
     /* The map is an event in a join or match result. An extra field after the last one holds the event time and is
      * visible through value_member(). */
-    bool has_time;
+    bool has_time : 1;
+    bool is_indexed : 1; /* A hash index follows the elements of the array. See array_index.h. */
     uint32_t count; /* Number of bytes, array elements or map fields. */
     union {
         bool boolean;
@@ -189,6 +190,8 @@ uint64_t value_hash(struct work *work, struct value v); /* Equal values, such as
 
 /* ---- Arithmetic ---- */
 struct value value_add(struct work *work, struct value a, struct value b);
+/* Like value_add(), but if one operand is a string, the other is converted to a string unless it is null. */
+struct value value_concat(struct work *work, struct value a, struct value b);
 struct value value_subtract(struct value a, struct value b);
 struct value value_multiply(struct value a, struct value b);
 struct value value_divide(struct value a, struct value b);

@@ -51,10 +51,22 @@ struct value value_add(struct work *work, struct value a, struct value b)
     }
     if (are_numbers(a, b)) return value_float(value_as_double(a) + value_as_double(b));
     if (have_types(a, VALUE_STRING, b, VALUE_STRING)) return concatenate(work, a, b);
-    bool is_time = have_types(a, VALUE_TIMESTAMP, b, VALUE_DURATION),
+    bool is_time =
+             have_types(a, VALUE_TIMESTAMP, b, VALUE_DURATION) || have_types(a, VALUE_DURATION, b, VALUE_TIMESTAMP),
          is_duration = have_types(a, VALUE_DURATION, b, VALUE_DURATION);
     if (!(is_time || is_duration) || __builtin_add_overflow(a.integer, b.integer, &sum)) return value_null();
     return is_time ? value_timestamp(sum) : value_duration(sum);
+}
+
+struct value value_concat(struct work *work, struct value a, struct value b)
+{
+    if ((a.kind == VALUE_STRING) == (b.kind == VALUE_STRING)) return value_add(work, a, b);
+    if (value_is_null(a) || value_is_null(b)) return value_null();
+    text_builder_clear(&work->text);
+    bool fits = value_append_text(&work->text, a, LIMIT_EXPRESSION_BYTES_MAX) &&
+                value_append_text(&work->text, b, LIMIT_EXPRESSION_BYTES_MAX);
+    if (!work_charge(work, work->text.length / WORK_BYTES_PER_STEP)) return value_null();
+    return fits ? value_string_copy(work, text_builder_view(&work->text)) : value_string_too_long(work);
 }
 
 struct value value_subtract(struct value a, struct value b)
@@ -72,6 +84,12 @@ struct value value_subtract(struct value a, struct value b)
     return is_time ? value_timestamp(difference) : value_duration(difference);
 }
 
+/* Rounds to the nearest millisecond. Returns null for overflow, infinity and NaN. */
+static struct value nearest_duration(double ms)
+{
+    return fabs(ms) < 0x1p63 ? value_duration(llround(ms)) : value_null();
+}
+
 struct value value_multiply(struct value a, struct value b)
 {
     int64_t product;
@@ -80,6 +98,8 @@ struct value value_multiply(struct value a, struct value b)
         return value_of_wide((int128)a.integer * b.integer);
     }
     if (are_numbers(a, b)) return value_float(value_as_double(a) * value_as_double(b));
+    if (value_is_number(a) && b.kind == VALUE_DURATION) return value_multiply(b, a);
+    if (have_types(a, VALUE_DURATION, b, VALUE_FLOAT)) return nearest_duration((double)a.integer * b.number);
     if (!have_types(a, VALUE_DURATION, b, VALUE_INT) || __builtin_mul_overflow(a.integer, b.integer, &product))
         return value_null();
     return value_duration(product);
@@ -91,6 +111,8 @@ struct value value_divide(struct value a, struct value b)
     if (is_whole) return value_of_wide((int128)a.integer / b.integer);
     if (are_numbers(a, b))
         return value_as_double(b) == 0 ? value_null() : value_float(value_as_double(a) / value_as_double(b));
+    if (have_types(a, VALUE_DURATION, b, VALUE_FLOAT))
+        return b.number == 0 ? value_null() : nearest_duration((double)a.integer / b.number);
     if (a.kind != VALUE_DURATION || b.integer == 0) return value_null();
     if (b.kind == VALUE_DURATION) return value_float((double)a.integer / (double)b.integer);
     if (b.kind != VALUE_INT || (a.integer == INT64_MIN && b.integer == -1)) return value_null();
@@ -99,9 +121,9 @@ struct value value_divide(struct value a, struct value b)
 
 struct value value_remainder(struct value a, struct value b)
 {
-    if (are_ints(a, b)) {
+    if (are_ints(a, b) || have_types(a, VALUE_DURATION, b, VALUE_DURATION)) {
         if (b.integer == 0) return value_null();
-        return value_int(b.integer == -1 ? 0 : a.integer % b.integer);
+        return (struct value){.kind = a.kind, .integer = b.integer == -1 ? 0 : a.integer % b.integer};
     }
     if (!are_numbers(a, b) || value_as_double(b) == 0) return value_null();
     return value_float(fmod(value_as_double(a), value_as_double(b)));

@@ -3,6 +3,7 @@
 
 #include "common/base/mem.h"
 #include "common/base/regex.h"
+#include "worker/engine/array_index.h"
 #include "worker/engine/value_limits.h"
 
 /* 1 MiB. A call that needs more stack fails as if it exceeded the call depth limit. */
@@ -24,7 +25,7 @@ static struct value constant_value(struct vm *vm, uint32_t index)
     }
     struct value *items = arena_alloc(&vm->persistent, (constant->array.count + 1) * sizeof *items);
     for (uint32_t i = 0; i < constant->array.count; i++) items[i] = vm->constants[constant->array.items[i]];
-    return value_array(items, constant->array.count);
+    return array_index_build(&vm->persistent, value_array(items, constant->array.count));
 }
 
 static uint32_t call_stack_size(const struct program *program)
@@ -90,7 +91,7 @@ struct value vm_persist(struct vm *vm, struct value v)
         if (!work_charge(&vm->work, count)) return value_null();
         struct value *copies = arena_alloc(&vm->persistent, (count + 1) * sizeof *copies);
         for (uint32_t i = 0; i < count; i++) copies[i] = vm_persist(vm, items[i]);
-        return value_array(copies, count);
+        return array_index_build(&vm->persistent, value_array(copies, count));
     }
     if (v.kind == VALUE_MAP) {
         const struct value_member *members = value_members(&vm->work, v, &count);
@@ -233,6 +234,13 @@ static struct value read_field(struct vm *vm, uint32_t path)
     return vm->event == NULL ? value_null() : event_path(&vm->work, vm->event, vm->program, path);
 }
 
+static struct value read_event(struct vm *vm)
+{
+    struct value fields = vm->event == NULL ? value_null() : event_as_part(&vm->work, vm->event);
+    fields.has_time = false;
+    return work_charge(&vm->work, fields.count) ? fields : value_null();
+}
+
 static bool is_order(struct vm *vm, uint16_t opcode, struct value a, struct value b)
 {
     enum value_order order = mistyped_compare(&vm->work, a, b);
@@ -277,6 +285,7 @@ static struct value vm_run(struct vm *vm, const struct program_code *code, struc
         case OP_FIELD: *top++ = read_field(vm, in.a); break;
         case OP_TIMESTAMP: *top++ = read_timestamp(vm, in.a); break;
         case OP_EVENT_TYPE: *top++ = vm->event == NULL ? value_null() : value_string(vm->event->type); break;
+        case OP_EVENT: *top++ = read_event(vm); break;
         case OP_LOCAL: *top++ = locals[in.a]; break;
         case OP_GLOBAL: *top++ = vm->globals[in.a]; break;
         case OP_LOOKED_UP:
@@ -292,6 +301,7 @@ static struct value vm_run(struct vm *vm, const struct program_code *code, struc
             top[-1] = slice(vm, top - 1, in.a);
             break;
         case OP_ADD: BINARY(value_add(work, left, right)); break;
+        case OP_CONCAT: BINARY(value_concat(work, left, right)); break;
         case OP_SUBTRACT: BINARY(value_subtract(left, right)); break;
         case OP_MULTIPLY: BINARY(value_multiply(left, right)); break;
         case OP_DIVIDE: BINARY(value_divide(left, right)); break;

@@ -175,9 +175,9 @@ TEST(the_nearest_name_is_suggested)
 
 TEST(invalid_operand_types_are_rejected)
 {
-    CHECK_CODES("let a = 1 + \"x\"", "E061 1:11");
+    CHECK_CODES("let a = 1 - \"x\"", "E061 1:11");
     CHECK_CODES("let a = 5s * 2 + 1m - 10ms", "");
-    CHECK_CODES("let a = 2 * 5s", "E061 1:11");
+    CHECK_CODES("let a = 2 / 5s", "E061 1:11");
     CHECK_CODES("let a = @2020-01-01 - @2019-01-01 + 5s", "");
     CHECK_CODES("let a = @2020-01-01 + 5", "E061 1:21");
     CHECK_CODES("let a = 1 < \"x\"", "E061 1:11");
@@ -190,9 +190,9 @@ TEST(invalid_operand_types_are_rejected)
     CHECK_CODES("let a = 1 == null", "");
     CHECK_CODES("let a = upper(\"x\") + 1", "E061 1:20");
     CHECK_CODES("fn f(x) -> str: x\nlet a = f(1) * 2", "E061 2:14");
-    CHECK_CODES("fn f(x: int): x + \"a\"", "E061 1:17");
+    CHECK_CODES("fn f(x: int): x - \"a\"", "E061 1:17");
     CHECK_CODES("let b = \"s\"\nlet a = b - 1", "E061 2:11");
-    CHECK_STR(messages_of("let a = 1 + \"x\""), "f:1:11: error E061: invalid operand types: `number + string` (convert "
+    CHECK_STR(messages_of("let a = 1 - \"x\""), "f:1:11: error E061: invalid operand types: `number - string` (convert "
                                                 "with `to_string(x)` or `to_float(x)`)\n");
     CHECK_STR(messages_of("let a = 1 != \"x\""), "f:1:11: warning W024: comparison of number and string is always true "
                                                  "(convert one operand to the type of the other)\n");

@@ -143,6 +143,20 @@ static uint32_t count_failures(const struct edit *edits, size_t count)
 #define RESET STATE_RESET
 #define SUM ".aggregate(s: sum(v))"
 
+TEST(a_reference_to_an_earlier_item_has_the_identity_of_its_expression)
+{
+    static const struct edit edits[] = {
+        {"A.select(f: w * 2, v: <<w * 2|f>> + 1)" SUM, "A3 | A1", "s:82", KEPT},
+        {"A.select(<<f|g>>: w * 2, v: <<f|g>> + 1)" SUM, "A3 | A1", "s:82", KEPT},
+        {"A.select(f: w * <<2|3>>, v: f + 1)" SUM, "A3 | A1", "s:31", RESET},
+        {"A.select(*, f: w * <<2|3>>).select(f: 0, v: f + 1)" SUM, "A3 | A1", "s:31", RESET},
+        {"A.aggregate(s: sum(v), d: <<sum(v)|s>> * 2)", "A3 | A1", "s:4,d:8", KEPT},
+        {"A.emit(n: (prev(n) ?? 0) + v<<|, big: n == 4>>)", "A3 | A1", "n:4,big:true", KEPT},
+        {"stream P = A.select(x: <<v|w>>)\nstream S = P.aggregate(e: first(P))", "A3 | A1", "e:{x:10}", RESET},
+    };
+    CHECK(count_failures(edits, ARRAY_COUNT(edits)) == 0);
+}
+
 TEST(edits_of_running_aggregates)
 {
     static const struct edit edits[] = {
