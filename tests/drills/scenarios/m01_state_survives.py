@@ -178,7 +178,7 @@ def update(load):
         notes = [d["message"] for d in response.json["diagnostics"]]
         load.drill.check_never(
             "updates that reported the wrong state resets",
-            [note.split("`")[1] for note in notes if "is reset by this update" in note] != expected_resets,
+            re.findall(r"in `(\w+)` is reset because", "\n".join(notes)) != expected_resets,
         )
         wait_until(
             lambda: load.cluster.api().get("pipeline-groups/state").json["rollout"]["state"] == "done",
