@@ -43,9 +43,10 @@ void missing_fields_open(struct missing_fields *fields, const struct program *pr
 {
     *fields = (struct missing_fields){.program = program, .unseen_count = program->fields_count};
     fields->is_seen = mem_zalloc_array(program->fields_count + 1, sizeof *fields->is_seen);
-    static const char *const builtin[] = {"event_type", "type",       "timestamp",
-                                          "value",      "_partition", PROGRAM_LENGTH_MEMBER};
+    static const char *const builtin[] = {"event_type", "type", "timestamp", "value", "_partition"};
     for (size_t i = 0; i < ARRAY_COUNT(builtin); i++) mark_name_seen(fields, text_of(builtin[i]));
+    for (uint32_t i = 0; i < program->fields_count; i++)
+        if (program_is_pseudo_field(program->fields[i])) mark_seen(fields, i);
     mark_event_names(fields);
     for (uint32_t i = 0; i < program->emits_count; i++) mark_defined_names(fields, &program->emits[i]);
     for (uint32_t i = 0; i < program->streams_count; i++)

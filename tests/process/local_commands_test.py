@@ -393,6 +393,7 @@ def test_simulate_warns_about_fields_that_no_event_contains(tmp_path):
 stream Mean = E.from(Mq, topic: "in").partition_by(devcie).window(1h).aggregate(c: avg(celsius), n: count(unit))
 stream Warm = Mean.where(c > 20).emit(c, state: stat)
 stream Pair = E as a -> E as b .within(1m).emit(first: a.celsius, second: b.celcius)
+stream Loop = E{2} as r .within(1m).emit(total: sum(r.celsius), oldest: r[0].celsius)
 """
     events = b'{"event_type":"E","device":1,"celsius":21,"text":"units"}\nE { device: 2, celsius: 22 }\n'
     report = simulate(tmp_path, events, program=program).stderr.decode()
