@@ -1,7 +1,8 @@
 /* The boundaries of time windows and timers. The functions are pure. Times are milliseconds since the Unix epoch.
  *
  * Boundaries are evenly spaced on the local clock, counted from the start of 1970. Each lies at the first instant at
- * which that clock shows it or has passed it. Periods therefore vary in length if they have a zone or count months. */
+ * which that clock shows it or has passed it. Periods therefore vary in length if they have a zone or count months.
+ * A period of up to an hour also ends when the clock shows a boundary again after it was set back. */
 #pragma once
 
 #include "common/base/zone.h"

@@ -30,7 +30,7 @@ PATTERN = "%Y %y %m %b %B %d %e %j %a %A %u %w %H %I %p %M %S %f %z %Z %F %T %R 
 LOCAL_PATTERN = "%a %e %B %Y, %I:%M:%S.%f %p"
 # Maps the arguments of a window to a function that names the window of a local time.
 WINDOWS = {
-    "1h": lambda t: (t.date(), t.hour),
+    "2h": lambda t: (t.date(), t.hour // 2),
     "1d": lambda t: t.date(),
     "8h, align: 6h": lambda t: ((t - timedelta(hours=6)).date(), (t.hour - 6) % 24 // 8),
     "1d, align: 150m": lambda t: (t - timedelta(minutes=150)).date(),
@@ -86,6 +86,15 @@ class LocalClock:
             found.append(self.instants[i])
         return found
 
+    def repeating_boundaries(self, length, times):
+        """Returns the instants near `times` at which the clock shows or skips a multiple of `length` seconds."""
+
+        def local(s):
+            return s + datetime.fromtimestamp(s, self.zone).utcoffset().total_seconds()
+
+        ticks = sorted({(s // TICK_S + i) * TICK_S for s in times for i in range(20)})
+        return [s for s in ticks if local(s) % length == 0 or local(s) // length > local(s - 1) // length]
+
     def instant(self, local):
         return self.instants[bisect.bisect_left(self.readings, local)]
 
@@ -117,6 +126,10 @@ def check_zone(name, year):
         f"In.window({args}, zone: {z}).aggregate(n: count())": counts(times, clock.boundaries(window_of))
         for args, window_of in WINDOWS.items()
     }
+    for length, panes in ((3600, 1), (900, 4), (2700, 2)):
+        args = f"{length * panes}s" + (f", sliding: {length}s" if panes > 1 else "")
+        boundaries = clock.repeating_boundaries(length, times)
+        expected[f"In.window({args}, zone: {z}).aggregate(n: count())"] = counts(times, boundaries, panes)
     expected[f"timer(1d, zone: {z})"] = [{"s": s} for s in days if times[0] < s <= times[-1]]
     functions = (
         f'In.emit(r: [format_time(now(), "{PATTERN}", {z}), hour(now(), {z}), weekday(now(), {z}), date(now(), {z}),'
