@@ -77,6 +77,7 @@ struct stream_info { /* Describes the output of a checked stream. Indexed like a
     /* Bit set of the root types, which are the input event types that pass through unchanged. NULL if the stream builds
      * new events. */
     uint64_t *roots;
+    const struct result_key *result_key; /* See scope.result_key. */
     struct part_list parts; /* The .lookup rows, which downstream streams can also read. */
     uint32_t chain_operators; /* Operators on the longest path from a source to the end of this stream. */
 };
@@ -89,6 +90,13 @@ struct local {
 };
 
 enum scope_kind { SCOPE_STREAM, SCOPE_FUNCTION, SCOPE_GLOBAL };
+
+struct result_key { /* The partition key in the results of an .aggregate. */
+    const struct expr *expr;
+    struct text field; /* The field of the result that holds the key. */
+    const struct shape *input; /* The fields that `expr` could read, or NULL if unknown. */
+    const struct result_key *upstream; /* The key in that input, or NULL. */
+};
 
 /* The context of an expression, which determines the names that it can use. */
 struct scope {
@@ -111,7 +119,7 @@ struct scope {
     bool allows_prev; /* True if prev() is allowed. */
     bool is_join_condition; /* True in .on, where a bare topic() call is a join key. */
     const struct expr *key; /* In and after .aggregate, its partition key or NULL. */
-    struct text key_field; /* After .aggregate, the field that holds `key`. */
+    const struct result_key *result_key; /* The key of the nearest upstream .aggregate, or NULL. */
 };
 
 struct global_call { /* A function call in the initializer of a global. */
@@ -321,5 +329,9 @@ void check_table_file_keys(struct checker *c, const struct op *lookup);
 /* ---- Keys (check_key.c) ---- */
 /* If `expr` repeats the key of an .aggregate or one of its components, makes it read that value and returns true. */
 bool check_key_reference(struct checker *c, const struct scope *scope, struct expr *expr);
+/* Like check_key_reference(), but only for the key of an upstream .aggregate. */
+bool check_key_upstream(struct checker *c, const struct scope *scope, struct expr *expr);
+/* Records the key of a checked .aggregate. Call it while the scope still describes the operator's input. */
+void check_key_record(struct checker *c, struct scope *scope, const struct op *aggregate);
 /* True if the value of a topic() call can be recovered from the partition key `key`, which may be NULL. */
 bool check_key_has_topic(struct checker *c, const struct expr *key, const struct expr *call);

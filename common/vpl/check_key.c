@@ -6,26 +6,13 @@ static struct expr *new_expr(struct checker *c, struct expr value)
     return memcpy(arena_alloc(&c->front->arena, sizeof value), &value, sizeof value);
 }
 
-/* True if `expr` is a nested field that an aggregate result lacks, while the result still has the key. */
-static bool is_dropped_field(const struct scope *scope, const struct expr *expr)
+/* If `expr` is `key` or one of its components, makes it read that value from `whole` and returns true. */
+static bool redirect(struct checker *c, struct expr *expr, const struct expr *key, struct expr whole)
 {
-    enum vpl_kind kind;
-    return expr->kind == EXPR_ACCESS && expr->operands.items[0]->kind == EXPR_NAME && scope->shape != NULL &&
-           scope->key_field.length > 0 && shape_get(scope->shape, scope->key_field, &kind) &&
-           !shape_get(scope->shape, expr->operands.items[0]->name, &kind);
-}
-
-bool check_key_reference(struct checker *c, const struct scope *scope, struct expr *expr)
-{
-    const struct expr *key = scope->key;
-    if (key == NULL || expr->kind == EXPR_LITERAL || !(scope->is_aggregate || is_dropped_field(scope, expr)))
-        return false;
-    struct expr whole = {.kind = EXPR_NAME,
-                         .at = expr->at,
-                         .from = expr->from,
-                         .to = expr->to,
-                         .name = scope->is_aggregate ? TEXT("_partition") : scope->key_field,
-                         .resolved = scope->is_aggregate ? RESOLVED_KEY : RESOLVED_FIELD};
+    whole.kind = EXPR_NAME;
+    whole.at = expr->at;
+    whole.from = expr->from;
+    whole.to = expr->to;
     if (expr_equal(expr, key)) {
         *expr = whole;
         return true;
@@ -40,6 +27,53 @@ bool check_key_reference(struct checker *c, const struct scope *scope, struct ex
         return true;
     }
     return false;
+}
+
+/* Redirects `expr` if the event lacks its top-level field `root` but still has the key. In a chain of rollups, each key
+ * has already been redirected to the key before it. */
+static bool redirect_dropped(struct checker *c, struct expr *expr, struct text root, const struct shape *shape,
+                             const struct result_key *key)
+{
+    enum vpl_kind kind;
+    if (key == NULL || shape == NULL || shape_get(shape, root, &kind) || !shape_get(shape, key->field, &kind))
+        return false;
+    struct expr copy = *expr;
+    (void)redirect_dropped(c, &copy, root, key->input, key->upstream);
+    if (!redirect(c, &copy, key->expr, (struct expr){.name = key->field, .resolved = RESOLVED_FIELD})) return false;
+    *expr = copy;
+    return true;
+}
+
+bool check_key_upstream(struct checker *c, const struct scope *scope, struct expr *expr)
+{
+    if (scope->result_key == NULL) return false;
+    const struct expr *root = expr->kind == EXPR_ACCESS ? expr->operands.items[0] : expr;
+    if (root->kind != EXPR_NAME || root->resolved == RESOLVED_ITEM || text_is(root->name, "event_type") ||
+        text_is(root->name, "timestamp") || check_find_part(scope, root->name) != NULL ||
+        map_get(&c->globals, root->name) != NULL)
+        return false;
+    for (uint32_t i = 0; i < scope->qualifiers.count; i++)
+        if (text_equal(scope->qualifiers.items[i], root->name)) return false;
+    return redirect_dropped(c, expr, root->name, scope->shape, scope->result_key);
+}
+
+bool check_key_reference(struct checker *c, const struct scope *scope, struct expr *expr)
+{
+    struct expr copy = *expr, own_key = {.name = TEXT("_partition"), .resolved = RESOLVED_KEY};
+    bool is_redirected = check_key_upstream(c, scope, &copy) && (!scope->is_aggregate || scope->is_trailing);
+    if (scope->is_aggregate && scope->key != NULL && expr->kind != EXPR_LITERAL)
+        is_redirected |= redirect(c, &copy, scope->key, own_key);
+    if (is_redirected) *expr = copy;
+    return is_redirected;
+}
+
+void check_key_record(struct checker *c, struct scope *scope, const struct op *aggregate)
+{
+    struct result_key *key = arena_alloc(&c->front->arena, sizeof *key);
+    *key = (struct result_key){scope->key, TEXT("_partition"), scope->shape, scope->result_key};
+    for (uint32_t i = 0; i < aggregate->args.count; i++)
+        if (aggregate->args.items[i].is_key) key->field = aggregate->args.items[i].name.text;
+    scope->result_key = scope->key == NULL ? NULL : key;
 }
 
 bool check_key_has_topic(struct checker *c, const struct expr *key, const struct expr *call)

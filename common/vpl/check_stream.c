@@ -128,6 +128,7 @@ static void begin_step(struct checker *c, struct stream_state *state)
     struct step *step = &state->stream->step;
     check_add_step(c, &state->scope, step);
     state->scope.shape = check_shape_of_step(c, step);
+    if (step->stream != PROGRAM_NONE) state->scope.result_key = c->infos[step->stream].result_key;
     if (step->where != NULL) check_condition(c, &state->scope, step->where);
 }
 
@@ -500,8 +501,11 @@ static void check_aggregate(struct checker *c, struct stream_state *state, struc
     if (state->aggregates++ > 0) report(c->front, E011, op->name.at, NULL, "a stream can have only one `aggregate`");
     if (op->args.count == 0) check_bad_args(c, op, op->name.at);
     if (state->aggregates == 1) check_ops_before_aggregate(c, state, op);
-    for (uint32_t i = 0; i < op->args.count && state->key != NULL; i++)
-        op->args.items[i].is_key = expr_equal(op->args.items[i].value, state->key);
+    for (uint32_t i = 0; i < op->args.count && state->key != NULL; i++) {
+        struct expr value = *op->args.items[i].value;
+        (void)check_key_upstream(c, &state->scope, &value);
+        op->args.items[i].is_key = expr_equal(&value, state->key);
+    }
     state->scope.key = state->key;
     state->scope.is_aggregate = true;
     state->scope.has_group = state->group != NULL;
@@ -513,9 +517,7 @@ static void check_aggregate(struct checker *c, struct stream_state *state, struc
     op->has_partition = state->key != NULL;
     for (uint32_t i = 0; i < op->args.count; i++) op->has_partition &= !op->args.items[i].is_key;
     if (op->has_partition) shape_put(shape, TEXT("_partition"), KIND_UNKNOWN);
-    state->scope.key_field = TEXT("_partition");
-    for (uint32_t i = 0; i < op->args.count; i++)
-        if (op->args.items[i].is_key) state->scope.key_field = op->args.items[i].name.text;
+    check_key_record(c, &state->scope, op);
     reset_scope_for_new_event(state, shape);
 }
 
@@ -869,8 +871,9 @@ static void check_stream(struct checker *c, uint32_t index)
     check_window_end(c, &state);
     check_table_role(c, stream, c->is_stateful);
     c->is_stateful |= was_stateful;
-    c->infos[index] =
-        (struct stream_info){.shape = state.scope.shape, .roots = state.is_built ? NULL : state.scope.roots};
+    c->infos[index] = (struct stream_info){.shape = state.scope.shape,
+                                           .result_key = state.scope.result_key,
+                                           .roots = state.is_built ? NULL : state.scope.roots};
     check_chain_length(c, stream, &c->infos[index]);
     for (uint32_t i = 0; i < state.scope.parts.count; i++)
         if (state.scope.parts.items[i].is_looked_up) PUSH(c->front, &c->infos[index].parts, state.scope.parts.items[i]);
