@@ -323,7 +323,7 @@ static void count_discarded(const struct simulation *s, struct discarded *discar
 {
     if (s->is_standby || discarded->count++ > 0) return;
     discarded->first = event_position(s);
-    if (result->is_late)
+    if (discarded == &s->late)
         text_append_cstr(&discarded->reason, "its window had closed, or its key had already reached a later time");
     else
         explanation_append_cause(result, &discarded->reason);

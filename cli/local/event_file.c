@@ -22,9 +22,6 @@ const char *event_file_check_flags(const struct event_file_flags *flags)
         return "--time-unit must be s, ms, us or ns";
     if (time_pattern_find_unsupported(text_of(flags->time_format), TIME_PATTERN_PARSED).length > 0)
         return "in --time-format, each % must be followed by one of " TIME_PATTERN_PARSED;
-    bool describes_time = flags->time_unit != NULL || flags->time_format != NULL || flags->time_zone != NULL;
-    if (describes_time && flags->columns[COLUMN_TIME] == NULL)
-        return "--time-unit, --time-format and --time-zone require --time";
     return NULL;
 }
 
@@ -81,6 +78,8 @@ static void select_columns(struct event_file *file, const struct event_file_flag
             names[COLUMN_TIME] = find_column(csv, usual_times[i]);
     }
     file->has_arrival_times = names[COLUMN_TIME].length > 0;
+    for (uint32_t i = 0; i < program->streams_count && !file->has_arrival_times; i++)
+        file->lacks_times |= program_stream_is_stateful(&program->streams[i]);
     file->columns.time_pattern = text_of(flags->time_format);
     file->columns.detects_time_unit = flags->time_unit == NULL;
     if (flags->time_unit != NULL) file->columns.time_unit = program_find_time_unit(text_of(flags->time_unit));
@@ -178,6 +177,11 @@ int event_file_open(struct event_file *out, struct event_input input, const stru
     if (rc != 0) return rc;
     select_columns(out, flags, program);
     if (input.is_csv && check_csv_columns(out) != 0) return ERR_INVALID;
+    if (!out->has_arrival_times &&
+        (flags->time_unit != NULL || flags->time_format != NULL || flags->time_zone != NULL)) {
+        fprintf(stderr, "perun %s: --time-unit, --time-format and --time-zone require --time\n", input.command);
+        return ERR_INVALID;
+    }
     if (flags->time_zone != NULL && load_zone(out, flags->time_zone) != 0) return ERR_INVALID;
     omit_topic_field(out, program);
     bool has_time = out->columns.names[COLUMN_TIME].length > 0;
@@ -205,6 +209,8 @@ int event_file_next(struct event_file *file, struct event_batch *batch)
     int rc = file->sort == NULL ? event_reader_next(&file->reader, batch) : event_sort_next(file->sort, batch);
     if (rc != 0) return rc;
     file->returned += batch->count;
+    for (uint32_t i = 0; file->lacks_times && i < batch->count; i++)
+        file->lacks_times = batch->events[i].offset_ms == EVENT_NO_TIME;
     for (uint32_t i = 0; file->has_arrival_times && i < batch->count; i++)
         if (batch->events[i].time_ms == EVENT_NO_TIME && file->untimed++ == 0)
             file->first_untimed_line = batch->events[i].line;
@@ -220,7 +226,9 @@ void event_file_print_summary(const struct event_file *file)
                 "no valid time in `%.*s`: %" PRIu64 ", first at line %" PRIu64
                 ": the previous event's time was used; check --time, or describe the times with --time-format\n",
                 TEXT_ARGS(time), file->untimed, file->first_untimed_line);
-    if (file->reader.input.is_csv && time.length == 0)
+    struct text path = text_of(file->reader.input.path);
+    bool is_ndjson = text_ends_with(path, ".ndjson") || text_ends_with(path, ".jsonl");
+    if (file->reader.input.is_csv ? time.length == 0 : is_ndjson && file->lacks_times)
         fprintf(stderr, "no time column found, so all rows arrived at once and in file order; name it with --time\n");
 }
 

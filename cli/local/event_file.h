@@ -20,6 +20,7 @@ struct event_file {
     struct arena arena; /* Owns the time zone. */
     struct event_sort *sort; /* NULL if the events are read in file order. */
     uint64_t sorted, returned; /* Numbers of events. */
+    bool lacks_times; /* The program is stateful and uses arrival time, but no event has had one. */
     uint64_t untimed, first_untimed_line;
 };
 

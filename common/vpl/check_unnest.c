@@ -37,6 +37,43 @@ static void visit(struct checker *c, struct upstream *upstream, uint32_t index)
     }
 }
 
+static bool find_stateful_call(void *found, struct expr *expr)
+{
+    *(bool *)found |= expr->kind == EXPR_CALL && expr->is_given;
+    return true;
+}
+
+/* True if the stream's source or one of its first `count` operators can make an event wait for the watermark. */
+static bool can_wait(const struct stream_decl *stream, uint32_t count)
+{
+    bool found = stream->source == SOURCE_JOIN || stream->matches.count > 0;
+    for (uint32_t k = 0; k < count; k++) {
+        const struct op *op = &stream->ops.items[k];
+        if (op->info == NULL) continue;
+        found |= op->info->id == OP_ID_WINDOW || op->info->id == OP_ID_CHANGED || op->info->id == OP_ID_DEBOUNCE ||
+                 op->info->id == OP_ID_THROTTLE;
+        for (uint32_t i = 0; i < op->args.count; i++) expr_visit(op->args.items[i].value, find_stateful_call, &found);
+    }
+    return found;
+}
+
+/* Once a message has waited for the watermark, its older elements are late whatever `allowed_lateness` is. */
+static void check_position(struct checker *c, uint32_t index, uint32_t op_index)
+{
+    struct upstream upstream = {0};
+    visit(c, &upstream, index);
+    map_free(&upstream.types);
+    for (uint32_t i = 0; i < c->ast->streams.count; i++) {
+        const struct stream_decl *stream = c->ast->streams.items[i];
+        if (!upstream.is_visited[i] || !can_wait(stream, i == index ? op_index : stream->ops.count)) continue;
+        report(c->front, E023, c->ast->streams.items[index]->ops.items[op_index].name.at,
+               "move `.unnest` before that operator, or use `.distinct` to drop repeated messages",
+               "`unnest` with `time:` follows a stateful operator in `%.*s` that can make its elements late",
+               TEXT_ARGS(stream->name.text));
+        return;
+    }
+}
+
 /* Returns the source of the stream that has the largest `max_ahead`, or NULL. Reports E036 at `at` unless there are
  * sources with event time that agree on its unit. */
 static const struct program_from *find_source(struct checker *c, uint32_t index, struct position at)
@@ -71,8 +108,8 @@ void check_unnest_sources(struct checker *c)
             if (op->info == NULL || op->info->id != OP_ID_UNNEST || op->args.count != 2 ||
                 !text_is(op->args.items[1].name.text, "time"))
                 continue;
-            stream->element_source = find_source(c, i, op->args.items[1].name.at);
-            break;
+            if (stream->element_source == NULL) stream->element_source = find_source(c, i, op->args.items[1].name.at);
+            check_position(c, i, k);
         }
     }
 }

@@ -43,10 +43,9 @@ bool program_key_position(const struct program_stream *stream, uint32_t at, cons
     return find_name(names, field, &out->index);
 }
 
-bool program_is_keyed_by(const struct program *program, const struct program_stream *stream, const char *field)
+bool program_is_keyed_by(const struct program_stream *stream, const char *field)
 {
     struct program_key_position position;
-    (void)program;
     for (uint32_t i = 0; i < stream->operators_count; i++) {
         bool is_stateful = program_stream_is_stateful(
             &(struct program_stream){.operators = &stream->operators[i], .operators_count = 1});

@@ -15,6 +15,6 @@ struct program_key_position { /* The position of the partition key field within 
 bool program_key_position(const struct program_stream *stream, uint32_t at, const char *field,
                           struct program_key_position *out);
 /* True if `field` can be located in the state key of every stateful operator of the stream. */
-bool program_is_keyed_by(const struct program *program, const struct program_stream *stream, const char *field);
+bool program_is_keyed_by(const struct program_stream *stream, const char *field);
 /* Returns the components of the join key or partition key of the operator at index `at`. */
 const struct program_key_names *program_key_names(const struct program_stream *stream, uint32_t at);

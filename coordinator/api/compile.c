@@ -279,7 +279,7 @@ static void put_state_changes(const struct loss_report *report, const struct gro
             change->successor == NULL ? NULL : &report->program->streams[change->successor->stream_index];
         if (old->manifest.operators[i]->is_rebuilt) continue;
         if (stream == NULL || has_same_partitioning(before, next) ||
-            (uses_barrier && program_is_keyed_by(report->program, stream, next->partition_key))) {
+            (uses_barrier && program_is_keyed_by(stream, next->partition_key))) {
             if (change->loss != NULL) put_state_message(report, DIAG_WARNING, name, change->successor, change->loss);
             if (change->note != NULL) put_state_message(report, DIAG_INFO, name, change->successor, change->note);
         } else if (stream != reported) {

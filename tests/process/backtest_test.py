@@ -140,3 +140,20 @@ def test_late_events_are_listed_in_file_order_and_absent_in_time_order(tmp_path)
     late = json.loads((tmp_path / "late").read_text())
     assert (late["line"], late["topic"], json.loads(late["payload"])) == (3, "m/b", {"ts": START_S})
     assert len(outputs(result)) == 1
+
+
+def test_the_time_zone_applies_to_a_detected_column(tmp_path):
+    result = backtest(tmp_path, "e.csv", "time\n2026-03-01 01:00:00\n", "--time-zone", "Europe/Berlin")
+    assert outputs(result, "at") == [(START_S * 1000,)], result
+
+
+@pytest.mark.parametrize("flags", [[], ["--time", "ts"]])
+def test_an_export_without_arrival_times_is_reported(tmp_path, flags):
+    result = backtest(tmp_path, "e.ndjson", '{"ts":1}\n', *flags, operators=".window(1h).aggregate(n: count())")
+    assert (b"name it with --time" in result.stderr) == (not flags), result
+
+
+def test_strings_before_the_first_number_are_reported(tmp_path):
+    rows = "ts,v\n1,unknown\n2,unknown\n3,7\n4,8\n5,unknown\n"
+    result = backtest(tmp_path, "e.csv", rows, operators=".window(1h).aggregate(v: max(v))")
+    assert outputs(result, "v") == [(8,)] and b"values=3 " in result.stderr, result

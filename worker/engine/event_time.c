@@ -8,9 +8,8 @@
 #include "worker/engine/ordering.h"
 #include "worker/engine/time_field.h"
 
-#define PENDING_SHARE \
-    8u /* The watermark is forced only if that can free one part in this many of the state budget. \
-        */
+/* The watermark is forced only if that can free one part in this many of the state budget. */
+#define PENDING_SHARE 8u
 
 static bool has_element_times(const struct program *program)
 {
@@ -147,6 +146,11 @@ static inline void record_progress(struct pipeline *p, const struct source *sour
     if (LIKELY(!time->is_unsettled)) event_time_advance(p);
 }
 
+bool event_time_peek(struct pipeline *p, const struct source *source, int64_t *time_ms)
+{
+    return read_time(p, source, NULL, time_ms);
+}
+
 void event_time_observe(struct pipeline *p, const struct source *source)
 {
     int64_t time_ms;
@@ -191,6 +195,7 @@ void event_time_settle(struct pipeline *p, struct pipeline_result *result)
     struct event_time *time = p->event_time;
     time->must_wait = false;
     while (!clock_advance(p, p->clock_ms - time->is_behind)) continue;
+    if (time->has_rejected_element) input_reject(p, time->reject_reason, p->original.payload, result);
     if (time->is_late) {
         result->is_late = true;
         p->counters.events_late++;
@@ -198,5 +203,5 @@ void event_time_settle(struct pipeline *p, struct pipeline_result *result)
     }
     if (!result->has_more && !time->is_behind) event_time_advance(p);
     force_watermark(p);
-    time->is_unsettled = time->is_late = false;
+    time->is_unsettled = time->is_late = time->has_rejected_element = false;
 }

@@ -2,6 +2,7 @@
  * to streams. */
 #include "common/base/partition.h"
 #include "worker/engine/reason.h"
+#include "worker/engine/sort.h"
 
 const char *const pipeline_reject_reasons[PIPELINE_REJECT_REASONS] = {
 #define X(name) name,
@@ -34,11 +35,11 @@ static inline void end_input(struct pipeline *p, struct pipeline_result *result)
     result->outputs = p->outputs;
     evaluation_end(p);
     if (UNLIKELY(result->is_postponed)) return;
+    if (p->event_time != NULL && UNLIKELY(p->event_time->is_unsettled || p->due_ms <= p->clock_ms))
+        event_time_settle(p, result);
     p->counters.events_in++;
     p->counters.events_by_outcome[result->outcome]++;
     if (result->outcome == PIPELINE_PASSED && result->outputs == 0) p->counters.events_buffered++;
-    if (p->event_time != NULL && UNLIKELY(p->event_time->is_unsettled || p->due_ms <= p->clock_ms))
-        event_time_settle(p, result);
 }
 
 /* Postpones the watermark until the last event of the message has been delivered. */
@@ -370,15 +371,67 @@ static void read_sequence_number(const struct pipeline *p, struct pipeline_resul
 
 static void read_original_noinline(struct pipeline *p, struct text source, struct text payload,
                                    struct pipeline_result *result);
+static struct source *timing_source(struct pipeline *p, const struct arrival *arrival);
 
-static void read_element(struct pipeline *p, struct pipeline_result *result)
+struct timed_element {
+    struct text json;
+    int64_t time_ms;
+};
+static bool is_earlier(const void *a, const void *b)
 {
+    return ((const struct timed_element *)a)->time_ms < ((const struct timed_element *)b)->time_ms;
+}
+
+static bool read_element_time(struct pipeline *p, struct text json, int64_t *time_ms)
+{
+    if (scan_event(p->keys, json, &p->original.scan, p->values) != SCAN_OK) return false;
+    const struct source *source = timing_source(p, &(struct arrival){.json = json, .payload = json});
+    return source != NULL && event_time_peek(p, source, time_ms);
+}
+
+/* Sorts the opened array by event time, so that its elements cannot make each other late. An element without a time
+ * follows its predecessor. The separate step budget gives a resumed message the same order. */
+static void sort_elements(struct pipeline *p)
+{
+    struct work *work = &p->vm.work;
+    struct bytes_buffer *sorted = &p->event_time->sorted_elements;
+    size_t count = p->pending_events.elements_count;
+    struct work_mark mark = work_mark(work);
+    struct scan_value element;
+    int64_t time_ms, previous_ms = INT64_MIN;
+    sorted->length = 0;
+    struct timed_element *items = (void *)bytes_buffer_reserve(sorted, (2 * count + 1) * sizeof *items);
+    work_grant(work, LIMIT_EVALUATION_STEPS_MAX);
+    for (size_t i = 0; i < count && scan_next_element(&p->pending_events.elements, &element); i++) {
+        if (read_element_time(p, element.text, &time_ms)) previous_ms = time_ms;
+        items[i] = (struct timed_element){element.text, previous_ms};
+        work_reclaim(work, mark);
+    }
+    sort_stable(items, items + count, count, sizeof *items, is_earlier);
+    sorted->length = count * sizeof *items;
+    work_grant(work, LIMIT_EVALUATION_STEPS_MAX);
+    p->vm.now_ms = p->clock_ms;
+}
+
+static struct text take_element(struct pipeline *p)
+{
+    uint32_t remaining = p->pending_events.elements_count--;
+    if (p->event_time != NULL) {
+        const struct bytes_buffer *sorted = &p->event_time->sorted_elements;
+        const struct timed_element *end = (const void *)(sorted->data + sorted->length);
+        return (end - remaining)->json;
+    }
     struct scan_value element;
     bool has_element = scan_next_element(&p->pending_events.elements, &element);
     INVARIANT(has_element); /* open_array() has counted the elements. */
-    p->pending_events.elements_count--;
+    return element.text;
+}
+
+static void read_element(struct pipeline *p, struct pipeline_result *result)
+{
+    struct text element = take_element(p);
     mark_as_batch(p);
-    read_original_noinline(p, element.text, element.text, result);
+    read_original_noinline(p, element, element, result);
     result->has_more = p->pending_events.elements_count > 0 || p->pending_events.has_value;
 }
 
@@ -408,6 +461,7 @@ __attribute__((noinline)) static void read_non_object(struct pipeline *p, enum s
         return;
     }
     if (status == SCAN_NOT_OBJECT) status = open_array(p, source);
+    if (status == SCAN_OK && p->event_time != NULL) sort_elements(p);
     if (status == SCAN_OK && p->pending_events.elements_count > 0)
         read_element(p, result);
     else if (status == SCAN_OK)
@@ -661,14 +715,12 @@ bool pipeline_seek(struct pipeline *p, uint32_t route, struct text topic, struct
 {
     struct pending_events *pending = &p->pending_events;
     struct text source = text_slice((const char *)payload.data, payload.length);
-    struct scan_value skipped;
     if (!input_match(p, route, topic)) return false;
     *pending = (struct pending_events){.payload = source, .has_value = bookmark.has_value != 0 && p->has_source_rules};
     if (text_starts_with(source, BYTE_ORDER_MARK)) source = text_slice(source.data + 3, source.length - 3);
-    if (bookmark.elements_left > 0) (void)open_array(p, source);
-    while (pending->elements_count > bookmark.elements_left && scan_next_element(&pending->elements, &skipped))
-        pending->elements_count--;
     p->counters.last_event_ms = now_ms;
+    if (bookmark.elements_left > 0 && open_array(p, source) == SCAN_OK && p->event_time != NULL) sort_elements(p);
+    while (pending->elements_count > bookmark.elements_left) (void)take_element(p);
     p->vm.work.output_bytes_left = bookmark.output_bytes_left;
     return pending->elements_count > 0 || pending->has_value;
 }

@@ -6,18 +6,23 @@
 #define TYPE(kind) (1u << (kind))
 #define NUMBERS (TYPE(VALUE_INT) | TYPE(VALUE_FLOAT))
 #define ALL_TYPES UINT32_MAX
-#define QUOTED_BYTES_MAX \
-    64u /* Longer strings are not examined, because the check is not charged to the step budget. \
-         */
+/* Longer strings are not examined, because the check is not charged to the step budget. */
+#define QUOTED_BYTES_MAX 64u
+#define TYPE_FIX "an aggregate does not support the type, so convert or filter the value"
 #define QUOTED_FIX "a number is in quotes, so convert it with to_float()"
+
+static void count_values(struct work *work, uint64_t count, const char *fix)
+{
+    struct mistyped *mistyped = work->mistyped;
+    if (mistyped == NULL || count == 0) return;
+    work->mistyped_total += count;
+    atomic_store_explicit(&mistyped->fix, fix, memory_order_relaxed);
+    atomic_store_explicit(&mistyped->count, mistyped->count + count, memory_order_release);
+}
 
 void mistyped_count(struct work *work, const char *fix)
 {
-    struct mistyped *mistyped = work->mistyped;
-    if (mistyped == NULL) return;
-    work->mistyped_total++;
-    atomic_store_explicit(&mistyped->fix, fix, memory_order_relaxed);
-    atomic_store_explicit(&mistyped->count, mistyped->count + 1, memory_order_release);
+    count_values(work, 1, fix);
 }
 
 static bool is_quoted_number(struct value v)
@@ -68,12 +73,16 @@ struct argument_types argument_types_of(const struct program_window *window, uin
  * counted, because min, max and top would order them alphabetically. */
 void mistyped_check_slow(struct work *work, struct argument_types *types, struct value v)
 {
-    if (is_quoted_number(v))
+    if (is_quoted_number(v)) {
         mistyped_count(work, QUOTED_FIX);
-    else if ((types->usable & TYPE(v.kind)) == 0)
-        mistyped_count(work, "an aggregate does not support the type, so convert or filter the value");
-    else if (value_is_number(v))
+    } else if ((types->usable & TYPE(v.kind)) == 0) {
+        mistyped_count(work, TYPE_FIX);
+    } else if (value_is_number(v)) {
+        count_values(work, types->uncounted, TYPE_FIX);
         types->usable = types->verified = NUMBERS | TYPE(VALUE_NULL);
+    } else {
+        types->uncounted++;
+    }
 }
 
 /* ---- Stateless operators ---- */

@@ -27,6 +27,7 @@ static inline enum value_order mistyped_compare(struct work *work, struct value 
 struct argument_types { /* The types of one aggregate argument, as bit sets of enum value_kind. */
     uint32_t usable; /* Types that all aggregates of the argument support. */
     uint32_t verified; /* Types that need no further check. */
+    uint64_t uncounted; /* Values of other types that preceded the first number. */
 };
 struct argument_types argument_types_of(const struct program_window *window, uint32_t argument);
 void mistyped_check_slow(struct work *work, struct argument_types *types, struct value v);

@@ -120,6 +120,7 @@ static void close_stages(struct pipeline *p)
     free(p->emits);
     free(p->schedule);
     free(p->stream_order);
+    if (p->event_time != NULL) bytes_buffer_free(&p->event_time->sorted_elements);
     free(p->event_time);
 }
 

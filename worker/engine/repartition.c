@@ -20,7 +20,7 @@ uint32_t replica_of_value(struct value value, uint32_t replicas)
 bool repartition_is_supported(const struct pipeline *p, const struct stage *stage)
 {
     return stage_is_replicated(stage) ||
-           program_is_keyed_by(p->program, &p->program->streams[stage->stream], p->options.partition_key);
+           program_is_keyed_by(&p->program->streams[stage->stream], p->options.partition_key);
 }
 
 /* Extracts the value of the partition key from a cell. Returns false if the cell's key is malformed. */

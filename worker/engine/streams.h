@@ -91,10 +91,13 @@ struct event_time { /* State of a program whose sources use `time:`. */
     uint64_t arrivals; /* Number of events that have entered a reorder buffer. */
     bool is_behind; /* The clock paused before target_ms. See pipeline_options.outputs_per_advance. */
     bool has_element_times; /* An operator can derive events with times of their own from one input. */
+    struct bytes_buffer sorted_elements; /* The elements of the current JSON array in time order. See input.c. */
     /* The following members describe the current input. */
     bool is_unsettled; /* The input needs event_time_settle(). If set early, the watermark moves only then. */
     bool must_wait; /* Every event for an ordered operator goes through the reorder buffer. */
     bool is_late;
+    bool has_rejected_element; /* An element of .unnest had an unusable time. */
+    uint32_t reject_reason; /* For that element, an index into pipeline_reject_reasons. */
 };
 struct prefetch { /* State for guessing the keys of upcoming messages. See prefetch.c. */
     const struct store *store; /* The largest store, or NULL if no store is worth prefetching. */
@@ -398,6 +401,8 @@ void clock_fire_before_event(struct pipeline *p, struct stage *stage);
 void event_time_open(struct pipeline *p);
 /* Recomputes the watermark and advances the clock towards it. */
 void event_time_advance(struct pipeline *p);
+/* Reads the time of the scanned event without recording it. Returns false if there is no valid time. */
+bool event_time_peek(struct pipeline *p, const struct source *source, int64_t *time_ms);
 /* Records the time of a scanned event that belongs to another replica, so that all replicas have the same watermark. */
 void event_time_observe(struct pipeline *p, const struct source *source);
 /* Reads the time of the scanned event into p->vm.now_ms. Returns false if the event was rejected or postponed. */

@@ -68,25 +68,51 @@ static bool combine(struct work *work, struct fields inherited, struct value ele
     return true;
 }
 
+/* The message becomes a dead letter once its other elements have been processed. Returns false. */
+static bool reject_element(struct pipeline *p, uint32_t reason)
+{
+    p->event_time->has_rejected_element = p->event_time->is_unsettled = true;
+    p->event_time->reject_reason = reason;
+    return false;
+}
+
 /* Gives the event its own time. Returns false after recording a time that is invalid or too far ahead. */
 static bool assign_time(struct pipeline *p, const struct program_element_time *time, struct event *event)
 {
     struct value field = stage_read(p, event, &time->value.code, time->value.path);
     struct text topic = text_builder_view(p->vm.topic);
-    if (!time_field_read(field, time->unit, topic, p->options.time_problems, &event->time_ms)) return false;
+    if (!time_field_read(field, time->unit, topic, p->options.time_problems, &event->time_ms))
+        return reject_element(p, PIPELINE_REJECTED_NO_TIME);
     if (p->watermark.is_capped && event->time_ms - p->watermark.wall_ms > time->ahead_ms_max) {
         time_field_record_ahead(p->options.time_problems, topic, event->time_ms, p->watermark.wall_ms);
-        return false;
+        return reject_element(p, PIPELINE_REJECTED_AHEAD);
     }
     p->vm.now_ms = event->time_ms;
     p->window_end_ms = STORE_NEVER;
     return true;
 }
 
+/* Replicas divide whole messages, so the state of an element with another replica's key can be split between them. */
+static void check_partition_key(struct pipeline *p, struct value element)
+{
+    struct text path = text_of(p->options.partition_key), name;
+    if (p->stateful_count == 0 || p->partition_field == PROGRAM_NONE || path.length == 0) return;
+    uint64_t steps_left = work_suspend(&p->vm.work);
+    struct value key = element;
+    while (path.length > 0) {
+        (void)text_cut(path, '.', &name, &path);
+        key = key.kind == VALUE_MAP ? value_member(&p->vm.work, key, name) : value_null();
+    }
+    work_resume(&p->vm.work, steps_left);
+    if (value_is_null(key) || replica_of_value(key, p->options.replicas) == p->options.replica) return;
+    if (p->alternate_replicas > 0 && replica_of_value(key, p->alternate_replicas) == p->options.replica) return;
+    mistyped_count(&p->vm.work, "an element has the partition_key of another replica, which can split its state, "
+                                "so partition by a field of the whole message or use one replica");
+}
+
 static void run_element(struct pipeline *p, struct stage *stage, struct event *event)
 {
     int64_t now_ms = p->vm.now_ms, window_end_ms = p->window_end_ms;
-    p->vm.work.mistyped = &stage->mistyped;
     if (stage->op->element_time != NULL && !assign_time(p, stage->op->element_time, event)) {
         mistyped_count(&p->vm.work, "an element was dropped because its time is missing, invalid or beyond max_ahead");
         return;
@@ -123,6 +149,8 @@ void unnest_run(struct pipeline *p, struct stage *stage, const struct event *par
         event_init(&event, parent->type, parent->time_ms);
         event.has_parts = parent->kind == EVENT_BUILT && parent->has_parts;
         event.lookups = parent->lookups;
+        work->mistyped = &stage->mistyped;
+        if (p->is_partitioned) check_partition_key(p, elements[i]);
         if (combine(work, inherited, elements[i], &event)) run_element(p, stage, &event);
     }
     work->floor = floor;

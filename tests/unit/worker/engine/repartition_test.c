@@ -201,8 +201,7 @@ TEST(streams_not_keyed_by_the_partition_key_are_reset_and_reported_once)
     struct replicas all = {.program = program};
     open_all(&all, 2);
     for (uint32_t n = 0; n < 200; n++) send_input(&all, n);
-    CHECK(!program_is_keyed_by(program, &program->streams[1], "k") &&
-          program_is_keyed_by(program, &program->streams[2], "k"));
+    CHECK(!program_is_keyed_by(&program->streams[1], "k") && program_is_keyed_by(&program->streams[2], "k"));
     CHECK_INT(rescale(&all, 3), 0);
     CHECK_STR(text_builder_cstr(&all.reset_message), "the update changed the partitioning of A, C");
     text_builder_free(&all.reset_message);
@@ -231,5 +230,26 @@ TEST(snapshot_from_the_wrong_replica_is_rejected)
               ERR_CORRUPT);
     close_all(&before);
     close_all(&next);
+    program_free(program);
+}
+
+TEST(an_element_with_the_key_of_another_replica_is_reported)
+{
+    OWNED(diag_list) why = {0};
+    struct program *program;
+    struct pipeline_result result;
+    struct text source = TEXT(SOURCE("") "stream N = In.unnest(s).partition_by(k).aggregate(n: count())\n");
+    INVARIANT(vpl_compile(&program, source, NULL, &why) == 0);
+    struct text messages[] = {TEXT("{\"k\":1,\"s\":[{\"k\":1},{\"v\":2},3]}"),
+                              TEXT("{\"k\":1,\"s\":[{\"k\":2},{\"k\":3},{\"k\":4},{\"k\":5},{\"k\":6}]}")};
+    struct replicas all = {.program = program};
+    open_all(&all, 2);
+    for (uint32_t m = 0; m < ARRAY_COUNT(messages); m++) {
+        for (uint32_t i = 0; i < all.count; i++)
+            pipeline_input(all.items[i], 0, TEXT("in"), bytes_of(messages[m].data, messages[m].length), 0, &result);
+        CHECK_INT(pipeline_mistyped(all.items[0]) + pipeline_mistyped(all.items[1]) > 0, m);
+    }
+    CHECK_INT(all.outputs, 8);
+    close_all(&all);
     program_free(program);
 }

@@ -301,3 +301,18 @@ TEST(a_forced_watermark_marks_the_results_of_ordered_operators)
         output = act(&t, (struct action){.kind = SEND, 5000, 0, s});
     CHECK(strstr(output, "S@10{\"n\":1,\"_incomplete\":true}") == output);
 }
+
+/* ---- Batches ---- */
+TEST(a_resumed_array_continues_in_time_order)
+{
+    OWNED(twins) t = {0};
+    struct pipeline_result result;
+    struct text json = TEXT("[{\"ts\":3000},{\"ts\":1000},{\"ts\":4000},{\"ts\":2000}]");
+    twins_open(&t, TIMED("") "stream S = In.where(ts > 0)");
+    pipeline_input(t.pipelines[0], 0, TEXT("a"), bytes_of(json.data, json.length), 9000, &result);
+    struct pipeline_bookmark bookmark = pipeline_suspend(t.pipelines[0]);
+    CHECK(pipeline_seek(t.pipelines[1], 0, TEXT("a"), bytes_of(json.data, json.length), 9000, bookmark));
+    while (result.has_more) pipeline_next(t.pipelines[1], &result);
+    CHECK_STR(text_builder_cstr(&t.outputs[0]), "S@1 ");
+    CHECK_STR(text_builder_cstr(&t.outputs[1]), "S@2 S@3 S@4 ");
+}
