@@ -559,7 +559,6 @@ void aggregates_amend(const struct aggregates *a, struct pool *pool, struct reta
 void aggregates_amend_totals(const struct aggregates *a, struct pool *pool, struct retained *head, struct work *work,
                              struct closed_pane pane, const struct value *values)
 {
-    for (uint32_t i = 0; i < a->window->arguments_count; i++) mistyped_check(work, &a->types[i], &values[i]);
     for (const struct part *part = a->parts; part < a->parts + a->parts_count; part++) {
         if (!has_total(a, part)) continue;
         const struct holistic_class *class = holistic_class_of(part->kind);
