@@ -93,6 +93,7 @@ static struct text topic_name(struct front *front, const struct expr *call)
 
 struct text expr_key_name(struct front *front, const struct expr *expr)
 {
+    while (expr->key_component != NULL) expr = expr->key_component;
     OWNED(text_builder) name = {0};
     if (expr->kind == EXPR_CALL) return topic_name(front, expr);
     const struct expr *first = expr->kind == EXPR_ACCESS ? expr->operands.items[0] : expr;

@@ -125,6 +125,8 @@ struct expr {
     uint32_t builtin; /* The called built-in (enum builtin), or BUILTIN_COUNT for a user-defined function. */
     bool is_field; /* True if a field of the current event with the same name takes precedence over `resolved`. */
     bool is_loop; /* For RESOLVED_FIELD, true if the name refers to a repeated step of a match. */
+    /* For a field that is read from the key of an upstream .aggregate, the component of that key. Otherwise NULL. */
+    const struct expr *key_component;
     /* True for a call of an aggregate or prev(), whose result the operator supplies. The checker stores the enum
      * aggregate in `index`. The emitter replaces it with the operand of OP_GIVEN. */
     bool is_given;

@@ -15,6 +15,7 @@ static bool redirect(struct checker *c, struct expr *expr, const struct expr *ke
     whole.to = expr->to;
     if (expr_equal(expr, key)) {
         *expr = whole;
+        if (whole.resolved == RESOLVED_FIELD) expr->key_component = key;
         return true;
     }
     for (uint32_t i = 0; key->kind == EXPR_ARRAY && i < key->operands.count; i++) {
@@ -24,6 +25,7 @@ static bool redirect(struct checker *c, struct expr *expr, const struct expr *ke
         *expr = (struct expr){.kind = EXPR_ACCESS, .at = whole.at, .from = whole.from, .to = whole.to};
         PUSH(c->front, &expr->operands, new_expr(c, whole));
         PUSH(c->front, &expr->suffixes, suffix);
+        if (whole.resolved == RESOLVED_FIELD) expr->key_component = key->operands.items[i];
         return true;
     }
     return false;

@@ -17,7 +17,8 @@ static bool is_local(const struct expr *expr)
 static bool is_field(const struct checker *c, const struct expr *expr, const char *field)
 {
     struct text name = expr_key_name(c->front, expr), part, rest;
-    if (expr->kind == EXPR_NAME && !is_local(expr) && expr->resolved != RESOLVED_GLOBAL) name = expr->name;
+    if (expr->kind == EXPR_NAME && expr->key_component == NULL && !is_local(expr) && expr->resolved != RESOLVED_GLOBAL)
+        name = expr->name;
     return text_is(name, field) || (text_cut(name, '.', &part, &rest) && text_is(rest, field));
 }
 

@@ -628,6 +628,12 @@ static void check_built(struct checker *c, struct stream_state *state, struct op
 {
     const struct shape *before = state->scope.shape;
     struct shape *shape = check_items(c, state, op);
+    /* An item that overwrites the field with the upstream key makes that key unreadable. */
+    for (uint32_t i = 0; i < op->args.count && state->scope.result_key != NULL; i++) {
+        struct expr field = {.kind = EXPR_NAME, .name = state->scope.result_key->field};
+        if (text_equal(op->args.items[i].name.text, field.name) && !expr_equal(op->args.items[i].value, &field))
+            state->scope.result_key = NULL;
+    }
     reset_scope_for_new_event(state, op->copies_all_fields && before == NULL ? NULL : shape);
     if (!op->copies_all_fields || before == NULL) return;
     MAP_EACH (entry, &before->fields) {
