@@ -18,7 +18,7 @@
 struct standalone_pipeline {
     char *id;
     char *name;
-    char *source;
+    struct definition definition;
     char *sessions; /* See run_assignment.sessions. */
     uint64_t epoch;
     uint64_t crashes; /* Worker crashes attributed to the pipeline since it was last deployed. */
@@ -66,7 +66,9 @@ struct worker_backend node_backend(struct node *node);
 /* standalone.c */
 /* Starts the pipelines saved in --state-dir. Returns ERR_CORRUPT or ERR_IO with the file name and the cause in *why. */
 MUST_CHECK int standalone_restore(struct node *node, struct text_builder *why);
-int standalone_start(void *self, const char *id, const char *name, struct text source, char id_out[RNG_UUID_BYTES]);
+int standalone_start(void *self, const char *id, const char *name, struct definition *definition,
+                     char id_out[RNG_UUID_BYTES]);
+bool standalone_has_definition(void *self, const char *id, const struct definition *definition);
 bool standalone_stop(void *self, const char *id);
 void standalone_record_crash(struct node *node, const char *id);
 void standalone_record_sessions(struct node *node, const struct run_report *report);

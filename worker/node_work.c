@@ -191,6 +191,7 @@ struct worker_backend node_backend(struct node *node)
                                    .status = on_status,
                                    .collect_metrics = on_collect_metrics,
                                    .start = standalone_start,
+                                   .has_definition = standalone_has_definition,
                                    .stop = standalone_stop};
 }
 

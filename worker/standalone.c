@@ -7,10 +7,11 @@
 #include "common/base/file.h"
 #include "common/base/log.h"
 #include "common/base/mem.h"
+#include "common/base/state_budget.h"
 #include "worker/node_internal.h"
 
 #define STATE_FILE "pipelines.json"
-#define STATE_FILE_BYTES_MAX (64u << 20)
+#define STATE_FILE_BYTES_MAX (1u << 30) /* A definition can be as large as a request body. */
 #define QUARANTINE_CRASHES 2u
 
 static bool has_state_dir(const struct node *node)
@@ -45,7 +46,7 @@ static void write_document(const struct node *node, struct text_builder *out)
         json_field_u64(&w, "epoch", pipeline->epoch);
         if (pipeline->crashes > 0) json_field_u64(&w, "crashes", pipeline->crashes);
         if (pipeline->sessions != NULL) json_field_cstr(&w, "sessions", pipeline->sessions);
-        json_field_cstr(&w, "source", pipeline->source);
+        definition_write(&w, &pipeline->definition);
         json_end_object(&w);
     }
     json_end_array(&w);
@@ -70,7 +71,9 @@ static int start_from(struct node *node, const struct standalone_pipeline *pipel
                                         .name = pipeline->name,
                                         .replicas = 1,
                                         .epoch = pipeline->epoch,
-                                        .source = pipeline->source,
+                                        .source = pipeline->definition.source,
+                                        .files = pipeline->definition.files,
+                                        .state_budget_bytes = state_budget_parse(pipeline->definition.state_budget),
                                         .sessions = pipeline->sessions,
                                         .origin = *origin};
     if (pipeline->crashes < QUARANTINE_CRASHES) return host_start(node->host, &assignment);
@@ -84,14 +87,12 @@ static int start(struct node *node, const struct standalone_pipeline *pipeline)
     return start_from(node, pipeline, &(struct run_origin){0});
 }
 
-static struct standalone_pipeline *add(struct node *node, const char *id, const char *name, struct text source,
-                                       uint64_t epoch)
+static struct standalone_pipeline *add(struct node *node, const char *id, const char *name,
+                                       struct definition *definition, uint64_t epoch)
 {
     struct standalone_pipeline *pipeline = mem_zalloc(sizeof *pipeline);
-    *pipeline = (struct standalone_pipeline){.id = mem_strdup(id),
-                                             .name = mem_strdup(name),
-                                             .source = mem_strndup(source.data, source.length),
-                                             .epoch = epoch};
+    *pipeline = (struct standalone_pipeline){
+        .id = mem_strdup(id), .name = mem_strdup(name), .definition = definition_take(definition), .epoch = epoch};
     map_put_cstr(&node->standalone, id, pipeline);
     return pipeline;
 }
@@ -101,17 +102,17 @@ static void drop(struct standalone_pipeline *pipeline)
     if (pipeline == NULL) return;
     free(pipeline->id);
     free(pipeline->name);
-    free(pipeline->source);
+    definition_free(&pipeline->definition);
     free(pipeline->sessions);
     free(pipeline);
 }
 
-static int start_new(struct node *node, const char *name, struct text source, char id_out[RNG_UUID_BYTES])
+static int start_new(struct node *node, const char *name, struct definition *definition, char id_out[RNG_UUID_BYTES])
 {
     char id[RNG_UUID_BYTES];
     if (node->standalone.count >= node->options->max_pipelines) return ERR_FULL;
     rng_uuid(&node->rng, id);
-    int rc = start(node, add(node, id, name, source, 1));
+    int rc = start(node, add(node, id, name, definition, 1));
     if (rc != 0)
         drop(map_remove_cstr(&node->standalone, id));
     else
@@ -119,17 +120,18 @@ static int start_new(struct node *node, const char *name, struct text source, ch
     return rc;
 }
 
-int standalone_start(void *self, const char *id, const char *name, struct text source, char id_out[RNG_UUID_BYTES])
+int standalone_start(void *self, const char *id, const char *name, struct definition *definition,
+                     char id_out[RNG_UUID_BYTES])
 {
     struct node *node = self;
     int rc;
     if (id == NULL) {
-        rc = start_new(node, name, source, id_out);
+        rc = start_new(node, name, definition, id_out);
     } else {
         struct standalone_pipeline *pipeline = map_get_cstr(&node->standalone, id);
         if (pipeline == NULL) return ERR_NOT_FOUND;
-        free(pipeline->source);
-        pipeline->source = mem_strndup(source.data, source.length);
+        definition_free(&pipeline->definition);
+        pipeline->definition = definition_take(definition);
         /* The state of a quarantined pipeline is only on disk. */
         struct run_origin origin = {0};
         if (pipeline->crashes >= QUARANTINE_CRASHES) origin = (struct run_origin){.epoch = pipeline->epoch};
@@ -140,6 +142,12 @@ int standalone_start(void *self, const char *id, const char *name, struct text s
     }
     save(node);
     return rc;
+}
+
+bool standalone_has_definition(void *self, const char *id, const struct definition *definition)
+{
+    const struct standalone_pipeline *pipeline = map_get_cstr(&((struct node *)self)->standalone, id);
+    return pipeline != NULL && definition_equal(&pipeline->definition, definition);
 }
 
 bool standalone_stop(void *self, const char *id)
@@ -179,11 +187,13 @@ void standalone_free(struct node *node)
 /* ---- Restoring ---- */
 static int restore_one(struct node *node, const struct json *object)
 {
-    const char *id = json_text_or(object, "id", ""), *name = json_text_or(object, "name", ""),
-               *source = json_text_or(object, "source", "");
+    const char *id = json_text_or(object, "id", ""), *name = json_text_or(object, "name", "");
+    OWNED(definition) definition = {0};
+    OWNED(text_builder) why = {0};
+    if (definition_read(&definition, object, &why) != 0) return ERR_CORRUPT;
     if (!text_is_name(text_of(id), RNG_UUID_BYTES - 1) || *name == '\0' || map_get_cstr(&node->standalone, id) != NULL)
         return ERR_CORRUPT;
-    struct standalone_pipeline *pipeline = add(node, id, name, text_of(source), json_u64_or(object, "epoch", 1));
+    struct standalone_pipeline *pipeline = add(node, id, name, &definition, json_u64_or(object, "epoch", 1));
     mem_replace(&pipeline->sessions, json_text_or(object, "sessions", NULL));
     pipeline->crashes = json_u64_or(object, "crashes", 0);
     return start_from(node, pipeline, &(struct run_origin){.epoch = pipeline->epoch});

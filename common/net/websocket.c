@@ -24,8 +24,6 @@
 
 enum websocket_state { WS_HANDSHAKE, WS_OPEN, WS_CLOSING, WS_CLOSED };
 
-#define MONITORED_QUEUE_FACTOR 32u /* Raises the queue limit if a stall timeout detects a peer that stops reading. */
-
 struct websocket {
     struct net_loop *loop;
     struct loop_member member;
@@ -47,6 +45,7 @@ struct websocket {
     char peer[CONNECTION_ADDRESS_BYTES];
     char local[CONNECTION_ADDRESS_BYTES];
     struct loop_task task; /* Runs start, and is later reused for report_closed. */
+    size_t exempt_bytes; /* Upper bound of the unsent bytes from websocket_send_exempt. */
     uint32_t stall_timeout_ms; /* 0 disables stall detection. */
     uint64_t stalled_since_ms; /* Time of the last observed progress, or 0 if no output is queued. */
     uint64_t stalled_bytes; /* Unacknowledged bytes at stalled_since_ms. */
@@ -375,15 +374,28 @@ static bool is_stalled(struct websocket *ws)
     return now_ms - ws->stalled_since_ms >= ws->stall_timeout_ms;
 }
 
-int websocket_send(struct websocket *ws, struct text message)
+static int send_message(struct websocket *ws, struct text message, size_t exempt_bytes)
 {
     if (ws->state != WS_OPEN) return ERR_CLOSED;
     if (message.length > LIMIT_WS_MESSAGE_BYTES_MAX) return ERR_TOO_BIG;
-    /* A worker receives all of its assignments at once, and each can carry table files. */
-    size_t queue_bytes_max = LIMIT_WS_QUEUE_BYTES_MAX * (ws->stall_timeout_ms > 0 ? MONITORED_QUEUE_FACTOR : 1);
-    if (connection_unsent_bytes(ws->connection) + message.length > queue_bytes_max || is_stalled(ws)) return ERR_FULL;
+    size_t unsent = connection_unsent_bytes(ws->connection);
+    exempt_bytes += ws->exempt_bytes < unsent ? ws->exempt_bytes : unsent;
+    if (unsent + message.length > LIMIT_WS_QUEUE_BYTES_MAX + exempt_bytes || is_stalled(ws)) return ERR_FULL;
+    ws->exempt_bytes = exempt_bytes;
+    /* The peer's heartbeats must still be read while a large queue drains. */
+    ws->connection->duplex_bytes_max = 2 * (size_t)LIMIT_WS_QUEUE_BYTES_MAX + exempt_bytes;
     send_frame(ws, WEBSOCKET_TEXT, message);
     return 0;
+}
+
+int websocket_send(struct websocket *ws, struct text message)
+{
+    return send_message(ws, message, 0);
+}
+
+int websocket_send_exempt(struct websocket *ws, struct text message)
+{
+    return send_message(ws, message, message.length);
 }
 
 void websocket_close(struct websocket *ws, unsigned code, const char *reason)

@@ -33,6 +33,9 @@ MUST_CHECK int websocket_connect(struct websocket **out, struct net_loop *loop, 
  * - ERR_TOO_BIG: the message exceeds LIMIT_WS_MESSAGE_BYTES_MAX.
  * - ERR_CLOSED: the socket is not open. */
 MUST_CHECK int websocket_send(struct websocket *socket, struct text message);
+/* Like websocket_send, but the message does not count against the queue limit. The caller must bound such messages by
+ * waiting for the queue to drain before each batch. */
+MUST_CHECK int websocket_send_exempt(struct websocket *socket, struct text message);
 /* Makes websocket_send fail once the peer has stopped reading (TCP zero window) for this long. A stall is detected only
  * when sending. The default of 0 disables the check. */
 void websocket_set_stall_timeout(struct websocket *socket, uint32_t stalled_ms_max);

@@ -414,7 +414,7 @@ struct stream_decl {
     struct arg_list args;
     LIST_OF(struct step) branches; /* The arguments of merge(), join() or sequence(). */
     LIST_OF(struct op) ops;
-    uint64_t fingerprint; /* see fingerprint.h */
+    uint64_t fingerprint, rows_fingerprint; /* see fingerprint.h */
     bool has_syntax_error;
     /* The checker sets the remaining fields. */
     struct match_list matches; /* Empty unless the stream is a sequence. */

@@ -134,7 +134,7 @@ static void finish_source(struct table_role *type, struct stream_decl *stream)
 /* An edit upstream of a loaded table changes its id, so that the table is loaded again. */
 static void hash_lineage(const struct checker *c, struct table_role *types, struct stream_decl *stream)
 {
-    uint64_t lineage = stream->fingerprint;
+    uint64_t lineage = stream->rows_fingerprint;
     for (uint32_t i = 0; i < stream->steps.count; i++) {
         const struct step *step = stream->steps.items[i];
         lineage = hash_word(lineage, is_own_source(stream, step) ? hash_source(&stream->from)

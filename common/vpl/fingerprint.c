@@ -3,10 +3,11 @@
 
 #include "common/base/bytes.h"
 #include "common/base/map.h"
+#include "common/base/mem.h"
 
 /* Work budget per token of the program. Once the budget is used up, the remaining streams are treated as depending on
  * all declarations. */
-#define WORK_PER_TOKEN 16u
+#define WORK_PER_TOKEN 32u
 
 struct declared {
     const struct statement *statement;
@@ -69,6 +70,35 @@ static uint64_t hash_stream(const struct statement *statement)
     }
     return significant;
 }
+static bool is_delivery_argument(const struct token *comma)
+{
+    static const char *const names[] = {"qos",       "share", "dead_letter", "sequence", "allowed_lateness",
+                                        "max_ahead", "idle"};
+    for (size_t i = 0; i < ARRAY_COUNT(names); i++)
+        if (text_is(comma[1].text, names[i])) return true;
+    return false;
+}
+/* Copies the tokens that determine a stream's events to `kept`, which must have room for all tokens. */
+static struct statement row_tokens(const struct statement *statement, struct token *kept)
+{
+    uint32_t count = 0;
+    bool is_skipped = false;
+    for (uint32_t i = 0, from_end = 0, depth = 0; i < statement->count; i++) {
+        const struct token *token = &statement->tokens[i];
+        bool is_operator =
+            depth == 0 && token->kind == TOKEN_DOT && i + 2 < statement->count && token[2].kind == TOKEN_PAREN_OPEN;
+        if (is_operator && is_output_operator(token + 1)) {
+            i = skip_arguments(statement, i + 2) - 1;
+            continue;
+        }
+        if (is_operator && text_is(token[1].text, "from")) from_end = skip_arguments(statement, i + 2) - 1;
+        depth += token->kind == TOKEN_PAREN_OPEN;
+        depth -= token->kind == TOKEN_PAREN_CLOSE;
+        if (i < from_end && depth == 1 && token->kind == TOKEN_COMMA) is_skipped = is_delivery_argument(token);
+        if (i >= from_end || !is_skipped) kept[count++] = *token;
+    }
+    return (struct statement){.tokens = kept, .count = count};
+}
 
 /* ---- Dependencies ---- */
 static bool is_declaring(const struct token *token)
@@ -111,6 +141,14 @@ static uint64_t hash_used(struct walk *walk, const struct statement *statement)
     return sum;
 }
 
+/* `all` is the hash of all declarations. */
+static uint64_t fingerprint_of(struct walk *walk, const struct statement *statement, uint64_t all)
+{
+    walk->stream++;
+    uint64_t used = hash_used(walk, statement), hashes[] = {hash_stream(statement), walk->work_left > 0 ? used : all};
+    return bytes_hash(BYTES_HASH_SEED, hashes, sizeof hashes);
+}
+
 void fingerprint_streams(struct front *front, const struct statement_list *statements)
 {
     struct walk walk = {.front = front};
@@ -124,10 +162,11 @@ void fingerprint_streams(struct front *front, const struct statement_list *state
     for (uint32_t i = 0; i < statements->count; i++) {
         struct stream_decl *stream = statements->items[i].stream;
         if (stream == NULL) continue;
-        walk.stream = i;
-        uint64_t used = hash_used(&walk, &statements->items[i]),
-                 hashes[] = {hash_stream(&statements->items[i]), walk.work_left > 0 ? used : all};
-        stream->fingerprint = bytes_hash(BYTES_HASH_SEED, hashes, sizeof hashes);
+        struct token *kept = mem_zalloc_array(statements->items[i].count, sizeof *kept);
+        struct statement rows = row_tokens(&statements->items[i], kept);
+        stream->fingerprint = fingerprint_of(&walk, &statements->items[i], all);
+        stream->rows_fingerprint = fingerprint_of(&walk, &rows, all);
+        free(kept);
     }
     map_free(&walk.names);
 }

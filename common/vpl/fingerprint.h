@@ -2,7 +2,10 @@
  *
  * A fingerprint is a hash of the stream's tokens and of all declarations that it uses, directly or indirectly. It
  * excludes connector declarations, comments, the stream's formatting, and the arguments of .to, .print and .log.
- * If a stream ends with several of these operators, only the first counts. */
+ * If a stream ends with several of these operators, only the first counts.
+ *
+ * The rows fingerprint decides whether an edit clears a lookup table downstream of the stream. It also excludes all
+ * output operators and the arguments of .from that cannot change a row. */
 #pragma once
 
 #include "common/vpl/ast.h"
@@ -17,5 +20,5 @@ struct statement_list {
     struct statement *items;
     uint32_t count;
 };
-/* Sets stream_decl.fingerprint for every stream in `statements`. */
+/* Sets both fingerprints of every stream in `statements`. */
 void fingerprint_streams(struct front *front, const struct statement_list *statements);

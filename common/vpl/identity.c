@@ -38,6 +38,11 @@ static void set_members(const struct builder *b, struct state_identity *identity
     identity->members = copies;
     identity->members_count = members.count;
 }
+static uint64_t hash_events(struct builder *b, const struct flow *flow)
+{
+    uint64_t fields = b->lineage.work_left > 0 ? lineage_of_event(&flow->scope.fields) : b->lineage.source_id;
+    return lineage_mix(lineage_mix(fields, flow->scope.time), flow->key);
+}
 /* `name` must be a static string. `definition` covers the operator's kind, key and parameters. */
 static struct state_identity *add_identity(struct builder *b, const struct flow *flow, const char *name,
                                            struct position at, uint64_t definition, struct lineage_fields members)
@@ -46,6 +51,7 @@ static struct state_identity *add_identity(struct builder *b, const struct flow 
     uint64_t id = lineage_mix(lineage_name(b->stream->name.text), definition);
     *identity = (struct state_identity){.id = b->lineage.work_left > 0 ? id : lineage_mix(id, b->lineage.source_id),
                                         .inputs_id = flow->inputs,
+                                        .events_id = hash_events(b, flow),
                                         .holds_times = true,
                                         .stream = copy_text(b, b->stream->name.text),
                                         .name = text_of(name),
@@ -190,11 +196,13 @@ static void identify_aggregate(struct builder *b, struct flow *flow, struct op *
     uint64_t shape = op == aggregate ? 0 : hash_operator(b, &scope, op),
              group = lineage_of(&b->lineage, &scope, aggregate->group);
     scope.state = lineage_mix(lineage_mix(shape, flow->key), group);
+    uint64_t events_id = hash_events(b, flow);
     if (aggregate->group != NULL) flow->key = group;
     scope.key = flow->key;
     (void)hash_operator(b, &scope, aggregate);
     op->identity = add_identity(b, flow, op->info->name, op->name.at, scope.state,
                                 find_calls(b, aggregate, program_window_has_bounds(&op->window)).members);
+    op->identity->events_id = events_id;
     op->identity->is_windowed = op != aggregate;
     op->identity->holds_times =
         op != aggregate && op->window.kind != PROGRAM_WINDOW_COUNT && op->window.kind != PROGRAM_WINDOW_WHILE;
@@ -227,7 +235,8 @@ static void identify_unnest(struct builder *b, struct flow *flow, const struct o
     struct lineage_fields parent = flow->scope.fields, fields = {.rest = lineage_mix(parent.rest, array)};
     for (uint32_t i = 0; i < parent.count; i++) {
         struct state_member field = parent.items[i];
-        field.id = lineage_mix(field.id, array);
+        bool is_copy = field.id == lineage_mix(parent.rest, field.key);
+        field.id = is_copy ? lineage_mix(fields.rest, field.key) : lineage_mix(field.id, array);
         lineage_add(&b->lineage, &fields, field);
     }
     lineage_sort(&fields);
@@ -254,6 +263,7 @@ static struct state_identity *identify_table(struct builder *b, const struct flo
     struct state_identity *table = add_identity(b, rows, "table", op->name.at, 0, members);
     table->id = op->table.id;
     table->stream = copy_text(b, op->step.source.text);
+    table->is_loaded_table = op->table.kind == PROGRAM_TABLE_LOADED;
     table->holds_times = false;
     table->is_rebuilt = op->table.kind != PROGRAM_TABLE_DERIVED;
     PUSH(b->lineage.front, &b->tables, table);
@@ -322,6 +332,17 @@ static uint64_t hash_modifiers(struct builder *b, const struct flow *flow)
     }
     return id;
 }
+/* A buffered event stores the index of its input, so the order of the inputs matters. */
+static uint64_t hash_step_events(struct builder *b)
+{
+    uint64_t id = 0;
+    for (uint32_t i = 0; i < b->stream->steps.count; i++) {
+        const struct step *step = b->stream->steps.items[i];
+        struct flow input = flow_of(b, step);
+        if (!step->is_table) id = lineage_mix(lineage_mix(id, lineage_name(step->source.text)), hash_events(b, &input));
+    }
+    return id;
+}
 struct parts {
     struct lineage_fields named; /* The fields of the steps or sides as expressions read them, such as `a.x`. */
     struct lineage_fields stored; /* The same fields as members of the identity, keyed by position. */
@@ -365,7 +386,7 @@ static struct lineage_scope identify_match(struct builder *b, const struct flow 
         const struct match_negation *negation = &match->negations.items[i];
         id = lineage_mix(lineage_mix(id, negation->active), hash_step(b, &parts, &negation->step));
     }
-    (void)add_identity(b, flow, "sequence", b->stream->source_at, id, parts.stored);
+    add_identity(b, flow, "sequence", b->stream->source_at, id, parts.stored)->events_id = hash_step_events(b);
     return (struct lineage_scope){.fields = lineage_overlay(&b->lineage, parts.named, &flow->scope.fields),
                                   .time = flow->scope.time};
 }
@@ -391,7 +412,7 @@ static void identify_join(struct builder *b, struct flow *flow)
         struct expr field = *stream->join.keys.items[i].field;
         id += lineage_mix(stream->join.keys.items[i].number, lineage_of(&b->lineage, &flow->scope, &field));
     }
-    (void)add_identity(b, flow, "join", stream->source_at, id, parts.stored);
+    add_identity(b, flow, "join", stream->source_at, id, parts.stored)->events_id = hash_step_events(b);
 }
 
 /* ---- Sources ---- */

@@ -7,7 +7,7 @@
 
 /* ---- Serialization ---- */
 struct identity_header {
-    uint64_t id, inputs_id;
+    uint64_t id, inputs_id, events_id;
     uint32_t members_count;
     uint8_t stream_bytes, name_bytes, holds_times, is_rebuilt;
 };
@@ -20,6 +20,7 @@ static void write_identity(const struct state_identity *identity, struct bytes_b
 {
     struct identity_header header = {.id = identity->id,
                                      .inputs_id = identity->inputs_id,
+                                     .events_id = identity->events_id,
                                      .members_count = identity->members_count,
                                      .stream_bytes = (uint8_t)identity->stream.length,
                                      .name_bytes = (uint8_t)identity->name.length,
@@ -57,6 +58,7 @@ static bool read_identity(struct state_identity *out, struct bytes *in, struct a
     struct state_member *members = arena_alloc(arena, (header.members_count + 1) * sizeof *members);
     *out = (struct state_identity){.id = header.id,
                                    .inputs_id = header.inputs_id,
+                                   .events_id = header.events_id,
                                    .holds_times = header.holds_times != 0,
                                    .is_rebuilt = header.is_rebuilt != 0,
                                    .members = members,
@@ -151,7 +153,7 @@ struct comparison {
     struct arena *arena;
 };
 /* How closely two operators of a stream must agree, from the best kind of pair to the worst. */
-enum likeness { LIKE_CALLS, LIKE_ID, LIKE_STREAM };
+enum likeness { LIKE_CALLS, LIKE_ID, LIKE_EVENTS, LIKE_STREAM };
 
 /* Returns the index of the first unpaired new operator that is like `old`, or after->count. */
 static uint32_t find_unpaired(const struct comparison *c, const struct state_identity *old, enum likeness likeness)
@@ -159,7 +161,9 @@ static uint32_t find_unpaired(const struct comparison *c, const struct state_ide
     for (uint32_t next = (uint32_t)(uintptr_t)map_get(&c->streams, old->stream); next > 0; next = c->next[next - 1]) {
         uint32_t i = next - 1;
         const struct state_identity *new = c->after->operators[i];
-        if (c->is_paired[i] || (likeness != LIKE_STREAM && new->id != old->id)) continue;
+        if (c->is_paired[i] || (likeness <= LIKE_ID && new->id != old->id)) continue;
+        if (likeness == LIKE_EVENTS && (new->events_id != old->events_id || !text_equal(new->name, old->name)))
+            continue;
         if (likeness != LIKE_CALLS || shares_call(old, new)) return i;
     }
     return c->after->count;
@@ -184,10 +188,20 @@ static struct state_change discard(const struct comparison *c, const struct stat
                                    enum state_effect effect, const char *cause)
 {
     OWNED(text_builder) loss = {0};
-    if (old->is_rebuilt) return (struct state_change){.effect = STATE_KEPT};
+    if (old->is_loaded_table && effect == STATE_RESET)
+        text_append_format(&loss, "the table `%.*s` is loaded again, and loses any rows that are not retained messages",
+                           TEXT_ARGS(old->stream));
+    if (old->is_rebuilt) return (struct state_change){.effect = STATE_KEPT, .note = copy_message(c, &loss)};
     text_append_format(&loss, "the state of `%.*s` in `%.*s` is %s because %s", TEXT_ARGS(old->name),
                        TEXT_ARGS(old->stream), effect == STATE_RESET ? "reset" : "discarded", cause);
     return (struct state_change){.effect = effect, .loss = copy_message(c, &loss)};
+}
+static bool may_reorder(const struct state_identity *identity)
+{
+    static const char *const never[] = {"table", "timer", "distinct", "limit", "first"};
+    for (size_t i = 0; i < ARRAY_COUNT(never); i++)
+        if (text_is(identity->name, never[i])) return false;
+    return true;
 }
 static void add_note(struct text_builder *note, const struct state_identity *new, const char *subject, const char *rest)
 {
@@ -216,6 +230,8 @@ static struct state_change keep(const struct comparison *c, const struct state_i
     add_note(&note, new, text_builder_cstr(&fields), "may be missing from events that are already stored");
     if (!c->keeps_clock && c->had_event_time)
         add_note(&note, new, "events that still wait for the watermark", "will be discarded");
+    else if (c->had_event_time && old->events_id != new->events_id &&fields.length == 0 && may_reorder(old))
+        add_note(&note, new, "any events in its reorder buffer", "keep the fields of the previous version");
     if (old->inputs_id != new->inputs_id)
         add_note(&note, new, "the existing state", "is kept, although an upstream topic or filter changed");
     return (struct state_change){.effect = loss.length > 0 ? STATE_RESET : STATE_KEPT,
@@ -237,6 +253,20 @@ static struct state_change change_of(const struct comparison *c, const struct st
     text_append_format(&cause, "the upstream definition of `%.*s` changed", TEXT_ARGS(field->label));
     return discard(c, old, STATE_RESET, cause.data);
 }
+/* The events in a reorder buffer have not been processed, so they remain valid if only the operator has changed. */
+static void pass_on_buffer(struct comparison *c, const struct state_identity *old, struct state_change *change)
+{
+    OWNED(text_builder) loss = {0};
+    if (change->successor != NULL || change->loss == NULL || !may_reorder(old)) return;
+    uint32_t at = c->keeps_clock ? find_unpaired(c, old, LIKE_EVENTS) : c->after->count;
+    if (at < c->after->count) {
+        c->is_paired[at] = true;
+        change->replacement = c->after->operators[at];
+    } else {
+        text_append_format(&loss, "%s; any events in its reorder buffer are lost", change->loss);
+        change->loss = copy_message(c, &loss);
+    }
+}
 
 const struct state_change *state_manifest_compare(const struct state_manifest *before,
                                                   const struct state_manifest *after, struct arena *arena)
@@ -253,6 +283,8 @@ const struct state_change *state_manifest_compare(const struct state_manifest *b
     pair_operators(&c, before, LIKE_CALLS, changes);
     pair_operators(&c, before, LIKE_ID, changes);
     for (uint32_t i = 0; i < before->count; i++) changes[i] = change_of(&c, before->operators[i], changes[i].successor);
+    for (uint32_t i = 0; c.had_event_time && i < before->count; i++)
+        pass_on_buffer(&c, before->operators[i], &changes[i]);
     map_free(&c.streams);
     return changes;
 }

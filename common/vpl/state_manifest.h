@@ -27,6 +27,7 @@ struct state_identity { /* Describes the state of one operator. */
     uint64_t
         id; /* Hash of the stream name, the operator, its key and the parameters that give the state its meaning. */
     uint64_t inputs_id; /* Hash of the upstream topics and filters. State survives changes to them. */
+    uint64_t events_id; /* Hash of the fields, time and partition key of the incoming events. */
     bool holds_times; /* The state is meaningless under another clock. */
     bool is_windowed; /* A new call is null in open windows. Otherwise it starts empty. */
     bool is_rebuilt; /* The state is recreated automatically, so discarding it is not a loss. */
@@ -34,6 +35,7 @@ struct state_identity { /* Describes the state of one operator. */
     const struct state_member *members; /* Sorted by key, without duplicates. */
     uint32_t members_count;
     /* The remaining fields are not serialized. */
+    bool is_loaded_table;
     uint32_t index; /* Index in the manifest. */
     uint32_t stream_index; /* Index in program.streams. For a table, this is the stream of a reader. */
     uint32_t line, column;
@@ -61,6 +63,8 @@ enum state_effect {
 struct state_change { /* The effect of an update on one operator of the old program. */
     enum state_effect effect;
     const struct state_identity *successor; /* The operator that receives the remaining state, or NULL. */
+    /* If there is no successor, the edited operator that receives the events of the reorder buffer, or NULL. */
+    const struct state_identity *replacement;
     const char *loss; /* Describes the discarded state. NULL if the effect is STATE_KEPT. */
     const char *note; /* Describes other consequences for the results, or NULL. */
 };

@@ -264,6 +264,47 @@ static void put_state_message(const struct loss_report *report, enum diag_severi
     free(diag.message);
 }
 
+static const struct program_match *sequence_of(const struct program *program, const struct state_identity *identity)
+{
+    const struct program_stream *stream = &program->streams[identity->stream_index];
+    for (uint32_t i = 0; i < stream->operators_count; i++)
+        if (stream->operators[i].identity == identity && stream->operators[i].kind == OPERATOR_MATCH)
+            return stream->operators[i].match;
+    return NULL;
+}
+
+/* True if the runs of `old` may lack the events of a repeated step that `capture` reads. */
+static bool lacks_events(const struct program_match *old, const struct program_capture *capture)
+{
+    bool reads_earlier = capture->kind == PROGRAM_CAPTURE_EVENT || capture->kind == PROGRAM_CAPTURE_AGGREGATE ||
+                         (capture->kind == PROGRAM_CAPTURE_ELEMENT && capture->index != -1);
+    if (!reads_earlier || capture->step >= old->steps_count || !program_loop_repeats(old->steps[capture->step].loop))
+        return false;
+    for (uint32_t i = 0; i < old->captures_count; i++) {
+        const struct program_capture *stored = &old->captures[i];
+        bool is_same = stored->kind == capture->kind && stored->aggregate == capture->aggregate &&
+                       stored->argument.id == capture->argument.id && stored->index == capture->index;
+        if (stored->step == capture->step && (is_same || stored->kind == PROGRAM_CAPTURE_EVENT)) return false;
+    }
+    return true;
+}
+
+static void put_loop_note(const struct loss_report *report, const struct program_match *old,
+                          const struct state_identity *successor)
+{
+    OWNED(text_builder) note = {0};
+    const struct program_match *new = old == NULL || successor == NULL ? NULL : sequence_of(report->program, successor);
+    for (uint32_t i = 0; new != NULL &&i < new->captures_count; i++) {
+        if (!lacks_events(old, &new->captures[i])) continue;
+        text_append_format(
+            &note,
+            "`sequence` in `%.*s`: a new expression over the events of a repeated step may be null in pending runs",
+            TEXT_ARGS(successor->stream));
+        put_state_message(report, DIAG_INFO, successor->stream, successor, note.data);
+        return;
+    }
+}
+
 /* Reports the effect of an update on each stateful operator of `old`, the program of `before`. */
 static void put_state_changes(const struct loss_report *report, const struct group *group, const struct program *old,
                               const struct spec_pipeline *before, const struct spec_pipeline *next)
@@ -277,11 +318,12 @@ static void put_state_changes(const struct loss_report *report, const struct gro
         struct text name = old->manifest.operators[i]->stream;
         const struct program_stream *stream =
             change->successor == NULL ? NULL : &report->program->streams[change->successor->stream_index];
-        if (old->manifest.operators[i]->is_rebuilt) continue;
+        if (old->manifest.operators[i]->is_rebuilt && stream != NULL) continue;
         if (stream == NULL || has_same_partitioning(before, next) ||
             (uses_barrier && program_is_keyed_by(stream, next->partition_key))) {
             if (change->loss != NULL) put_state_message(report, DIAG_WARNING, name, change->successor, change->loss);
             if (change->note != NULL) put_state_message(report, DIAG_INFO, name, change->successor, change->note);
+            put_loop_note(report, sequence_of(old, old->manifest.operators[i]), change->successor);
         } else if (stream != reported) {
             OWNED(text_builder) message = {0};
             text_append_format(&message,

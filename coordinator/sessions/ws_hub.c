@@ -112,21 +112,27 @@ bool ws_hub_is_leaderless(const struct ws_hub *hub)
 /* ---- Sending messages ---- */
 static void session_end(struct ws_session *s, unsigned code, enum worker_reason cause, const char *message);
 
-static void session_send_text(void *arg, struct text message)
+static void session_send_text(struct ws_session *s, struct text message,
+                              int (*enqueue)(struct websocket *, struct text))
 {
-    struct ws_session *s = arg;
     if (s->socket == NULL || s->phase == WS_ENDED) return;
     s->sent_ms = clock_monotonic_ms();
     /* The worker is not reading. It receives all assignments again when it reconnects. */
-    if (websocket_send(s->socket, message) == ERR_FULL)
+    if (enqueue(s->socket, message) == ERR_FULL)
         session_end(s, WS_CLOSE_GOING_AWAY, WORKER_REASON_CLOSED, "The worker is not reading messages fast enough");
+}
+
+/* A worker receives all of its assignments at once, and their table files can exceed the queue limit. */
+static void send_assignments(void *arg, struct text message)
+{
+    session_send_text(arg, message, websocket_send_exempt);
 }
 
 static void session_send(struct ws_session *s, const struct ws_frame *frame)
 {
     OWNED(text_builder) message = {0};
     ws_frame_write(&message, frame);
-    session_send_text(s, text_builder_view(&message));
+    session_send_text(s, text_builder_view(&message), websocket_send);
 }
 
 static void session_error(struct ws_session *s, const char *code, const char *format, ...) PRINTF_LIKE(3, 4);
@@ -418,7 +424,7 @@ static void session_step(struct ws_session *s, uint64_t members, uint64_t now)
     }
     if (is_registered && ws_hub_can_confirm(s->hub) && websocket_unsent_bytes(s->socket) <= PUSH_UNSENT_BYTES_MAX)
         push_step(&s->push, backend_control(s->hub->backend), worker,
-                  &(struct ws_desired_sink){.arg = s, .send = session_send_text, .on_oversized = on_too_large});
+                  &(struct ws_desired_sink){.arg = s, .send = send_assignments, .on_oversized = on_too_large});
 }
 
 void ws_hub_wake(struct ws_hub *hub)

@@ -1,11 +1,12 @@
 """Tests lookup tables and topic keys with a real broker. PERUN_TABLE_ROWS sets the size of the large table."""
 import json
 import os
+import re
 import subprocess
 
 import pytest
 
-from tests.harness.cluster import Broker, Cluster, binary
+from tests.harness.cluster import Broker, Cluster, Worker, binary
 from tests.harness.load import new_client
 from tests.harness.process import Process, free_port, wait_until
 
@@ -83,6 +84,73 @@ def test_a_table_survives_edits_and_a_takeover_during_loading(plant):
     wait_until(lambda: (placement()["standby"] or {}).get("in_sync"), 30, "the standby")
     cluster.worker(placement()["worker_id"]).kill()
     assert devices.look_up(1, 2, ROWS - 1, ROWS) == [None, None, 1 - ROWS, None]
+
+
+@pytest.mark.parametrize("client", ["native", "paho"])
+def test_a_refresh_deletes_only_rows_that_lost_their_retained_message(plant, client):
+    cluster, devices = plant
+    cluster.add_mqtt_connector("other", client=client)
+    program = (RETAINED + RULE % "high").replace("mq", "other")
+    devices.retain_rows(2)
+    deploy(cluster, program)
+    assert devices.look_up(1) == [2]
+    devices.publish("limit/2", {"tank": 2, "high": 3}, retain=True)
+    devices.publish("limit/3", {"tank": 3, "high": 4})
+    assert devices.look_up(2, 3) == [3, 4]
+    deploy(cluster, program.replace('"limit/+"', '"limit/+", qos: 0'))
+    assert devices.look_up(2, 3) == [3, 4]
+    for worker in cluster.workers:
+        worker.kill()
+    for tank in (1, 2):
+        devices.publish(f"limit/{tank}", None, retain=True)
+    for worker in cluster.workers:
+        worker.start()
+    wait_until(lambda: any(" deleted=2" in line for line in loads(cluster)), 60, "the refresh")
+    devices.publish("level/last", {"tank": 9})
+    wait_until(lambda: [9, None] in devices.outputs, 60, "any repeated outputs")
+    devices.outputs = []
+    assert devices.look_up(0, 1, 2, 3) == [1, None, None, 4]
+
+
+def test_a_dry_run_reports_reloads_reorder_buffers_and_repeated_steps(plant):
+    cluster, devices = plant
+    program = (
+        RETAINED
+        + """    .where(tank < 9)
+stream In = Level.from(mq, topic: "level/+", time: ts)
+stream Out = In.lookup(Limits, tank).partition_by(tank % 9).changed(cm)
+stream Run = In as a -> In{3} as b .partition_by(tank).emit(s: sum(b.cm * 9))"""
+    )
+    deploy(cluster, program)
+    spec = {"name": "g", "pipelines": [{"name": "p", "source": program.replace("9", "8")}]}
+
+    def preview():
+        return str(cluster.api().request("PUT", "pipeline-groups/g?dry_run=true", spec).json)
+
+    wait_until(lambda: "`Limits` is loaded again" in preview(), 60, "the pipeline to have state")
+    assert "reorder buffer are lost" in preview() and "null in pending runs" in preview()
+
+
+def test_a_standalone_worker_keeps_files_and_the_budget_across_a_restart(plant):
+    cluster, devices = plant
+    worker = Worker(cluster, "alone", None, ["--state-dir", cluster.folder / "alone"]).start()
+    cluster.workers.append(worker)
+    source = f'connector mq = mqtt(host: "127.0.0.1", port: {cluster.broker.port})\ntable Limits = csv("l.csv")\n'
+    body = {"name": "p", "source": source + RULE % "high" + ".distinct(tank)", "state": {"budget": "1MiB"}}
+
+    def create(high, **fields):
+        wait_until(lambda: worker.api.get("/readyz").status == 200, 30, "the worker")
+        return worker.api.post(
+            "/api/v1/pipelines", {**body, "files": {"l.csv": f"tank,high\n1,{high}"}, **fields}
+        ).status
+
+    assert [create(7, state={"budget": "1"}), create(7, files=[]), create(7)] == [422, 400, 201]
+    worker.process.wait_line("state=running")
+    worker.process.terminate()
+    worker.start()
+    assert devices.look_up(1) == [7]
+    assert [create(7), create(8), create(7, state={})] == [200, 409, 409]
+    wait_until(lambda: re.search(rb"budget_bytes{.*} 1048576", worker.api.get("/metrics").body), 30, "the budget")
 
 
 @pytest.mark.parametrize("key", ["topic(1)", "ids.dev"])

@@ -66,11 +66,13 @@ void worker_api_pipeline_get(struct call *call)
 
 /* ---- Create, reload and delete (standalone only) ---- */
 /* Responds with 422 and returns false if the program does not compile. */
-static bool source_compiles(struct call *call, struct text source)
+static bool source_compiles(struct call *call, const struct definition *definition)
 {
     OWNED(diag_list) diagnostics = {0};
     struct program *program = NULL;
-    int rc = vpl_compile(&program, source, &(struct vpl_options){.mode = VPL_DEPLOY, .zones = &tzdata}, &diagnostics);
+    int rc = vpl_compile(&program, text_of(definition->source),
+                         &(struct vpl_options){.mode = VPL_DEPLOY, .zones = &tzdata, .bundle = definition->files},
+                         &diagnostics);
     program_free(program);
     if (rc != 0) {
         OWNED(text_builder) extra = {0};
@@ -83,18 +85,14 @@ static bool source_compiles(struct call *call, struct text source)
     }
     return rc == 0;
 }
-/* Gets and validates the `source` field of the request. On failure, sends an error response and returns false. */
-static bool call_source(struct call *call, struct text *out)
+/* Reads and validates the definition in the request. On failure, sends an error response and returns false. */
+static bool call_definition(struct call *call, struct definition *out)
 {
-    if (json_as_text(json_get(call->body, "source"), out) != 0) {
-        call_fail(call, 400, "invalid_request", "source must be a string");
-        return false;
-    }
-    if (out->length > LIMIT_VPL_SOURCE_BYTES_MAX) {
-        call_fail(call, 422, "invalid_spec", "source is longer than %u bytes", LIMIT_VPL_SOURCE_BYTES_MAX);
-        return false;
-    }
-    return source_compiles(call, *out);
+    OWNED(text_builder) why = {0};
+    int rc = definition_read(out, call->body, &why);
+    if (rc == ERR_TYPE) call_fail(call, 400, "invalid_request", "%s", text_builder_cstr(&why));
+    if (rc == ERR_INVALID) call_fail(call, 422, "invalid_spec", "%s", text_builder_cstr(&why));
+    return rc == 0 && source_compiles(call, out);
 }
 static void respond_started(struct call *call, const struct host_view *pipeline, bool is_reload)
 {
@@ -123,10 +121,11 @@ static void on_wait_timeout(void *arg)
     struct call *call = arg;
     call->on_state(call, true);
 }
-static void call_start(struct call *call, const char *id, const char *name, struct text source, unsigned status)
+static void call_start(struct call *call, const char *id, const char *name, struct definition *definition,
+                       unsigned status)
 {
     char new_id[37] = "";
-    int rc = call->api->backend.start(call->api->backend.self, id, name, source, new_id);
+    int rc = call->api->backend.start(call->api->backend.self, id, name, definition, new_id);
     if (rc == ERR_FULL) {
         call_fail(call, 503, "overloaded",
                   "the worker has reached its pipeline limit; delete a pipeline or raise --max-pipelines");
@@ -160,7 +159,7 @@ static void on_name_search(void *arg, const struct host_view *pipeline)
 void worker_api_pipelines_create(struct call *call)
 {
     struct name_search search = {0};
-    struct text source;
+    OWNED(definition) definition = {0};
     if (json_as_text(json_get(call->body, "name"), &search.name) != 0) {
         call_fail(call, 400, "invalid_request", "name must be a string");
         return;
@@ -169,25 +168,25 @@ void worker_api_pipelines_create(struct call *call)
         call_fail(call, 422, "invalid_spec", "name must match [A-Za-z0-9][A-Za-z0-9_.-]{0,127}");
         return;
     }
-    if (!call_source(call, &source)) return;
+    if (!call_definition(call, &definition)) return;
     host_each(call->api->backend.host, on_name_search, &search);
     if (search.found.pipeline_id == NULL) {
-        call_start(call, NULL, search.name.data, source, 201);
-    } else if (text_equal(search.found.source, source)) {
+        call_start(call, NULL, search.name.data, &definition, 201);
+    } else if (call->api->backend.has_definition(call->api->backend.self, search.found.pipeline_id, &definition)) {
         call->wait_status = 200;
         respond_started(call, &search.found, false);
     } else {
-        call_fail(call, 409, "pipeline_exists", "a pipeline named %s already exists with a different source",
+        call_fail(call, 409, "pipeline_exists", "a pipeline named %s already exists with a different definition",
                   search.found.name);
     }
 }
 void worker_api_pipeline_reload(struct call *call)
 {
     struct host_view pipeline;
-    struct text source;
-    if (!call_pipeline(call, &pipeline) || !call_source(call, &source)) return;
+    OWNED(definition) definition = {0};
+    if (!call_pipeline(call, &pipeline) || !call_definition(call, &definition)) return;
     char *name = mem_strdup(pipeline.name);
-    call_start(call, call->id, name, source, 200);
+    call_start(call, call->id, name, &definition, 200);
     free(name);
 }
 void worker_api_pipeline_delete(struct call *call)

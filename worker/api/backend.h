@@ -2,6 +2,7 @@
  * API does not depend on the agent. All functions run on the control loop. */
 #pragma once
 
+#include "worker/api/definition.h"
 #include "worker/host/host.h"
 
 struct worker_status {
@@ -23,7 +24,8 @@ struct worker_backend { /* Borrowed until worker_api_free. */
     /* ---- Standalone only ---- */
     /* Starts a program that is known to compile. If `id` is NULL, creates a pipeline and writes its id to id_out.
      * Otherwise restarts that pipeline with a new epoch. Returns ERR_NOT_FOUND for an unknown id, or ERR_FULL if the
-     * worker is at capacity. */
-    int (*start)(void *self, const char *id, const char *name, struct text source, char id_out[37]);
+     * worker is at capacity. May take the content of *definition. */
+    int (*start)(void *self, const char *id, const char *name, struct definition *definition, char id_out[37]);
+    bool (*has_definition)(void *self, const char *id, const struct definition *definition);
     bool (*stop)(void *self, const char *id); /* Stops a pipeline and deletes its broker sessions. */
 };

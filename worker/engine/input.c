@@ -785,11 +785,13 @@ const char *pipeline_load_rows(struct pipeline *p, enum table_scope scope, uint3
     if (source.length == 0 || !input_match(p, route, topic)) return NULL;
     for (const struct source *one = p->sources; one < p->sources + p->sources_count; one++)
         has_format[one->from->is_value] |= one->is_matched && one->from->feeds_table;
+    p->load_ms = (int64_t)now_ms;
     enum scan_status status = has_format[false] ? load_objects(p, scope, source, now_ms) : SCAN_OK;
     p->pending_events.is_value = true;
     if (has_format[true] && (status = wrap_value(p, source)) == SCAN_OK)
         status = load_object(p, scope, text_builder_view(&p->value), now_ms);
     p->pending_events = (struct pending_events){0};
+    p->load_ms = 0;
     return status == SCAN_OK ? NULL : pipeline_reject_reasons[status - SCAN_MALFORMED];
 }
 

@@ -13,6 +13,11 @@ enum { ROW_TOPIC = TOPIC_INDEX_VALUE, ROW_FIELDS, ROW_HAS_PARTS, ROW_VALUES };
 /* A cell with this key marks a table as loaded. No row has an empty key. */
 #define LOADED_KEY ((struct key){.data = ""})
 
+struct row_origin { /* The raw bytes of a row's cell. */
+    uint64_t source_id; /* The source that stores a message for the row's topic, or 0 if none is known. */
+    int64_t load_ms; /* The time of the last load that supplied the row, or 0. */
+};
+
 struct table {
     struct stage *stage; /* The first lookup, whose store holds the rows. */
     const struct program_lookup *lookup;
@@ -80,7 +85,26 @@ void lookup_run(struct pipeline *p, struct stage *stage, const struct event *eve
 static void table_open(struct stage *stage, struct store_layout *layout)
 {
     (void)stage;
-    layout->head.values = ROW_VALUES;
+    layout->head = (struct store_record){.values = ROW_VALUES, .bytes = sizeof(struct row_origin)};
+}
+
+/* Returns an id that is not 0 and that stays the same across edits of other sources. */
+static uint64_t source_id_of(const struct pipeline *p, const struct source *source)
+{
+    struct text connector = p->program->connectors[source->from->connector].name;
+    return text_hash(text_hash(BYTES_HASH_SEED, connector), source->from->topic) | 1;
+}
+
+/* Call before overwriting the row's topic. A message that is not stored leaves its topic's stored message in place. */
+static void record_origin(struct pipeline *p, const struct table *table, struct cell *cell)
+{
+    struct row_origin *origin = cell_bytes(&table->stage->store, cell);
+    struct value topic = retained_get(&cell->head[ROW_TOPIC], &p->vm.work);
+    if (topic.kind != VALUE_STRING || !text_equal(value_text(topic), text_builder_view(p->vm.topic)))
+        origin->source_id = 0;
+    if (p->load_ms != 0) origin->load_ms = p->load_ms;
+    for (uint32_t i = 0; (p->is_input_stored || p->load_ms != 0) && i < p->sources_count; i++)
+        if (table->has_source[i] && p->sources[i].is_matched) origin->source_id = source_id_of(p, &p->sources[i]);
 }
 
 /* Returns the `time:` of the current message, because rows can bypass the event-time clock. */
@@ -108,6 +132,7 @@ static bool table_on_row(struct pipeline *p, struct stage *stage, const struct e
     /* Storing an event is free, so that it cannot affect the program's results. */
     uint64_t steps_left = work_suspend(work);
     bool has_parts = event->kind == EVENT_BUILT && event->has_parts;
+    if (table->lookup->kind == PROGRAM_TABLE_LOADED) record_origin(p, table, cell);
     retained_set(&stage->store.pool, &cell->head[ROW_TOPIC], work, value_string(text_builder_view(p->vm.topic)));
     retained_set(&stage->store.pool, &cell->head[ROW_FIELDS], work, event_as_part(work, &row));
     retained_set(&stage->store.pool, &cell->head[ROW_HAS_PARTS], work, has_parts ? value_bool(true) : value_null());
@@ -199,6 +224,50 @@ struct text *pipeline_table_filters(const struct pipeline *p, enum table_scope s
         if (is_needed && p->sources[i].route == route) filters[(*count)++] = p->sources[i].from->topic;
     }
     return filters;
+}
+
+static uint64_t sweep_source(struct store *store, struct row_origin loaded)
+{
+    uint32_t count = store->count;
+    bool has_rows = false;
+    for (uint32_t i = 0; !has_rows && i < store->cells_used; i++)
+        has_rows = store->cells[i] != NULL && memcmp(cell_bytes(store, store->cells[i]), &loaded, sizeof loaded) == 0;
+    for (uint32_t i = 0; has_rows && i < store->cells_used; i++) {
+        if (store->cells[i] == NULL) continue;
+        const struct row_origin *origin = cell_bytes(store, store->cells[i]);
+        if (origin->source_id == loaded.source_id && origin->load_ms != loaded.load_ms)
+            store_remove(store, store->cells[i]);
+    }
+    return count - store->count;
+}
+
+uint64_t pipeline_sweep_rows(struct pipeline *p, enum table_scope scope, uint32_t route, uint64_t load_ms)
+{
+    uint64_t deleted = 0;
+    for (uint32_t i = 0; i < p->sources_count; i++) {
+        struct row_origin loaded = {source_id_of(p, &p->sources[i]), (int64_t)load_ms};
+        for (uint32_t k = 0; p->sources[i].route == route && k < p->tables_count; k++)
+            if (p->tables[k].has_source[i] && is_in_scope(&p->tables[k], scope))
+                deleted += sweep_source(&p->tables[k].stage->store, loaded);
+    }
+    return deleted;
+}
+
+void pipeline_set_input_stored(struct pipeline *p, bool is_stored)
+{
+    p->is_input_stored = is_stored;
+}
+
+bool pipeline_mark_stale(struct pipeline *p, uint32_t route)
+{
+    bool has_changed = false;
+    for (uint32_t i = 0; i < p->tables_count; i++) {
+        struct store *store = &p->tables[i].stage->store;
+        struct cell *mark = pipeline_table_reads(p, i, TABLES_LOADABLE, route) ? store_find(store, LOADED_KEY) : NULL;
+        has_changed |= mark != NULL;
+        if (mark != NULL) store_remove(store, mark);
+    }
+    return has_changed;
 }
 
 bool pipeline_mark_loaded(struct pipeline *p, uint32_t table)

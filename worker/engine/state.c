@@ -184,6 +184,9 @@ static void report_reset(struct text_builder *reset_reason, struct text name, bo
 static struct stage *successor_of(const struct pipeline *p, const struct snapshot *snapshot, struct section section)
 {
     const struct state_identity *identity = snapshot->changes[section.identity].successor;
+    /* Repartitioning needs the stored keys, which may not fit an edited operator. */
+    if (identity == NULL && section.role == ROLE_REORDER_BUFFER && snapshot->partitioning_id == p->partitioning_id)
+        identity = snapshot->changes[section.identity].replacement;
     if (section.role != ROLE_OPERATOR && !snapshot->keeps_clock) return NULL;
     for (uint32_t i = 0; i < p->stateful_count; i++)
         if (p->stateful_stages[i]->op->identity == identity && role_of(p->stateful_stages[i]) == section.role)
@@ -212,7 +215,8 @@ static int read_section(struct pipeline *p, struct snapshot *snapshot, const str
     if (rc != 0 && rc != ERR_TYPE) return rc;
     if ((rc == 0 && effect == STATE_KEPT) || old->is_rebuilt || section.role == ROLE_KEY_CLOCKS) return 0;
     snapshot->has_loss = true;
-    if (effect != STATE_REMOVED) report_reset(reset_reason, old->stream, is_repartitioned);
+    if (effect != STATE_REMOVED || section.role == ROLE_REORDER_BUFFER)
+        report_reset(reset_reason, old->stream, is_repartitioned);
     return 0;
 }
 

@@ -179,6 +179,8 @@ struct pipeline {
     uint32_t tables_count;
     /* Unless this is TABLES_NONE, the current event only updates these tables and produces no output. */
     enum table_scope rows_only;
+    int64_t load_ms; /* The time of the load during pipeline_load_rows(), otherwise 0. */
+    bool is_input_stored; /* See pipeline_set_input_stored(). */
     /* The program clock, up to which timers have fired. It follows the watermark or the wall clock. Operators use the
      * time of the current event or timer instead, which is vm.now_ms. */
     int64_t clock_ms;

@@ -24,5 +24,13 @@ struct text *pipeline_table_filters(const struct pipeline *pipeline, enum table_
  * does not count as an input. Returns NULL, or one of pipeline_reject_reasons if the payload is invalid. */
 const char *pipeline_load_rows(struct pipeline *pipeline, enum table_scope scope, uint32_t route, struct text topic,
                                struct bytes payload, uint64_t now_ms);
+/* Call after pipeline_load_rows() has received all stored messages of `route` with the time `load_ms`. Deletes the rows
+ * whose stored message no longer exists, and returns their number. A source that supplied no rows keeps all of its
+ * rows, because its broker has probably restarted without persistence. */
+uint64_t pipeline_sweep_rows(struct pipeline *pipeline, enum table_scope scope, uint32_t route, uint64_t load_ms);
+/* Sets whether the source stores the following inputs for later loads, like retained MQTT messages. Initially false. */
+void pipeline_set_input_stored(struct pipeline *pipeline, bool is_stored);
+/* Records in the state that the tables of `route` must be loaded again. Returns false if this changes nothing. */
+bool pipeline_mark_stale(struct pipeline *pipeline, uint32_t route);
 /* Records in the state that the table is complete. Returns false if it is not a loadable table. */
 bool pipeline_mark_loaded(struct pipeline *pipeline, uint32_t table);

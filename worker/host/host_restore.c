@@ -179,6 +179,7 @@ static void load_savepoint(struct state_job *job)
     if (job->rc != 0) return;
     replication->copy.generation = head->generation;
     replication->copy.version = head->version;
+    job->instance->handoff.is_state_outdated = head->is_reset;
     if (head->is_reset) replication->fence_unchecked = 0;
     if (job->is_claim) savepoint_write(job->savepoint, job->instance, job->instance->pipeline_id);
 }

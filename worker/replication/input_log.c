@@ -7,7 +7,8 @@
 struct head { /* Followed by the topic, the payload and a checksum of all three. */
     uint64_t number, offset;
     uint32_t topic_bytes, payload_bytes;
-    uint16_t partition, channel, subscription, kind;
+    uint16_t partition, channel, subscription;
+    uint8_t kind, is_retained;
 };
 
 void input_record_write(struct bytes_buffer *out, const struct input_record *record)
@@ -19,7 +20,8 @@ void input_record_write(struct bytes_buffer *out, const struct input_record *rec
                         .partition = record->position.partition,
                         .channel = record->channel,
                         .subscription = record->subscription,
-                        .kind = (uint16_t)record->kind};
+                        .kind = (uint8_t)record->kind,
+                        .is_retained = record->is_retained};
     size_t begin = out->length;
     bytes_buffer_append(out, &head, sizeof head);
     if (record->topic.length > 0) bytes_buffer_append(out, record->topic.data, record->topic.length);
@@ -32,7 +34,8 @@ enum input_found input_record_read(struct bytes *in, struct input_record *out)
     struct head head;
     if (!bytes_take(&rest, &head, sizeof head)) return INPUT_INCOMPLETE;
     uint32_t limit = head.kind == INPUT_STATE ? LIMIT_STATE_SERIALIZED_BYTES_MAX : LIMIT_BODY_BATCH_BYTES_MAX;
-    if (head.kind > INPUT_CLOCK_STEP || head.topic_bytes > UINT16_MAX || head.payload_bytes > limit)
+    if (head.kind > INPUT_TABLES_STALE || head.is_retained > 1 || head.topic_bytes > UINT16_MAX ||
+        head.payload_bytes > limit)
         return INPUT_CORRUPT;
     if (!bytes_cut(&rest, head.topic_bytes, &topic) || !bytes_cut(&rest, head.payload_bytes, &payload) ||
         !bytes_cut(&rest, BYTES_CRC_BYTES, &crc))
@@ -46,6 +49,7 @@ enum input_found input_record_read(struct bytes *in, struct input_record *out)
                                  .channel = head.channel,
                                  .position = {head.offset, head.partition},
                                  .subscription = head.subscription,
+                                 .is_retained = head.is_retained != 0,
                                  .number = head.number,
                                  .topic = text_slice((const char *)topic.data, topic.length),
                                  .payload = payload};

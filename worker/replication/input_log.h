@@ -37,11 +37,14 @@ enum input_kind {
     INPUT_LISTENING, /* `subscription` is the channel's new listening state. */
     INPUT_RESTART, /* The pipeline was down since the previous record. */
     INPUT_CLOCK_STEP, /* The wall clock jumped from `position.offset` to `number`. */
+    INPUT_ROWS_END, /* Follows the INPUT_ROWS records of a complete load, with the same time and scope. */
+    INPUT_TABLES_STALE, /* The channel's lookup tables may have missed updates. */
 };
 static inline bool input_kind_has_time(enum input_kind kind) /* True for the records that run the engine. */
 {
     return kind == INPUT_MESSAGE || kind == INPUT_CLOCK || kind == INPUT_EVENT || kind == INPUT_LISTENING ||
-           kind == INPUT_RESTART || kind == INPUT_CLOCK_STEP || kind == INPUT_ROWS || kind == INPUT_TABLE_LOADED;
+           kind == INPUT_RESTART || kind == INPUT_CLOCK_STEP || kind == INPUT_ROWS || kind == INPUT_TABLE_LOADED ||
+           kind == INPUT_ROWS_END || kind == INPUT_TABLES_STALE;
 }
 #define INPUT_DIVERGED UINT64_MAX /* A standby sends this instead of a count if its output hash differs. */
 struct input_record { /* A decoded record borrows from the input buffer. */
@@ -49,6 +52,7 @@ struct input_record { /* A decoded record borrows from the input buffer. */
     uint16_t channel; /* Channel index, for records that refer to a channel. */
     struct position position; /* For INPUT_MESSAGE. */
     uint16_t subscription; /* For INPUT_MESSAGE. See struct connection_message. */
+    bool is_retained; /* For INPUT_MESSAGE. */
     uint64_t number; /* Time in milliseconds, unless enum input_kind specifies otherwise. */
     struct text topic;
     struct bytes payload;

@@ -67,6 +67,7 @@ static inline bool evaluate(struct channel *channel, const struct connection_mes
     struct pipeline *pipeline = instance->pipeline;
     struct pipeline_result result;
     if (instance->partition_replicas > 0) pipeline_set_replicas(pipeline, message->subscription);
+    if (UNLIKELY(message->is_retained)) pipeline_set_input_stored(pipeline, true);
     instance->data->input = channel;
     activity_begin(&instance->data->owner);
     bool is_started = bookmark->elements_left > 0 || bookmark->has_value != 0;
@@ -87,6 +88,7 @@ static inline bool evaluate(struct channel *channel, const struct connection_mes
     if (result.has_more) *bookmark = pipeline_suspend(pipeline);
     activity_end();
     instance->data->input = NULL;
+    if (UNLIKELY(message->is_retained)) pipeline_set_input_stored(pipeline, false);
     return is_ready && !result.has_more;
 }
 
@@ -116,6 +118,7 @@ bool channel_process(struct channel *channel, const struct connection_message *m
                                                   .position = message->position,
                                                   .number = now_ms,
                                                   .subscription = (uint16_t)message->subscription,
+                                                  .is_retained = message->is_retained,
                                                   .topic = message->topic,
                                                   .payload = message->payload});
     if (!evaluate(channel, message, now_ms, &bookmark)) channel_suspend(channel, message, now_ms, bookmark);

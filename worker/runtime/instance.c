@@ -264,7 +264,7 @@ void instance_open(struct instance *instance)
     data->channel_events = &channel_events;
     for (uint32_t i = 0; i < instance->channels_count; i++)
         if (!instance->channels[i].is_retired) channel_open(&instance->channels[i]);
-    tables_start(instance);
+    tables_start(instance, instance->handoff.is_state_outdated ? TABLES_LOADABLE : TABLES_UNLOADED);
     takeover_promote(instance);
     data->time_problems = (struct time_problems){0}; /* The previous primary has reported the replayed inputs. */
     timekeeping_start(instance);

@@ -110,6 +110,7 @@ enum input_gate { GATE_OPEN, GATE_CLOSED, GATE_REPORTED };
 /* Belongs to the data thread from instance_open until REPORT_CLOSED, and otherwise to the control loop. */
 struct instance_handoff {
     enum input_gate input_gate;
+    bool is_state_outdated; /* The restored state may lack inputs that were already acknowledged. */
     bool has_reported_state; /* REPORT_HAS_STATE was sent or is unnecessary. */
     bool is_handed_over; /* On close, the state and pending outputs pass to the next instance. */
     enum connection_close how;

@@ -71,6 +71,8 @@ static int apply_record(void *self, const struct input_record *record, struct te
     case INPUT_RESTART:
     case INPUT_CLOCK_STEP: return apply_time(instance, record);
     case INPUT_ROWS:
+    case INPUT_ROWS_END:
+    case INPUT_TABLES_STALE:
     case INPUT_TABLE_LOADED: return tables_replay(instance, record);
     case INPUT_EVENT:
         activity_begin(&instance->data->owner);
@@ -83,6 +85,7 @@ static int apply_record(void *self, const struct input_record *record, struct te
                               &(struct connection_message){.topic = record->topic,
                                                            .payload = record->payload,
                                                            .position = record->position,
+                                                           .is_retained = record->is_retained,
                                                            .subscription = record->subscription},
                               now_ms);
         return 0;
@@ -113,6 +116,7 @@ int instance_restore_checkpoint(struct instance *instance, struct bytes state)
     instance->replication->copy.version.index++;
     write_state(instance, 0, replicate, instance->replication);
     timekeeping_start(instance);
+    tables_start(instance, TABLES_LOADABLE);
     instance_batch_end(instance); /* Reschedule the timer for the restored state. */
     return rc;
 }

@@ -111,12 +111,16 @@ struct suspended_input { /* A message that needs another slice. It is part of th
 };
 
 struct table_load { /* The loading of table rows from one channel. See tables.c. */
-    enum { LOAD_IDLE, LOAD_WAITING, LOAD_READING, LOAD_APPLYING } phase;
+    /* Inputs are paused in all phases after LOAD_POSTPONED. */
+    enum { LOAD_IDLE, LOAD_POSTPONED, LOAD_WAITING, LOAD_READING, LOAD_APPLYING } phase;
     enum table_scope scope; /* The tables that are being loaded. */
     bool must_repeat; /* The channel may have missed updates since this load started. */
     struct loader *loader; /* Set in LOAD_READING. */
     uint32_t attempts;
     uint64_t retry_at_ms; /* Loop time. */
+    uint64_t backoff_ms; /* The minimum time between the end of this load and the next load. */
+    uint64_t ended_ms; /* Loop time at which the last load ended, or 0. */
+    uint64_t rows_ms; /* The wall-clock time of all rows of this attempt. */
     struct bytes_buffer records; /* The messages as INPUT_ROWS records. */
     size_t applied_bytes;
     char *error; /* Why the last attempt failed, or NULL. */
@@ -127,6 +131,7 @@ struct table_loads {
     uv_timer_t timer;
     uv_close_cb on_closed; /* Set while the timer waits for loaders before it is closed. */
     uint64_t rejected; /* Invalid stored messages since the loads started. */
+    uint64_t deleted; /* Rows that the loads have deleted since they started. */
     uint64_t incomplete; /* Number of times that a table failed to load. */
 };
 
@@ -345,7 +350,7 @@ void instance_resume_inputs(struct instance *instance); /* Call when backpressur
 
 /* ---- tables.c ---- */
 
-void tables_start(struct instance *instance); /* Starts loading the tables that the state does not contain. */
+void tables_start(struct instance *instance, enum table_scope scope); /* Starts loading these tables. */
 /* Call on every connect. Reloads the channel's tables if its session may have missed updates. */
 void tables_on_connected(struct channel *channel, bool has_session);
 void tables_stop(struct instance *instance, uv_close_cb on_closed); /* Cancels the loads and closes their timer. */

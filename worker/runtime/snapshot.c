@@ -34,7 +34,8 @@ struct section_head {
 
 struct suspended_head {
     struct pipeline_bookmark bookmark;
-    uint64_t now_ms, subscription;
+    uint64_t now_ms;
+    uint32_t subscription, is_retained;
     uint32_t session_bytes, topic_bytes;
 };
 
@@ -83,8 +84,12 @@ static void write_channel(struct bytes_buffer *out, const struct channel *channe
 static void write_suspended(struct bytes_buffer *out, const struct suspended_input *input)
 {
     const char *session = input->channel->data->session.id;
-    struct suspended_head head = {input->bookmark, input->now_ms, input->message.subscription,
-                                  (uint32_t)strlen(session), (uint32_t)input->message.topic.length};
+    struct suspended_head head = {input->bookmark,
+                                  input->now_ms,
+                                  input->message.subscription,
+                                  input->message.is_retained,
+                                  (uint32_t)strlen(session),
+                                  (uint32_t)input->message.topic.length};
     size_t body_at = begin_section(out, SECTION_SUSPENDED);
     bytes_buffer_append(out, &head, sizeof head);
     bytes_buffer_append(out, session, head.session_bytes);
@@ -157,7 +162,8 @@ static bool read_suspended(struct instance *instance, struct bytes body)
         return false;
     struct connection_message message = {.topic = text_slice((const char *)topic.data, topic.length),
                                          .payload = body,
-                                         .subscription = (uint32_t)head.subscription};
+                                         .subscription = head.subscription,
+                                         .is_retained = head.is_retained != 0};
     for (uint32_t i = 0; i < instance->channels_count; i++) {
         struct channel *channel = &instance->channels[i];
         if (channel->class->source != NULL &&

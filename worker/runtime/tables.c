@@ -2,7 +2,9 @@
  *
  * A channel's load starts after the channel has subscribed, so that no update falls between the two. The messages are
  * buffered, because a loader cannot pause, and then pass through the input log in slices. A table counts as loaded only
- * after a final record. An instance that takes over before that record repeats the load. */
+ * after a final record. An instance that takes over before that record repeats the load.
+ *
+ * Failed and frequent loads are postponed with exponential backoff, so that they cannot starve the inputs. */
 #include <inttypes.h>
 
 #include "common/base/limits.h"
@@ -13,6 +15,10 @@
 #define ATTEMPTS_MAX 3u
 #define RETRY_MS 250u
 #define POLL_MS 20u
+#define POSTPONED_POLL_MS 500u
+#define FREQUENT_MS 60000u /* The backoff grows if the next load ends within this time after it. */
+#define BACKOFF_MS_MIN 5000u
+#define BACKOFF_MS_MAX 640000u
 #define SLICE_BYTES (128u << 10)
 #define REJECTIONS_LOGGED_MAX 5u
 
@@ -34,7 +40,12 @@ int tables_replay(struct instance *instance, const struct input_record *record)
         return pipeline_mark_loaded(instance->pipeline, (uint32_t)argument) ? 0 : ERR_PROTOCOL;
     if (record->channel >= instance->channels_count || argument == TABLES_NONE || argument > TABLES_LOADABLE)
         return ERR_PROTOCOL;
-    (void)load_rows(instance, record);
+    if (record->kind == INPUT_TABLES_STALE)
+        (void)pipeline_mark_stale(instance->pipeline, record->channel);
+    else if (record->kind == INPUT_ROWS_END)
+        (void)pipeline_sweep_rows(instance->pipeline, (enum table_scope)argument, record->channel, record->number);
+    else
+        (void)load_rows(instance, record);
     return 0;
 }
 
@@ -48,11 +59,30 @@ static void log_rejection(struct instance *instance, struct text topic, const ch
               log_quote("replace or delete the retained message"));
 }
 
+static void append_record(const struct channel *channel, enum input_kind kind, uint64_t time_ms)
+{
+    replication_append(channel->instance->replication,
+                       &(struct input_record){.kind = kind,
+                                              .channel = (uint16_t)channel->index,
+                                              .position.offset = channel->data->load.scope,
+                                              .number = time_ms});
+}
+
+/* Records a pending reload in the state, so that it survives a takeover. Returns true if the state has changed. */
+static bool mark_stale(const struct channel *channel)
+{
+    if (channel->data->load.scope != TABLES_LOADABLE ||
+        !pipeline_mark_stale(channel->instance->pipeline, channel->index))
+        return false;
+    append_record(channel, INPUT_TABLES_STALE, timekeeping_peek(channel->instance));
+    return true;
+}
+
 static void apply_slice(struct channel *channel)
 {
     struct instance *instance = channel->instance;
     struct table_load *load = &channel->data->load;
-    uint64_t first_step = pipeline_steps(instance->pipeline), now_ms = timekeeping_peek(instance);
+    uint64_t first_step = pipeline_steps(instance->pipeline);
     for (size_t end = load->applied_bytes + SLICE_BYTES; load->applied_bytes < load->records.length;) {
         if (load->applied_bytes >= end || pipeline_steps(instance->pipeline) - first_step >= SLICE_STEPS) return;
         struct bytes rest =
@@ -61,11 +91,16 @@ static void apply_slice(struct channel *channel)
         enum input_found found = input_record_read(&rest, &record);
         INVARIANT(found == INPUT_FOUND);
         load->applied_bytes = load->records.length - rest.length;
-        record.number = now_ms;
+        record.number = load->rows_ms;
         record.position.offset = load->scope;
         replication_append(instance->replication, &record);
         const char *rejection = load_rows(instance, &record);
         if (rejection != NULL) log_rejection(instance, record.topic, rejection);
+    }
+    if (load->error == NULL) {
+        append_record(channel, INPUT_ROWS_END, load->rows_ms);
+        instance->data->loads.deleted +=
+            pipeline_sweep_rows(instance->pipeline, load->scope, channel->index, load->rows_ms);
     }
     bytes_buffer_free(&load->records);
     load->applied_bytes = 0;
@@ -109,6 +144,7 @@ static void on_done(void *self, const char *error)
     struct table_load *load = &channel->data->load;
     load->loader = NULL;
     load->phase = LOAD_APPLYING;
+    load->rows_ms = timekeeping_peek(channel->instance);
     load->retry_at_ms = uv_now(&channel->instance->thread->loop) + RETRY_MS;
     mem_replace(&load->error, error);
     if (channel->instance->data->loads.on_closed != NULL) close_if_idle(channel->instance);
@@ -142,33 +178,59 @@ static void finish_table(struct instance *instance, uint32_t index)
     for (uint32_t i = 0; i < instance->channels_count; i++) {
         const struct table_load *load = &instance->channels[i].data->load;
         if (!pipeline_table_reads(instance->pipeline, index, load->scope, i)) continue;
+        if (load->phase == LOAD_POSTPONED) return;
         was_loading = true;
         if (load->error != NULL) error = load->error;
     }
     if (error != NULL) {
         instance->data->loads.incomplete++;
-        log_event(
-            EVENT_TABLE_INCOMPLETE, "pipeline=%s table=%.*s rows=%u cause=%s fix=%s", log_quote(instance->label),
-            TEXT_ARGS(table.name), table.rows, log_quote(error),
-            log_quote(
-                "check the broker's access rules and queue limit, then run perun migrate to load the table again"));
+        log_event(EVENT_TABLE_INCOMPLETE, "pipeline=%s table=%.*s rows=%u cause=%s fix=%s", log_quote(instance->label),
+                  TEXT_ARGS(table.name), table.rows, log_quote(error),
+                  log_quote("check the broker's access rules and queue limit; the load is retried automatically"));
     } else if (was_loading && pipeline_mark_loaded(instance->pipeline, index)) {
         replication_append(instance->replication, &(struct input_record){.kind = INPUT_TABLE_LOADED,
                                                                          .position.offset = index,
                                                                          .number = timekeeping_peek(instance)});
-        log_event(EVENT_TABLE_LOADED, "pipeline=%s table=%.*s rows=%u rejected=%" PRIu64, log_quote(instance->label),
-                  TEXT_ARGS(table.name), table.rows, instance->data->loads.rejected);
+        log_event(EVENT_TABLE_LOADED, "pipeline=%s table=%.*s rows=%u rejected=%" PRIu64 " deleted=%" PRIu64,
+                  log_quote(instance->label), TEXT_ARGS(table.name), table.rows, instance->data->loads.rejected,
+                  instance->data->loads.deleted);
     }
+}
+
+static void finish_load(struct table_load *load, uint64_t now_ms)
+{
+    if (load->phase == LOAD_POSTPONED || load->scope == TABLES_NONE) return;
+    bool is_pending = load->error != NULL || load->must_repeat;
+    bool is_frequent = load->ended_ms != 0 && now_ms - load->ended_ms < load->backoff_ms + FREQUENT_MS;
+    if (!is_pending && !is_frequent)
+        load->backoff_ms = 0;
+    else if (load->backoff_ms < BACKOFF_MS_MAX)
+        load->backoff_ms = load->backoff_ms == 0 ? BACKOFF_MS_MIN : 2 * load->backoff_ms;
+    load->ended_ms = now_ms;
+    if (is_pending)
+        load->phase = LOAD_POSTPONED;
+    else
+        load->scope = TABLES_NONE;
+}
+
+/* Starts a postponed load if its backoff has passed. The repetition of a failed load gets a single attempt. */
+static void begin_if_due(struct channel *channel)
+{
+    struct table_load *load = &channel->data->load;
+    if (load->phase != LOAD_POSTPONED || uv_now(&channel->instance->thread->loop) < load->ended_ms + load->backoff_ms)
+        return;
+    load->phase = LOAD_WAITING;
+    load->attempts = load->error == NULL ? 0 : ATTEMPTS_MAX - 1;
+    channel->instance->data->loads.is_active = true;
 }
 
 static void finish(struct instance *instance)
 {
     struct table_loads *loads = &instance->data->loads;
     for (uint32_t i = 0; i < pipeline_tables_count(instance->pipeline); i++) finish_table(instance, i);
-    /* A failed channel keeps its scope, so that its tables stay incomplete until it loads them. */
     for (uint32_t i = 0; i < instance->channels_count; i++)
-        if (instance->channels[i].data->load.error == NULL) instance->channels[i].data->load.scope = TABLES_NONE;
-    loads->rejected = 0;
+        finish_load(&instance->channels[i].data->load, uv_now(&instance->thread->loop));
+    loads->rejected = loads->deleted = 0;
     loads->is_active = false;
     instance_batch_end(instance);
     instance_resume_inputs(instance);
@@ -177,13 +239,17 @@ static void finish(struct instance *instance)
 static void on_timer(uv_timer_t *timer)
 {
     struct instance *instance = timer->data;
-    bool is_done = true, has_applied = false;
+    bool is_done = true, has_applied = false, has_loads = false;
     if (instance_is_closing(instance)) return;
     bool may_apply =
         !replication_needs_fence_check(instance->replication) && !primary_is_ahead(instance->replication, 0);
     for (uint32_t i = 0; i < instance->channels_count; i++) {
         struct channel *channel = &instance->channels[i];
         const struct table_load *load = &channel->data->load;
+        if (may_apply && channel->data->phase == CHANNEL_READY && instance->data->barrier.phase != BARRIER_REACHED) {
+            has_applied |= mark_stale(channel);
+            begin_if_due(channel);
+        }
         if (load->phase == LOAD_WAITING && channel->data->phase == CHANNEL_READY &&
             uv_now(timer->loop) >= load->retry_at_ms)
             start_attempt(channel);
@@ -191,13 +257,13 @@ static void on_timer(uv_timer_t *timer)
             apply_slice(channel);
             has_applied = true;
         }
-        is_done &= load->phase == LOAD_IDLE;
+        has_loads |= load->scope != TABLES_NONE;
+        is_done &= load->phase <= LOAD_POSTPONED;
     }
     if (has_applied) instance_batch_end(instance);
-    if (is_done)
-        finish(instance);
-    else
-        (void)uv_timer_start(timer, on_timer, has_applied ? 1 : POLL_MS, 0);
+    if (has_loads && !instance_is_closing(instance))
+        (void)uv_timer_start(timer, on_timer, has_applied ? 1 : is_done ? POSTPONED_POLL_MS : POLL_MS, 0);
+    if (is_done && instance->data->loads.is_active) finish(instance);
 }
 
 static void request_load(struct channel *channel, enum table_scope scope)
@@ -210,17 +276,15 @@ static void request_load(struct channel *channel, enum table_scope scope)
         is_needed |= pipeline_table_reads(instance->pipeline, i, scope, channel->index);
     if (!is_needed || channel->class->source->load == NULL || instance_is_closing(instance)) return;
     load->scope = scope;
-    /* A load can stall the broker until the channel reconnects, so a reconnect must not extend the load. */
-    if (load->phase == LOAD_IDLE) load->attempts = 0;
     load->must_repeat = true;
-    if (load->phase == LOAD_IDLE) load->phase = LOAD_WAITING;
-    instance->data->loads.is_active = true;
+    if (load->phase == LOAD_IDLE) load->phase = LOAD_POSTPONED;
+    begin_if_due(channel);
     (void)uv_timer_start(&instance->data->loads.timer, on_timer, POLL_MS, 0);
 }
 
-void tables_start(struct instance *instance)
+void tables_start(struct instance *instance, enum table_scope scope)
 {
-    for (uint32_t i = 0; i < instance->channels_count; i++) request_load(&instance->channels[i], TABLES_UNLOADED);
+    for (uint32_t i = 0; i < instance->channels_count; i++) request_load(&instance->channels[i], scope);
 }
 
 void tables_on_connected(struct channel *channel, bool has_session)

@@ -96,7 +96,7 @@ void mqtt_ack_write(struct bytes_buffer *out, enum mqtt_type type, uint16_t id);
 struct mqtt_filter {
     const char *filter;
     uint8_t qos;
-    bool skips_retained; /* Selects Retain Handling 2 instead of 1. MQTT 5 only. */
+    bool skips_retained; /* Selects Retain Handling 2 instead of 1, and Retain As Published. MQTT 5 only. */
 };
 struct mqtt_subscribe {
     uint16_t id;

@@ -509,6 +509,7 @@ int paho_link_subscribe(struct paho_link *link, const struct connection_filter *
         qos[i] = filters[i].delivery == 2 && !link->is_v5 ? 1 : filters[i].delivery;
         each[i] = retained_once;
         if (filters[i].skips_stored) each[i].retainHandling = 2;
+        each[i].retainAsPublished = filters[i].skips_stored;
     }
     MQTTAsync_responseOptions options = MQTTAsync_responseOptions_initializer;
     options.context = link;

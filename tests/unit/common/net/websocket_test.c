@@ -170,12 +170,15 @@ TEST(a_full_queue_is_an_error)
     CHECK(open_pair(&f, &peer));
     char *data = mem_zalloc(LIMIT_WS_MESSAGE_BYTES_MAX);
     int sent = 0, rc = 0;
+    websocket_set_stall_timeout(f.socket, TEST_TIMEOUT_MS);
     while (sent < 100 && rc == 0) { /* The loop is not running, so the peer does not read. */
         rc = websocket_send(f.socket, text_slice(data, LIMIT_WS_MESSAGE_BYTES_MAX));
         sent += rc == 0;
     }
     CHECK_INT(rc, ERR_FULL);
     CHECK(websocket_unsent_bytes(f.socket) <= LIMIT_WS_QUEUE_BYTES_MAX + 1024);
+    CHECK_INT(websocket_send_exempt(f.socket, text_slice(data, LIMIT_WS_MESSAGE_BYTES_MAX)), 0);
+    CHECK_INT(websocket_send(f.socket, text_slice(data, LIMIT_WS_MESSAGE_BYTES_MAX)), ERR_FULL);
     free(data);
     fixture_close(&f);
 }

@@ -169,7 +169,7 @@ static void program_set(struct rig *rig, struct rig_pipeline *p, struct text sou
     p->source = mem_strndup(source.data, source.length);
     p->epoch++;
 }
-static int on_start(void *self, const char *id, const char *name, struct text source, char id_out[37])
+static int on_start(void *self, const char *id, const char *name, struct definition *definition, char id_out[37])
 {
     struct rig *rig = self;
     struct rig_pipeline *p = id == NULL ? NULL : find(rig, id);
@@ -180,10 +180,14 @@ static int on_start(void *self, const char *id, const char *name, struct text so
         (void)snprintf(p->id, sizeof p->id, "id-%u", ++rig->pipelines_count);
         p->name = mem_strdup(name);
     }
-    program_set(rig, p, source);
+    program_set(rig, p, text_of(definition->source));
     p->is_running = true;
     (void)snprintf(id_out, 37, "%s", p->id);
     return 0;
+}
+static bool has_definition(void *self, const char *id, const struct definition *definition)
+{
+    return definition_equal(definition, &(struct definition){.source = find(self, id)->source});
 }
 static bool on_stop(void *self, const char *id)
 {
@@ -194,7 +198,7 @@ static bool on_stop(void *self, const char *id)
 const char *rig_add(struct rig *rig, const char *name, const char *source)
 {
     char id[37];
-    INVARIANT(on_start(rig, NULL, name, text_of(source), id) == 0);
+    INVARIANT(on_start(rig, NULL, name, &(struct definition){.source = source}, id) == 0);
     return rig->pipelines[rig->pipelines_count - 1].id;
 }
 
@@ -209,6 +213,7 @@ void rig_open(struct rig *rig, const struct rig_options *options)
                                            .status = on_status,
                                            .collect_metrics = on_collect,
                                            .start = on_start,
+                                           .has_definition = has_definition,
                                            .stop = on_stop};
     INVARIANT(net_loop_open(&rig->loop, &(struct net_loop_options){0}) == 0);
     INVARIANT(worker_api_open(&rig->api, rig->loop,

@@ -394,11 +394,32 @@ TEST(changing_the_time_resets_only_state_that_holds_times)
     CHECK_INT(failures, 0);
 }
 
+#define BATCH "A.select(k, xs: [{\"v\": v}, {\"v\": w}])"
+
+TEST(edits_around_unnest)
+{
+    static const struct edit edits[] = {
+        {BATCH ".unnest(xs)<<|.where(v < 9)>>" SUM, "A3 | A1", "s:34", KEPT},
+        {BATCH ".unnest(xs).select(v: v<<| * 2>>)" SUM, "A3 | A1", "s:2 s:22", RESET},
+        {BATCH ".unnest(xs).debounce(<<5s|2s>>).emit(v<<|, k>>)", "A3 | @2", "@2 v:30,k:1", KEPT},
+        {BATCH ".unnest(xs).window(3)" SUM "<<|.where(s > 0)>>", "A3 | A1", "s:34", KEPT},
+        {"A<<|.select(v, w)>>.unnest([w])" SUM, "A3 | A1", "s:4", KEPT},
+        {"A.unnest([<<v|w>>]).aggregate(s: sum(value), n: count())", "A3 | A1", "s:10,n:2", RESET},
+    };
+    CHECK_INT(count_failures(edits, ARRAY_COUNT(edits)), 0);
+}
+
 TEST(events_in_reorder_buffers_survive_edits)
 {
     static const struct edit edits[] = {
         {"A.emit(p: prev(v)<<|, w>>)", "@2 A4 @1 A3 | @9", "@9 w:30 p:3,w:40", KEPT},
         {PAIR ".emit(v: a.<<v|w>>)", "@2 B1 @1 A3 | @9", "@9 v:30", KEPT},
+        {"A.changed(<<v|w>>).emit(v)", "@2 A4 @1 A3 | @9", "@9 v:3 v:4", RESET},
+        {"A.window(<<3|2>>)" SUM, "A3 A1 | @9", "@9 s:4", RESET},
+        {"A as a -> B where v > <<1|2>> as b .partition_by(k).emit(v: b.v)", "@1 A1 B2 B3 | @9", "@9 v:3", RESET},
+        {"join(A, B).on(<<k|v>>).window(9s).emit(v: B.v)", "A3 B1 B3 | @9", "@9 v:3", RESET},
+        {"join(<<A, B|B, A>>).on(k).window(9s).emit(v: B.v)", "A3 B1 | @9", "", RESET},
+        {"A.partition_by(<<k|w>>).changed(v).emit(v)", "A3 | @9", "", RESET},
         {"A.window(2)" ADD_CALLS, "A3 A1 | @9", "@9 m:30,n:2,s:4", KEPT},
         {"A.window(2s)" ADD_CALLS, "A3 @2 A4 | @1 A1 @4 A2 @20", "@20 s:4 s:4 m:20,n:1,s:2", KEPT},
         {"A.window(2s).aggregate(<<|e: ema(v, 3), >>s: sum(v))", "A3 @2 A4 | @1 A1 @4 A2 @20", "@20 s:4 s:4 e:2.0,s:2",
