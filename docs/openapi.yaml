@@ -413,7 +413,7 @@ worker:
     responses: {200: {page: pipelines, of: RunningPipeline}}
   worker_api_pipelines_create:
     summary: Create a pipeline on a standalone worker
-    request: {properties: {name: string, source: string}, additionalProperties: true}
+    request: {properties: {name: string, source: string, files: {additionalProperties: string}, state: {properties: {budget: string}, optional: [budget]}}, optional: [files, state], additionalProperties: true}
     responses: {200: StartedPipeline, 201: StartedPipeline}
     errors: [pipeline_exists, pipeline_not_found, invalid_vpl, invalid_spec]
   worker_api_pipeline_get: {summary: Get a pipeline, responses: {200: RunningPipeline}, errors: [pipeline_not_found]}
@@ -423,7 +423,7 @@ worker:
     errors: [pipeline_not_found]
   worker_api_pipeline_reload:
     summary: Replace a pipeline's program on a standalone worker
-    request: {properties: {source: string}, additionalProperties: true}
+    request: {properties: {source: string, files: {additionalProperties: string}, state: {properties: {budget: string}, optional: [budget]}}, optional: [files, state], additionalProperties: true}
     responses: {200: {properties: {reloaded: {const: true}}}}
     errors: [pipeline_not_found, invalid_vpl, invalid_spec]
   worker_api_pipeline_event:

@@ -565,6 +565,9 @@ static void check_from_param(struct checker *c, struct stream_decl *stream, cons
         (void)check_param_qos(c, arg, &from->delivery);
     } else if (text_is(arg->name.text, "share")) {
         check_share(c, arg, &from->share);
+        if (c->front->options->replicas > 1 && c->front->options->partition_key != NULL)
+            report(c->front, E101, arg->name.at, "remove `share`, because the replicas already divide the keys",
+                   "with `share`, a replica would miss messages of its partition");
     } else if (text_is(arg->name.text, "dead_letter")) {
         if (check_param_text(c, arg, &from->dead_letter)) check_topic(c, syntax, from->dead_letter, arg->value->at);
     } else if (text_is(arg->name.text, "sequence")) {
