@@ -321,6 +321,7 @@ struct match {
     /* The trailing negation if the sequence detects the absence of an event, otherwise NULL. */
     const struct name *absence;
     struct expr_list key; /* The inferred key, as expressions on the first event. May be empty. */
+    bool has_step_keys; /* See program_match.has_step_keys. */
 };
 
 struct loop_read { /* An aggregate or an element of a repeated step, which is read as a pseudo-field of the step. */

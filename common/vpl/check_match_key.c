@@ -134,6 +134,21 @@ static void infer_key(const struct inference *in)
     }
 }
 
+/* True if a run always waits for exactly one step, and every step that reads an earlier one has an equality. */
+static bool supports_step_keys(const struct inference *in)
+{
+    const struct match *match = in->match;
+    uint64_t keyed_steps = 0;
+    for (uint32_t i = 0; i < in->equalities.count && in->equalities.items[i].step < match->steps.count; i++)
+        keyed_steps |= UINT64_C(1) << in->equalities.items[i].step;
+    for (uint32_t i = 0; i < match->steps.count; i++) {
+        const struct step *step = step_at(match, i);
+        if (step->loop != PROGRAM_LOOP_NONE) return false;
+        if ((keyed_steps >> i & 1) == 0 && step_expr_reads_step(step->where, TEXT(""))) return false;
+    }
+    return keyed_steps > 1 && match->absence == NULL && match->steps.items[match->steps.count - 1].within > 0;
+}
+
 /* Returns true if the sequence has equalities between steps. */
 static bool analyze(struct checker *c, const struct stream_decl *stream, struct match *match)
 {
@@ -143,7 +158,10 @@ static bool analyze(struct checker *c, const struct stream_decl *stream, struct 
         step_expr_split(c->front, step_at(match, i)->where, &conjuncts);
         for (uint32_t k = 0; k < conjuncts.count; k++) add_equality(&in, i, conjuncts.items[k]);
     }
-    if (match->groups.count == 1 && stream->strict == NULL && stream->once == NULL) infer_key(&in);
+    if (match->groups.count == 1 && stream->strict == NULL && stream->once == NULL) {
+        infer_key(&in);
+        match->has_step_keys = match->key.count == 0 && supports_step_keys(&in);
+    }
     return in.equalities.count > 0;
 }
 
@@ -162,7 +180,7 @@ void check_infer_match_keys(struct checker *c, const struct stream_decl *stream)
         struct match *match = stream->matches.items[i];
         bool has_runs = match->steps.count + match->negations.count > 1 || step_at(match, 0)->loop != PROGRAM_LOOP_NONE;
         has_equalities |= analyze(c, stream, match);
-        lacks_key |= has_runs && match->key.count == 0;
+        lacks_key |= has_runs && match->key.count == 0 && !match->has_step_keys;
     }
     if (has_equalities && (stream->strict != NULL || stream->once != NULL)) {
         warn_of_single_partition(c, stream->strict);

@@ -456,6 +456,7 @@ struct program_operator emit_match(struct emitter *e, const struct stream_decl *
     compiled->groups_count = match->groups.count;
     compiled->is_absence = match->absence != NULL;
     out.match = compiled;
+    compiled->has_step_keys = match->has_step_keys;
     compiled->is_strict = decl->strict != NULL;
     compiled->is_once = decl->once != NULL;
     if (match->key.count > 0) emit_inferred_key(e, stream, match, compiled);

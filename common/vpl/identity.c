@@ -381,6 +381,7 @@ static struct lineage_scope identify_match(struct builder *b, const struct flow 
     for (uint32_t i = 0; i < match->steps.count; i++)
         id = lineage_mix(id, hash_step(b, &parts, &match->steps.items[i].step));
     id = lineage_mix(lineage_mix(id, match->key.count), has_sliding_start(match));
+    id = lineage_mix(id, match->has_step_keys);
     for (uint32_t i = 0; i < match->groups.count; i++) id = lineage_mix(id, match->groups.items[i]);
     for (uint32_t i = 0; i < match->negations.count; i++) {
         const struct match_negation *negation = &match->negations.items[i];

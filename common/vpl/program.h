@@ -430,6 +430,9 @@ struct program_match { /* One alternative of a sequence. */
      * Each key has key_count components, which is 0 if no key was inferred. */
     const struct program_argument *key, *const *input_keys;
     uint32_t key_count;
+    /* The steps share no key, so each run is indexed by the equalities of its next step. This requires one group of
+     * plain steps with a time limit, and excludes the three flags below. */
+    bool has_step_keys;
     bool is_strict; /* A run ends when it skips an event. */
     bool is_once; /* A match ends all runs of its partition, in all alternatives. */
     /* True if the sequence ends with a negation. A complete run then matches when its time limit expires. */

@@ -49,6 +49,7 @@ static const char *const programs[] = {
     "stream O = A as a -> B+ where v >= a.v as b -> A where v > 7 as c .within(5s).emit(n: len(b), v: b.v)\n"
     "stream F = A+ as a -> B as b .within(3s).emit(n: len(a), t: a.t)\n"
     "stream Whole = A as a -> B as b .within(9s)\n"
+    "stream Hops = A as a -> B where k == a.k as b -> A where v == b.v .within(9s).emit(t: a.t)\n"
     "stream X = A as a -> B as b .not(A where v > 8).within(4s).emit(v: a.v)\n"
     "stream Y = A as a .not(B where k == a.k).within(2s).emit(t: a.t)\n",
 

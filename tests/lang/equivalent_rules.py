@@ -58,6 +58,7 @@ RULES = {
         "R as a -> R where dev == a.dev and v - a.v > 30 as b -> R where b.dev == dev and v - 30 > b.v as c" + RISE,
         "R as a -> R where at.site == a.at.site and at.unit == a.at.unit and v > a.v + 30 as b"
         " -> R where at.unit == b.at.unit and at.site == a.at.site and v > b.v + 30 as c .not(Closing)" + RISE,
+        "R as a -> R where dev == a.dev and v > a.v + 30 as b -> R where -dev == -b.dev and v > b.v + 30 as c" + RISE,
         "sequence(a: R, b: R where -dev == -a.dev and v > a.v + 30, c: R where -dev == -b.dev and v > b.v + 30)"
         ".not(R where v < 0)" + RISE,
     ),

@@ -4,6 +4,7 @@
 #include "common/base/limits.h"
 #include "worker/engine/retained.h"
 #include "worker/engine/sort.h"
+#include "worker/engine/value_limits.h"
 
 #define INT_LIMIT 9223372036854775808.0 /* 2^63 */
 
@@ -58,7 +59,7 @@ static void append_map(struct work *work, struct bytes_buffer *memory, struct va
 void key_append(struct work *work, struct bytes_buffer *memory, struct value v)
 {
     uint32_t count;
-    v = canonical(v);
+    v = canonical(value_if_storable(work, v, memory));
     switch ((enum value_kind)v.kind) {
     case VALUE_NULL:
     case VALUE_UNSET: append_tagged(memory, VALUE_NULL, NULL, 0); return;

@@ -5,7 +5,7 @@
  * event may then start a new run. Runs never branch.
  *
  * Without a partition key, cells may hold the runs of one inferred key. An event then visits only the cell of its key,
- * unless a step or negation without that key may accept it.
+ * unless a step or negation without that key may accept it. With step keys, a run changes its cell at each step.
  *
  * Work that depends only on the event is done once per step, regardless of the number of runs. This includes evaluating
  * event-only conditions and reading the values to compare and capture. Most runs then cost a single comparison. */
@@ -724,11 +724,15 @@ __attribute__((noinline)) static void schedule_absence(struct pipeline *p, struc
  * one timer for the latest expiry is enough. */
 static void schedule_expiry(struct pipeline *p, struct stage *stage, struct cell *cell, const struct run *run)
 {
-    bool is_next = run->deadline_ms != STORE_NEVER && (cell->due_ms == STORE_NEVER || run->deadline_ms >= cell->due_ms);
+    int64_t last_ms = run->deadline_ms;
+    /* Cells with step keys have no key clock, so they must outlast every event that is not yet late. */
+    if (UNLIKELY(stage->op->match->has_step_keys) && stage->ordering != NULL)
+        last_ms = deadline_after(stage->timing.timeout_ms, last_ms);
+    bool is_next = last_ms != STORE_NEVER && (cell->due_ms == STORE_NEVER || last_ms >= cell->due_ms);
     if (UNLIKELY(stage->op->match->is_absence))
         schedule_absence(p, stage, cell);
     else if (is_next)
-        stage_set_due(p, stage, cell, run->deadline_ms + 1);
+        stage_set_due(p, stage, cell, last_ms + 1);
 }
 static void match_on_timer(struct pipeline *p, struct stage *stage, struct cell *cell, int64_t due_ms)
 {
@@ -942,9 +946,94 @@ __attribute__((noinline)) static void offer_once(struct pipeline *p, struct stag
     m->last_match.input_number = p->event_number;
     m->last_match.input = p->input;
 }
+
+/* ---- Keys that change between steps ---- */
+/* Returns the key of the runs that wait for `step`. Reads the run `row`, or the event if `row` is NULL. */
+static struct key step_key(const struct offer *offer, uint32_t step, struct retained *row)
+{
+    const struct program_condition *condition = &offer->stage->op->match->steps[step].condition;
+    struct bytes_buffer *key = &offer->stage->key;
+    struct work_mark mark = begin_evaluation(offer);
+    key->length = 0;
+    key_append(&offer->p->vm.work, key, value_int(step));
+    for (uint32_t i = 0; i < condition->comparisons_count; i++) {
+        const struct program_comparison *comparison = &condition->comparisons[i];
+        if (comparison->kind != PREDICATE_EQUAL) continue;
+        key_append(&offer->p->vm.work, key,
+                   row == NULL ? read_argument(offer, &comparison->event_value) : run_value_of(offer, comparison, row));
+    }
+    end_evaluation(offer, mark);
+    return (struct key){.data = (const char *)key->data, .length = (uint32_t)key->length};
+}
+static void remove_finished_runs(const struct offer *offer)
+{
+    cell_filter(&offer->stage->store, offer->cell, 0, offer->cell->rows_count, is_run_finished);
+    leave_cell(offer);
+}
+/* Moves the runs that have just matched `step` out of the current cell. The budget has already admitted these runs. */
+static void move_runs(const struct offer *offer, uint32_t step)
+{
+    struct stage *stage = offer->stage;
+    struct store *store = &stage->store;
+    for (uint32_t i = 0; step + 1 < stage->op->match->steps_count && i < offer->cell->rows_count; i++) {
+        struct run *run = run_at(stage, offer->cell, i);
+        if (run->is_finished || run->last_step[0] != step) continue;
+        struct retained *row = cell_row(store, offer->cell, i);
+        struct cell *target = store_get_or_create(store, step_key(offer, step + 1, row));
+        stage_select(offer->p, stage, target);
+        prune_runs(offer, target);
+        struct retained *copy = cell_push(store, target);
+        for (uint32_t k = 0; k < store->layout.row.values; k++) retained_copy(&store->pool, &copy[k], &row[k]);
+        memcpy(run_at(stage, target, target->rows_count - 1), run, store->layout.row.bytes);
+        schedule_expiry(offer->p, stage, target, run);
+        run->is_finished = true;
+    }
+    remove_finished_runs(offer);
+}
+static void negate_all_cells(struct offer *offer)
+{
+    struct store *store = &offer->stage->store;
+    for (uint32_t i = 0; i < store->cells_used; i++) {
+        enter_cell(offer, store->cells[i]);
+        if (offer->cell == NULL) continue;
+        work_record(&offer->p->vm.work, offer->cell->rows_count);
+        for (uint32_t k = 0; k < offer->cell->rows_count; k++) {
+            struct run *run = run_at(offer->stage, offer->cell, k);
+            run->is_finished = !is_copy(offer, run) && is_negated(offer, cell_row(store, offer->cell, k), run);
+        }
+        remove_finished_runs(offer);
+    }
+}
+/* Visits the last step first, so that a run cannot capture the event twice. */
+__attribute__((noinline)) static void offer_by_step(struct pipeline *p, struct stage *stage, const struct event *event)
+{
+    const struct program_match *program = stage->op->match;
+    struct match *first = first_alternative(p, stage);
+    struct offer offer = {.p = p, .stage = stage, .event = event, .input = p->input};
+    if (may_be_negated(&offer, UINT32_MAX)) negate_all_cells(&offer);
+    for (uint32_t step = program->steps_count - 1; step > 0; step--) {
+        if (!step_may_accept(&offer, &program->steps[step], step)) continue;
+        enter_cell(&offer, store_find(&stage->store, step_key(&offer, step, NULL)));
+        if (offer.cell == NULL) continue;
+        offer_to_runs(&offer, offer.cell);
+        if (defer_matches(&offer, offer.first, offer.end)) emit_deferred(p, first, first->completed_count);
+        move_runs(&offer, step);
+    }
+    if (first_step(&offer) != PROGRAM_NONE) {
+        /* The key depends on the captures, so a run starts in a temporary cell. */
+        enter_cell(&offer, stage_admit(p, stage, (struct key){0}));
+        if (may_grow(&offer)) (void)add_run(&offer, offer.cell, 0);
+        move_runs(&offer, 0);
+    }
+    clear_shared_captures(&offer);
+}
+
+/* ---- Operator callbacks ---- */
 static bool match_on_event(struct pipeline *p, struct stage *stage, const struct event *event)
 {
-    if (LIKELY(!stage->op->match->is_once))
+    if (UNLIKELY(stage->op->match->has_step_keys))
+        offer_by_step(p, stage, event);
+    else if (LIKELY(!stage->op->match->is_once))
         offer_event(p, stage, event);
     else if (stage->index == 0)
         offer_once(p, stage, event);

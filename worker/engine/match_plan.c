@@ -103,7 +103,8 @@ static void plan_run_layout(struct match *m)
     const struct program_match *program = m->program;
     m->length_ms = m->step_plans[0].since_first;
     m->has_extra = program->inputs_count > 1 || program->groups_count > 1 || m->has_sliding_start ||
-                   program->is_absence || program->is_strict || program->is_once || has_unkeyed_step(program);
+                   program->is_absence || program->is_strict || program->is_once || program->has_step_keys ||
+                   has_unkeyed_step(program);
     for (uint32_t i = 0; i < program->steps_count; i++) {
         int64_t within_ms = program->steps[i].within_ms;
         m->has_extra |= program->steps[i].since_previous_ms > 0 || m->step_plans[i].since_first != m->length_ms ||

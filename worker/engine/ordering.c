@@ -36,6 +36,8 @@ static inline void retain_clock(struct pipeline *p, struct stage *stage, struct 
 }
 void ordering_on_timer(struct pipeline *p, struct stage *stage, const struct cell *cell, int64_t due_ms)
 {
+    /* With step keys, all events are ordered under the empty key, and a timer cannot make any of them late. */
+    if (stage->op->kind == OPERATOR_MATCH && stage->op->match->has_step_keys) return;
     struct store *store = &stage->ordering->clocks.store;
     struct key key = cell_key(&stage->store, cell);
     struct cell *clock_cell = store_find(store, key);

@@ -4,6 +4,7 @@
 #include <math.h>
 
 #include "common/base/mem.h"
+#include "worker/engine/value_limits.h"
 
 struct retained_block {
     uint32_t refcount;
@@ -80,11 +81,7 @@ static void write_container(struct work *work, struct value v, struct bytes_buff
 }
 void value_write(struct work *work, struct value v, struct bytes_buffer *out)
 {
-    /* Containers can share elements, so a value that is small in memory can have an exponentially large encoding. */
-    if (UNLIKELY(out->length > WORK_BYTES_MAX)) {
-        work_fault(work, "a value is too large to store");
-        v = value_null();
-    }
+    v = value_if_storable(work, v, out);
     uint8_t tag = (uint8_t)(v.kind | (v.is_source ? IS_SOURCE : 0) | (v.has_time ? HAS_TIME : 0));
     bytes_buffer_append(out, &tag, 1);
     if (is_text(v.kind, v.is_source))

@@ -77,7 +77,7 @@ void pipeline_write_state(const struct pipeline *p, struct bytes_buffer *out)
 }
 
 /* ---- Validating and restoring snapshots ---- */
-#define DUE_MS_MAX (CLOCK_MS_MAX + 2 * LIMIT_VPL_DURATION_MS_MAX)
+#define DUE_MS_MAX (CLOCK_MS_MAX + 2 * (LIMIT_VPL_DURATION_MS_MAX + 1))
 
 bool state_has_values(const struct stage *stage, const struct cell *cell)
 {

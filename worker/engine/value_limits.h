@@ -30,3 +30,11 @@ static inline struct value value_array_of_state(struct work *work, const struct 
     if (!work_is_exhausted(work) && work->steps_left < steps) work_grant(work, steps);
     return value_depth_checked(work, value_array(items, count));
 }
+/* Returns `v`, or null if the encoding that it is to be appended to has reached the memory limit. Containers can share
+ * elements, so a value that is small in memory can have an exponentially large encoding. */
+static inline struct value value_if_storable(struct work *work, struct value v, const struct bytes_buffer *encoding)
+{
+    if (LIKELY(encoding->length <= WORK_BYTES_MAX)) return v;
+    work_fault(work, "a value is too large to store");
+    return value_null();
+}
