@@ -113,7 +113,9 @@ struct log_io {
     struct job *batch; /* The batch being written, or NULL. */
     struct work batch_work;
     char failure[RAFT_ERRMSG_BUF_SIZE]; /* Error message of a failed batch. Once set, no more batches are written. */
-    int spare; /* Handle of a preallocated segment not yet passed to the writer. Negative if there is none. */
+    /* Handle of a preallocated segment not yet passed to the writer. Negative if there is none. The thread pool owns
+     * this field while is_making_spare is set. */
+    int spare;
     uint64_t spare_number;
     struct work spare_work;
     uint64_t spare_retry_ms;
@@ -271,7 +273,7 @@ static void begin_batch(struct log_io *log)
 {
     struct log_files *files = &log->store.log;
     if (log->batch != NULL || log->todo.first == NULL) return;
-    if (files->spare < 0 && log->spare >= 0) {
+    if (files->spare < 0 && !log->is_making_spare && log->spare >= 0) {
         files->spare = log->spare;
         files->spare_number = log->spare_number;
         log->spare = -1;
