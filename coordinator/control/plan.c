@@ -7,6 +7,7 @@
 #include "coordinator/control/planner.h"
 
 #define STAY_FAILURES_MAX 2u /* Another worker is tried after more consecutive failures than this. */
+#define STATE_TIMEOUT_FACTOR 20u /* Extends plan_policy.stuck_ms while a worker may be saving or loading state. */
 
 static bool is_due(const struct planner *p, uint64_t at_ms, uint64_t span_ms)
 {
@@ -100,9 +101,22 @@ static void plan_losses(struct planner *p)
 
 /* ---- Pending and failed instances ---- */
 
+/* Loading a large state or replaying a journal can take minutes, and a new epoch would restart that work. */
+static uint64_t start_timeout_ms(const struct planner *p, const struct instance *instance)
+{
+    const struct waiting *waiting = &instance_next(instance)->waiting;
+    /* Writing the first journal can delay the connection attempt, so a brief connection error is ignored. */
+    bool is_failing = instance->status == INSTANCE_FAILED ||
+                      (waiting->error != NULL && is_due(p, waiting->since_ms, p->in->policy->outage_ms));
+    bool is_started = instance_next(instance)->worker != NULL && instance->handover != HANDOVER_PREPARING &&
+                      !instance_awaits_target(instance);
+    bool may_be_loading = instance->has_state && is_started && !is_failing;
+    return p->in->policy->stuck_ms * (may_be_loading ? STATE_TIMEOUT_FACTOR : 1);
+}
+
 static bool is_stuck(const struct planner *p, const struct instance *instance)
 {
-    return is_due(p, instance->assigned_at_ms, p->in->policy->stuck_ms);
+    return is_due(p, instance->assigned_at_ms, start_timeout_ms(p, instance));
 }
 
 /* True if the source of a migration still has the instance, so the migration can be aborted instead of retargeted. */
@@ -234,7 +248,7 @@ static bool plan_rollout(struct planner *p, const struct instance *instance)
     const char *error = instance_error(instance);
     /* The instance was already down before the update, so the rollout need not wait for it. */
     bool is_still_down = instance->was_down && instance->current.waiting.error != NULL;
-    if (!is_still_down && !is_outage(p, instance) && !is_due(p, instance->rolled_at_ms, p->in->policy->stuck_ms))
+    if (!is_still_down && !is_outage(p, instance) && !is_due(p, instance->rolled_at_ms, start_timeout_ms(p, instance)))
         return false;
     struct command *cmd = planner_command(p, COMMAND_ROLLOUT_FAILED);
     cmd->rollout_failed.pipeline_id = command_text(cmd, text_of(instance->pipeline_id));

@@ -1,8 +1,10 @@
 /* Chooses a standby worker for each stateful instance, and limits the number of concurrent initial syncs. */
 #include "coordinator/control/planner.h"
 
-/* Timeout for the initial sync, after which another worker is tried. Enough for 512 MiB at 10 MB/s. */
-#define SYNC_MS_MAX 60000u
+/* Timeout for the initial sync, after which another worker is tried. It is enough for 512 MiB at 10 MB/s,
+ * and doubles with each failure so that a larger state or a slower network eventually succeeds. */
+#define SYNC_TIMEOUT_MS 60000u
+#define SYNC_DOUBLINGS_MAX 3u
 
 /* Counts a sync in progress and fails it on timeout. These instances come first in standbys_wanted, so the counts are
  * complete before new standbys are placed. */
@@ -11,7 +13,9 @@ static void check_sync(struct planner *p, const struct instance *instance)
     const struct standby *standby = &instance->standby;
     placement_find(&p->placement, standby->worker)->syncs_to++;
     placement_find(&p->placement, instance->current.worker)->syncs_from++;
-    if (planner_is_past(p, standby->since_ms + SYNC_MS_MAX, 2 * SYNC_MS_MAX))
+    uint64_t doublings = standby->failures < SYNC_DOUBLINGS_MAX ? standby->failures : SYNC_DOUBLINGS_MAX;
+    uint64_t timeout_ms = SYNC_TIMEOUT_MS << doublings;
+    if (planner_is_past(p, standby->since_ms + timeout_ms, 2 * timeout_ms))
         planner_report(p, instance, standby->worker, standby->epoch, RUN_FAILED,
                        "the standby did not synchronize in time");
 }

@@ -120,6 +120,19 @@ TEST(update_that_does_not_start_in_time_is_rolled_back)
     world_free(&w);
 }
 
+TEST(update_of_a_pipeline_with_state_gets_ten_minutes_to_start)
+{
+    struct world w;
+    start(&w);
+    CHECK_INT(world_report_primary(&w, "p0", 0, 0), 0);
+    CHECK_INT(world_put(&w, THREE("a2", "b", "c"), "mq"), 0);
+    world_advance(&w, 600000 - 1);
+    CHECK_STR(world_plan(&w), "");
+    world_advance(&w, 1);
+    CHECK(strstr(world_plan(&w), "ROLLOUT_FAILED") != NULL);
+    world_free(&w);
+}
+
 TEST(pipeline_that_was_already_down_does_not_trigger_a_rollback)
 {
     struct world w;
