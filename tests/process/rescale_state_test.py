@@ -15,6 +15,7 @@ from tests.harness.broker import Bridge
 from tests.harness.cluster import Cluster
 from tests.harness.load import Sink, Source
 from tests.harness.process import wait_until
+from tests.process.http_sink_test import Server
 
 RESCALES = int(os.environ.get("PERUN_CUTS", "1"))
 RATE = 500
@@ -129,6 +130,28 @@ def test_rescale_waits_for_a_broker_that_goes_down_before_the_marker():
         wait_until(lambda: {p["status"] for p in instances(cluster)} == {"Running"}, 30, "the rescale to finish")
         check_exact(cluster, sums, events)
         bridge.cut()
+
+
+def test_rescale_waits_for_the_backlog_of_a_slow_sink():
+    is_released = threading.Event()
+
+    def respond_slowly(_seq, _number):
+        is_released.wait(0.5)
+        return 200
+
+    server, source = Server(respond=respond_slowly), PROGRAM + "stream Hook = Sums.to(hook)\n"
+    with Cluster(coordinators=1, workers=1) as cluster:
+        hook = {"name": "hook", "connector_type": "http", "params": {"url": f"http://127.0.0.1:{server.port}/"}}
+        assert cluster.api().post("connectors", hook).status == 201
+        sums, events = deploy(cluster, 1, source)
+        events.publish(3 * LENGTH * SENSORS).wait_acked()
+        assert cluster.api().put("pipeline-groups/g?wait=0", group(2, source)).status < 300
+        cluster.workers[0].process.wait_line("backlog", 60)
+        is_released.set()
+        wait_until(lambda: {p["status"] for p in instances(cluster)} == {"Running"}, 60, "the rescale to finish")
+        check_exact(cluster, sums, events)
+        wait_until(lambda: set(server.accepted()) == {row[0] for row in sums.sums}, 60, "all requests")
+    server.stop()
 
 
 def test_rescaling_from_and_to_one_replica_hides_the_barrier_from_wildcards():

@@ -1,9 +1,12 @@
 """Tests updates that change the brokers from which a pipeline reads."""
 import threading
 
-from tests.harness.broker import Broker
+from tests.harness.broker import Bridge, Broker
 from tests.harness.cluster import Cluster
 from tests.harness.load import Sink, Source
+from tests.harness.process import wait_until
+from tests.process.standby_test import wait_in_sync
+from tests.process.state_copies_test import pair
 
 # The output's seq is a running count, so a duplicated input produces an extra number.
 COUNT = 'stream C = SensorReading.from(mq, topic: "in/+").emit(seq: (prev(n) ?? 0), n: (prev(n) ?? 0) + 1)'
@@ -86,3 +89,70 @@ def test_two_addresses_of_one_broker_keep_their_sessions_across_a_restart():
         assert (sink.seen("out"), sink.seen("y")) == (set(range(100)), set(range(1, 200, 2)))
         lines = cluster.workers[0].process.lines
         assert [line for line in lines if " session_lost " in line or " session_taken_over " in line] == []
+
+
+def test_standby_does_not_wait_for_a_removed_broker_that_is_down():
+    with Cluster(coordinators=1, workers=2) as cluster:
+        old = Broker(cluster.folder, name="old").start()
+        bridge = Bridge(old.port).open()
+        cluster.add_mqtt_connector()
+        cluster.add_mqtt_connector("old", port=str(bridge.port))
+        deploy(cluster, relay("mq") + COUNT.replace("from(mq", "from(old"))
+        sink = Sink(cluster.broker.port, ["out"])
+        bridge.cut()
+        Source(old.port, ["in/0"]).publish(10).close()
+        deploy(cluster, relay("mq") + COUNT)
+        primary, standby = pair(cluster)
+        since = len(standby.process.lines)
+
+        bridge.open()
+        assert sink.wait_distinct(10)
+        standby.process.wait_line("state=prepared", since=since)
+        wait_in_sync(cluster)
+        primary.kill()
+        Source(cluster.broker.port, ["in/0"]).publish(10).close()
+        assert sink.wait_distinct(20)
+        sink.wait_quiet()
+        sink.close()
+        bridge.cut()
+        old.stop()
+        assert sink.seen("out") == set(range(20))
+        assert not [line for line in standby.process.lines if " standby_refused " in line]
+
+
+def test_backlog_of_one_connection_does_not_starve_another():
+    with Cluster(coordinators=1, workers=1) as cluster:
+        cluster.add_mqtt_connector()
+        cluster.add_mqtt_connector("alias", host="localhost")
+        cluster.add_mqtt_connector("slow", window="1")
+        stream = 'stream {0} = SensorReading.from({1}, topic: "{0}").to(slow, topic: "out/{0}")\n'
+        deploy(cluster, stream.format("A", "mq") + stream.format("B", "alias"))
+        sink, topics = Sink(cluster.broker.port, ["out/+"]), []
+        sink.client.on_message = lambda _client, _data, message: topics.append(message.topic)
+        cluster.workers[0].process.freeze()
+        Source(cluster.broker.port, ["A", "B"]).publish(200).close()
+        cluster.workers[0].process.thaw()
+        wait_until(lambda: len(topics) >= 200, 60, "all outputs")
+        sink.close()
+        assert set(topics[20:80]) == {"out/A", "out/B"}
+
+
+def test_broker_restart_during_a_connect_does_not_downgrade_the_protocol():
+    with Cluster(coordinators=1, workers=1) as cluster:
+        bridge, versions = Bridge(cluster.broker.port).open(), []
+
+        def cut_at_first_connect(data):
+            if b"\4MQTT" in data and b"-probe" not in data:
+                versions.append(data[data.index(b"MQTT") + 4])
+                if len(versions) == 1:
+                    bridge.cut()
+            return data
+
+        bridge.to_target = cut_at_first_connect
+        cluster.add_mqtt_connector(port=str(bridge.port))
+        cluster.api().put("pipeline-groups/g?wait=0", {"pipelines": [{"name": "p", "source": COUNT}]})
+        cluster.workers[0].process.wait_line("connection refused")
+        bridge.open()
+        cluster.workers[0].process.wait_line("state=running")
+        assert versions == [5, 5]
+        bridge.cut()

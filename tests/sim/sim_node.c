@@ -112,6 +112,12 @@ int forked_child_start(struct forked_child *copy, forked_child_fn write, void *s
     return ERR_FULL;
 }
 
+int forked_child_start_with(struct forked_child *copy, enum forked_child_priority priority UNUSED,
+                            forked_child_fn write, void *self)
+{
+    return forked_child_start(copy, write, self);
+}
+
 int forked_child_finish(struct forked_child *copy, struct bytes_buffer *out)
 {
     (void)copy, (void)out;

@@ -215,6 +215,7 @@ void slot_on_standby_removed(struct pipeline_slot *slot);
 /* True if the open instance must stop at the rescale marker before `next` replaces it. */
 bool slot_is_rescaling(const struct pipeline_slot *slot);
 void slot_on_barrier_done(struct pipeline_slot *slot, struct instance *instance);
+void slot_on_barrier_delayed(struct pipeline_slot *slot, struct instance *instance);
 void slot_stop_preflight(struct pipeline_slot *slot); /* Call before dropping `next` or closing `instance`. */
 /* Reports why the preflight check is waiting and whether `instance` needs confirmation to reconnect. */
 void slot_report_waiting(struct pipeline_slot *slot);

@@ -57,6 +57,10 @@ static void on_probe_result(void *self, const char *error)
     (void)uv_timer_start(&check->retry_timer, on_retry, RETRY_MS, 0);
     slot_report_waiting(check->slot);
 }
+static bool is_marker_awaited(const struct instance *instance)
+{
+    return instance->status.marker == MARKER_AWAITED || instance->status.marker == MARKER_DELAYED;
+}
 void slot_report_waiting(struct pipeline_slot *slot)
 {
     const struct preflight *check = slot->preflight;
@@ -66,8 +70,10 @@ void slot_report_waiting(struct pipeline_slot *slot)
         const struct channel_status *status = &slot->instance->channels[i].status;
         needs_confirm |= status->is_waiting;
         /* This error names no connector, because a move to another worker would miss the marker. */
-        if (why == NULL && slot->instance->status.marker == MARKER_AWAITED) why = status->last_error;
+        if (why == NULL && is_marker_awaited(slot->instance)) why = status->last_error;
     }
+    if (why == NULL && slot->instance != NULL && slot->instance->status.marker == MARKER_DELAYED)
+        why = "the rescale is waiting for this replica to process its backlog";
     slot_set_state(slot, RUN_STARTING, why, check->why == NULL ? NULL : slot->next->channels[check->channel].name,
                    needs_confirm && slot->host->link == HOST_LINK_UP);
 }
@@ -97,7 +103,7 @@ bool slot_is_rescaling(const struct pipeline_slot *slot)
 static bool await_marker(struct pipeline_slot *slot)
 {
     if (!slot_is_rescaling(slot) || slot->instance->status.marker == MARKER_DONE) return false;
-    slot->instance->status.marker = MARKER_AWAITED;
+    if (!is_marker_awaited(slot->instance)) slot->instance->status.marker = MARKER_AWAITED;
     instance_post(slot->instance, rescale_await_marker);
     slot->needs_report = true;
     slot->host->callbacks->advance_later(slot);
@@ -148,6 +154,12 @@ void slot_on_standby_removed(struct pipeline_slot *slot)
         finish_preflight(slot);
     else if (slot->instance == NULL)
         slot->host->callbacks->resume(slot);
+}
+/* Reports the reason for the wait. The coordinators would otherwise consider the replica stuck and restart it. */
+void slot_on_barrier_delayed(struct pipeline_slot *slot, struct instance *instance)
+{
+    instance->status.marker = MARKER_DELAYED;
+    if (slot->preflight != NULL) slot_report_waiting(slot);
 }
 void slot_on_barrier_done(struct pipeline_slot *slot, struct instance *instance)
 {

@@ -1,6 +1,10 @@
 /* Takes snapshots in a forked child and collects the result on the thread pool. */
 #include "worker/replication/fork_snapshot.h"
 
+#include <signal.h>
+#include <sys/pidfd.h>
+#include <unistd.h>
+
 #include "common/base/mem.h"
 #include "common/base/forked_child.h"
 #include "worker/replication/standby.h"
@@ -9,6 +13,7 @@ struct fork_snapshot {
     uv_work_t work;
     struct fork_snapshot_events events;
     struct forked_child process;
+    int pidfd; /* Negative if unavailable. Unlike a pid, it is safe to signal while the thread pool reaps the child. */
     struct bytes_buffer bytes;
     int rc;
     bool is_forked, is_canceled;
@@ -33,23 +38,28 @@ static void on_done(uv_work_t *work, int status UNUSED)
         snapshot->events.done(snapshot->events.self, snapshot->rc == 0 ? &snapshot->bytes : NULL);
     snapshot_free_async(work->loop, &snapshot->bytes);
     if (snapshot->events.drop != NULL) snapshot->events.drop(snapshot->events.target);
+    if (snapshot->pidfd >= 0) (void)close(snapshot->pidfd);
     free(snapshot);
 }
 struct fork_snapshot *fork_snapshot_begin(struct replication *replication, const struct fork_snapshot_events *events)
 {
     struct forked_child process = {0};
+    /* At background priority, a busy host would leave the pipeline without a standby and let its journal grow. */
     bool is_forked = replication_state_bytes(replication) >= SNAPSHOT_INLINE_BYTES &&
-                     forked_child_start(&process, write_snapshot, replication) == 0;
+                     forked_child_start_with(&process, FORKED_CHILD_NORMAL, write_snapshot, replication) == 0;
     if (!is_forked && events->store == NULL) return NULL;
     struct fork_snapshot *snapshot = mem_zalloc(sizeof *snapshot);
     *snapshot = (struct fork_snapshot){.process = process, .events = *events, .is_forked = is_forked};
+    snapshot->pidfd = is_forked ? pidfd_open(process.process, 0) : -1;
     if (!is_forked) snapshot->rc = write_snapshot(replication, &snapshot->bytes);
     INVARIANT(uv_queue_work(&replication->thread->loop, &snapshot->work, on_read, on_done) == 0);
     return snapshot;
 }
 void fork_snapshot_cancel(struct fork_snapshot *snapshot)
 {
-    if (snapshot != NULL) snapshot->is_canceled = true;
+    if (snapshot == NULL) return;
+    snapshot->is_canceled = true;
+    if (snapshot->pidfd >= 0) (void)pidfd_send_signal(snapshot->pidfd, SIGKILL, NULL, 0);
 }
 
 struct free_job {

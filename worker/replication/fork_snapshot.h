@@ -21,6 +21,7 @@ struct fork_snapshot_events {
 /* Starts a snapshot. If the state is small or the fork fails, it is serialized inline for `store`. Without `store`, the
  * result is then NULL, and the caller should write the snapshot itself. */
 struct fork_snapshot *fork_snapshot_begin(struct replication *replication, const struct fork_snapshot_events *events);
-void fork_snapshot_cancel(struct fork_snapshot *snapshot); /* Suppresses the `done` callback. Accepts NULL. */
+/* Kills the child and suppresses the `done` callback. Accepts NULL. */
+void fork_snapshot_cancel(struct fork_snapshot *snapshot);
 /* Frees a buffer, using the thread pool if it is large. Unmapping 100 MB takes several milliseconds. */
 void snapshot_free_async(uv_loop_t *loop, struct bytes_buffer *bytes);

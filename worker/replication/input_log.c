@@ -11,7 +11,7 @@ struct head { /* Followed by the topic, the payload and a checksum of all three.
     uint8_t kind, is_retained;
 };
 
-void input_record_write(struct bytes_buffer *out, const struct input_record *record)
+size_t input_record_begin(struct bytes_buffer *out, const struct input_record *record)
 {
     struct head head = {.number = record->number,
                         .topic_bytes = (uint32_t)record->topic.length,
@@ -26,7 +26,19 @@ void input_record_write(struct bytes_buffer *out, const struct input_record *rec
     bytes_buffer_append(out, &head, sizeof head);
     if (record->topic.length > 0) bytes_buffer_append(out, record->topic.data, record->topic.length);
     if (record->payload.length > 0) bytes_buffer_append(out, record->payload.data, record->payload.length);
+    return begin;
+}
+void input_record_end(struct bytes_buffer *out, size_t begin)
+{
+    struct head head;
+    memcpy(&head, out->data + begin, sizeof head);
+    head.payload_bytes = (uint32_t)(out->length - begin - sizeof head - head.topic_bytes);
+    memcpy(out->data + begin, &head, sizeof head);
     bytes_buffer_append_crc(out, begin);
+}
+void input_record_write(struct bytes_buffer *out, const struct input_record *record)
+{
+    bytes_buffer_append_crc(out, input_record_begin(out, record));
 }
 enum input_found input_record_read(struct bytes *in, struct input_record *out)
 {

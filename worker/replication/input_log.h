@@ -59,6 +59,10 @@ struct input_record { /* A decoded record borrows from the input buffer. */
 };
 
 void input_record_write(struct bytes_buffer *out, const struct input_record *record);
+/* Starts a record whose payload the caller appends to *out, which avoids a copy of a large payload. Returns the
+ * record's offset, which must be passed to input_record_end. */
+size_t input_record_begin(struct bytes_buffer *out, const struct input_record *record);
+void input_record_end(struct bytes_buffer *out, size_t begin);
 enum input_found { INPUT_FOUND, INPUT_INCOMPLETE, INPUT_CORRUPT };
 /* Decodes the record at the front of *in. Advances *in only if the result is INPUT_FOUND. */
 enum input_found input_record_read(struct bytes *in, struct input_record *out);

@@ -16,7 +16,10 @@
 #define RETRY_MAX_MS 2000u
 #define HANDSHAKE_MS 2000u
 #define LAST_CHECK_MS 50u
-#define SNAPSHOT_TIMEOUT_MS 30000u /* Timeout while the standby loads the snapshot. */
+#define SNAPSHOT_TIMEOUT_MS \
+    30000u /* Timeout for sending one chunk of a snapshot, and for loading a small snapshot. \
+            */
+#define LOAD_BYTES_PER_MS 2000u /* The slowest rate at which a standby is expected to load and store a snapshot. */
 #define LOST_CHECK_MS 5000u /* Interval between attempts to continue without a lost standby. */
 #define CAUGHT_UP_RECORDS 256u /* A standby that lags by fewer records is considered caught up. */
 #define LARGE_SNAPSHOTS_MAX 2u /* Concurrent transfers per thread. Each needs a second copy of the state in memory. */
@@ -205,14 +208,26 @@ static void fail_link(struct primary *p, const char *why)
     (void)uv_timer_start(&p->timer, on_retry_timer, pause_ms > RETRY_MAX_MS ? RETRY_MAX_MS : pause_ms, 0);
     replication_notify(p->replication, PRIMARY_RETRYING);
 }
+void primary_interrupt(struct replication *replication)
+{
+    struct primary *p = replication->primary;
+    if (p == NULL || p->link == NULL) return;
+    const char *busy_reason = replication->events->busy_reason(replication->self);
+    if (busy_reason != NULL) fail_link(p, busy_reason);
+}
+static uint64_t timeout_ms(const struct primary *p)
+{
+    if (p->phase != REPLICATION_COPYING) return p->silence_ms;
+    return SNAPSHOT_TIMEOUT_MS +
+           (p->state.length > 0 ? 0 : replication_state_bytes(p->replication) / LOAD_BYTES_PER_MS);
+}
 /* This timer runs only while an acknowledgement is outstanding. */
 static void on_silence_timer(uv_timer_t *timer);
 static void arm_timeout(struct primary *p)
 {
     if (p->acked == p->sent || uv_is_active((uv_handle_t *)&p->timer)) return;
     p->acked_at_check = p->acked;
-    (void)uv_timer_start(&p->timer, on_silence_timer,
-                         p->phase == REPLICATION_COPYING ? SNAPSHOT_TIMEOUT_MS : p->silence_ms, 0);
+    (void)uv_timer_start(&p->timer, on_silence_timer, timeout_ms(p), 0);
 }
 static void on_last_check(uv_timer_t *timer)
 {
@@ -304,6 +319,7 @@ static void send_chunk(struct primary *p)
         bytes_buffer_append(tcp_link_out(p->link), p->backlog.data, p->backlog.length);
         drop_snapshot(p);
     }
+    (void)uv_timer_stop(&p->timer); /* The transfer has made progress, so write_out restarts the timeout. */
     write_out(p);
     if (chunk < left && tcp_link_unsent_bytes(p->link) == 0)
         (void)uv_timer_start(&p->write_timer, on_chunk_timer, 1, 0);

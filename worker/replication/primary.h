@@ -32,6 +32,8 @@ enum primary_urgency {
 
 /* Replaces or removes the standby, which releases all deferred effects. */
 void primary_configure(struct replication *replication, const struct standby_config *config);
+/* Disconnects the standby if replication_events.busy_reason now returns a reason. */
+void primary_interrupt(struct replication *replication);
 void primary_stop_batching(struct replication *replication);
 void primary_close(struct replication *replication);
 enum replication_phase primary_phase(const struct replication *replication);

@@ -94,9 +94,12 @@ void instance_resume_inputs(struct instance *instance)
         instance_set_due(instance, 0);
         return;
     }
-    for (uint32_t i = 0; i < instance->channels_count; i++)
-        if (instance->channels[i].data->connection != NULL && instance->channels[i].class->source != NULL)
-            instance->channels[i].class->source->resume(instance->channels[i].data->connection);
+    /* Resume the sources round-robin, because the first one may use up all the capacity. */
+    for (uint32_t i = 0, first = instance->data->last_source + 1; i < instance->channels_count; i++) {
+        const struct channel *channel = &instance->channels[(first + i) % instance->channels_count];
+        if (channel->data->connection != NULL && channel->class->source != NULL)
+            channel->class->source->resume(channel->data->connection);
+    }
 }
 
 static void continue_injection(struct instance *instance)
@@ -176,6 +179,7 @@ void instance_batch_end(struct instance *instance)
 void channel_on_batch_end(void *self)
 {
     const struct channel *channel = self;
+    channel->instance->data->last_source = channel->index;
     if (channel->instance->is_stateful)
         channel->data->connection->lookahead =
             pipeline_should_prefetch(channel->instance->pipeline) ? PIPELINE_PREFETCH_DISTANCE : 0;

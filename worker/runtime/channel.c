@@ -330,6 +330,7 @@ void channel_on_connected(void *self, bool has_session)
     channel->data->has_been_up = true;
     tables_on_connected(channel, has_session);
     channel_subscribe(channel);
+    if (channel->is_retired) primary_interrupt(channel->instance->replication);
 }
 /* Handles the end of an established connection and checks for a session takeover. */
 static void channel_on_disconnect(struct channel *channel, enum connection_end end, const char *reason)
@@ -508,6 +509,7 @@ void channel_close(struct channel *channel, enum connection_close how)
     channel_enter(channel, CHANNEL_CLOSING);
     /* If the channel is not allowed to reconnect, another worker may own the session. */
     bool may_send = channel->data->permission == CONNECT_ALLOWED || !channel->data->has_been_up;
+    channel->data->connection->has_successor = channel->instance->handoff.is_handed_over;
     channel->class->close(channel->data->connection, may_send ? how : CONNECTION_ABANDON, CLOSE_TIMEOUT_MS);
 }
 void channel_close_retired(struct channel *channel, enum connection_close how)

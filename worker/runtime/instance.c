@@ -223,6 +223,12 @@ static void on_capacity(void *self)
     instance_resume_inputs(channel->instance);
 }
 
+static void on_quiet(void *self)
+{
+    rescale_on_quiet(self);
+    listening_on_quiet(self);
+}
+
 static const struct connection_events channel_events = {
     .on_connected = channel_on_connected,
     .on_ended = channel_on_ended,
@@ -238,7 +244,7 @@ static const struct connection_events channel_events = {
     .on_capacity = on_capacity,
     .on_undelivered = channel_on_undelivered,
     .on_fence = takeover_on_fence,
-    .on_quiet = listening_on_quiet,
+    .on_quiet = on_quiet,
     .on_drained = on_drained,
     .on_closed = on_closed,
 };

@@ -101,7 +101,7 @@ struct instance_shared { /* Any thread. */
 
 struct instance_status { /* Control loop only. */
     void *owner; /* The instance's pipeline slot. */
-    enum { MARKER_UNREQUESTED, MARKER_AWAITED, MARKER_DONE } marker; /* See rescale_await_marker. */
+    enum { MARKER_UNREQUESTED, MARKER_AWAITED, MARKER_DONE, MARKER_DELAYED } marker; /* See rescale_await_marker. */
 };
 
 /* An instance that starts with empty state takes no input until the coordinators have recorded its worker. */

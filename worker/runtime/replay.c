@@ -94,35 +94,32 @@ static int apply_record(void *self, const struct input_record *record, struct te
 }
 
 /* ---- Writing snapshots ---- */
-static void write_state(const struct instance *instance, size_t pending_bytes,
-                        void (*take)(void *arg, const struct input_record *record), void *arg)
+/* Returns an INPUT_STATE record without its payload. */
+static struct input_record state_record(const struct instance *instance, size_t pending_bytes)
+{
+    return (struct input_record){.kind = INPUT_STATE,
+                                 .position.offset = pending_bytes,
+                                 .number = program_id(instance),
+                                 .topic = state_version_encode(&instance->replication->copy.version)};
+}
+static void replicate_state(struct instance *instance)
 {
     OWNED(bytes_buffer) state = {0};
+    struct input_record record = state_record(instance, 0);
     instance_write_state(instance, &state);
-    take(arg, &(struct input_record){.kind = INPUT_STATE,
-                                     .position.offset = pending_bytes,
-                                     .number = program_id(instance),
-                                     .topic = state_version_encode(&instance->replication->copy.version),
-                                     .payload = bytes_buffer_view(&state)});
-}
-static void replicate(void *arg, const struct input_record *record)
-{
-    replication_append(arg, record);
+    record.payload = bytes_buffer_view(&state);
+    replication_append(instance->replication, &record);
 }
 int instance_restore_checkpoint(struct instance *instance, struct bytes state)
 {
     int rc = pipeline_replace_state(instance->pipeline, state);
     if (rc != 0) return rc;
     instance->replication->copy.version.index++;
-    write_state(instance, 0, replicate, instance->replication);
+    replicate_state(instance);
     timekeeping_start(instance);
     tables_start(instance, TABLES_LOADABLE);
     instance_batch_end(instance); /* Reschedule the timer for the restored state. */
     return rc;
-}
-static void append(void *arg, const struct input_record *record)
-{
-    input_record_write(arg, record);
 }
 struct pending {
     struct bytes_buffer *out;
@@ -133,9 +130,9 @@ static void append_pending(void *arg, const struct connection_publication *publi
     const struct pending *pending = arg;
     OWNED(bytes_buffer) output = {0};
     pending_output_write(&output, "", publication);
-    append(pending->out, &(struct input_record){.kind = INPUT_PENDING,
-                                                .channel = pending->channel,
-                                                .payload = bytes_buffer_view(&output)});
+    input_record_write(pending->out, &(struct input_record){.kind = INPUT_PENDING,
+                                                            .channel = pending->channel,
+                                                            .payload = bytes_buffer_view(&output)});
 }
 static void write_snapshot(void *self, struct bytes_buffer *out)
 {
@@ -148,7 +145,10 @@ static void write_snapshot(void *self, struct bytes_buffer *out)
         if (connection != NULL && connection->outbox != NULL) outbox_each(connection->outbox, append_pending, &pending);
         deferred_each_output(&instance->channels[i], append_pending, &pending);
     }
-    write_state(instance, outputs.length, append, out);
+    struct input_record record = state_record(instance, outputs.length);
+    size_t begin = input_record_begin(out, &record);
+    instance_write_state(instance, out);
+    input_record_end(out, begin);
     bytes_buffer_append(out, outputs.data, outputs.length);
 }
 
@@ -158,12 +158,19 @@ static size_t state_bytes(void *self)
     return pipeline_memory_bytes(instance->pipeline);
 }
 
-/* Replication waits while a retired session is draining, because the standby has no matching channel. */
+static bool may_deliver_inputs(const struct channel *channel)
+{
+    enum channel_phase phase = channel->data->phase;
+    return phase == CHANNEL_SUBSCRIBING || phase == CHANNEL_READY || phase == CHANNEL_CLOSING;
+}
+
+/* Replication waits while a retired channel is connected, because the standby has no matching channel. It does not wait
+ * for a retired channel that is down, because a removed broker may never return. */
 static const char *busy_reason(void *self)
 {
     const struct instance *instance = self;
     for (uint32_t i = 0; i < instance->channels_count; i++)
-        if (instance->channels[i].is_retired && instance->channels[i].data->phase != CHANNEL_CLOSED)
+        if (instance->channels[i].is_retired && may_deliver_inputs(&instance->channels[i]))
             return "broker sessions of an earlier version are still draining";
     return NULL;
 }

@@ -5,6 +5,9 @@
 #include "worker/runtime/runtime.h"
 
 #define WAIT_MS 5000u /* Timeout for the marker or the successor. Other replicas wait twice as long for the state. */
+#define BACKLOG_CHECK_MS 250u
+#define BACKLOG_REPORT_CHECKS 4u /* The delay is reported after this many checks. */
+#define BACKLOG_CHECKS_MAX (600000u / BACKLOG_CHECK_MS) /* A very busy source may never appear quiet. */
 
 /* ---- Setup ---- */
 /* Finds the only source channel, or returns the reason that no barrier is possible. Messages on different connections
@@ -140,6 +143,25 @@ static bool was_interrupted(const struct instance *instance)
     return channel->phase != CHANNEL_READY || uv_now(&instance->thread->loop) - channel->takeover.up_ms < WAIT_MS;
 }
 
+/* The marker is queued behind the session's backlog. Extends the wait until a ping shows that nothing is queued.
+ * Returns false if the marker is no longer expected. */
+static bool wait_for_backlog(struct instance *instance)
+{
+    struct barrier *barrier = &instance->data->barrier;
+    const struct channel *channel = &instance->channels[barrier->channel];
+    if (barrier->is_quiet || barrier->backlog_checks == BACKLOG_CHECKS_MAX) return false;
+    if (++barrier->backlog_checks == BACKLOG_REPORT_CHECKS) instance_report_kind(instance, REPORT_BARRIER_DELAYED);
+    if (!instance->data->loads.is_active) (void)channel->class->source->ping(channel->data->connection);
+    wait_for(instance, BACKLOG_CHECK_MS);
+    return true;
+}
+
+void rescale_on_quiet(const struct channel *channel)
+{
+    struct barrier *barrier = &channel->instance->data->barrier;
+    if (has_barrier(channel) && barrier->backlog_checks > 0) barrier->is_quiet = true;
+}
+
 static void on_timeout(uv_timer_t *timer)
 {
     struct instance *instance = timer->data;
@@ -158,9 +180,12 @@ static void on_timeout(uv_timer_t *timer)
         return;
     }
     if (barrier->phase == BARRIER_WAITING && !barrier->must_close && was_interrupted(instance)) {
+        barrier->is_quiet = false;
+        barrier->backlog_checks = 0;
         wait_for(instance, WAIT_MS);
         return;
     }
+    if (barrier->phase == BARRIER_WAITING && !barrier->must_close && wait_for_backlog(instance)) return;
     if (barrier->phase == BARRIER_WAITING) abandon_barrier(instance, ops_of(instance)->timeout_reason);
     if (!barrier->must_close) {
         instance_report_kind(instance, REPORT_BARRIER_DONE);

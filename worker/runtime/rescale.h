@@ -50,3 +50,4 @@ const struct connection_message *rescale_inspect(struct channel *channel, const 
 /* Requests the marker and completes with REPORT_BARRIER_DONE. A broker outage extends the wait. May be repeated. */
 void rescale_await_marker(struct instance *instance);
 void rescale_close(struct instance *instance); /* Closes the instance at the marker, or after a timeout. */
+void rescale_on_quiet(const struct channel *channel); /* Call when a ping shows that the source has no backlog. */

@@ -75,6 +75,8 @@ struct barrier { /* See rescale.c. */
     uint32_t route, routes; /* The marker's current route, and the number of subscribed routes. */
     bool is_due; /* The successor is ready. */
     bool must_close; /* The host has requested the close, so the channel can no longer reconnect. */
+    bool is_quiet; /* The source had no queued input after the marker became overdue. */
+    uint32_t backlog_checks; /* Number of times that the overdue marker may have been behind a backlog. */
     uv_timer_t timer; /* Limits the wait for the marker or the successor. */
 };
 
@@ -225,6 +227,7 @@ struct instance_data {
     struct injection *injection; /* The injection in progress, which captures outputs. */
     struct tracer *tracer; /* NULL unless the pipeline is being traced. */
     const struct channel *input; /* Channel of the current input. NULL for injected events and between inputs. */
+    uint32_t last_source; /* Index of the channel that delivered the latest batch of inputs. */
 };
 
 static inline bool instance_is_closing(const struct instance *instance)

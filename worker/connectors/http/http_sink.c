@@ -62,6 +62,7 @@ struct http_sink {
     /* Position of an output that settled after some suspects. Earlier outputs that fail again are discarded. */
     uint64_t accepted_position;
     bool has_accepted; /* The server has accepted an event, so the URL and token are valid. */
+    uint64_t drain_until_ms; /* In HTTP_DRAINING, the loop time after which no request is started. */
     uv_timer_t timer;
 };
 
@@ -311,12 +312,13 @@ static void sink_open_link(struct http_sink *sink)
     sink->link = tcp_link_open(&sink->queue.base.options.thread->loop, &target, &link_events, sink);
     (void)uv_timer_start(&sink->timer, on_timeout, sink->timeout_ms, 0);
 }
-/* Sends the next request if none is in flight. Finishes a pending close when no output is left. */
+/* Sends the next request if none is in flight. Finishes a pending close when no output or time is left. */
 static void sink_send_next(struct http_sink *sink)
 {
     struct outbox_item item;
     if (sink_awaits_response(sink) || sink->phase == HTTP_IDLE || sink->phase == HTTP_CLOSED) return;
-    if (!outbox_peek(&sink->queue.outbox, &item)) {
+    bool is_overdue = sink->phase == HTTP_DRAINING && uv_now(sink->timer.loop) >= sink->drain_until_ms;
+    if (is_overdue || !outbox_peek(&sink->queue.outbox, &item)) {
         if (sink->phase == HTTP_DRAINING) sink_finish(sink);
         return;
     }
@@ -370,6 +372,8 @@ static void sink_close(struct connection *connection, enum connection_close how,
     if (sink->timeout_ms > timeout_ms) sink->timeout_ms = timeout_ms;
     if (uv_is_active((uv_handle_t *)&sink->timer) && uv_timer_get_due_in(&sink->timer) > timeout_ms)
         (void)uv_timer_start(&sink->timer, on_timeout, timeout_ms, 0);
+    /* One window can queue thousands of outputs, which would delay the successor for minutes. */
+    sink->drain_until_ms = connection->has_successor ? uv_now(sink->timer.loop) + timeout_ms : UINT64_MAX;
     sink->phase = HTTP_DRAINING;
     sink_queue_wake(&sink->queue);
 }

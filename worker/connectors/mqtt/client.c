@@ -421,6 +421,8 @@ static void on_link_end(void *self, const char *reason)
     enum connection_end end_of_link = tcp_link_was_closed(c->link) ? CONNECTION_CLOSED : CONNECTION_LOST;
     /* An MQTT 3.1.1 broker may close the socket in response to an MQTT 5 CONNECT. */
     if (c->phase == CLIENT_CONNECTING && c->sent_ms != 0 && !c->has_connack && client_try_other_version(c)) return;
+    /* A broker that is shutting down also closes the socket, so a fallback must not outlast an outage. */
+    if (c->phase == CLIENT_CONNECTING && c->sent_ms == 0) c->is_v5 = c->mqtt.is_v5;
     if (was_up && publish_limits_on_disconnect(&c->publish_limits, NULL, client_now_ms(c))) {
         end_of_link = CONNECTION_PUBLISH_REJECTED;
         reason = PUBLISH_LIMITS_DISCONNECT_REASON;
