@@ -280,6 +280,7 @@ bool number_is_shortest(struct text source)
     size_t length = (size_t)(end - at);
     if (length <= NUMBER_SHORT_DIGITS && number_non_digits(number_load_digits(at, length)) == 0)
         return !(is_negative && *first == '0');
+    if (number_read_digits(text_slice(first, length), &(uint64_t){0})) return length <= 15;
     while (at < end && (unsigned)*at - '0' < 10) at++;
     if (at == end) return end - first <= 15 && !(is_negative && *first == '0');
     if (*at != '.') return false;

@@ -78,7 +78,9 @@ static bool are_strings(const struct value *args, uint32_t count)
 
 static const char *find(struct text whole, struct text part)
 {
-    return whole.length < part.length ? NULL : memmem(whole.data, whole.length, part.data, part.length);
+    if (whole.length < part.length) return NULL;
+    return part.length == 1 ? memchr(whole.data, *part.data, whole.length)
+                            : memmem(whole.data, whole.length, part.data, part.length);
 }
 
 static struct text suffix_from(struct text whole, const char *at)

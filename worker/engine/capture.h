@@ -6,6 +6,22 @@
 
 #include "worker/engine/streams.h"
 
+/* Sets *value to the result of event_capture(). This uses no steps, so that it cannot affect the program's results. */
+static inline void capture_store(struct pipeline *p, struct pool *pool, struct retained *value,
+                                 const struct event *event, const struct program_capture *capture)
+{
+    struct work *work = &p->vm.work;
+    if (capture->kind == PROGRAM_CAPTURE_SOURCE_TIME) {
+        retained_set(pool, value, work, value_int(event->time_ms));
+    } else if (capture->kind == PROGRAM_CAPTURE_SOURCE && event->kind != EVENT_BUILT &&
+               event->scan.timestamp.kind == SCAN_MISSING) {
+        retained_set_object(pool, value, event->scan.body);
+    } else {
+        uint64_t steps_left = work_suspend(work);
+        retained_set(pool, value, work, event_capture(work, event, p->program, capture));
+        work_resume(work, steps_left);
+    }
+}
 /* Returns the id of the capture's column. */
 uint64_t capture_id(const struct program *program, const struct program_capture *capture);
 /* Adds one column per capture. The captures must be the first values of the records in `area`. */

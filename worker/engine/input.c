@@ -254,8 +254,11 @@ static bool is_name(const struct scan_value *value)
 
 /* Returns true if the message has a non-empty `event_type`, which always specifies the type. A `type` field counts only
  * if it names a type in the program, because devices also use that field for other purposes. */
-__attribute__((noinline)) static bool has_event_type(struct text source)
+__attribute__((noinline)) static bool has_event_type(struct text source, const struct scan_value *found)
 {
+    /* In compact JSON, the bytes before the value show which field the scanner found. That saves a second scan. */
+    if (text_ends_with(text_slice(source.data, (size_t)(found->text.data - source.data)), "\"event_type\":\""))
+        return true;
     struct scan_value type = scan_member(text_trim(source), TEXT("event_type"));
     return is_name(&type);
 }
@@ -265,7 +268,7 @@ static struct message_type read_message_type(struct pipeline *p, struct text sou
     const struct scan_value *type = &p->original.scan.type;
     if (type->kind == SCAN_MISSING) return (struct message_type){.is_explicit = false};
     struct type_route *route = find_type_route(p, type_text(p, type));
-    return (struct message_type){.is_explicit = route != NULL || has_event_type(source), .route = route};
+    return (struct message_type){.is_explicit = route != NULL || has_event_type(source, type), .route = route};
 }
 
 /* Determines the message's type according to the rules of one source. Returns NULL if the program does not define that

@@ -109,13 +109,9 @@ static void store_event(struct pipeline *p, struct stage *stage, struct cell *ce
     *stored = (struct stored_event){.expires_ms = stage->now_ms + join->length_ms,
                                     .side = (uint16_t)p->input,
                                     .is_unmatched = join->is_outer && p->input == 0};
-    /* Storing an event is free, so that it cannot affect the program's results. */
-    uint64_t steps_left = work_suspend(&p->vm.work);
-    for (uint32_t i = 0; i < join->captures_count; i++)
-        if (join->captures[i].step == p->input)
-            retained_set(&stage->store.pool, &values[i], &p->vm.work,
-                         event_capture(&p->vm.work, event, p->program, &join->captures[i]));
-    work_resume(&p->vm.work, steps_left);
+    uint32_t input = p->input;
+    for (const struct program_capture *at = join->captures, *end = at + join->captures_count; at < end; at++, values++)
+        if (at->step == input) capture_store(p, &stage->store.pool, values, event, at);
     p->is_buffered = true;
 }
 

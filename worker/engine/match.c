@@ -83,17 +83,9 @@ static struct loop_run loop_run_of(const struct offer *offer, struct retained *r
 }
 
 /* ---- Captures ---- */
-static struct value read_capture(struct offer *offer, const struct program_capture *capture)
+static inline void load_shared_capture(struct offer *offer, const struct match *m, uint32_t index)
 {
-    return event_capture(&offer->p->vm.work, offer->event, offer->p->program, capture);
-}
-__attribute__((noinline)) static void load_shared_capture(struct offer *offer, const struct match *m, uint32_t index)
-{
-    struct work *work = &offer->p->vm.work;
-    /* Storing an event is free, so that it cannot affect the program's results. */
-    uint64_t steps_left = work_suspend(work);
-    retained_set(&offer->stage->store.pool, &m->shared[index], work, read_capture(offer, &m->program->captures[index]));
-    work_resume(work, steps_left);
+    capture_store(offer->p, &offer->stage->store.pool, &m->shared[index], offer->event, &m->program->captures[index]);
     offer->shared_ready |= UINT64_C(1) << index;
 }
 static void clear_shared_captures(struct offer *offer)
@@ -107,16 +99,13 @@ __attribute__((noinline)) static void capture_per_run(struct offer *offer, const
 {
     const struct program_match *program = offer->stage->op->match;
     struct pool *pool = &offer->stage->store.pool;
-    struct work *work = &offer->p->vm.work;
     for (uint32_t i = plan->shared_count; i < plan->captures_count; i++) {
         const struct program_capture *capture = &program->captures[plan->captures[i].index];
         struct retained *retained = &row[plan->captures[i].index];
-        uint64_t steps_left = work_suspend(work);
         if (capture->kind == PROGRAM_CAPTURE_COUNT)
             *retained = (struct retained){.kind = VALUE_INT, .integer = retained->integer + 1};
         else
-            retained_set(pool, retained, work, read_capture(offer, capture));
-        work_resume(work, steps_left);
+            capture_store(offer->p, pool, retained, offer->event, capture);
     }
     if (plan->loop == NULL) return;
     if ((offer->loops_prepared >> step & 1) == 0)

@@ -120,17 +120,20 @@ static bool exceeds_cache_limit(const struct pool *pool)
 {
     return pool->free_bytes > base_cache_limit(pool) + pool->spare_bytes;
 }
-static void cache_chunk(struct pool *pool, void *chunk, size_t index)
+__attribute__((noinline)) static void shrink_cache(struct pool *pool, size_t index)
 {
-    *(void **)chunk = pool->sizes[index].free;
-    pool->sizes[index].free = chunk;
-    pool->free_bytes += class_bytes(index);
-    if (!exceeds_cache_limit(pool)) return;
     /* Shrink all size classes in rotation, so that unused classes do not crowd out active ones. */
     pool->release_cursor = (pool->release_cursor + 1) % POOL_SIZES;
     release_one(pool, pool->release_cursor);
     /* Release up to two chunks, because each free also lowers the cache limit. */
     for (int i = 0; i < 2 && exceeds_cache_limit(pool); i++) release_one(pool, index);
+}
+static void cache_chunk(struct pool *pool, void *chunk, size_t index)
+{
+    *(void **)chunk = pool->sizes[index].free;
+    pool->sizes[index].free = chunk;
+    pool->free_bytes += class_bytes(index);
+    if (UNLIKELY(exceeds_cache_limit(pool))) shrink_cache(pool, index);
 }
 void pool_free(struct pool *pool, void *chunk, size_t size_bytes)
 {

@@ -264,6 +264,11 @@ static bool is_true(const struct predicate_set *set, struct vm *vm, const struct
 __attribute__((noinline)) static bool tree_is_true(const struct predicate_set *set, struct vm *vm,
                                                    const struct predicate_test *test)
 {
+    /* A short string without escapes is compared in the message itself. Such a comparison costs no steps. */
+    if (test->kind == PREDICATE_EQUAL && test->value.kind == VALUE_STRING && test->value.count < WORK_BYTES_PER_STEP &&
+        test->field != PROGRAM_NONE && vm->event->kind != EVENT_BUILT &&
+        vm->event->values[test->field].kind == SCAN_STRING)
+        return text_equal_short(vm->event->values[test->field].text, value_text(test->value));
     return is_true(set, vm, test);
 }
 

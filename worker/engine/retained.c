@@ -153,17 +153,29 @@ static size_t text_logical_size(uint32_t length)
 }
 static size_t logical_size(const struct retained *retained)
 {
-    if (retained->form != RETAINED_LIST) return text_logical_size(retained->length);
+    if (LIKELY(retained->form != RETAINED_LIST)) return text_logical_size(retained->length);
     size_t size = retained->length * sizeof *retained;
     for (uint32_t i = 0; i < retained->length; i++) size += text_logical_size(items_of(retained)[i].length);
     return size;
 }
-static void release(struct pool *pool, const struct retained *retained)
+static inline void release(struct pool *pool, const struct retained *retained);
+static void free_block(struct pool *pool, struct retained_block *block)
+{
+    pool->blocks--;
+    pool_free(pool, block, block_bytes(block));
+}
+__attribute__((noinline)) static void free_list(struct pool *pool, const struct retained *list)
+{
+    for (uint32_t i = 0; i < list->length; i++) release(pool, &items_of(list)[i]);
+    free_block(pool, list->block);
+}
+static inline void release(struct pool *pool, const struct retained *retained)
 {
     if (retained->form == RETAINED_INLINE || --retained->block->refcount > 0) return;
-    for (uint32_t i = 0; i < retained_list_count(retained); i++) release(pool, &items_of(retained)[i]);
-    pool->blocks--;
-    pool_free(pool, retained->block, block_bytes(retained->block));
+    if (UNLIKELY(retained->form == RETAINED_LIST))
+        free_list(pool, retained);
+    else
+        free_block(pool, retained->block);
 }
 void retained_release(struct pool *pool, const struct retained *retained)
 {
@@ -233,6 +245,10 @@ void retained_set_slow(struct pool *pool, struct retained *retained, struct work
     }
     *retained = (struct retained){
         .kind = v.kind, .is_source = v.is_source, .length = v.count, .integer = (int64_t)value_short_text(v)};
+}
+void retained_set_object(struct pool *pool, struct retained *retained, struct text json)
+{
+    set_text(pool, retained, VALUE_MAP, true, json);
 }
 void retained_share(struct pool *pool, const struct retained *copy)
 {

@@ -58,6 +58,8 @@ static inline void retained_set(struct pool *pool, struct retained *retained, st
     else
         retained_set_slow(pool, retained, work, v);
 }
+/* Replaces the retained value with a map that is parsed on demand. Copies `json`, which must be a valid JSON object. */
+void retained_set_object(struct pool *pool, struct retained *retained, struct text json);
 struct value retained_get_slow(const struct retained *retained, struct work *work);
 /* Returns the stored value. Strings in the result are valid until the retained value changes. */
 static inline struct value retained_get(const struct retained *retained, struct work *work)

@@ -47,6 +47,7 @@ static struct stage *next_due(const struct pipeline *p, int64_t *due_ms)
     for (uint32_t i = 0; i < p->schedule_count; i++) {
         struct stage *stage = p->schedule[i];
         if (stage->store.count == 0 && !needs_start(stage)) continue;
+        if (stage->store.count > 0 && !store_may_be_due(&stage->store, next_ms)) continue;
         int64_t due = stage->store.count == 0 ? 0 : store_due_ms(&stage->store);
         if (due > next_ms || due > stage->paused_ms || due == STORE_NEVER) continue;
         if (due == next_ms &&

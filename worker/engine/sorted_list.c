@@ -1,6 +1,8 @@
 /* Searches and updates sorted lists. A leaf is a retained string that holds the entry length and at least one entry. */
 #include "worker/engine/sorted_list.h"
 
+#include <endian.h>
+
 #define LEAF_BYTES_MAX 4000u
 #define HEADER_BYTES ((uint32_t)sizeof(uint32_t))
 
@@ -20,6 +22,12 @@ static inline struct leaf leaf_at(const struct retained *list, uint32_t index)
 static inline bool is_entry_before(struct leaf leaf, uint32_t offset, size_t length, struct text prefix)
 {
     if (leaf.entry_bytes != length) return leaf.entry_bytes < length;
+    if (prefix.length >= sizeof(uint64_t)) { /* The first word decides most comparisons. */
+        uint64_t a, b;
+        memcpy(&a, leaf.entries + offset, sizeof a);
+        memcpy(&b, prefix.data, sizeof b);
+        if (LIKELY(a != b)) return be64toh(a) < be64toh(b);
+    }
     return memcmp(leaf.entries + offset, prefix.data, prefix.length) < 0;
 }
 struct sorted_position sorted_list_seek(const struct retained *list, size_t length, struct text prefix)

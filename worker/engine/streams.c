@@ -277,6 +277,12 @@ __attribute__((noinline)) static void run_log(struct pipeline *p, const struct e
     deliver_line(p, levels[log->level]);
 }
 
+static inline void stage_enter(struct pipeline *p, struct stage *stage)
+{
+    p->vm.work.mistyped = &stage->mistyped;
+    if (UNLIKELY(stage->counts_passing)) counter_add(&stage->events_in, 1);
+}
+
 /* ---- Conditions ---- */
 static bool is_condition_true(struct pipeline *p, const struct event *event, const struct program_code *code,
                               uint32_t predicate)
@@ -285,6 +291,18 @@ static bool is_condition_true(struct pipeline *p, const struct event *event, con
     if (predicate != PROGRAM_NONE)
         return predicate_is_true(p->predicates, &p->vm, predicate_get(p->predicates, predicate));
     return value_is_true(vm_evaluate(&p->vm, code));
+}
+
+static inline bool run_where(struct pipeline *p, uint32_t stream, struct stage *stage,
+                             const struct program_operator *op, const struct event *event)
+{
+    counter_add(&stage->events_in, 1);
+    if (!is_condition_true(p, event, &op->code, op->predicate)) {
+        if (p->options.on_reason != NULL) reason_report_condition(p, stream, op, event);
+        return false;
+    }
+    counter_add(&stage->events_out, 1);
+    return true;
 }
 
 __attribute__((noinline)) bool stream_input_accepts(struct pipeline *p, uint32_t stream,
@@ -353,6 +371,18 @@ void stream_switch(struct pipeline *p, uint32_t stream)
     stream_clear_cache(p);
 }
 
+/* Like stream_run(), but tests a leading condition first. Many events go no further. */
+static inline void run_consumer(struct pipeline *p, uint32_t index, uint32_t first, const struct event *event)
+{
+    const struct program_stream *stream = &p->program->streams[index];
+    if (first < stream->operators_count && stream->operators[first].kind == OPERATOR_WHERE) {
+        stage_enter(p, &p->stages[index][first]);
+        if (!run_where(p, index, &p->stages[index][first], &stream->operators[first], event)) return;
+        first++;
+    }
+    stream_run(p, index, first, event);
+}
+
 __attribute__((noinline)) static void deliver_to_consumers(struct pipeline *p, const struct program_stream *stream,
                                                            const struct event *event)
 {
@@ -367,7 +397,7 @@ __attribute__((noinline)) static void deliver_to_consumers(struct pipeline *p, c
         p->input = feed->input;
         if (!work_charge(work, WORK_STEPS_PER_DELIVERY)) continue;
         if (LIKELY(input->code.count == 0) || stream_input_accepts(p, feed->stream, input, event))
-            stream_run(p, feed->stream, input->entry_operator, event);
+            run_consumer(p, feed->stream, input->entry_operator, event);
         else if (p->options.on_reason != NULL)
             reason_report_branch(p, feed->stream, input, event);
     }
@@ -446,12 +476,6 @@ void stage_resume(struct pipeline *p, struct stage *stage, struct key key, const
     p->is_incomplete = false;
 }
 
-static inline void stage_enter(struct pipeline *p, struct stage *stage)
-{
-    p->vm.work.mistyped = &stage->mistyped;
-    if (UNLIKELY(stage->counts_passing)) counter_add(&stage->events_in, 1);
-}
-
 __attribute__((noinline)) static void run_lookup(struct pipeline *p, struct stage *stage, const struct event *event)
 {
     if (p->input == stage->op->lookup->input)
@@ -477,12 +501,7 @@ __attribute__((noinline)) static void run_operators(struct pipeline *p, uint32_t
         stage_enter(p, &stages[i]);
         switch (op->kind) {
         case OPERATOR_WHERE:
-            counter_add(&stages[i].events_in, 1);
-            if (!is_condition_true(p, event, &op->code, op->predicate)) {
-                if (p->options.on_reason != NULL) reason_report_condition(p, index, op, event);
-                return;
-            }
-            counter_add(&stages[i].events_out, 1);
+            if (!run_where(p, index, &stages[i], op, event)) return;
             break;
         case OPERATOR_SELECT:
         case OPERATOR_EMIT: {

@@ -80,7 +80,7 @@ static const struct value *find_member(struct work *work, const struct value_mem
     return NULL;
 }
 
-static bool arrays_equal(struct work *work, struct value a, struct value b)
+__attribute__((noinline)) static bool arrays_equal(struct work *work, struct value a, struct value b)
 {
     uint32_t a_count, b_count;
     const struct value *a_items = value_items(work, a, &a_count), *b_items = value_items(work, b, &b_count);
@@ -90,7 +90,7 @@ static bool arrays_equal(struct work *work, struct value a, struct value b)
     return true;
 }
 
-static bool maps_equal(struct work *work, struct value a, struct value b)
+__attribute__((noinline)) static bool maps_equal(struct work *work, struct value a, struct value b)
 {
     uint32_t a_count, b_count;
     const struct value_member *a_members = value_members(work, a, &a_count),
