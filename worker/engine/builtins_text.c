@@ -147,6 +147,10 @@ static size_t count_parts(struct text whole, struct text separator)
 {
     if (separator.length == 0) return text_count_points(whole);
     size_t parts = 1;
+    if (separator.length == 1) {
+        for (size_t i = 0; i < whole.length; i++) parts += whole.data[i] == *separator.data;
+        return parts;
+    }
     for (const char *at; (at = find(whole, separator)) != NULL; whole = suffix_from(whole, at + separator.length))
         parts++;
     return parts;

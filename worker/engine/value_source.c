@@ -73,11 +73,11 @@ static uint32_t count_elements(struct text container)
     return count;
 }
 
-static uint32_t count_members(struct text object)
+static uint32_t count_members(struct scan_cursor cursor)
 {
     uint32_t count = 0;
     struct scan_value key, value;
-    for (struct scan_cursor cursor = scan_cursor_of(object); scan_next_member(&cursor, &key, &value);) count++;
+    while (scan_next_member(&cursor, &key, &value)) count++;
     return count;
 }
 
@@ -146,17 +146,28 @@ static uint32_t key_index_add(struct key_index *index, struct work *work, const 
     return count;
 }
 
+/* The fields must be counted before they are stored. Up to this many are cached, so most objects are scanned once. */
+#define MEMBERS_CACHED_MAX 32u
+
 const struct value_member *value_members_of_json(struct work *work, struct text object, bool is_event, uint32_t *count)
 {
     *count = 0;
     if (!work_charge(work, object.length / WORK_BYTES_PER_STEP)) return NULL;
-    uint32_t total = count_members(object);
+    struct scan_value keys[MEMBERS_CACHED_MAX], values[MEMBERS_CACHED_MAX];
+    struct scan_cursor cursor = scan_cursor_of(object);
+    uint32_t cached = 0;
+    while (cached < MEMBERS_CACHED_MAX && scan_next_member(&cursor, &keys[cached], &values[cached])) cached++;
+    uint32_t total = cached + count_members(cursor);
     struct value_member *members = work_alloc(work, total * sizeof *members);
     struct key_index index;
     if (members == NULL || !key_index_init(&index, work, total)) return NULL;
     struct scan_value key, value;
     uint32_t done = 0;
-    for (struct scan_cursor cursor = scan_cursor_of(object); scan_next_member(&cursor, &key, &value);) {
+    for (uint32_t i = 0; i < cached || scan_next_member(&cursor, &key, &value); i++) {
+        if (i < cached) {
+            key = keys[i];
+            value = values[i];
+        }
         struct text name = unescaped(work, &key);
         uint32_t at = key_index_add(&index, work, members, done, name);
         if (at == done) members[done++].key = name;
