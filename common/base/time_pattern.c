@@ -135,6 +135,8 @@ static void format_field(struct text_builder *out, unsigned char letter, const s
     default:
         if (directive->names != NULL)
             text_append(out, name_of(directive, value));
+        else if (directive->width == 2 && value >= 0 && value < 100) /* The common case avoids the cost of printf. */
+            text_append(out, text_slice((char[]){(char)('0' + value / 10), (char)('0' + value % 10)}, 2));
         else
             text_append_format(out, "%0*" PRId64, directive->width, value);
     }
