@@ -200,8 +200,9 @@ def extra_sources(*topics, connector="mq", qos=1):
         PROGRAM + extra_sources("a/+/c", "a/b/+", "a/#"),
         PROGRAM + extra_sources("in/0", qos=0),
         PROGRAM + extra_sources("a", connector="twin"),
+        PROGRAM.replace("partition_by(sensor)", "partition_by([sensor, 1])"),
     ],
-    ids=["overlapping-inside-a-third", "qos-0-inside-qos-1", "connectors-of-one-connection"],
+    ids=["overlapping-inside-a-third", "qos-0-inside-qos-1", "connectors-of-one-connection", "composite-key"],
 )
 def test_state_is_kept_if_all_inputs_share_one_connection(source):
     with Cluster(coordinators=1, workers=1) as cluster:
@@ -215,7 +216,7 @@ def test_state_is_kept_if_all_inputs_share_one_connection(source):
 @pytest.mark.parametrize(
     "source, connector, cause",
     [
-        (PROGRAM.replace("partition_by(sensor)", "partition_by([sensor, 1])"), {}, ""),
+        (PROGRAM.replace("partition_by(sensor)", "partition_by([[sensor], 1])"), {}, ""),
         (PROGRAM.replace('"in/0"', '"in/0", qos: 0'), {}, "; an input uses `qos: 0` or `clean: true`"),
         (PROGRAM, {"client": "paho"}, "; the input connector uses `client: paho`"),
         (PROGRAM, {"clean": "true"}, "; an input uses `qos: 0` or `clean: true`"),
