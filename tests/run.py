@@ -352,7 +352,7 @@ class Runner:
         passed, failed, skipped = parse_counts(output, status)
         outcome = "FAILED" if failed else "skip" if skipped and not passed else "ok"
         row = f"  {outcome:<6} {title:<36} {passed:>5} passed {failed:>3} failed {skipped:>3} skipped {times}"
-        details = quote_output(output) if failed or os.environ.get("PERUN_VERBOSE") else []
+        details = quote_output(output) if failed or os.environ.get("PERUN_TEST_VERBOSE") else []
         with self._lock:
             print("\n".join([row, *details]), flush=True)
             self.passed += passed
