@@ -74,6 +74,72 @@ def test_results_are_exact_or_marked(tmp_path, name, clock):
     assert simulate(tmp_path, program, overload(), *flags)[0] == limited
 
 
+REGROUPING = {
+    "count": KEYED + ".window(5)" + SUMS,
+    "count-sliding": KEYED + ".window(6, sliding: 3)" + SUMS,
+    "count-downstream": KEYED + ".debounce(100ms).window(5)" + SUMS,
+    "deadband": KEYED + ".changed(ts, by: 5000)",
+    "first": KEYED + '.window(5s, align: "first")' + SUMS,
+    "first-sliding": KEYED + '.window(6s, sliding: 3s, align: "first")' + SUMS,
+    "throttle": KEYED + ".throttle(3500ms)",
+    "once": "stream S = In{3} as a .partition_by(dev).within(4s).once().emit(s: sum(a.v))",
+    "once-alternatives": "pattern P = SEQ(In where v < 0 as a, In as b, In) OR SEQ(In as a, In as b, In)"
+    " within 4s partition by dev\nstream S = P.once().emit(v: a.v)",
+}
+
+
+@pytest.mark.parametrize("clock", SOURCES)
+@pytest.mark.parametrize("name", REGROUPING)
+def test_results_with_moved_boundaries_are_marked(tmp_path, name, clock):
+    program = SOURCES[clock] + REGROUPING[name] + BALLAST
+    events = overload() + [{"ts": 1000 * s, "dev": 1, "v": s} for s in range(120, 140)]
+    exact, _ = simulate(tmp_path, program, events)
+    limited, _ = simulate(tmp_path, program, events, "--state-budget", "64KiB")
+    assert limited != exact and [r for r in limited if "_incomplete" not in r and r not in exact] == []
+    assert [r for r in limited if r.get("dev") == 0] == [r for r in exact if r.get("dev") == 0]
+    if not name.startswith(("count", "deadband")):  # The other operators recover while the key is idle.
+        assert limited[-2:] == exact[-2:]
+    flags = ("--state-budget", "64KiB", "--standby", "--restart-every", "40")
+    assert simulate(tmp_path, program, events, *flags)[0] == limited
+
+
+# slow(v, cost) returns v, or exceeds the step limit if cost is 30.
+SLOW = "fn fib(n): if n < 2 then n else fib(n - 1) + fib(n - 2)\nfn slow(v, cost): v + 0 * fib(cost)\n"
+TOTAL = "\nstream T = S.window(10s).aggregate(n: count())"
+INTERRUPTED = {
+    "argument": KEYED + ".window(10s).aggregate(dev, s: sum(slow(v, cost)))",
+    "count": KEYED + ".window(4).aggregate(dev, s: sum(slow(v, cost)))",
+    "trailing": KEYED + ".window(last: 3).aggregate(dev, s: sum(slow(v, cost)))",
+    "upstream": KEYED + ".select(dev, v, w: slow(v, cost)).window(10s)" + SUMS,
+    "prev": KEYED + ".emit(p: prev(slow(v, cost)))",
+    "runs": "stream S = In as a -> In where slow(v - a.v, cost) > 0 as b"
+    " .partition_by(dev).within(4s).emit(dev: a.dev, d: b.v - a.v)",
+    "absence": "stream S = In as a .not(In where slow(v, cost) > 0).partition_by(dev).within(1500ms).emit(v: a.v)",
+    "join": "stream A = In.where(dev == 0)\nstream B = In.where(dev == 1)\n"
+    "stream S = join(all A, all B).on(A.site == B.site and slow(A.v, B.cost) > 0).window(2s)" + TOTAL,
+}
+
+
+@pytest.mark.parametrize("clock", SOURCES)
+@pytest.mark.parametrize("name", INTERRUPTED)
+def test_results_of_an_interrupted_operator_are_marked(tmp_path, name, clock):
+    program = SLOW + SOURCES[clock] + INTERRUPTED[name]
+    events = [{"ts": 500 * n + 1, "site": 1, "dev": n % 2, "v": n + 1, "cost": 0} for n in range(100)]
+    exact, _ = simulate(tmp_path, program, events)
+    events[25]["cost"] = 30
+    limited, _ = simulate(tmp_path, program, events)
+    assert limited != exact and [r for r in limited if "_incomplete" not in r and r not in exact] == []
+    assert [r for r in limited if r.get("dev") == 0] == [r for r in exact if r.get("dev") == 0]
+    assert limited[-2:] == exact[-2:]
+    assert simulate(tmp_path, program, events, "--standby", "--restart-every", "13")[0] == limited
+
+
+def test_a_limit_downstream_of_an_operator_does_not_mark_its_state(tmp_path):
+    program = SLOW + "stream S = R.aggregate(n: count(), cost: last(cost)).emit(n: slow(n, cost))"
+    results, _ = simulate(tmp_path, program, [{"ts": 0, "cost": cost} for cost in (0, 30, 0)])
+    assert [(r.get("n"), "_incomplete" in r) for r in results] == [(1, False), (None, False), (3, False)]
+
+
 def test_outer_join_marks_an_event_whose_earlier_partner_was_rejected(tmp_path):
     program = SOURCES["arrival"] + "stream A = In.where(v == 1)\nstream B = In.where(v == 2)\n"
     program += "stream S = join(all A, B?).on(dev).window(10s).emit(dev: A.dev)" + BALLAST

@@ -14,17 +14,22 @@ struct effect {
     int64_t length_ms;
     uint32_t renewals;
     bool ends_with_cell; /* A cell that is created after `length_ms` is not affected. */
+    /* The operator starts each interval or match where the previous one ended, so a missing event moves the later ones.
+     * The effect lasts until the key has had no events for `length_ms`. */
+    bool ends_when_idle;
 };
 
 static struct effect window_effect(const struct program_window *window)
 {
     switch (window->kind) {
     case PROGRAM_WINDOW_ALL: return (struct effect){.length_ms = FOREVER_MS};
-    case PROGRAM_WINDOW_TIME: return (struct effect){.length_ms = window->length};
+    case PROGRAM_WINDOW_TIME:
+        if (!window->is_from_first) return (struct effect){.length_ms = window->length};
+        return (struct effect){.length_ms = window->length + window->slide + window->keep, .ends_when_idle = true};
     case PROGRAM_WINDOW_TRAILING: return (struct effect){.length_ms = window->length - 1};
     case PROGRAM_WINDOW_COUNT:
         return (struct effect){.renewals = (uint32_t)window->length, .ends_with_cell = window->slide == 0};
-    case PROGRAM_WINDOW_SESSION: return (struct effect){window->length, RENEWALS_NEVER, true};
+    case PROGRAM_WINDOW_SESSION: return (struct effect){window->length, RENEWALS_NEVER, .ends_with_cell = true};
     case PROGRAM_WINDOW_WHILE: return (struct effect){.renewals = 1};
     }
     UNREACHABLE();
@@ -33,7 +38,15 @@ static struct effect window_effect(const struct program_window *window)
 static struct effect weighted_effect(const struct program_window *window)
 {
     struct effect effect = window_effect(window);
-    return (struct effect){.length_ms = effect.length_ms, .renewals = effect.ends_with_cell ? 2 : effect.renewals + 1};
+    effect.renewals = effect.ends_with_cell ? 2 : effect.renewals + 1;
+    effect.ends_with_cell = false;
+    return effect;
+}
+/* A deadband or heartbeat is relative to the last forwarded event, which depends on all earlier events. */
+static struct effect changed_effect(const struct program_changed *changed)
+{
+    bool is_relative = changed->by != PROGRAM_NONE || changed->every_ms > 0;
+    return (struct effect){.length_ms = is_relative ? FOREVER_MS : 0, .renewals = 1};
 }
 static struct effect prev_effect(const struct program_prev *prev)
 {
@@ -61,14 +74,15 @@ static struct effect effect_of(const struct program_operator *op)
     switch (op->kind) {
     case OPERATOR_WINDOW: return op->window->is_time_weighted ? weighted_effect(op->window) : window_effect(op->window);
     case OPERATOR_PREV: return prev_effect(op->prev);
-    case OPERATOR_CHANGED:
+    case OPERATOR_CHANGED: return changed_effect(op->changed);
     case OPERATOR_DISTINCT:
     case OPERATOR_LOOKUP: return (struct effect){.renewals = 1};
-    case OPERATOR_DEBOUNCE: return (struct effect){op->number, RENEWALS_NEVER, true};
-    case OPERATOR_THROTTLE: return (struct effect){.length_ms = op->number};
+    case OPERATOR_DEBOUNCE: return (struct effect){op->number, RENEWALS_NEVER, .ends_with_cell = true};
+    /* A pending event is emitted at the end of its interval and starts another interval. */
+    case OPERATOR_THROTTLE: return (struct effect){.length_ms = 2 * op->number, .ends_when_idle = true};
     /* The partner of a missing event can arrive one window later. An outer join emits it after another window. */
     case OPERATOR_JOIN: return (struct effect){.length_ms = op->join->length_ms * (op->join->is_outer ? 2 : 1) + 1};
-    case OPERATOR_MATCH: return (struct effect){.length_ms = match_length_ms(op->match)};
+    case OPERATOR_MATCH: return (struct effect){.length_ms = match_length_ms(op->match), .ends_when_idle = op->match->is_once};
     default: return (struct effect){.length_ms = FOREVER_MS};
     }
 }
@@ -83,6 +97,14 @@ static int64_t affected_until_ms(const struct stage *stage, int64_t event_ms)
         if (period->zone != NULL) event_ms += ZONE_SHIFT_MS_MAX;
     }
     return __builtin_add_overflow(event_ms, effect_of(op).length_ms, &until_ms) ? FOREVER_MS : until_ms;
+}
+/* Returns the time up to which the stage's input counts as lost if it never sees an event at `event_ms`. Such an event
+ * moves all later boundaries of a count window, unless every event is a boundary. */
+static int64_t uncounted_until_ms(const struct stage *stage, int64_t event_ms)
+{
+    if (stage->op->kind != OPERATOR_WINDOW || stage->op->window->kind != PROGRAM_WINDOW_COUNT) return event_ms;
+    const struct program_window *window = stage->op->window;
+    return (window->slide > 0 ? window->slide : window->length) > 1 ? FOREVER_MS : event_ms;
 }
 /* Returns true if the key of each cell is the partition key of the operator's inputs and results. */
 static bool is_keyed_by_partition(const struct program_operator *op)
@@ -133,7 +155,7 @@ static void mark_operators(struct walk *walk, uint32_t index, uint32_t first, co
         if (stage->op->kind == OPERATOR_PARTITION_BY) key = NULL;
         if (stage->class == NULL || stage->op->kind == OPERATOR_LOOKUP) continue;
         if (!is_keyed_by_partition(stage->op)) key = NULL;
-        lost_ms = mark_stage(stage, key, lost_ms);
+        lost_ms = mark_stage(stage, key, uncounted_until_ms(stage, lost_ms));
     }
     if (lost_ms <= walk->lost_ms[index]) return;
     walk->lost_ms[index] = lost_ms;
@@ -158,18 +180,54 @@ __attribute__((noinline)) static void mark_downstream(struct pipeline *p, const 
     mark_operators(&walk, stage->stream, stage->index + 1, is_keyed_by_partition(stage->op) ? key : NULL, lost_ms);
 }
 
-void stage_reject(struct pipeline *p, struct stage *stage, struct key key)
+/* Like mark_stage(), but also marks all operators that depend on the stage. */
+static void record_loss(struct pipeline *p, struct stage *stage, const struct key *key, int64_t lost_ms)
+{
+    /* A match of a .once() pattern ends the runs of all alternatives. The others are downstream of the first. */
+    if (stage->op->kind == OPERATOR_MATCH && stage->op->match->is_once && stage->index > 0) {
+        lost_ms = affected_until_ms(stage, lost_ms);
+        stage = p->stages[stage->stream];
+    }
+    mark_downstream(p, stage, key, mark_stage(stage, key, lost_ms));
+}
+
+static void reject(struct pipeline *p, struct stage *stage, struct key key, int64_t lost_ms)
 {
     stage->store.rejected++;
     stage->is_incomplete = true;
     p->dropped++;
     p->drop = (struct work_fault){"the state budget is exhausted", stage->stream};
     p->drop_path = PROGRAM_NONE;
-    mark_downstream(p, stage, &key, mark_stage(stage, &key, p->vm.now_ms));
+    record_loss(p, stage, &key, lost_ms);
+}
+void stage_reject(struct pipeline *p, struct stage *stage, struct key key)
+{
+    reject(p, stage, key, uncounted_until_ms(stage, p->vm.now_ms));
+}
+
+static struct cell *selected_cell(const struct stage *stage)
+{
+    return stage->selected < stage->store.cells_used ? stage->store.cells[stage->selected] : NULL;
+}
+/* Returns true if an interruption can affect only the selected cell. Other operators may have computed a wrong key. */
+static bool has_reliable_key(const struct program_operator *op)
+{
+    if (op->kind == OPERATOR_MATCH) return op->code.count > 0 && op->path != PROGRAM_NONE;
+    return op->kind == OPERATOR_LOOKUP || is_keyed_by_partition(op);
+}
+__attribute__((noinline)) void stage_mark_interrupted(struct pipeline *p, struct stage *stage)
+{
+    p->vm.work.is_interrupted = false;
+    if (stage->op == NULL || stage->owner != NULL) return; /* Internal stages never record losses. */
+    const struct cell *cell = has_reliable_key(stage->op) ? selected_cell(stage) : NULL;
+    struct key key = cell != NULL ? cell_key(&stage->store, cell) : (struct key){0};
+    stage->is_incomplete = true;
+    record_loss(p, stage, cell != NULL ? &key : NULL, p->vm.now_ms);
 }
 
 void stage_mark_result(struct pipeline *p, struct stage *stage, struct key key)
 {
+    p->vm.work.is_interrupted = false;
     stage->is_incomplete = true;
     mark_downstream(p, stage, &key, p->vm.now_ms);
 }
@@ -179,7 +237,7 @@ void budget_mark_forced(struct pipeline *p, int64_t to_ms)
     for (uint32_t i = 0; i < p->stateful_count; i++) {
         struct stage *stage = p->stateful_stages[i];
         if (store_due_ms(&stage->store) > to_ms) continue;
-        if (ordering_is_buffer(stage)) mark_downstream(p, stage->owner, NULL, mark_stage(stage->owner, NULL, to_ms));
+        if (ordering_is_buffer(stage)) record_loss(p, stage->owner, NULL, uncounted_until_ms(stage->owner, to_ms));
         if (stage->owner != NULL || !(stage->timing.is_time_window || stage->timing.measures_silence)) continue;
         struct losses *losses = losses_get_or_create(&stage->store.losses);
         losses->all_until_ms = clock_later(losses->all_until_ms, to_ms);
@@ -232,6 +290,11 @@ void stage_select(struct pipeline *p, struct stage *stage, struct cell *cell)
     stage->is_incomplete =
         UNLIKELY(stage->store.losses != NULL) && is_cell_incomplete(p, stage, cell, cell_key(&stage->store, cell));
 }
+/* Handles an event for a key whose results are incomplete. See effect.ends_when_idle. */
+__attribute__((noinline)) static void extend_mark(struct pipeline *p, struct stage *stage, struct key key)
+{
+    if (effect_of(stage->op).ends_when_idle) record_loss(p, stage, &key, p->vm.now_ms);
+}
 /* Applies the earlier losses of a key to its new cell. */
 static void inherit_losses(const struct pipeline *p, const struct stage *stage, struct cell *cell, struct key key)
 {
@@ -248,6 +311,7 @@ __attribute__((noinline)) static struct cell *admit_new_key(struct pipeline *p, 
     struct cell *cell = store_create(&stage->store, key);
     if (UNLIKELY(stage->store.losses != NULL)) inherit_losses(p, stage, cell, key);
     stage_select(p, stage, cell);
+    if (UNLIKELY(stage->is_incomplete)) extend_mark(p, stage, key);
     return cell;
 }
 struct cell *stage_admit(struct pipeline *p, struct stage *stage, struct key key)
@@ -255,6 +319,7 @@ struct cell *stage_admit(struct pipeline *p, struct stage *stage, struct key key
     struct cell *cell = store_find(&stage->store, key);
     if (UNLIKELY(cell == NULL)) return admit_new_key(p, stage, key);
     stage_select(p, stage, cell);
+    if (UNLIKELY(stage->is_incomplete)) extend_mark(p, stage, key);
     return cell;
 }
 struct cell *stage_find(struct pipeline *p, struct stage *stage, struct key key)
@@ -268,6 +333,7 @@ struct cell *stage_find(struct pipeline *p, struct stage *stage, struct key key)
         inherit_losses(p, stage, &absent, key);
         stage->is_incomplete = is_cell_incomplete(p, stage, &absent, key);
     }
+    if (UNLIKELY(stage->is_incomplete)) extend_mark(p, stage, key);
     return cell;
 }
 
@@ -275,7 +341,7 @@ struct cell *stage_find(struct pipeline *p, struct stage *stage, struct key key)
 bool stage_may_grow(struct pipeline *p, struct stage *stage, struct cell *cell)
 {
     if (LIKELY(!budget_is_full(&p->budget))) return true;
-    stage_reject(p, stage, cell_key(&stage->store, cell));
+    reject(p, stage, cell_key(&stage->store, cell), p->vm.now_ms); /* A count window still counts the event. */
     return false;
 }
 void stage_renew(const struct pipeline *p, struct cell *cell)
@@ -293,7 +359,7 @@ void stage_renew_sample(struct pipeline *p, struct stage *stage, struct cell *ce
 bool stage_shed(struct pipeline *p, struct stage *stage)
 {
     struct store *store = &stage->store;
-    struct cell *cell = stage->selected < store->cells_used ? store->cells[stage->selected] : NULL;
+    struct cell *cell = selected_cell(stage);
     if (cell == NULL || p->budget.used_bytes * 10 <= p->budget.limit_bytes * 11) return false;
     stage_reject(p, stage, cell_key(store, cell));
     store_remove(store, cell);

@@ -39,7 +39,11 @@ struct cell *stage_find(struct pipeline *p, struct stage *stage, struct key key)
 MUST_CHECK bool stage_may_grow(struct pipeline *p, struct stage *stage, struct cell *cell);
 /* Counts the current event as rejected and marks the results that it could have affected. */
 void stage_reject(struct pipeline *p, struct stage *stage, struct key key);
-/* Marks only the stage's next result, and the results derived from it. Use it if a result cannot be built in full. */
+/* Marks the results that depend on an update of the stage's state that an evaluation limit has interrupted. Clears
+ * work.is_interrupted. */
+void stage_mark_interrupted(struct pipeline *p, struct stage *stage);
+/* Marks only the stage's next result, and the results derived from it. Use it if a result cannot be built in full.
+ * Clears work.is_interrupted. */
 void stage_mark_result(struct pipeline *p, struct stage *stage, struct key key);
 /* Marks the results of the windows and timeouts that end by `to_ms`, and of the operators whose buffered events are
  * released by then. Call it before forcing the watermark to that time, because older events will then be late. */

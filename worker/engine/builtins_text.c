@@ -212,7 +212,7 @@ BUILTIN(BUILTIN_MATCHES)
             mistyped_count(work, "a regular expression requires a string, so convert the value with to_string()");
         return value_null();
     }
-    if (work_is_exhausted(work)) return value_null();
+    if (!work_may_continue(work)) return value_null();
     enum regex_result result =
         regex_search(vm->matcher, vm->regexes[args[1].integer], value_text(args[0]), &work->steps_left);
     if (result == REGEX_MATCH || result == REGEX_NO_MATCH) return value_bool(result == REGEX_MATCH);

@@ -66,6 +66,7 @@ void lookup_run(struct pipeline *p, struct stage *stage, const struct event *eve
     const struct program_lookup *lookup = stage->op->lookup;
     const struct table *table = stage->context;
     struct event_lookup_result found = {.previous = event->lookups, .table = lookup->table};
+    p->vm.work.is_interrupted = false;
     struct key key = read_key(p, stage, lookup->values, event);
     const struct cell *cell = key_is_set(key) ? stage_find(p, table->stage, key) : NULL;
     stage->is_incomplete = key_is_set(key) && table->stage->is_incomplete;
@@ -74,6 +75,7 @@ void lookup_run(struct pipeline *p, struct stage *stage, const struct event *eve
         found.has_parts = cell->head[ROW_HAS_PARTS].kind != VALUE_NULL;
         if (lookup->kind == PROGRAM_TABLE_FILE) found.row = file_row(&p->vm.work, lookup->table, found.row.integer);
     }
+    if (UNLIKELY(p->vm.work.is_interrupted)) stage_mark_result(p, stage, p->key);
     struct event with_row = *event;
     with_row.lookups = &found;
     counter_add(&stage->events_in, 1);

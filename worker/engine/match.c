@@ -277,7 +277,7 @@ static bool test_captures(struct offer *offer, const struct program_condition *c
 {
     struct work *work = &offer->p->vm.work;
     struct work_mark mark = begin_evaluation(offer);
-    bool is_true = !work_is_exhausted(work);
+    bool is_true = work_may_continue(work);
     for (uint32_t i = 0; is_true && i < condition->comparisons_count; i++) {
         const struct program_comparison *comparison = &condition->comparisons[i];
         struct value event_value = read_argument(offer, &comparison->event_value);
@@ -285,7 +285,7 @@ static bool test_captures(struct offer *offer, const struct program_condition *c
     }
     if (is_true && condition->rest.count > 0) is_true = value_is_true(evaluate(offer, &condition->rest, row));
     end_evaluation(offer, mark);
-    return is_true && !work_is_exhausted(work);
+    return is_true && work_may_continue(work);
 }
 /* Tests the part of a condition that depends only on the event. The result is cached in the two bitmaps. */
 static inline bool test_cached(struct offer *offer, const struct program_condition *condition, uint64_t bit,
@@ -515,7 +515,7 @@ static uint32_t first_step(struct offer *offer)
     const struct program_step *first = m->program->steps;
     if (LIKELY(m->has_simple_start))
         return first->input == offer->input && test_event(offer, &first->condition) &&
-                       !work_is_exhausted(&offer->p->vm.work)
+                       work_may_continue(&offer->p->vm.work)
                    ? 0
                    : PROGRAM_NONE;
     for (uint32_t g = 0; g < m->program->groups_count; g++)
@@ -596,11 +596,11 @@ static void emit_match(const struct offer *offer, uint32_t index)
     event_init(&event, stage->op->type, offer->p->vm.now_ms);
     event.has_parts = true;
     if (!m->program->is_whole) event.captures = &captures;
-    uint64_t faults = offer->p->vm.work.faults;
+    stage_check_interrupt(offer->p, stage);
     if (UNLIKELY(m->has_computed) && !m->program->is_whole) captures.values = compute_result(offer, row);
     if (m->program->is_whole && !add_parts(offer, row, &event)) return;
     bool was_incomplete = stage->is_incomplete;
-    if (UNLIKELY(offer->p->vm.work.faults > faults)) stage_mark_result(offer->p, stage, key);
+    if (UNLIKELY(offer->p->vm.work.is_interrupted)) stage_mark_result(offer->p, stage, key);
     stage_emit(offer->p, stage, key, &event);
     stage->is_incomplete = was_incomplete;
 }

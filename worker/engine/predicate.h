@@ -74,7 +74,7 @@ static inline bool predicate_is_true(const struct predicate_set *set, struct vm 
         test->is_range && vm->event->kind != EVENT_BUILT && vm->event->cache[test->path].kind != VALUE_UNSET;
     return (is_cached ? predicate_is_within(vm, test, vm->event->cache[test->path])
                       : predicate_evaluate(set, vm, test)) &&
-           !work_is_exhausted(&vm->work);
+           work_may_continue(&vm->work);
 }
 
 /* A single comparison between a path and a value that is fixed at load time. */

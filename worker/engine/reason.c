@@ -93,6 +93,7 @@ static void report_clauses(struct pipeline *p, uint32_t stream, const struct pro
                            const struct event *event)
 {
     struct work *work = &p->vm.work;
+    bool was_interrupted = work->is_interrupted;
     uint64_t steps_left = work->steps_left, faults = work->faults, stream_faults = work->budgets[stream].faults;
     uint32_t reported_branch = PROGRAM_NONE;
     void (*on_print)(void *self, const struct value *args, uint32_t args_count) = p->vm.on_print;
@@ -109,6 +110,7 @@ static void report_clauses(struct pipeline *p, uint32_t stream, const struct pro
     p->vm.on_print = on_print;
     work->steps_left = steps_left;
     work->faults = faults;
+    work->is_interrupted = was_interrupted;
     work->budgets[stream].faults = stream_faults;
 }
 

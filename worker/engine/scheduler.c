@@ -74,6 +74,7 @@ static void begin_timer_evaluation(struct pipeline *p, struct stage *stage)
 /* Topic levels that are part of the cell's key are the exception to the empty topic of timers. */
 static inline void select_cell(struct pipeline *p, struct stage *stage, struct cell *cell)
 {
+    p->vm.work.is_interrupted = false;
     stage_select(p, stage, cell);
     if (UNLIKELY(stage->key_topic != NULL))
         p->vm.topic = key_topic_build(stage->key_topic, cell_key(&stage->store, cell));
@@ -94,6 +95,7 @@ static inline void fire(struct pipeline *p, struct stage *stage, int64_t due_ms)
     if (stage->ordering != NULL && stage->timing.order == TIMING_ORDERED) ordering_on_timer(p, stage, cell, due_ms);
     select_cell(p, stage, cell);
     stage->class->on_timer(p, stage, cell, due_ms);
+    stage_check_interrupt(p, stage);
     p->window_end_ms = STORE_NEVER;
 }
 
@@ -262,6 +264,7 @@ static void flush_stages(struct pipeline *p, uint32_t count)
             stage->now_ms = p->vm.now_ms = p->clock_ms;
             select_cell(p, stage, cells[j]);
             stage->class->flush(p, stage, cells[j]);
+            stage_check_interrupt(p, stage);
             store_remove(&stage->store, cells[j]);
             end_timer_evaluation(p);
             flush_stages(p, i);

@@ -410,6 +410,7 @@ void stage_emit(struct pipeline *p, struct stage *stage, struct key key, const s
     struct work *work = &p->vm.work;
     struct work_mark floor = work->floor;
     work->floor = work_mark(work);
+    stage_check_interrupt(p, stage);
     counter_add(&stage->events_out, 1);
     uint32_t input = p->input;
     p->key = key;
@@ -425,6 +426,7 @@ void stage_emit(struct pipeline *p, struct stage *stage, struct key key, const s
     p->window_end_ms = window_end_ms;
     p->is_incomplete = was_incomplete;
     stream_begin(p, stage->stream);
+    work->is_interrupted = false;
     work->mistyped = &stage->mistyped;
     p->input = input;
     work->floor = floor;
@@ -442,7 +444,12 @@ static inline bool stage_prepare(struct pipeline *p, struct stage *stage, const 
         if (store_is_empty(&stage->store)) stage->paused_ms = stage->now_ms;
         stage->now_ms = stage->paused_ms;
     }
-    if (stage->ordering != NULL && !ordering_admit(p, stage, event)) return false;
+    if (stage->ordering != NULL) {
+        stage->selected = PROGRAM_NONE;
+        bool is_admitted = ordering_admit(p, stage, event);
+        stage_check_interrupt(p, stage);
+        if (!is_admitted) return false;
+    }
     if (UNLIKELY(store_may_be_due(&stage->store, stage->now_ms))) clock_fire_before_event(p, stage);
     return true;
 }
@@ -450,6 +457,7 @@ static inline bool stage_prepare(struct pipeline *p, struct stage *stage, const 
 __attribute__((always_inline)) static inline bool stage_process(struct pipeline *p, struct stage *stage,
                                                                 const struct event *event)
 {
+    p->vm.work.is_interrupted = false;
     if (!stage_prepare(p, stage, event)) return false;
     bool is_row = stage->op->kind == OPERATOR_LOOKUP;
     counter_add(&stage->events_in, !is_row); /* Lookup rows are never forwarded, so they are not counted. */
@@ -460,6 +468,7 @@ __attribute__((always_inline)) static inline bool stage_process(struct pipeline 
     stage->selected = PROGRAM_NONE;
     stage->is_incomplete = false;
     bool is_passed = stage->class->on_event(p, stage, event);
+    stage_check_interrupt(p, stage);
     if (UNLIKELY(budget_is_full(&p->budget)) && stage->store.pool.logical_bytes > state_bytes && stage_shed(p, stage))
         is_passed = false;
     if (UNLIKELY(p->options.on_reason != NULL && !is_passed)) reason_report_stage(p, stage, events_out);

@@ -344,6 +344,12 @@ static inline void stream_begin(struct pipeline *p, uint32_t stream)
     p->vm.work.stream = stream;
     p->key.length = 0;
 }
+/* Marks the stage's results if a limit has interrupted it. Call it after updating state and before building a result.
+ * work.is_interrupted must be cleared whenever control passes to a stateful operator. */
+static inline void stage_check_interrupt(struct pipeline *p, struct stage *stage)
+{
+    if (UNLIKELY(p->vm.work.is_interrupted)) stage_mark_interrupted(p, stage);
+}
 /* Cleans up after an input or a timer has been processed. */
 static inline void evaluation_end(struct pipeline *p)
 {

@@ -375,7 +375,7 @@ static struct value vm_run(struct vm *vm, const struct program_code *code, struc
             top -= program->emits[in.a].items_count;
             vm->on_emit(vm->self, in.a, top);
             break;
-        case OP_RETURN: return work_is_exhausted(work) ? value_null() : top[-1];
+        case OP_RETURN: return work_may_continue(work) ? top[-1] : value_null();
         case OP_FOR: loop_start_iterable(vm, &locals[in.b], *--top); break;
         case OP_FOR_RANGE:
             top -= 2;

@@ -46,7 +46,7 @@ struct value vm_evaluate(struct vm *vm, const struct program_code *code);
 static inline struct value vm_read(struct vm *vm, const struct program_code *code, uint32_t path)
 {
     if (path == PROGRAM_NONE) return vm_evaluate(vm, code);
-    return UNLIKELY(work_is_exhausted(&vm->work)) ? value_null() : event_path(&vm->work, vm->event, vm->program, path);
+    return work_may_continue(&vm->work) ? event_path(&vm->work, vm->event, vm->program, path) : value_null();
 }
 /* Returns a deep copy that is valid until vm_free(). Used for globals. */
 struct value vm_persist(struct vm *vm, struct value v);

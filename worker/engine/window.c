@@ -469,6 +469,7 @@ static void emit_result(struct pipeline *p, struct stage *stage, struct key key)
     p->vm.given = w->given;
     if (!build_run(stage->build, &p->vm, w->current != NULL ? w->current : &base, &result)) return;
     result.time_ms = base.time_ms;
+    p->vm.work.is_interrupted = false; /* As in `emit`, an item that exceeds a limit is null. The state is intact. */
     stage_emit(p, stage, key, &result);
 }
 /* Returns the time that the window ending at `end` covers. A window that is flushed ends at the current time. */
@@ -489,7 +490,7 @@ static void emit_aggregates(struct pipeline *p, struct stage *stage, struct cell
     const struct retained *record = record_of(w, cell);
     struct aggregate_rows rows;
     bool has_front = w->is_sliding && head_of(stage, cell)->front > 0;
-    uint64_t faults = p->vm.work.faults;
+    stage_check_interrupt(p, stage);
     if (!load_values(p, stage, cell, &rows)) {
         stage_mark_result(p, stage, key);
         return;
@@ -499,7 +500,7 @@ static void emit_aggregates(struct pipeline *p, struct stage *stage, struct cell
     if (has_front)
         record = aggregates_merged(w->aggregates, &stage->store.pool, pane(stage, cell, 0), &p->vm.work, record);
     aggregates_results(w->aggregates, record, &p->vm.work, rows, w->given + 1);
-    if (UNLIKELY(p->vm.work.faults != faults)) stage_mark_result(p, stage, key);
+    if (UNLIKELY(p->vm.work.is_interrupted)) stage_mark_result(p, stage, key);
     if (UNLIKELY(w->program->is_time_weighted))
         aggregates_weighted_results(w->aggregates, record_of(w, cell), record,
                                     weighted_interval_of(p, stage->context, end), w->given + 1);

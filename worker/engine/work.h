@@ -59,6 +59,8 @@ struct work {
     struct work_mark floor; /* Allocations above this mark may be freed when the next stream starts. */
     uint64_t output_bytes_left;
     bool has_raised_output_budget; /* The output budget has been raised because this input releases buffered events. */
+    /* Set whenever a limit prevents work, even if the fault was counted earlier. See stage_check_interrupt(). */
+    bool is_interrupted;
     uint64_t faults; /* Number of times that a limit was hit since the pipeline started. */
     struct text_builder text; /* Scratch buffer for one string operation at a time. */
     struct bytes_buffer encode_buffer; /* Scratch buffer for serializing values. */
@@ -93,10 +95,18 @@ static inline bool work_is_exhausted(const struct work *work)
 {
     return work->steps_left == 0;
 }
+/* Returns false and records an interruption if no steps are left. */
+static inline bool work_may_continue(struct work *work)
+{
+    if (LIKELY(!work_is_exhausted(work))) return true;
+    work->is_interrupted = true;
+    return false;
+}
 /* Records that the current stream has hit a limit. `cause` must be a static string. */
 static inline void work_fault(struct work *work, const char *cause)
 {
     work->faults++;
+    work->is_interrupted = true;
     work->fault = (struct work_fault){cause, work->stream};
     if (work->stream != WORK_NO_STREAM) work->budgets[work->stream].faults++;
 }
@@ -109,6 +119,7 @@ static inline bool work_charge(struct work *work, uint64_t steps)
     }
     if (work->steps_left != 0) work_fault(work, "evaluation exceeded the step limit");
     work->steps_left = 0;
+    work->is_interrupted = true;
     return false;
 }
 /* Adds to work_steps_spent() without using the budget. For work that the size of the state already bounds. */
