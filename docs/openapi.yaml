@@ -856,7 +856,8 @@ schemas:
       state_rejected: integer
       connector_health: {items: ConnectorHealth}
       journal_error: string
-    optional: [state_rejected, journal_error]
+      failed_table_sources: integer
+    optional: [state_rejected, journal_error, failed_table_sources]
   ConnectorHealth:
     properties:
       connector_name: string

@@ -115,6 +115,7 @@ static void add_pipeline_metrics(void *arg, const struct host_view *view)
         .lost = view->counts.lost,
         .state_rejected = view->counts.state_rejected,
         .sessions_lost = view->sessions_lost,
+        .failed_table_sources = view->counts.failed_table_sources,
         .journal_error = view->journal_errno == 0 ? NULL : copy(f->arena, strerror(view->journal_errno)),
         .health = health,
         .health_count = (uint32_t)view->connections_count,

@@ -436,6 +436,7 @@ static void check_counters(struct doctor *d)
         text_append_format(&name, "%s/%s", json_text_or(p, "group", ""), json_text_or(p, "pipeline_name", ""));
         const char *path = text_builder_cstr(&name);
         check_journal(d, path, p);
+        add_counted_finding(d, FOUND_TABLE_INCOMPLETE, path, json_u64_or(p, "failed_table_sources", 0), "source");
         add_counted_finding(d, FOUND_DEAD_LETTERS, path, json_u64_or(p, "rejected", 0), "input");
         add_counted_finding(d, FOUND_INPUTS_MISSING, path, json_u64_or(p, "missing", 0), "input");
         add_counted_finding(d, FOUND_EVENTS_LOST, path, json_u64_or(p, "lost", 0), "event");

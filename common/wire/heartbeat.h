@@ -33,6 +33,7 @@ struct wire_pipeline_metrics {
     uint64_t sessions_lost; /* See sessions_lost in struct run_report. */
     const struct wire_connector_health *health;
     uint32_t health_count;
+    uint64_t failed_table_sources; /* Source connections whose last load of lookup tables failed. */
     const char *journal_error; /* Why the journal cannot be written, or NULL. */
 };
 

@@ -298,6 +298,7 @@ static const struct wire_field pipeline_rows[] = {
     {.key = "lost", WIRE_U64, AT(wire_pipeline_metrics, lost)},
     {.key = "state_rejected", WIRE_U64, AT(wire_pipeline_metrics, state_rejected)},
     {.key = "sessions_lost", WIRE_U64, AT(wire_pipeline_metrics, sessions_lost)},
+    {.key = "failed_table_sources", WIRE_U64, AT(wire_pipeline_metrics, failed_table_sources)},
     {.key = "journal_error", WIRE_TRUNCATED, AT(wire_pipeline_metrics, journal_error)},
     {.key = "connector_health",
      WIRE_LIST,

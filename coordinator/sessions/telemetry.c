@@ -101,6 +101,7 @@ static void row_write(struct text_builder *out, const char *worker_id, const str
     json_field_u64(&w, "lost", pipeline->lost);
     json_field_u64(&w, "sessions_lost", pipeline->sessions_lost);
     if (pipeline->state_rejected > 0) json_field_u64(&w, "state_rejected", pipeline->state_rejected);
+    if (pipeline->failed_table_sources > 0) json_field_u64(&w, "failed_table_sources", pipeline->failed_table_sources);
     if (pipeline->journal_error != NULL) json_field_cstr(&w, "journal_error", pipeline->journal_error);
     json_field_array(&w, "connector_health");
     for (uint32_t i = 0; i < pipeline->health_count; i++) health_write(&w, &pipeline->health[i]);

@@ -194,6 +194,29 @@ def test_a_file_is_deployed_compared_and_rolled_back(plant, tmp_path):
     assert devices.look_up(0, 0) == [1, 1]
 
 
+def test_doctor_reports_a_table_until_it_has_loaded(tmp_path):
+    """The broker's second listener accepts the loader only after another client has disconnected."""
+    limited = free_port()
+    broker = Broker(tmp_path, extra=f"listener {limited} 127.0.0.1\nmax_connections 2")
+    broker.start()
+    try:
+        with Cluster(coordinators=1, workers=1) as cluster:
+
+            def is_reported():
+                argv = [binary(), "doctor", "--server", cluster.coordinators[0].url]
+                return "lookup table failed" in subprocess.run(argv, capture_output=True, text=True, timeout=60).stdout
+
+            other = new_client("other")
+            other.connect("127.0.0.1", limited)
+            connector = f'connector mq = mqtt(host: "127.0.0.1", port: {limited})\n'
+            deploy(cluster, connector + RETAINED + RULE % "high")
+            wait_until(is_reported, 60, "the finding")
+            other.disconnect()
+            wait_until(lambda: loads(cluster) and not is_reported(), 90, "the finding to end")
+    finally:
+        broker.stop()
+
+
 @pytest.mark.parametrize("client", ["native", "paho"])
 def test_a_pipeline_runs_after_a_refused_load(client, tmp_path):
     """The broker's second listener accepts only the pipeline's own connection."""
