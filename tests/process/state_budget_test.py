@@ -74,12 +74,13 @@ def test_results_are_exact_or_marked(tmp_path, name, clock):
     assert simulate(tmp_path, program, overload(), *flags)[0] == limited
 
 
+# The state of device 0 must not expire during the overload, or that device would be rejected too.
 REGROUPING = {
-    "count": KEYED + ".window(5)" + SUMS,
+    "count": KEYED + ".window(7)" + SUMS,
     "count-sliding": KEYED + ".window(6, sliding: 3)" + SUMS,
-    "count-downstream": KEYED + ".debounce(100ms).window(5)" + SUMS,
+    "count-downstream": KEYED + ".changed(ts).window(7)" + SUMS,
     "deadband": KEYED + ".changed(ts, by: 5000)",
-    "first": KEYED + '.window(5s, align: "first")' + SUMS,
+    "first": KEYED + '.window(7s, align: "first")' + SUMS,
     "first-sliding": KEYED + '.window(6s, sliding: 3s, align: "first")' + SUMS,
     "throttle": KEYED + ".throttle(3500ms)",
     "once": "stream S = In{3} as a .partition_by(dev).within(4s).once().emit(s: sum(a.v))",

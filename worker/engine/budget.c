@@ -82,7 +82,8 @@ static struct effect effect_of(const struct program_operator *op)
     case OPERATOR_THROTTLE: return (struct effect){.length_ms = 2 * op->number, .ends_when_idle = true};
     /* The partner of a missing event can arrive one window later. An outer join emits it after another window. */
     case OPERATOR_JOIN: return (struct effect){.length_ms = op->join->length_ms * (op->join->is_outer ? 2 : 1) + 1};
-    case OPERATOR_MATCH: return (struct effect){.length_ms = match_length_ms(op->match), .ends_when_idle = op->match->is_once};
+    case OPERATOR_MATCH:
+        return (struct effect){.length_ms = match_length_ms(op->match), .ends_when_idle = op->match->is_once};
     default: return (struct effect){.length_ms = FOREVER_MS};
     }
 }

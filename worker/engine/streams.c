@@ -298,6 +298,9 @@ static inline bool run_where(struct pipeline *p, uint32_t stream, struct stage *
 {
     counter_add(&stage->events_in, 1);
     if (!is_condition_true(p, event, &op->code, op->predicate)) {
+        /* The condition of an inner join is compiled to a filter that directly follows the join. */
+        if (UNLIKELY(p->vm.work.is_interrupted) && stage->index > 0 && op[-1].kind == OPERATOR_JOIN)
+            stage_mark_result(p, stage, p->key);
         if (p->options.on_reason != NULL) reason_report_condition(p, stream, op, event);
         return false;
     }
