@@ -170,7 +170,7 @@ static void dump_sink(const struct program *p, const struct program_sink *sink, 
 
 static void dump_window(const struct program *p, const struct program_operator *op, struct text_builder *out)
 {
-    static const char *const kinds[] = {"all", "time", "count", "session", "while"};
+    static const char *const kinds[] = {"all", "time", "count", "session", "while", "trailing"};
     static const char *const names[] = {
 #define X(name, text, args_min, args_max, keeps_values, signature) text,
 #include "common/vpl/aggregates.def"
@@ -241,7 +241,8 @@ static void dump_condition_of_step(const struct program *p, const char *what, co
 
 static void dump_match(const struct program *p, const struct program_match *match, struct text_builder *out)
 {
-    static const char *const kinds[] = {"field", "item", "time", "event", "count", "element", "aggregate"};
+    static const char *const kinds[] = {"field",  "item",        "time",    "event",    "count",
+                                        "source", "source time", "element", "aggregate"};
     static const char *const loops[] = {"", "?", "+", "*"};
     text_append_cstr(out, match->is_absence ? " absence" : "");
     for (uint32_t i = 0; i < match->key_count; i++) {
