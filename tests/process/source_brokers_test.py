@@ -1,6 +1,8 @@
 """Tests updates that change the brokers from which a pipeline reads."""
 import threading
 
+import pytest
+
 from tests.harness.broker import Bridge, Broker
 from tests.harness.cluster import Cluster
 from tests.harness.load import Sink, Source
@@ -118,6 +120,40 @@ def test_standby_does_not_wait_for_a_removed_broker_that_is_down():
         old.stop()
         assert sink.seen("out") == set(range(20))
         assert not [line for line in standby.process.lines if " standby_refused " in line]
+
+
+@pytest.mark.parametrize("topic", ["in/0", "in/+"])
+def test_queue_of_a_removed_address_reaches_only_the_stream_that_moved(topic):
+    with Cluster(coordinators=1, workers=1) as cluster:
+        bridge = Bridge(cluster.broker.port).open()
+        cluster.add_mqtt_connector()
+        cluster.add_mqtt_connector("alias", port=str(bridge.port))
+        deploy(cluster, COUNT + relay("alias", topic))
+        sink, source = Sink(cluster.broker.port, ["out", "y"]), Source(cluster.broker.port, ["in/0"])
+        bridge.cut()
+        source.publish(10)
+        assert sink.wait_distinct(10)
+        deploy(
+            cluster, COUNT + relay("mq", topic) + 'stream W = SensorReading.from(mq, topic: "+/+").to(mq, topic: "z")'
+        )
+        bridge.open()
+        assert sink.wait_distinct(20)
+        source.close()
+        sink.wait_quiet()
+        sink.close()
+        bridge.cut()
+        assert sink.seen("out") == sink.seen("y") == set(range(10))
+
+
+def test_only_widening_and_narrowing_warn_about_duplicates():
+    with Cluster(coordinators=1, workers=1) as cluster:
+        process = cluster.workers[0].process
+        cluster.add_mqtt_connector()
+        for topic, warnings in ("x", 0), ("in/0", 0), ("+/+", 1), ("x", 1), ("in/1", 0), ("+/0", 0), ("in/2", 0):
+            since = len(process.lines)
+            deploy(cluster, COUNT + relay("mq", topic))
+            process.wait_line("state=running", since=since)
+            assert sum(" subscription_replaced " in line for line in process.lines[since:]) == warnings, topic
 
 
 def test_backlog_of_one_connection_does_not_starve_another():

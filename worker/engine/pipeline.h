@@ -17,6 +17,7 @@
 
 struct pipeline;
 struct program;
+struct program_from;
 struct time_problems;
 
 #define PIPELINE_INJECTED UINT32_MAX /* Route of an event injected through the API. It matches every subscription. */
@@ -116,6 +117,9 @@ void pipeline_set_route(struct pipeline *pipeline, uint32_t subscription, uint32
  * `previous_route`. */
 void pipeline_set_previous_route(struct pipeline *pipeline, uint32_t route, struct text filter,
                                  uint32_t previous_route);
+/* Withholds from the source `from` the messages that `route` queued for a previous program version. Has no effect on
+ * routes above 63. */
+void pipeline_exclude_route(struct pipeline *pipeline, const struct program_from *from, uint32_t route);
 /* Assigns an origin id to each route. Routes to the same broker have the same id. Messages queued for a previous
  * program version then go only to sources with the same origin. The array is copied. */
 void pipeline_set_origins(struct pipeline *pipeline, const uint32_t *origins, uint32_t count);

@@ -12,7 +12,7 @@ static uint64_t source_id(const struct program *program, const struct program_fr
                      from->share);
 }
 
-/* Returns true if both sources always match and accept the same events. */
+/* Returns true if both sources match and accept the same events, except on excluded routes. */
 static bool is_same_source(const struct source *a, const struct source *b)
 {
     const struct program_from *x = a->from, *y = b->from;
@@ -162,6 +162,17 @@ void pipeline_set_previous_route(struct pipeline *p, uint32_t route, struct text
     }
 }
 
+static uint64_t route_bit(uint32_t route)
+{
+    return route < 64 ? UINT64_C(1) << route : 0;
+}
+
+void pipeline_exclude_route(struct pipeline *p, const struct program_from *from, uint32_t route)
+{
+    for (uint32_t i = 0; i < p->sources_count; i++)
+        if (p->sources[i].from == from) p->sources[i].excluded_routes |= route_bit(route);
+}
+
 void pipeline_set_origins(struct pipeline *p, const uint32_t *origins, uint32_t count)
 {
     p->origins = memcpy(mem_realloc_array(p->origins, count + 1, sizeof *origins), origins, count * sizeof *origins);
@@ -208,7 +219,8 @@ static void find_default_type(struct pipeline *p)
     for (uint32_t i = 0; i < p->sources_count; i++) {
         struct source *source = &p->sources[i];
         if (!source->is_matched) continue;
-        if (source->canonical == source) p->distinct_sources[p->distinct_sources_count++] = source;
+        if (source->canonical == source || !source->canonical->is_matched)
+            p->distinct_sources[p->distinct_sources_count++] = source;
         p->has_source_rules |= source->from->typing != PROGRAM_TYPING_DEFAULT || source->from->is_value;
         has_single_type &= type == PROGRAM_NONE || type == source->type;
         type = source->type;
@@ -228,6 +240,12 @@ static bool has_other_origin(const struct pipeline *p, const struct source *sour
     return route < p->origins_count && p->origins[route] != p->origins[source->route];
 }
 
+static bool accepts_leftovers(const struct pipeline *p, const struct source *source, uint32_t route)
+{
+    return !has_copy_on_previous_route(source, route) && !has_other_origin(p, source, route) &&
+           (source->excluded_routes & route_bit(route)) == 0;
+}
+
 /* Marks the sources that match the message and returns true if there are any. `is_leftover` means that only a previous
  * program version subscribed to the message on this route. */
 static bool mark_sources_of(struct pipeline *p, uint32_t route, struct text topic, bool is_leftover)
@@ -235,9 +253,7 @@ static bool mark_sources_of(struct pipeline *p, uint32_t route, struct text topi
     bool has_matched = false;
     for (uint32_t i = 0; i < p->sources_count; i++) {
         struct source *source = &p->sources[i];
-        bool is_eligible = is_leftover
-                               ? !has_copy_on_previous_route(source, route) && !has_other_origin(p, source, route)
-                               : source->route == route;
+        bool is_eligible = is_leftover ? accepts_leftovers(p, source, route) : source->route == route;
         source->is_matched = is_eligible && topics_of(p, source)->matches(source->from->topic, topic);
         has_matched |= source->is_matched;
     }

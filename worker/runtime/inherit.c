@@ -108,6 +108,58 @@ static uint32_t origin_of(const struct instance *next, const struct instance *be
     return successor == NULL ? from->origin : successor->data->session.broker;
 }
 
+static bool reads_broker(const struct instance *instance, const struct program_stream *stream, uint32_t broker)
+{
+    for (uint32_t i = 0; i < stream->inputs_count; i++) {
+        const struct channel *source = source_of(instance, &stream->inputs[i]);
+        if (source != NULL && source->data->session.broker == broker) return true;
+    }
+    return false;
+}
+
+/* The messages of a retired session follow the streams that moved to another broker. They must not reach the streams
+ * that already read from that broker. */
+static void exclude_unmoved_sources(struct instance *next, const struct instance *before, const struct channel *retired)
+{
+    const struct program *old = before->program;
+    if (retired->origin == retired->data->session.broker) return;
+    for (const struct program_stream *was = old->streams; was < old->streams + old->streams_count; was++) {
+        const struct program_stream *stream = program_stream_find(next->program, was->name);
+        if (stream == NULL || !reads_broker(before, was, retired->origin) ||
+            reads_broker(before, was, retired->data->session.broker))
+            continue;
+        for (uint32_t i = 0; i < stream->inputs_count; i++)
+            if (stream->inputs[i].kind == PROGRAM_INPUT_FROM)
+                pipeline_exclude_route(next->pipeline, &stream->inputs[i].from, retired->index);
+    }
+}
+
+static bool has_filter(const struct channel *channel, const struct connection_filter *filter)
+{
+    for (uint32_t i = 0; channel != NULL && i < channel->data->session.filters_count; i++)
+        if (strcmp(channel->data->session.filters[i].filter, filter->filter) == 0) return true;
+    return false;
+}
+
+/* Marks the channels that add a filter which overlaps `removed`, a filter of `from`. The broker briefly has both
+ * subscriptions, and its two copies of a message look like two messages. */
+static void mark_overlaps(struct instance *next, const struct channel *from, const struct connection_filter *removed)
+{
+    for (uint32_t k = 0; k < next->channels_count; k++) {
+        struct channel_data *data = next->channels[k].data;
+        if (data->session.broker != from->data->session.broker) continue;
+        const struct channel *was =
+            instance_find_session(from->instance, text_of(data->session.id), data->session.address);
+        for (uint32_t i = 0; i < data->session.filters_count; i++) {
+            const struct connection_filter *added = &data->session.filters[i];
+            data->replaces_overlapping_filter |=
+                !has_filter(was, added) &&
+                from->class->source->sessions->filters_conflict(text_of(added->filter + added->topic_at),
+                                                                text_of(removed->filter + removed->topic_at));
+        }
+    }
+}
+
 static void mark_new_addresses(struct instance *next, const struct instance *before)
 {
     for (uint32_t i = 0; i < next->channels_count; i++) {
@@ -138,6 +190,10 @@ void instance_inherit(struct instance *next, const struct instance *before, uint
         channel->data->may_abandon_session |=
             from->data->may_abandon_session || (from->data->has_session && !is_same_session);
         if (is_same_session) inherit_queued(next, channel, from);
+        if (is_same_session && channel->is_retired && !from->is_retired) exclude_unmoved_sources(next, before, channel);
+        for (uint32_t i = 0; is_same_session && i < from->data->session.filters_count; i++)
+            if (!has_filter(channel, &from->data->session.filters[i]))
+                mark_overlaps(next, from, &from->data->session.filters[i]);
         for (uint32_t i = 0; i < from->data->session.filters_count; i++)
             source_session_add_previous_filter(&channel->data->session, from->data->session.filters[i].filter);
         for (uint32_t i = 0; i < from->data->session.previous_filters_count; i++)

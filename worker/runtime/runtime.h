@@ -151,6 +151,7 @@ struct channel_data {
     bool has_own_snapshot; /* A snapshot contained this session at this address. */
     bool has_lost_sibling; /* A current channel with the same session id was disconnected while this one was open. */
     bool has_logged_downgrade;
+    bool replaces_overlapping_filter; /* Set by an update. Cleared once the warning is logged. */
     uint64_t redelivered; /* Inputs that were processed although the broker flagged them as duplicates. */
     struct connect_permit permit;
     struct breaker_member breaker;
