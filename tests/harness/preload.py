@@ -21,6 +21,11 @@ def slow_disk(sync_ms):
     return {"LD_PRELOAD": _build_library("slow_disk.c"), "SLOW_SYNC_MS": str(sync_ms)}
 
 
+def slow_snapshot(wakeups):
+    """Returns an environment in which syncing a new journal takes 5 s, or hangs if `wakeups` is 0."""
+    return {"LD_PRELOAD": _build_library("slow_snapshot.c"), "SNAPSHOT_WAKEUPS": str(wakeups)}
+
+
 def failing_call(kind, at):
     """Returns an environment in which call number `at` of the category `kind` fails. The categories are write, sync,
     send, open and allocate. With at=0, calls are only counted."""

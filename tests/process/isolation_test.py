@@ -8,7 +8,7 @@ import pytest
 
 from tests.harness.cluster import Cluster, Worker
 from tests.harness.load import new_client
-from tests.harness.preload import faulty_sin
+from tests.harness.preload import faulty_sin, slow_snapshot
 from tests.harness.process import wait_until
 from tests.process.standby_test import wait_in_sync, with_state_dirs
 from tests.process.state_test import Results
@@ -72,6 +72,22 @@ def test_signals_from_other_processes_are_not_attributed():
         worker.process.signal(signal.SIGABRT)
         assert worker.process.wait() == -signal.SIGABRT
         assert not any(" pipeline_crashed " in line for line in worker.process.lines)
+
+
+@pytest.mark.parametrize("wakeups", [50, 0], ids=["slow", "hung"])
+def test_a_snapshot_trips_the_watchdog_only_without_progress(wakeups):
+    flags = ["--watchdog-timeout", "3"]
+    with Cluster(coordinators=1, workers=1, env=slow_snapshot(wakeups), worker_flags=flags) as cluster:
+        process = cluster.workers[0].process
+        cluster.add_mqtt_connector()
+        cluster.api().put("pipeline-groups/g?wait=0", {"pipelines": [{"name": "p", "source": program(PAIRS)}]})
+        if wakeups:
+            wait_status(cluster, "Running")
+            process.kill()
+        else:
+            process.wait_line(" thread_stuck ")
+            assert process.wait() == -signal.SIGABRT
+        assert not any(" pipeline_crashed " in line for line in process.lines)
 
 
 def test_a_standalone_worker_quarantines_until_reload(tmp_path):

@@ -11,6 +11,8 @@ struct activity_owner { /* Immutable. The strings are borrowed from the instance
 struct activity { /* Written by its own thread and read by the watchdog. */
     _Atomic(const struct activity_owner *) owner; /* NULL outside pipeline code. */
     _Atomic uint64_t progress;
+    /* Set while the thread serializes or stores a whole state. The watchdog then counts CPU time as progress. */
+    atomic_bool is_writing_snapshot;
 };
 extern _Thread_local struct activity thread_activity;
 

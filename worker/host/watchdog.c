@@ -7,8 +7,10 @@
 
 #include <inttypes.h>
 #include <poll.h>
+#include <pthread.h>
 #include <signal.h>
 #include <stdio.h>
+#include <time.h>
 #include <unistd.h>
 
 #include "common/base/log.h"
@@ -18,6 +20,7 @@
 #define TICK_MS 1000u
 #define STUCK_TICKS 5u
 #define REPORT_MS 200u /* Lets the coordinators commit the report before they see the loss of this worker. */
+#define SNAPSHOT_CPU_S_MAX 120 /* A snapshot that uses more CPU time is assumed to be in an infinite loop. */
 #define HANDLER_WAIT_MS 2000
 #define HANDLER_POLL_MS 10
 #define SIGNAL_STACK_BYTES (64u << 10)
@@ -36,7 +39,9 @@ struct watched_thread {
     struct thread_task ping;
     atomic_bool is_ping_pending;
     _Atomic(struct activity *) activity; /* Set by the first ping. */
+    clockid_t cpu_clock; /* Valid once `activity` is set. */
     uint64_t progress, stuck_ticks; /* Control loop only. */
+    struct timespec cpu, cpu_at_progress; /* CPU time at the last tick and at the last progress. Control loop only. */
     void *signal_stack; /* Lets the handler run after a stack overflow. */
 };
 struct watchdog {
@@ -119,7 +124,10 @@ static void enable_fatal_signals(const struct watched_thread *watched)
 static void on_ping(struct thread_task *task)
 {
     struct watched_thread *watched = container_of(task, struct watched_thread, ping);
-    if (watched->activity == NULL) enable_fatal_signals(watched);
+    if (watched->activity == NULL) {
+        enable_fatal_signals(watched);
+        INVARIANT(pthread_getcpuclockid(pthread_self(), &watched->cpu_clock) == 0);
+    }
     watched->activity = &thread_activity;
     watched->is_ping_pending = false;
 }
@@ -131,13 +139,28 @@ static void abort_process(void *arg UNUSED)
     abort();
 }
 
+/* Call once per tick. A slow disk wakes the thread whenever a write completes, which uses CPU time. A hung disk does
+ * not. */
+static bool poll_snapshot_progress(struct watched_thread *watched)
+{
+    const struct activity *activity = watched->activity;
+    struct timespec before = watched->cpu;
+    if (activity == NULL || clock_gettime(watched->cpu_clock, &watched->cpu) != 0) return false;
+    bool has_run = watched->cpu.tv_sec != before.tv_sec || watched->cpu.tv_nsec != before.tv_nsec;
+    return activity->is_writing_snapshot && has_run &&
+           watched->cpu.tv_sec - watched->cpu_at_progress.tv_sec < SNAPSHOT_CPU_S_MAX;
+}
+
 static void check_thread(struct watchdog *watchdog, struct watched_thread *watched)
 {
     struct activity *activity = watched->activity;
     uint64_t progress = activity == NULL ? 0 : activity->progress;
     bool has_responded = !atomic_exchange(&watched->is_ping_pending, true);
     if (has_responded) data_thread_post(watched->thread, &watched->ping);
-    watched->stuck_ticks = has_responded || progress != watched->progress ? 0 : watched->stuck_ticks + 1;
+    bool has_progress = has_responded || progress != watched->progress;
+    bool has_snapshot_progress = poll_snapshot_progress(watched);
+    if (has_progress) watched->cpu_at_progress = watched->cpu;
+    watched->stuck_ticks = has_progress || has_snapshot_progress ? 0 : watched->stuck_ticks + 1;
     watched->progress = progress;
     if (watched->stuck_ticks == 0 || activity == NULL) return;
     /* The owner stays valid here, because instances are freed on the control loop. */

@@ -7,6 +7,7 @@
 
 #include "common/base/mem.h"
 #include "common/base/forked_child.h"
+#include "worker/connector/activity.h"
 #include "worker/replication/standby.h"
 
 struct fork_snapshot {
@@ -21,7 +22,9 @@ struct fork_snapshot {
 
 static int write_snapshot(void *self, struct bytes_buffer *out)
 {
+    thread_activity.is_writing_snapshot = true;
     replication_write_snapshot(self, out);
+    thread_activity.is_writing_snapshot = false;
     return 0;
 }
 static void on_read(uv_work_t *work)

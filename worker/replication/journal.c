@@ -8,6 +8,7 @@
 #include "common/base/file.h"
 #include "common/base/log.h"
 #include "common/base/mem.h"
+#include "worker/connector/activity.h"
 #include "worker/replication/fork_snapshot.h"
 #include "worker/replication/standby.h"
 
@@ -127,7 +128,9 @@ static void abandon(struct journal *j)
 /* Replaces the journal with a snapshot, and blocks until that is durable. */
 static void rewrite(struct journal *j)
 {
+    thread_activity.is_writing_snapshot = true;
     struct journal_file *file = journal_prepare(j->replication);
+    thread_activity.is_writing_snapshot = false;
     j->block.length = 0;
     if (!journal_file_install(file, false)) {
         journal_file_free(file);

@@ -9,6 +9,7 @@
 #include "common/base/mem.h"
 #include "common/base/url.h"
 #include "common/net/http_head.h"
+#include "worker/connector/activity.h"
 #include "worker/connector/tcp_link.h"
 #include "worker/replication/fork_snapshot.h"
 
@@ -329,7 +330,9 @@ static void send_inline_snapshot(struct primary *p)
     drop_snapshot(p);
     p->sent = 1;
     p->hash = p->replication->outputs_hash = 0;
+    thread_activity.is_writing_snapshot = true;
     replication_write_snapshot(p->replication, tcp_link_out(p->link));
+    thread_activity.is_writing_snapshot = false;
     p->snapshot_bytes = tcp_link_unsent_bytes(p->link);
     primary_flush(p->replication);
 }
