@@ -22,8 +22,10 @@ int base64_read(struct text source, struct bytes_buffer *out)
     size_t padding = 0, length = source.length / 4 * 3;
     if (source.length % 4 != 0 || source.length > INT32_MAX) return ERR_PARSE;
     while (padding < 2 && padding < source.length && source.data[source.length - padding - 1] == '=') padding++;
+    bool is_in_alphabet[UINT8_MAX + 1] = {false};
+    for (const char *c = alphabet; *c != '\0'; c++) is_in_alphabet[(uint8_t)*c] = true;
     for (size_t i = 0; i < source.length - padding; i++)
-        if (source.data[i] == '\0' || strchr(alphabet, source.data[i]) == NULL) return ERR_PARSE;
+        if (!is_in_alphabet[(uint8_t)source.data[i]]) return ERR_PARSE;
     uint8_t *decoded = bytes_buffer_reserve(out, length);
     if (source.length > 0 &&
         EVP_DecodeBlock(decoded, (const unsigned char *)source.data, (int)source.length) != (int)length)

@@ -120,7 +120,9 @@ def restore(test, random):
     pipeline = random.choice(test.pipelines)
     yield from test.quiesce(pipeline)
     test.note(f"take a checkpoint of {pipeline.name}")
-    saved = [test.call_primary(placement, "checkpoint")["checkpoint"] for placement in pipeline.group["placements"]]
+    saved = []
+    for replica in range(len(pipeline.group["placements"])):
+        saved.append((yield from test.call_primary(pipeline, replica, "checkpoint"))["checkpoint"])
     expected, pipeline.is_idle = pipeline.oracle.checkpoint(), False
     test.publish(pipeline, 500)
     if random.random() < 0.5:
@@ -128,8 +130,8 @@ def restore(test, random):
         yield from test.deploy(pipeline)
     yield from test.quiesce(pipeline)
     test.note(f"restore the checkpoint of {pipeline.name}")
-    for placement, checkpoint in zip(pipeline.group["placements"], saved):
-        test.call_primary(placement, "restore", {"checkpoint": checkpoint})
+    for replica, checkpoint in enumerate(saved):
+        yield from test.call_primary(pipeline, replica, "restore", {"checkpoint": checkpoint})
     pipeline.oracle.restore(expected)
     yield from test.quiesce(pipeline)
     pipeline.is_idle = False

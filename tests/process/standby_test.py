@@ -2,6 +2,8 @@
 
 At QoS 1, outputs that were in flight during a crash may be duplicated. PERUN_KILLS sets the number of kills (default
 4)."""
+import contextlib
+import http.client
 import json
 import os
 import shutil
@@ -104,6 +106,24 @@ def test_standby_takes_over_when_the_backlog_exceeds_the_input_queue():
         sink.close()
         device.disconnect()
         device.loop_stop()
+
+
+def test_restore_fails_if_the_standby_has_taken_over():
+    """The previous primary must not report success for a restore that its successor never received."""
+    with Cluster(coordinators=1, workers=2) as cluster:
+        deploy(cluster, PROGRAM)
+        wait_in_sync(cluster)
+        primary, path = cluster.worker(placement_of(cluster)[0]), placement_field(cluster, "pipeline_id")["p"]
+        checkpoint = primary.api.post(f"{path}/checkpoint").json["checkpoint"]
+        body = json.dumps({"checkpoint": checkpoint})
+        with contextlib.closing(http.client.HTTPConnection("127.0.0.1", primary.port, timeout=60)) as client:
+            client.request("GET", f"/api/v1/pipelines/{path}")
+            client.getresponse().read()
+            primary.process.freeze()
+            client.request("POST", f"/api/v1/pipelines/{path}/restore", body, {"content-type": "application/json"})
+            wait_moved(cluster, primary.id)
+            primary.process.thaw()
+            assert client.getresponse().status in (404, 503)
 
 
 def disconnect_on_fence(data):

@@ -107,6 +107,12 @@ static void on_restored(void *arg, const struct pipeline_checkpoint *checkpoint)
     struct call *call = arg;
     struct json_writer *w = call_json(call);
     if (!call_resume(call)) return;
+    if (checkpoint->result == ERR_BUSY) {
+        call_fail(call, 503, "not_ready",
+                  "the pipeline stopped on this worker before its standby confirmed the restore; "
+                  "repeat the request on the pipeline's current worker");
+        return;
+    }
     if (checkpoint->result != 0) {
         call_fail(call, 422, "invalid_checkpoint",
                   "the checkpoint is corrupt or belongs to a different program; the pipeline's state is unchanged");

@@ -188,7 +188,8 @@ MUST_CHECK int host_inject(struct host *host, const char *pipeline_id, const str
                            size_t events_count, host_injected_fn done, void *arg);
 
 /* Takes a snapshot of the pipeline's state between two batches. If `given` is not NULL, a copy of it replaces the state
- * first. Errors and completion are the same as for host_inject. */
+ * instead, and the result is ERR_BUSY if the pipeline stops before its standby has the new state. Errors and completion
+ * are the same as for host_inject. */
 MUST_CHECK int host_take_checkpoint(struct host *host, const char *pipeline_id, const struct bytes *given,
                                     pipeline_checkpoint_fn done, void *arg);
 

@@ -86,7 +86,7 @@ int host_inject(struct host *host, const char *pipeline_id, const struct host_ev
 struct checkpoint_task {
     struct thread_task task; /* Posted to the data thread, then back to the control loop. */
     struct instance *instance;
-    struct bytes_buffer state; /* Carries the state to restore, and then the resulting snapshot. */
+    struct bytes_buffer state; /* The state to restore, or the resulting snapshot. */
     bool is_given;
     int result;
     uint64_t events;
@@ -108,11 +108,15 @@ static void on_take_checkpoint(struct thread_task *task) /* Runs on the data thr
     struct instance *instance = checkpoint->instance;
     if (checkpoint->is_given)
         checkpoint->result = instance_restore_checkpoint(instance, bytes_buffer_view(&checkpoint->state));
-    checkpoint->state.length = 0;
-    pipeline_write_state(instance->pipeline, &checkpoint->state);
+    else
+        pipeline_write_state(instance->pipeline, &checkpoint->state);
     checkpoint->events = pipeline_counters(instance->pipeline)->events_in;
     checkpoint->task.run = on_checkpoint_taken;
-    mailbox_post(instance->control, &checkpoint->task.item);
+    /* A takeover would undo a restore that the standby has not received. */
+    if (checkpoint->is_given && checkpoint->result == 0)
+        instance_respond(instance, &checkpoint->task, &checkpoint->result);
+    else
+        mailbox_post(instance->control, &checkpoint->task.item);
 }
 int host_take_checkpoint(struct host *host, const char *pipeline_id, const struct bytes *given,
                          pipeline_checkpoint_fn done, void *arg)

@@ -109,10 +109,7 @@ static void continue_injection(struct instance *instance)
     instance_batch_end(instance);
     if (instance->data->pending_injection == injection) return;
     injection->task.run = injection->on_done;
-    if (primary_is_deferring(instance->replication))
-        defer_response(instance, &injection->task);
-    else
-        mailbox_post(instance->control, &injection->task.item);
+    instance_respond(instance, &injection->task, NULL);
 }
 
 void instance_finish_injection(struct instance *instance)

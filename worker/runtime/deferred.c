@@ -22,7 +22,10 @@ struct deferred {
     union {
         struct connection_publication output; /* next_action repoints the topic and payload into the queue. */
         uint64_t number; /* The output number, the acknowledgement token or channel_data.connections. */
-        struct thread_task *response;
+        struct {
+            struct thread_task *response;
+            int *result;
+        };
     };
 };
 
@@ -78,9 +81,13 @@ void defer_unmute(const struct channel *channel)
     primary_flush(channel->instance->replication);
 }
 
-void defer_response(struct instance *instance, struct thread_task *response)
+void instance_respond(struct instance *instance, struct thread_task *response, int *result)
 {
-    defer(instance, URGENCY_NOW, (struct deferred){.kind = DEFERRED_RESPONSE, .response = response});
+    if (!primary_is_deferring(instance->replication)) {
+        mailbox_post(instance->control, &response->item);
+        return;
+    }
+    defer(instance, URGENCY_NOW, (struct deferred){.kind = DEFERRED_RESPONSE, .response = response, .result = result});
     primary_flush(instance->replication);
 }
 
@@ -154,7 +161,9 @@ void deferred_close(struct instance *instance)
     struct deferred action;
     while (next_action(queue, &queue->from, &action)) {
         if (action.kind == DEFERRED_OUTPUT) channel_on_undelivered(&instance->channels[action.channel], &action.output);
-        if (action.kind == DEFERRED_RESPONSE) mailbox_post(instance->control, &action.response->item);
+        if (action.kind != DEFERRED_RESPONSE) continue;
+        if (action.result != NULL) *action.result = ERR_BUSY;
+        mailbox_post(instance->control, &action.response->item);
     }
     bytes_buffer_free(&queue->actions);
     *queue = (struct deferred_queue){0};

@@ -201,6 +201,9 @@ void instance_set_standby(struct instance *instance, const struct standby_config
 void instance_inject(struct instance *instance, struct injection *injection);
 /* Replaces the engine's state and replicates the result. Returns the errors of pipeline_replace_state. */
 MUST_CHECK int instance_restore_checkpoint(struct instance *instance, struct bytes state);
+/* Posts `response` to the control loop once the standby, if any, has acknowledged all records so far. If the instance
+ * closes first, sets *result to ERR_BUSY and then posts the response. `result` may be NULL. */
+void instance_respond(struct instance *instance, struct thread_task *response, int *result);
 void instance_drain(struct instance *instance); /* Call after instance_open. Completes with REPORT_DRAINED. */
 void instance_close(struct instance *instance, enum connection_close how); /* Completes with REPORT_CLOSED. */
 

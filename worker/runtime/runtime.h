@@ -309,7 +309,6 @@ void defer_output(const struct channel *channel, const struct connection_publica
 void defer_commit(const struct channel *channel, uint64_t number);
 void defer_ack(struct channel *channel, uint64_t ack, bool is_duplicate);
 void defer_unmute(const struct channel *channel);
-void defer_response(struct instance *instance, struct thread_task *response);
 bool deferred_has_capacity(struct deferred_queue *queue);
 void deferred_each_output(const struct channel *channel, outbox_visit_fn visit, void *arg);
 /* Runs the actions that depend only on the first `count` records. Returns true if this ends backpressure. */
