@@ -324,6 +324,22 @@ static bool read_unicode(struct lexer *lexer, uint32_t *value)
     return true;
 }
 
+#define CALL_TOKENS_MAX 128u /* Bounds the backward search, so that lexing takes linear time. */
+
+/* True if the next token follows a comma in a call of matches() or extract(). */
+static bool is_at_regex(const struct lexer *lexer)
+{
+    const struct token *tokens = lexer->out.items;
+    uint32_t count = lexer->out.count, depth = 1;
+    if (count == 0 || tokens[count - 1].kind != TOKEN_COMMA) return false;
+    for (uint32_t i = count - 1; i > 0 && count - i < CALL_TOKENS_MAX; i--) {
+        depth += tokens[i].kind == TOKEN_PAREN_CLOSE;
+        depth -= tokens[i].kind == TOKEN_PAREN_OPEN;
+        if (depth == 0) return text_is(tokens[i - 1].text, "matches") || text_is(tokens[i - 1].text, "extract");
+    }
+    return false;
+}
+
 static void read_escape(struct lexer *lexer, struct decoder *out)
 {
     struct position at = lexer->position;
@@ -343,8 +359,9 @@ static void read_escape(struct lexer *lexer, struct decoder *out)
         out->data[out->length++] = meanings[known - escapes];
         lexer_advance(lexer);
     } else {
-        report(lexer->front, W019, at, "write `\\\\` for a backslash",
-               "unknown escape sequence is treated as literal text");
+        if (!is_at_regex(lexer))
+            report(lexer->front, W019, at, "write `\\\\` for a backslash",
+                   "unknown escape sequence is treated as literal text");
         out->data[out->length++] = '\\';
     }
 }

@@ -74,5 +74,7 @@ struct value builtin_call(struct vm *vm, enum builtin builtin, const struct valu
 #include "common/vpl/builtins.def"
 #undef X
     };
-    return builtins[builtin](vm, args, args_count);
+    struct value result = builtins[builtin](vm, args, args_count);
+    if (UNLIKELY(value_is_null(result))) mistyped_count_call(&vm->work, builtin, args, args_count);
+    return result;
 }

@@ -100,7 +100,7 @@ BUILTIN(BUILTIN_ROUND)
 
 static struct value choose(struct vm *vm, struct value a, struct value b, enum value_order wanted)
 {
-    enum value_order order = value_compare_charged(&vm->work, b, a);
+    enum value_order order = mistyped_compare(&vm->work, b, a);
     if (order == VALUE_UNORDERED) return value_null();
     return order == wanted ? b : a;
 }

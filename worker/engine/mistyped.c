@@ -5,6 +5,10 @@
 
 #define TYPE(kind) (1u << (kind))
 #define NUMBERS (TYPE(VALUE_INT) | TYPE(VALUE_FLOAT))
+#define INTS TYPE(VALUE_INT)
+#define STRINGS TYPE(VALUE_STRING)
+#define DURATIONS TYPE(VALUE_DURATION)
+#define TIMESTAMPS TYPE(VALUE_TIMESTAMP)
 #define ALL_TYPES UINT32_MAX
 /* Longer strings are not examined, because the check is not charged to the step budget. */
 #define QUOTED_BYTES_MAX 64u
@@ -37,6 +41,82 @@ void mistyped_count_comparison(struct work *work, struct value a, struct value b
     mistyped_count(work, is_quoted_number(a) || is_quoted_number(b)
                              ? QUOTED_FIX
                              : "the operands of a comparison have no order, so convert them to the same type");
+}
+
+/* ---- Arithmetic and functions ---- */
+/* The pairs of operand types that value_math.c supports. Other instructions have no pairs. */
+static const struct {
+    uint32_t left, right;
+} operand_types[OP_COUNT][4] = {
+    [OP_ADD] = {{NUMBERS, NUMBERS}, {STRINGS, STRINGS}, {DURATIONS, DURATIONS | TIMESTAMPS}, {TIMESTAMPS, DURATIONS}},
+    [OP_SUBTRACT] = {{NUMBERS, NUMBERS}, {DURATIONS, DURATIONS}, {TIMESTAMPS, DURATIONS | TIMESTAMPS}},
+    [OP_MULTIPLY] = {{NUMBERS, NUMBERS | DURATIONS}, {DURATIONS, NUMBERS}},
+    [OP_DIVIDE] = {{NUMBERS, NUMBERS}, {DURATIONS, NUMBERS | DURATIONS}},
+    [OP_REMAINDER] = {{NUMBERS, NUMBERS}, {DURATIONS, DURATIONS}},
+    [OP_POWER] = {{NUMBERS, NUMBERS}},
+    [OP_NEGATE] = {{NUMBERS, NUMBERS}, {DURATIONS, DURATIONS}},
+    [OP_BIT_OR] = {{INTS, INTS}},
+    [OP_BIT_XOR] = {{INTS, INTS}},
+    [OP_BIT_AND] = {{INTS, INTS}},
+    [OP_BIT_NOT] = {{INTS, INTS}},
+    [OP_SHIFT_LEFT] = {{INTS, INTS}},
+    [OP_SHIFT_RIGHT] = {{INTS, INTS}},
+};
+
+void mistyped_count_arithmetic(struct work *work, uint16_t opcode, struct value a, struct value b)
+{
+    if (value_is_null(a) || value_is_null(b) || work_is_exhausted(work)) return;
+    for (size_t i = 0; i < ARRAY_COUNT(operand_types[opcode]); i++)
+        if ((operand_types[opcode][i].left & TYPE(a.kind)) && (operand_types[opcode][i].right & TYPE(b.kind))) return;
+    if (operand_types[opcode][0].left == INTS)
+        mistyped_count(work, "a bitwise operator requires integers, so convert the value with to_int()");
+    else if (is_quoted_number(a) || is_quoted_number(b))
+        mistyped_count(work, QUOTED_FIX);
+    else if (opcode == OP_ADD && (a.kind == VALUE_STRING || b.kind == VALUE_STRING))
+        mistyped_count(work, "only one operand of + is a string, so use concat() to join them");
+    else
+        mistyped_count(work, "an arithmetic operator does not support the type, so convert or filter the value");
+}
+
+/* The supported types of each parameter. Parameters without types are not checked. */
+static const uint32_t parameter_types[BUILTIN_COUNT][3] = {
+    [BUILTIN_ABS] = {NUMBERS | DURATIONS},
+    [BUILTIN_DIV] = {NUMBERS | DURATIONS, NUMBERS | DURATIONS},
+    [BUILTIN_POW] = {NUMBERS, NUMBERS},
+    [BUILTIN_ATAN2] = {NUMBERS, NUMBERS},
+    [BUILTIN_SQRT] = {NUMBERS},
+    [BUILTIN_EXP] = {NUMBERS},
+    [BUILTIN_LOG] = {NUMBERS},
+    [BUILTIN_LOG10] = {NUMBERS},
+    [BUILTIN_SIN] = {NUMBERS},
+    [BUILTIN_COS] = {NUMBERS},
+    [BUILTIN_TAN] = {NUMBERS},
+    [BUILTIN_ASIN] = {NUMBERS},
+    [BUILTIN_ACOS] = {NUMBERS},
+    [BUILTIN_ATAN] = {NUMBERS},
+    [BUILTIN_FLOOR] = {NUMBERS},
+    [BUILTIN_CEIL] = {NUMBERS},
+    [BUILTIN_ROUND] = {NUMBERS, INTS},
+    [BUILTIN_LOWER] = {STRINGS},
+    [BUILTIN_UPPER] = {STRINGS},
+    [BUILTIN_TRIM] = {STRINGS},
+    [BUILTIN_STARTS_WITH] = {STRINGS, STRINGS},
+    [BUILTIN_ENDS_WITH] = {STRINGS, STRINGS},
+    [BUILTIN_SPLIT] = {STRINGS, STRINGS},
+    [BUILTIN_REPLACE] = {STRINGS, STRINGS, STRINGS},
+    [BUILTIN_SUBSTRING] = {STRINGS, INTS, INTS},
+};
+
+void mistyped_count_call(struct work *work, enum builtin builtin, const struct value *args, uint32_t args_count)
+{
+    for (uint32_t i = 0; i < args_count && i < ARRAY_COUNT(parameter_types[builtin]); i++) {
+        uint32_t usable = parameter_types[builtin][i];
+        if (usable == 0 || value_is_null(args[i]) || (usable & TYPE(args[i].kind)) != 0) continue;
+        if (usable == STRINGS)
+            mistyped_count(work, "a function requires a string, so convert the value with to_string()");
+        else
+            mistyped_count(work, "a function requires a number, so convert the value with to_float() or to_int()");
+    }
 }
 
 /* ---- Aggregates ---- */
@@ -93,6 +173,12 @@ static bool has_zone_argument(const struct instruction *call)
     return is_date ? call->b == 2 : call->b == 3 && (call->a == BUILTIN_FORMAT_TIME || call->a == BUILTIN_PARSE_TIME);
 }
 
+static bool can_count_call(const struct instruction *call)
+{
+    bool compares = call->a == BUILTIN_MIN || call->a == BUILTIN_MAX || call->a == BUILTIN_CLAMP;
+    return compares || parameter_types[call->a][0] != 0 || builtin_takes_regex(call->a) || has_zone_argument(call);
+}
+
 static bool can_count(const struct program *program, struct program_code code)
 {
     for (uint32_t i = 0; i < code.count; i++) {
@@ -100,8 +186,8 @@ static bool can_count(const struct program *program, struct program_code code)
         uint16_t opcode = instruction->opcode;
         if (opcode == OP_LESS || opcode == OP_LESS_EQUAL || opcode == OP_GREATER || opcode == OP_GREATER_EQUAL)
             return true;
-        if (opcode == OP_CALL || (opcode == OP_BUILTIN && has_zone_argument(instruction))) return true;
-        if (opcode == OP_BUILTIN && builtin_takes_regex(instruction->a)) return true;
+        if (opcode == OP_CALL || operand_types[opcode][0].left != 0) return true;
+        if (opcode == OP_BUILTIN && can_count_call(instruction)) return true;
     }
     return false;
 }

@@ -16,6 +16,11 @@ struct mistyped { /* The count of one operator. Only the pipeline's thread write
 void mistyped_count(struct work *work, const char *fix);
 /* Counts a comparison of two values that have no order, unless one of them is null. */
 void mistyped_count_comparison(struct work *work, struct value a, struct value b);
+/* Counts an arithmetic or bitwise operation that returned null, if the operand types were the cause. A unary operation
+ * passes its operand twice. */
+void mistyped_count_arithmetic(struct work *work, uint16_t opcode, struct value a, struct value b);
+/* Counts a call of a numeric or string function that returned null, if the type of an argument was the cause. */
+void mistyped_count_call(struct work *work, enum builtin builtin, const struct value *args, uint32_t args_count);
 /* Compares the operands of <, <=, > or >=. */
 static inline enum value_order mistyped_compare(struct work *work, struct value a, struct value b)
 {

@@ -267,6 +267,14 @@ static struct value slice(struct vm *vm, const struct value *args, uint32_t boun
         top--; \
         top[-1] = (expression); \
     } while (0)
+#define ARITHMETIC(arity, expression) \
+    do { \
+        UNUSED struct value left = top[-(arity)]; \
+        struct value right = top[-1], result = (expression); \
+        if (UNLIKELY(value_is_null(result))) mistyped_count_arithmetic(work, at[-1].opcode, top[-(arity)], top[-1]); \
+        top -= (arity); \
+        *top++ = result; \
+    } while (0)
 
 static struct value vm_run(struct vm *vm, const struct program_code *code, struct value *base, uint32_t locals_count)
 {
@@ -300,20 +308,20 @@ static struct value vm_run(struct vm *vm, const struct program_code *code, struc
             top -= (in.a & 1) + (in.a >> 1 & 1);
             top[-1] = slice(vm, top - 1, in.a);
             break;
-        case OP_ADD: BINARY(value_add(work, left, right)); break;
+        case OP_ADD: ARITHMETIC(2, value_add(work, left, right)); break;
         case OP_CONCAT: BINARY(value_concat(work, left, right)); break;
-        case OP_SUBTRACT: BINARY(value_subtract(left, right)); break;
-        case OP_MULTIPLY: BINARY(value_multiply(left, right)); break;
-        case OP_DIVIDE: BINARY(value_divide(left, right)); break;
-        case OP_REMAINDER: BINARY(value_remainder(left, right)); break;
-        case OP_POWER: BINARY(value_power(left, right)); break;
-        case OP_NEGATE: UNARY(value_negate(top[-1])); break;
-        case OP_BIT_OR: BINARY(value_bit_or(left, right)); break;
-        case OP_BIT_XOR: BINARY(value_bit_xor(left, right)); break;
-        case OP_BIT_AND: BINARY(value_bit_and(left, right)); break;
-        case OP_BIT_NOT: UNARY(value_bit_not(top[-1])); break;
-        case OP_SHIFT_LEFT: BINARY(value_shift_left(left, right)); break;
-        case OP_SHIFT_RIGHT: BINARY(value_shift_right(left, right)); break;
+        case OP_SUBTRACT: ARITHMETIC(2, value_subtract(left, right)); break;
+        case OP_MULTIPLY: ARITHMETIC(2, value_multiply(left, right)); break;
+        case OP_DIVIDE: ARITHMETIC(2, value_divide(left, right)); break;
+        case OP_REMAINDER: ARITHMETIC(2, value_remainder(left, right)); break;
+        case OP_POWER: ARITHMETIC(2, value_power(left, right)); break;
+        case OP_NEGATE: ARITHMETIC(1, value_negate(right)); break;
+        case OP_BIT_OR: ARITHMETIC(2, value_bit_or(left, right)); break;
+        case OP_BIT_XOR: ARITHMETIC(2, value_bit_xor(left, right)); break;
+        case OP_BIT_AND: ARITHMETIC(2, value_bit_and(left, right)); break;
+        case OP_BIT_NOT: ARITHMETIC(1, value_bit_not(right)); break;
+        case OP_SHIFT_LEFT: ARITHMETIC(2, value_shift_left(left, right)); break;
+        case OP_SHIFT_RIGHT: ARITHMETIC(2, value_shift_right(left, right)); break;
         case OP_EQUAL: BINARY(value_bool(value_equal(work, left, right))); break;
         case OP_NOT_EQUAL: BINARY(value_bool(!value_equal(work, left, right))); break;
         case OP_LESS:
