@@ -46,7 +46,7 @@ export function highlight(text) {
 export const OPERATORS =
   `from where to emit select window aggregate partition_by having distinct changed debounce throttle
   limit first lookup on within strict once not filter tap
-  print log process allowed_lateness watermark context`.split(/\s+/);
+  print log process allowed_lateness unnest watermark context`.split(/\s+/);
 
 // Returns completions as [word, text to insert]. It suggests operators after a dot, and connectors after ".from(" or
 // ".to(". There are no suggestions in strings, in comments or in the middle of a word.
