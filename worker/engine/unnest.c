@@ -37,7 +37,7 @@ static struct fields without_path(struct pipeline *p, struct fields fields, uint
 }
 
 /* Elements do not inherit the array, which would make the output quadratic. Elements with their own time do not inherit
- * the fields that would stand in for it. */
+ * the time fields of the parent. */
 static struct fields inherited_fields(struct pipeline *p, const struct program_operator *op, const struct event *parent)
 {
     struct fields fields;
