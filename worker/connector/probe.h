@@ -19,6 +19,7 @@ struct probe_request {
     const struct connector_params *params; /* Borrowed until probe_drop. */
     const char *session_id;
     uint32_t timeout_ms; /* 0 selects the connector's own response timeout. */
+    bool must_authenticate; /* A peer that rejects the credentials counts as a failure, although it is reachable. */
     /* Receives the failure reason, or NULL if the peer is reachable. Called once, never inside probe_ops.open. The
      * owner must then call probe_drop. */
     void (*on_result)(void *self, const char *error);

@@ -20,6 +20,7 @@ struct mqtt_probe {
     char client_id[320];
     bool is_v5; /* The current attempt uses MQTT 5. */
     bool has_sent_connect;
+    bool must_authenticate;
     const char *error; /* The setup error that prevented connecting, or NULL. */
     uv_timer_t timer;
     void (*on_result)(void *self, const char *error); /* NULL once called. */
@@ -63,6 +64,8 @@ static void on_open(void *self)
     probe->has_sent_connect = true;
     tcp_link_flush(probe->link);
 }
+static void on_end(void *self, const char *reason);
+
 /* A refusal also proves that the broker is reachable, unless the broker is busy or shutting down. */
 static void probe_on_connack(struct mqtt_probe *probe, struct bytes body)
 {
@@ -75,8 +78,11 @@ static void probe_on_connack(struct mqtt_probe *probe, struct bytes body)
         mqtt_disconnect_write(tcp_link_out(probe->link), probe->is_v5, true);
         tcp_link_flush(probe->link);
     }
-    bool is_reachable = connack.code == 0 || mqtt_connack_end(connack.code) != CONNECTION_BUSY;
-    probe_finish(probe, is_reachable ? NULL : mqtt_reason_text(connack.code));
+    bool is_ok = connack.code == 0 || (!probe->must_authenticate && mqtt_connack_end(connack.code) != CONNECTION_BUSY);
+    if (!is_ok && mqtt_is_version_refusal(connack.code))
+        on_end(probe, mqtt_reason_text(connack.code));
+    else
+        probe_finish(probe, is_ok ? NULL : mqtt_reason_text(connack.code));
 }
 static void on_bytes(void *self, struct bytes bytes)
 {
@@ -149,6 +155,7 @@ static struct probe *probe_open(const struct probe_request *request)
     *probe = (struct mqtt_probe){.base.drop = drop,
                                  .mqtt = options,
                                  .is_v5 = options.is_v5,
+                                 .must_authenticate = request->must_authenticate,
                                  .on_result = request->on_result,
                                  .self = request->self};
     const struct mqtt_options *o = &probe->mqtt;
