@@ -50,6 +50,7 @@ void connector_params_free(struct connector_params *params);
 
 /* ---- Connection events ---- */
 struct connection;
+struct connection_problem;
 
 enum connection_end {
     CONNECTION_UNREACHABLE, /* The attempt failed because the peer did not respond. */
@@ -92,6 +93,7 @@ struct connection_events {
     void (*on_refused)(void *self, const struct connection_publication *publication, const char *reason);
     /* The broker does not support `feature` (a static string). This output and later ones are sent without it. */
     void (*on_downgraded)(void *self, struct text topic, const char *feature);
+    void (*on_problem)(void *self, const struct connection_problem *problem); /* See problem.h. May be NULL. */
     void (*on_capacity)(void *self); /* is_full changed from true to false. */
     void (*on_fence)(void *self, struct fence_failure failure); /* Completes fence_ops.request. */
     void (*on_quiet)(void *self); /* See source_ops.ping. */

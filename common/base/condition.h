@@ -1,0 +1,47 @@
+/* The health model. A pipeline is as healthy as its most severe condition. conditions.def lists the conditions. */
+#pragma once
+
+#include "common/base/text.h"
+
+#define CONDITION_TEXT_BYTES_MAX 400u /* A longer cause or fix is truncated. */
+
+enum condition_type {
+#define X(TYPE, ...) CONDITION_##TYPE,
+#include "common/base/conditions.def"
+#undef X
+    CONDITION_TYPES
+};
+
+enum severity { SEVERITY_INFO, SEVERITY_DEGRADED, SEVERITY_FAILING, SEVERITIES };
+
+enum condition_kind {
+    CONDITION_KIND_ONGOING, /* Clears when its cause ends. */
+    CONDITION_KIND_RECURRING, /* Counts occurrences. Clears when they stop or are acknowledged. */
+    CONDITION_KIND_LOSS, /* Counts occurrences. Clears only when they are acknowledged. */
+};
+
+struct condition_def { /* A row of conditions.def. */
+    const char *name;
+    enum severity severity;
+    enum condition_kind kind;
+    const char *alert, *unit, *problem, *impact, *fix;
+};
+extern const struct condition_def condition_defs[CONDITION_TYPES];
+
+/* A worker's latest observation of one condition of one instance. */
+struct condition_report {
+    const char *pipeline_id;
+    const char *type; /* A condition's name. */
+    uint64_t epoch;
+    uint64_t seq; /* Increases with each change within the epoch. */
+    uint64_t count; /* Occurrences in this epoch. */
+    bool is_active;
+    const char *cause; /* May be NULL. */
+    const char *fix; /* NULL selects the fix in the table. */
+};
+
+enum condition_type condition_find(const char *name); /* Returns CONDITION_TYPES for NULL or an unknown name. */
+const char *severity_name(enum severity severity); /* "info", "degraded" or "failing". */
+const char *severity_health(enum severity worst); /* "healthy", "degraded" or "failing". */
+/* Appends the fix from the table with its placeholders expanded. */
+void condition_append_fix(struct text_builder *out, enum condition_type type, const char *group, const char *pipeline);
