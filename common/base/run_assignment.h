@@ -74,6 +74,7 @@ enum run_claim {
     /* The remaining values accompany RUN_STALE. */
     RUN_CLAIM_FENCED, /* The copy comes from a standby, has never run, and may lack inputs of the previous primary. */
     RUN_CLAIM_NO_COPY, /* The copy is missing or damaged, or could not be downloaded. */
+    RUN_CLAIM_BEFORE_BARRIER, /* The replica was interrupted before it stored its copy at the rescale barrier. */
     RUN_CLAIM_NO_SHARE, /* Another replica's copy at the rescale barrier could not be downloaded. */
 };
 
@@ -102,7 +103,7 @@ struct run_barrier {
     uint32_t from, to;
     const char *topic; /* Topic of the barrier message. */
     /* In RUN_BARRIER_REACHED, the space-separated URLs of each replica's state at the barrier. "-" marks a replica
-     * whose state is lost. */
+     * whose state is lost. A "+" precedes the URL of a replica that may not have reached the barrier yet. */
     const char *urls;
 };
 static inline uint32_t run_barrier_replicas(const struct run_barrier *barrier)

@@ -50,6 +50,10 @@ void copies_declined(struct change *change, struct instance *instance, const str
         history_add_instance(change, HISTORY_STANDBY_FAILED, instance, why);
         holders_revert_promotion(instance);
         fail_unplaced(change, instance, why);
+    } else if (report->claim == RUN_CLAIM_BEFORE_BARRIER) {
+        instance->copies.is_before_barrier = true;
+        rollout_postpone(change, instance);
+        instance_unplace(change, instance, INSTANCE_DEPLOYING, why);
     } else if (is_primary && !instance->copies.lacks_share) {
         history_add_error(change, HISTORY_PLACEMENT_FAILED, instance, why);
         mem_replace(&instance->copies.damage, why);

@@ -321,7 +321,9 @@ int apply_reported(struct change *change, const struct command_reported *cmd)
         }
         report_apply(change, &cmd->reports.items[i]);
         struct instance *instance = control_instance(change->c, cmd->reports.items[i].pipeline_id);
-        if (instance != NULL) rollout_resume(change, instance);
+        if (instance == NULL) continue;
+        rescale_repeat_switch(change, instance);
+        rollout_resume(change, instance);
     }
     return 0;
 }

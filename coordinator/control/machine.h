@@ -252,6 +252,8 @@ void rescale_plan(struct change *change, struct group *group); /* Call when a ro
 bool rescale_finish_previous(struct change *change, const struct group *group);
 /* Advances pending rescales. Call when a rollout ends, or when an instance starts running outside a rollout. */
 void rescale_advance(struct change *change, const struct group *group);
+/* Call after each report. Repeats the switch of a replica that was interrupted before the barrier and runs again. */
+void rescale_repeat_switch(struct change *change, struct instance *instance);
 bool rescale_is_pending(const struct instance *instance); /* True if the instance's pipeline is being rescaled. */
 
 /* ---- draining.c ---- */

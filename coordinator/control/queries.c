@@ -137,6 +137,17 @@ struct instance *rescale_subscriber(const struct instance *first, uint32_t repli
     return instance == NULL || instance_is_draining(instance) || instance->status == INSTANCE_STOPPED ? NULL : instance;
 }
 
+/* A replica that is being removed and cannot run is not awaited. The other replicas then report its state as lost. */
+bool rescale_awaits(const struct control *c, const struct instance *instance, uint32_t staying)
+{
+    if (instance->status == INSTANCE_RUNNING) return instance->copies.is_before_barrier;
+    bool is_returning =
+        copies_are_needed(instance) && instance->status != INSTANCE_QUARANTINED &&
+        (instance->failures == 0 || instance->copies.lacks_share || copies_are_unreachable(c, instance));
+    return instance->replica < staying || is_returning ||
+           (instance->status != INSTANCE_FAILED && instance->current.worker != NULL);
+}
+
 /* A replica that is down still has its state and its broker session. The barrier waits until it runs again. */
 static bool can_reach_barrier(const struct instance *instance)
 {

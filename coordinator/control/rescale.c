@@ -61,18 +61,11 @@ void rescale_plan(struct change *change, struct group *group)
     }
 }
 
-/* True if all replicas are running. A replica that is being removed and cannot run is ignored. The other replicas then
- * report its state as lost. */
 static bool are_all_running(const struct control *c, const struct instance *first, uint32_t staying)
 {
     for (uint32_t i = 0, end = siblings_end(first); i < end; i++) {
         const struct instance *instance = rescale_subscriber(first, i);
-        if (instance == NULL || instance->status == INSTANCE_RUNNING) continue;
-        bool is_returning =
-            copies_are_needed(instance) && instance->status != INSTANCE_QUARANTINED &&
-            (instance->failures == 0 || instance->copies.lacks_share || copies_are_unreachable(c, instance));
-        if (i < staying || is_returning || (instance->status != INSTANCE_FAILED && instance->current.worker != NULL))
-            return false;
+        if (instance != NULL && rescale_awaits(c, instance, staying)) return false;
     }
     return true;
 }
@@ -105,6 +98,18 @@ void rescale_advance(struct change *change, const struct group *group)
             record_barrier_holders(first);
             renew_from(change, first, 0);
         }
+    }
+}
+
+void rescale_repeat_switch(struct change *change, struct instance *instance)
+{
+    if (!instance->copies.is_before_barrier || instance->status != INSTANCE_RUNNING) return;
+    instance->copies.is_before_barrier = false;
+    mem_replace(&instance->copies.barrier_holder, instance->copies.primary.worker);
+    instance_reassign(change, instance, NULL);
+    for (uint32_t i = 0; i < instance->group->instances.count; i++) {
+        struct instance *other = instance->group->instances.items[i];
+        if (other->copies.lacks_share && instances_are_siblings(other, instance)) other->retry_at_ms = 0;
     }
 }
 

@@ -222,7 +222,7 @@ static const struct fields *holder_fields(void)
         U64_FIELD(copies.previous.epoch), TEXT_FIELD(copies.barrier_holder), \
         LIST_FIELD(holder_fields, copies.holders), U64_FIELD(copies.released_in_memory), \
         U64_FIELD(copies.released_on_disk), TEXT_FIELD(copies.damage), BOOL_FIELD(copies.lacks_share), \
-        TEXT_FIELD(copies.restored_from), BOOL_FIELD(copies.had_one_worker)
+        BOOL_FIELD(copies.is_before_barrier), TEXT_FIELD(copies.restored_from), BOOL_FIELD(copies.had_one_worker)
 
 #define RESCALE_FIELD(name, kind) \
     { \

@@ -196,6 +196,7 @@ struct copies {
     char *barrier_holder; /* The worker that has this replica's copy at the rescale barrier. */
     char *restored_from; /* The cluster whose backup was restored, until a copy is chosen. Otherwise NULL. */
     bool had_one_worker; /* That cluster had one worker, so no standby's copy is expected. */
+    bool is_before_barrier; /* The replica must run with the old replica count again to reach the barrier. */
     bool lacks_share; /* The last start failed because another replica's copy at the barrier was unavailable. */
 };
 
@@ -474,6 +475,8 @@ void control_desired(const struct control *c, const struct worker *worker, contr
 uint64_t instance_desired_epoch(const struct instance *instance, const struct worker *worker);
 /* Returns the given replica of the same pipeline, or NULL. */
 struct instance *instance_sibling(const struct instance *instance, uint32_t replica);
+/* True if a rescale must wait until this replica runs. `staying` is the new replica count. */
+bool rescale_awaits(const struct control *c, const struct instance *instance, uint32_t staying);
 /* True if the pipeline can be rescaled to `next` without losing state. `first` is its replica 0. */
 bool rescale_preserves_state(const struct instance *first, const struct spec_pipeline *next);
 /* True if the replica was asked to unsubscribe and process the rest of its broker session. */

@@ -100,15 +100,14 @@ static void add_previous_programs(const struct control *control, const struct in
 
 /* Appends the URL on `worker` for transferring the pipeline's state from epoch `from` to epoch `to`. */
 static void append_url(const struct instance *instance, const struct worker *worker, const char *endpoint,
-                       uint64_t from, uint64_t to, struct text_builder *urls)
+                       uint64_t from, uint64_t to, struct text_builder *out)
 {
     char ticket[TICKET_BYTES];
     struct text address = text_of(worker->address);
     while (address.length > 0 && address.data[address.length - 1] == '/') address.length--;
     ticket_for_state(ticket, worker->api_key, instance->pipeline_id, from, to);
-    text_append_format(urls, "%s%.*s/api/v1/pipelines/%s/%s?epoch=%" PRIu64 "&for=%" PRIu64 "&ticket=%s",
-                       urls->length == 0 ? "" : " ", TEXT_ARGS(address), instance->pipeline_id, endpoint, from, to,
-                       ticket);
+    text_append_format(out, "%.*s/api/v1/pipelines/%s/%s?epoch=%" PRIu64 "&for=%" PRIu64 "&ticket=%s",
+                       TEXT_ARGS(address), instance->pipeline_id, endpoint, from, to, ticket);
 }
 
 /* Returns the URL from which `epoch` downloads the primary's copy, or NULL if the primary is unavailable. */
@@ -144,10 +143,13 @@ static const char *barrier_state_urls(const struct control *control, const struc
         const struct instance *instance = instance_sibling(first, i);
         const struct worker *worker =
             instance == NULL ? NULL : control_worker(control, instance->copies.barrier_holder);
+        OWNED(text_builder) url = {0};
         if (worker != NULL && worker->address != NULL)
-            append_url(instance, worker, "state", first->rescale.id, 0, &urls);
-        else
-            text_append_cstr(&urls, i == 0 ? "-" : " -");
+            append_url(instance, worker, "state", first->rescale.id, 0, &url);
+        bool is_awaited = instance != NULL && rescale_awaits(control, instance, first->rescale.to) &&
+                          (url.length > 0 || instance->copies.is_before_barrier);
+        text_append_format(&urls, "%s%s%s", i == 0 ? "" : " ", is_awaited ? "+" : "",
+                           url.length > 0 ? text_builder_cstr(&url) : "-");
     }
     return arena_text(arena, text_builder_view(&urls)).data;
 }
@@ -167,6 +169,7 @@ static struct run_barrier barrier_of(const struct control *control, const struct
     uint32_t members = barrier.from > barrier.to ? barrier.from : barrier.to;
     /* This replica belongs to a superseded update and never owned a partition. */
     if (barrier.phase == RUN_BARRIER_REACHED && instance->replica >= members) barrier.phase = RUN_BARRIER_PASSED;
+    if (barrier.phase == RUN_BARRIER_REACHED && instance->copies.is_before_barrier) barrier.phase = RUN_BARRIER_PENDING;
     if (barrier.phase == RUN_BARRIER_REACHED) barrier.urls = barrier_state_urls(control, first, members, arena);
     return barrier;
 }

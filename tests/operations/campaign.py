@@ -1,6 +1,5 @@
 """Runs random steps against a simulated or real cluster under load, and verifies the results after each step."""
 import collections
-import re
 from random import Random
 
 from tests.operations.oracle import Oracle, program
@@ -11,7 +10,6 @@ BURST = 2500  # Exceeds the in-flight windows of the broker and the workers.
 TICK_S = 0.05
 TIMEOUT_S = 100  # Shorter than the default state wait, so a needless wait counts as a stall.
 EXPECTED_RESET = "the update changed Total"
-MISSED_MARKER = re.compile(r"marker|barrier")
 
 
 class Pipeline:
@@ -22,7 +20,6 @@ class Pipeline:
         self.is_idle = False  # True while the pipeline receives no load.
         self.expected_resets = 0
         self.group = None  # The API object, as of the last check.
-        self.may_miss_marker = False  # True during a step that disturbs a rescale of this pipeline.
 
     def pair(self, fraction):
         """Returns the primary and the standby of the replica that `fraction` (0 to 1) selects."""
@@ -35,7 +32,7 @@ class Campaign:
         self.cluster, self.options = cluster, options
         cluster.on_output = self.on_output
         self.load_random, self.loaded_until_s = Random(options.seed), 0
-        self.pipelines, self.retired = [], []
+        self.pipelines = []
         self.stopped, self.paused, self.isolated = set(), set(), set()
         self.step, self.actions, self.leader, self.last_event = 0, [], None, 0
         self.history, self.counts = [], collections.Counter()
@@ -175,7 +172,7 @@ class Campaign:
         yield from self.call("PUT", f"{pipeline.path}?wait=0", {"pipelines": [spec]})
 
     def create_pipeline(self, qos):
-        pipeline = Pipeline(f"qos{qos}-{len(self.pipelines) + len(self.retired)}", qos)
+        pipeline = Pipeline(f"qos{qos}-{len(self.pipelines)}", qos)
         yield from self.deploy(pipeline)
         yield from self.wait(lambda: self.placement_problem(pipeline))
         self.pipelines.append(pipeline)
@@ -204,23 +201,19 @@ class Campaign:
         return (group["rollout"] or {}).get("state") == "rolling" and f"{pipeline.name}: {group['rollout']}"
 
     def reset_problem(self):
-        """Retires each pipeline that reported a permitted reset, because its results are no longer predictable."""
+        """Fails on any reset that no edit explains."""
         page = self.get(f"events?kind=state_lost&since={self.last_event}&limit=1000&consistency=strong")
         if not page:
             return "the history cannot be read"
         for event in page["events"]:
             self.note(f"state_lost {event['subject']['id']}: {event['why']}")
             self.last_event = event["index"]
-        for pipeline in list(self.pipelines):
+        for pipeline in self.pipelines:
             reasons = [e["why"] for e in page["events"] if e["subject"]["id"].startswith(f"{pipeline.name}/")]
             while pipeline.expected_resets and EXPECTED_RESET in reasons:
                 pipeline.expected_resets -= 1
                 reasons.remove(EXPECTED_RESET)
-            if reasons:
-                is_permitted = pipeline.may_miss_marker and any(map(MISSED_MARKER.search, reasons))
-                assert is_permitted, f"{pipeline.name} was reset although a copy existed: {reasons[0]}"
-                self.pipelines.remove(pipeline)
-                self.retired.append(pipeline)
+            assert not reasons, f"{pipeline.name} was reset although a copy existed: {reasons[0]}"
         return None
 
     def cluster_problem(self):
@@ -234,7 +227,6 @@ class Campaign:
 
     def verify(self):
         """Requires a healthy cluster and all results, including those of inputs published after the recovery."""
-        before = list(self.pipelines)
         yield from self.wait(self.cluster_problem)
         for pipeline, last_input in [(pipeline, pipeline.oracle.inputs + 20) for pipeline in self.pipelines]:
             self.publish(pipeline, 200)
@@ -244,12 +236,7 @@ class Campaign:
             assert not pipeline.oracle.error, f"{pipeline.name}: {pipeline.oracle.error}"
             yield from self.wait(lambda p=pipeline: self.revision_problem(p))
             replicas = len(pipeline.group["placements"])
-            assert pipeline.may_miss_marker or replicas == pipeline.replicas, f"{pipeline.name} has {replicas} replicas"
-            pipeline.replicas, pipeline.may_miss_marker = replicas, False
-        for pipeline in [pipeline for pipeline in before if pipeline in self.retired]:
-            yield from self.call("DELETE", pipeline.path, refusals=(404,))
-            yield from self.create_pipeline(pipeline.qos)
-            yield from self.verify()
+            assert replicas == pipeline.replicas, f"{pipeline.name} has {replicas} replicas"
 
     @staticmethod
     def revision_problem(pipeline):
@@ -301,9 +288,8 @@ class Campaign:
         self.interleave(self.verify())
 
     def summary(self):
-        oracles = [pipeline.oracle for pipeline in self.pipelines + self.retired]
+        oracles = [pipeline.oracle for pipeline in self.pipelines]
         return (
             f"{self.step} steps in {self.cluster.now():.0f} s, {sum(o.inputs for o in oracles)} inputs, "
-            f"{sum(o.results for o in oracles)} exact results, {sum(o.duplicates for o in oracles)} duplicates, "
-            f"{len(self.retired)} permitted resets; "
+            f"{sum(o.results for o in oracles)} exact results, {sum(o.duplicates for o in oracles)} duplicates; "
         ) + ", ".join(f"{count} {name}" for name, count in sorted(self.counts.items()))

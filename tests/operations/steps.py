@@ -153,10 +153,23 @@ def drain(test, random):
 def rescale(test, random):
     pipeline = random.choice(test.pipelines)
     pipeline.replicas = random.choice([count for count in (1, 2, 3) if count != pipeline.replicas])
-    pipeline.may_miss_marker = len(test.actions) > 1
     yield from test.deploy(pipeline)
+    return pipeline
+
+
+def interrupted_rescale(test, random):
+    """Injects a fault around the switch to the new replica count. That phase is too short for random timing."""
+    pipeline = yield from rescale(test, random)
+    for _ in range(1000):
+        group = test.get(f"{pipeline.path}?consistency=strong")
+        if group and group["rollout"]["state"] != "rolling":
+            break
+        yield 0.005
+    test.publish(pipeline, random.choice([0, 200]))
+    yield random.uniform(0, random.choice([0.002, 0.02, 0.1]))
+    yield from random.choice([kill, kill, pause, isolate, restart, restart_broker, drain, edit])(test, random)
 
 
 FAULTS = [kill, pause, isolate]
-EXCLUSIVE = [resetting_edit, restore]  # These never overlap with another action.
+EXCLUSIVE = [resetting_edit, restore, interrupted_rescale]  # These never overlap with another action.
 OPERATIONS = [restart, rolling_restart, staggered_boot, restart_broker, edit, rollback, drain, rescale, *EXCLUSIVE]

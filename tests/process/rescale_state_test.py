@@ -110,24 +110,42 @@ def test_rescaling_under_load_keeps_the_state_of_every_key():
         check_exact(cluster, sums, events)
 
 
+def rescale_until_marker(cluster):
+    """Starts a rescale and disconnects the broker when the first marker is published."""
+    bridge, is_down = Bridge(cluster.broker.port).open(), threading.Event()
+
+    def cut_at_marker(data):
+        if b"$perun/cut/" in data and b"[]" in data and not is_down.is_set():
+            bridge.cut()
+            is_down.set()
+        return data
+
+    bridge.to_target = cut_at_marker
+    sums, events = deploy(cluster, 2, port=str(bridge.port))
+    assert cluster.api().put("pipeline-groups/g?wait=0", group(3, PROGRAM)).status < 300
+    assert is_down.wait(30)
+    events.publish(SENSORS)
+    return sums, events, bridge
+
+
 def test_rescale_waits_for_a_broker_that_goes_down_before_the_marker():
     with Cluster(coordinators=1, workers=2) as cluster:
-        bridge, is_down = Bridge(cluster.broker.port).open(), threading.Event()
-
-        def cut_at_marker(data):
-            if b"$perun/cut/" in data and b"[]" in data and not is_down.is_set():
-                bridge.cut()
-                is_down.set()
-            return data
-
-        bridge.to_target = cut_at_marker
-        sums, events = deploy(cluster, 2, port=str(bridge.port))
-        assert cluster.api().put("pipeline-groups/g?wait=0", group(3, PROGRAM)).status < 300
-        assert is_down.wait(30)
-        events.publish(SENSORS)
+        sums, events, bridge = rescale_until_marker(cluster)
         time.sleep(5.5)  # Longer than a connected replica waits for the marker.
         bridge.open()
         wait_until(lambda: {p["status"] for p in instances(cluster)} == {"Running"}, 30, "the rescale to finish")
+        check_exact(cluster, sums, events)
+        bridge.cut()
+
+
+def test_rescale_resumes_after_all_workers_are_killed_before_the_marker():
+    with Cluster(coordinators=1, workers=2) as cluster:
+        sums, events, bridge = rescale_until_marker(cluster)
+        for worker in cluster.workers:
+            worker.kill()
+        bridge.open()
+        for worker in cluster.workers:
+            worker.start()
         check_exact(cluster, sums, events)
         bridge.cut()
 

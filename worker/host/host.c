@@ -228,11 +228,9 @@ static void slot_close_instance(struct pipeline_slot *slot, bool delete_session)
     slot->is_instance_closing = true;
     bool is_state_preserved = !slot->host->is_closing || slot->instance->replication->state_dir != NULL;
     bool has_successor = !delete_session && is_state_preserved && slot->instance->is_stateful;
-    bool is_rescale = slot_is_rescaling(slot) || slot->instance->status.marker != MARKER_UNREQUESTED;
-    instance_post(slot->instance, delete_session   ? close_and_delete_session
-                                  : !has_successor ? close_and_keep_session
-                                  : is_rescale     ? rescale_close
-                                                   : close_and_hand_over);
+    instance_post(slot->instance, delete_session  ? close_and_delete_session
+                                  : has_successor ? close_and_hand_over
+                                                  : close_and_keep_session);
 }
 static void slot_replace_now(struct pipeline_slot *slot)
 {

@@ -212,8 +212,6 @@ void slot_replace(
 void slot_prepare(struct pipeline_slot *slot);
 /* Continues an update that was waiting for previous_standby to be removed. */
 void slot_on_standby_removed(struct pipeline_slot *slot);
-/* True if the open instance must stop at the rescale marker before `next` replaces it. */
-bool slot_is_rescaling(const struct pipeline_slot *slot);
 void slot_on_barrier_done(struct pipeline_slot *slot, struct instance *instance);
 void slot_on_barrier_delayed(struct pipeline_slot *slot, struct instance *instance);
 void slot_stop_preflight(struct pipeline_slot *slot); /* Call before dropping `next` or closing `instance`. */

@@ -69,7 +69,7 @@ void slot_report_waiting(struct pipeline_slot *slot)
     for (uint32_t i = 0; slot->instance != NULL && i < slot->instance->channels_count; i++) {
         const struct channel_status *status = &slot->instance->channels[i].status;
         needs_confirm |= status->is_waiting;
-        /* This error names no connector, because a move to another worker would miss the marker. */
+        /* This error names no connector, because a move to another worker would only delay the rescale. */
         if (why == NULL && is_marker_awaited(slot->instance)) why = status->last_error;
     }
     if (why == NULL && slot->instance != NULL && slot->instance->status.marker == MARKER_DELAYED)
@@ -94,7 +94,8 @@ static bool is_connected_to(const struct instance *instance, const char *address
     }
     return is_found;
 }
-bool slot_is_rescaling(const struct pipeline_slot *slot)
+/* True if the open instance must stop at the rescale marker before `next` replaces it. */
+static bool slot_is_rescaling(const struct pipeline_slot *slot)
 {
     return slot->instance != NULL && slot->instance->rescale.phase == RUN_BARRIER_PENDING && slot->next != NULL &&
            slot->next->rescale.phase == RUN_BARRIER_REACHED;

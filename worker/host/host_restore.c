@@ -236,8 +236,13 @@ static void on_claim_granted(struct pipeline_slot *slot)
     if (may_be_fenced && snapshot_is_fence_unreachable(savepoint_state(savepoint), slot->next))
         slot_decline(slot, RUN_CLAIM_FENCED,
                      "the standby's copy cannot be verified because an update changed the source's session");
+    else if (!is_at_barrier(slot->next, savepoint))
+        slot->restore.phase = RESTORE_DONE;
+    else if (copy_store_describe(&slot->host->copies, slot_copy(slot, COPY_AT_BARRIER)).barrier ==
+             slot->next->rescale.id)
+        slot->restore.phase = RESTORE_GATHERING;
     else
-        slot->restore.phase = is_at_barrier(slot->next, savepoint) ? RESTORE_GATHERING : RESTORE_DONE;
+        slot_decline(slot, RUN_CLAIM_BEFORE_BARRIER, "the replica was interrupted before the rescale barrier");
 }
 
 /* ---- Collecting partitions from each replica after a rescale barrier ---- */
@@ -261,6 +266,27 @@ static void merge_share(struct state_job *job)
         job->instance->rescale.gathered++;
 }
 
+struct share_location {
+    struct text url; /* "-" if no worker has the share. */
+    bool is_awaited; /* The replica may still be before the barrier, so a missing share is not lost. */
+};
+
+static struct share_location next_share(const struct rescale *rescale)
+{
+    struct text url, left = text_of(rescale->urls);
+    for (uint32_t i = 0; i <= rescale->gathered; i++) (void)text_cut(left, ' ', &url, &left);
+    bool is_awaited = text_starts_with(url, "+");
+    return (struct share_location){is_awaited ? text_slice(url.data + 1, url.length - 1) : url, is_awaited};
+}
+
+static void on_share_missing(struct pipeline_slot *slot, const char *why)
+{
+    if (next_share(&slot->next->rescale).is_awaited)
+        slot_decline(slot, RUN_CLAIM_NO_SHARE, "the rescale is waiting for another replica to reach the barrier");
+    else
+        skip_share(&slot->next->rescale, why);
+}
+
 static void on_share_downloaded(struct state_job *job)
 {
     struct pipeline_slot *slot = job->slot;
@@ -269,23 +295,23 @@ static void on_share_downloaded(struct state_job *job)
         state_job_start(lend_next(slot, job->savepoint, merge_share, return_next));
     else if (job->rc == ERR_BUSY)
         slot_decline(slot, RUN_CLAIM_NO_SHARE, text_builder_cstr(&job->why));
+    else if (job->rc == ERR_NOT_FOUND)
+        on_share_missing(slot, text_builder_cstr(&job->why));
     else
         skip_share(&slot->next->rescale, text_builder_cstr(&job->why));
 }
 
-static void gather_other(struct pipeline_slot *slot, struct rescale *rescale)
+static void gather_other(struct pipeline_slot *slot)
 {
-    OWNED(text_builder) copy = {0};
-    struct text url, left = text_of(rescale->urls);
-    for (uint32_t i = 0; i <= rescale->gathered; i++) (void)text_cut(left, ' ', &url, &left);
-    text_append(&copy, url);
+    OWNED(text_builder) url = {0};
+    text_append(&url, next_share(&slot->next->rescale).url);
     if (url.length > 1)
-        download(slot, text_builder_cstr(&copy), on_share_downloaded);
+        download(slot, text_builder_cstr(&url), on_share_downloaded);
     else
-        skip_share(rescale, "its worker is unavailable");
+        on_share_missing(slot, "its worker is unavailable");
 }
 
-/* Prefers the copy at the barrier, because a replayed journal does not record that the marker was reached. */
+/* Prefers the copy at the barrier. That copy is always synced, whereas a journal can lose its end in a power cut. */
 static void gather_own(struct pipeline_slot *slot)
 {
     struct stored_copy *copy = slot_copy(slot, COPY_AT_BARRIER);
@@ -309,7 +335,7 @@ static void gather(struct pipeline_slot *slot)
         if (rescale->gathered == slot->next->replica)
             gather_own(slot);
         else
-            gather_other(slot, rescale);
+            gather_other(slot);
         return;
     }
     struct text_builder *lost = rescale->failure.length > 0 ? &rescale->failure : &rescale->reset_streams;

@@ -77,8 +77,7 @@ static void save_instance(struct state_job *job)
     OWNED(text_builder) name = {0};
     job->savepoint = savepoint_take(job->instance);
     copy_store_name(&name, job->instance->pipeline_id, COPY_AT_BARRIER);
-    if (savepoint_head(job->savepoint)->rescale_id != 0)
-        savepoint_write(job->savepoint, job->instance, text_builder_cstr(&name));
+    if (rescale_has_share(job->instance)) savepoint_write(job->savepoint, job->instance, text_builder_cstr(&name));
 }
 
 static void on_instance_saved(struct state_job *job)
@@ -86,8 +85,7 @@ static void on_instance_saved(struct state_job *job)
     struct pipeline_slot *slot = job->slot;
     if (job->instance->epoch == slot->epoch) slot->has_state |= pipeline_has_state(job->instance->pipeline);
     stored_copy_set(slot_touch_copy(slot, COPY_LATEST), job->savepoint);
-    if (savepoint_head(job->savepoint)->rescale_id != 0)
-        stored_copy_set(slot_touch_copy(slot, COPY_AT_BARRIER), job->savepoint);
+    if (rescale_has_share(job->instance)) stored_copy_set(slot_touch_copy(slot, COPY_AT_BARRIER), job->savepoint);
     job->on_saved(slot);
 }
 
@@ -100,7 +98,7 @@ void slot_save_state(struct pipeline_slot *slot, void (*on_saved)(struct pipelin
     if (is_lost && pipeline_has_state(instance->pipeline))
         log_event(EVENT_STATE_LOST, "pipeline=%s epoch=%" PRIu64 " cause=%s", log_quote(instance->label),
                   instance->epoch, log_quote("the worker is shutting down"));
-    if (!instance->handoff.is_handed_over || (is_closing && instance->rescale.phase != RUN_BARRIER_PENDING)) {
+    if (!instance->handoff.is_handed_over || (is_closing && !rescale_has_share(instance))) {
         on_saved(slot);
         return;
     }

@@ -37,6 +37,7 @@ enum input_kind {
     INPUT_LISTENING, /* `subscription` is the channel's new listening state. */
     INPUT_RESTART, /* The pipeline was down since the previous record. */
     INPUT_CLOCK_STEP, /* The wall clock jumped from `position.offset` to `number`. */
+    INPUT_BARRIER, /* `number` and `position.offset` are the fields of the runtime's struct barrier_outcome. */
     INPUT_ROWS_END, /* Follows the INPUT_ROWS records of a complete load, with the same time and scope. */
     INPUT_TABLES_STALE, /* The channel's lookup tables may have missed updates. */
 };

@@ -66,6 +66,9 @@ static int apply_record(void *self, const struct input_record *record, struct te
     case INPUT_STATE: return apply_state(instance, record, why);
     case INPUT_PENDING: return apply_pending(channel, record->payload);
     case INPUT_SERIES: instance->data->last_output_id = (struct output_id){.series = record->number}; return 0;
+    case INPUT_BARRIER:
+        rescale_restore(instance, (struct barrier_outcome){record->number, record->position.offset});
+        return 0;
     case INPUT_CLOCK: instance_advance(instance, now_ms); return 0;
     case INPUT_LISTENING:
     case INPUT_RESTART:

@@ -4,7 +4,7 @@
 #include "common/base/mem.h"
 #include "worker/runtime/runtime.h"
 
-#define WAIT_MS 5000u /* Timeout for the marker or the successor. Other replicas wait twice as long for the state. */
+#define WAIT_MS 5000u /* Timeout for the marker. Other replicas wait twice as long for the state. */
 #define BACKLOG_CHECK_MS 250u
 #define BACKLOG_REPORT_CHECKS 4u /* The delay is reported after this many checks. */
 #define BACKLOG_CHECKS_MAX (600000u / BACKLOG_CHECK_MS) /* A very busy source may never appear quiet. */
@@ -54,7 +54,40 @@ void rescale_free(struct rescale *rescale)
     text_builder_free(&rescale->reset_streams);
 }
 
-/* ---- Waiting for the marker and the successor ---- */
+/* ---- The outcome ---- */
+
+bool rescale_has_share(const struct instance *instance)
+{
+    enum barrier_phase phase = instance->data->barrier.phase;
+    return instance->rescale.phase == RUN_BARRIER_PENDING && (phase == BARRIER_REACHED || phase == BARRIER_NONE);
+}
+
+struct barrier_outcome rescale_outcome(const struct instance *instance)
+{
+    bool is_reached = instance->data->barrier.phase == BARRIER_REACHED;
+    return (struct barrier_outcome){instance->rescale.id, is_reached ? instance->rescale.last_input : 0};
+}
+
+void rescale_restore(struct instance *instance, struct barrier_outcome outcome)
+{
+    if (instance->rescale.phase != RUN_BARRIER_PENDING || instance->rescale.id != outcome.id) return;
+    instance->data->barrier.phase = outcome.last_input != 0 ? BARRIER_REACHED : BARRIER_NONE;
+    instance->rescale.last_input = outcome.last_input;
+}
+
+/* `skip_reason` is NULL if the replica stops at the marker. */
+static void end_barrier(struct instance *instance, const char *skip_reason)
+{
+    instance->data->barrier.phase = skip_reason == NULL ? BARRIER_REACHED : BARRIER_NONE;
+    instance->rescale.skip_reason = skip_reason;
+    struct barrier_outcome outcome = rescale_outcome(instance);
+    replication_append(
+        instance->replication,
+        &(struct input_record){.kind = INPUT_BARRIER, .number = outcome.id, .position.offset = outcome.last_input});
+    replication_flush(instance->replication);
+}
+
+/* ---- Waiting for the marker ---- */
 
 static bool has_barrier(const struct channel *channel)
 {
@@ -74,12 +107,6 @@ static enum marker_kind classify(const struct channel *channel, struct text topi
     return source->barrier->classify(channel->instance->rescale.topic, topic);
 }
 
-static void abandon_barrier(struct instance *instance, const char *why)
-{
-    instance->data->barrier.phase = BARRIER_NONE;
-    instance->rescale.skip_reason = why;
-}
-
 static void on_timeout(uv_timer_t *timer);
 
 static void wait_for(struct instance *instance, uint64_t ms)
@@ -93,9 +120,11 @@ bool rescale_on_refused(struct channel *channel)
 {
     struct instance *instance = channel->instance;
     struct source_session *session = &channel->data->session;
-    if (!has_barrier(channel) || session->filters_count == 0) return false;
+    if (instance->data->barrier.routes == 0 || instance->data->barrier.channel != channel->index ||
+        session->filters_count == 0)
+        return false;
     free(session->filters[--session->filters_count].filter);
-    if (--instance->data->barrier.routes == 0) abandon_barrier(instance, ops_of(instance)->refused_reason);
+    if (--instance->data->barrier.routes == 0) end_barrier(instance, ops_of(instance)->refused_reason);
     return true;
 }
 
@@ -121,19 +150,14 @@ bool rescale_on_marker_refused(struct channel *channel, struct text topic, const
     return true;
 }
 
+/* Every replica publishes a marker, because any other replica may be down. All of them stop at the first one. */
 void rescale_await_marker(struct instance *instance)
 {
     struct barrier *barrier = &instance->data->barrier;
     if (instance_is_closing(instance) || (barrier->is_due && barrier->phase == BARRIER_WAITING)) return;
     barrier->is_due = true;
     wait_for(instance, barrier->phase == BARRIER_WAITING ? WAIT_MS : 0);
-    if (barrier->phase == BARRIER_WAITING && instance->replica == 0) publish_marker(instance);
-}
-
-void rescale_close(struct instance *instance)
-{
-    instance->data->barrier.must_close = true;
-    rescale_await_marker(instance);
+    if (barrier->phase == BARRIER_WAITING) publish_marker(instance);
 }
 
 /* True if the channel was not connected during the whole wait. */
@@ -166,12 +190,6 @@ static void on_timeout(uv_timer_t *timer)
 {
     struct instance *instance = timer->data;
     struct barrier *barrier = &instance->data->barrier;
-    if (!barrier->is_due) {
-        if (barrier->phase == BARRIER_NONE) return;
-        abandon_barrier(instance, "the replica timed out at the rescale marker while waiting for a coordinator");
-        instance_resume_inputs(instance);
-        return;
-    }
     if (barrier->phase == BARRIER_REROUTING) {
         barrier->phase = BARRIER_WAITING;
         barrier->route++;
@@ -179,32 +197,27 @@ static void on_timeout(uv_timer_t *timer)
         publish_marker(instance);
         return;
     }
-    if (barrier->phase == BARRIER_WAITING && !barrier->must_close && was_interrupted(instance)) {
+    if (barrier->phase == BARRIER_WAITING && was_interrupted(instance)) {
         barrier->is_quiet = false;
         barrier->backlog_checks = 0;
         wait_for(instance, WAIT_MS);
         return;
     }
-    if (barrier->phase == BARRIER_WAITING && !barrier->must_close && wait_for_backlog(instance)) return;
-    if (barrier->phase == BARRIER_WAITING) abandon_barrier(instance, ops_of(instance)->timeout_reason);
-    if (!barrier->must_close) {
-        instance_report_kind(instance, REPORT_BARRIER_DONE);
-        return;
-    }
-    instance->handoff.is_handed_over = true;
-    instance_close(instance, CONNECTION_KEEP_SESSION);
+    if (barrier->phase == BARRIER_WAITING && wait_for_backlog(instance)) return;
+    if (barrier->phase == BARRIER_WAITING) end_barrier(instance, ops_of(instance)->timeout_reason);
+    instance_report_kind(instance, REPORT_BARRIER_DONE);
 }
 
 /* ---- Messages ---- */
 static void on_marker(struct channel *channel)
 {
     struct instance *instance = channel->instance;
-    struct barrier *barrier = &instance->data->barrier;
-    barrier->phase = BARRIER_REACHED;
+    const char *skip_reason = NULL;
     for (uint32_t i = 0; i < instance->channels_count; i++)
         if (instance->channels[i].is_retired && instance->channels[i].data->drain != DRAIN_DONE)
-            abandon_barrier(instance, "the broker session of an earlier version still had unprocessed inputs");
-    if (barrier->is_due || barrier->phase == BARRIER_REACHED) wait_for(instance, barrier->is_due ? 0 : WAIT_MS);
+            skip_reason = "the broker session of an earlier version still had unprocessed inputs";
+    end_barrier(instance, skip_reason);
+    if (instance->data->barrier.is_due) wait_for(instance, 0);
 }
 const struct connection_message *rescale_inspect(struct channel *channel, const struct connection_message *message,
                                                  struct connection_message *scratch)

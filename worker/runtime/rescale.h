@@ -38,6 +38,17 @@ static inline uint32_t rescale_members(const struct rescale *rescale)
 const char *rescale_init(struct instance *instance, const struct run_barrier *request);
 void rescale_free(struct rescale *rescale);
 
+/* True if the instance has stopped at the marker or no longer expects it. Its state is then final for this rescale. */
+bool rescale_has_share(const struct instance *instance);
+
+struct barrier_outcome { /* Stored in snapshots and in the input log, so that a restarted replica stays at the marker.
+                          */
+    uint64_t id;
+    uint64_t last_input; /* 0 if the marker was missed. */
+};
+struct barrier_outcome rescale_outcome(const struct instance *instance); /* Requires rescale_has_share. */
+void rescale_restore(struct instance *instance, struct barrier_outcome outcome); /* Ignores other barriers. */
+
 /* ---- Data thread ---- */
 /* Handles a refused subscription. Returns true if a marker filter was removed, so the caller should subscribe again. */
 bool rescale_on_refused(struct channel *channel);
@@ -49,5 +60,4 @@ const struct connection_message *rescale_inspect(struct channel *channel, const 
                                                  struct connection_message *scratch);
 /* Requests the marker and completes with REPORT_BARRIER_DONE. A broker outage extends the wait. May be repeated. */
 void rescale_await_marker(struct instance *instance);
-void rescale_close(struct instance *instance); /* Closes the instance at the marker, or after a timeout. */
 void rescale_on_quiet(const struct channel *channel); /* Call when a ping shows that the source has no backlog. */

@@ -74,10 +74,9 @@ struct barrier { /* See rescale.c. */
     uint32_t channel;
     uint32_t route, routes; /* The marker's current route, and the number of subscribed routes. */
     bool is_due; /* The successor is ready. */
-    bool must_close; /* The host has requested the close, so the channel can no longer reconnect. */
     bool is_quiet; /* The source had no queued input after the marker became overdue. */
     uint32_t backlog_checks; /* Number of times that the overdue marker may have been behind a backlog. */
-    uv_timer_t timer; /* Limits the wait for the marker or the successor. */
+    uv_timer_t timer; /* Limits the wait for the marker. */
 };
 
 struct deferred_queue { /* See deferred.c. */

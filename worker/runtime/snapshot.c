@@ -13,7 +13,7 @@ enum section_kind {
     SECTION_OUTPUT_ID, /* instance_data.last_output_id. */
     SECTION_CHANNEL, /* The session id and address, the last output number and the source's progress. */
     SECTION_FENCE, /* replication.fence_unchecked. */
-    SECTION_MARKER, /* rescale.last_input, if the instance stopped at the marker. */
+    SECTION_MARKER, /* A struct barrier_outcome. */
     SECTION_RESCALED, /* rescale.completed_to. */
     SECTION_SUSPENDED, /* A struct suspended_head, then the session id, the topic and the payload. */
     SECTION_FENCE_SESSION, /* takeover_fence_session, if the fence is unchecked. */
@@ -23,7 +23,7 @@ enum section_kind {
 /* Increment a section's version when its layout changes. */
 static const uint32_t versions[SECTION_KINDS] = {
     [SECTION_ENGINE] = 1,   [SECTION_PENDING_OUTPUTS] = 1, [SECTION_OUTPUT_ID] = 1,
-    [SECTION_CHANNEL] = 1,  [SECTION_FENCE] = 1,           [SECTION_MARKER] = 1,
+    [SECTION_CHANNEL] = 1,  [SECTION_FENCE] = 1,           [SECTION_MARKER] = 2,
     [SECTION_RESCALED] = 1, [SECTION_SUSPENDED] = 1,       [SECTION_FENCE_SESSION] = 1,
 };
 
@@ -106,8 +106,10 @@ void instance_write_state(const struct instance *instance, struct bytes_buffer *
     write_number(out, SECTION_FENCE, instance->replication->fence_unchecked);
     if (replication_needs_fence_check(instance->replication))
         write_number(out, SECTION_FENCE_SESSION, takeover_fence_session(instance));
-    if (instance->data->barrier.phase == BARRIER_REACHED)
-        write_number(out, SECTION_MARKER, instance->rescale.last_input);
+    if (rescale_has_share(instance)) {
+        struct barrier_outcome outcome = rescale_outcome(instance);
+        write_section(out, SECTION_MARKER, bytes_of(&outcome, sizeof outcome));
+    }
     write_number(out, SECTION_RESCALED, instance->rescale.completed_to);
     if (instance->is_stateful && instance->data->suspended.channel != NULL)
         write_suspended(out, &instance->data->suspended);
@@ -195,17 +197,17 @@ static bool read_section(struct instance *instance, enum section_kind kind, stru
 }
 
 /* Reads the sections that precede the engine's state, and leaves that state in *in. `instance` is NULL for another
- * replica's snapshot, of which only *last_input is needed. */
-static bool read_sections(struct instance *instance, struct bytes *in, uint64_t *last_input)
+ * replica's snapshot, of which only *outcome is needed. */
+static bool read_sections(struct instance *instance, struct bytes *in, struct barrier_outcome *outcome)
 {
     struct section_head head;
     struct bytes body;
-    *last_input = 0;
+    *outcome = (struct barrier_outcome){0};
     if (!bytes_strip_crc(in)) return false;
     while (bytes_take(in, &head, sizeof head) && head.kind < SECTION_KINDS && head.version == versions[head.kind]) {
         if (head.kind == SECTION_ENGINE) return head.length == in->length;
         if (!bytes_cut(in, head.length, &body)) return false;
-        if (head.kind == SECTION_MARKER && !read_number(body, last_input)) return false;
+        if (head.kind == SECTION_MARKER && !bytes_take(&body, outcome, sizeof *outcome)) return false;
         if (instance != NULL && !read_section(instance, (enum section_kind)head.kind, body)) return false;
     }
     return false;
@@ -214,15 +216,18 @@ static bool read_sections(struct instance *instance, struct bytes *in, uint64_t 
 /* On error, the partially loaded state is discarded. */
 int instance_read_state(struct instance *instance, struct bytes in, struct text_builder *reset_streams)
 {
-    uint64_t last_input;
+    struct barrier_outcome outcome;
     instance_drop_input(instance);
     activity_begin(&instance->data->owner);
-    bool is_read = read_sections(instance, &in, &last_input);
+    bool is_read = read_sections(instance, &in, &outcome);
     int rc = !is_read                                 ? ERR_CORRUPT
              : pipeline_has_state(instance->pipeline) ? pipeline_replace_state(instance->pipeline, in)
                                                       : pipeline_read_state(instance->pipeline, in, reset_streams);
     activity_end();
-    if (rc == 0) return 0;
+    if (rc == 0) {
+        rescale_restore(instance, outcome);
+        return 0;
+    }
     instance_drop_input(instance);
     bytes_buffer_free(&instance->data->pending_outputs);
     for (uint32_t i = 0; i < instance->channels_count; i++)
@@ -234,10 +239,11 @@ int instance_read_state(struct instance *instance, struct bytes in, struct text_
 const char *instance_merge_share(struct instance *instance, struct bytes in)
 {
     struct rescale *rescale = &instance->rescale;
-    uint64_t last_input;
-    if (!read_sections(rescale->gathered == instance->replica ? instance : NULL, &in, &last_input))
+    struct barrier_outcome outcome;
+    if (!read_sections(rescale->gathered == instance->replica ? instance : NULL, &in, &outcome))
         return "the state cannot be read";
     if (rescale->failure.length > 0) return "";
+    uint64_t last_input = outcome.last_input;
     if (last_input == 0) return "the replica did not stop at the rescale marker";
     if (rescale->last_input == RESCALE_NO_INPUT) rescale->last_input = last_input;
     if (last_input != RESCALE_NO_INPUT && last_input != rescale->last_input)
