@@ -430,14 +430,14 @@ worker:
     summary: Inject an event into a pipeline
     request: Event
     responses: {200: InjectionResult}
-    errors: [pipeline_not_found, not_ready]
+    errors: [pipeline_not_found, not_ready, routing_failed]
   worker_api_pipeline_events:
     summary: Inject a batch of events into a pipeline
     request:
       properties:
         events: {items: [Event, {description: "Invalid events are skipped and are not counted in `accepted`."}]}
     responses: {200: {properties: {accepted: integer, output_events: {items: FlatEvent}, processing_time_us: integer}}}
-    errors: [pipeline_not_found, not_ready]
+    errors: [pipeline_not_found, not_ready, routing_failed]
   worker_api_pipeline_checkpoint:
     summary: Take a checkpoint of a pipeline's state
     responses: {200: Checkpoint}

@@ -57,8 +57,8 @@ static void on_response(void *arg, const struct http_response *response)
     } else if (response->error != 0) {
         fail_routing(req, inject_error(response));
     } else if (response->status != 200 || !is_json(response->body)) {
-        request_fail(req, 502, "routing_failed", "Worker '%s' refused the event with status %u", injection->worker_id,
-                     response->status);
+        request_fail(req, 502, "routing_failed", "Worker '%s' did not confirm the event (status %u)",
+                     injection->worker_id, response->status);
     } else {
         respond_injected(req, response->body);
     }

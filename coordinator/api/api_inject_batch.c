@@ -95,7 +95,7 @@ static void collect_error(struct batch *batch, const struct part *part, struct t
 {
     struct json *root = NULL;
     const char *why = json_parse(&root, body, NULL) == 0 ? json_text_or(root, "error", NULL) : NULL;
-    part_fail(batch, part, part->count, why != NULL ? why : "the worker refused the events");
+    part_fail(batch, part, part->count, why != NULL ? why : "the worker did not confirm the events");
     json_free(root);
 }
 

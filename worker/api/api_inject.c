@@ -44,7 +44,8 @@ static bool is_injected(struct call *call, const struct host_injection *injectio
 {
     if (!call_resume(call)) return false;
     if (injection->result == 0) return true;
-    call_fail(call, 503, "not_ready", "the pipeline stopped");
+    call_fail(call, 502, "routing_failed",
+              "the pipeline stopped before its standby confirmed the events, so they may be lost");
     return false;
 }
 static void on_event_injected(void *arg, const struct host_injection *injection)

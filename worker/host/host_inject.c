@@ -24,7 +24,8 @@ static void on_injected(struct thread_task *task)
                                           .fields = text_slice(texts + o->fields_at, o->fields_bytes),
                                           .timestamp_ms = o->timestamp_ms};
     }
-    injection->done(injection->arg, &(struct host_injection){.accepted = injection->accepted,
+    injection->done(injection->arg, &(struct host_injection){.result = injection->result,
+                                                             .accepted = injection->accepted,
                                                              .failed = injection->failed,
                                                              .unrouted = injection->unrouted,
                                                              .outputs = outputs,

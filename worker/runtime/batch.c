@@ -109,7 +109,7 @@ static void continue_injection(struct instance *instance)
     instance_batch_end(instance);
     if (instance->data->pending_injection == injection) return;
     injection->task.run = injection->on_done;
-    instance_respond(instance, &injection->task, NULL);
+    instance_respond(instance, &injection->task, &injection->result);
 }
 
 void instance_finish_injection(struct instance *instance)

@@ -162,7 +162,7 @@ void deferred_close(struct instance *instance)
     while (next_action(queue, &queue->from, &action)) {
         if (action.kind == DEFERRED_OUTPUT) channel_on_undelivered(&instance->channels[action.channel], &action.output);
         if (action.kind != DEFERRED_RESPONSE) continue;
-        if (action.result != NULL) *action.result = ERR_BUSY;
+        *action.result = ERR_BUSY;
         mailbox_post(instance->control, &action.response->item);
     }
     bytes_buffer_free(&queue->actions);

@@ -79,6 +79,7 @@ struct injection {
     struct captured_output *outputs; /* Owned. */
     size_t outputs_count, outputs_capacity;
     uint64_t accepted, failed, unrouted, processing_us;
+    int result; /* See instance_respond. */
     host_injected_fn done; /* Runs on the control loop. */
     void *arg;
 };
@@ -202,7 +203,7 @@ void instance_inject(struct instance *instance, struct injection *injection);
 /* Replaces the engine's state and replicates the result. Returns the errors of pipeline_replace_state. */
 MUST_CHECK int instance_restore_checkpoint(struct instance *instance, struct bytes state);
 /* Posts `response` to the control loop once the standby, if any, has acknowledged all records so far. If the instance
- * closes first, sets *result to ERR_BUSY and then posts the response. `result` may be NULL. */
+ * closes first, sets *result to ERR_BUSY and then posts the response. */
 void instance_respond(struct instance *instance, struct thread_task *response, int *result);
 void instance_drain(struct instance *instance); /* Call after instance_open. Completes with REPORT_DRAINED. */
 void instance_close(struct instance *instance, enum connection_close how); /* Completes with REPORT_CLOSED. */

@@ -81,7 +81,7 @@ struct host_output { /* Valid only during the callback. */
 };
 
 struct host_injection { /* Valid only during the callback. */
-    int result; /* 0, ERR_BUSY if the pipeline is not running, or ERR_CANCELED if it was stopped. */
+    int result; /* 0, or ERR_BUSY if the pipeline stopped before its standby confirmed the events. */
     uint64_t accepted;
     uint64_t failed;
     uint64_t unrouted; /* Events whose type no stream reads. */
