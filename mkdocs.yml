@@ -36,6 +36,7 @@ nav:
       - how-to/backtest.md
       - how-to/from-sql.md
       - how-to/deploy-rules.md
+      - how-to/pause-and-reset.md
   - Operations:
       - operations/cluster.md
       - operations/security.md

@@ -224,11 +224,23 @@ coordinator:
     request: {properties: {version: integer}, additionalProperties: true}
     responses: {200: [Group, Plan]}
     errors: [group_not_found, version_not_found, superseded, version_mismatch, invalid_spec, invalid_vpl]
+  group_pause:
+    summary: Pause a pipeline group and keep its state
+    responses: {200: Group}
+    errors: [group_not_found]
+  group_resume:
+    summary: Resume a paused pipeline group
+    responses: {200: Group}
+    errors: [group_not_found]
+  group_reset_state:
+    summary: Discard the operator state of a group or one of its pipelines
+    responses: {200: Group}
+    errors: [group_not_found, pipeline_not_found, group_busy]
   group_inject:
     summary: Inject an event into a pipeline group
     request: Event
     responses: {200: {properties: {routed_to: string, worker_id: string, worker_response: InjectionResult}}}
-    errors: [group_not_found, routing_failed]
+    errors: [group_not_found, group_paused, routing_failed]
   group_inject_batch:
     summary: Inject a batch of events into a pipeline group
     request: {properties: {events: {items: Event}, events_text: string}, optional: [events, events_text]}
@@ -240,7 +252,7 @@ coordinator:
           output_events: {items: FlatEvent}
           errors: {items: string}
           processing_time_us: integer
-    errors: [group_not_found, invalid_events, routing_failed]
+    errors: [group_not_found, group_paused, invalid_events, routing_failed]
   validate:
     summary: Validate a program without deploying it
     request: {properties: {source: string, files: {additionalProperties: string}, against: string}, optional: [files, against], additionalProperties: true}
@@ -608,6 +620,10 @@ schemas:
       diagnostics: {items: Diagnostic}
       created_at: Time
       updated_at: Time
+      paused: boolean
+      paused_since: Time
+      notes: {items: string}
+    optional: [paused_since, notes]
   Placement:
     properties: &placement
       pipeline_name: string

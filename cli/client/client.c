@@ -360,6 +360,19 @@ int client_wait_for_group(struct client *client, const char *name, struct client
     return exit_code;
 }
 
+int client_group_exit_code(const char *name, const struct client_response *response)
+{
+    const char *status = json_text_or(response->json, "status", "");
+    if (strcmp(status, "running") == 0 || strcmp(status, "paused") == 0) return EXIT_OK;
+    for (const struct json *p = json_first(json_get(response->json, "placements")); p != NULL; p = json_next(p)) {
+        const char *state = json_text_or(p, "status", ""), *error = json_text_or(p, "error", CLIENT_NO_REASON);
+        if (strcmp(state, "Running") != 0)
+            fprintf(stderr, "perun: group %s, pipeline %s: %s: %s\n", name, json_text_or(p, "pipeline_name", "?"),
+                    state, error);
+    }
+    return strcmp(status, "deploying") == 0 ? EXIT_TIMEOUT : EXIT_FAILED;
+}
+
 static bool is_draining(const struct json *worker)
 {
     return strcmp(json_text_or(worker, "status", ""), "draining") == 0 &&

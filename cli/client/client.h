@@ -78,6 +78,9 @@ bool client_may_wait(const struct client *client);
 /* Polls a group until its deployment finishes or --wait expires. On entry, *response is the response to the write
  * request, or zeroed. Each poll replaces it with the current state of the group. */
 int client_wait_for_group(struct client *client, const char *name, struct client_response *response);
+#define CLIENT_NO_REASON "no reason reported yet; check 'perun get pipelines'"
+/* Returns EXIT_OK if the group in `response` is running or paused. Otherwise prints the pipelines that are not. */
+int client_group_exit_code(const char *name, const struct client_response *response);
 /* Polls a draining worker until it has no pipelines or --wait expires. Updates *remaining, the number of pipelines
  * still on the worker. */
 int client_wait_for_worker(struct client *client, const char *name, unsigned *remaining);

@@ -5,7 +5,7 @@
 #include <strings.h>
 #include <unistd.h>
 
-static bool read_yes(void)
+bool confirm_on_terminal(void)
 {
     char line[64];
     if (!isatty(STDIN_FILENO) || !isatty(STDERR_FILENO)) return false;
@@ -24,7 +24,7 @@ bool confirm_state_reset(const char *group, const struct json *plan)
                 text_append_format(&losses, "  pipeline %s: %.*s\n", json_text_or(p, "name", "?"), TEXT_ARGS(text));
     if (losses.length == 0) return true;
     fprintf(stderr, "perun: group %s: this change discards operator state:\n%s", group, text_builder_cstr(&losses));
-    if (read_yes()) return true;
+    if (confirm_on_terminal()) return true;
     fprintf(stderr, "perun: group %s was not changed; pass --allow-state-reset to accept the loss\n", group);
     return false;
 }

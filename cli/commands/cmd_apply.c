@@ -9,8 +9,6 @@
 #include "cli/client/diff.h"
 #include "cli/ui/table.h"
 
-#define NO_REASON "no reason reported yet; check 'perun get pipelines'"
-
 #define NO_FILES "specify the spec files with -f FILE"
 #define FILES_HELP \
     "JSON or YAML file of groups and connectors, a directory of such files, or - for standard input (repeatable)"
@@ -64,21 +62,13 @@ static int send_item(struct client *client, enum http_method method, const char 
  * rolled back. */
 static int group_exit_code(const char *name, const struct client_response *response, bool is_rolled_back)
 {
-    const char *status = json_text_or(response->json, "status", "");
     const struct json *rollout = json_get(response->json, "rollout");
     if (is_rolled_back) {
         fprintf(stderr, "perun: group %s, pipeline %s: %s; rolled back to the previous version\n", name,
                 json_text_or(rollout, "failed_pipeline", "?"), json_text_or(rollout, "error", "?"));
         return EXIT_FAILED;
     }
-    if (strcmp(status, "running") == 0) return EXIT_OK;
-    for (const struct json *p = json_first(json_get(response->json, "placements")); p != NULL; p = json_next(p)) {
-        const char *state = json_text_or(p, "status", ""), *error = json_text_or(p, "error", NO_REASON);
-        if (strcmp(state, "Running") != 0)
-            fprintf(stderr, "perun: group %s, pipeline %s: %s: %s\n", name, json_text_or(p, "pipeline_name", "?"),
-                    state, error);
-    }
-    return strcmp(status, "deploying") == 0 ? EXIT_TIMEOUT : EXIT_FAILED;
+    return client_group_exit_code(name, response);
 }
 
 static bool has_rolled_back(const struct client_response *group)
@@ -111,7 +101,7 @@ static int connector_exit_code(struct client *client, const struct spec_item *it
             outcome = wait_for_dependent_group(client, json_text_or(p, "pipeline", "?"));
         else
             fprintf(stderr, "perun: connector %s, pipeline %s: %s: %s%s\n", item->name,
-                    json_text_or(p, "pipeline", "?"), status, json_text_or(p, "error", NO_REASON),
+                    json_text_or(p, "pipeline", "?"), status, json_text_or(p, "error", CLIENT_NO_REASON),
                     is_rolled_back ? "; the group was rolled back to the previous connector settings" : "");
         if (exit_code != EXIT_FAILED && outcome != EXIT_OK) exit_code = outcome;
     }

@@ -94,9 +94,7 @@ static int rollback(struct client *client, char *const *arguments)
     else
         printf("group %s: restored version %llu as version %llu, %s\n", arguments[0], (unsigned long long)version,
                (unsigned long long)json_u64_or(response.json, "version", 0), status);
-    return client->options->wait == 0 || strcmp(status, "running") == 0 ? EXIT_OK
-           : strcmp(status, "deploying") == 0                           ? EXIT_TIMEOUT
-                                                                        : EXIT_FAILED;
+    return client->options->wait == 0 ? EXIT_OK : client_group_exit_code(arguments[0], &response);
 }
 
 int cmd_history(int argc, char **argv)

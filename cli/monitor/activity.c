@@ -102,6 +102,8 @@ static const struct sentence {
     {"group_created", "Group ", "was created"},
     {"group_updated", "Group ", "was changed"},
     {"group_deleted", "Group ", "was deleted"},
+    {"group_paused", "Group ", "was paused"},
+    {"group_resumed", "Group ", "was resumed"},
     {"group_rolled_back", "Group ", "was rolled back to its last good version"},
     {"connector_created", "Connector ", "was added"},
     {"connector_updated", "Connector ", "was changed"},
@@ -116,6 +118,7 @@ static const struct sentence {
     {"placement_released", "", "was released from quarantine"},
     {"session_lost", "", "may have lost inputs"},
     {"state_lost", "", "lost its state"},
+    {"state_reset", "", "had its state reset on request"},
     {"standby_failed", "", "is running without a standby"},
 };
 

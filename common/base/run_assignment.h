@@ -32,6 +32,7 @@ struct run_origin {
     /* The copy is on the assigned worker. Otherwise the worker must claim the state before it processes an input. */
     bool is_local;
     const char *url; /* Where to download a copy that is not local. NULL if its worker is unavailable. */
+    uint64_t cleared_before; /* The operators start empty if a primary before this epoch wrote the copy. */
 };
 /* True if the Raft log names the assigned worker as the primary of the current generation. */
 static inline bool run_origin_is_primary(const struct run_origin *origin)
@@ -137,6 +138,7 @@ struct run_assignment {
     bool must_reach_brokers;
     /* Unsubscribe, process the queued messages, delete the broker sessions and report RUN_DRAINED. */
     bool is_draining;
+    bool is_group_paused; /* Connect and replicate as usual, but take no input and fire no timer. */
     bool has_run; /* The instance has run with this source and these connectors, so its broker sessions exist. */
     /* The session layout of the last version that ran (worker/runtime/session_layout.h). Optional. */
     const char *sessions;
@@ -162,6 +164,7 @@ struct run_report {
     const char *state_lost; /* Why an update or a rescale discarded state at the start of this epoch. Optional. */
     uint32_t claim; /* enum run_claim */
     bool is_previous_running; /* The previous version keeps running on this worker while this version is starting. */
+    bool is_paused; /* The instance has applied run_assignment.is_group_paused. */
     /* Epoch of the fully synchronized standby, or 0. That standby has the state behind every published output. */
     uint64_t standby;
     /* Epoch of a synchronized standby that was lost. Outputs are paused until a coordinator removes that standby. */

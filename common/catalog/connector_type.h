@@ -24,6 +24,7 @@ enum connector_capability {
     CONNECTOR_SOURCE = 1 << 0, /* Allowed in .from. Every type is allowed in .to. */
     CONNECTOR_LOCAL = 1 << 1, /* Not available in a deployed pipeline. */
     CONNECTOR_ACKS_EARLY = 1 << 2, /* Acknowledges inputs on receipt, so a crash can lose them. */
+    CONNECTOR_CLEAN_SESSION = 1 << 8, /* The peer discards queued and unacknowledged inputs on a reconnect. */
     CONNECTOR_RESCALE = 1 << 3, /* Can stop at a rescale barrier. */
 };
 

@@ -24,6 +24,7 @@ static const struct wire_field report_rows[] = {
     {.key = "previous_running", WIRE_BOOL, AT(run_report, is_previous_running)},
     {.key = "standby", WIRE_U64, AT(run_report, standby)},
     {.key = "standby_lost", WIRE_U64, AT(run_report, standby_lost)},
+    {.key = "paused", WIRE_BOOL, AT(run_report, is_paused)},
 };
 const struct wire_fields wire_report_fields = WIRE_FIELDS(run_report, report_rows);
 
@@ -60,6 +61,7 @@ static const struct wire_field origin_rows[] = {
     {.key = "generation", WIRE_U64, AT(run_origin, generation)},
     {.key = "local", WIRE_BOOL, AT(run_origin, is_local)},
     {.key = "url", WIRE_STRING, AT(run_origin, url), .max = 2 * LIMIT_URL_BYTES_MAX},
+    {.key = "cleared_before", WIRE_U64, AT(run_origin, cleared_before)},
 };
 static const struct wire_fields origin_fields = WIRE_FIELDS(run_origin, origin_rows);
 
@@ -139,6 +141,7 @@ static const struct wire_field assignment_rows[] = {
     {.key = "follow", WIRE_BOOL, AT(run_assignment, is_standby)},
     {.key = "must_reach", WIRE_BOOL, AT(run_assignment, must_reach_brokers)},
     {.key = "drain", WIRE_BOOL, AT(run_assignment, is_draining)},
+    {.key = "paused", WIRE_BOOL, AT(run_assignment, is_group_paused)},
     {.key = "has_run", WIRE_BOOL, AT(run_assignment, has_run)},
     {.key = "sessions", WIRE_STRING, AT(run_assignment, sessions), .max = RUN_SESSIONS_BYTES_MAX},
     {.key = "origin", WIRE_OBJECT, AT(run_assignment, origin), .inner = &origin_fields},

@@ -102,6 +102,14 @@ struct worker *api_worker(struct request *req)
     return worker;
 }
 
+struct group *api_unpaused_group(struct request *req)
+{
+    struct group *group = api_group(req);
+    if (group == NULL || group->paused_at_ms == 0) return group;
+    request_fail(req, 409, "group_paused", "Pipeline group '%s' is paused. Resume it first", group->name);
+    return NULL;
+}
+
 void api_respond_group(struct request *req, unsigned status, const struct group *group)
 {
     struct json_writer *w = request_json(req);

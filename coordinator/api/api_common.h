@@ -37,6 +37,7 @@ void api_stream_end(struct request *req); /* Closes the stream and frees req. */
 
 /* Each of these returns the object named in the path, or responds with 404 and returns NULL. */
 struct group *api_group(struct request *req);
+struct group *api_unpaused_group(struct request *req); /* Also responds with 409 if the group is paused. */
 const struct instance *api_find_instance(struct request *req);
 struct worker *api_worker(struct request *req);
 void api_respond_group(struct request *req, unsigned status, const struct group *group);

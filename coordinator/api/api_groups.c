@@ -121,7 +121,7 @@ static bool poll_deployed(struct request *req, bool is_late)
     if (!is_late && !is_settled(group)) return false;
     if (is_settled(group))
         cluster_metrics_deployed(req->api, (double)(clock_monotonic_ms() - deploy->committed_ms) / 1000,
-                                 group_status(group) == GROUP_RUNNING);
+                                 group->status_counts[INSTANCE_RUNNING] == group->instances.count);
     api_respond_group(req, deploy->status, group);
     return true;
 }

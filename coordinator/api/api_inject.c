@@ -101,7 +101,7 @@ void api_group_inject(struct request *req)
     struct text type;
     const struct json *fields;
     if (!read_event(req, &type, &fields)) return;
-    const struct group *group = api_group(req);
+    const struct group *group = api_unpaused_group(req);
     if (group == NULL) return;
     uint32_t pipeline = inject_pipeline(group, type);
     uint32_t replica = inject_replica(&group->spec->pipelines.items[pipeline], fields, req->api->round_robin++);

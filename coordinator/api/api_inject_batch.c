@@ -279,7 +279,7 @@ void api_group_inject_batch(struct request *req)
                      "Exactly one of events (an array) and events_text (a string) is required");
         return;
     }
-    const struct group *group = api_group(req);
+    const struct group *group = api_unpaused_group(req);
     if (group == NULL) return;
     begin_batch(req, group);
     bool is_read = has_events ? add_list(req, group, events) : add_lines(req, group, source);

@@ -153,13 +153,12 @@ static void collect_objects(struct api *api)
 {
     struct control_counts counts;
     control_count(backend_control(api->backend), &counts);
-    for (int i = 0; i < 5; i++) {
+    for (int i = 0; i <= WORKER_DEAD; i++)
         labelled_gauge(api, NAME("workers"), "Workers, by status", "status", worker_status_name((enum worker_status)i),
                        counts.workers[i]);
-        if (i != GROUP_TORN_DOWN)
-            labelled_gauge(api, NAME("pipeline_groups"), "Pipeline groups, by status", "status",
-                           group_status_name((enum group_status)i), counts.groups[i]);
-    }
+    for (int i = 0; i < GROUP_TORN_DOWN; i++)
+        labelled_gauge(api, NAME("pipeline_groups"), "Pipeline groups, by status", "status",
+                       group_status_name((enum group_status)i), counts.groups[i]);
     for (int i = 0; i <= INSTANCE_QUARANTINED; i++)
         labelled_gauge(api, NAME("placements"), "Instances, by status", "status",
                        instance_status_name((enum instance_status)i), counts.placements[i]);

@@ -180,9 +180,8 @@ const char *view_masked_source(const struct group *group, uint32_t pipeline)
     return cache->items[pipeline][0] == '\0' ? spec->pipelines.items[pipeline].source : cache->items[pipeline];
 }
 
-void view_group(struct json_writer *w, const struct control *control, const struct group *group)
+void view_group_fields(struct json_writer *w, const struct control *control, const struct group *group)
 {
-    json_begin_object(w);
     json_field_cstr(w, "id", group->id);
     json_field_cstr(w, "name", group->name);
     json_field_cstr(w, "status", group_status_name(group_status(group)));
@@ -199,6 +198,14 @@ void view_group(struct json_writer *w, const struct control *control, const stru
     json_field_raw(w, "diagnostics", group->diagnostics == NULL ? TEXT("[]") : text_of(group->diagnostics));
     json_field_time(w, "created_at", group->created_at_ms);
     json_field_time(w, "updated_at", group->updated_at_ms);
+    json_field_bool(w, "paused", group->paused_at_ms != 0);
+    if (group->paused_at_ms != 0) json_field_time(w, "paused_since", group->paused_at_ms);
+}
+
+void view_group(struct json_writer *w, const struct control *control, const struct group *group)
+{
+    json_begin_object(w);
+    view_group_fields(w, control, group);
     json_end_object(w);
 }
 

@@ -10,6 +10,8 @@ void view_worker(struct json_writer *w, const struct worker *worker, const struc
 /* Returns the reason why the instance is not running, or NULL if it is running or the reason is unknown. */
 const char *view_reason(const struct instance *instance);
 void view_group(struct json_writer *w, const struct control *control, const struct group *group);
+/* Writes the group's fields into a JSON object that the caller has opened. */
+void view_group_fields(struct json_writer *w, const struct control *control, const struct group *group);
 /* Writes the placement's fields into a JSON object that the caller has opened. */
 void view_placement(struct json_writer *w, const struct control *control, const struct instance *instance);
 void view_migration(struct json_writer *w, const struct migration *migration, uint64_t wall_ms);

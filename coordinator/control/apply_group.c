@@ -310,3 +310,54 @@ int apply_group_deleted(struct change *change, const struct command_group_delete
     group_free(group);
     return 0;
 }
+
+/* ---- Pausing and resetting ---- */
+
+int apply_group_paused(struct change *change, const struct command_group_paused *cmd)
+{
+    struct group *group = cmd->id == NULL ? NULL : map_get_cstr(&change->c->groups, cmd->id);
+    if (group == NULL) return ERR_NOT_FOUND;
+    if (cmd->is_paused == (group->paused_at_ms != 0)) return 0;
+    group->paused_at_ms = cmd->is_paused ? change->cmd->at_ms : 0;
+    add_event(change, cmd->is_paused ? HISTORY_GROUP_PAUSED : HISTORY_GROUP_RESUMED, group);
+    group_mark_desired_changed(change, group);
+    if (!cmd->is_paused && group->rollout.state != ROLLOUT_ROLLING) rescale_advance(change, group);
+    return 0;
+}
+
+static bool is_selected(const struct instance *instance, const struct command_state_reset *cmd)
+{
+    return (cmd->pipeline == NULL || strcmp(instance_spec(instance)->name, cmd->pipeline) == 0) &&
+           !instance_is_draining(instance);
+}
+
+/* An aborted move or update would continue at an old epoch, and a barrier would bring in the state of other replicas.
+ */
+static bool can_reset(const struct instance *instance)
+{
+    return instance->target.worker == NULL && instance->current.program == NULL &&
+           instance->group->rollout.state != ROLLOUT_ROLLING && instance->rescale.phase != RUN_BARRIER_REACHED;
+}
+
+/* The next epoch starts from the current copy as usual, so pending outputs and acknowledgements stay exact. */
+static void reset_state(struct change *change, struct instance *instance)
+{
+    instance->cleared_before = instance->last_epoch + 1;
+    instance->has_state = false;
+    history_add_instance(change, HISTORY_STATE_RESET, instance, "");
+    if (instance->status == INSTANCE_WAITING_FOR_STATE)
+        copies_end_wait(change, instance);
+    else
+        instance_reassign(change, instance, NULL);
+}
+
+int apply_state_reset(struct change *change, const struct command_state_reset *cmd)
+{
+    const struct group *group = cmd->id == NULL ? NULL : map_get_cstr(&change->c->groups, cmd->id);
+    if (group == NULL) return ERR_NOT_FOUND;
+    for (uint32_t i = 0; i < group->instances.count; i++)
+        if (is_selected(group->instances.items[i], cmd) && !can_reset(group->instances.items[i])) return ERR_BUSY;
+    for (uint32_t i = 0; i < group->instances.count; i++)
+        if (is_selected(group->instances.items[i], cmd)) reset_state(change, group->instances.items[i]);
+    return 0;
+}

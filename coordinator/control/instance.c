@@ -76,6 +76,15 @@ void worker_mark_desired_changed(struct change *change, struct worker *worker)
     worker->desired_index = change->index;
 }
 
+void group_mark_desired_changed(struct change *change, const struct group *group)
+{
+    for (uint32_t i = 0; i < group->instances.count; i++) {
+        const struct instance *instance = group->instances.items[i];
+        if (instance->current.worker != NULL) worker_mark_desired_changed(change, instance->current.worker);
+        if (instance->target.worker != NULL) worker_mark_desired_changed(change, instance->target.worker);
+    }
+}
+
 void instance_place(struct change *change, struct instance *instance, struct worker *worker)
 {
     struct worker *old = instance->current.worker;

@@ -33,6 +33,7 @@ void migration_prune(struct control *c, uint64_t finished_before_ms);
 /* ---- instance.c ---- */
 void instance_clear_source_program(struct instance *instance);
 void worker_mark_desired_changed(struct change *change, struct worker *worker);
+void group_mark_desired_changed(struct change *change, const struct group *group); /* Applies to all its workers. */
 /* Allocates a new epoch. This drops any standby, whose epoch would no longer be the highest. */
 uint64_t instance_next_epoch(struct change *change, struct instance *instance);
 struct instance *instance_new(struct change *change, struct group *group, uint32_t pipeline, uint32_t replica,
@@ -280,6 +281,8 @@ int apply_connector_put(struct change *change, const struct command_connector_pu
 int apply_connector_deleted(struct change *change, const struct command_connector_deleted *cmd);
 int apply_group_put(struct change *change, const struct command_group_put *cmd);
 int apply_group_deleted(struct change *change, const struct command_group_deleted *cmd);
+int apply_group_paused(struct change *change, const struct command_group_paused *cmd);
+int apply_state_reset(struct change *change, const struct command_state_reset *cmd);
 int apply_assigned(struct change *change, const struct command_assigned *cmd);
 int apply_reported(struct change *change, const struct command_reported *cmd);
 int apply_copies_listed(struct change *change, const struct command_copies_listed *cmd);

@@ -148,6 +148,14 @@ bool rescale_awaits(const struct control *c, const struct instance *instance, ui
            (instance->status != INSTANCE_FAILED && instance->current.worker != NULL);
 }
 
+bool instance_must_pause(const struct instance *instance)
+{
+    if (instance->group->paused_at_ms == 0) return false;
+    const struct instance *first =
+        instance_spec(instance)->partition_key == NULL ? NULL : instance_sibling(instance, 0);
+    return first == NULL || first->rescale.phase != RUN_BARRIER_REACHED;
+}
+
 /* A replica that is down still has its state and its broker session. The barrier waits until it runs again. */
 static bool can_reach_barrier(const struct instance *instance)
 {

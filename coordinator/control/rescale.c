@@ -79,6 +79,12 @@ static void record_barrier_holders(const struct instance *first)
     }
 }
 
+static void pass_barrier(struct change *change, struct instance *first)
+{
+    first->rescale.phase = RUN_BARRIER_PASSED;
+    if (instance_must_pause(first)) group_mark_desired_changed(change, first->group);
+}
+
 void rescale_advance(struct change *change, const struct group *group)
 {
     for (uint32_t i = 0; i < group->instances.count; i++) {
@@ -89,10 +95,10 @@ void rescale_advance(struct change *change, const struct group *group)
         const struct spec_pipeline *pipeline = &group->spec->pipelines.items[first->pipeline];
         if (!are_all_running(change->c, first, pipeline->replicas)) continue;
         if (first->rescale.phase == RUN_BARRIER_REACHED) {
-            first->rescale.phase = RUN_BARRIER_PASSED;
+            pass_barrier(change, first);
         } else if (pipeline->partition_key == NULL || pipeline->replicas == first->rescale.from) {
             first->rescale = (struct rescale_record){0};
-        } else {
+        } else if (group->paused_at_ms == 0) { /* A paused replica would never receive the marker. */
             first->rescale.phase = RUN_BARRIER_REACHED;
             first->rescale.to = pipeline->replicas;
             record_barrier_holders(first);
@@ -130,7 +136,7 @@ bool rescale_finish_previous(struct change *change, const struct group *group)
             first->rescale.to == group->spec->pipelines.items[first->pipeline].replicas)
             continue;
         if (!are_all_running(change->c, first, first->rescale.to)) return false;
-        first->rescale.phase = RUN_BARRIER_PASSED;
+        pass_barrier(change, first);
         plan_pipeline(change, first);
         renew_reused(change, first);
     }

@@ -187,6 +187,7 @@ const struct fields *group_fields(void)
         {"rollout_failed_pipeline", FIELD_TEXT, offsetof(self, rollout.failed_pipeline), NULL, NULL},
         {"rollout_error", FIELD_TEXT, offsetof(self, rollout.error), NULL, NULL},
         JSON_FIELD(diagnostics),
+        U64_FIELD(paused_at_ms),
         U64_FIELD(created_at_ms),
         U64_FIELD(updated_at_ms),
     };
@@ -281,6 +282,8 @@ const struct fields *instance_fields(void)
         ENUM_FIELD(roll, roll),
         BOOL_FIELD(is_unsubscribed),
         U64_FIELD(processing_epoch),
+        U64_FIELD(cleared_before),
+        BOOL_FIELD(is_paused),
         BOOL_FIELD(was_down),
         U64_FIELD(rolled_at_ms),
         TEXT_FIELD(preferred_worker),

@@ -147,8 +147,12 @@ enum group_status group_status(const struct group *group)
 {
     const uint32_t *counts = group->status_counts;
     if (counts[INSTANCE_DEPLOYING] + counts[INSTANCE_MIGRATING] > 0) return GROUP_DEPLOYING;
-    if (counts[INSTANCE_RUNNING] == group->instances.count) return GROUP_RUNNING;
-    return counts[INSTANCE_RUNNING] > 0 ? GROUP_PARTIALLY_RUNNING : GROUP_FAILED;
+    if (counts[INSTANCE_RUNNING] < group->instances.count)
+        return counts[INSTANCE_RUNNING] > 0 ? GROUP_PARTIALLY_RUNNING : GROUP_FAILED;
+    bool is_paused = group->paused_at_ms != 0;
+    for (uint32_t i = 0; i < group->instances.count; i++)
+        if (group->instances.items[i]->is_paused != is_paused) return GROUP_DEPLOYING;
+    return is_paused ? GROUP_PAUSED : GROUP_RUNNING;
 }
 
 struct program_view instance_program(const struct instance *instance)

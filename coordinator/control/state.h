@@ -226,6 +226,8 @@ struct instance {
     bool has_state; /* The operators hold state. */
     uint64_t states_lost; /* Number of state resets. */
     uint64_t state_lost_epoch; /* Epoch of the last state reset. */
+    uint64_t cleared_before; /* The first epoch after the last COMMAND_STATE_RESET, or 0. */
+    bool is_paused; /* As last reported by the worker. */
     char *reset_cause; /* Describes the last reset that a failure caused, or NULL. */
     uint64_t reset_at_ms;
     enum handover handover;
@@ -299,6 +301,7 @@ struct group {
     struct rollout rollout;
     struct rollout_base *base; /* NULL unless a rollout is in progress. */
     char *diagnostics; /* Serialized JSON array, or NULL. */
+    uint64_t paused_at_ms; /* 0 unless the group is paused. */
     uint64_t created_at_ms;
     uint64_t updated_at_ms;
     /* In spec order, then by replica number. Instances that are being removed come last. */
@@ -430,6 +433,8 @@ const struct history_event *control_history(const struct control *c, uint32_t at
 
 /* ---- Derived views ---- */
 enum group_status group_status(const struct group *group);
+/* True if the worker must not process inputs. A rescale that is heading for its barrier completes first. */
+bool instance_must_pause(const struct instance *instance);
 const struct spec_pipeline *instance_spec(const struct instance *instance);
 /* Out-of-memory crashes that lead to quarantine, and the run time that resets the count (see quarantine.c). */
 #define QUARANTINE_OOM_COUNT 2u
@@ -550,7 +555,7 @@ struct control_counts { /* Totals for /health, /summary and metrics. */
     uint32_t workers[5]; /* Indexed by enum worker_status. */
     uint32_t workers_flapping;
     uint32_t groups_total;
-    uint32_t groups[5]; /* Indexed by enum group_status. */
+    uint32_t groups[GROUP_TORN_DOWN + 1]; /* Indexed by enum group_status. */
     uint32_t placements[INSTANCE_QUARANTINED + 1]; /* Indexed by enum instance_status. */
     uint32_t connectors;
     uint32_t migrations_open;

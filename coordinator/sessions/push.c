@@ -35,6 +35,7 @@ static struct run_origin origin_of(const struct instance *instance, uint64_t epo
     const struct worker *worker = epoch == instance->target.epoch ? instance->target.worker : instance->current.worker;
     return (struct run_origin){.epoch = copies->primary.epoch,
                                .generation = copies->generation,
+                               .cleared_before = instance->cleared_before,
                                .is_local = !is_standby(instance, epoch) && copy_role_is(&copies->primary, worker->id)};
 }
 
@@ -208,6 +209,7 @@ static struct run_assignment assignment_of(const struct control *control, const 
         .is_paused = is_paused(instance, epoch),
         .must_reach_brokers = is_paused(instance, epoch) && instance_must_reach(instance),
         .is_draining = program.is_draining,
+        .is_group_paused = instance_must_pause(instance),
         .sessions = instance->sessions,
         .origin = origin_of(instance, epoch),
         .is_standby = is_standby(instance, epoch),
@@ -274,7 +276,7 @@ void push_desired(const struct control *control, const struct worker *worker, co
 struct sent_assignment {
     uint64_t epoch;
     uint64_t standby; /* The standby's epoch, or 0 if there is no standby. */
-    bool is_paused, is_draining, is_primary, has_standby_url;
+    bool is_paused, is_draining, is_primary, has_standby_url, is_group_paused;
     uint64_t index; /* The worker's desired_index when this pipeline was last seen among its assignments. */
 };
 
@@ -289,7 +291,7 @@ static bool is_same(const struct sent_assignment *a, const struct sent_assignmen
 {
     return a->epoch == b->epoch && a->standby == b->standby && a->is_paused == b->is_paused &&
            a->is_draining == b->is_draining && a->is_primary == b->is_primary &&
-           a->has_standby_url == b->has_standby_url;
+           a->has_standby_url == b->has_standby_url && a->is_group_paused == b->is_group_paused;
 }
 
 static void free_records(struct map *records)
@@ -314,7 +316,7 @@ static void send_full_set(struct push *push, const struct control *control, cons
         record_sent(&push->sent, sent->pipeline_id,
                     (struct sent_assignment){sent->epoch, sent->standby.epoch, sent->is_paused, sent->is_draining,
                                              run_origin_is_primary(&sent->origin), sent->standby.url != NULL,
-                                             worker->desired_index});
+                                             sent->is_group_paused, worker->desired_index});
     }
     ws_desired_send(&desired, sink);
     free_records(&before);
@@ -350,6 +352,7 @@ static void assign_if_new(void *arg, const struct instance *instance, uint64_t e
                                               instance_program_at(instance, epoch).is_draining,
                                               run_origin_is_primary(&origin),
                                               standby != 0 && instance->standby.worker != NULL,
+                                              instance_must_pause(instance),
                                               difference->worker->desired_index};
     struct sent_assignment *stored = map_get_cstr(&difference->push->sent, instance->pipeline_id);
     if (stored != NULL && is_same(stored, &sent_assignment)) {

@@ -200,6 +200,10 @@ class Campaign:
                 return f"{pipeline.name} is not running with a standby in sync: {placement}"
         return (group["rollout"] or {}).get("state") == "rolling" and f"{pipeline.name}: {group['rollout']}"
 
+    def pause_problem(self, pipeline):
+        status = (self.get(f"{pipeline.path}?consistency=strong") or {}).get("status")
+        return status != "paused" and f"{pipeline.name} is {status} instead of paused"
+
     def reset_problem(self):
         """Fails on any reset that no edit explains."""
         page = self.get(f"events?kind=state_lost&since={self.last_event}&limit=1000&consistency=strong")

@@ -143,6 +143,7 @@ class Oracle:
         self.qos = qos
         self.inputs = self.results = self.duplicates = 0
         self.error = self.revision = None
+        self.paused_after = None  # During a pause, the number of the last input that may have been processed.
         self.models, self.timers = {}, collections.defaultdict(list)
         self.pending = {}  # (stream, key) -> [(number of the input that caused the result, result)]
         self.payload_hashes = {}  # identity -> hash of the payload
@@ -205,6 +206,8 @@ class Oracle:
         if not expected or expected[0][1] != result:
             wanted = f"{expected[0][1]} for input {expected[0][0]}" if expected else "no result"
             return f"{stream} of key {key} is {result} (perun-id {identity}), expected {wanted}"
+        if self.paused_after is not None and expected[0][0] > self.paused_after:
+            return f"input {expected[0][0]} was processed during a pause"
         del expected[0]
         if not expected:
             del self.pending[stream, key]

@@ -167,9 +167,34 @@ def interrupted_rescale(test, random):
         yield 0.005
     test.publish(pipeline, random.choice([0, 200]))
     yield random.uniform(0, random.choice([0.002, 0.02, 0.1]))
-    yield from random.choice([kill, kill, pause, isolate, restart, restart_broker, drain, edit])(test, random)
+    yield from random.choice([kill, kill, pause, isolate, restart, restart_broker, drain, edit, pause_group])(test, random)
+
+
+def pause_group(test, random):
+    """Pauses a pipeline. No input that is published after the pause is confirmed may be processed before the resume."""
+    pipeline = random.choice(test.pipelines)
+    test.note(f"pause the group {pipeline.name}")
+    yield from test.call("POST", f"{pipeline.path}/pause?wait=0")
+    if random.random() < 0.7:
+        yield from test.wait(lambda: test.pause_problem(pipeline))
+        pipeline.oracle.paused_after = pipeline.oracle.inputs
+    yield outage_s(random)
+    test.note(f"resume the group {pipeline.name}")
+    pipeline.oracle.paused_after = None
+    yield from test.call("POST", f"{pipeline.path}/resume?wait=0")
 
 
 FAULTS = [kill, pause, isolate]
 EXCLUSIVE = [resetting_edit, restore, interrupted_rescale]  # These never overlap with another action.
-OPERATIONS = [restart, rolling_restart, staggered_boot, restart_broker, edit, rollback, drain, rescale, *EXCLUSIVE]
+OPERATIONS = [
+    restart,
+    rolling_restart,
+    staggered_boot,
+    restart_broker,
+    edit,
+    rollback,
+    drain,
+    rescale,
+    pause_group,
+    *EXCLUSIVE,
+]

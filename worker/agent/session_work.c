@@ -83,6 +83,7 @@ static struct run_report report_of(const struct instance *instance)
                                .state_lost = instance->state_lost,
                                .claim = instance->claim,
                                .is_previous_running = instance->is_previous_running,
+                               .is_paused = instance->is_paused,
                                .standby = instance->standby,
                                .standby_lost = instance->standby_lost};
 }
@@ -166,7 +167,7 @@ static void start_instance(struct session *s, struct instance *instance, const s
     mem_free_at(&instance->error);
     mem_free_at(&instance->connector);
     mem_free_at(&instance->sessions);
-    instance->is_stateful = instance->has_state = instance->is_previous_running = false;
+    instance->is_stateful = instance->has_state = instance->is_previous_running = instance->is_paused = false;
     instance->standby = instance->standby_lost = 0;
     instance->claim = RUN_CLAIM_NONE;
     mem_free_at(&instance->state_lost);
@@ -316,6 +317,7 @@ void session_work_instance(struct session *s, const struct run_report *report, b
     instance->is_stateful = report->is_stateful;
     instance->has_state |= report->has_state;
     instance->is_previous_running = report->is_previous_running;
+    instance->is_paused = report->is_paused;
     instance->standby = report->standby;
     instance->claim = (enum run_claim)report->claim;
     instance->standby_lost = report->standby_lost;

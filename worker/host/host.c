@@ -169,7 +169,8 @@ static void slot_open_next(struct pipeline_slot *slot)
     slot_metrics_create(slot, instance);
     slot_taps_attach(slot, instance);
     slot_trace_resume(slot);
-    instance_post(instance, instance_open);
+    instance->status.is_paused = slot->is_group_paused;
+    instance_post(instance, slot->is_group_paused ? instance_open_paused : instance_open);
     slot_configure_replication(slot);
     if (slot->is_draining) instance_post(instance, instance_drain);
     slot_refresh_state(slot);
@@ -308,6 +309,18 @@ void host_set_origin(struct host *host, const char *pipeline_id, uint64_t epoch,
     slot_configure_replication(slot);
     slot_advance_later(slot);
 }
+/* Also applies to an instance of an earlier epoch, which runs until its successor is ready. */
+static void slot_set_paused(struct pipeline_slot *slot, bool is_paused)
+{
+    if (slot->is_group_paused != is_paused && slot->instance != NULL && !slot->is_instance_closing)
+        instance_post(slot->instance, is_paused ? instance_pause : instance_resume);
+    slot->is_group_paused = is_paused;
+}
+void host_set_paused(struct host *host, const char *pipeline_id, uint64_t epoch, bool is_paused)
+{
+    struct pipeline_slot *slot = host_slot(host, pipeline_id);
+    if (slot != NULL && slot->epoch == epoch) slot_set_paused(slot, is_paused);
+}
 static void slot_apply_assignment(struct pipeline_slot *slot, const struct run_assignment *spec)
 {
     const struct instance *last = slot->instance != NULL ? slot->instance : slot->previous;
@@ -327,6 +340,7 @@ static void slot_apply_assignment(struct pipeline_slot *slot, const struct run_a
     slot_assign_standby(slot, &spec->standby);
     slot->must_reach = spec->must_reach_brokers;
     slot->is_draining = spec->is_draining;
+    slot_set_paused(slot, spec->is_group_paused);
     slot->sessions_lost = 0;
     slot->has_state = slot->needs_report = slot->is_previous_running = false;
     mem_free_at(&slot->state_lost);

@@ -72,6 +72,7 @@ int host_inject(struct host *host, const char *pipeline_id, const struct host_ev
     struct instance *instance;
     int rc = host_find_running(host, pipeline_id, &instance);
     if (rc != 0) return rc;
+    if (instance->status.is_paused) return ERR_BUSY;
     struct injection *injection = mem_zalloc(sizeof *injection);
     injection->task.run = on_inject;
     injection->on_done = on_injected;

@@ -170,6 +170,12 @@ static void on_input_waiting(struct pipeline_slot *slot, const struct instance *
     slot->needs_report = true;
     slot_refresh_state(slot);
 }
+static void on_pause_changed(struct pipeline_slot *slot, const struct instance_report *report)
+{
+    report->instance->status.is_paused = report->kind == REPORT_PAUSED;
+    slot->needs_report = true;
+    slot_refresh_state(slot);
+}
 void host_on_report(struct thread_task *task)
 {
     struct instance_report *report = container_of(task, struct instance_report, task);
@@ -191,6 +197,8 @@ void host_on_report(struct thread_task *task)
     case REPORT_BARRIER_DELAYED: slot_on_barrier_delayed(slot, report->instance); break;
     case REPORT_BARRIER_DONE: slot_on_barrier_done(slot, report->instance); break;
     case REPORT_INPUT_WAITING: on_input_waiting(slot, report->instance); break;
+    case REPORT_PAUSED:
+    case REPORT_RESUMED: on_pause_changed(slot, report); break;
     case REPORT_STALE: on_stale(slot, report->instance); break;
     case REPORT_CLOSED: slot_save_state(slot, slot_on_instance_closed); break;
     }

@@ -217,6 +217,7 @@ static void load(struct pipeline_slot *slot)
         return;
     }
     struct savepoint_head *head = savepoint_head(slot->restore.savepoint);
+    slot->next->handoff.skips_engine_state = head->version.epoch < slot->origin.cleared_before;
     struct state_job *job = lend_next(slot, slot->restore.savepoint, load_savepoint, on_loaded);
     job->is_claim = !is_standalone(slot) && !run_origin_is_primary(&slot->origin);
     if (job->is_claim) head->held_epoch = slot->epoch;

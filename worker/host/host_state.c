@@ -57,6 +57,7 @@ void slot_set_state(struct pipeline_slot *slot, enum run_state state, const char
                                 .has_state = slot->has_state,
                                 .state_lost = slot->state_lost,
                                 .is_previous_running = is_previous_running,
+                                .is_paused = slot->instance != NULL && slot->instance->status.is_paused,
                                 .standby = slot->standby,
                                 .standby_lost = slot->standby_lost};
     host->events.on_state(host->events.self, &report, needs_confirm);

@@ -36,7 +36,8 @@ static bool must_yield(const struct instance *instance)
 bool channel_can_take(void *self)
 {
     struct instance *instance = ((const struct channel *)self)->instance;
-    if (must_yield(instance) && !instance_is_closing(instance)) return false;
+    /* A closing source delivers only inputs that it has already acknowledged, which would otherwise be lost. */
+    if ((instance->data->is_paused || must_yield(instance)) && !instance_is_closing(instance)) return false;
     if (pipeline_is_behind(instance->pipeline) || !instance_has_capacity(instance)) return false;
     /* The input may precede the subscription's acknowledgement, so the claim cannot wait for the running state. */
     if (instance->handoff.input_gate == GATE_CLOSED) {
@@ -134,6 +135,7 @@ static void on_due(uv_timer_t *timer)
     struct instance *instance = timer->data;
     instance->data->due_ms = UINT64_MAX;
     if (instance_is_closing(instance)) return;
+    if (instance->data->is_paused && instance->data->pending_injection == NULL) return;
     bool was_yielding = instance->data->slice.is_yielding, is_injecting = instance->data->pending_injection != NULL;
     /* Stay at most two slices ahead of the standby, which applies each batch of records without yielding. */
     if (was_yielding && primary_is_ahead(instance->replication, instance->data->slice.previous_records)) {

@@ -44,7 +44,8 @@ static void counts_collect(const struct instance *instance, struct host_counts *
     for (uint32_t i = 0; i < TIME_PROBLEM_KINDS; i++) out->invalid_times += instance->data->time_problems.of[i].count;
     for (uint32_t i = 0; i < instance->channels_count; i++) {
         const struct channel_listening *listening = &instance->channels[i].data->listening;
-        out->sources_not_listening += listening->is_tracked && listening->applied == PIPELINE_NOT_LISTENING;
+        out->sources_not_listening +=
+            !instance->data->is_paused && listening->is_tracked && listening->applied == PIPELINE_NOT_LISTENING;
         out->failed_table_sources += instance->channels[i].data->load.error != NULL;
         const struct gap_counts *numbers = &instance->channels[i].data->sequence.counts;
         out->input_gaps += numbers->missing;

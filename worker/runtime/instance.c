@@ -276,3 +276,30 @@ void instance_open(struct instance *instance)
     timekeeping_start(instance);
     instance_batch_end(instance); /* Publish the counters of the restored state. */
 }
+
+/* ---- Pausing. The engine treats a pause as downtime, so it does not count as silence of the devices. ---- */
+
+void instance_open_paused(struct instance *instance)
+{
+    instance->data->is_paused = true;
+    instance_open(instance);
+}
+
+void instance_pause(struct instance *instance)
+{
+    if (instance_is_closing(instance)) return;
+    timekeeping_stop(instance);
+    instance->data->is_paused = true;
+    instance_batch_end(instance);
+    instance_report_kind(instance, REPORT_PAUSED);
+}
+
+void instance_resume(struct instance *instance)
+{
+    if (instance_is_closing(instance)) return;
+    instance->data->is_paused = false;
+    timekeeping_start(instance);
+    instance_batch_end(instance);
+    instance_resume_inputs(instance);
+    instance_report_kind(instance, REPORT_RESUMED);
+}

@@ -102,6 +102,7 @@ struct instance_shared { /* Any thread. */
 
 struct instance_status { /* Control loop only. */
     void *owner; /* The instance's pipeline slot. */
+    bool is_paused; /* As last reported by the data thread. */
     enum { MARKER_UNREQUESTED, MARKER_AWAITED, MARKER_DONE, MARKER_DELAYED } marker; /* See rescale_await_marker. */
 };
 
@@ -112,6 +113,7 @@ enum input_gate { GATE_OPEN, GATE_CLOSED, GATE_REPORTED };
 struct instance_handoff {
     enum input_gate input_gate;
     bool is_state_outdated; /* The restored state may lack inputs that were already acknowledged. */
+    bool skips_engine_state; /* instance_read_state loads only the pending outputs and the progress of the sources. */
     bool has_reported_state; /* REPORT_HAS_STATE was sent or is unnecessary. */
     bool is_handed_over; /* On close, the state and pending outputs pass to the next instance. */
     enum connection_close how;
@@ -192,6 +194,10 @@ void instance_counts(struct instance *instance, struct host_counts *out);
 /* ---- Data thread ---- */
 
 void instance_open(struct instance *instance);
+void instance_open_paused(struct instance *instance);
+/* Stops inputs and timers. The connections, the standby and the delivery of earlier outputs are unaffected. */
+void instance_pause(struct instance *instance);
+void instance_resume(struct instance *instance);
 void instance_open_gate(struct instance *instance); /* Does nothing if the input gate is already open. */
 void instance_allow_reconnect(struct instance *instance); /* Lets the disconnected channels reconnect. */
 /* Probes the broker of each disconnected channel and sends REPORT_RECOVERED when it is reachable. */

@@ -25,6 +25,8 @@ enum report_kind {
     REPORT_BARRIER_DELAYED, /* The rescale marker is overdue, and the source still has a backlog. */
     REPORT_BARRIER_DONE, /* After rescale_await_marker, the marker has arrived or is no longer expected. */
     REPORT_INPUT_WAITING, /* The first input has arrived while the input gate is closed. */
+    REPORT_PAUSED, /* instance_pause has taken effect. */
+    REPORT_RESUMED, /* instance_resume has taken effect. */
     REPORT_STALE, /* The instance was fenced. It never processes an input. */
     REPORT_CLOSED, /* The data thread no longer uses the instance. */
 };

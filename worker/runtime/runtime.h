@@ -186,6 +186,7 @@ struct channel_data {
 
 struct instance_data {
     enum instance_phase phase; /* Changed only by instance_enter. */
+    bool is_paused; /* See instance_pause. */
     const struct connection_events *channel_events;
     uint32_t timers_open;
     uv_timer_t timer; /* Fires for connection retries, or for the timeout of a close. */

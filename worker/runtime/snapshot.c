@@ -221,6 +221,7 @@ int instance_read_state(struct instance *instance, struct bytes in, struct text_
     activity_begin(&instance->data->owner);
     bool is_read = read_sections(instance, &in, &outcome);
     int rc = !is_read                                 ? ERR_CORRUPT
+             : instance->handoff.skips_engine_state   ? 0
              : pipeline_has_state(instance->pipeline) ? pipeline_replace_state(instance->pipeline, in)
                                                       : pipeline_read_state(instance->pipeline, in, reset_streams);
     activity_end();

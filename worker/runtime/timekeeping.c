@@ -42,11 +42,12 @@ static void submit(struct instance *instance, struct input_record record)
               log_quote("synchronize the clocks of all workers with NTP"));
 }
 
-/* The state must not change within a message, after a rescale barrier, or while it may be stale. */
+/* The state must not change within a message, after a rescale barrier, during a pause or while it may be stale. */
 static bool accepts_changes(const struct instance *instance)
 {
     return instance->data->suspended.channel == NULL && instance->data->barrier.phase != BARRIER_REACHED &&
-           !replication_needs_fence_check(instance->replication) && !instance_is_closing(instance);
+           !instance->data->is_paused && !replication_needs_fence_check(instance->replication) &&
+           !instance_is_closing(instance);
 }
 
 /* ---- Listening ---- */
@@ -152,7 +153,7 @@ void timekeeping_start(struct instance *instance)
     for (uint32_t i = 0; i < instance->channels_count; i++) {
         const struct channel *channel = &instance->channels[i];
         channel->data->listening.is_tracked = needs_listening && channel->has_inputs && !channel->is_retired;
-        channel->data->listening.applied = PIPELINE_NOT_LISTENING;
+        channel->data->listening.applied = channel->data->listening.observed = PIPELINE_NOT_LISTENING;
         time->tracked_count += channel->data->listening.is_tracked;
     }
     (void)timekeeping_read(instance);

@@ -1,0 +1,95 @@
+/* Implements `perun pause`, `perun resume` and `perun reset-state`. */
+#include "cli/client/client.h"
+#include "cli/client/confirm.h"
+
+struct reset_options {
+    struct client_options client;
+    bool is_confirmed;
+};
+static const struct option reset_rows[] = {
+    OPTION_ROW(struct reset_options, is_confirmed, "yes|y", BOOL, "false", "do not ask for confirmation")};
+
+struct operation {
+    const char *route;
+    const char *done; /* Describes the result. */
+    const char *pipeline; /* NULL for the whole group. */
+};
+
+static int perform(struct client *client, const char *group, struct operation operation)
+{
+    OWNED(text_builder) path = {0}, notes = {0};
+    OWNED(client_response) response = {0};
+    struct text note;
+    text_append_cstr(&path, "/pipeline-groups/");
+    client_append_segment(&path, group);
+    text_append_format(&path, "/%s?wait=%g", operation.route, client_begin_wait(client));
+    if (operation.pipeline != NULL) {
+        text_append_cstr(&path, "&pipeline=");
+        client_append_segment(&path, operation.pipeline);
+    }
+    int exit_code = client_call_checked(client, HTTP_POST, text_builder_cstr(&path), NULL, &response);
+    if (exit_code != EXIT_OK) return exit_code;
+    for (const struct json *n = json_first(json_get(response.json, "notes")); n != NULL; n = json_next(n))
+        if (json_as_text(n, &note) == 0) text_append_format(&notes, "  %.*s\n", TEXT_ARGS(note));
+    exit_code = client_wait_for_group(client, group, &response);
+    if (exit_code != EXIT_OK) return exit_code;
+    bool is_pending = strcmp(json_text_or(response.json, "status", ""), "deploying") == 0;
+    if (client_is_json_output(client))
+        client_print_body(&response);
+    else
+        printf("group %s: %s%s\n%s", group, operation.done, is_pending ? ", not yet confirmed by all workers" : "",
+               text_builder_cstr(&notes));
+    fflush(stdout);
+    return client->options->wait == 0 ? EXIT_OK : client_group_exit_code(group, &response);
+}
+
+static int pause_group(struct client *client, char *const *arguments)
+{
+    return perform(client, arguments[0], (struct operation){.route = "pause", .done = "paused"});
+}
+
+static int resume_group(struct client *client, char *const *arguments)
+{
+    return perform(client, arguments[0], (struct operation){.route = "resume", .done = "resumed"});
+}
+
+static int reset_state(struct client *client, char *const *arguments)
+{
+    const char *group = arguments[0], *pipeline = arguments[1];
+    if (!container_of(client->options, struct reset_options, client)->is_confirmed) {
+        fprintf(stderr, "perun: group %s: this discards the operator state of %s\n", group,
+                pipeline == NULL ? "all its pipelines" : pipeline);
+        if (!confirm_on_terminal()) {
+            fprintf(stderr, "perun: group %s was not changed; pass --yes to accept the loss\n", group);
+            return EXIT_FAILED;
+        }
+    }
+    return perform(client, group,
+                   (struct operation){.route = "reset-state", .done = "state reset", .pipeline = pipeline});
+}
+
+int cmd_pause(int argc, char **argv)
+{
+    static const struct client_command command = {
+        .name = "pause", .arguments_count = 1, .usage = "expected the name of a group", .execute = pause_group};
+    return client_run(&command, &(struct client_options){0}, argc, argv);
+}
+
+int cmd_resume(int argc, char **argv)
+{
+    static const struct client_command command = {
+        .name = "resume", .arguments_count = 1, .usage = "expected the name of a group", .execute = resume_group};
+    return client_run(&command, &(struct client_options){0}, argc, argv);
+}
+
+int cmd_reset_state(int argc, char **argv)
+{
+    static const struct client_command command = {.name = "reset-state",
+                                                  .rows = reset_rows,
+                                                  .rows_count = ARRAY_COUNT(reset_rows),
+                                                  .arguments_count = 2,
+                                                  .optional_count = 1,
+                                                  .usage = "expected a group, and optionally one of its pipelines",
+                                                  .execute = reset_state};
+    return client_run(&command, &(struct reset_options){0}, argc, argv);
+}

@@ -1,0 +1,143 @@
+/* Handlers that pause, resume and reset a pipeline group. Each waits until the workers have applied the change. */
+
+#include "common/base/clock.h"
+#include "common/base/mem.h"
+#include "common/vpl/guarantee.h"
+#include "coordinator/api/api_common.h"
+
+struct operation {
+    uint64_t wait_ms;
+    const char *notes; /* A JSON array for the response to a pause, otherwise NULL. */
+};
+
+/* ---- Describing the messages that queue up during a pause ---- */
+
+static void put_subscription_notes(struct json_writer *w, const char *pipeline, const struct program *program)
+{
+    uint32_t count;
+    struct program_subscription *all = program_subscriptions(program, &count);
+    for (uint32_t i = 0; i < count; i++) {
+        OWNED(text_builder) note = {0};
+        const struct program_connector *connector = &program->connectors[all[i].connector];
+        struct guarantee guarantee = guarantee_of_source(connector, all[i].delivery);
+        if (all[i].filter.length == 0) continue;
+        text_append_format(&note, "pipeline %s, connector %.*s, topic %.*s: ", pipeline, TEXT_ARGS(connector->name),
+                           TEXT_ARGS(all[i].filter));
+        if (guarantee.level == GUARANTEE_AT_MOST_ONCE)
+            text_append_format(&note, "messages can be lost during the pause because %s", guarantee.reason);
+        else
+            text_append_cstr(&note, "the broker queues the messages that are published with QoS 1 or 2");
+        json_put_text(w, text_builder_view(&note));
+    }
+    free(all);
+}
+
+/* Runs as a job. */
+static void respond_notes(struct request *req)
+{
+    OWNED(arena) arena = {0};
+    const struct control *control = backend_control(req->backend);
+    const struct group *group = api_group(req);
+    if (group == NULL) return;
+    struct vpl_options options = compile_options(control, &arena);
+    struct json_writer *w = request_json(req);
+    json_begin_array(w);
+    for (uint32_t i = 0; i < group->spec->pipelines.count; i++) {
+        const struct spec_pipeline *pipeline = &group->spec->pipelines.items[i];
+        OWNED(diag_list) ignored = {0};
+        struct program *program = NULL;
+        options.bundle = spec_bundle(&pipeline->files, &arena);
+        if (vpl_compile(&program, text_of(pipeline->source), &options, &ignored) == 0)
+            put_subscription_notes(w, pipeline->name, program);
+        program_free(program);
+    }
+    json_put_cstr(w,
+                  "a broker drops messages when its queue is full (mosquitto: max_queued_messages, 1,000 by default)");
+    json_end_array(w);
+    request_respond_json(req, 200);
+}
+
+/* ---- Committing and waiting ---- */
+
+static bool poll_settled(struct request *req, bool is_late)
+{
+    const struct operation *operation = req->state;
+    const struct group *group = api_group(req);
+    if (group == NULL) return true;
+    if (!is_late && group_status(group) == GROUP_DEPLOYING) return false;
+    struct json_writer *w = request_json(req);
+    json_begin_object(w);
+    view_group_fields(w, backend_control(req->backend), group);
+    if (operation->notes != NULL) json_field_raw(w, "notes", text_of(operation->notes));
+    json_end_object(w);
+    request_respond_json(req, 200);
+    return true;
+}
+
+static void on_applied(struct request *req, uint64_t index, int result)
+{
+    const struct operation *operation = req->state;
+    (void)index;
+    if (result == 0 || result == ERR_NOT_FOUND)
+        request_wait(req, clock_monotonic_ms() + operation->wait_ms, poll_settled);
+    else if (result == ERR_BUSY)
+        request_fail(req, 409, "group_busy", "Pipeline group '%s' is being updated or migrated. Try again afterwards",
+                     req->args[0]);
+    else
+        request_fail_refused(req, result);
+}
+
+/* Returns the group, or NULL after an error response. */
+static const struct group *begin(struct request *req, const char *notes)
+{
+    struct operation *operation = request_state(req, sizeof *operation);
+    operation->notes = notes;
+    return api_body_fields(req, "") && api_query_wait(req, &operation->wait_ms) ? api_group(req) : NULL;
+}
+
+static void set_paused(struct request *req, bool is_paused, const char *notes)
+{
+    const struct group *group = begin(req, notes);
+    if (group == NULL) return;
+    struct command *command = request_command(req, COMMAND_GROUP_PAUSED);
+    command->group_paused.id = command_text(command, text_of(group->id));
+    command->group_paused.is_paused = is_paused;
+    request_propose(req, command, on_applied);
+}
+
+static void on_notes(struct request *req, struct text notes)
+{
+    set_paused(req, true, arena_strndup(&req->arena, notes.data, notes.length));
+}
+
+void api_group_pause(struct request *req)
+{
+    job_start(req, JOB_COMPILE, respond_notes, on_notes);
+}
+
+void api_group_resume(struct request *req)
+{
+    set_paused(req, false, NULL);
+}
+
+void api_group_reset_state(struct request *req)
+{
+    struct text pipeline;
+    const struct group *group = begin(req, NULL);
+    if (group == NULL) return;
+    if (req->key.subject != NULL) {
+        on_applied(req, 0, 0);
+        return;
+    }
+    bool has_pipeline = http_request_query(req->received, "pipeline", &pipeline);
+    if (has_pipeline && spec_pipeline_find(group->spec, pipeline) == NULL) {
+        request_fail(req, 404, "pipeline_not_found", "Group '%s' has no pipeline '%.*s'", group->name,
+                     TEXT_ARGS(pipeline));
+        return;
+    }
+    struct command *command = request_command(req, COMMAND_STATE_RESET);
+    command->state_reset.id = command_text(command, text_of(group->id));
+    if (has_pipeline) command->state_reset.pipeline = command_text(command, pipeline);
+    request_claim(req, command, group->id);
+    request_propose(req, command, on_applied);
+}

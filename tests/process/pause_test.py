@@ -1,0 +1,148 @@
+"""Tests `perun pause`, `resume` and `reset-state`. tests/operations combines pauses with other faults under load."""
+import time
+
+import pytest
+
+from tests.harness.cluster import Cluster
+from tests.harness.load import Sink, Source
+from tests.harness.process import wait_until
+from tests.process.cli_test import perun
+from tests.process.standby_test import wait_in_sync, with_state_dirs
+from tests.process.state_test import Results, placement_of
+
+INPUT = 'stream In = SensorReading.from(mq, topic: "in/0")\n'
+SUMS = INPUT + 'stream Sums = In.emit(seq, sum: (prev(sum) ?? 0) + seq).to(mq, topic: "out/fives", qos: 2)\n'
+
+
+@pytest.fixture(scope="module")
+def shared(tmp_path_factory):
+    with with_state_dirs(Cluster(coordinators=1, workers=2), tmp_path_factory.mktemp("state")) as cluster:
+        cluster.add_mqtt_connector()
+        yield cluster
+
+
+@pytest.fixture
+def rig(shared):
+    results, source = Results(shared.broker.port, qos=2), Source(shared.broker.port, ["in/0"])
+    yield shared, source, results
+    source.close()
+    results.close()
+    assert shared.api().delete("pipeline-groups/g").status == 200
+    assert shared.events_of("state_lost") == []
+
+
+def deploy(cluster, **sources):
+    pipelines = [{"name": name, "source": source} for name, source in sources.items()]
+    return cluster.api().put("pipeline-groups/g?wait=9", {"pipelines": pipelines}).json["status"]
+
+
+def run(cluster, *argv):
+    result = perun(cluster, *argv)
+    assert result.returncode == 0, result
+    return result.stdout
+
+
+def sums(first, end):
+    return [{"seq": n, "sum": sum(range(first, n + 1))} for n in range(first, end)]
+
+
+def restart(cluster, nodes, stop):
+    """Restarts nodes, including the primary of g/p, and waits until the pipeline has a new primary and standby."""
+    epoch = cluster.api().get("pipelines/g/p").json["epoch"]
+    for node in nodes:
+        stop(node.process)
+    for node in nodes:
+        node.start()
+    wait_until(lambda: cluster.api().get("pipelines/g/p").json.get("epoch", 0) > epoch, what="a new epoch")
+    wait_in_sync(cluster)
+
+
+def test_a_pause_survives_a_crash_a_drain_a_restart_and_an_edit(rig):
+    cluster, source, results = rig
+    copy = INPUT + 'stream Copy = In.to(mq, topic: "out/long", qos: 2)'
+    assert deploy(cluster, p=SUMS, stateless=copy) == "running"
+    source.publish(10)
+    assert results.wait_distinct(20)
+    wait_in_sync(cluster)
+    output = run(cluster, "pause", "g")
+    assert output.startswith("group g: paused\n  pipeline p, connector mq, topic in/0: the broker queues"), output
+    assert cluster.api().post("pipeline-groups/g/inject", {"event_type": "E"}).json["code"] == "group_paused"
+
+    source.publish(400)
+    restart(cluster, [cluster.worker(placement_of(cluster)[0])], lambda process: process.kill())
+    source.publish(400)
+    drained = placement_of(cluster)[0]
+    run(cluster, "drain", drained)
+    cluster.api().post(f"workers/{drained}/undrain").require_success()
+    source.publish(400)
+    restart(cluster, cluster.coordinators + cluster.workers, lambda process: process.terminate())
+    assert deploy(cluster, p=SUMS, stateless=copy.replace("In.to", "In.emit(seq, sum: 0).to")) == "paused"
+    assert results.distinct() == 20
+
+    assert run(cluster, "resume", "g") == "group g: resumed\n"
+    assert results.wait_distinct(2 * source.sent)
+    assert results.results["out/fives"] == sums(0, source.sent)
+    assert results.results["out/long"][10:] == [{"seq": n, "sum": 0} for n in range(10, source.sent)]
+
+
+@pytest.mark.parametrize("absence", ["In.debounce(2s).emit(seq)", "In as a -> not In .within(2s).emit(seq: a.seq)"])
+def test_a_pause_does_not_count_as_silence(rig, absence):
+    cluster, source, results = rig
+    assert deploy(cluster, p=f'{SUMS}stream Silent = {absence}.to(mq, topic: "out/long")') == "running"
+    source.start(50)
+    assert results.wait_distinct(3)
+    run(cluster, "pause", "g")
+    time.sleep(2.2)
+    source.stop()
+    run(cluster, "resume", "g")
+    assert results.wait_distinct(source.sent + 1)
+    assert results.results["out/long"] == [{"seq": source.sent - 1}]
+
+
+def test_a_pause_stops_timers_and_names_the_sources_that_can_lose_messages(rig):
+    cluster, _, _ = rig
+    ticks = Sink(cluster.broker.port, ["ticks"], client_id="ticks")
+    timer = 'stream T = timer(50ms).emit(seq: (prev(seq) ?? 0) + 1).to(mq, topic: "ticks")'
+    assert deploy(cluster, p=INPUT.replace('")', '", qos: 0)') + timer) == "running"
+    assert "in/0: messages can be lost during the pause because the source uses qos: 0" in run(cluster, "pause", "g")
+    ticks.wait_quiet()
+    count = ticks.distinct()
+    time.sleep(0.3)
+    assert ticks.distinct() == count
+    run(cluster, "resume", "g")
+    assert ticks.wait_distinct(count + 1)
+    ticks.close()
+
+
+def test_a_reset_clears_one_pipeline_once_and_loses_no_input(rig):
+    cluster, source, results = rig
+    assert deploy(cluster, p=SUMS, other=SUMS.replace("fives", "long")) == "running"
+    source.start(200)
+    assert results.wait_distinct(20, topic="out/fives")
+    assert "pass --yes" in perun(cluster, "reset-state", "g").stderr
+    assert "has no pipeline 'q'" in perun(cluster, "reset-state", "g", "q", "--yes").stderr
+    assert run(cluster, "reset-state", "g", "p", "--yes") == "group g: state reset\n"
+    assert results.wait_distinct(source.sent + 20, topic="out/fives")
+    restart(cluster, cluster.workers, lambda process: process.kill())
+    source.stop()
+    assert results.wait_distinct(2 * source.sent)
+    first = next(row["seq"] for row in results.results["out/fives"][2:] if row["sum"] == row["seq"])
+    assert results.results == {"out/fives": sums(0, first) + sums(first, source.sent), "out/long": sums(0, source.sent)}
+    assert [event["subject"]["id"] for event in cluster.events_of("state_reset")] == ["g/p"]
+
+
+def test_a_reset_applies_to_workers_that_are_down(rig):
+    cluster, source, results = rig
+    assert deploy(cluster, p=SUMS) == "running"
+    source.publish(10)
+    assert results.wait_distinct(10)
+    run(cluster, "pause", "g")
+    source.publish(10)
+    wait_in_sync(cluster)
+    for worker in cluster.workers:
+        worker.process.freeze()
+    run(cluster, "reset-state", "g", "--yes", "--wait", "0")
+    restart(cluster, cluster.workers, lambda process: process.kill())
+    run(cluster, "resume", "g")
+    assert results.wait_distinct(20)
+    assert results.results["out/fives"] == sums(0, 10) + sums(10, 20)
