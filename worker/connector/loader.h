@@ -2,8 +2,7 @@
  * messages. It does not affect the pipeline's session and may be used only on its data thread. */
 #pragma once
 
-#include "common/base/bytes.h"
-#include "common/base/text.h"
+#include "worker/connector/record.h"
 
 struct loader { /* The first member of each implementation's struct. */
     void (*cancel)(struct loader *loader, const char *reason); /* Fails the load, unless it has already ended. */
@@ -13,8 +12,10 @@ struct load_request { /* Callbacks never run inside source_ops.load or loader.ca
     const struct connection *connection; /* Supplies the peer and the credentials. Borrowed for the call. */
     const struct text *filters; /* The topic filters of the tables' sources. Borrowed for the call. */
     uint32_t filters_count;
+    /* If not 0, new messages are delivered too, and the load ends after this time. UINT32_MAX means never. */
+    uint32_t live_ms;
     /* Receives one message. There is no backpressure, so this callback should only copy the data. */
-    void (*on_message)(void *self, struct text topic, struct bytes payload);
+    void (*on_message)(void *self, const struct connection_message *message);
     /* Called once, and the loader is invalid afterwards. `error` is NULL if all messages were delivered. */
     void (*on_done)(void *self, const char *error);
     void *self;

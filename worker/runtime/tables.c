@@ -122,8 +122,10 @@ static void close_if_idle(struct instance *instance)
     uv_close((uv_handle_t *)&loads->timer, loads->on_closed);
 }
 
-static void on_message(void *self, struct text topic, struct bytes payload)
+static void on_message(void *self, const struct connection_message *message)
 {
+    struct text topic = message->topic;
+    struct bytes payload = message->payload;
     const struct channel *channel = self;
     struct table_load *load = &channel->data->load;
     /* The engine rejects the payload at this length too. */

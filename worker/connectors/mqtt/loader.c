@@ -50,7 +50,11 @@ static void on_tick(uv_timer_t *timer)
     struct mqtt_loader *loader = timer->data;
     loader->silent_ms += TICK_MS;
     loader->total_ms += TICK_MS;
-    if (loader->stats.messages_dropped > 0)
+    bool is_live = loader->request.live_ms > 0, is_over = is_live && loader->total_ms > loader->request.live_ms;
+    if (is_live && !is_over && loader->phase == LOADER_SUBSCRIBED) return;
+    if (is_over)
+        end(&loader->base, loader->phase == LOADER_SUBSCRIBED ? NULL : "the broker did not respond in time");
+    else if (loader->stats.messages_dropped > 0)
         end(&loader->base, "the client dropped retained messages");
     else if (loader->phase == LOADER_SUBSCRIBED && loader->silent_ms > QUIET_MS)
         end(&loader->base, NULL);
@@ -99,13 +103,13 @@ static void on_subscribed(void *self, int result, const char *reason)
     loader->silent_ms = 0;
 }
 
-/* Live messages are ignored, because the pipeline's own subscription receives them. */
+/* A table load ignores live messages, because the pipeline's own subscription receives them. */
 static void on_message(void *self, const struct connection_message *message)
 {
     struct mqtt_loader *loader = self;
-    if (!message->is_retained || loader->phase == LOADER_ENDED) return;
+    if ((!message->is_retained && loader->request.live_ms == 0) || loader->phase == LOADER_ENDED) return;
     loader->silent_ms = 0;
-    loader->request.on_message(loader->request.self, message->topic, message->payload);
+    loader->request.on_message(loader->request.self, message);
 }
 
 static void on_ended(void *self, enum connection_end how, const char *reason)
