@@ -2,6 +2,7 @@ cmake_minimum_required(VERSION 3.22)
 project(perun VERSION 0.1.0 LANGUAGES C DESCRIPTION "Fault-tolerant complex event processing for MQTT")
 
 option(PERUN_TESTS "Build the tests" ON)
+option(PERUN_WITH_HTTP "Build the HTTP connector, which needs libcurl" ON)
 option(PERUN_WERROR "Treat compiler warnings as errors" OFF)
 set(PERUN_SANITIZE "" CACHE STRING "Value of -fsanitize=, such as `address,undefined` or `thread`")
 if(NOT CMAKE_BUILD_TYPE)

@@ -592,7 +592,7 @@ schemas:
       name: &name {pattern: "^[A-Za-z0-9][A-Za-z0-9_.-]{0,127}$"}
       pipelines: {items: SpecPipeline, minItems: 1, maxItems: LIMIT_PIPELINES_PER_GROUP_MAX}
       routes: [{items: Route, maxItems: LIMIT_ROUTES_PER_GROUP_MAX}, "null"]
-      dead_letter: [{properties: {connector: string, topic: string}}, "null"]
+      dead_letter: [{properties: {connector: string, topic: string}, optional: [topic]}, "null"]
     optional: [routes, dead_letter]
   SpecUpdate: {properties: *spec_properties, optional: [name, routes, dead_letter]}
   SpecPipeline:

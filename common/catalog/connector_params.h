@@ -5,6 +5,7 @@
 #include "common/base/nearest.h"
 
 #define CONNECTOR_MASK "***"
+#define CONNECTOR_DUMMY "xxx" /* Replaces a mask in a program that must compile without its secrets. */
 
 #define CONNECTOR_VARIABLE "PERUN_SECRET_" /* Parameters may reference only environment variables with this prefix. */
 

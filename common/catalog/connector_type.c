@@ -3,6 +3,7 @@
 
 #include "common/base/topic.h"
 #include "common/catalog/connector_params.h"
+#include "common/catalog/http_syntax.h"
 
 /* ---- Combinations of parameters ---- */
 
@@ -49,13 +50,49 @@ static bool has_broker_conflict(const struct connector_param_source *params, str
     return has_tls_conflict(params, info.is_tls, out);
 }
 
+/* Returns an empty string if the parameter is missing or its value is not known here. */
+static struct text known_value(const struct connector_param_source *params, const char *name)
+{
+    struct text value;
+    bool is_known = params->get(params->self, name, &value) && !connector_param_is_reference(value) &&
+                    !text_is(value, CONNECTOR_MASK) && !text_is(value, CONNECTOR_DUMMY);
+    return is_known ? value : TEXT("");
+}
+
+static bool has_http_syntax_error(const struct connector_param_source *params, struct connector_conflict *out)
+{
+    if (!http_headers_are_valid(known_value(params, "headers")))
+        return set_conflict(out, "headers",
+                            "one `Name: value` per line, without Content-Length, Transfer-Encoding, Idempotency-Key "
+                            "or Perun-Id");
+    if (!http_is_header_value(known_value(params, "token"))) return set_conflict(out, "token", "a single line");
+    if (!http_is_header_value(known_value(params, "content_type")))
+        return set_conflict(out, "content_type", "a single line");
+    return !http_statuses_are_valid(known_value(params, "reject_status")) &&
+           set_conflict(out, "reject_status", "a comma-separated list of statuses from 300 to 599");
+}
+
 static bool has_http_conflict(const struct connector_param_source *params, struct connector_conflict *out)
 {
-    struct text url;
-    if (!has(params, "ca_file") || !params->get(params->self, "url", &url) || connector_param_is_reference(url))
-        return false;
-    return !connector_url_inspect(url, CONNECTOR_URL).is_tls &&
-           set_conflict(out, "url", "an https URL when ca_file is set");
+    static const struct {
+        const char *name, *required, *expected;
+    } dependencies[] = {
+        {"password", "username", "omitted unless username is set"},
+        {"key_file", "cert_file", "omitted unless cert_file is set"},
+        {"proxy_username", "proxy", "omitted unless proxy is set"},
+        {"proxy_password", "proxy_username", "omitted unless proxy_username is set"},
+        {"batch_format", "batch", "omitted unless batch is set"},
+    };
+    for (size_t i = 0; i < ARRAY_COUNT(dependencies); i++)
+        if (has(params, dependencies[i].name) && !has(params, dependencies[i].required))
+            return set_conflict(out, dependencies[i].name, dependencies[i].expected);
+    if (has(params, "token") && has(params, "username"))
+        return set_conflict(out, "token", "omitted when username is set");
+    struct text url = known_value(params, "url");
+    bool is_plain = url.length > 0 && !connector_url_inspect(url, CONNECTOR_URL).is_tls;
+    if (is_plain && has(params, "ca_file")) return set_conflict(out, "url", "an https URL when ca_file is set");
+    if (is_plain && has(params, "cert_file")) return set_conflict(out, "url", "an https URL when cert_file is set");
+    return has_http_syntax_error(params, out);
 }
 
 static unsigned mqtt_capabilities(const struct connector_param_source *params)
@@ -109,7 +146,9 @@ static const struct connector_type types[] = {
      .has_conflict = has_broker_conflict},
     {.name = "http",
      .required = PARAMS("url"),
-     .endpoint = PARAMS("url", "ca_file"),
+     .topics = &http_paths,
+     .to_args = PARAMS("path", "key"),
+     .endpoint = PARAMS("url", "ca_file", "cert_file", "key_file", "proxy"),
      .has_conflict = has_http_conflict},
     {.name = "file", .capabilities = CONNECTOR_LOCAL, .required = PARAMS("path")},
     {.name = "console", .capabilities = CONNECTOR_LOCAL},

@@ -6,6 +6,7 @@
 /* The functions have the same contracts as those in common/base/topic.h. */
 struct topic_syntax {
     const char *argument; /* The argument of .from and .to, and the connector parameter that sets its default. */
+    bool is_optional; /* The argument may be omitted. */
     char separator; /* Divides a topic into levels. */
     char any_level; /* A level that `overlaps` matches with every other level. */
     bool (*is_valid)(struct text topic);

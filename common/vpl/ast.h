@@ -350,6 +350,8 @@ struct sink { /* The checked arguments of .to. */
     uint32_t connector; /* index into ast.uses */
     LIST_OF(struct topic_piece) pieces;
     struct expr *payload; /* NULL if the whole event is published. */
+    struct expr *key; /* NULL if omitted. */
+    bool is_keyed;
     uint8_t delivery;
     bool is_retained;
 };

@@ -400,7 +400,7 @@ static uint32_t check_kind(struct checker *c, const struct expr *name, uint32_t 
     bool is_local = connector_has_capability(kind, NULL, CONNECTOR_LOCAL);
     enum vpl_mode mode = c->front->options->mode;
     bool is_running = mode == VPL_RUN || mode == VPL_DEPLOY, is_sink = connector_type_find(kind) != NULL;
-    *has_topics = is_sink && connector_type_find(kind)->topics != NULL;
+    *has_topics = is_sink && connector_type_find(kind)->topics != NULL && !connector_topic_syntax(kind)->is_optional;
     if (is_local && mode == VPL_DEPLOY)
         report(c->front, E035, name->at, NULL, "`%.*s` is not available in a deployed pipeline", TEXT_ARGS(kind));
     else if (connector_has_capability(kind, NULL, CONNECTOR_SOURCE) || (is_running && is_sink && !is_source))
@@ -685,7 +685,7 @@ void check_from(struct checker *c, struct stream_decl *stream)
 
 /* ---- .to ---- */
 
-static const char *const to_params[] = {"topic", "qos", "retain", "payload"};
+static const char *const to_params[] = {"topic", "qos", "retain", "payload", "path", "key"};
 
 /* Validates a template with a letter in place of each placeholder. */
 static void check_to_topic(struct checker *c, struct stream_state *state, struct op *op, struct text topic,
@@ -712,7 +712,10 @@ static void check_to_param(struct checker *c, struct stream_state *state, struct
     } else if (text_is(arg->name.text, "payload")) {
         op->sink.payload = arg->value;
         check_expr(c, &state->scope, arg->value);
-    } else {
+    } else if (text_is(arg->name.text, "key")) {
+        op->sink.key = arg->value;
+        check_expr(c, &state->scope, arg->value);
+    } else if (!connector_ignores_argument(kind_of(c, op->sink.connector), false, arg->name.text)) {
         unknown_param(c, "to", arg->name, to_params, ARRAY_COUNT(to_params));
     }
 }
@@ -728,6 +731,7 @@ void check_to(struct checker *c, struct stream_state *state, struct op *op)
     op->sink.connector = check_connector_use(c, op->args.items[0].value, false, &has_topics);
     bool is_found = op->sink.connector != PROGRAM_NONE;
     op->sink.delivery = is_found ? check_default_qos(c, op->sink.connector) : 1;
+    op->sink.is_keyed = !connector_ignores_argument(kind_of(c, op->sink.connector), false, TEXT("key"));
     bool has_unnamed = false;
     for (uint32_t i = 1; i < op->args.count; i++) {
         const struct arg *arg = &op->args.items[i];

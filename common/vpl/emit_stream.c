@@ -306,7 +306,9 @@ static void emit_sink(struct emitter *e, const struct sink *sink, struct program
                                  .pieces = pieces,
                                  .pieces_count = sink->pieces.count,
                                  .delivery = sink->delivery,
+                                 .is_keyed = sink->is_keyed,
                                  .is_retained = sink->is_retained};
+    if (sink->key != NULL) out->key = emit_argument(e, sink->key);
     if (sink->payload != NULL) out->payload = emit_argument(e, sink->payload);
 }
 

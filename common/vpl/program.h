@@ -222,6 +222,8 @@ struct program_sink { /* The settings of a .to, with the connector's defaults ap
     const struct program_piece *pieces;
     uint32_t pieces_count; /* 0 if the connector type has no topics. */
     struct program_argument payload; /* If the code is empty, the whole event is published. */
+    struct program_argument key; /* The ordering key. The code is empty if it was omitted. */
+    bool is_keyed; /* The connector type uses ordering keys. */
     uint8_t delivery; /* The `qos` argument. */
     bool is_retained;
     uint32_t line; /* Source line of the .to operator. */

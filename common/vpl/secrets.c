@@ -247,7 +247,7 @@ static void append_masked(struct text_builder *out, struct text source, bool wit
         append_string(out, scan.masked[i]);
         for (char *mask; use_dummies && (mask = memmem(out->data + begin, out->length - begin, CONNECTOR_MASK,
                                                        strlen(CONNECTOR_MASK))) != NULL;)
-            memset(mask, 'x', strlen(CONNECTOR_MASK));
+            memcpy(mask, CONNECTOR_DUMMY, sizeof CONNECTOR_DUMMY - 1);
         copied = scan.tokens.items[i].to;
     }
     text_append(out, text_slice(source.data + copied, source.length - copied));

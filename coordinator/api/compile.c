@@ -482,9 +482,12 @@ static int compile_pipeline(struct compiled *out, const struct control *control,
 static int check_dead_letter(const struct control *control, const struct spec *spec, struct compile_failure *why)
 {
     if (spec->dead_letter_connector == NULL) return 0;
-    /* Every connector type can be a sink. */
-    if (control_connector(control, spec->dead_letter_connector) != NULL) return 0;
-    return fail_spec(why, "The dead letter connector '%s' does not exist", spec->dead_letter_connector);
+    const struct connector *connector = control_connector(control, spec->dead_letter_connector);
+    if (connector == NULL)
+        return fail_spec(why, "The dead letter connector '%s' does not exist", spec->dead_letter_connector);
+    const struct topic_syntax *syntax = connector_topic_syntax(text_of(connector->spec.type));
+    if (syntax->is_optional || syntax->is_valid(text_of(spec->dead_letter_topic))) return 0;
+    return fail_spec(why, "dead_letter.topic is missing or invalid: %s", syntax->invalid_hint);
 }
 
 static void collect_outlines(struct compiled *out, struct program *const *programs)

@@ -316,10 +316,11 @@ static int read_dead_letter(struct reader *r, const struct json *body, struct sp
     if (!json_is(value, JSON_OBJECT)) return reject(r, ERR_TYPE, "dead_letter", "must be an object");
     snprintf(r->where, sizeof r->where, "dead_letter.");
     int rc = read_text(r, value, "connector", true, &spec->dead_letter_connector);
-    if (rc == 0) rc = read_text(r, value, "topic", true, &spec->dead_letter_topic);
+    if (rc == 0) rc = read_text(r, value, "topic", false, &spec->dead_letter_topic);
     if (rc != 0) return rc;
+    if (spec->dead_letter_topic == NULL) spec->dead_letter_topic = mem_strdup("");
     if (breaks_rule(r, spec->dead_letter_connector[0] == '\0')) return reject(r, ERR_INVALID, "connector", "is empty");
-    if (breaks_rule(r, spec->dead_letter_topic[0] == '\0' || strpbrk(spec->dead_letter_topic, "+#") != NULL))
+    if (breaks_rule(r, strpbrk(spec->dead_letter_topic, "+#") != NULL))
         return reject(r, ERR_INVALID, "topic", "must be a topic without wildcards");
     leave(r);
     return 0;

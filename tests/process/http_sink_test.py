@@ -1,5 +1,4 @@
-"""Tests the ordering, retries and dead letters of the HTTP sink against a real HTTP server."""
-import base64
+"""Tests the ordering and retries of the HTTP sink against a real HTTP server."""
 import http.server
 import json
 import socket
@@ -129,7 +128,7 @@ def test_rejected_event_is_dropped_and_counted():
 
 
 def test_temporary_server_errors_are_retried():
-    fault = {5: 503, 6: None, 9: 429}
+    fault = {5: 503, 6: 503, 7: None, 9: 429}
     # Delay responses until all inputs are published. During retries, inputs are acked out of order, and Mosquitto then
     # lets new messages overtake queued ones.
     published = threading.Event()
@@ -235,69 +234,12 @@ def test_worker_crash_loses_no_http_outputs():
     server.stop()
 
 
-def subscribe_dead_letters(cluster):
-    """Subscribes to the dead letters. Returns the sink and a list that collects (cause, sequence number)."""
-    found = []
-    sink = Sink(cluster.broker.port, ["dead"], client_id="test-letters")  # The constructor waits for the SUBACK.
-
-    def on_letter(_client, _data, message):
-        letter = json.loads(message.payload)
-        assert (letter["reason"], letter["connector"], letter["pipeline"]) == ("output_refused", "hook", "g/p")
-        found.append((letter["cause"], json.loads(base64.b64decode(letter["payload"]))["seq"]))
-
-    sink.client.message_callback_add("dead", on_letter)
-    return sink, found
-
-
-def test_event_that_always_gets_500_is_dropped_after_retries():
-    server = Server(respond=lambda seq, number: 500 if seq == 20 else 200)
+@pytest.mark.parametrize("status", [302, 404, 500])
+def test_repeated_failures_discard_nothing_even_with_dead_letters(status):
+    server = Server(respond=lambda seq, number: status if number in (5, 6) else 200)
     with Cluster(coordinators=1, workers=1) as cluster:
-        deploy(cluster, server, tries="3")
+        deploy(cluster, server, dead_letter={"connector": "mq", "topic": "dead"})
         source = Source(cluster.broker.port, ["in/0"]).publish(80)
-        expected = hot(source)
-        assert 20 in expected and len(expected) == 40
-        wait_until(lambda: len(server.accepted()) == 39, 60, "all other events")
-        # Sort the results, because Mosquitto 2.0 lets newly published messages overtake queued ones.
-        assert (
-            sorted(server.accepted()) == [seq for seq in expected if seq != 20]
-            and [seq for seq, _ in server.bodies].count(20) >= 3
-        )
-        assert "500 Internal Server Error" in cluster.workers[0].process.wait_line("output refused")
-        source.close()
-    server.stop()
-
-
-@pytest.mark.parametrize("status", [302, 401, 404, 429, 503])
-@pytest.mark.parametrize("dead_letter", [None, {"connector": "mq", "topic": "dead"}])
-def test_one_failing_event_does_not_affect_the_others(status, dead_letter):
-    server = Server(respond=lambda seq, number: status if seq == 20 else 200)
-    with Cluster(coordinators=1, workers=1) as cluster:
-        deploy(cluster, server, dead_letter=dead_letter, tries="3")
-        letter_sink, letters = subscribe_dead_letters(cluster)
-        source = Source(cluster.broker.port, ["in/0"]).publish(80)
-        wait_until(lambda: len(server.accepted()) == 39, 60, "all other events")
-        assert sorted(server.accepted()) == [seq for seq in hot(source) if seq != 20]
-        assert [seq for seq, _ in server.bodies].count(20) >= (3 if status in (429, 503) else 2)
-        if dead_letter is not None:
-            wait_until(lambda: letters, 20, "the dead letter")
-            assert letters[0][0].startswith(f"the server returned {status} ") and [seq for _, seq in letters] == [20]
-        wait_until(
-            lambda: metrics(cluster.workers[0])["perun_pipeline_errors_total/publish"] == 1,
-            10,
-            "the error to be counted",
-        )
-        letter_sink.close()
-        source.close()
-    server.stop()
-
-
-def test_no_event_is_lost_while_the_server_rejects_all_requests():
-    server = Server(respond=lambda seq, number: 200 if number < 5 else 404)
-    with Cluster(coordinators=1, workers=1) as cluster:
-        deploy(cluster, server, tries="2")
-        source = Source(cluster.broker.port, ["in/0"]).publish(80)
-        wait_until(lambda: len(server.bodies) > 60, 60, "several rounds of retries")
-        server.respond = lambda seq, number: 200
         wait_until(lambda: len(server.accepted()) == 40, 60, "all outputs")
         assert sorted(server.accepted()) == hot(source)
         source.close()
@@ -305,34 +247,6 @@ def test_no_event_is_lost_while_the_server_rejects_all_requests():
 
 
 COLD = 'stream Cold = SensorReading.from(mq, topic: "in/0").where(temperature <= 50.0).to(mq, topic: "out/0")\n'
-
-
-def test_unreachable_server_yields_dead_letters_and_does_not_block_other_streams():
-    port = free_port()
-    with Cluster(coordinators=1, workers=1) as cluster:
-        deploy(
-            cluster, type("Absent", (), {"port": port}), PROGRAM + COLD, {"connector": "mq", "topic": "dead"}, tries="2"
-        )
-        (letter_sink, letters), cold = subscribe_dead_letters(cluster), Sink(cluster.broker.port, ["out/0"])
-        source = Source(cluster.broker.port, ["in/0"]).publish(400)
-        cold.wait_distinct(200)
-        wait_until(lambda: len(letters) >= 196, 60, "dead letters for all but the last few events")
-        assert {cause for cause, _ in letters} == {"connection refused"}
-        server = Server(port)
-        wait_until(
-            lambda: len({seq for _, seq in letters} | set(server.accepted())) == 200,
-            60,
-            "every event to be delivered or dead-lettered",
-        )
-        assert sorted({seq for _, seq in letters} | set(server.accepted())) == hot(source)
-        wait_until(
-            lambda: metrics(cluster.workers[0])["perun_pipeline_errors_total/publish"] == len(letters),
-            10,
-            "the errors to be counted",
-        )
-        for client in (letter_sink, cold, source):
-            client.close()
-        server.stop()
 
 
 def test_inputs_without_http_outputs_are_not_blocked_by_an_unreachable_server():
@@ -352,8 +266,7 @@ def test_inputs_without_http_outputs_are_not_blocked_by_an_unreachable_server():
 
 @pytest.mark.parametrize("fault", ["unreachable", 500])
 def test_other_streams_continue_until_1000_inputs_are_pending(fault):
-    """No output is dropped, because no dead letter topic is set. Inputs beyond the first 1,000 pending ones queue at
-    the broker."""
+    """Inputs beyond the first 1,000 pending ones queue at the broker."""
     port = free_port()
     server = Server(port, respond=lambda seq, number: 500) if fault == 500 else type("Absent", (), {"port": port})
     with Cluster(coordinators=1, workers=1) as cluster:
@@ -383,7 +296,7 @@ def test_invalid_token_is_reported():
         source = Source(cluster.broker.port, ["in/0"]).publish(2)
         pipeline_status = lambda: cluster.workers[0].api.get("/api/v1/pipelines").json["pipelines"][0]
         cause = wait_until(lambda: pipeline_status()["error"], 10, "the error")
-        assert cause == f"http://127.0.0.1:{server.port}: the server returned 401 Unauthorized"
+        assert cause == f"http://127.0.0.1:{server.port}: the server returned 401 Unauthorized: ok"
         server.respond = lambda seq, number: 200
         wait_until(lambda: len(server.accepted()) == 1, 40, "the event")
         assert server.accepted() == hot(source)
@@ -443,25 +356,21 @@ def test_unusual_responses_are_parsed_and_invalid_ones_are_retried():
         source = Source(cluster.broker.port, ["in/0"]).publish(20)
         wait_until(lambda: len(set(server.accepted)) == 9, 30, "the accepted events")
         wait_until(lambda: metrics(cluster.workers[0])["perun_pipeline_events_out_total"] == 10, 5, "ten outputs")
-        cluster.workers[0].process.wait_line("the response is not HTTP/1.1")
+        cluster.workers[0].process.wait_line("the response is not HTTP")
         assert cluster.workers[0].process.is_alive()
         source.close()
     server.socket.close()
 
 
 def test_server_errors_do_not_trigger_a_migration():
-    """Any worker would get the same errors. A migration would also reset the retry count and delay the other streams
-    again."""
-    server = Server(respond=lambda seq, number: 503)
+    """Any worker would get the same errors."""
+    server = Server(respond=lambda seq, number: 503 if number < 7 else 200)
     with Cluster(coordinators=1, workers=2) as cluster:
-        group = deploy(cluster, server, dead_letter={"connector": "mq", "topic": "dead"}, tries="6")
-        letters, found = subscribe_dead_letters(cluster)
+        group = deploy(cluster, server)
         source = Source(cluster.broker.port, ["in/0"]).publish(80)
-        wait_until(lambda: len({seq for _, seq in found}) == 40, 60, "a dead letter for each event")
+        wait_until(lambda: len(server.accepted()) == 40, 60, "all outputs")
         placement = cluster.api().get("pipeline-groups/g").json["placements"][0]
         assert (placement["epoch"], placement["worker_id"]) == (1, group["placements"][0]["worker_id"])
-        assert len(found) == 40
-        letters.close()
         source.close()
     server.stop()
 

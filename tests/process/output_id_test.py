@@ -22,7 +22,7 @@ def test_identity_survives_a_takeover_and_an_update_and_is_not_reused_after_recr
     """The standby computes the pending output itself. The updated instance inherits it."""
     server = Server(respond=lambda seq, number: 200 if seq == 0 else 503)
     with Cluster(coordinators=1, workers=2) as cluster:
-        deploy(cluster, server, COUNTER + ".to(hook)", tries="1000")
+        deploy(cluster, server, COUNTER + ".to(hook)")
         standby = wait_in_sync(cluster)
         source = Source(cluster.broker.port, ["in/0"]).publish(2)
         wait_until(lambda: len(server.heads) >= 2, 30, "the failing request")

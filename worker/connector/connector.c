@@ -82,9 +82,12 @@ struct connector_params connector_params_copy(const struct connector_params *par
 {
     struct connector_params copy = {.items = mem_zalloc_array(params->count + 1, sizeof *copy.items),
                                     .count = params->count};
-    for (size_t i = 0; i < params->count; i++)
-        copy.items[i] = (struct connector_param){.name = mem_strdup(params->items[i].name),
-                                                 .value = mem_strdup(params->items[i].value)};
+    for (size_t i = 0; i < params->count; i++) {
+        copy.items[i].name = mem_strdup(params->items[i].name);
+        copy.items[i].value = mem_strdup(params->items[i].value);
+        mem_replace(&copy.items[i].file, params->items[i].file);
+        mem_replace(&copy.items[i].secrets_dir, params->items[i].secrets_dir);
+    }
     return copy;
 }
 void connector_params_free(struct connector_params *params)
@@ -92,6 +95,8 @@ void connector_params_free(struct connector_params *params)
     for (size_t i = 0; i < params->count; i++) {
         free(params->items[i].name);
         free(params->items[i].value);
+        free(params->items[i].file);
+        free(params->items[i].secrets_dir);
     }
     free(params->items);
     *params = (struct connector_params){0};

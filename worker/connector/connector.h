@@ -21,6 +21,7 @@
 struct connector_param {
     char *name;
     char *value;
+    char *file, *secrets_dir; /* The origin of a value that was read from a `file:` reference, otherwise NULL. */
 };
 struct connector_params { /* Owns its strings. A zeroed struct is empty. */
     struct connector_param *items;
@@ -32,6 +33,8 @@ struct connector_params { /* Owns its strings. A zeroed struct is empty. */
  * *why. */
 MUST_CHECK int connector_params_add(struct connector_params *params, struct text name, struct text value,
                                     const char *secrets_dir, struct text_builder *why);
+/* Reads the `file:` references again, in case a secret was rotated. A value stays if its file cannot be read. */
+void connector_params_reload(struct connector_params *params);
 const char *connector_param(const struct connector_params *params, const char *name, const char *fallback);
 /* Returns ERR_INVALID if two parameters conflict. The check includes values that were resolved from secrets. */
 MUST_CHECK int connector_params_check_conflicts(const struct connector_params *params, const char *type,
@@ -119,7 +122,6 @@ struct connection_options { /* All pointers must stay valid until on_closed. */
     const struct connector_params *params;
     const char *session_id;
     const char *workdir;
-    bool has_dead_letters; /* Discarded outputs become dead letters. */
     bool is_stateful; /* The pipeline skips redelivered inputs, so the connection must resend their outputs. */
     /* The program publishes on several connections. While one is down, its inputs stay unacknowledged and other inputs
      * overtake them. */
@@ -178,6 +180,7 @@ struct connection { /* The first member of each implementation's struct. */
     /* An opaque value that shortens the recovery of uncommitted outputs, or 0 if unknown. The class maintains it.
      * Before the first connect, the owner may set it to the value from the previous owner's connection. */
     uint64_t recovery_hint;
+    uint64_t not_before_ms; /* Set by the class. The owner starts no connection attempt before this loop time. */
     /* Set by the owner. Buffered messages may be passed to on_lookahead this many messages early. 0 disables
      * lookahead. */
     uint32_t lookahead;

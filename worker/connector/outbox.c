@@ -36,6 +36,7 @@ void outbox_append_tagged(struct outbox *outbox, const struct connection_publica
                                      .delivery = publication->delivery,
                                      .retain = publication->retain,
                                      .reason = publication->reason,
+                                     .traits = publication->traits,
                                      .tag = tag,
                                      .number = publication->number,
                                      .output_id = publication->id};
@@ -57,6 +58,7 @@ void outbox_get(const struct outbox *outbox, uint64_t position, struct outbox_it
                                 .delivery = record->delivery,
                                 .retain = record->retain,
                                 .reason = record->reason,
+                                .traits = record->traits,
                                 .was_sent = record->was_sent,
                                 .number = record->number,
                                 .output_id = record->output_id,

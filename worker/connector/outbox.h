@@ -32,6 +32,7 @@ struct outbox_item { /* Valid until the next call on the outbox. */
     bool was_sent; /* Already sent on an earlier connection, so it may arrive twice. */
     uint64_t number; /* See connection_publication.number. */
     struct output_id output_id;
+    struct output_traits traits;
     uint32_t tag;
 };
 
@@ -52,6 +53,7 @@ static inline struct connection_publication outbox_publication(const struct outb
                                            .delivery = item->delivery,
                                            .retain = item->retain,
                                            .reason = item->reason,
+                                           .traits = item->traits,
                                            .number = item->number,
                                            .id = item->output_id};
 }

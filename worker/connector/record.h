@@ -5,6 +5,7 @@
 #include <stdint.h>
 
 #include "common/base/bytes.h"
+#include "common/base/output_traits.h"
 #include "common/base/text.h"
 
 /* The guarantee that a `.from` or `.to` clause requests. The values are those of the `qos` argument in VPL. */
@@ -56,4 +57,5 @@ struct connection_publication { /* Valid only during the call. */
     uint64_t number;
     struct output_id id;
     uint8_t reason; /* Why the publication is a dead letter, or 0. See dead_letter_reason_code. */
+    struct output_traits traits;
 };

@@ -97,7 +97,23 @@ int connector_params_add(struct connector_params *params, struct text name, stru
     free(given);
     if (rc != 0) return rc;
     params->items = mem_realloc_array(params->items, params->count + 1, sizeof *params->items);
-    params->items[params->count++] =
-        (struct connector_param){.name = mem_strndup(name.data, name.length), .value = resolved};
+    struct connector_param *param = &params->items[params->count++];
+    *param = (struct connector_param){.name = mem_strndup(name.data, name.length), .value = resolved};
+    if (text_starts_with(value, "file:") && !connector_param_is_file(name)) {
+        param->file = mem_strndup(value.data + 5, value.length - 5);
+        param->secrets_dir = mem_strdup(secrets_dir);
+    }
     return 0;
+}
+
+void connector_params_reload(struct connector_params *params)
+{
+    OWNED(text_builder) why = {0};
+    for (size_t i = 0; i < params->count; i++) {
+        struct connector_param *param = &params->items[i];
+        char *value = NULL;
+        if (param->file == NULL || param_from_file(param->secrets_dir, param->file, false, &value, &why) != 0) continue;
+        free(param->value);
+        param->value = value;
+    }
 }

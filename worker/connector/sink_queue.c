@@ -61,6 +61,11 @@ void sink_queue_reject(struct sink_queue *queue, uint64_t position, const char *
 void sink_queue_retry(struct sink_queue *queue, enum connection_end end, const char *reason)
 {
     outbox_rewind(&queue->outbox);
+    sink_queue_fail(queue, end, reason);
+}
+
+void sink_queue_fail(struct sink_queue *queue, enum connection_end end, const char *reason)
+{
     queue->has_backlog = true;
     sink_queue_wake(queue); /* The limit has changed. */
     queue->base.options.events->on_ended(queue->base.options.self, end, reason);

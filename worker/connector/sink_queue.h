@@ -45,6 +45,8 @@ void sink_queue_deliver(struct sink_queue *queue, uint64_t position);
 void sink_queue_reject(struct sink_queue *queue, uint64_t position, const char *reason);
 /* Queues the unsettled outputs for resending and calls on_ended. Not allowed inside a call from the owner. */
 void sink_queue_retry(struct sink_queue *queue, enum connection_end end, const char *reason);
+/* Like sink_queue_retry, for a sink that resends its unsettled outputs itself. They still count as sent. */
+void sink_queue_fail(struct sink_queue *queue, enum connection_end end, const char *reason);
 
 void sink_queue_notify(struct sink_queue *queue); /* Calls on_settled and on_capacity if they are due. */
 void sink_queue_wake(struct sink_queue *queue); /* Schedules ops->on_wake and sink_queue_notify. */

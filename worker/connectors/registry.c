@@ -6,8 +6,12 @@
 #include "worker/connectors/mqtt/options.h"
 
 /* Classes of one type are adjacent, and the first is its default. */
-static const struct connection_class *const classes[] = {&mqtt_native_class, &mqtt_paho_class, &http_class,
-                                                         &console_class, &file_class};
+static const struct connection_class *const classes[] = {
+    &mqtt_native_class, &mqtt_paho_class, &console_class, &file_class,
+#ifdef PERUN_WITH_HTTP
+    &http_class,
+#endif
+};
 
 const struct connection_class *connector_class_find(struct text type, const char *client)
 {

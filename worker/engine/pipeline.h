@@ -12,6 +12,7 @@
 #include <stdint.h>
 
 #include "common/base/bytes.h"
+#include "common/base/output_traits.h"
 #include "common/base/diag.h"
 #include "common/base/text.h"
 
@@ -42,6 +43,7 @@ struct pipeline_output { /* Valid only during the callback. */
     struct bytes payload;
     struct text event_type;
     int64_t time_ms; /* The event time. */
+    struct output_traits traits;
     uint8_t delivery; /* The `qos` argument. */
     bool retain;
     bool is_original; /* The event is an unmodified input. */

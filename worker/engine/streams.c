@@ -21,6 +21,7 @@ static inline void begin_output(struct pipeline_output *output, enum pipeline_ou
     output->level = PIPELINE_DEBUG;
     output->connector = connector;
     output->topic = text_slice(NULL, 0);
+    output->traits = (struct output_traits){0};
     output->delivery = 0;
     output->retain = false;
 }
@@ -161,6 +162,21 @@ static bool write_topic(struct pipeline *p, const struct event *event, const str
     return syntax->is_valid(*topic) || drop_output(p, "output topic is invalid or too long", PROGRAM_NONE);
 }
 
+/* The ordering key is the `key` argument, else a computed topic, else the partition key. */
+__attribute__((noinline)) static struct output_traits keyed_traits(struct pipeline *p, const struct event *event,
+                                                                   const struct program_sink *sink, struct text topic)
+{
+    struct output_traits traits = {.has_computed_topic = sink->pieces_count > 1};
+    struct key key = p->key;
+    if (sink->key.code.count > 0)
+        key = key_of(&p->vm.work, &p->output_key, stage_read(p, event, &sink->key.code, sink->key.path));
+    else if (traits.has_computed_topic)
+        key = (struct key){.data = topic.data, .length = (uint32_t)topic.length};
+    if (key_is_set(key))
+        traits.key_hash = (uint16_t)(1 + bytes_hash(BYTES_HASH_SEED, key.data, key.length) % UINT16_MAX);
+    return traits;
+}
+
 __attribute__((noinline)) static void run_to(struct pipeline *p, const struct event *event,
                                              const struct program_sink *sink)
 {
@@ -173,6 +189,7 @@ __attribute__((noinline)) static void run_to(struct pipeline *p, const struct ev
         p->counters.outputs_dropped_topic++;
         return;
     }
+    if (UNLIKELY(sink->is_keyed)) output.traits = keyed_traits(p, event, sink, output.topic);
     bool is_written = LIKELY(sink->payload.code.count == 0) ? write_payload(p, event, &output.payload)
                                                             : write_value(p, event, &sink->payload, &output.payload);
     if (!finish_payload(p, is_written, &output.payload)) return;

@@ -202,6 +202,7 @@ struct pipeline {
     /* Output processing. */
     struct text_builder payload; /* Scratch buffer for output payloads and log lines. */
     struct text_builder topic; /* Scratch buffer for output topics. */
+    struct bytes_buffer output_key; /* Scratch buffer for the ordering key of an output. */
     uint32_t outputs; /* Number of outputs produced by the current input. */
     uint32_t dropped; /* Number of outputs dropped for the current input. */
     bool is_buffered; /* An operator has stored the current input and may produce a result from it later. */

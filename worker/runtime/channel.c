@@ -100,6 +100,11 @@ static void channel_check_slow(struct channel *channel, uint64_t now_ms)
 
 static void channel_request_connect(struct channel *channel)
 {
+    if (channel->data->connection->not_before_ms > uv_now(&channel->instance->thread->loop)) {
+        channel->data->retry_at_ms = channel->data->connection->not_before_ms;
+        arm_timer(channel->instance);
+        return;
+    }
     channel->data->retry_at_ms = 0;
     connect_permit_request(channel->instance->thread, &channel->data->permit);
 }
@@ -474,7 +479,6 @@ static int channel_make_connection(struct channel *channel, struct text_builder 
                                          .params = &channel->params,
                                          .session_id = channel->data->session.id,
                                          .workdir = instance->workdir,
-                                         .has_dead_letters = channel->outputs_dead_letter != NULL,
                                          .is_stateful = instance->is_stateful,
                                          .has_several_sinks = instance->has_several_sinks,
                                          .exactly_once_sinks = channel->exactly_once_sinks,

@@ -120,21 +120,12 @@ void instance_log_refused(struct instance *instance, struct text connector, stru
     instance->data->last_refusal_ms = now_ms;
     instance->data->refusals_skipped = 0;
 }
-static bool is_dead_letter(const struct channel *channel, const struct connection_publication *publication)
-{
-    const struct instance *instance = channel->instance;
-    for (uint32_t i = 0; i < instance->program->connectors_count; i++) {
-        const struct dead_letter_target *target = &instance->dead_letters[i];
-        if (target->channel == channel->first && text_is(publication->topic, target->topic)) return true;
-    }
-    return false;
-}
 void channel_on_refused(void *self, const struct connection_publication *publication, const char *reason)
 {
     struct channel *channel = self;
     struct instance *instance = channel->instance;
     const struct dead_letter_target *target = channel->outputs_dead_letter;
-    bool was_dead_letter = is_dead_letter(channel, publication), is_lost = target == NULL || was_dead_letter;
+    bool was_dead_letter = publication->reason != 0, is_lost = target == NULL || was_dead_letter;
     instance_log_refused(channel->instance, text_of(channel->name), publication->topic, reason);
     instance->data->outputs_refused += !was_dead_letter;
     instance->data->refused_lost += is_lost;
@@ -172,7 +163,26 @@ static void channel_send_dead_letters(struct channel *channel)
         channel_publish(to, &letter);
     if (to->data->connection != NULL) to->class->sink->flush(to->data->connection);
     channel_acks_wait_for(channel, to);
+    channel->data->refusals.latest_letter = to->data->published;
 }
+
+uint64_t channel_safe_number(const struct channel *channel)
+{
+    struct refusal_progress *progress = &channel->data->refusals;
+    uint64_t settled_number = channel->data->connection->outbox->settled_number;
+    /* A dead letter could queue behind outputs that wait for their commit, so a commit cannot wait for it. */
+    bool may_wait = progress->latest_letter > 0 && channel->class->sink->commit == NULL;
+    uint64_t letters = may_wait ? channel->instance->channels[channel->outputs_dead_letter->channel].data->settled : 0;
+    if (!may_wait || letters >= progress->latest_letter) {
+        *progress = (struct refusal_progress){.safe_number = settled_number, .next_number = settled_number};
+    } else if (letters >= progress->next_letter) {
+        progress->safe_number = progress->next_number;
+        progress->next_number = settled_number;
+        progress->next_letter = progress->latest_letter;
+    }
+    return progress->safe_number;
+}
+
 void instance_send_dead_letters(struct instance *instance)
 {
     instance->data->has_dead_letters = false;

@@ -369,7 +369,7 @@ static const struct dead_letter_target *outputs_dead_letter(const struct instanc
     const struct dead_letter_target *found = NULL;
     for (uint32_t i = 0; i < instance->program->connectors_count; i++) {
         const struct dead_letter_target *target = &instance->dead_letters[i];
-        if (target->channel == PROGRAM_NONE || instance->channels[target->channel].class->source == NULL) continue;
+        if (target->channel == PROGRAM_NONE) continue;
         if (instance->channel_of_connector[i] == instance->channels[channel].first) return target;
         if (found == NULL) found = target;
     }

@@ -118,6 +118,7 @@ void instance_on_output(void *self, const struct pipeline_output *output)
                          &(struct connection_publication){.topic = output->topic,
                                                           .payload = output->payload,
                                                           .delivery = output->delivery,
+                                                          .traits = output->traits,
                                                           .retain = output->retain});
     else if (instance->terminal_channel != PROGRAM_NONE)
         instance_publish(instance, instance->terminal_channel,
@@ -154,7 +155,7 @@ static struct input_record channel_settled(const struct channel *channel)
     const uint64_t *from = &channel->data->connection->recovery_hint;
     return (struct input_record){.kind = INPUT_SETTLED,
                                  .channel = (uint16_t)channel->index,
-                                 .number = channel->data->connection->outbox->settled_number,
+                                 .number = channel_safe_number(channel),
                                  .payload = bytes_of(from, *from == 0 ? 0 : sizeof *from)};
 }
 
@@ -183,11 +184,23 @@ static void channel_settle_outputs(const struct channel *channel)
     if (!is_deferred) channel_commit(channel, outbox->settled_number);
 }
 
+/* Settles the refused outputs whose dead letters `target` has delivered. */
+static void settle_refused_outputs(const struct channel *target)
+{
+    for (uint32_t i = 0; i < target->instance->channels_count; i++) {
+        const struct channel *channel = &target->instance->channels[i];
+        if (channel->data->refusals.latest_letter > 0 && channel->data->connection != NULL &&
+            channel->outputs_dead_letter->channel == target->index)
+            channel_settle_outputs(channel);
+    }
+}
+
 void channel_on_settled(struct channel *channel, uint32_t failed)
 {
     if (channel->instance->data->has_dead_letters) instance_send_dead_letters(channel->instance);
     channel->data->settled = channel->data->connection->settled;
     channel_settle_outputs(channel);
+    settle_refused_outputs(channel);
     instance_release_acks(channel->instance);
     if (failed > 0) {
         channel->instance->data->errors_publish += failed;
@@ -208,6 +221,9 @@ static void publish_pending_output(struct instance *instance, struct text connec
                                    const struct connection_publication *publication)
 {
     uint32_t channel = channel_of_name(instance, connector);
+    /* The group's dead letter connector need not occur in the program. */
+    for (uint32_t i = 0; channel == PROGRAM_NONE && i < instance->channels_count; i++)
+        if (!instance->channels[i].is_retired && text_is(connector, instance->channels[i].name)) channel = i;
     if (channel != PROGRAM_NONE) {
         channel_publish(&instance->channels[channel], publication);
         return;

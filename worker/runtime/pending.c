@@ -7,7 +7,8 @@ struct pending_output {
     uint64_t number;
     struct output_id id;
     uint32_t connector_bytes, topic_bytes, payload_bytes;
-    uint8_t delivery, retain, reason, padding;
+    struct output_traits traits;
+    uint8_t delivery, retain, reason, padding[5];
 };
 
 void pending_output_write(struct bytes_buffer *out, const char *connector,
@@ -19,6 +20,7 @@ void pending_output_write(struct bytes_buffer *out, const char *connector,
                                   .delivery = publication->delivery,
                                   .retain = publication->retain,
                                   .reason = publication->reason,
+                                  .traits = publication->traits,
                                   .number = publication->number,
                                   .id = publication->id};
     bytes_buffer_append(out, &head, sizeof head);
@@ -42,7 +44,8 @@ bool pending_output_read(struct bytes *in, struct text *connector, struct connec
                                            head.retain == 1,
                                            head.number,
                                            head.id,
-                                           head.reason};
+                                           head.reason,
+                                           head.traits};
     return true;
 }
 

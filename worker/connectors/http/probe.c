@@ -1,81 +1,54 @@
-/* Opens a TCP or TLS connection to the server of an HTTP connector. */
+/* Opens a TCP or TLS connection to the server of an HTTP connector, through its proxy if it has one. */
 #include "worker/connectors/http/probe.h"
 
 #include "common/base/mem.h"
-#include "common/base/url.h"
-#include "worker/connector/tcp_link.h"
-
-#define RESPONSE_MS 5000u
+#include "worker/connectors/http/settings.h"
 
 struct http_probe {
     struct probe base;
     struct probe_request request;
-    struct tcp_link *link; /* NULL if the TLS setup failed. */
-    uv_timer_t timer;
+    struct transfers transfers;
+    struct transfer transfer;
 };
 
-static bool address(const struct connector_params *params, struct text_builder *out)
+static void on_done(struct transfers *set, struct transfer *transfer, CURLcode result)
 {
-    struct url url;
-    if (url_parse(&url, connector_param(params, "url", ""), URL_HTTP, NULL) != 0) return false;
-    text_append_format(out, "%s://%s", url.is_tls ? "https" : "http", url.authority);
-    return true;
-}
-
-static void on_open(void *self)
-{
-    const struct http_probe *probe = self;
-    probe->request.on_result(probe->request.self, NULL);
-}
-
-static void on_bytes(void *self, struct bytes bytes UNUSED)
-{
-    on_open(self);
-}
-
-static void on_end(void *self, const char *reason)
-{
-    const struct http_probe *probe = self;
+    const struct probe_request *request = &container_of(set, struct http_probe, transfers)->request;
     OWNED(text_builder) why = {0};
-    (void)address(probe->request.params, &why);
-    text_append_format(&why, ": %s", reason);
-    probe->request.on_result(probe->request.self, text_builder_cstr(&why));
+    if (result != CURLE_OK) {
+        http_append_peer(request->params, &why);
+        text_append_format(&why, ": %s", transfer_error(transfer, result));
+    }
+    request->on_result(request->self, why.data);
 }
 
-static void on_timer(uv_timer_t *timer)
+static void on_closed(struct transfers *set)
 {
-    struct http_probe *probe = container_of(timer, struct http_probe, timer);
-    on_end(probe, probe->link == NULL ? "cannot load the TLS certificate or key files" : "no response");
-}
-
-static void on_timer_closed(uv_handle_t *handle)
-{
-    free(container_of((uv_timer_t *)(void *)handle, struct http_probe, timer));
+    free(container_of(set, struct http_probe, transfers));
 }
 
 static void drop(struct probe *base)
 {
     struct http_probe *probe = container_of(base, struct http_probe, base);
-    tcp_link_drop(probe->link);
-    uv_close((uv_handle_t *)&probe->timer, on_timer_closed);
+    transfer_free(&probe->transfers, &probe->transfer);
+    transfers_close(&probe->transfers);
 }
 
 static struct probe *probe_open(const struct probe_request *request)
 {
-    static const struct tcp_link_events events = {.on_open = on_open, .on_bytes = on_bytes, .on_end = on_end};
-    struct url url;
-    if (url_parse(&url, connector_param(request->params, "url", ""), URL_HTTP, NULL) != 0) return NULL;
-    struct http_probe *probe = mem_zalloc(sizeof *probe);
-    *probe = (struct http_probe){.base.drop = drop, .request = *request};
-    struct tcp_link_target target = {.host = url.host, .port = url.port};
-    struct tls_files files = {connector_param(request->params, "ca_file", NULL), NULL, NULL};
-    if (!url.is_tls || tls_context_open(&target.tls, TLS_CLIENT, &files) == 0)
-        probe->link = tcp_link_open(request->loop, &target, &events, probe);
-    tls_context_close(target.tls);
-    uint32_t timeout_ms = request->timeout_ms == 0 ? RESPONSE_MS : request->timeout_ms;
-    (void)uv_timer_init(request->loop, &probe->timer);
-    (void)uv_timer_start(&probe->timer, on_timer, probe->link == NULL ? 0 : timeout_ms, 0);
+    OWNED(http_settings) settings = {0};
+    OWNED(text_builder) why = {0};
+    if (http_settings_init(&settings, request->params, &why) != 0) return NULL;
+    if (request->timeout_ms != 0) settings.timeout_ms = request->timeout_ms;
+    struct http_probe *probe = mem_alloc(sizeof *probe);
+    *probe = (struct http_probe){
+        .base.drop = drop, .request = *request, .transfers = {.on_done = on_done, .on_closed = on_closed}};
+    transfers_open(&probe->transfers, request->loop, 1);
+    transfer_init(&probe->transfer);
+    http_settings_apply(&settings, &probe->transfer);
+    libcurl.curl_easy_setopt(probe->transfer.handle, CURLOPT_CONNECT_ONLY, 1L);
+    transfers_start(&probe->transfers, &probe->transfer);
     return &probe->base;
 }
 
-const struct probe_ops http_probe_ops = {.address = address, .open = probe_open};
+const struct probe_ops http_probe_ops = {.address = http_append_peer, .open = probe_open};

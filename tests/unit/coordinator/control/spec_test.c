@@ -187,8 +187,6 @@ TEST(validation_errors_include_the_field_path)
          ERR_INVALID, "routes[0].event_types must contain patterns of the form Name, Prefix* or *"},
         {"{'name':'g','pipelines':[{'name':'p','source':'s'}],'dead_letter':'x'}", ERR_TYPE,
          "dead_letter must be an object"},
-        {"{'name':'g','pipelines':[{'name':'p','source':'s'}],'dead_letter':{'connector':'c'}}", ERR_TYPE,
-         "dead_letter.topic is missing"},
         {"{'name':'g','pipelines':[{'name':'p','source':'s'}],'dead_letter':{'connector':'c','topic':'a/#'}}",
          ERR_INVALID, "dead_letter.topic must be a topic without wildcards"},
     };

@@ -88,7 +88,7 @@ static size_t serve_file(struct scene *s, struct text in)
 
 static size_t serve_http(struct scene *s, struct text in)
 {
-    struct text separator = TEXT("\r\n\r\n"), header = TEXT("content-length: ");
+    struct text separator = TEXT("\r\n\r\n"), header = TEXT("Content-Length: ");
     const char *end = find(in, separator);
     if (end == NULL) return 0;
     size_t head = (size_t)(end - in.data) + separator.length,

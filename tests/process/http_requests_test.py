@@ -1,0 +1,220 @@
+"""Tests the requests of the HTTP sink: headers, paths, batches, parallelism and identities."""
+import base64
+import itertools
+import json
+import random
+import ssl
+import threading
+import time
+import urllib.parse
+
+import pytest
+
+from tests.harness.cluster import Cluster
+from tests.harness.process import wait_until
+from tests.harness.sink_scene import SinkScene
+from tests.harness.webhook import Webhook
+from tests.process.tls_test import create_ca
+
+COUNTER = ".emit(seq, n: (prev(n) ?? 0) + 1)"
+
+
+@pytest.fixture(scope="module")
+def secrets(tmp_path_factory):
+    return tmp_path_factory.mktemp("secrets")
+
+
+@pytest.fixture(scope="module")
+def shared(secrets):
+    with Cluster(coordinators=1, workers=2, worker_flags=["--secrets-dir", secrets]) as cluster:
+        cluster.add_mqtt_connector()
+        yield cluster
+
+
+@pytest.fixture
+def scene(shared):
+    with SinkScene(shared) as opened:
+        yield opened
+
+
+def start(scene, operators=".to(hook)", respond=lambda request: 200, path="", tls=None, **params):
+    server = scene.enter_context(Webhook(respond, tls))
+    scene.put_connector("hook", "http", {"url": server.url + path, **params})
+    scene.deploy(operators)
+    return server
+
+
+def numbered(count):
+    return [{"seq": seq} for seq in range(count)]
+
+
+def wait_events(server, count):
+    wait_until(lambda: len(server.events()) >= count, 60, f"{count} events", every=0.05)
+    return server.events()
+
+
+def basic(credentials):
+    return "Basic " + base64.b64encode(credentials).decode()
+
+
+def test_headers_and_credentials_pass_through_a_proxy(scene):
+    proxy = scene.enter_context(Webhook())
+    params = {"proxy": proxy.url, "proxy_username": "p", "proxy_password": "q", "username": "u", "password": "a:b"}
+    start(scene, url="http://plant.invalid/a", headers="X-Key: k\nX-Site: n:1", content_type="text/x", **params)
+    scene.publish({"seq": 0})
+    wait_events(proxy, 1)
+    path, headers, _ = proxy.requests[0]
+    assert path == "http://plant.invalid/a"
+    assert (headers["authorization"], headers["proxy-authorization"]) == (basic(b"u:a:b"), basic(b"p:q"))
+    assert (headers["x-key"], headers["x-site"], headers.get_all("content-type")) == ("k", "n:1", ["text/x"])
+    shown = scene.api.get("connectors/hook").json["params"]
+    assert shown["headers"] == shown["password"] == shown["proxy_password"] == "***"
+
+
+def test_tls_verifies_the_server_and_presents_the_client_certificate(scene, tmp_path):
+    create_ca(tmp_path)
+    tls = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH, cafile=tmp_path / "ca.crt")
+    tls.load_cert_chain(tmp_path / "server.crt", tmp_path / "server.key")
+    tls.verify_mode = ssl.CERT_REQUIRED
+    client = {"cert_file": tmp_path / "client.crt", "key_file": tmp_path / "client.key"}
+    server = start(scene, tls=tls, ca_file=tmp_path / "ca.crt", **client)
+    scene.publish(numbered(3))
+    assert wait_events(server, 3) == numbered(3)
+    scene.put_connector("hook", "http", {"url": server.url, **client})
+    scene.wait_error("certificate")
+
+
+def test_event_data_stays_inside_its_part_of_the_url(scene):
+    names = ["a/b", "x?y=1&z#f", "é \r\nHost: evil", "@evil.example", "%2e%2e", "...", "\0"]
+    server = start(
+        scene,
+        '.to(hook, path: "/d/${name}/state?n=${name}")',
+        lambda request: 404 if "unknown" in request.path else 200,
+        path="/api/?k=1",
+        batch=10,
+    )
+    scene.publish([{"name": name} for name in ["..", "../admin", "", "unknown", *names]])
+    wait_events(server, len(names))
+    quoted = [urllib.parse.quote(name, safe="") for name in names]
+    assert [request.path for request in server.accepted] == [f"/api/d/{name}/state?k=1&n={name}" for name in quoted]
+    rejected = [json.loads(base64.b64decode(letter["payload"]))["name"] for letter in scene.wait_letters(4)]
+    assert rejected == ["..", "../admin", "", "unknown"]
+
+
+@pytest.mark.parametrize("form, content_type", [("array", "application/json"), ("lines", "application/x-ndjson")])
+def test_batches_keep_their_order_and_are_split_when_too_large(scene, form, content_type):
+    server = start(scene, respond=lambda request: 413 if len(request.events) > 20 else 200, batch=64, batch_format=form)
+    scene.publish(json.dumps(numbered(200), indent=1))
+    assert wait_events(server, 200) == numbered(200)
+    assert max(len(request.events) for request in server.requests) == 64
+    assert {(r.headers["content-type"], r.body[:1] == b"[") for r in server.requests} == {
+        (content_type, form == "array")
+    }
+    assert len({request.headers["idempotency-key"] for request in server.requests}) == len(server.requests)
+
+
+def test_parallel_requests_exceed_the_default_input_window(scene):
+    all_in_flight = threading.Barrier(32)
+    server = start(scene, respond=lambda request: all_in_flight.wait(30) * 0 + 200, parallel=32, timeout_ms=60000)
+    for event in numbered(32):
+        scene.publish(event)
+    wait_events(server, 32)
+
+
+@pytest.mark.parametrize(
+    "operators, batch",
+    [
+        (".to(hook, key: id)", 5),
+        ('.to(hook, path: "/${id}")', 5),
+        (".partition_by(id).emit(id, seq, before: prev(seq)).to(hook)", 1),
+    ],
+)
+def test_parallel_requests_keep_each_key_in_order_through_failures(scene, operators, batch):
+    chance = random.Random(1)
+    events = [{"id": min(chance.randrange(12), chance.randrange(12)), "seq": seq} for seq in range(300)]
+
+    def respond(_):
+        time.sleep(chance.random() / 300)
+        return 503 if chance.random() < 0.1 else 200
+
+    server = start(scene, operators, respond, parallel=8, batch=batch, timeout_ms=60000)
+    scene.publish(events)
+    by_key = sorted(wait_events(server, len(events)), key=lambda event: event["id"])
+    assert [(e["id"], e["seq"]) for e in by_key] == sorted((e["id"], e["seq"]) for e in events)
+
+
+def test_retry_after_delays_an_identical_request(scene):
+    times = []
+
+    def respond(_):
+        times.append(time.monotonic())
+        return (429, {"retry-after": 1}, "") if len(times) == 1 else 200
+
+    server = start(scene, respond=respond, batch=10)
+    scene.publish(numbered(3))
+    wait_until(lambda: times)
+    scene.publish({"seq": 3})
+    assert wait_events(server, 4) == numbered(4)
+    first, retry, later = [(request.headers["idempotency-key"], request.body) for request in server.requests]
+    assert first == retry and later[0] != first[0]
+    assert times[1] - times[0] > 0.5  # The ordinary backoff is 0.1 s, and a busy machine only adds to the delay.
+
+
+def test_expired_token_discards_nothing_and_its_file_is_read_again(scene, secrets):
+    (secrets / "token").write_text("expiring-token\n")
+
+    def respond(request):
+        token = request.headers["authorization"]
+        return 200 if len(server.requests) < 5 or token == "Bearer renewed" else (401, {}, f"{token} has expired")
+
+    server = start(scene, respond=respond, token="file:token")
+    scene.publish(numbered(50))
+    assert scene.wait_error("401").endswith("401 Unauthorized: Bearer ************** has expired")
+    (secrets / "token").write_text("renewed\n")
+    assert wait_events(server, 50) == numbered(50) and not scene.letters.requests
+
+
+def test_only_the_listed_statuses_discard_an_event(scene):
+    statuses = itertools.chain([500, 400, 502, 503, 504], itertools.repeat(200))
+    server = start(scene, respond=lambda request: next(statuses), reject_status="500")
+    scene.publish(numbered(3))
+    assert wait_events(server, 2) == numbered(3)[1:]
+    assert [letter["cause"] for letter in scene.wait_letters(1)] == ["the server returned 500 Internal Server Error"]
+
+
+def identities(request):
+    series, ranges = request.headers["perun-id"].split("-")
+    bounds = [[int(number) for number in part.split("..")] for part in ranges.split(",")]
+    return [(series, count) for part in bounds for count in range(part[0], part[-1] + 1)]
+
+
+def test_batched_outputs_keep_their_identities_when_a_successor_regroups_them(scene):
+    server = start(scene, COUNTER + ".where(seq % 5 < 4).to(hook, key: seq % 3)", lambda _: 503, batch=7, parallel=2)
+    scene.wait_in_sync()
+    scene.publish(numbered(2))
+    scene.wait_error("503")
+    scene.publish(numbered(50)[2:]).wait_for_publish()
+    scene.kill_primary()
+    server.respond = lambda request: 200
+    wait_events(server, 40)
+    pairs = {(i, e["seq"]) for r in server.requests for i, e in zip(identities(r), r.events, strict=True)}
+    assert len(pairs) == len(dict(pairs)) == len({seq for _, seq in pairs}) == 40
+    keys = {(request.headers["idempotency-key"], request.body) for request in server.requests}
+    assert len(keys) == len(dict(keys)) == len({body for _, body in keys})
+
+
+@pytest.mark.parametrize("change", ["kill", "update"])
+def test_undelivered_dead_letters_survive(scene, change):
+    scene.letters.respond = lambda request: 503
+    server = start(scene, COUNTER + ".to(hook)", lambda request: 400 if request.events[0]["seq"] < 3 else 200)
+    scene.wait_in_sync()
+    scene.publish(numbered(6))
+    wait_events(server, 3)
+    scene.wait_error("503")
+    if change == "kill":
+        scene.kill_primary()
+    else:
+        scene.put_connector("letters", "http", {"url": scene.letters.url + "/new"})
+        wait_until(lambda: scene.letters.requests[-1].path == "/new", 30, "the updated pipeline")
+    scene.letters.respond = lambda request: 200
+    assert [json.loads(base64.b64decode(letter["payload"]))["seq"] for letter in scene.wait_letters(3)] == [0, 1, 2]

@@ -1,0 +1,232 @@
+/* The wire format of the HTTP sink. Event data reaches only the body and, percent-encoded, the path and query. */
+#include "worker/connectors/http/request.h"
+
+#include <inttypes.h>
+
+#include "common/base/limits.h"
+#include "common/catalog/http_syntax.h"
+#include "common/json/scan.h"
+#include "common/net/http_head.h"
+
+#define RESPONSE_BYTES_MAX (1u << 20) /* A longer body is not read. The connection is closed instead. */
+#define QUOTED_BYTES_MAX 256u /* The part of an error response that is reported. */
+#define RETRY_AFTER_S_MAX 3600
+#define REJECT_STATUS_DEFAULT "400, 409, 413, 414, 415, 422"
+
+static struct outbox_item member_at(const struct sink_request *request, const struct request_context *context,
+                                    uint32_t index)
+{
+    struct outbox_item item;
+    outbox_get(context->connection->outbox, request->batch.members[index].position, &item);
+    return item;
+}
+
+/* ---- The body ---- */
+
+static void append_compact_json(struct text_builder *out, struct text json)
+{
+    if (text_starts_with(json, "\xef\xbb\xbf")) json = text_slice(json.data + 3, json.length - 3);
+    char *end = text_builder_reserve(out, json.length);
+    out->length += scan_compact(json, end);
+}
+
+/* Writes the body and returns its content type. */
+static const char *write_body(struct sink_request *request, const struct request_context *context)
+{
+    const struct batch *batch = &request->batch;
+    enum payload_kind kind = batch->members[0].kind;
+    bool is_list = context->settings.batch > 1 && kind != PAYLOAD_BINARY,
+         is_array = is_list && kind == PAYLOAD_JSON && !context->settings.sends_json_lines;
+    text_builder_clear(&request->body);
+    for (uint32_t i = batch->from; i < batch->to; i++) {
+        struct bytes bytes = member_at(request, context, i).payload;
+        struct text payload = text_slice((const char *)bytes.data, bytes.length);
+        if (is_array) text_append_char(&request->body, i == batch->from ? '[' : ',');
+        if (is_list && kind == PAYLOAD_JSON)
+            append_compact_json(&request->body, payload);
+        else
+            text_append(&request->body, payload);
+        if (is_list && !is_array) text_append_char(&request->body, '\n');
+    }
+    if (is_array) text_append_char(&request->body, ']');
+    if (kind == PAYLOAD_JSON) return is_list && !is_array ? "application/x-ndjson" : "application/json";
+    return kind == PAYLOAD_TEXT ? "text/plain; charset=utf-8" : "application/octet-stream";
+}
+
+/* ---- Headers ---- */
+
+static void append_id(struct text_builder *out, const char *prefix, struct output_id id)
+{
+    char buffer[OUTPUT_ID_BYTES_MAX];
+    text_append_cstr(out, prefix);
+    text_append(out, output_id_format(id, buffer));
+}
+
+/* Lists the identities in body order, such as "00000000000000ab-5..8,11". A successor may group the outputs
+ * differently, so a receiver needs these to recognize each repeated output. */
+static void append_ids_header(struct sink_request *request, const struct request_context *context)
+{
+    const struct batch *batch = &request->batch;
+    for (uint32_t i = batch->from; i < batch->to;) {
+        struct output_id first = member_at(request, context, i).output_id;
+        uint64_t last = first.count;
+        if (i == batch->from)
+            append_id(&request->headers, "perun-id: ", first);
+        else
+            text_append_format(&request->headers, ",%" PRIu64, first.count);
+        while (++i < batch->to && member_at(request, context, i).output_id.count == last + 1) last++;
+        if (last > first.count) text_append_format(&request->headers, "..%" PRIu64, last);
+    }
+    text_append_char(&request->headers, '\0');
+}
+
+static struct output_id id_at(const struct sink_request *request, const struct request_context *context, uint32_t index)
+{
+    struct outbox_item item = member_at(request, context, index);
+    return item.output_id.count > 0 ? item.output_id : (struct output_id){context->series, item.position + 1};
+}
+
+/* Two requests have the same key only if they contain the same outputs. */
+static void append_key_header(struct sink_request *request, const struct request_context *context)
+{
+    const struct batch *batch = &request->batch;
+    uint64_t hash = BYTES_HASH_SEED;
+    for (uint32_t i = batch->from + 1; i < batch->to; i++) {
+        uint64_t count = id_at(request, context, i).count;
+        hash = bytes_hash(hash, &count, sizeof count);
+    }
+    append_id(&request->headers, "idempotency-key: ", id_at(request, context, batch->from));
+    if (batch->to - batch->from > 1) text_append_format(&request->headers, "-%016" PRIx64, hash);
+    /* A dead letter has the identity of the rejected output, whose response the server may have cached. */
+    if (member_at(request, context, batch->from).reason != 0) text_append_cstr(&request->headers, "-dead");
+    text_append_char(&request->headers, '\0');
+}
+
+static struct curl_slist *link_headers(struct sink_request *request)
+{
+    request->header_list.length = 0;
+    for (size_t at = 0; at < request->headers.length; at += strlen(request->headers.data + at) + 1) {
+        struct curl_slist node = {.data = request->headers.data + at};
+        bytes_buffer_append(&request->header_list, &node, sizeof node);
+    }
+    struct curl_slist *nodes = (void *)request->header_list.data;
+    for (size_t i = 1; i < request->header_list.length / sizeof *nodes; i++) nodes[i - 1].next = &nodes[i];
+    return nodes;
+}
+
+/* ---- The transfer ---- */
+
+static size_t on_response_bytes(char *data, size_t unit UNUSED, size_t length, void *self)
+{
+    struct sink_request *request = self;
+    /* Keep enough to recognize a secret that begins in the quoted part. */
+    if (request->response.length < QUOTED_BYTES_MAX + LIMIT_CONNECTOR_PARAM_BYTES_MAX)
+        text_append(&request->response, text_slice(data, length));
+    request->response_bytes += length;
+    return request->response_bytes > RESPONSE_BYTES_MAX ? 0 : length;
+}
+
+static int on_reached(void *connection, char *peer UNUSED, char *local UNUSED, int peer_port UNUSED, int port UNUSED)
+{
+    ((struct connection *)connection)->was_reached = true;
+    return CURL_PREREQFUNC_OK;
+}
+
+static void init_transfer(struct sink_request *request, const struct request_context *context)
+{
+    transfer_init(&request->transfer);
+    http_settings_apply(&context->settings, &request->transfer);
+    CURL *handle = request->transfer.handle;
+    libcurl.curl_easy_setopt(handle, CURLOPT_WRITEFUNCTION, on_response_bytes);
+    libcurl.curl_easy_setopt(handle, CURLOPT_WRITEDATA, request);
+    libcurl.curl_easy_setopt(handle, CURLOPT_PREREQFUNCTION, on_reached);
+    libcurl.curl_easy_setopt(handle, CURLOPT_PREREQDATA, context->connection);
+}
+
+void sink_request_prepare(struct sink_request *request, const struct request_context *context)
+{
+    const struct http_settings *settings = &context->settings;
+    struct outbox_item first = member_at(request, context, request->batch.from);
+    const char *content_type = write_body(request, context);
+    text_builder_clear(&request->url);
+    http_append_url(&request->url, text_of(connector_param(&settings->params, "url", "")), text_of(first.topic));
+    text_builder_clear(&request->headers);
+    text_append(&request->headers, text_builder_view(&settings->headers));
+    if (!settings->has_content_type) {
+        text_append_format(&request->headers, "content-type: %s", content_type);
+        text_append_char(&request->headers, '\0');
+    }
+    append_key_header(request, context);
+    if (first.output_id.count > 0) append_ids_header(request, context);
+    text_builder_clear(&request->response);
+    request->response_bytes = 0;
+
+    if (request->transfer.handle == NULL) init_transfer(request, context);
+    CURL *handle = request->transfer.handle;
+    libcurl.curl_easy_setopt(handle, CURLOPT_URL, text_builder_cstr(&request->url));
+    libcurl.curl_easy_setopt(handle, CURLOPT_HTTPHEADER, link_headers(request));
+    libcurl.curl_easy_setopt(handle, CURLOPT_POSTFIELDSIZE, (long)request->body.length);
+    libcurl.curl_easy_setopt(handle, CURLOPT_POSTFIELDS, text_builder_cstr(&request->body));
+}
+
+/* ---- The response ---- */
+
+static bool is_rejection(const struct sink_request *request, const struct request_context *context, unsigned status)
+{
+    const char *statuses = connector_param(&context->settings.params, "reject_status", NULL);
+    /* A missing resource is the event's fault only if the event selected it. */
+    if (statuses == NULL && (status == 404 || status == 410))
+        return member_at(request, context, request->batch.from).traits.has_computed_topic;
+    return http_statuses_include(text_of(statuses == NULL ? REJECT_STATUS_DEFAULT : statuses), status);
+}
+
+static void describe_response(struct sink_request *request, const struct http_settings *settings, unsigned status,
+                              struct text_builder *out)
+{
+    text_append_format(out, "the server returned %u %s", status, http_reason(status));
+    http_settings_mask(settings, &request->response);
+    struct text body = text_trim(text_prefix(text_builder_view(&request->response), QUOTED_BYTES_MAX));
+    if (body.length == 0 || body.data[0] == '<' || !text_is_utf8(body)) return; /* An HTML page adds nothing. */
+    text_append_cstr(out, ": ");
+    for (size_t i = 0; i < body.length; i++) text_append_char(out, (uint8_t)body.data[i] < ' ' ? ' ' : body.data[i]);
+}
+
+/* The status decides, even if the rest of the response was lost. */
+static enum request_outcome outcome_of(const struct sink_request *request, const struct request_context *context,
+                                       unsigned status, bool has_retry_after)
+{
+    if (status < 300) return REQUEST_DELIVERED;
+    if (has_retry_after) return REQUEST_THROTTLED;
+    if (is_rejection(request, context, status)) return REQUEST_REJECTED;
+    if (status == 408 || status == 425 || status == 429) return REQUEST_THROTTLED;
+    return status >= 500 ? REQUEST_FAILED : REQUEST_REFUSED;
+}
+
+struct request_result sink_request_result(struct sink_request *request, const struct request_context *context,
+                                          CURLcode code, struct text_builder *reason)
+{
+    long status = 0;
+    curl_off_t pause_s = 0;
+    libcurl.curl_easy_getinfo(request->transfer.handle, CURLINFO_RESPONSE_CODE, &status);
+    if (status < 200) {
+        text_append_cstr(reason, transfer_error(&request->transfer, code));
+        return (struct request_result){.outcome =
+                                           code == CURLE_OPERATION_TIMEDOUT ? REQUEST_THROTTLED : REQUEST_FAILED};
+    }
+    if (status >= 300) describe_response(request, &context->settings, (unsigned)status, reason);
+    libcurl.curl_easy_getinfo(request->transfer.handle, CURLINFO_RETRY_AFTER, &pause_s);
+    if (pause_s > RETRY_AFTER_S_MAX) pause_s = RETRY_AFTER_S_MAX;
+    return (struct request_result){.outcome = outcome_of(request, context, (unsigned)status, pause_s > 0),
+                                   .has_response = true,
+                                   .retry_after_ms = pause_s > 0 ? (uint64_t)pause_s * 1000 : 0};
+}
+
+void sink_request_free(struct sink_request *request)
+{
+    batch_free(&request->batch);
+    text_builder_free(&request->url);
+    text_builder_free(&request->headers);
+    text_builder_free(&request->body);
+    text_builder_free(&request->response);
+    bytes_buffer_free(&request->header_list);
+}
