@@ -36,6 +36,7 @@ nav:
       - how-to/backtest.md
       - how-to/from-sql.md
       - how-to/deploy-rules.md
+      - how-to/inspect.md
       - how-to/pause-and-reset.md
   - Operations:
       - operations/cluster.md
@@ -71,6 +72,7 @@ nav:
           - reference/api/pipeline-groups.md
           - reference/api/placement.md
           - reference/api/connectors.md
+          - reference/api/inspection.md
           - reference/api/cluster.md
           - reference/api/worker-api.md
       - reference/cli.md

@@ -73,7 +73,7 @@ parameters:
     description: Name of a dashboard file.
   for:
     schema: Count
-    description: Duration of the trace in seconds.
+    description: Duration of the stream in seconds.
     worker_description: Epoch of the pipeline instance that makes the request.
   force:
     schema: boolean
@@ -95,7 +95,7 @@ parameters:
     description: Return this many of the newest events instead of starting with the oldest.
   limit:
     schema: {type: integer, minimum: 1, maximum: LIMIT_PAGE_MAX}
-    description: Page size. The default is 100 for events and 50 for other lists.
+    description: Page size. The default is 100 for events and state, and 50 for other lists.
   name:
     schema: string
     description: Name of a connector.
@@ -119,13 +119,22 @@ parameters:
     description: Name of a pipeline instance, such as `px`, or `px#0` for a replica.
   rate:
     schema: Count
-    description: Maximum number of inputs to show per second.
+    description: Maximum number of inputs or outputs to show per second.
   since:
     schema: Count
     description: Return only events after this index.
   status:
     schema: {enum: worker_status}
     description: Return only workers with this status.
+  stream:
+    schema: string
+    description: Show only this stream.
+  key:
+    schema: string
+    description: Show only this partition key, or the composite keys with this component.
+  cursor:
+    schema: {pattern: "^[0-9]+-[0-9]+-[0-9]+$"}
+    description: The value of `next` in the previous page.
   subject:
     schema: string
     description: Return only events about this object. For a group, events about its pipelines are included.
@@ -290,6 +299,14 @@ coordinator:
     summary: Stream the inputs of a pipeline and their outcomes
     responses: {200: text/event-stream}
     errors: [group_not_found, pipeline_not_found]
+  pipeline_tail:
+    summary: Stream the outputs of all replicas of a pipeline
+    responses: {200: text/event-stream}
+    errors: [group_not_found, pipeline_not_found]
+  pipeline_state:
+    summary: List the state of a pipeline by key
+    responses: {200: StatePage}
+    errors: [group_not_found, pipeline_not_found, superseded]
   pipeline_operators:
     summary: List the operators of a pipeline with source positions and event counts
     responses: {200: Operators}
@@ -325,6 +342,21 @@ coordinator:
     request: ConnectorSpecUpdate
     responses: {200: ChangedConnector}
     errors: [connector_validation, connector_not_found, superseded]
+  connector_test:
+    summary: Test a saved or unsaved connector
+    request: ConnectorToTest
+    responses: {200: ConnectorTest}
+    errors: [connector_validation, connector_not_found, no_workers_available, routing_failed]
+  connector_sample:
+    summary: Sample the topics and payloads of a connector
+    request:
+      properties:
+        topic: string
+        seconds: {type: integer, minimum: 1, maximum: 8}
+        limit: {type: integer, minimum: 1, maximum: 1000}
+      optional: [topic, seconds, limit]
+    responses: {200: ConnectorSample}
+    errors: [connector_not_found, no_workers_available, routing_failed]
   connector_delete:
     summary: Delete an unused connector
     responses: {200: {properties: {deleted: {const: true}}}}
@@ -475,6 +507,36 @@ worker:
     summary: Poll the traced inputs of a pipeline and their outcomes
     responses: {200: Trace}
     errors: [pipeline_not_found, not_ready]
+  worker_api_pipeline_tail:
+    summary: Poll the outputs of a pipeline
+    request: {properties: {reader: string, stream: string, key: string, rate: Count}, optional: [reader, stream, key, rate]}
+    responses:
+      200:
+        properties:
+          {polls: integer, skipped: integer, events: string, streams: {items: string}, is_open: boolean, events_out: integer}
+        optional: [streams]
+    errors: [pipeline_not_found]
+  worker_api_pipeline_inspect:
+    summary: Read a page of the state of a pipeline
+    request:
+      properties: {stream: string, key: string, skips_replicated: boolean, limit: Count, position: Count}
+      optional: [stream, key, skips_replicated, limit, position]
+    responses:
+      200:
+        properties:
+          epoch: integer
+          streams: {items: string}
+          operators: {items: StateOperator}
+          entries: {items: StateEntry}
+          next: integer
+        optional: [next]
+    errors: [pipeline_not_found, not_ready]
+  worker_api_connector_try:
+    summary: Test a connector or sample its messages
+    request:
+      properties: {connector: object, topic: string, seconds: Count, limit: Count}
+      optional: [connector, topic, seconds, limit]
+    responses: {200: [ConnectorTest, ConnectorSample]}
   worker_api_pipeline_logs:
     summary: Stream the outputs of a pipeline
     responses: {200: text/event-stream}
@@ -818,6 +880,40 @@ schemas:
       description: [string, "null"]
     optional: [params, description]
   ConnectorSpecUpdate: {properties: *connector_spec, optional: [name, params, description]}
+  ConnectorToTest: {properties: *connector_spec, optional: [connector_type, params, description]}
+  ConnectorTest:
+    properties: &connector_test
+      {ok: boolean, error: [string, "null"], address: [string, "null"], worker_id: string, elapsed_ms: integer}
+  SampledTopic:
+    properties:
+      <<: &preview {topic: string, payload: string, encoding: {enum: [utf8, base64]}, bytes: integer, truncated: boolean}
+      count: integer
+  ConnectorSample:
+    properties:
+      <<: *connector_test
+      received: integer
+      topics: {items: SampledTopic}
+      topics_truncated: boolean
+      messages: {items: {properties: {<<: *preview, at: Time, retained: boolean}}}
+  StateOperator:
+    properties:
+      <<: &state_operator {stream: string, operator: string, position: integer, line: integer}
+      keys: integer
+  StateEntry:
+    properties:
+      <<: *state_operator
+      replica: integer
+      key: [string, number, boolean, array, object, "null"]
+      due: [Time, "null"]
+      incomplete: boolean
+      rows: {items: object}
+      rows_total: integer
+  StatePage:
+    properties:
+      operators: {items: StateOperator}
+      entries: {items: StateEntry}
+      next: [string, "null"]
+      unavailable: {items: {properties: {replica: integer, error: string}}}
 
   # Coordinators
   MemberAddress: {properties: *member_address}
@@ -941,6 +1037,7 @@ schemas:
       events_failed: integer
       outcomes: {additionalProperties: Count}
       inputs: {items: TracedInput}
+      deliveries: {items: object}
   Message: {properties: {topic: string, payload: string}, additionalProperties: true}
   Trial:
     properties: {valid: boolean, diagnostics: {items: Diagnostic}, results: {items: TrialResult}, omitted: Count}

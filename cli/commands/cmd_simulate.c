@@ -22,6 +22,7 @@
 #include "common/json/value.h"
 #include "common/net/base64.h"
 #include "worker/engine/explanation.h"
+#include "worker/engine/inspect.h"
 #include "worker/engine/rule_metrics.h"
 #include "worker/engine/time_field.h"
 
@@ -252,10 +253,24 @@ static bool is_same(const struct bytes_buffer *a, const struct bytes_buffer *b)
     return a->length == b->length && (a->length == 0 || memcmp(a->data, b->data, a->length) == 0);
 }
 
+#define INSPECTED_EVENTS 50u
+#define INSPECTED_KEYS 16u
+
+/* Reads the state as `perun state` does, so that the comparison also detects any side effect of inspection. */
+static void inspect_standby(const struct simulation *standby)
+{
+    OWNED(text_builder) page = {0};
+    struct json_writer w = json_writer_of(&page);
+    struct inspect_query query = {.limit = INSPECTED_KEYS};
+    inspect_operators(standby->file.pipeline, &query, &w);
+    (void)inspect_entries(standby->file.pipeline, &query, standby->now_ms, &w);
+}
+
 static void compare_with_standby(struct simulation *s, const char *when)
 {
     struct simulation *f = s->standby;
     OWNED(bytes_buffer) primary_state = {0}, standby_state = {0};
+    if (s->events <= INSPECTED_EVENTS) inspect_standby(f);
     pipeline_write_state(s->file.pipeline, &primary_state);
     pipeline_write_state(f->file.pipeline, &standby_state);
     bool has_same_outputs = is_same(&s->recorded, &f->recorded);

@@ -15,6 +15,7 @@
 #include "common/base/limits.h"
 #include "common/base/mem.h"
 #include "common/net/loop.h"
+#include "cli/monitor/inspect_view.h"
 
 #define POLL_MS 50u
 #define RECONNECT_MS 250u /* Delay between attempts to open a stream. */
@@ -22,6 +23,7 @@
 /* Time spent measuring the input rate for the header line. Other output is buffered until then. */
 #define MEASURE_MS 1000u
 #define NAMES_SHOWN 20u /* Maximum number of pipeline names listed in a "not found" error. */
+#define SLOW_DELIVERY_MS 2000u /* A delivery that takes this long may have been shown as pending. */
 #define OUTCOME_COLUMNS 46u
 #define TOPIC_COLUMNS 8u /* The topic and payload are omitted if fewer columns than this remain. */
 
@@ -216,6 +218,35 @@ static void add_input(const struct traced *traced, const struct json *input)
     text_append_char(out, '\n');
 }
 
+/* Formats an output with the response of its sink. The line of an input already shows its successful outputs. */
+static void add_delivery(const struct traced *traced, const struct json *delivery)
+{
+    OWNED(text_builder) verdict = {0}, output = {0};
+    struct text status = text_of(json_text_or(delivery, "status", ""));
+    const char *response = json_text_or(delivery, "response", NULL);
+    enum screen_colour colour = text_is(status, "refused")   ? SCREEN_RED
+                                : text_is(status, "pending") ? SCREEN_YELLOW
+                                                             : SCREEN_GREEN;
+    uint64_t after_ms = json_u64_or(delivery, "after_ms", 0);
+    if (colour == SCREEN_GREEN && after_ms < SLOW_DELIVERY_MS &&
+        strcmp(json_text_or(delivery, "cause", ""), "input") == 0)
+        return;
+    if (text_is(status, "no_sink"))
+        text_append_cstr(&verdict, "result without a sink");
+    else if (text_is(status, "refused"))
+        text_append_format(&verdict, "refused: %s", response != NULL ? response : "an operator key shows the response");
+    else
+        text_append_format(&verdict, "%s after %" PRIu64 " ms", status.data, after_ms);
+    inspect_view_append_output(&output, delivery);
+    screen_sanitize(&verdict);
+    screen_sanitize(&output);
+    size_t used = screen_width(text_builder_view(&verdict));
+    (void)begin_line(traced, json_text_or(delivery, "at", ""));
+    screen_append_coloured(&traced->trace->lines, colour, text_builder_view(&verdict));
+    text_append_format(&traced->trace->lines, "%*s  %s\n", used < OUTCOME_COLUMNS ? (int)(OUTCOME_COLUMNS - used) : 0,
+                       "", output.data);
+}
+
 /* Adds a status notice to the trace, or prints it to stderr in JSON mode. If `at` is NULL, uses the current time. */
 PRINTF_LIKE(3, 4) static void add_notice(const struct traced *traced, const char *at, const char *format, ...)
 {
@@ -314,6 +345,8 @@ static void on_event(void *arg, struct stream_event *received)
         add_json(traced, event, data);
     else if (text_is(event, "input"))
         add_input(traced, data);
+    else if (text_is(event, "delivery"))
+        add_delivery(traced, data);
     else if (text_is(event, "moved"))
         add_migration_notice(traced, data);
     else if (text_is(event, "waiting"))
@@ -444,13 +477,6 @@ static int execute(struct client *client, char *const *arguments)
 
 int cmd_trace(int argc, char **argv)
 {
-    static const struct client_command command = {.name = "trace",
-                                                  .rows = option_rows,
-                                                  .rows_count = ARRAY_COUNT(option_rows),
-                                                  .arguments_count = 2,
-                                                  .optional_count = 1,
-                                                  .usage =
-                                                      "expected a group name, optionally followed by a pipeline name",
-                                                  .execute = execute};
+    struct client_command command = inspect_view_command("trace", option_rows, ARRAY_COUNT(option_rows), execute);
     return client_run(&command, &(struct trace_options){0}, argc, argv);
 }

@@ -4,6 +4,7 @@
 #include "common/base/clock.h"
 #include "common/base/mem.h"
 #include "coordinator/api/api_common.h"
+#include "coordinator/api/inspect.h"
 
 static void put_connector(struct json_writer *w, const void *item, const struct request *req)
 {
@@ -284,4 +285,103 @@ void api_connector_delete(struct request *req)
     struct command *command = request_command(req, COMMAND_CONNECTOR_DELETED);
     command->connector_deleted.name = command_text(command, text_of(req->args[0]));
     request_propose(req, command, on_deleted);
+}
+
+/* ---- Testing a connector and sampling its messages ---- */
+struct sample_request {
+    struct text topic;
+    uint64_t seconds, limit;
+};
+
+/* Prefers a worker that already uses the connector, since other workers may lack its secrets or a route to its peer. */
+static const struct worker *choose_worker(const struct control *control, const char *connector)
+{
+    MAP_EACH (entry, &control->instances) {
+        const struct instance *instance = entry->value;
+        if (instance_uses(instance, connector) && inspect_is_reachable(instance->current.worker))
+            return instance->current.worker;
+    }
+    MAP_EACH (entry, &control->workers) {
+        const struct worker *worker = entry->value;
+        if (worker->status == WORKER_READY && inspect_is_reachable(worker)) return worker;
+    }
+    return NULL;
+}
+
+static void on_tried(void *arg, const struct http_response *response)
+{
+    struct request *req = arg;
+    OWNED(text_builder) why = {0};
+    struct json *reply = inspect_parse_reply(response, &why);
+    if (reply != NULL)
+        request_respond(req, 200, response->body);
+    else
+        request_fail(req, response->status == 503 ? 503 : 502,
+                     response->status == 503 ? "overloaded" : "routing_failed",
+                     "Worker '%s' could not try the connector: %s", (const char *)req->state, text_builder_cstr(&why));
+    json_free(reply);
+}
+
+/* `sample` is NULL for a test. */
+static void try_on_worker(struct request *req, const struct connector_spec *spec, const struct sample_request *sample)
+{
+    OWNED(text_builder) body = {0};
+    struct json_writer w = json_writer_of(&body);
+    const struct worker *worker = choose_worker(backend_control(req->backend), spec->name);
+    if (worker == NULL) {
+        request_fail(req, 503, "no_workers_available",
+                     "Connectors are tried from a worker, but none is ready; start a worker");
+        return;
+    }
+    json_begin_object(&w);
+    json_put_key(&w, "connector");
+    connector_spec_write(&w, spec, true);
+    if (sample != NULL) {
+        json_field_text(&w, "topic", sample->topic);
+        json_field_u64(&w, "seconds", sample->seconds);
+        json_field_u64(&w, "limit", sample->limit);
+    }
+    json_end_object(&w);
+    req->state = request_copy(req, worker->id);
+    (void)inject_call(req, worker, NULL, "connectors/try", text_builder_view(&body), on_tried, req);
+}
+
+void api_connector_test(struct request *req)
+{
+    OWNED(connector_spec) spec = {0};
+    OWNED(text_builder) why = {0};
+    struct text name;
+    if (!api_body_text(req, "name", &name)) return;
+    const struct connector *stored = control_connector(backend_control(req->backend), name.data);
+    if (json_count(req->body) == 1 && stored == NULL) {
+        request_fail(req, 404, "connector_not_found", "There is no connector '%s'", name.data);
+    } else if (json_count(req->body) == 1) {
+        try_on_worker(req, &stored->spec, NULL);
+    } else if (read_connector(req, stored, &spec)) {
+        if (connector_spec_check_references(&spec, stored == NULL ? NULL : &stored->spec, &why) == 0)
+            try_on_worker(req, &spec, NULL);
+        else
+            request_fail(req, 400, "connector_validation", "%s", text_builder_cstr(&why));
+    }
+}
+
+/* Reads an optional field of the body. On error, responds with 400 and returns false. */
+static bool read_count(struct request *req, const char *name, unsigned max, uint64_t *out)
+{
+    const struct json *value = json_get(req->body, name);
+    if (value == NULL || (api_is_u64(value, out) && *out >= 1 && *out <= max)) return true;
+    request_fail(req, 400, "invalid_request", "%s must be an integer from 1 to %u", name, max);
+    return false;
+}
+
+void api_connector_sample(struct request *req)
+{
+    enum { SECONDS_MAX = 8, MESSAGES_MAX = 1000 };
+    struct sample_request sample = {.topic = TEXT("#"), .seconds = 3, .limit = 100};
+    const struct connector *stored = connector_of_path(req);
+    if (stored == NULL || !api_body_fields(req, "topic seconds limit")) return;
+    if (json_get(req->body, "topic") != NULL && !api_body_text(req, "topic", &sample.topic)) return;
+    if (read_count(req, "seconds", SECONDS_MAX, &sample.seconds) &&
+        read_count(req, "limit", MESSAGES_MAX, &sample.limit))
+        try_on_worker(req, &stored->spec, &sample);
 }

@@ -85,14 +85,16 @@ const char *inject_error(const struct http_response *response)
     return response->error_detail != NULL ? response->error_detail : err_text(response->error);
 }
 
-static struct http_client_request *call_worker(struct request *req, const struct worker *worker,
+struct http_client_request *inject_call_within(struct request *req, const struct worker *worker,
                                                const char *pipeline_id, const char *verb, struct text body,
                                                uint32_t timeout_ms, http_done_fn done, void *arg)
 {
     OWNED(text_builder) url = {0};
     struct text address = text_of(worker->address);
     while (address.length > 0 && address.data[address.length - 1] == '/') address.length--;
-    text_append_format(&url, "%.*s/api/v1/pipelines/%s/%s", TEXT_ARGS(address), pipeline_id, verb);
+    text_append_format(&url, "%.*s/api/v1/", TEXT_ARGS(address));
+    if (pipeline_id != NULL) text_append_format(&url, "pipelines/%s/", pipeline_id);
+    text_append_cstr(&url, verb);
     /* Not allocated in the request's arena, because a trace can keep polling for hours. */
     struct call_context *call_context = mem_zalloc(sizeof *call_context);
     *call_context = (struct call_context){.worker_id = mem_strdup(worker->id), .done = done, .arg = arg};
@@ -117,11 +119,12 @@ struct http_client_request *inject_call(struct request *req, const struct worker
 {
     uint64_t left_ms = request_left_ms(req) + 1;
     if (body.length == 0 && left_ms > GET_TIMEOUT_MS_MAX) left_ms = GET_TIMEOUT_MS_MAX;
-    return call_worker(req, worker, pipeline_id, verb, body, (uint32_t)left_ms, done, arg);
+    return inject_call_within(req, worker, pipeline_id, verb, body, (uint32_t)left_ms, done, arg);
 }
 
 struct http_client_request *inject_get(struct request *req, const struct instance *instance, const char *verb,
                                        uint32_t timeout_ms, http_done_fn done)
 {
-    return call_worker(req, inject_runner(instance), instance->pipeline_id, verb, TEXT(""), timeout_ms, done, req);
+    return inject_call_within(req, inject_runner(instance), instance->pipeline_id, verb, TEXT(""), timeout_ms, done,
+                              req);
 }

@@ -22,6 +22,10 @@ const char *inject_error(const struct http_response *response);
  * body is empty. If a server other than that worker responds, `done` receives ERR_PROTOCOL. */
 struct http_client_request *inject_call(struct request *req, const struct worker *worker, const char *pipeline_id,
                                         const char *verb, struct text body, http_done_fn done, void *arg);
+/* Like inject_call, with a timeout of its own. If pipeline_id is NULL, it calls {address}/api/v1/{verb}. */
+struct http_client_request *inject_call_within(struct request *req, const struct worker *worker,
+                                               const char *pipeline_id, const char *verb, struct text body,
+                                               uint32_t timeout_ms, http_done_fn done, void *arg);
 /* Sends a GET to the worker of a running instance. `done` receives req as its argument. */
 struct http_client_request *inject_get(struct request *req, const struct instance *instance, const char *verb,
                                        uint32_t timeout_ms, http_done_fn done);

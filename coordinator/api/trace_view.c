@@ -84,6 +84,23 @@ static bool is_shown(const struct trace_view *view, const struct json *input)
            (outcome == OUTCOME_COUNT || (matches_line && (view->filter.outcomes >> outcome & 1) != 0));
 }
 
+/* ---- Delivery events ---- */
+static void put_delivery(struct trace_view *view, const struct json *delivery)
+{
+    static const char *const general[] = {"at", "stream", "connector", "cause", "status", "after_ms"};
+    /* A sink's response may quote the payload. */
+    static const char *const sensitive[] = {"key", "topic", "payload", "encoding", "bytes", "truncated", "response"};
+    bool is_refused = strcmp(json_text_or(delivery, "status", ""), "refused") == 0;
+    uint32_t outcomes = 1u << OUTCOME_EMITTED | (is_refused ? 1u << OUTCOME_FAILED : 0);
+    if (view->filter.line != 0 || (view->filter.outcomes & outcomes) == 0) return;
+    if (view->deliveries_in_second++ >= view->filter.rate) return;
+    struct json_writer w = trace_view_begin(view, "delivery");
+    for (size_t i = 0; i < ARRAY_COUNT(general); i++) json_field_value(&w, general[i], json_get(delivery, general[i]));
+    for (size_t i = 0; i < ARRAY_COUNT(sensitive); i++)
+        json_field_value(&w, sensitive[i], view->filter.has_payloads ? json_get(delivery, sensitive[i]) : NULL);
+    trace_view_end(&w);
+}
+
 /* ---- Summary events ---- */
 /* Counts one occurrence of a reason. `reason` is NULL if only its text is available. */
 static void count_rule(struct trace_view *view, enum outcome outcome, const char *text, const struct json *reason)
@@ -172,7 +189,7 @@ void trace_view_add_response(struct trace_view *view, const struct json *respons
         if (counts[i] > view->counted[i]) view->outcomes[i] += counts[i] - view->counted[i];
         view->counted[i] = counts[i];
     }
-    if (view->second != now_ms / 1000) view->shown_in_second = 0;
+    if (view->second != now_ms / 1000) view->shown_in_second = view->deliveries_in_second = 0;
     view->second = now_ms / 1000;
     for (const struct json *input = json_first(json_get(response, "inputs")); input != NULL; input = json_next(input)) {
         view->explained++;
@@ -182,6 +199,8 @@ void trace_view_add_response(struct trace_view *view, const struct json *respons
         view->shown_in_second++;
         put_input(view, input);
     }
+    for (const struct json *at = json_first(json_get(response, "deliveries")); at != NULL; at = json_next(at))
+        put_delivery(view, at);
     if (view->explained + count_inputs(view) > 0) trace_view_summarize(view, now_ms);
 }
 

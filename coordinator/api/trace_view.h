@@ -18,7 +18,7 @@ struct trace_view {
     struct trace_filter filter;
     struct text_builder out; /* Events that have not been sent yet. */
     uint64_t counted[OUTCOME_COUNT]; /* The worker's counters in its last response. */
-    uint64_t second, shown_in_second; /* State of the rate limit. */
+    uint64_t second, shown_in_second, deliveries_in_second; /* State of the rate limit. */
     uint64_t summarized_ms; /* Time of the last `reasons` event. The fields below accumulate from that time. */
     uint64_t outcomes[OUTCOME_COUNT], explained, shown;
     struct map rules; /* The values are struct outcome_reason. */
@@ -26,7 +26,7 @@ struct trace_view {
 
 /* Uses the counters in `response` as the baseline for later responses. NULL sets the baseline to 0. */
 void trace_view_set_baseline(struct trace_view *view, const struct json *response);
-/* Appends an `input` event for each matching input in the response, followed by a `reasons` summary. */
+/* Appends an `input` event or a `delivery` event for each matching record, followed by a `reasons` summary. */
 void trace_view_add_response(struct trace_view *view, const struct json *response, uint64_t now_ms);
 /* Appends a `reasons` event that summarizes the inputs since the previous summary. */
 void trace_view_summarize(struct trace_view *view, uint64_t now_ms);

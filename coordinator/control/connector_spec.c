@@ -155,6 +155,23 @@ static int unmask(struct connector_spec *spec, const struct connector_spec *stor
     return changed_param == NULL ? 0 : refuse_destination_change(why, secret, changed_param);
 }
 
+int connector_spec_check_references(const struct connector_spec *spec, const struct connector_spec *stored,
+                                    struct text_builder *why)
+{
+    bool is_same_destination = stored != NULL && find_destination_change(spec, stored) == NULL;
+    for (uint32_t i = 0; i < spec->params.count; i++) {
+        const char *name = spec->params.items[i].key;
+        struct text value = text_of(spec->params.items[i].value);
+        if (!text_starts_with(value, "env:") && !text_starts_with(value, "file:")) continue;
+        if (!is_same_destination || !text_is(value, label_get(&stored->params, name)))
+            return refuse(
+                why, ERR_INVALID, name,
+                "refers to a secret of the workers, which a test does not send to a new destination; save the "
+                "connector and then test it");
+    }
+    return 0;
+}
+
 static int check_param(const char *type, const struct label *param, struct text_builder *why)
 {
     const struct connector_rule *rule = connector_rule_find(text_of(type), text_of(param->key));

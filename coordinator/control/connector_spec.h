@@ -19,6 +19,11 @@ struct connector_spec { /* The user-supplied part of a connector. Free it with c
  * connector_validation). */
 MUST_CHECK int connector_spec_parse(struct connector_spec *out, const struct json *body, const char *path_name,
                                     const struct connector_spec *stored, struct text_builder *why);
+/* Checks a definition that is used without being saved, and that therefore leaves no audit record. Returns ERR_INVALID
+ * with a message in *why if it has an "env:" or "file:" reference that `stored` does not already send to the same
+ * destination. `stored` may be NULL. */
+MUST_CHECK int connector_spec_check_references(const struct connector_spec *spec, const struct connector_spec *stored,
+                                               struct text_builder *why);
 /* Writes the connector as a JSON object. Secrets appear as "***" unless `with_secrets` is set. Set it only when sending
  * to a worker that uses the connector. */
 void connector_spec_write(struct json_writer *w, const struct connector_spec *spec, bool with_secrets);

@@ -39,6 +39,14 @@ def test_viewer_trace_excludes_payloads_and_closes_on_key_reload(keyed_cluster):
     connection.close()
 
 
+def test_viewer_cannot_read_event_data(keyed_cluster):
+    api = Api(keyed_cluster.coordinators[0].url, "k-view")
+    for path in ("pipelines/g/p/tail", "pipelines/g/p/state"):
+        assert_error(api.get(path), 403, "forbidden")
+    for path in ("connectors/test", "connectors/mq/sample"):
+        assert_error(api.post(path, {}), 403, "forbidden")
+
+
 def test_sighup_reloads_keys_and_ignores_an_invalid_file(keyed_cluster):
     coordinator = keyed_cluster.coordinators[0]
     assert (

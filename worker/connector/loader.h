@@ -5,7 +5,8 @@
 #include "worker/connector/record.h"
 
 struct loader { /* The first member of each implementation's struct. */
-    void (*cancel)(struct loader *loader, const char *reason); /* Fails the load, unless it has already ended. */
+    /* Ends the load, unless it has already ended. on_done receives `reason`, which may be NULL. */
+    void (*cancel)(struct loader *loader, const char *reason);
 };
 
 struct load_request { /* Callbacks never run inside source_ops.load or loader.cancel. */

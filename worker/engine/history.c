@@ -4,6 +4,7 @@
 
 #include "common/base/mem.h"
 #include "worker/engine/retained_event.h"
+#include "worker/engine/cell_view.h"
 
 /* ---- prev() ---- */
 /* The history of one expression. The ring has one extra slot so that storing the current value does not overwrite a
@@ -90,10 +91,26 @@ static void prev_convert(const struct conversion *c, uint32_t area, struct recor
                           &from.values[(*(uint64_t *)from.bytes + size - back) % size]);
     }
 }
+/* Each row has the latest values of one expression, newest first. */
+static void prev_inspect(struct cell_view *view)
+{
+    const struct history *history = view->stage->context;
+    const uint64_t *seen = cell_bytes(&view->stage->store, view->cell);
+    for (uint32_t i = 0; i < view->stage->op->prev->values_count; i++) {
+        struct ring ring = history->rings[i];
+        struct value values[INSPECT_ROWS_MAX];
+        uint32_t count = 0;
+        for (; count < ring.size - 1 && count < INSPECT_ROWS_MAX; count++)
+            values[count] =
+                cell_view_stored(view, &view->cell->head[ring.first + (seen[i] + ring.size - 1 - count) % ring.size]);
+        cell_view_value_row(view, "previous", value_array(values, count));
+    }
+}
 const struct operator_class prev_class = {.open = prev_open,
                                           .close = prev_close,
                                           .on_event = prev_on_event,
                                           .describe = prev_describe,
+                                          .inspect = prev_inspect,
                                           .convert_record = prev_convert};
 
 /* ---- Changed ---- */
@@ -197,8 +214,16 @@ static bool changed_validate(struct pipeline *p, const struct stage *stage, stru
     (void)p;
     return has_fields && clock_is_valid(forwarded->at_ms) && state_has_values(stage, cell);
 }
-const struct operator_class changed_class = {
-    .open = changed_open, .on_event = changed_on_event, .shift = changed_shift, .validate = changed_validate};
+static void changed_inspect(struct cell_view *view)
+{
+    for (uint32_t i = 0; i < view->stage->store.layout.head.values; i++)
+        cell_view_value_row(view, "value", cell_view_stored(view, &view->cell->head[i]));
+}
+const struct operator_class changed_class = {.open = changed_open,
+                                             .on_event = changed_on_event,
+                                             .shift = changed_shift,
+                                             .validate = changed_validate,
+                                             .inspect = changed_inspect};
 
 /* ---- Distinct, with one cell per partition and value ---- */
 /* Returns the event's non-null fields as a map, so that null and missing fields produce the same key. */
@@ -225,7 +250,15 @@ static bool distinct_on_event(struct pipeline *p, struct stage *stage, const str
     if (cell != NULL) stage_renew(p, cell);
     return stage->store.count != count;
 }
-const struct operator_class distinct_class = {.on_event = distinct_on_event};
+/* Arrays and maps cannot be decoded from the key, so they have no row. */
+static void distinct_inspect(struct cell_view *view)
+{
+    struct key key = cell_key(&view->stage->store, view->cell);
+    struct bytes in = bytes_of(key.data, key.length);
+    struct value seen;
+    if (key_read_component(&in, &seen) && seen.kind == (uint8_t)key.data[0]) cell_view_value_row(view, "value", seen);
+}
+const struct operator_class distinct_class = {.on_event = distinct_on_event, .inspect = distinct_inspect};
 
 /* ---- Limit ---- */
 static void limit_open(struct stage *stage, struct store_layout *layout)
@@ -249,7 +282,12 @@ static bool limit_validate(struct pipeline *p, const struct stage *stage, struct
     (void)p;
     return *forwarded >= 0; /* The count exceeds the limit if an update has lowered the limit. */
 }
-const struct operator_class limit_class = {.open = limit_open, .on_event = limit_on_event, .validate = limit_validate};
+static void limit_inspect(struct cell_view *view)
+{
+    cell_view_value_row(view, "forwarded", value_int(*(int64_t *)cell_bytes(&view->stage->store, view->cell)));
+}
+const struct operator_class limit_class = {
+    .open = limit_open, .on_event = limit_on_event, .validate = limit_validate, .inspect = limit_inspect};
 
 /* ---- Debounce and throttle, which buffer the latest event per partition ---- */
 static void pending_open(struct stage *stage, struct store_layout *layout)
@@ -272,6 +310,11 @@ static bool pending_validate(struct pipeline *p, const struct stage *stage, stru
     return key_is_valid(cell_key(&stage->store, cell)) && retained_event_is_valid(p, cell->head);
 }
 
+static void pending_inspect(struct cell_view *view)
+{
+    cell_view_event_row(view, view->cell->head);
+}
+
 static bool debounce_on_event(struct pipeline *p, struct stage *stage, const struct event *event)
 {
     struct cell *cell = stage_admit(p, stage, p->key);
@@ -289,6 +332,7 @@ static void debounce_on_timer(struct pipeline *p, struct stage *stage, struct ce
 const struct operator_class debounce_class = {.open = pending_open,
                                               .on_event = debounce_on_event,
                                               .on_timer = debounce_on_timer,
+                                              .inspect = pending_inspect,
                                               .convert_cell = conversion_retime_cell,
                                               .flush = emit_pending,
                                               .validate = pending_validate};
@@ -319,6 +363,7 @@ static void throttle_on_timer(struct pipeline *p, struct stage *stage, struct ce
 const struct operator_class throttle_class = {.open = pending_open,
                                               .on_event = throttle_on_event,
                                               .on_timer = throttle_on_timer,
+                                              .inspect = pending_inspect,
                                               .convert_cell = conversion_retime_cell,
                                               .flush = emit_pending,
                                               .validate = pending_validate};

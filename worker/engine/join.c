@@ -5,6 +5,7 @@
 
 #include "common/base/mem.h"
 #include "worker/engine/capture.h"
+#include "worker/engine/cell_view.h"
 
 #define NO_EVENT INT64_MIN
 
@@ -304,6 +305,30 @@ static void join_convert_record(const struct conversion *c, uint32_t area, struc
         retime(c, &((struct side *)new.bytes)[i].latest);
 }
 
+/* ---- Inspection ---- */
+static void inspect_event(struct cell_view *view, const struct stored_event *stored, const struct retained *values)
+{
+    const struct program_join *join = view->stage->op->join;
+    if (stored->expires_ms < view->p->vm.now_ms && !stage_is_paused(view->stage)) return;
+    if (stored->expires_ms == NO_EVENT || !cell_view_begin_row(view)) return;
+    json_field_text(view->w, "input", join->sides[stored->side].name);
+    cell_view_time(view, "expires", stored->expires_ms);
+    cell_view_value(view, "values",
+                    cell_view_captured(view, join->captures, join->captures_count, stored->side, values));
+    json_end_object(view->w);
+}
+static void join_inspect(struct cell_view *view)
+{
+    const struct stage *stage = view->stage;
+    const struct side *sides = cell_bytes(&stage->store, view->cell);
+    for (uint32_t i = 0; i < stage->op->join->sides_count; i++) {
+        struct stored_event latest = {.expires_ms = sides[i].latest.expires_ms, .side = (uint16_t)i};
+        inspect_event(view, &latest, view->cell->head);
+    }
+    for (uint32_t i = 0, count = cell_view_limit_rows(view); i < count; i++)
+        inspect_event(view, row_event(stage, view->cell, i), cell_row(&stage->store, view->cell, i));
+}
+
 const struct operator_class join_class = {.open = join_open,
                                           .close = join_close,
                                           .on_event = join_on_event,
@@ -311,6 +336,7 @@ const struct operator_class join_class = {.open = join_open,
                                           .shift = join_shift,
                                           .on_timer = join_on_timer,
                                           .validate = join_validate,
+                                          .inspect = join_inspect,
                                           .describe = join_describe,
                                           .convert_record = join_convert_record,
                                           .convert_cell = conversion_retime_cell};

@@ -7,6 +7,7 @@
 #include "worker/engine/streams.h"
 #include "worker/engine/time_field.h"
 #include "worker/engine/topic_index.h"
+#include "worker/engine/cell_view.h"
 
 /* The values of a row's cell. For a file, ROW_FIELDS is an index into program_table.rows. */
 enum { ROW_TOPIC = TOPIC_INDEX_VALUE, ROW_FIELDS, ROW_HAS_PARTS, ROW_VALUES };
@@ -152,7 +153,16 @@ static bool table_validate(struct pipeline *p, const struct stage *stage, struct
     return state_has_values(stage, cell);
 }
 
-const struct operator_class lookup_class = {.open = table_open, .on_event = table_on_row, .validate = table_validate};
+static void table_inspect(struct cell_view *view)
+{
+    const struct program_lookup *lookup = view->stage->op->lookup;
+    struct value row = cell_view_stored(view, &view->cell->head[ROW_FIELDS]);
+    if (lookup->kind == PROGRAM_TABLE_FILE) row = file_row(&view->p->vm.work, lookup->table, row.integer);
+    cell_view_value_row(view, "values", row);
+}
+
+const struct operator_class lookup_class = {
+    .open = table_open, .on_event = table_on_row, .validate = table_validate, .inspect = table_inspect};
 
 static bool matches_message(const struct pipeline *p, const struct table *table)
 {

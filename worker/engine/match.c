@@ -1014,6 +1014,7 @@ const struct operator_class match_class = {.open = match_open,
                                            .shift = match_shift,
                                            .on_timer = match_on_timer,
                                            .validate = match_validate,
+                                           .inspect = match_inspect,
                                            .describe = match_describe,
                                            .convert_record = match_convert_record,
                                            .convert_cell = match_convert_cell};

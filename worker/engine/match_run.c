@@ -4,6 +4,7 @@
 #include <math.h>
 
 #include "worker/engine/capture.h"
+#include "worker/engine/cell_view.h"
 
 /* ---- Clock steps ---- */
 void match_shift(struct pipeline *p, struct stage *stage, struct cell *cell, int64_t by_ms)
@@ -130,4 +131,32 @@ void match_convert_record(const struct conversion *c, uint32_t area, struct reco
     }
     ((struct run *)new.bytes)->bound = (double)NAN;
     convert_deadline(c, old, new.bytes);
+}
+
+/* ---- Inspection ---- */
+static void inspect_steps(const struct cell_view *view, const struct run *run, const struct retained *row)
+{
+    const struct match *m = view->stage->context;
+    const struct program_match *program = m->program;
+    json_field_array(view->w, "matched");
+    for (uint32_t i = 0; i < program->steps_count; i++) {
+        uint8_t last = run->last_step[program->steps[i].group];
+        if (last == NO_STEP || i > last) continue;
+        json_begin_object(view->w);
+        json_field_u64(view->w, "step", i + 1);
+        if (program->steps[i].name.length > 0) json_field_text(view->w, "name", program->steps[i].name);
+        if (m->counts[i] != PROGRAM_NONE) cell_view_value(view, "count", cell_view_stored(view, &row[m->counts[i]]));
+        cell_view_value(view, "values", cell_view_captured(view, program->captures, program->captures_count, i, row));
+        json_end_object(view->w);
+    }
+    json_end_array(view->w);
+}
+void match_inspect(struct cell_view *view)
+{
+    for (uint32_t i = 0, count = cell_view_limit_rows(view); i < count && cell_view_begin_row(view); i++) {
+        const struct run *run = run_at(view->stage, view->cell, i);
+        cell_view_time(view, "expires", run->deadline_ms);
+        inspect_steps(view, run, cell_row(&view->stage->store, view->cell, i));
+        json_end_object(view->w);
+    }
 }

@@ -54,3 +54,4 @@ void match_shift(struct pipeline *p, struct stage *stage, struct cell *cell, int
 bool match_validate(struct pipeline *p, const struct stage *stage, struct cell *cell);
 void match_describe(const struct program *program, const struct stage *stage, struct schema *schema);
 void match_convert_record(const struct conversion *c, uint32_t area, struct record_view old, struct record_view new);
+void match_inspect(struct cell_view *view);

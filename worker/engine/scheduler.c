@@ -94,7 +94,9 @@ static inline void fire(struct pipeline *p, struct stage *stage, int64_t due_ms)
     p->window_end_ms = stage->timing.emits_windows ? due_ms : STORE_NEVER;
     if (stage->ordering != NULL && stage->timing.order == TIMING_ORDERED) ordering_on_timer(p, stage, cell, due_ms);
     select_cell(p, stage, cell);
+    p->timers_firing++;
     stage->class->on_timer(p, stage, cell, due_ms);
+    p->timers_firing--;
     stage_check_interrupt(p, stage);
     p->window_end_ms = STORE_NEVER;
 }

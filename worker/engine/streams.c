@@ -6,12 +6,6 @@
 #include "worker/engine/reason.h"
 #include "worker/engine/unnest.h"
 
-struct output_context { /* The target of pipeline_output.event. */
-    struct work *work;
-    const struct event *event;
-    bool is_incomplete;
-};
-
 /* ---- Outputs ---- */
 /* Initializes an output, except for the payload and the fields that deliver_output() sets. Fields are assigned
  * individually because zeroing the whole struct takes longer than the rest of the output path. */
@@ -28,7 +22,7 @@ static inline void begin_output(struct pipeline_output *output, enum pipeline_ou
 
 static void deliver_output(struct pipeline *p, struct pipeline_output *output, const struct event *event)
 {
-    struct output_context context = {.work = &p->vm.work, .event = event, .is_incomplete = p->is_incomplete};
+    struct output_context context = {.p = p, .event = event, .is_incomplete = p->is_incomplete};
     output->stream = p->program->streams[p->vm.work.stream].name;
     output->event = &context;
     output->event_type = event->type;
@@ -54,7 +48,8 @@ void pipeline_output_fields(const struct pipeline_output *output, struct text_bu
         text_append(out, TEXT("{}"));
         return;
     }
-    if (event_append_fields(context->work, context->event, out) && context->is_incomplete) append_incomplete(out);
+    if (event_append_fields(&context->p->vm.work, context->event, out) && context->is_incomplete)
+        append_incomplete(out);
 }
 
 /* Serializes the event. Returns false if it is too large or too deeply nested. */

@@ -17,6 +17,7 @@
 #include "worker/engine/vm.h"
 #include "worker/engine/watermark.h"
 
+struct cell_view;
 struct pipeline;
 struct stage;
 /* The callbacks of a stateful operator. The operator must keep all of its state in the stage's store. */
@@ -49,6 +50,7 @@ struct operator_class {
     void (*convert_record)(const struct conversion *c, uint32_t area, struct record_view old, struct record_view new);
     /* Adjusts the timer of a converted cell, or removes the cell. It runs before `validate`. May be NULL. */
     void (*convert_cell)(const struct conversion *c, struct cell *cell);
+    void (*inspect)(struct cell_view *view); /* Describes a cell for users. May be NULL. See cell_view.h. */
 };
 struct stage { /* The runtime instance of one operator in a stream. */
     const struct program_operator *op;
@@ -75,6 +77,12 @@ struct stage { /* The runtime instance of one operator in a stream. */
     /* If a stream's first condition is tested during routing, events_in omits those events. See stats.c. */
     _Atomic uint64_t events_in, events_out, events_late;
     _Atomic uint64_t partitions, bytes, rejected; /* Store statistics as of the last pipeline_measure(). */
+};
+
+struct output_context { /* The target of pipeline_output.event. */
+    struct pipeline *p;
+    const struct event *event;
+    bool is_incomplete;
 };
 
 struct pending_events { /* The unprocessed events of a message that contains several. */
@@ -191,6 +199,7 @@ struct pipeline {
     int64_t due_ms; /* Lower bound for the time of the next timer. */
     int64_t review_ms; /* Wall-clock time of the next pool_review(). Not included in snapshots. */
     int64_t imported_clock_ms; /* The latest clock among the snapshots imported during a rescale, or 0. */
+    uint32_t timers_firing; /* Number of nested timer callbacks in progress. */
     int64_t advance_target_ms; /* Target time of the current clock_advance(). */
     struct event_time *event_time; /* NULL if the pipeline uses arrival time. */
     struct key key; /* Partition key of the current event. The length is 0 if there is none. */
@@ -432,6 +441,7 @@ static inline void event_time_note_pending(struct pipeline *p, int64_t time_ms)
 void event_time_reset(struct pipeline *p);
 
 /* ---- window.c ---- */
+struct key window_result_key(const struct stage *stage, const struct cell *cell); /* The key of the results. */
 int64_t window_start_of(const struct stage *stage, int64_t end_ms); /* For a tumbling or sliding time window. */
 
 /* ---- streams.c ---- */

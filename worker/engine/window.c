@@ -21,6 +21,7 @@
 #include "worker/engine/aggregate.h"
 #include "worker/engine/retained_event.h"
 #include "worker/engine/sort.h"
+#include "worker/engine/cell_view.h"
 
 #define GROUP_TAG '\xff' /* First byte of a group's key. No encoded value starts with this byte. */
 #define COMPACT_EXPIRED_MIN 64u
@@ -460,14 +461,21 @@ static inline int64_t first_end(const struct stage *stage, const struct cell *ce
 }
 
 /* ---- Results ---- */
+/* Builds the result from the aggregates in window.given. */
+static inline bool build_result(struct pipeline *p, const struct stage *stage, struct key key, const struct event *base,
+                                struct event *result)
+{
+    const struct window *w = stage->context;
+    w->given[0] = key_is_set(key) ? key_value(&p->vm.work, key) : value_null();
+    p->vm.given = w->given;
+    return build_run(stage->build, &p->vm, base, result);
+}
 static void emit_result(struct pipeline *p, struct stage *stage, struct key key)
 {
     const struct window *w = stage->context;
     struct event base, result;
     event_init(&base, stage->op->type, stage->timing.is_time_window ? stage->now_ms : p->vm.now_ms);
-    w->given[0] = key_is_set(key) ? key_value(&p->vm.work, key) : value_null();
-    p->vm.given = w->given;
-    if (!build_run(stage->build, &p->vm, w->current != NULL ? w->current : &base, &result)) return;
+    if (!build_result(p, stage, key, w->current != NULL ? w->current : &base, &result)) return;
     result.time_ms = base.time_ms;
     p->vm.work.is_interrupted = false; /* As in `emit`, an item that exceeds a limit is null. The state is intact. */
     stage_emit(p, stage, key, &result);
@@ -484,29 +492,38 @@ static struct weighted_interval weighted_interval_of(const struct pipeline *p, s
         w->program->kind == PROGRAM_WINDOW_COUNT ? WEIGHTED_FROM_PREVIOUS : WEIGHTED_FROM_FIRST, now_ms};
 }
 
-static void emit_aggregates(struct pipeline *p, struct stage *stage, struct cell *cell, struct key key, int64_t end)
+/* Sets window.given to the aggregates of the window that ends at `end`. Returns true if the caller must call
+ * aggregates_release_merged() after using them. */
+static inline bool compute_aggregates(struct pipeline *p, struct stage *stage, struct cell *cell,
+                                      struct aggregate_rows rows, int64_t end)
 {
     const struct window *w = stage->context;
     const struct retained *record = record_of(w, cell);
-    struct aggregate_rows rows;
     bool has_front = w->is_sliding && head_of(stage, cell)->front > 0;
-    stage_check_interrupt(p, stage);
-    if (!load_values(p, stage, cell, &rows)) {
-        stage_mark_result(p, stage, key);
-        return;
-    }
     rows.end_ms = stage->timing.is_time_window ? end : p->vm.now_ms;
     if (has_time_bounds(stage)) rows.start_ms = window_start(stage->context, end);
     if (has_front)
         record = aggregates_merged(w->aggregates, &stage->store.pool, pane(stage, cell, 0), &p->vm.work, record);
     aggregates_results(w->aggregates, record, &p->vm.work, rows, w->given + 1);
-    if (UNLIKELY(p->vm.work.is_interrupted)) stage_mark_result(p, stage, key);
     if (UNLIKELY(w->program->is_time_weighted))
         aggregates_weighted_results(w->aggregates, record_of(w, cell), record,
                                     weighted_interval_of(p, stage->context, end), w->given + 1);
     aggregates_hide_partial(w->aggregates, record, w->given + 1);
+    return has_front;
+}
+static void emit_aggregates(struct pipeline *p, struct stage *stage, struct cell *cell, struct key key, int64_t end)
+{
+    const struct window *w = stage->context;
+    struct aggregate_rows rows;
+    stage_check_interrupt(p, stage);
+    if (!load_values(p, stage, cell, &rows)) {
+        stage_mark_result(p, stage, key);
+        return;
+    }
+    bool is_merged = compute_aggregates(p, stage, cell, rows, end);
+    if (UNLIKELY(p->vm.work.is_interrupted)) stage_mark_result(p, stage, key);
     emit_result(p, stage, key);
-    if (has_front) aggregates_release_merged(w->aggregates, &stage->store.pool);
+    if (is_merged) aggregates_release_merged(w->aggregates, &stage->store.pool);
 }
 static void emit_events(struct pipeline *p, struct stage *stage, const struct cell *cell, struct key key, int64_t end)
 {
@@ -991,6 +1008,79 @@ static void window_convert_cell(const struct conversion *c, struct cell *cell)
     if (w->buffered_per_event == 0) head->buffered = head->expired = 0;
 }
 
+/* ---- Inspection ---- */
+struct key window_result_key(const struct stage *stage, const struct cell *cell)
+{
+    return is_group(stage, cell) ? group_of(stage, cell) : cell_key(&stage->store, cell);
+}
+/* Returns the end of the cell's oldest open window, as a time or as an event count. */
+static int64_t open_end(const struct cell_view *view)
+{
+    const struct stage *stage = view->stage;
+    const struct window *w = stage->context;
+    struct cell *cell = view->cell;
+    if (is_group(stage, cell)) {
+        struct store store = stage->store; /* A search must not advance the tick of the real store. */
+        const char *prefix = cell_key(&store, cell).data + 1 + sizeof(uint32_t);
+        cell =
+            store_find(&store, (struct key){.data = prefix, .length = (uint32_t)(group_of(stage, cell).data - prefix)});
+    }
+    if (cell == NULL) return STORE_NEVER;
+    if (w->program->kind == PROGRAM_WINDOW_TIME) return cell->due_ms;
+    return w->program->kind == PROGRAM_WINDOW_COUNT && w->is_sliding ? pane_end(stage, cell) : view->p->vm.now_ms;
+}
+static void inspect_result(struct cell_view *view, struct stage *copy, struct cell *cell, int64_t end)
+{
+    struct pipeline *p = view->p;
+    struct window *w = copy->context;
+    struct aggregate_rows rows;
+    struct event base, result;
+    if (!cell_view_begin_row(view)) return;
+    if (has_time_bounds(copy)) cell_view_time(view, "start", window_start(w, end));
+    if (has_time_bounds(copy)) cell_view_time(view, "end", end);
+    p->vm.work.is_interrupted = false;
+    bool is_loaded = cell != NULL && load_values(p, copy, cell, &rows);
+    bool is_merged = is_loaded && compute_aggregates(p, copy, cell, rows, end);
+    event_init(&base, copy->op->type, copy->timing.is_time_window ? end : p->vm.now_ms);
+    bool is_built =
+        is_loaded && !p->vm.work.is_interrupted && build_result(p, copy, window_result_key(copy, cell), &base, &result);
+    cell_view_fields(view, is_built ? &result : NULL);
+    if (is_merged) aggregates_release_merged(w->aggregates, &copy->store.pool);
+    json_end_object(view->w);
+}
+/* Closes the windows in a copy of the cell. Of overlapping windows, only the next one is shown. */
+static void inspect_aggregates(struct cell_view *view, struct stage *copy, struct cell *cell, int64_t end)
+{
+    struct window *w = copy->context;
+    for (; end != STORE_NEVER; end = clock_later(first_end(copy, cell), boundary_after(w, end))) {
+        if (w->has_panes) slide_to(view->p, copy, cell, end);
+        bool has_events =
+            w->is_sliding ? closed_panes(copy, cell) > 0 : aggregates_count(w->aggregates, record_of(w, cell)) > 0;
+        if (has_events) inspect_result(view, copy, cell, end);
+        if (!w->is_unordered || (w->is_sliding && has_events)) return;
+        if (!w->is_sliding) drop_window(copy, cell, end);
+    }
+}
+static void window_inspect(struct cell_view *view)
+{
+    const struct window *w = view->stage->context;
+    if (w->aggregates == NULL) {
+        for (uint32_t i = 0, count = cell_view_limit_rows(view); i < count; i++)
+            cell_view_event_row(view, cell_row(&view->stage->store, view->cell, i));
+    } else if (has_group(w) && !is_group(view->stage, view->cell)) {
+        cell_view_value_row(view, "groups", value_int(view->cell->rows_count));
+    } else {
+        struct stage copy;
+        struct cell *cell = cell_view_copy(view, &copy);
+        int64_t end = open_end(view);
+        if (cell != NULL)
+            inspect_aggregates(view, &copy, cell, end);
+        else if (end != STORE_NEVER)
+            inspect_result(view, &copy, NULL, end);
+        store_free(&copy.store);
+    }
+}
+
 const struct operator_class window_class = {.open = window_open,
                                             .close = window_close,
                                             .on_event = window_on_event,
@@ -998,6 +1088,7 @@ const struct operator_class window_class = {.open = window_open,
                                             .shift = window_shift,
                                             .flush = window_flush,
                                             .validate = window_validate,
+                                            .inspect = window_inspect,
                                             .describe = window_describe,
                                             .convert_record = window_convert_record,
                                             .convert_cell = window_convert_cell};

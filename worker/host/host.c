@@ -6,6 +6,7 @@
 #include "common/base/log.h"
 #include "common/base/mem.h"
 #include "worker/host/host_internal.h"
+#include "worker/runtime/tail.h"
 
 static const struct host_callbacks callbacks;
 
@@ -16,6 +17,7 @@ static void slot_free(struct pipeline_slot *slot)
     slot_reset_restore(slot);
     instance_free(slot->previous);
     slot_trace_free(slot);
+    tail_free(slot->tail);
     free(slot->state_lost);
     free(slot->origin_url);
     free(slot->cluster_id);
@@ -110,6 +112,7 @@ static struct pipeline_slot *slot_new(struct host *host, const char *pipeline_id
     slot->group = mem_strdup("");
     slot->name = mem_strdup("");
     list_init(&slot->taps);
+    slot->tail = tail_create();
     list_init(&slot->stopped);
     for (uint32_t i = 1; i < host->threads_count; i++)
         if (host->loads[i] < host->loads[slot->thread_index]) slot->thread_index = i;
@@ -168,6 +171,7 @@ static void slot_open_next(struct pipeline_slot *slot)
     host->instances++;
     slot_metrics_create(slot, instance);
     slot_taps_attach(slot, instance);
+    instance->tail = slot->tail;
     slot_trace_resume(slot);
     instance->status.is_paused = slot->is_group_paused;
     instance_post(instance, slot->is_group_paused ? instance_open_paused : instance_open);

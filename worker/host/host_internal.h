@@ -66,6 +66,7 @@ struct host {
     struct host_builder builder;
     struct copy_store copies;
     uint32_t jobs; /* Queued or running asynchronous jobs, which delay host_close. */
+    uint32_t connector_attempts; /* Connector tests and samples in progress. */
     uint32_t instances; /* Number of open instances. */
     bool is_closing;
     void (*on_closed)(void *arg);
@@ -142,6 +143,7 @@ struct pipeline_slot {
     struct instance *previous; /* The closed instance, retained until its successor inherits its broker sessions. */
     uint64_t sessions_reported; /* Lost sessions that were already reported under the previous epoch. */
     struct list taps;
+    struct tail *tail;
     struct trace *trace; /* NULL if no trace was requested. See host_trace.c. */
     struct trace *ended_trace; /* The trace of the last instance that closed while being traced. */
     struct slot_metrics metrics;

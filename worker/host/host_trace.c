@@ -6,13 +6,15 @@
 #include "common/json/value.h"
 #include "worker/host/host_internal.h"
 #include "worker/runtime/trace.h"
+#include "worker/runtime/trace_delivery.h"
 
-#define TRACED_INPUTS_MAX 256u
+#define RECORDS_MAX 512u
 #define IDLE_TIMEOUT_MS 5000u /* Tracing stops after this long without a request. */
 
 struct trace {
-    char *inputs[TRACED_INPUTS_MAX]; /* Ring buffer of JSON objects. Unused elements are NULL. */
-    uint64_t count; /* Total number of traced inputs. */
+    char *records[RECORDS_MAX]; /* Ring buffer of JSON objects. Unused elements are NULL. */
+    enum report_kind kinds[RECORDS_MAX]; /* Whether each element is an input or a delivery. */
+    uint64_t count; /* Total number of traced inputs and deliveries. */
     uint64_t stopped; /* Traced inputs that an operator buffered, but whose result was filtered out. */
     uint64_t epoch; /* The counters restart with each epoch. */
     uint64_t until_ms; /* Monotonic time at which tracing expires. */
@@ -21,7 +23,7 @@ struct trace {
 
 static void trace_free(struct trace **trace)
 {
-    for (uint32_t i = 0; *trace != NULL && i < TRACED_INPUTS_MAX; i++) free((*trace)->inputs[i]);
+    for (uint32_t i = 0; *trace != NULL && i < RECORDS_MAX; i++) free((*trace)->records[i]);
     free(*trace);
     *trace = NULL;
 }
@@ -34,7 +36,8 @@ void slot_on_traced(struct pipeline_slot *slot, struct instance_report *report)
 {
     struct trace *trace = slot->trace;
     if (trace == NULL || report->instance->epoch != trace->epoch) return;
-    char **element = &trace->inputs[trace->count++ % TRACED_INPUTS_MAX];
+    trace->kinds[trace->count % RECORDS_MAX] = report->kind;
+    char **element = &trace->records[trace->count++ % RECORDS_MAX];
     trace->stopped += report->number;
     free(*element);
     *element = text_builder_take(&report->text);
@@ -65,6 +68,7 @@ static int keep_tracing(struct pipeline_slot *slot, uint64_t until_ms)
     atomic_store_explicit(&instance->shared.traced_until_ms, until_ms, memory_order_relaxed);
     atomic_store_explicit(&instance->shared.traced_count, count_traced(slot->host, slot->thread_index),
                           memory_order_relaxed);
+    instance_post(instance, trace_delivery_poll);
     return is_running ? 0 : tracer_start(instance);
 }
 
@@ -99,11 +103,19 @@ static void put_outcomes(const struct trace *trace, struct json_writer *w)
     json_end_object(w);
 }
 
+static void put_records(const struct trace *trace, uint64_t first, enum report_kind kind, struct json_writer *w)
+{
+    json_field_array(w, kind == REPORT_TRACED ? "inputs" : "deliveries");
+    for (uint64_t at = first; at < trace->count; at++)
+        if (trace->kinds[at % RECORDS_MAX] == kind) json_put_raw(w, text_of(trace->records[at % RECORDS_MAX]));
+    json_end_array(w);
+}
+
 /* With a partition key, every replica receives every input. Only the replica that processes an input counts it. */
 static void put_trace(const struct trace *trace, struct host_trace_cursor after, struct json_writer *w)
 {
     const struct host_counts *counts = &trace->counts;
-    uint64_t first = trace->count > TRACED_INPUTS_MAX ? trace->count - TRACED_INPUTS_MAX : 0;
+    uint64_t first = trace->count > RECORDS_MAX ? trace->count - RECORDS_MAX : 0;
     if (after.epoch == trace->epoch && after.count > first) first = after.count;
     /* A new client skips the inputs that were traced before its first request. */
     if (after.epoch == 0) first = trace->count;
@@ -115,9 +127,8 @@ static void put_trace(const struct trace *trace, struct host_trace_cursor after,
     json_field_u64(w, "events_rejected", counts->events_dead_lettered);
     json_field_u64(w, "events_failed", counts->events_failed);
     put_outcomes(trace, w);
-    json_field_array(w, "inputs");
-    for (uint64_t at = first; at < trace->count; at++) json_put_raw(w, text_of(trace->inputs[at % TRACED_INPUTS_MAX]));
-    json_end_array(w);
+    put_records(trace, first, REPORT_TRACED, w);
+    put_records(trace, first, REPORT_TRACED_DELIVERY, w);
 }
 int host_trace(struct host *host, const char *pipeline_id, struct host_trace_cursor after, struct json_writer *w)
 {

@@ -10,6 +10,8 @@
 #include "common/json/value.h"
 #include "common/net/base64.h"
 #include "worker/runtime/runtime.h"
+#include "worker/runtime/tail.h"
+#include "worker/runtime/trace_delivery.h"
 
 #define SAMPLE_EVERY_MS 1000u
 #define SAMPLE_BYTES_MAX 256u
@@ -127,6 +129,8 @@ void channel_on_refused(void *self, const struct connection_publication *publica
     const struct dead_letter_target *target = channel->outputs_dead_letter;
     bool was_dead_letter = publication->reason != 0, is_lost = target == NULL || was_dead_letter;
     instance_log_refused(channel->instance, text_of(channel->name), publication->topic, reason);
+    if (tail_is_active(instance->tail)) tail_on_refused(channel, publication, reason);
+    if (instance->data->deliveries != NULL) trace_delivery_on_refused(channel, publication, reason);
     instance->data->outputs_refused += !was_dead_letter;
     instance->data->refused_lost += is_lost;
     if (is_lost) return; /* A refused dead letter never produces another dead letter. */

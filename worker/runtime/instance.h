@@ -145,6 +145,7 @@ struct instance {
     bool is_state_dir_missing; /* The pipeline requests a journal, but the worker has no state directory. */
     struct pipeline *pipeline; /* The engine. See pipeline.h for the functions that other threads may call. */
     struct replication *replication;
+    struct tail *tail; /* Borrowed from the pipeline slot. NULL until the instance opens, and so on a standby. */
 
     struct instance_data *data;
     struct instance_status status;

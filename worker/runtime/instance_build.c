@@ -9,6 +9,7 @@
 #include "worker/runtime/session_layout.h"
 #include "worker/runtime/trace.h"
 #include "common/base/tzdata.h"
+#include "worker/runtime/trace_delivery.h"
 
 /* After this many outputs, the engine yields so that they can be sent and other pipelines can run. */
 #define OUTPUTS_AT_ONCE 10000u
@@ -493,6 +494,7 @@ void instance_free(struct instance *instance)
     free(instance->sessions);
     rescale_free(&instance->rescale);
     tracer_free(instance->data->tracer);
+    trace_delivery_stop(instance);
     pipeline_free(instance->pipeline);
     program_free(instance->program);
     text_builder_free(&instance->data->scratch);

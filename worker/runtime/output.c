@@ -4,6 +4,8 @@
 #include "common/base/mem.h"
 #include "worker/engine/key.h"
 #include "worker/runtime/runtime.h"
+#include "worker/runtime/tail.h"
+#include "worker/runtime/trace_delivery.h"
 
 #define TAPS_WAITING_MAX 1000u
 
@@ -22,6 +24,7 @@ void instance_start_series(struct instance *instance)
 void channel_publish(struct channel *channel, const struct connection_publication *publication)
 {
     struct instance *instance = channel->instance;
+    if (UNLIKELY(instance->data->deliveries != NULL)) trace_delivery_on_publish(channel, publication);
     int rc = channel->data->connection == NULL ? ERR_CLOSED
                                                : channel->class->sink->publish(channel->data->connection, publication);
     if (rc == 0) {
@@ -110,6 +113,8 @@ void instance_on_output(void *self, const struct pipeline_output *output)
         instance_log_line(instance, output);
         return;
     }
+    if (UNLIKELY(tail_is_active(instance->tail))) tail_on_output(instance, output);
+    if (UNLIKELY(instance->data->deliveries != NULL)) trace_delivery_on_output(instance, output);
     if (output->kind == PIPELINE_OUTPUT_PUBLISH &&
         (instance->replication->primary != NULL || instance->replication->standby != NULL))
         hash_output(instance, output);
@@ -199,6 +204,7 @@ void channel_on_settled(struct channel *channel, uint32_t failed)
 {
     if (channel->instance->data->has_dead_letters) instance_send_dead_letters(channel->instance);
     channel->data->settled = channel->data->connection->settled;
+    if (UNLIKELY(channel->instance->data->deliveries != NULL)) trace_delivery_on_settled(channel);
     channel_settle_outputs(channel);
     settle_refused_outputs(channel);
     instance_release_acks(channel->instance);

@@ -17,6 +17,7 @@ enum report_kind {
     /* `text` is a traced input as JSON. `number` is 1 if the input was counted as buffered, but its result was filtered
      * out. */
     REPORT_TRACED,
+    REPORT_TRACED_DELIVERY, /* `text` is a traced output and the response of its sink, as JSON. */
     REPORT_HAS_STATE, /* The operators have state for the first time. */
     REPORT_STANDBY_IN_SYNC, /* The standby with epoch `number` is in sync. */
     /* The standby with epoch `number` was lost. Outputs are deferred until it is removed or fenced. */

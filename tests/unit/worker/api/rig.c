@@ -7,6 +7,7 @@
 #include "common/base/mem.h"
 #include "common/vpl/program.h"
 #include "tests/unit/test.h"
+#include "worker/host/host_inspect.h"
 
 /* ---- Backend that runs the real engine without connectors ---- */
 static struct rig_pipeline *find(struct rig *rig, const char *id)
@@ -135,6 +136,21 @@ int host_accept_replication(struct host *host, const char *pipeline_id, uint64_t
 {
     (void)host, (void)pipeline_id, (void)epoch, (void)request;
     return ERR_BUSY;
+}
+int host_tail(struct host *host UNUSED, const char *pipeline_id UNUSED, const struct json *request UNUSED,
+              struct json_writer *w UNUSED)
+{
+    return ERR_NOT_FOUND;
+}
+int host_inspect(struct host *host UNUSED, const char *pipeline_id UNUSED, const struct json *request UNUSED,
+                 host_reply_fn done UNUSED, void *arg UNUSED)
+{
+    return ERR_BUSY;
+}
+int host_try_connector(struct host *host UNUSED, const struct json *request UNUSED, bool may_use_secrets UNUSED,
+                       host_reply_fn done UNUSED, void *arg UNUSED)
+{
+    return ERR_FULL;
 }
 int host_trace_rest(const struct host *host UNUSED, const char *pipeline_id UNUSED,
                     struct host_trace_cursor after UNUSED, struct json_writer *w UNUSED)

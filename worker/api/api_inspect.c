@@ -1,0 +1,47 @@
+/* The routes through which coordinators read outputs and state, and try out connectors. */
+#include "common/json/known_fields.h"
+#include "worker/api/call.h"
+#include "worker/host/host_inspect.h"
+
+/* Responds with 400 and returns false if the body has a field that is not in `known`. */
+static bool check_fields(struct call *call, const char *known)
+{
+    OWNED(text_builder) why = {0};
+    if (known_fields_check(call->body, known, "", &why) == 0) return true;
+    call_fail(call, 400, "invalid_request", "%s", text_builder_cstr(&why));
+    return false;
+}
+
+static void on_reply(void *arg, struct text json)
+{
+    if (call_resume(arg)) call_respond(arg, 200, API_JSON, json);
+}
+
+void worker_api_pipeline_tail(struct call *call)
+{
+    if (!check_fields(call, "reader stream key rate")) return;
+    int rc = host_tail(call->api->backend.host, call->id, call->body, call_json(call));
+    if (rc == 0)
+        call_respond_json(call, 200);
+    else if (rc == ERR_FULL)
+        call_fail(call, 503, "overloaded", "too many clients are reading this pipeline's outputs; close one of them");
+    else
+        call_fail(call, 404, "pipeline_not_found", "no pipeline with id %s on this worker", call->id);
+}
+
+void worker_api_pipeline_inspect(struct call *call)
+{
+    struct host_view pipeline;
+    if (!check_fields(call, "stream key skips_replicated limit position") || !call_pipeline(call, &pipeline)) return;
+    call_wait(call, &pipeline, host_inspect(call->api->backend.host, call->id, call->body, on_reply, call));
+}
+
+/* Without an API key, any client could make the worker send its secrets to a server of the client's choice. */
+void worker_api_connector_try(struct call *call)
+{
+    if (!check_fields(call, "connector topic seconds limit")) return;
+    if (host_try_connector(call->api->backend.host, call->body, call->api->keys_count > 0, on_reply, call) == 0)
+        call_wait(call, NULL, 0);
+    else
+        call_fail(call, 503, "overloaded", "too many connector tests are in progress; retry in a few seconds");
+}

@@ -1,0 +1,118 @@
+/* Serves the requests for a pipeline's outputs and state. See host_inspect.h. */
+#include "worker/host/host_inspect.h"
+
+#include "common/base/clock.h"
+#include "common/base/mem.h"
+#include "worker/engine/inspect.h"
+#include "worker/host/host_internal.h"
+#include "worker/runtime/tail.h"
+
+#define PAGE_MS 500u /* A search returns a short page after this time. */
+
+/* Writes the stream names, with which the coordinator detects a misspelled filter. */
+static void put_streams(struct json_writer *w, const struct program *program)
+{
+    json_field_array(w, "streams");
+    for (uint32_t i = 0; i < program->streams_count; i++) json_put_text(w, program->streams[i].name);
+    json_end_array(w);
+}
+
+int host_tail(struct host *host, const char *pipeline_id, const struct json *request, struct json_writer *w)
+{
+    const struct pipeline_slot *slot = host_slot(host, pipeline_id);
+    struct host_counts counts = {0};
+    uint64_t rate = json_u64_or(request, "rate", 0);
+    if (slot == NULL) return ERR_NOT_FOUND;
+    json_begin_object(w);
+    int rc = tail_poll(slot->tail,
+                       &(struct tail_request){.reader = json_text_or(request, "reader", ""),
+                                              .stream = json_text_or(request, "stream", NULL),
+                                              .key = json_text_or(request, "key", NULL),
+                                              .rate = rate == 0 ? 1 : rate},
+                       w);
+    if (slot->instance != NULL) {
+        instance_counts(slot->instance, &counts);
+        put_streams(w, slot->instance->program);
+    }
+    json_field_bool(w, "is_open", slot->instance != NULL);
+    json_field_u64(w, "events_out", counts.events_out);
+    json_end_object(w);
+    return rc;
+}
+
+/* ---- State ---- */
+
+/* The task alternates between the data thread and the control loop, so the pipeline runs between its slices. */
+struct inspection {
+    struct thread_task task;
+    struct instance *instance;
+    struct inspect_query query;
+    enum inspect_progress progress;
+    char *stream, *key;
+    struct text_builder reply;
+    struct json_writer w;
+    uint64_t until_ms;
+    host_reply_fn done;
+    void *arg;
+};
+
+static void on_slice_done(struct thread_task *task);
+
+static void on_slice(struct thread_task *task) /* Runs on the data thread. */
+{
+    struct inspection *in = container_of(task, struct inspection, task);
+    if (in->reply.length == 0) {
+        json_begin_object(&in->w);
+        json_field_u64(&in->w, "epoch", in->instance->epoch);
+        put_streams(&in->w, in->instance->program);
+        json_put_key(&in->w, "operators");
+        inspect_operators(in->instance->pipeline, &in->query, &in->w);
+        json_field_array(&in->w, "entries");
+    }
+    in->progress = inspect_entries(in->instance->pipeline, &in->query, clock_wall_ms(), &in->w);
+    in->task.run = on_slice_done;
+    mailbox_post(in->instance->control, &in->task.item);
+}
+
+/* The instance is still valid, because a close follows the slice in both mailboxes. */
+static void on_slice_done(struct thread_task *task)
+{
+    struct inspection *in = container_of(task, struct inspection, task);
+    const struct pipeline_slot *slot = in->instance->status.owner;
+    if (in->progress == INSPECT_YIELDED && !slot->is_instance_closing && clock_monotonic_ms() < in->until_ms) {
+        in->task.run = on_slice;
+        data_thread_post(in->instance->thread, &in->task);
+        return;
+    }
+    json_end_array(&in->w);
+    if (in->progress != INSPECT_DONE) json_field_u64(&in->w, "next", in->query.position);
+    json_end_object(&in->w);
+    in->done(in->arg, text_builder_view(&in->reply));
+    text_builder_free(&in->reply);
+    free(in->stream);
+    free(in->key);
+    free(in);
+}
+
+int host_inspect(struct host *host, const char *pipeline_id, const struct json *request, host_reply_fn done, void *arg)
+{
+    const struct pipeline_slot *slot = host_slot(host, pipeline_id);
+    if (slot == NULL) return ERR_NOT_FOUND;
+    if (slot->instance == NULL || slot->is_instance_closing) return ERR_BUSY;
+    struct inspection *in = mem_zalloc(sizeof *in);
+    *in = (struct inspection){.task.run = on_slice,
+                              .instance = slot->instance,
+                              .w = json_writer_of(&in->reply),
+                              .until_ms = clock_monotonic_ms() + PAGE_MS,
+                              .done = done,
+                              .arg = arg};
+    mem_replace(&in->stream, json_text_or(request, "stream", NULL));
+    mem_replace(&in->key, json_text_or(request, "key", NULL));
+    in->query = (struct inspect_query){.stream = in->stream,
+                                       .key = in->key,
+                                       .skips_replicated = json_bool_or(request, "skips_replicated", false),
+                                       .limit = json_u64_or(request, "limit", 0),
+                                       .position = json_u64_or(request, "position", UINT64_MAX)};
+    data_thread_post(in->instance->thread, &in->task);
+    return 0;
+}

@@ -1,0 +1,23 @@
+/* Reads the outputs and state of pipelines, and tries out connectors. Control loop only. Requests and replies are the
+ * JSON objects of the worker API (docs/reference/api/worker-api.md). Requests are borrowed for the call. */
+#pragma once
+
+#include "common/json/value.h"
+
+struct host;
+
+/* Receives a reply, which is valid during the call. Called once if the operation
+ * returned 0, and never inside that call. */
+typedef void (*host_reply_fn)(void *arg, struct text json);
+
+/* Polls a pipeline's outputs and writes the reply to `w`. The pipeline need not be running. Returns ERR_NOT_FOUND for
+ * an unknown pipeline, and ERR_FULL if it has too many readers. */
+MUST_CHECK int host_tail(struct host *host, const char *pipeline_id, const struct json *request, struct json_writer *w);
+/* Reads one page of a pipeline's state. Returns ERR_NOT_FOUND for an unknown pipeline, and ERR_BUSY if it has no open
+ * instance. */
+MUST_CHECK int host_inspect(struct host *host, const char *pipeline_id, const struct json *request, host_reply_fn done,
+                            void *arg);
+/* Tests a connector, or samples its messages if the request has a topic. Secret references fail unless
+ * `may_use_secrets` is set. Returns ERR_FULL if too many tests are in progress or the worker is shutting down. */
+MUST_CHECK int host_try_connector(struct host *host, const struct json *request, bool may_use_secrets,
+                                  host_reply_fn done, void *arg);

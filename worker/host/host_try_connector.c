@@ -1,0 +1,260 @@
+/* Tests a connector or samples its messages. Each attempt has a random session id and a thread of its own, so it
+ * neither takes over a pipeline's session nor delays its data thread. */
+#include <inttypes.h>
+#include <stdio.h>
+
+#include "common/base/clock.h"
+#include "common/base/mem.h"
+#include "common/base/topic.h"
+#include "worker/connectors/registry.h"
+#include "worker/host/host_inspect.h"
+#include "worker/host/host_internal.h"
+#include "worker/runtime/preview.h"
+
+#define ATTEMPTS_MAX 8u
+#define PROBE_TIMEOUT_MS 5000u
+#define SECONDS_MAX 8u
+#define RECEIVED_MAX 100000u /* Sampling ends early after this many messages. */
+#define TOPICS_MAX 1000u
+#define MESSAGES_BYTES_MAX (2u << 20)
+
+struct sampled_topic {
+    struct text_builder json; /* An open JSON object with the topic's first message. */
+    uint64_t count;
+};
+
+struct sample {
+    char *filter; /* NULL for a test. */
+    uint64_t seconds, limit, received;
+    struct loader *loader;
+    struct text_builder messages; /* The elements of a JSON array. */
+    struct map topics; /* The values are struct sampled_topic. */
+    bool has_more_topics;
+};
+
+struct attempt { /* Belongs to its thread from on_start until on_result. */
+    struct thread_task task;
+    struct host *host;
+    struct data_thread *thread;
+    const struct connection_class *class;
+    struct connector_params params;
+    char session_id[24];
+    struct probe *probe;
+    struct sample sample;
+    struct text_builder error;
+    uint64_t started_ms;
+    host_reply_fn done;
+    void *arg;
+};
+
+/* ---- The reply ---- */
+
+static void put_sample(struct json_writer *w, const struct sample *sample)
+{
+    json_field_u64(w, "received", sample->received);
+    json_field_array(w, "topics");
+    MAP_EACH (entry, &sample->topics) {
+        const struct sampled_topic *topic = entry->value;
+        json_put_raw(w, text_builder_view(&topic->json));
+        json_field_u64(w, "count", topic->count);
+        json_end_object(w);
+    }
+    json_end_array(w);
+    json_field_bool(w, "topics_truncated", sample->has_more_topics);
+    json_field_array(w, "messages");
+    text_append(w->out, text_builder_view(&sample->messages));
+    json_end_array(w);
+}
+
+static void attempt_free(struct attempt *attempt)
+{
+    MAP_EACH (entry, &attempt->sample.topics) {
+        text_builder_free(&((struct sampled_topic *)entry->value)->json);
+        free(entry->value);
+    }
+    map_free(&attempt->sample.topics);
+    text_builder_free(&attempt->sample.messages);
+    free(attempt->sample.filter);
+    connector_params_free(&attempt->params);
+    text_builder_free(&attempt->error);
+    free(attempt);
+}
+
+/* Runs on the thread pool, because the thread may still wait for a name lookup. */
+static void join_thread(uv_work_t *work)
+{
+    data_thread_join(((struct attempt *)work->data)->thread);
+}
+
+static void on_joined(uv_work_t *work, int status UNUSED)
+{
+    struct host *host = ((struct attempt *)work->data)->host;
+    attempt_free(work->data);
+    free(work);
+    host->connector_attempts--;
+    host->jobs--;
+    host_finish_if_closed(host);
+}
+
+static void on_finished(struct thread_task *task)
+{
+    struct attempt *attempt = container_of(task, struct attempt, task);
+    OWNED(text_builder) reply = {0}, address = {0};
+    struct json_writer w = json_writer_of(&reply);
+    if (attempt->class != NULL && attempt->class->probe != NULL)
+        (void)attempt->class->probe->address(&attempt->params, &address);
+    json_begin_object(&w);
+    json_field_bool(&w, "ok", attempt->error.length == 0);
+    json_field_cstr(&w, "error", attempt->error.length == 0 ? NULL : attempt->error.data);
+    json_field_cstr(&w, "address", address.data);
+    json_field_cstr(&w, "worker_id", attempt->host->worker_id);
+    json_field_u64(&w, "elapsed_ms", clock_monotonic_ms() - attempt->started_ms);
+    if (attempt->sample.filter != NULL) put_sample(&w, &attempt->sample);
+    json_end_object(&w);
+    attempt->done(attempt->arg, text_builder_view(&reply));
+
+    uv_work_t *work = mem_zalloc(sizeof *work);
+    work->data = attempt;
+    INVARIANT(uv_queue_work(attempt->host->control_loop, work, join_thread, on_joined) == 0);
+}
+
+/* ---- The attempt's thread ---- */
+
+static void on_result(void *self, const char *error)
+{
+    struct attempt *attempt = self;
+    if (error != NULL) text_append_cstr(&attempt->error, error);
+    probe_drop(attempt->probe);
+    attempt->task.run = on_finished;
+    mailbox_post(attempt->host->mailbox, &attempt->task.item);
+}
+
+static void count_topic(struct sample *sample, const struct connection_message *message)
+{
+    struct sampled_topic *topic = map_get(&sample->topics, message->topic);
+    if (topic == NULL && sample->topics.count < TOPICS_MAX) {
+        topic = mem_zalloc(sizeof *topic);
+        struct json_writer w = json_writer_of(&topic->json);
+        json_begin_object(&w);
+        preview_message(&w, message->topic, message->payload, PREVIEW_SHORT_BYTES);
+        (void)map_put(&sample->topics, message->topic, topic);
+    }
+    if (topic == NULL)
+        sample->has_more_topics = true;
+    else
+        topic->count++;
+}
+
+static void on_message(void *self, const struct connection_message *message)
+{
+    struct sample *sample = &((struct attempt *)self)->sample;
+    count_topic(sample, message);
+    if (++sample->received == RECEIVED_MAX) sample->loader->cancel(sample->loader, NULL);
+    if (sample->received > sample->limit || sample->messages.length > MESSAGES_BYTES_MAX) return;
+    struct json_writer w = {.out = &sample->messages, .needs_comma = sample->received > 1};
+    json_begin_object(&w);
+    json_field_time(&w, "at", clock_wall_ms());
+    json_field_bool(&w, "retained", message->is_retained);
+    preview_message(&w, message->topic, message->payload, PREVIEW_BYTES);
+    json_end_object(&w);
+}
+
+static void start_sample(struct attempt *attempt)
+{
+    struct sample *sample = &attempt->sample;
+    struct text filter = text_of(sample->filter);
+    struct connection like = {
+        .class = attempt->class,
+        .options = {.thread = attempt->thread, .params = &attempt->params, .session_id = attempt->session_id}};
+    struct load_request request = {.connection = &like,
+                                   .filters = &filter,
+                                   .filters_count = 1,
+                                   .live_ms = (uint32_t)sample->seconds * 1000,
+                                   .on_message = on_message,
+                                   .on_done = on_result,
+                                   .self = attempt};
+    if (attempt->class->source == NULL || attempt->class->source->load == NULL)
+        text_append_format(&attempt->error, "%s connectors have no messages to sample", attempt->class->type);
+    else if (!topic_is_filter(filter))
+        text_append_cstr(&attempt->error, "topic is not a valid topic filter, such as plant/+/temperature or plant/#");
+    else if (text_starts_with(filter, "$") && !text_starts_with(filter, "$SYS/"))
+        text_append_cstr(&attempt->error,
+                         "only $SYS/ topics may start with $, because a shared subscription would take "
+                         "messages from pipelines; remove the prefix");
+    else if (sample->seconds == 0 || sample->seconds > SECONDS_MAX)
+        text_append_format(&attempt->error, "seconds must be from 1 to %u", SECONDS_MAX);
+    else
+        sample->loader = attempt->class->source->load(&request, &attempt->error);
+}
+
+static void start_probe(struct attempt *attempt)
+{
+    attempt->probe = attempt->class->probe->open(&(struct probe_request){.loop = &attempt->thread->loop,
+                                                                         .params = &attempt->params,
+                                                                         .session_id = attempt->session_id,
+                                                                         .timeout_ms = PROBE_TIMEOUT_MS,
+                                                                         .must_authenticate = true,
+                                                                         .on_result = on_result,
+                                                                         .self = attempt});
+    if (attempt->probe == NULL)
+        text_append_cstr(&attempt->error, "a parameter is invalid; check the address and the values of its secrets");
+}
+
+static void on_start(struct thread_task *task)
+{
+    struct attempt *attempt = container_of(task, struct attempt, task);
+    if (attempt->error.length == 0) (attempt->sample.filter != NULL ? start_sample : start_probe)(attempt);
+    if (attempt->probe == NULL && attempt->sample.loader == NULL) on_result(attempt, NULL);
+}
+
+/* ---- Starting ---- */
+
+/* Sets attempt->error on failure. */
+static void resolve_connector(struct attempt *attempt, const struct json *connector, bool may_use_secrets)
+{
+    const char *type = json_text_or(connector, "connector_type", "");
+    struct text_builder *why = &attempt->error;
+    struct text value;
+    for (const struct json *param = json_first(json_get(connector, "params")); param != NULL;
+         param = json_next(param)) {
+        if (json_as_text(param, &value) != 0) continue;
+        if (!may_use_secrets && (text_starts_with(value, "env:") || text_starts_with(value, "file:"))) {
+            text_append_format(why, "cannot try a connector that uses %s on a worker without --api-key", value.data);
+            return;
+        }
+        if (connector_params_add(&attempt->params, text_of(json_key(param)), value, attempt->host->secrets_dir, why) !=
+            0)
+            return;
+    }
+    const struct connection_class *class =
+        connector_class_find(text_of(type), connector_param(&attempt->params, "client", NULL));
+    if (class == NULL || class->probe == NULL)
+        text_append_format(why, "this worker cannot test connectors of type %s", type);
+    else if (connector_params_check_conflicts(&attempt->params, type, why) == 0)
+        attempt->class = class;
+}
+
+int host_try_connector(struct host *host, const struct json *request, bool may_use_secrets, host_reply_fn done,
+                       void *arg)
+{
+    struct data_thread *thread;
+    if (host->is_closing || host->connector_attempts == ATTEMPTS_MAX || data_thread_start(&thread) != 0)
+        return ERR_FULL;
+    struct attempt *attempt = mem_zalloc(sizeof *attempt);
+    *attempt = (struct attempt){
+        .task.run = on_start,
+        .host = host,
+        .thread = thread,
+        .sample = {.seconds = json_u64_or(request, "seconds", 0), .limit = json_u64_or(request, "limit", 0)},
+        .started_ms = clock_monotonic_ms(),
+        .done = done,
+        .arg = arg};
+    mem_replace(&attempt->sample.filter, json_text_or(request, "topic", NULL));
+    (void)snprintf(attempt->session_id, sizeof attempt->session_id, "perun-%08" PRIx32,
+                   (uint32_t)rng_seed_from_system());
+    resolve_connector(attempt, json_get(request, "connector"), may_use_secrets);
+    host->connector_attempts++;
+    host->jobs++;
+    data_thread_post(thread, &attempt->task);
+    return 0;
+}

@@ -1,0 +1,61 @@
+/* Writes messages as JSON for display. See preview.h. */
+#include "worker/runtime/preview.h"
+
+#include "common/base/clock.h"
+#include "common/net/base64.h"
+#include "worker/engine/inspect.h"
+
+#define TOPIC_BYTES_MAX 1024u
+
+static bool is_text(struct text text)
+{
+    for (size_t i = 0; i < text.length; i++)
+        if ((uint8_t)text.data[i] < ' ' && memchr("\t\n\r", text.data[i], 3) == NULL) return false;
+    return text_is_utf8(text);
+}
+
+void preview_message(struct json_writer *w, struct text topic, struct bytes payload, size_t bytes_max)
+{
+    OWNED(text_builder) encoded = {0};
+    size_t length = payload.length < bytes_max ? payload.length : bytes_max;
+    struct text shown = text_prefix(text_slice((const char *)payload.data, payload.length), bytes_max);
+    bool is_binary = !is_text(shown) || (shown.length == 0 && length > 0);
+    if (is_binary) base64_append(&encoded, bytes_of(payload.data, length));
+    json_field_text(w, "topic", text_prefix(topic, TOPIC_BYTES_MAX));
+    json_field_text(w, "payload", is_binary ? text_builder_view(&encoded) : shown);
+    json_field_cstr(w, "encoding", is_binary ? "base64" : "utf8");
+    json_field_u64(w, "bytes", payload.length);
+    json_field_bool(w, "truncated", length < payload.length);
+}
+
+void preview_output(struct json_writer *w, const struct instance *instance, const struct pipeline_output *output,
+                    size_t bytes_max)
+{
+    json_field_time(w, "at", clock_wall_ms());
+    json_field_time(w, "time", output->time_ms < 0 ? 0 : (uint64_t)output->time_ms);
+    json_field_text(w, "stream", output->stream);
+    json_put_key(w, "key");
+    inspect_put_output_key(w, output);
+    if (output->kind == PIPELINE_OUTPUT_PUBLISH)
+        json_field_text(w, "connector", instance->program->connectors[output->connector].name);
+    else
+        json_field_null(w, "connector");
+    preview_message(w, output->topic, output->payload, bytes_max);
+}
+
+void preview_refusal(struct json_writer *w, const struct channel *channel,
+                     const struct connection_publication *publication, const char *response)
+{
+    json_field_time(w, "at", clock_wall_ms());
+    json_field_cstr(w, "connector", channel->name);
+    json_field_cstr(w, "response", response);
+    preview_message(w, publication->topic, publication->payload, PREVIEW_SHORT_BYTES);
+}
+
+bool preview_budget_take(struct preview_budget *budget, const struct instance *instance)
+{
+    uint64_t now_us = uv_now(&instance->thread->loop) * 1000;
+    if (budget->spent_until_us >= now_us + budget->burst_us) return false;
+    budget->spent_until_us = (budget->spent_until_us > now_us ? budget->spent_until_us : now_us) + budget->interval_us;
+    return true;
+}

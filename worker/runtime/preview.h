@@ -1,0 +1,26 @@
+/* The JSON form in which tail, trace and sampling show messages. */
+#pragma once
+
+#include "common/json/value.h"
+#include "worker/runtime/instance.h"
+
+#define PREVIEW_BYTES (16u << 10)
+#define PREVIEW_SHORT_BYTES 400u
+
+/* Writes the fields topic, payload, encoding, bytes and truncated. The payload is truncated to `bytes_max`, and is
+ * encoded with Base64 unless it is text. */
+void preview_message(struct json_writer *w, struct text topic, struct bytes payload, size_t bytes_max);
+/* Like preview_message, plus the fields at, time, stream, key and connector. Call it from the engine's callback. */
+void preview_output(struct json_writer *w, const struct instance *instance, const struct pipeline_output *output,
+                    size_t bytes_max);
+/* Like preview_message, plus the fields at, connector and response. */
+void preview_refusal(struct json_writer *w, const struct channel *channel,
+                     const struct connection_publication *publication, const char *response);
+
+struct preview_budget { /* A token bucket that limits the number of previews. It starts full. */
+    uint64_t interval_us; /* The time in which one token is added. */
+    uint64_t burst_us; /* The time in which the bucket fills. */
+    uint64_t spent_until_us;
+};
+/* Takes a token. Returns false if there is none. Data thread only. */
+bool preview_budget_take(struct preview_budget *budget, const struct instance *instance);
