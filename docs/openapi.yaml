@@ -141,6 +141,9 @@ parameters:
   ticket:
     schema: string
     description: Token issued by a coordinator to authorize this request.
+  type:
+    schema: {enum: condition_type}
+    description: Acknowledge only this condition.
   version:
     schema: Count
     description: Return only this version, including its spec.
@@ -286,6 +289,18 @@ coordinator:
         optional: [live]
     errors: [pipeline_not_found, invalid_events, routing_failed]
 
+  conditions_list:
+    summary: List the health conditions of all pipelines
+    responses:
+      200:
+        properties:
+          conditions: {items: Condition}
+          health: PipelineHealth
+          pipelines: {properties: {healthy: integer, degraded: integer, failing: integer}}
+  group_acknowledge:
+    summary: Acknowledge the past losses of a pipeline group
+    responses: {200: Group}
+    errors: [group_not_found, pipeline_not_found]
   topology: {summary: Get the placement of all pipelines, responses: {200: Topology}}
   rebalance:
     summary: Distribute pipelines evenly across the workers
@@ -675,6 +690,7 @@ schemas:
       name: string
       status: {enum: group_status}
       version: integer
+      health: PipelineHealth
       pipeline_count: integer
       placements: {items: Placement}
       sources: {additionalProperties: string}
@@ -700,6 +716,8 @@ schemas:
       error: [string, "null"]
       has_state: boolean
       states_lost: integer
+      health: PipelineHealth
+      conditions: {items: Condition}
       standby: [Standby, "null"]
   Pipeline:
     properties:
@@ -813,6 +831,7 @@ schemas:
           properties:
             group_id: string
             group_name: string
+            health: PipelineHealth
             routes: {items: Route}
             pipelines: {items: TopologyPipeline}
   TopologyPipeline:
@@ -825,8 +844,24 @@ schemas:
       epoch: integer
       error: [string, "null"]
       standby: [Standby, "null"]
-      state_lost: string
-    optional: [state_lost]
+      health: PipelineHealth
+      conditions: {items: Condition}
+  PipelineHealth: {enum: [healthy, degraded, failing]}
+  Condition:
+    properties:
+      type: {enum: condition_type}
+      group: string
+      pipeline: string
+      severity: {enum: [info, degraded, failing]}
+      since: Time
+      count: integer
+      unit: [string, "null"]
+      problem: string
+      cause: [string, "null"]
+      impact: string
+      fix: string
+      acknowledgeable: boolean
+      alert: [string, "null"]
   Migration:
     properties:
       id: string
@@ -967,9 +1002,7 @@ schemas:
       sessions_lost: integer
       state_rejected: integer
       connector_health: {items: ConnectorHealth}
-      journal_error: string
-      failed_table_sources: integer
-    optional: [state_rejected, journal_error, failed_table_sources]
+    optional: [state_rejected]
   ConnectorHealth:
     properties:
       connector_name: string
@@ -978,9 +1011,6 @@ schemas:
       last_error: [string, "null"]
       messages_received: integer
       seconds_since_last_message: integer
-      unsupported_feature: string
-      late_redeliveries: integer
-    optional: [unsupported_feature, late_redeliveries]
   ScalingPolicy:
     properties: &scaling_policy
       min_workers: integer

@@ -335,6 +335,7 @@ static int open_host(struct node *node)
         .workdir = node->options->workdir,
         .secrets_dir = node->options->secrets_dir,
         .state_dir = node->state_dir,
+        .watches_drops = !node->options->no_broker_stats,
         .is_state_synced = node->options->state_sync,
         .link = node->is_standalone ? HOST_LINK_STANDALONE : HOST_LINK_DOWN,
         .silence_ms = (uint32_t)(node->options->ping_interval_ms * node->options->ping_misses),

@@ -88,8 +88,6 @@ static struct wire_connector_health health_of(const struct heartbeat_builder *f,
         .connector_type = copy(f->arena, connection->connector_type),
         .is_connected = connection->is_connected,
         .last_error = copy(f->arena, connection->last_error),
-        .unsupported_feature = connection->unsupported_feature,
-        .late_redeliveries = connection->late_redeliveries,
         .messages_received = connection->messages_received,
         .seconds_since_last_message = f->now_wall_ms > last_ms ? (f->now_wall_ms - last_ms) / 1000 : 0,
     };
@@ -116,8 +114,6 @@ static void add_pipeline_metrics(void *arg, const struct host_view *view)
         .lost = view->counts.lost,
         .state_rejected = view->counts.state_rejected,
         .sessions_lost = view->sessions_lost,
-        .failed_table_sources = view->counts.failed_table_sources,
-        .journal_error = view->journal_errno == 0 ? NULL : copy(f->arena, strerror(view->journal_errno)),
         .health = health,
         .health_count = (uint32_t)view->connections_count,
     };
@@ -134,6 +130,7 @@ static void on_fill_heartbeat(void *self, struct arena *arena, struct wire_heart
     heartbeat->pipelines_running = host_running_count(node->host);
     heartbeat->pipelines = f.pipelines;
     heartbeat->pipelines_count = f.count;
+    heartbeat->conditions_count = host_list_conditions(node->host, arena, &heartbeat->conditions);
     uint32_t copies = host_list_copies(node->host, arena, &heartbeat->copies);
     heartbeat->copies_count = copies < WIRE_COPIES_MAX ? copies : WIRE_COPIES_MAX;
 }

@@ -1,5 +1,5 @@
-/* Implements `perun doctor`, which finds problems in the cluster and prints the impact and a fix for each. The possible
- * findings are listed in findings.def.
+/* Implements `perun doctor`, which finds problems in the cluster and prints the impact and a fix for each. The findings
+ * for nodes are listed in findings.def. Those for pipelines are the health conditions that the API reports.
  *
  * The API requests need only the viewer role. Disk, certificate and clock data comes directly from each node's /metrics
  * endpoint, which needs no API key. */
@@ -38,9 +38,10 @@ static const struct finding_text {
 };
 
 struct finding {
-    const struct finding_text *text;
+    struct finding_text text;
+    const struct json *condition; /* The first subject's health condition, or NULL for a node problem. Borrowed. */
     char *cause; /* Detail printed after the problem description, or NULL. Owned. */
-    uint64_t count; /* Total over all subjects, maintained by add_counted_finding(). */
+    uint64_t count; /* Total over all subjects. */
     struct map subjects; /* Set of the names of the affected objects. */
 };
 
@@ -49,6 +50,7 @@ struct doctor {
     bool has_run;
     struct client *client;
     struct map findings; /* Maps kind and cause to an owned struct finding. */
+    struct client_response conditions;
     struct map skipped; /* Set of messages that describe the checks that could not run. */
     struct node *nodes; /* Coordinators and workers whose metrics are fetched. */
     size_t nodes_count, nodes_left;
@@ -59,19 +61,25 @@ struct doctor {
 
 /* Records a finding. Subjects with the same kind and cause are merged into one finding. `cause` is optional, and
  * `subject` is NULL for a cluster-wide problem. */
-static struct finding *add_finding(struct doctor *d, enum finding_kind kind, const char *subject, const char *cause)
+static struct finding *record_finding(struct doctor *d, const struct finding_text *text, const char *subject,
+                                      const char *cause)
 {
     OWNED(text_builder) key = {0};
-    text_append_format(&key, "%d %s", (int)kind, cause == NULL ? "" : cause);
+    text_append_format(&key, "%s %s", text->name, cause == NULL ? "" : cause);
     struct finding *finding = map_get(&d->findings, text_builder_view(&key));
     if (finding == NULL) {
         finding = mem_zalloc(sizeof *finding);
-        finding->text = &texts[kind];
+        finding->text = *text;
         finding->cause = cause == NULL ? NULL : mem_strdup(cause);
         map_put(&d->findings, text_builder_view(&key), finding);
     }
     if (subject != NULL) map_put_cstr(&finding->subjects, subject, finding);
     return finding;
+}
+
+static struct finding *add_finding(struct doctor *d, enum finding_kind kind, const char *subject, const char *cause)
+{
+    return record_finding(d, &texts[kind], subject, cause);
 }
 
 static void add_counted_finding(struct doctor *d, enum finding_kind kind, const char *subject, uint64_t count,
@@ -377,108 +385,62 @@ static void check_workers(struct doctor *d, const char *version)
 }
 
 /* ---- Pipeline checks ---- */
-static void check_pipeline(struct doctor *d, const char *group, const struct json *p)
+static void add_condition(struct doctor *d, const struct json *c)
 {
-    OWNED(text_builder) name = {0};
-    text_append_format(&name, "%s/%s", group, json_text_or(p, "name", ""));
-    const char *path = text_builder_cstr(&name), *status = json_text_or(p, "status", ""),
-               *error = json_text_or(p, "error", NULL);
-    const struct json *standby = json_get(p, "standby");
-    d->pipelines++;
-    const char *reset = json_text_or(p, "state_lost", NULL);
-    if (reset != NULL) add_finding(d, FOUND_STATE_LOST, path, reset);
-    if (strcmp(status, "Running") != 0) {
-        bool has_worker = json_text_or(p, "worker_id", "")[0] != '\0', is_waiting = strcmp(status, "Deploying") == 0;
-        if (strcmp(status, "Quarantined") == 0)
-            add_finding(d, FOUND_PIPELINE_QUARANTINED, path, error);
-        else if (strcmp(status, "WaitingForState") == 0)
-            add_finding(d, FOUND_WAITING_FOR_STATE, path, error);
-        else if (strcmp(status, "Migrating") == 0 || (error == NULL && is_waiting))
-            add_finding(d, FOUND_PIPELINE_STARTING, path, NULL);
-        else
-            add_finding(d,
-                        !has_worker  ? FOUND_PIPELINE_UNPLACED
-                        : is_waiting ? FOUND_CONNECTOR_DOWN
-                                     : FOUND_PIPELINE_FAILED,
-                        path, error);
-    } else if (json_is(standby, JSON_OBJECT) && !json_bool_or(standby, "in_sync", false)) {
-        bool has_standby = json_text_or(standby, "worker_id", NULL) != NULL;
-        add_finding(d, has_standby ? FOUND_STANDBY_COPYING : FOUND_STANDBY_MISSING, path,
-                    json_text_or(standby, "reason", NULL));
-    }
+    const char *severity = json_text_or(c, "severity", "");
+    struct finding_text text = {.name = json_text_or(c, "type", ""),
+                                .level = strcmp(severity, "failing") == 0 ? CRITICAL
+                                         : strcmp(severity, "info") == 0  ? INFO
+                                                                          : WARNING,
+                                .alert = json_text_or(c, "alert", ""),
+                                .problem = json_text_or(c, "problem", ""),
+                                .impact = json_text_or(c, "impact", ""),
+                                .fix = json_text_or(c, "fix", "")};
+    OWNED(text_builder) path = {0};
+    text_append_format(&path, "%s/%s", json_text_or(c, "group", ""), json_text_or(c, "pipeline", ""));
+    struct finding *finding = record_finding(d, &text, text_builder_cstr(&path), json_text_or(c, "cause", NULL));
+    finding->count += json_u64_or(c, "count", 0);
+    if (finding->condition == NULL) finding->condition = c;
 }
 
 static void check_pipelines(struct doctor *d)
 {
-    OWNED(client_response) response = {0};
-    if (!fetch(d, "/topology", &response)) return;
-    for (const struct json *group = json_first(json_get(response.json, "groups")); group != NULL;
-         group = json_next(group))
-        for (const struct json *p = json_first(json_get(group, "pipelines")); p != NULL; p = json_next(p))
-            check_pipeline(d, json_text_or(group, "group_name", ""), p);
-}
-
-static void check_journal(struct doctor *d, const char *path, const struct json *metrics)
-{
-    const char *error = json_text_or(metrics, "journal_error", NULL);
-    if (error == NULL) return;
-    OWNED(text_builder) cause = {0};
-    text_append_format(&cause, "%s (worker %s)", error, json_text_or(metrics, "worker_id", ""));
-    add_finding(d, FOUND_JOURNAL_FAILED, path, text_builder_cstr(&cause));
-}
-
-static void check_counters(struct doctor *d)
-{
-    OWNED(client_response) response = {0};
-    if (!fetch(d, "/metrics", &response)) return;
-    for (const struct json *p = json_first(json_get(response.json, "pipelines")); p != NULL; p = json_next(p)) {
-        OWNED(text_builder) name = {0};
-        text_append_format(&name, "%s/%s", json_text_or(p, "group", ""), json_text_or(p, "pipeline_name", ""));
-        const char *path = text_builder_cstr(&name);
-        check_journal(d, path, p);
-        add_counted_finding(d, FOUND_TABLE_INCOMPLETE, path, json_u64_or(p, "failed_table_sources", 0), "source");
-        add_counted_finding(d, FOUND_DEAD_LETTERS, path, json_u64_or(p, "rejected", 0), "input");
-        add_counted_finding(d, FOUND_INPUTS_MISSING, path, json_u64_or(p, "missing", 0), "input");
-        add_counted_finding(d, FOUND_EVENTS_LOST, path, json_u64_or(p, "lost", 0), "event");
-        add_counted_finding(d, FOUND_STATE_BUDGET, path, json_u64_or(p, "state_rejected", 0), "event");
-        add_counted_finding(d, FOUND_SESSION_LOST, path, json_u64_or(p, "sessions_lost", 0), "time");
-        for (const struct json *health = json_first(json_get(p, "connector_health")); health != NULL;
-             health = json_next(health)) {
-            const char *unsupported = json_text_or(health, "unsupported_feature", NULL);
-            if (unsupported != NULL) add_finding(d, FOUND_OUTPUT_DOWNGRADED, path, unsupported);
-            add_counted_finding(d, FOUND_LATE_REDELIVERY, path, json_u64_or(health, "late_redeliveries", 0), "input");
-        }
-    }
+    if (!fetch(d, "/conditions", &d->conditions)) return;
+    const struct json *counts = json_get(d->conditions.json, "pipelines");
+    for (const struct json *count = json_first(counts); count != NULL; count = json_next(count))
+        d->pipelines += json_u64_or(counts, json_key(count), 0);
+    for (const struct json *c = json_first(json_get(d->conditions.json, "conditions")); c != NULL; c = json_next(c))
+        add_condition(d, c);
 }
 
 /* ---- Output ---- */
-/* Appends the suggested fix and expands its placeholder. {} becomes the first subject, or the coordinator URL for a
- * cluster-wide finding. A pipeline is written as two arguments, GROUP PIPELINE. */
+/* Appends the suggested fix and expands the placeholder of findings.def. */
 static void append_fix(struct text_builder *out, const struct doctor *d, const struct finding *finding)
 {
     size_t position = 0;
     const struct map_entry *first = map_next(&finding->subjects, &position);
-    const char *fix = finding->text->fix, *at = strchr(fix, '{');
-    struct text group, pipeline;
-    if (at == NULL) {
+    const char *fix = finding->text.fix, *at = strstr(fix, "{}");
+    if (at == NULL || finding->condition != NULL)
         text_append_cstr(out, fix);
-        return;
-    }
-    text_append(out, text_slice(fix, (size_t)(at - fix)));
-    if (first == NULL)
-        text_append_cstr(out, d->coordinator_url);
-    else if (!text_cut(text_of(first->key), '/', &group, &pipeline))
-        text_append_cstr(out, first->key);
-    else if (at[1] != '}')
-        text_append(out, group);
     else
-        text_append_format(out, "%.*s %.*s", TEXT_ARGS(group), TEXT_ARGS(pipeline));
-    text_append_cstr(out, strchr(at, '}') + 1);
+        text_append_format(out, "%.*s%s%s", (int)(at - fix), fix, first == NULL ? d->coordinator_url : first->key,
+                           at + 2);
+}
+
+static void print_condition(const struct finding *finding)
+{
+    const struct json *c = finding->condition;
+    printf("   since  %s", json_text_or(c, "since", ""));
+    if (json_bool_or(c, "acknowledgeable", false))
+        printf(", %llu %s%s\n   clear  perun acknowledge %s %s", (unsigned long long)finding->count,
+               json_text_or(c, "unit", ""), finding->count == 1 ? "" : "s", json_text_or(c, "group", ""),
+               json_text_or(c, "pipeline", ""));
+    putchar('\n');
 }
 
 static void print_finding(const struct doctor *d, const struct finding *finding)
 {
-    const struct finding_text *text = finding->text;
+    const struct finding_text *text = &finding->text;
     OWNED(text_builder) subjects = {0}, fix = {0};
     size_t count = 0;
     MAP_EACH (entry, &finding->subjects) {
@@ -490,6 +452,7 @@ static void print_finding(const struct doctor *d, const struct finding *finding)
            text->problem);
     printf(finding->cause == NULL ? "\n" : ": %s\n", finding->cause);
     printf("  impact  %s\n     fix  %s\n", text->impact, text_builder_cstr(&fix));
+    if (finding->condition != NULL) print_condition(finding);
     if (text->alert[0] != '\0') printf("     see  %s in docs/operations/runbooks.md\n", text->alert);
     putchar('\n');
 }
@@ -498,7 +461,7 @@ static void print_findings(const struct doctor *d, const size_t *counts)
 {
     for (enum level level = CRITICAL; level < LEVELS; level++)
         MAP_EACH (entry, &d->findings)
-            if (((struct finding *)entry->value)->text->level == level) print_finding(d, entry->value);
+            if (((struct finding *)entry->value)->text.level == level) print_finding(d, entry->value);
     MAP_EACH (entry, &d->skipped) printf("skipped   %s\n", entry->key);
     if (d->findings.count == 0)
         printf("no problems found");
@@ -513,16 +476,17 @@ static void put_finding(struct json_writer *w, const struct doctor *d, const str
     OWNED(text_builder) fix = {0};
     append_fix(&fix, d, finding);
     json_begin_object(w);
-    json_field_cstr(w, "kind", finding->text->name);
-    json_field_cstr(w, "level", level_names[finding->text->level]);
-    json_field_cstr(w, "problem", finding->text->problem);
+    json_field_cstr(w, "kind", finding->text.name);
+    json_field_cstr(w, "level", level_names[finding->text.level]);
+    json_field_cstr(w, "problem", finding->text.problem);
     json_field_cstr(w, "cause", finding->cause);
+    json_field_u64(w, "count", finding->count);
     json_field_array(w, "subjects");
     MAP_EACH (entry, &finding->subjects) json_put_cstr(w, entry->key);
     json_end_array(w);
-    json_field_cstr(w, "impact", finding->text->impact);
+    json_field_cstr(w, "impact", finding->text.impact);
     json_field_text(w, "fix", text_builder_view(&fix));
-    json_field_cstr(w, "alert", finding->text->alert[0] == '\0' ? NULL : finding->text->alert);
+    json_field_cstr(w, "alert", finding->text.alert[0] == '\0' ? NULL : finding->text.alert);
     json_end_object(w);
 }
 
@@ -534,7 +498,7 @@ static void print_json(const struct doctor *d)
     json_field_array(&w, "findings");
     for (enum level level = CRITICAL; level < LEVELS; level++)
         MAP_EACH (entry, &d->findings)
-            if (((struct finding *)entry->value)->text->level == level) put_finding(&w, d, entry->value);
+            if (((struct finding *)entry->value)->text.level == level) put_finding(&w, d, entry->value);
     json_end_array(&w);
     json_field_array(&w, "skipped");
     MAP_EACH (entry, &d->skipped) json_put_cstr(&w, entry->key);
@@ -555,6 +519,7 @@ static void doctor_free(struct doctor *d)
         free(d->nodes[i].name);
         free(d->nodes[i].address);
     }
+    client_response_free(&d->conditions);
     free(d->nodes);
     map_free(&d->findings);
     map_free(&d->skipped);
@@ -575,9 +540,8 @@ static int execute(struct client *client, char *const *arguments)
     check_authentication(d, members.json);
     check_workers(d, version_of_leader(members.json));
     check_pipelines(d);
-    check_counters(d);
     probe_nodes(d);
-    MAP_EACH (entry, &d->findings) counts[((struct finding *)entry->value)->text->level]++;
+    MAP_EACH (entry, &d->findings) counts[((struct finding *)entry->value)->text.level]++;
     if (client_is_json_output(client))
         print_json(d);
     else

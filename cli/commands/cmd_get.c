@@ -16,8 +16,10 @@ struct kind {
 static const struct kind kinds[] = {
     {"workers", "/workers", "workers", "WORKER|STATUS|REASON|PIPELINES|MAX|COORDINATOR|TRANSPORT|EVENTS|ADDRESS",
      "id|status|status_reason|pipelines_running|max_pipelines|coordinator|transport|events_processed|address", PAGED},
-    {"groups", "/pipeline-groups", "pipeline_groups", "GROUP|STATUS|VERSION|PIPELINES|UPDATED",
-     "name|status|version|pipeline_count|updated_at", PAGED},
+    {"groups", "/pipeline-groups", "pipeline_groups", "GROUP|STATUS|VERSION|PIPELINES|HEALTH|UPDATED",
+     "name|status|version|pipeline_count|health|updated_at", PAGED},
+    {"conditions", "/conditions", "conditions", "GROUP|PIPELINE|CONDITION|SEVERITY|SINCE|COUNT|CAUSE",
+     "group|pipeline|type|severity|since|count|cause", UNPAGED},
     {"connectors", "/connectors", "connectors", "CONNECTOR|TYPE|DESCRIPTION", "name|connector_type|description", PAGED},
     {"migrations", "/migrations", "migrations", "GROUP|PIPELINE|FROM|TO|STATUS|REASON|MS|STARTED|ID",
      "group_name|pipeline_name|source_worker|target_worker|status|reason|elapsed_ms|created_at|id", PAGED},
@@ -162,6 +164,15 @@ static void add_standby(struct table *table, const struct json *standby)
         table_cell(table, "%s %s", worker, json_bool_or(standby, "in_sync", false) ? "in sync" : "copying");
 }
 
+/* Adds the health and the most severe condition. */
+static void add_health(struct table *table, const struct json *pipeline)
+{
+    const struct json *worst = json_first(json_get(pipeline, "conditions"));
+    const char *cause = json_text_or(worst, "cause", "");
+    table_cell(table, "%s", json_text_or(pipeline, "health", ""));
+    table_cell(table, "%s%s%s", json_text_or(worst, "type", "-"), cause[0] == '\0' ? "" : ": ", cause);
+}
+
 /* Lists the pipeline instances of all groups, using the /topology endpoint. */
 static int get_pipelines(struct client *client)
 {
@@ -170,7 +181,7 @@ static int get_pipelines(struct client *client)
     if (client_is_json_output(client)) return print_response(client, "/topology");
     int exit_code = client_call_checked(client, HTTP_GET, "/topology", NULL, &response);
     if (exit_code != EXIT_OK) return exit_code;
-    table_open(&table, "GROUP|PIPELINE|WORKER|STATUS|EPOCH|STANDBY|REASON");
+    table_open(&table, "GROUP|PIPELINE|WORKER|STATUS|EPOCH|STANDBY|HEALTH|REASON");
     for (const struct json *group = json_first(json_get(response.json, "groups")); group != NULL;
          group = json_next(group)) {
         for (const struct json *p = json_first(json_get(group, "pipelines")); p != NULL; p = json_next(p)) {
@@ -181,7 +192,7 @@ static int get_pipelines(struct client *client)
             table_cell(&table, "%s", json_text_or(p, "status", ""));
             table_cell(&table, "%llu", (unsigned long long)json_u64_or(p, "epoch", 0));
             add_standby(&table, json_get(p, "standby"));
-            table_cell(&table, "%s", json_text_or(p, "error", "-"));
+            add_health(&table, p);
         }
     }
     table_print(&table, stdout);
@@ -202,18 +213,18 @@ static int get_kind(struct client *client, char *const *arguments)
     if (is_kind("pipelines", name)) return get_pipelines(client);
     for (size_t i = 0; i < ARRAY_COUNT(kinds); i++)
         if (is_kind(kinds[i].name, name)) return get_list(client, &kinds[i]);
-    return command_usage(
-        "get",
-        "unknown kind '%s'; expected workers, groups, pipelines, connectors, migrations, members, events or scaling",
-        name);
+    return command_usage("get",
+                         "unknown kind '%s'; expected workers, groups, pipelines, conditions, connectors, migrations, "
+                         "members, events or scaling",
+                         name);
 }
 
 int cmd_get(int argc, char **argv)
 {
-    static const struct client_command command = {
-        .name = "get",
-        .arguments_count = 1,
-        .usage = "expected one of: workers, groups, pipelines, connectors, migrations, members, events or scaling",
-        .execute = get_kind};
+    static const struct client_command command = {.name = "get",
+                                                  .arguments_count = 1,
+                                                  .usage = "expected one of: workers, groups, pipelines, conditions, "
+                                                           "connectors, migrations, members, events or scaling",
+                                                  .execute = get_kind};
     return client_run(&command, &(struct client_options){0}, argc, argv);
 }

@@ -7,6 +7,7 @@
 #include "cli/monitor/cluster_view.h"
 #include "cli/ui/screen.h"
 #include "common/base/clock.h"
+#include "common/base/condition.h"
 #include "common/base/limits.h"
 #include "common/base/mem.h"
 
@@ -153,8 +154,8 @@ static void append_help(struct text_builder *out)
                        "p      pause or resume\n"
                        "q      quit\n\n%s\n\npress any key to return\n",
                        arrows(),
-                       screen_has_unicode() ? "● running  → migrating\n◷ waiting  ✕ failed or lost"
-                                            : "* running  > migrating\n~ waiting  x failed or lost");
+                       screen_has_unicode() ? "● healthy  → migrating  ◷ starting\n▲ degraded  ✕ failing or lost"
+                                            : "* healthy  > migrating  ~ starting\n! degraded  x failing or lost");
 }
 
 /* Waits for the next refresh. Returns early if a key is pressed. */
@@ -180,12 +181,24 @@ struct live {
     bool has_changed;
 };
 
+/* A transition becomes a problem if it takes too long, even without a change of the cluster state. */
+static bool is_in_transition(const struct cluster_view *view)
+{
+    for (size_t i = 0; i < view->pipelines_count; i++)
+        for (const struct json *c = json_first(json_get(view->pipelines[i].json, "conditions")); c != NULL;
+             c = json_next(c)) {
+            enum condition_type type = condition_find(json_text_or(c, "type", NULL));
+            if (type == CONDITION_STARTING || type == CONDITION_STANDBY_COPYING) return true;
+        }
+    return false;
+}
+
 static void on_event(void *arg, struct stream_event *event)
 {
     struct live *live = arg;
     if (text_is(event->name, "counters")) {
         uint64_t applied_index = json_u64_or(event->data, "applied_index", 0);
-        live->has_changed |= applied_index != live->applied_index;
+        live->has_changed |= applied_index != live->applied_index || is_in_transition(&live->cluster);
         live->applied_index = applied_index;
         rates_add_sample(&live->rates, event->data, clock_monotonic_ms());
         cluster_view_set_memory(&live->cluster, json_get(event->data, "workers"));

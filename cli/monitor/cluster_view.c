@@ -65,12 +65,10 @@ static void find_moved(const struct cluster_view *view, struct map *paths)
 
 static enum view_state state_of(const struct json *pipeline, bool has_moved)
 {
-    const char *status = json_text_or(pipeline, "status", "");
+    const char *health = json_text_or(pipeline, "health", ""), *status = json_text_or(pipeline, "status", "");
+    if (strcmp(health, "healthy") != 0) return strcmp(health, "degraded") == 0 ? VIEW_DEGRADED : VIEW_FAILED;
     if (strcmp(status, "Running") == 0) return has_moved ? VIEW_MIGRATING : VIEW_RUNNING;
-    if (strcmp(status, "Failed") == 0 || strcmp(status, "Quarantined") == 0 || strcmp(status, "WaitingForState") == 0)
-        return VIEW_FAILED;
-    return strcmp(status, "Migrating") == 0 && json_text_or(pipeline, "error", NULL) == NULL ? VIEW_MIGRATING
-                                                                                             : VIEW_WAITING;
+    return strcmp(status, "Migrating") == 0 ? VIEW_MIGRATING : VIEW_WAITING;
 }
 
 static int compare_pipelines(const void *a, const void *b)

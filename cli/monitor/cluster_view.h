@@ -9,7 +9,7 @@
 #define VIEW_NARROW_COLUMNS 60u /* Windows narrower than this use a compact layout with fewer columns. */
 
 /* Pipeline states, in display order. */
-enum view_state { VIEW_FAILED, VIEW_WAITING, VIEW_MIGRATING, VIEW_RUNNING };
+enum view_state { VIEW_FAILED, VIEW_DEGRADED, VIEW_WAITING, VIEW_MIGRATING, VIEW_RUNNING };
 
 struct view_pipeline {
     char *path; /* The name as "group/pipeline". Owned. */

@@ -38,6 +38,7 @@ static size_t saturating_sub(size_t a, size_t b)
 static const char *symbol_of(enum view_state state)
 {
     static const char *const symbols[][2] = {[VIEW_FAILED] = {"x", "✕"},
+                                             [VIEW_DEGRADED] = {"!", "▲"},
                                              [VIEW_WAITING] = {"~", "◷"},
                                              [VIEW_MIGRATING] = {">", "→"},
                                              [VIEW_RUNNING] = {"*", "●"}};
@@ -117,23 +118,25 @@ static void put_summary(struct renderer *r)
 
 static const char *cause_of(const struct view_pipeline *pipeline)
 {
-    const char *status = json_text_or(pipeline->json, "status", "");
-    return json_text_or(pipeline->json, "error", strcmp(status, "Deploying") == 0 ? "starting" : status);
+    const struct json *worst = json_first(json_get(pipeline->json, "conditions"));
+    return json_text_or(worst, "cause", json_text_or(worst, "problem", "starting"));
 }
 
 static void put_problems(struct renderer *r)
 {
     const struct cluster_view *p = r->view;
     size_t count = 0;
-    for (; count < p->pipelines_count && p->pipelines[count].state <= VIEW_WAITING; count++) {
+    for (; count < p->pipelines_count && p->pipelines[count].state <= VIEW_DEGRADED; count++) {
         const struct view_pipeline *pipeline = &p->pipelines[count];
         if (count >= PROBLEMS_MAX) continue;
-        text_append_format(&r->line, "%s %s %s: %s", symbol_of(pipeline->state), pipeline->path,
-                           pipeline->state == VIEW_WAITING ? "is waiting" : "failed", cause_of(pipeline));
+        text_append_format(&r->line, "%s %s is %s: %s: %s", symbol_of(pipeline->state), pipeline->path,
+                           json_text_or(pipeline->json, "health", ""),
+                           json_text_or(json_first(json_get(pipeline->json, "conditions")), "type", ""),
+                           cause_of(pipeline));
         end_line(r);
     }
     if (count > PROBLEMS_MAX) {
-        text_append_format(&r->line, "  and %zu more not running", count - PROBLEMS_MAX);
+        text_append_format(&r->line, "  and %zu more with problems", count - PROBLEMS_MAX);
         end_line(r);
     }
     if (p->loss.event == NULL) return;

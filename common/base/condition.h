@@ -4,6 +4,10 @@
 #include "common/base/text.h"
 
 #define CONDITION_TEXT_BYTES_MAX 400u /* A longer cause or fix is truncated. */
+#define CONDITION_REPORTS_MAX 200u /* Per heartbeat. Further reports follow in the next heartbeats. */
+
+/* Starts the reason for a state reset that is the expected effect of an update. */
+#define CONDITION_UPDATE_PREFIX "the update changed "
 
 enum condition_type {
 #define X(TYPE, ...) CONDITION_##TYPE,

@@ -2,6 +2,7 @@
  * assignment.h for ownership and error codes. */
 #pragma once
 
+#include "common/base/condition.h"
 #include "common/wire/assignment.h"
 
 struct wire_connector_health {
@@ -9,10 +10,6 @@ struct wire_connector_health {
     const char *connector_type;
     bool is_connected;
     const char *last_error; /* May be NULL. */
-    /* Describes the features that outputs were published without because the broker does not support them. May be
-     * NULL. */
-    const char *unsupported_feature;
-    uint64_t late_redeliveries; /* Redeliveries to a stateful pipeline that arrived after newer inputs. */
     uint64_t messages_received;
     uint64_t seconds_since_last_message;
 };
@@ -33,8 +30,6 @@ struct wire_pipeline_metrics {
     uint64_t sessions_lost; /* See sessions_lost in struct run_report. */
     const struct wire_connector_health *health;
     uint32_t health_count;
-    uint64_t failed_table_sources; /* Source connections whose last load of lookup tables failed. */
-    const char *journal_error; /* Why the journal cannot be written, or NULL. */
 };
 
 /* Limit per heartbeat. A list of this length may be incomplete. */
@@ -54,6 +49,8 @@ struct wire_heartbeat {
     /* The worker's copies of pipelines that it does not run or replicate. Sent together with desired_index. */
     const struct run_copy *copies;
     uint32_t copies_count;
+    const struct condition_report *conditions;
+    uint32_t conditions_count;
     /* The remaining fields are used only over REST. */
     uint64_t incarnation; /* 0 if not provided. */
     bool has_running; /* `running` is present. Each of its entries is handled like a Report message. */

@@ -273,8 +273,6 @@ static const struct wire_field health_rows[] = {
     {.key = "connector_type", WIRE_STRING, AT(wire_connector_health, connector_type), WIRE_REQUIRED},
     {.key = "connected", WIRE_BOOL, AT(wire_connector_health, is_connected), WIRE_REQUIRED},
     {.key = "last_error", WIRE_TRUNCATED, AT(wire_connector_health, last_error)},
-    {.key = "unsupported_feature", WIRE_TRUNCATED, AT(wire_connector_health, unsupported_feature)},
-    {.key = "late_redeliveries", WIRE_U64, AT(wire_connector_health, late_redeliveries)},
     {.key = "messages_received", WIRE_U64, AT(wire_connector_health, messages_received), WIRE_REQUIRED},
     {.key = "seconds_since_last_message",
      WIRE_U64,
@@ -301,8 +299,6 @@ static const struct wire_field pipeline_rows[] = {
     {.key = "lost", WIRE_U64, AT(wire_pipeline_metrics, lost)},
     {.key = "state_rejected", WIRE_U64, AT(wire_pipeline_metrics, state_rejected)},
     {.key = "sessions_lost", WIRE_U64, AT(wire_pipeline_metrics, sessions_lost)},
-    {.key = "failed_table_sources", WIRE_U64, AT(wire_pipeline_metrics, failed_table_sources)},
-    {.key = "journal_error", WIRE_TRUNCATED, AT(wire_pipeline_metrics, journal_error)},
     {.key = "connector_health",
      WIRE_LIST,
      ENTRIES(wire_pipeline_metrics, health),
@@ -333,6 +329,18 @@ static const struct wire_field released_rows[] = {
 };
 const struct wire_fields wire_released_fields = WIRE_FIELDS(wire_released, released_rows);
 
+static const struct wire_field condition_rows[] = {
+    {.key = "pipeline_id", WIRE_NAME, AT(condition_report, pipeline_id), WIRE_REQUIRED},
+    {.key = "type", WIRE_STRING, AT(condition_report, type), WIRE_REQUIRED},
+    {.key = "epoch", WIRE_U64, AT(condition_report, epoch), WIRE_REQUIRED},
+    {.key = "seq", WIRE_U64, AT(condition_report, seq), WIRE_REQUIRED},
+    {.key = "count", WIRE_U64, AT(condition_report, count)},
+    {.key = "active", WIRE_BOOL, AT(condition_report, is_active)},
+    {.key = "cause", WIRE_TRUNCATED, AT(condition_report, cause)},
+    {.key = "fix", WIRE_TRUNCATED, AT(condition_report, fix)},
+};
+static const struct wire_fields condition_fields = WIRE_FIELDS(condition_report, condition_rows);
+
 static const struct wire_field heartbeat_rows[] = {
     {.key = "events_processed", WIRE_U64, AT(wire_heartbeat, events_processed), WIRE_REQUIRED},
     {.key = "pipelines_running", WIRE_U32, AT(wire_heartbeat, pipelines_running), WIRE_REQUIRED},
@@ -349,6 +357,11 @@ static const struct wire_field heartbeat_rows[] = {
     {.key = "memory_used_bytes", WIRE_U64, AT(wire_heartbeat, memory_used_bytes)},
     {.key = "memory_limit_bytes", WIRE_U64, AT(wire_heartbeat, memory_limit_bytes)},
     {.key = "copies", WIRE_LIST, ENTRIES(wire_heartbeat, copies), .max = WIRE_COPIES_MAX, .inner = &copy_fields},
+    {.key = "conditions",
+     WIRE_LIST,
+     ENTRIES(wire_heartbeat, conditions),
+     .max = CONDITION_REPORTS_MAX,
+     .inner = &condition_fields},
     {.key = "incarnation", WIRE_U64, AT(wire_heartbeat, incarnation)},
     {.key = "running",
      WIRE_LIST,
@@ -380,7 +393,7 @@ uint32_t wire_heartbeat_part(const struct wire_heartbeat *whole, uint32_t from, 
     part->pipelines = whole->pipelines + from;
     part->pipelines_count = at - from;
     part->has_desired_index = whole->has_desired_index && from == 0;
-    if (from > 0) part->copies_count = 0;
+    if (from > 0) part->copies_count = part->conditions_count = 0;
     return at;
 }
 

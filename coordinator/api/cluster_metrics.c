@@ -9,7 +9,7 @@
 #include "coordinator/control/liveness.h"
 #include "coordinator/sessions/ws_hub.h"
 #include "common/base/clock.h"
-#include "coordinator/control/copies.h"
+#include "coordinator/control/health.h"
 
 #define NAME(suffix) "perun_cluster_" suffix
 
@@ -101,52 +101,55 @@ void cluster_metrics_open(struct api *api)
 }
 
 /* ---- Metrics computed at each scrape ---- */
-#define PROBLEMS_MAX 1000u /* Limit on perun_cluster_problem series. The aggregate gauges still count every object. */
+#define CONDITION_SERIES_MAX 200u /* Per type. perun_cluster_pipelines still counts every instance. */
 
-/* Exports a series that lets an alert name the affected worker or pipeline. A label that does not apply is empty, which
- * Prometheus treats as absent. */
-static void export_problem(struct api *api, uint32_t *series_count, const char *kind, const struct worker *worker,
-                           const struct instance *instance)
+static void export_problem(struct api *api, const char *kind, const struct worker *worker)
 {
     OWNED(text_builder) labels = {0};
-    if ((*series_count)++ >= PROBLEMS_MAX) return;
     metric_labels(&labels, "kind", kind);
-    metric_labels(&labels, "worker", worker == NULL ? "" : worker->id);
-    metric_labels(&labels, "group", instance == NULL ? "" : instance->group->name);
-    metric_labels(&labels, "pipeline", instance == NULL ? "" : instance->name);
-    metric_set(metrics_gauge(api->metrics, NAME("problem"),
-                             "1 for each worker or pipeline that currently has a problem", text_builder_cstr(&labels)),
+    metric_labels(&labels, "worker", worker->id);
+    metric_set(metrics_gauge(api->metrics, NAME("problem"), "1 for each worker that currently has a problem",
+                             text_builder_cstr(&labels)),
                1);
 }
 
 static void collect_problems(struct api *api)
 {
-    const struct control *control = backend_control(api->backend);
-    uint32_t series_count = 0;
     metrics_remove_named(api->metrics, NAME("problem"));
-    MAP_EACH (entry, &control->workers) {
+    MAP_EACH (entry, &backend_control(api->backend)->workers) {
         const struct worker *worker = entry->value;
-        if (worker->status == WORKER_UNHEALTHY) export_problem(api, &series_count, "worker_unhealthy", worker, NULL);
-        if (worker_is_flapping(worker)) export_problem(api, &series_count, "worker_flapping", worker, NULL);
+        if (worker->status == WORKER_UNHEALTHY) export_problem(api, "worker_unhealthy", worker);
+        if (worker_is_flapping(worker)) export_problem(api, "worker_flapping", worker);
     }
-    MAP_EACH (entry, &control->groups) {
-        const struct group *group = entry->value;
-        for (uint32_t i = 0; i < group->instances.count; i++) {
-            const struct instance *instance = group->instances.items[i];
-            if (instance_recent_reset(instance, clock_wall_ms()) != NULL)
-                export_problem(api, &series_count, "state_lost", NULL, instance);
-            if (instance->status == INSTANCE_RUNNING) continue;
-            export_problem(api, &series_count,
-                           instance->status == INSTANCE_QUARANTINED         ? "quarantined"
-                           : instance->status == INSTANCE_WAITING_FOR_STATE ? "waiting_for_state"
-                                                                            : "not_running",
-                           instance->current.worker, instance);
-        }
+}
+
+static void export_condition(struct api *api, const struct instance *instance, const struct condition_def *def)
+{
+    OWNED(text_builder) labels = {0};
+    metric_labels(&labels, "type", def->name);
+    metric_labels(&labels, "severity", severity_name(def->severity));
+    metric_labels(&labels, "group", instance->group->name);
+    metric_labels(&labels, "pipeline", instance->name);
+    metric_set(metrics_gauge(api->metrics, NAME("condition"), "1 for each health condition of a pipeline",
+                             text_builder_cstr(&labels)),
+               1);
+}
+
+static void collect_health(struct api *api)
+{
+    const struct control *control = backend_control(api->backend);
+    uint32_t series[CONDITION_TYPES] = {0}, pipelines[SEVERITIES] = {0};
+    metrics_remove_named(api->metrics, NAME("condition"));
+    MAP_EACH (entry, &control->instances) {
+        struct instance_health health;
+        health_of_instance(control, entry->value, clock_wall_ms(), &health);
+        pipelines[health.worst]++;
+        for (enum condition_type type = 0; type < CONDITION_TYPES; type++)
+            if (health.conditions[type].is_present && series[type]++ < CONDITION_SERIES_MAX)
+                export_condition(api, entry->value, &condition_defs[type]);
     }
-    LIST_EACH (node, &control->standbys_wanted) {
-        const struct instance *instance = container_of(node, struct instance, standby.wanted);
-        export_problem(api, &series_count, "standby_missing", instance->current.worker, instance);
-    }
+    for (enum severity i = 0; i < SEVERITIES; i++)
+        labelled_gauge(api, NAME("pipelines"), "Instances, by health", "health", severity_health(i), pipelines[i]);
 }
 
 static void collect_objects(struct api *api)
@@ -271,6 +274,7 @@ void cluster_metrics_collect(struct api *api)
     struct replog_status status = backend_status(api->backend);
     collect_objects(api);
     collect_problems(api);
+    collect_health(api);
     collect_reports(api);
     collect_members(api, &status);
     collect_raft(api, &status);

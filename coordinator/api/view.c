@@ -5,7 +5,6 @@
 #include "common/base/url.h"
 #include "common/vpl/secrets.h"
 #include "common/base/clock.h"
-#include "coordinator/control/copies.h"
 
 /* ---- Sorting ---- */
 static int compare_entries(const void *a, const void *b)
@@ -96,15 +95,54 @@ static const char *worker_address_of(const struct instance *instance)
 
 const char *view_reason(const struct instance *instance)
 {
-    const char *error = instance_error(instance);
-    bool is_unplaced =
-        instance->status == INSTANCE_DEPLOYING && instance->current.worker == NULL && instance->target.worker == NULL;
-    if (error != NULL || !is_unplaced) return error;
-    if (instance->roll == ROLL_WAITING) return "waiting for its turn in the rolling update";
-    if (instance->oom_count >= QUARANTINE_OOM_COUNT)
-        return "workers ran out of memory while running this pipeline, so it is waiting for a worker with no other "
-               "suspect pipeline";
-    return "no ready worker has free capacity and the required labels";
+    return health_placement_reason(instance);
+}
+
+void view_conditions(struct json_writer *w, const struct instance *instance, const struct instance_health *health)
+{
+    for (enum condition_type type = 0; type < CONDITION_TYPES; type++) {
+        const struct health_condition *condition = &health->conditions[type];
+        const struct condition_def *def = &condition_defs[type];
+        if (!condition->is_present) continue;
+        OWNED(text_builder) fix = {0};
+        condition_append_fix(&fix, type, instance->group->name, instance->name);
+        json_begin_object(w);
+        json_field_cstr(w, "type", def->name);
+        json_field_cstr(w, "group", instance->group->name);
+        json_field_cstr(w, "pipeline", instance->name);
+        json_field_cstr(w, "severity", severity_name(def->severity));
+        json_field_time(w, "since", condition->since_ms);
+        json_field_u64(w, "count", condition->count);
+        field_or_null(w, "unit", def->unit);
+        json_field_cstr(w, "problem", def->problem);
+        json_field_cstr(w, "cause", condition->cause);
+        json_field_cstr(w, "impact", def->impact);
+        json_field_cstr(w, "fix", condition->fix != NULL ? condition->fix : text_builder_cstr(&fix));
+        json_field_bool(w, "acknowledgeable", def->kind != CONDITION_KIND_ONGOING);
+        field_or_null(w, "alert", def->alert);
+        json_end_object(w);
+    }
+}
+
+static void put_health(struct json_writer *w, const struct control *control, const struct instance *instance)
+{
+    struct instance_health health;
+    health_of_instance(control, instance, clock_wall_ms(), &health);
+    json_field_cstr(w, "health", severity_health(health.worst));
+    json_field_array(w, "conditions");
+    view_conditions(w, instance, &health);
+    json_end_array(w);
+}
+
+static void put_group_health(struct json_writer *w, const struct control *control, const struct group *group)
+{
+    enum severity worst = SEVERITY_INFO;
+    for (uint32_t i = 0; i < group->instances.count; i++) {
+        struct instance_health health;
+        health_of_instance(control, group->instances.items[i], clock_wall_ms(), &health);
+        if (health.worst > worst) worst = health.worst;
+    }
+    json_field_cstr(w, "health", severity_health(worst));
 }
 
 /* Writes the "standby" field, which is null for a stateless pipeline. */
@@ -137,6 +175,7 @@ void view_placement(struct json_writer *w, const struct control *control, const 
     json_field_cstr(w, "error", view_reason(instance));
     json_field_bool(w, "has_state", instance->has_state);
     json_field_u64(w, "states_lost", instance->states_lost);
+    put_health(w, control, instance);
     put_standby(w, control, instance);
 }
 
@@ -186,6 +225,7 @@ void view_group_fields(struct json_writer *w, const struct control *control, con
     json_field_cstr(w, "name", group->name);
     json_field_cstr(w, "status", group_status_name(group_status(group)));
     json_field_u64(w, "version", group->version);
+    put_group_health(w, control, group);
     json_field_u64(w, "pipeline_count", group->spec->pipelines.count);
     json_field_array(w, "placements");
     for (uint32_t i = 0; i < group->instances.count; i++) put_placement(w, control, group->instances.items[i]);
@@ -309,6 +349,7 @@ static void put_topology_group(struct json_writer *w, const struct control *cont
     json_begin_object(w);
     json_field_cstr(w, "group_id", group->id);
     json_field_cstr(w, "group_name", group->name);
+    put_group_health(w, control, group);
     json_field_array(w, "routes");
     for (uint32_t i = 0; i < group->spec->routes.count; i++) spec_write_route(w, &group->spec->routes.items[i]);
     json_end_array(w);
@@ -323,8 +364,7 @@ static void put_topology_group(struct json_writer *w, const struct control *cont
         json_field_cstr(w, "status", instance_status_name(instance->status));
         json_field_u64(w, "epoch", instance->current.epoch);
         json_field_cstr(w, "error", view_reason(instance));
-        const char *reset = instance_recent_reset(instance, clock_wall_ms());
-        if (reset != NULL) json_field_cstr(w, "state_lost", reset);
+        put_health(w, control, instance);
         put_standby(w, control, instance);
         json_end_object(w);
     }

@@ -3,7 +3,7 @@
 #pragma once
 
 #include "common/json/value.h"
-#include "coordinator/control/state.h"
+#include "coordinator/control/health.h"
 #include "coordinator/sessions/telemetry.h"
 
 void view_worker(struct json_writer *w, const struct worker *worker, const struct telemetry *telemetry);
@@ -14,6 +14,8 @@ void view_group(struct json_writer *w, const struct control *control, const stru
 void view_group_fields(struct json_writer *w, const struct control *control, const struct group *group);
 /* Writes the placement's fields into a JSON object that the caller has opened. */
 void view_placement(struct json_writer *w, const struct control *control, const struct instance *instance);
+/* Writes the conditions, most severe first, into a JSON array that the caller has opened. */
+void view_conditions(struct json_writer *w, const struct instance *instance, const struct instance_health *health);
 void view_migration(struct json_writer *w, const struct migration *migration, uint64_t wall_ms);
 void view_event(struct json_writer *w, const struct history_event *event);
 void view_topology(struct json_writer *w, const struct control *control);

@@ -132,8 +132,7 @@ static void reset(struct change *change, struct instance *instance, const struct
         text_append_format(&why, "; the pipeline continues from the copy on %s, which may lack the latest inputs",
                            best->worker);
     instance->states_lost++;
-    instance->reset_at_ms = change->cmd->at_ms;
-    mem_replace(&instance->reset_cause, text_builder_cstr(&why));
+    health_count(instance, CONDITION_STATE_LOST, 1, text_builder_cstr(&why), change->cmd->at_ms);
     instance->has_state &= best != NULL;
     history_add_instance(change, HISTORY_STATE_LOST, instance, text_builder_cstr(&why));
 }

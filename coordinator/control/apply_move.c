@@ -252,6 +252,7 @@ static void session_reported(struct change *change, struct instance *instance, c
     if (!instance_session_loss_is_new(instance, report->epoch, report->sessions_lost)) return;
     instance->sessions_lost = report->sessions_lost;
     instance->sessions_lost_epoch = report->epoch;
+    health_count(instance, CONDITION_SESSION_LOST, 1, NULL, change->cmd->at_ms);
     history_add_instance(change, HISTORY_SESSION_LOST, instance,
                          "the broker lost the pipeline's session and the messages published while it was disconnected");
 }
@@ -272,9 +273,9 @@ static void state_reported(struct change *change, struct instance *instance, con
         instance->state_lost_epoch = report->epoch;
         instance->states_lost++;
         instance->has_state = false;
-        /* The copy that a reset chose was not usable, so the reset's description is no longer true. */
-        if (instance->copies.generation == 0 && copies_are_needed(instance))
-            mem_replace(&instance->reset_cause, report->state_lost);
+        bool is_expected = text_starts_with(text_of(report->state_lost), CONDITION_UPDATE_PREFIX);
+        health_count(instance, is_expected ? CONDITION_STATE_CHANGED : CONDITION_STATE_LOST, 1, report->state_lost,
+                     change->cmd->at_ms);
         history_add_instance(change, HISTORY_STATE_LOST, instance, report->state_lost);
     }
     instance->has_state |= report->has_state;

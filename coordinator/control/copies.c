@@ -1,8 +1,6 @@
 /* Answers which copies of an instance's state may run, which are awaited and which may be deleted. */
 #include "coordinator/control/copies.h"
 
-#define RECENT_RESET_MS 86400000u
-
 bool copy_role_is(const struct copy_role *role, const char *worker_id)
 {
     return role->worker != NULL && text_is(text_of(worker_id), role->worker);
@@ -163,11 +161,6 @@ void copies_wait_describe(const struct copies_wait *wait, struct text_builder *o
 void copies_wait_free(struct copies_wait *wait)
 {
     text_builder_free(&wait->names);
-}
-
-const char *instance_recent_reset(const struct instance *instance, uint64_t wall_ms)
-{
-    return wall_ms < instance->reset_at_ms + RECENT_RESET_MS ? instance->reset_cause : NULL;
 }
 
 /* ---- Copies that workers list ---- */

@@ -37,9 +37,6 @@ bool copies_wait_is_over(const struct copies_wait *wait); /* True if no further 
 void copies_wait_describe(const struct copies_wait *wait, struct text_builder *out);
 void copies_wait_free(struct copies_wait *wait);
 
-/* Returns the description of a reset during the last 24 hours, or NULL. */
-const char *instance_recent_reset(const struct instance *instance, uint64_t wall_ms);
-
 /* True if a report at `epoch` may make `worker` the primary, which it is not yet. */
 bool copies_may_claim(const struct instance *instance, const struct worker *worker, uint64_t epoch);
 /* True if the instance is down and `worker` has no assignment that could change its copy. */

@@ -15,6 +15,7 @@ static void retire(struct change *change, struct instance *instance, const char 
 {
     struct group *group = instance->group;
     uint32_t count = 0;
+    health_keep_losses(instance);
     if (group->rollout.state == ROLLOUT_ROLLING) {
         instance_unplace(change, instance, INSTANCE_STOPPED, why);
         instance->has_run = false; /* The replica's broker sessions no longer exist. */

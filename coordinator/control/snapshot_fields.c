@@ -217,6 +217,32 @@ static const struct fields *holder_fields(void)
     return &table;
 }
 
+static const char *const condition_texts[] = {
+#define X(TYPE, name, ...) name,
+#include "common/base/conditions.def"
+#undef X
+};
+const struct names condition_type_names = {condition_texts, CONDITION_TYPES};
+
+static const struct fields *condition_fields(void)
+{
+    typedef struct condition_record self;
+    static const struct field list[] = {
+        ENUM_FIELD(condition_type, type),
+        U64_FIELD(since_ms),
+        U64_FIELD(count),
+        TEXT_FIELD(cause),
+        TEXT_FIELD(fix),
+        U64_FIELD(epoch),
+        U64_FIELD(seq),
+        U64_FIELD(reported_count),
+        U64_FIELD(reported_ms),
+        BOOL_FIELD(is_active),
+    };
+    static const struct fields table = {list, ARRAY_COUNT(list), sizeof(self)};
+    return &table;
+}
+
 #define COPIES_FIELDS \
     U64_FIELD(copies.generation), TEXT_FIELD(copies.primary.worker), U64_FIELD(copies.primary.epoch), \
         TEXT_FIELD(copies.standby.worker), U64_FIELD(copies.standby.epoch), TEXT_FIELD(copies.previous.worker), \
@@ -264,8 +290,7 @@ const struct fields *instance_fields(void)
         BOOL_FIELD(has_state),
         U64_FIELD(states_lost),
         U64_FIELD(state_lost_epoch),
-        TEXT_FIELD(reset_cause),
-        U64_FIELD(reset_at_ms),
+        LIST_FIELD(condition_fields, conditions),
         ENUM_FIELD(handover, handover),
         U64_FIELD(handover_at_ms),
         {"is_running", FIELD_BOOL, offsetof(self, current.is_running), NULL, NULL},

@@ -60,7 +60,8 @@ void standby_release(struct change *change, struct instance *instance)
     list_remove(&standby->node);
     standby->worker->standbys_count--;
     standby->worker = NULL;
-    standby->epoch = standby->seq = standby->since_ms = 0;
+    standby->epoch = standby->seq = 0;
+    standby->since_ms = change->cmd->at_ms;
     standby->is_in_sync = false;
     standby_update_wanted(change->c, instance);
 }

@@ -24,6 +24,7 @@
 #include <stdint.h>
 
 #include "common/base/bytes.h"
+#include "common/base/condition.h"
 #include "common/base/limits.h"
 #include "common/base/list.h"
 #include "common/base/map.h"
@@ -46,6 +47,7 @@
     extern const struct names type##_names; \
     const char *type##_name(enum type value);
 #include "coordinator/control/state.def"
+extern const struct names condition_type_names;
 extern const struct names run_state_names; /* Names for the enum in common/base/run_state.h. */
 
 struct group;
@@ -149,7 +151,7 @@ struct standby {
     uint64_t epoch; /* The epoch at which the standby runs after a takeover. */
     uint64_t seq; /* Sequence number of the latest report. */
     bool is_in_sync; /* The standby has the state behind every published output. */
-    uint64_t since_ms; /* Time at which the standby was assigned or reached sync. */
+    uint64_t since_ms; /* Time at which the standby was assigned, reached sync or was dropped. */
     struct list node; /* Node in worker.standbys. */
     char *error; /* Why the last standby was dropped, or NULL. Cleared when a new one is in sync. */
     struct text_list failed_workers; /* Workers to avoid for the next standby. The latest failure is last. */
@@ -200,6 +202,16 @@ struct copies {
     bool lacks_share; /* The last start failed because another replica's copy at the barrier was unavailable. */
 };
 
+struct condition_record { /* A stored health condition. See health.h. */
+    enum condition_type type;
+    uint64_t since_ms;
+    uint64_t count; /* Unacknowledged occurrences. */
+    char *cause, *fix; /* May be NULL. */
+    /* The remaining members describe the last applied struct condition_report. */
+    uint64_t epoch, seq, reported_count, reported_ms;
+    bool is_active;
+};
+
 /* One replica of one pipeline. */
 struct instance {
     char *pipeline_id; /* UUID that stays the same across moves and versions. */
@@ -228,8 +240,10 @@ struct instance {
     uint64_t state_lost_epoch; /* Epoch of the last state reset. */
     uint64_t cleared_before; /* The first epoch after the last COMMAND_STATE_RESET, or 0. */
     bool is_paused; /* As last reported by the worker. */
-    char *reset_cause; /* Describes the last reset that a failure caused, or NULL. */
-    uint64_t reset_at_ms;
+    struct {
+        struct condition_record *items;
+        uint32_t count;
+    } conditions; /* At most one per type. */
     enum handover handover;
     uint64_t handover_at_ms; /* Start of the current handover phase, or 0. */
     struct migration *migration; /* Record of the move in progress, or NULL. */

@@ -1,8 +1,9 @@
-/* Compares a worker's list of copies with the replicated state. */
+/* Compares a worker's lists of copies and conditions with the replicated state. */
 #include "coordinator/sessions/listings.h"
 
 #include "common/base/clock.h"
 #include "coordinator/control/copies.h"
+#include "coordinator/control/health.h"
 
 /* Returns a zeroed copy if the worker has none, and NULL if the list does not tell. */
 static const struct run_copy *find(const struct control *control, const struct wire_heartbeat *heartbeat,
@@ -84,4 +85,29 @@ void listings_each_awaited(const struct control *control, void (*visit)(void *ar
             if (worker != NULL && copies_may_list(instance, worker)) visit(arg, worker);
         }
     }
+}
+
+struct command *listings_conditions(const struct control *control, const struct worker *worker,
+                                    const struct wire_heartbeat *heartbeat, uint32_t node)
+{
+    if (heartbeat->conditions_count == 0) return NULL;
+    struct command *command = command_new(COMMAND_CONDITIONS_REPORTED, clock_wall_ms(), node);
+    struct command_conditions_reported *due = &command->conditions_reported;
+    due->conditions.items = command_items(command, heartbeat->conditions_count, sizeof(struct command_condition));
+    for (uint32_t i = 0; i < heartbeat->conditions_count; i++) {
+        const struct condition_report *report = &heartbeat->conditions[i];
+        if (!health_report_is_due(control, worker, report, command->at_ms)) continue;
+        due->conditions.items[due->conditions.count++] = (struct command_condition){
+            .pipeline_id = command_text(command, text_of(report->pipeline_id)),
+            .type = condition_find(report->type),
+            .epoch = report->epoch,
+            .seq = report->seq,
+            .count = report->count,
+            .is_active = report->is_active,
+            .cause = command_text(command, text_prefix(text_of(report->cause), CONDITION_TEXT_BYTES_MAX)),
+            .fix = command_text(command, text_prefix(text_of(report->fix), CONDITION_TEXT_BYTES_MAX))};
+    }
+    if (due->conditions.count > 0) return command;
+    command_free(command);
+    return NULL;
 }

@@ -1,4 +1,4 @@
-/* Handles the copies of pipeline state that workers list in their heartbeats. */
+/* Handles the copies of pipeline state and the health conditions that workers list in their heartbeats. */
 #pragma once
 
 #include "common/wire/heartbeat.h"
@@ -14,3 +14,6 @@ struct wire_released listings_released(const struct control *control, const stru
 /* Calls `visit` for each connected worker whose list is awaited, possibly several times. */
 void listings_each_awaited(const struct control *control, void (*visit)(void *arg, const struct worker *worker),
                            void *arg);
+/* Returns a CONDITIONS_REPORTED command, which the caller owns, or NULL if no listed condition must be committed. */
+struct command *listings_conditions(const struct control *control, const struct worker *worker,
+                                    const struct wire_heartbeat *heartbeat, uint32_t node);

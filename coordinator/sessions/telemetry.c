@@ -76,8 +76,6 @@ static void health_write(struct json_writer *w, const struct wire_connector_heal
     json_field_cstr(w, "connector_type", health->connector_type);
     json_field_bool(w, "connected", health->is_connected);
     json_field_cstr(w, "last_error", health->last_error);
-    if (health->unsupported_feature != NULL) json_field_cstr(w, "unsupported_feature", health->unsupported_feature);
-    if (health->late_redeliveries > 0) json_field_u64(w, "late_redeliveries", health->late_redeliveries);
     json_field_u64(w, "messages_received", health->messages_received);
     json_field_u64(w, "seconds_since_last_message", health->seconds_since_last_message);
     json_end_object(w);
@@ -101,8 +99,6 @@ static void row_write(struct text_builder *out, const char *worker_id, const str
     json_field_u64(&w, "lost", pipeline->lost);
     json_field_u64(&w, "sessions_lost", pipeline->sessions_lost);
     if (pipeline->state_rejected > 0) json_field_u64(&w, "state_rejected", pipeline->state_rejected);
-    if (pipeline->failed_table_sources > 0) json_field_u64(&w, "failed_table_sources", pipeline->failed_table_sources);
-    if (pipeline->journal_error != NULL) json_field_cstr(&w, "journal_error", pipeline->journal_error);
     json_field_array(&w, "connector_health");
     for (uint32_t i = 0; i < pipeline->health_count; i++) health_write(&w, &pipeline->health[i]);
     json_end_array(&w);

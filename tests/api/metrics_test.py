@@ -21,7 +21,8 @@ perun_cluster_raft_applied_index perun_cluster_raft_last_log_index perun_cluster
 perun_cluster_raft_leader_changes_total perun_cluster_raft_peer_lag_entries{peer} perun_cluster_raft_fsync_duration_seconds{}A
 perun_cluster_raft_commit_duration_seconds{}A perun_cluster_raft_apply_duration_seconds{}A perun_cluster_proposals_total{result}
 perun_cluster_forwarded_requests_total{result} perun_cluster_workers_flapping perun_cluster_standbys_missing perun_cluster_worker_sessions perun_cluster_reports_total{outcome} perun_cluster_reports_pending
-perun_cluster_storage_bytes{kind} perun_cluster_problem{kind,worker,group,pipeline}"""
+perun_cluster_storage_bytes{kind} perun_cluster_problem{kind,worker}
+perun_cluster_condition{type,severity,group,pipeline} perun_cluster_pipelines{health}"""
 )
 WORKER = (
     BOTH
@@ -37,6 +38,7 @@ perun_pipeline_watermark_forced_total{group,pipeline} perun_pipeline_timer_perio
 perun_pipeline_input_restarts_total{group,pipeline} perun_pipeline_input_unnumbered_total{group,pipeline} perun_pipeline_errors_total{group,pipeline,reason}
 perun_pipeline_dead_lettered_total{group,pipeline,reason} perun_pipeline_processing_duration_seconds{group,pipeline}A
 perun_pipeline_last_event_timestamp_seconds{group,pipeline} perun_worker_operators perun_worker_tap_series_omitted
+perun_pipeline_backpressure_ratio{group,pipeline} perun_pipeline_output_age_seconds{group,pipeline}
 perun_pipeline_mqtt_connected{group,pipeline,connector}
 perun_pipeline_mqtt_inflight_messages{group,pipeline,connector} perun_pipeline_mqtt_reconnects_total{group,pipeline,connector}
 perun_pipeline_mqtt_session_takeovers_total{group,pipeline,connector} perun_pipeline_mqtt_sessions_lost_total{group,pipeline,connector}"""
@@ -57,9 +59,6 @@ VALUES = {
     ("perun_cluster_problem", "kind"): {
         "worker_unhealthy",
         "worker_flapping",
-        "not_running",
-        "quarantined",
-        "standby_missing",
     },
     ("perun_worker_connected", "transport"): {"ws", "rest"},
     ("perun_pipeline_errors_total", "reason"): {"eval", "publish", "state"},

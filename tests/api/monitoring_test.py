@@ -81,6 +81,7 @@ def test_all_rules_are_parsed():
 
 
 RUNBOOK = ["Impact", "Diagnosis", "First step", "Follow-up", "Caution", "Drill"]
+GENERATED_RUNBOOK = [item for item in RUNBOOK if item != "Caution"]
 
 
 def test_each_alert_has_a_runbook_in_the_standard_format():
@@ -91,13 +92,15 @@ def test_each_alert_has_a_runbook_in_the_standard_format():
     )
     alerts = re.findall(r"- alert: (\w+)", text)
     sections = dict(
-        re.findall(r"^## (\w+)\n(.*?)(?=^## )", (ROOT / "docs/operations/runbooks.md").read_text(), re.M | re.S)
+        re.findall(
+            r"^## (\w+)\n(.*?)(?=^## |^<!--|\Z)", (ROOT / "docs/operations/runbooks.md").read_text(), re.M | re.S
+        )
     )
     assert {name: name.lower() for name in alerts} == linked and set(alerts) == set(sections)
     listed = subprocess.run([ROOT / "tests/drills/run", "list"], capture_output=True, text=True, check=True).stdout
     drills = set(re.findall(r"^(\S+) +n +\d", listed, re.M))
     for name, section in sections.items():
-        assert re.findall(r"^- \*\*(.+?):\*\* \S", section, re.M) == RUNBOOK, name
+        assert re.findall(r"^- \*\*(.+?):\*\* \S", section, re.M) in (RUNBOOK, GENERATED_RUNBOOK), name
         proofs = re.findall(r"`(.+?)`", section.rsplit("**Drill:**", 1)[1])
         assert proofs and all(proof in drills or (ROOT / proof).exists() for proof in proofs), (name, proofs)
 

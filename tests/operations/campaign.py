@@ -10,6 +10,9 @@ BURST = 2500  # Exceeds the in-flight windows of the broker and the workers.
 TICK_S = 0.05
 TIMEOUT_S = 100  # Shorter than the default state wait, so a needless wait counts as a stall.
 EXPECTED_RESET = "the update changed Total"
+DETECTION_S = 15  # A pipeline may look healthy for this long while it delivers nothing.
+UNDISTURBED_S = 12  # Longer than any condition takes to appear.
+RESETS = ("state_lost", "state_changed")
 
 
 class Pipeline:
@@ -19,6 +22,8 @@ class Pipeline:
         self.revision, self.generation, self.replicas, self.last_key = 0, 0, 1, 0
         self.is_idle = False  # True while the pipeline receives no load.
         self.expected_resets = 0
+        self.resets = 0  # All reported resets.
+        self.explained_at_s = None  # When the pipeline last had an output, or a reason to have none.
         self.group = None  # The API object, as of the last check.
 
     def pair(self, fraction):
@@ -36,6 +41,7 @@ class Campaign:
         self.stopped, self.paused, self.isolated = set(), set(), set()
         self.step, self.actions, self.leader, self.last_event = 0, [], None, 0
         self.history, self.counts = [], collections.Counter()
+        self.stalls_checked_at_s = 0
 
     def note(self, text):
         self.history.append(f"{self.cluster.now():9.3f} s  step {self.step}: {text}")
@@ -47,6 +53,7 @@ class Campaign:
         for pipeline in self.pipelines:
             if message.topic == f"out/{pipeline.name}":
                 pipeline.oracle.add_output(message)
+                pipeline.explained_at_s = self.cluster.now()
 
     def publish(self, pipeline, count, hot_share=0.7):
         """Publishes to a few hot keys, whose windows and patterns stay active, and to all other keys in turn."""
@@ -69,6 +76,7 @@ class Campaign:
                 for pipeline in self.pipelines:
                     self.publish(pipeline, count)
                 self.cluster.run(min(left, TICK_S))
+                self.check_stalls()
             for node in NODES:
                 assert self.cluster.is_alive(node) or node in self.stopped, f"{node} exited unexpectedly"
             try:
@@ -179,6 +187,42 @@ class Campaign:
         self.publish(pipeline, self.options.keys, hot_share=0)
 
     # Checks. A problem is a reason to keep waiting. A violation raises AssertionError.
+    def check_stalls(self):
+        """A pipeline under load must not stay healthy without outputs while the coordinators are available."""
+        now = self.cluster.now()
+        if now < self.stalls_checked_at_s + 1:
+            return
+        for pipeline in self.pipelines:
+            if pipeline.is_idle or pipeline.explained_at_s is None:
+                pipeline.explained_at_s = now
+            if now - pipeline.explained_at_s < 3:
+                continue
+            group = self.get(f"{pipeline.path}?consistency=strong")
+            if not group or group["health"] != "healthy":
+                pipeline.explained_at_s = self.cluster.now()
+            assert now - pipeline.explained_at_s <= DETECTION_S, f"stall without a condition: {group['placements']}"
+        self.stalls_checked_at_s = self.cluster.now()
+
+    def condition_problem(self, pipeline):
+        """Every reset must have a condition. The results are exact, so any other reported loss is a false alarm."""
+        group = self.get(f"{pipeline.path}?consistency=strong")
+        if not group:
+            return f"{pipeline.name} cannot be read"
+        counted = [c for placement in group["placements"] for c in placement["conditions"] if c["count"]]
+        resets = sum(c["count"] for c in counted if c["type"] in RESETS)
+        assert resets >= pipeline.resets, f"{pipeline.name} has conditions for {resets} of {pipeline.resets} resets"
+        if pipeline in self.retired:
+            assert group["health"] != "healthy", f"{pipeline.name} is healthy after losing its state"
+        else:
+            assert all(c["type"] in RESETS for c in counted), f"false alarm: {counted}"
+        return None
+
+    def run_undisturbed(self):
+        for _ in range(UNDISTURBED_S):
+            yield 1
+            report = self.get("conditions")
+            assert not report or report["health"] == "healthy", f"warning in an undisturbed run: {report}"
+
     def node_problem(self):
         raft, listed = self.get("raft"), self.get("workers?consistency=strong")
         if not raft or not raft["leader_id"] or not listed:
@@ -214,6 +258,7 @@ class Campaign:
             self.last_event = event["index"]
         for pipeline in self.pipelines:
             reasons = [e["why"] for e in page["events"] if e["subject"]["id"].startswith(f"{pipeline.name}/")]
+            pipeline.resets += len(reasons)
             while pipeline.expected_resets and EXPECTED_RESET in reasons:
                 pipeline.expected_resets -= 1
                 reasons.remove(EXPECTED_RESET)
@@ -283,6 +328,7 @@ class Campaign:
 
     def run(self):
         self.interleave(self.set_up())
+        self.interleave(self.run_undisturbed())
         while self.step < self.options.steps and self.cluster.now() < self.options.duration:
             self.step += 1
             self.run_step()

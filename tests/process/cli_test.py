@@ -51,7 +51,7 @@ def test_apply_get_describe_migrate_drain_delete(cluster, tmp_path):
 
     result = perun(cluster, "get", "pipelines")
     header, row = result.stdout.split("\n")[:2]
-    assert header.split() == ["GROUP", "PIPELINE", "WORKER", "STATUS", "EPOCH", "STANDBY", "REASON"]
+    assert header.split() == ["GROUP", "PIPELINE", "WORKER", "STATUS", "EPOCH", "STANDBY", "HEALTH", "REASON"]
     assert row.split()[:2] == ["plant", "hot"] and row.split()[3:] == ["Running", "1", "-", "-"]
     source = row.split()[2]
     target = next(w.id for w in cluster.workers if w.id != source)

@@ -52,6 +52,9 @@ def wait_for(urls, *kinds, flags=(), **more):
 def test_healthy_cluster_has_no_findings_and_each_node_failure_adds_one():
     with Cluster(coordinators=3, workers=2) as cluster:
         deploy_filters(cluster, 2)
+        events = Source(cluster.broker.port, ["in/0", "in/1"]).publish(2)
+        events.wait_acked()
+        events.close()
         healthy = 0, "no problems found (coordinators 3, workers 2, pipelines 2)\n"
         wait_until(
             lambda: (result := doctor(cluster.peer_urls)) and (result.returncode, result.stdout) == healthy,
@@ -121,11 +124,11 @@ def test_pipeline_problems_are_reported_with_a_fix():
         code, found, skipped = wait_for(
             url,
             "connector_down",
-            "pipeline_unplaced",
+            "unplaced",
             "standby_missing",
-            "dead_letters",
+            "inputs_rejected",
             "worker_full",
-            "pipeline_failed",
+            "not_running",
         )
         assert (code, skipped) == (1, [])
         assert (
@@ -133,27 +136,26 @@ def test_pipeline_problems_are_reported_with_a_fix():
             and "connection refused" in found["connector_down"]["cause"]
         )
         assert (
-            found["pipeline_failed"]["subjects"] == ["g/fails"]
-            and "PERUN_SECRET_NOT_SET" in found["pipeline_failed"]["cause"]
+            found["not_running"]["subjects"] == ["g/fails"] and "PERUN_SECRET_NOT_SET" in found["not_running"]["cause"]
         )
         assert (
-            found["pipeline_unplaced"]["subjects"] == ["h/p"]
-            and "no ready worker has free capacity and the required labels" in found["pipeline_unplaced"]["cause"]
+            found["unplaced"]["subjects"] == ["h/p"]
+            and "no ready worker has free capacity and the required labels" in found["unplaced"]["cause"]
         )
         assert (
             found["standby_missing"]["subjects"] == ["g/avg"] and found["standby_missing"]["cause"] == "only one worker"
         )
-        assert re.search("perun trace g (hot|avg) --outcome rejected", found["dead_letters"]["fix"])
+        assert re.search("perun trace g (hot|avg) --outcome rejected", found["inputs_rejected"]["fix"])
         assert found["worker_full"]["cause"] == "4 pipelines"
         wait_until(
-            lambda: findings(url)[1]["dead_letters"]["cause"] == "2 inputs in total",
+            lambda: findings(url)[1]["inputs_rejected"]["count"] == 2,
             30,
             "one finding that covers both pipelines",
         )
-        assert found["pipeline_failed"]["fix"].endswith("perun rollback g")
+        assert found["not_running"]["fix"].endswith("perun rollback g")
         report = doctor(url).stdout
         assert re.search(
-            r"^critical  h/p: pipeline is not assigned to a worker: no ready worker .*\n  impact  .*\n     fix  .*\n     see  PerunPipelineNotRunning in ",
+            r"^critical  h/p: pipeline is not assigned to a worker: no ready worker .*\n  impact  .*\n     fix  .*\n   since  .*\n     see  PerunPipelineUnplaced in ",
             report,
             re.M,
         ), report
@@ -176,8 +178,8 @@ def test_broker_without_qos_2_is_reported():
         events = Source(cluster.broker.port, ["in/0"]).publish(1)
         events.wait_acked()
         events.close()
-        found = wait_for(cluster.peer_urls, "output_downgraded")[1]["output_downgraded"]
-        assert (found["subjects"], found["cause"]) == (["g/p"], "QoS 2")
+        found = wait_for(cluster.peer_urls, "guarantee_weakened")[1]["guarantee_weakened"]
+        assert (found["subjects"], found["cause"]) == (["g/p"], "connector mq: QoS 2")
 
 
 def test_two_coordinators_and_an_older_rest_worker_are_reported():
@@ -305,6 +307,6 @@ def alerts():
 
 def test_findings_refer_to_existing_alerts():
     rows = re.findall(r'^X\((\w+), (\w+), [A-Z]+, "(\w*)",', (ROOT / "cli/commands/findings.def").read_text(), re.M)
-    assert len(rows) > 20 and all(
+    assert len(rows) >= 20 and all(
         kind.lower() == name and (alert == "" or alert in alerts()) for kind, name, alert in rows
     ), rows

@@ -85,6 +85,14 @@ def trace_invalid_message(cluster, operator):
         finally:
             tracing.kill()
             source.close()
+    operator.wait_for_output("perun get conditions", r"hot +inputs_rejected")
+    assert "g/hot: healthy" in operator.run("perun acknowledge GROUP PIPELINE", GROUP="g", PIPELINE="hot")
+    assert "operators:" in operator.run("perun describe pipeline GROUP/NAME", **{"GROUP/NAME": "g/hot"})
+    for command in "perun trace GROUP PIPELINE", "perun trace GROUP PIPELINE --outcome failed":
+        with operator.start(command, GROUP="g", PIPELINE="hot") as tracing:
+            first_line = tracing.stdout.readline()
+            tracing.kill()
+        assert "g/hot is running on" in first_line
 
 
 def drain_kill_and_delete_worker(cluster, operator):

@@ -111,7 +111,7 @@ def test_wide_layout_shows_all_sections_and_redraws_only_changes(single):
     busy = r"● alerts/hot {14}w1 {14}[ \d.]{6} {7}0  seq < 0 {23}100 %"
     expected = [
         r"perun   1 of 2 pipelines up   lost 0   rejected 0   duplicates 0 +in \d+/s  out 0/s  \d\d:\d\d:\d\d",
-        r"◷ audit/doors is waiting: .+",
+        r"✕ audit/doors is failing: .+",
         "",
         r"Coordinators  1 leader, term \d+ +tolerates no failures",
         "",
@@ -119,7 +119,7 @@ def test_wide_layout_shows_all_sections_and_redraws_only_changes(single):
         r"w1 {12}[ \d.]{6}  █{20} +1 of \d+ [ \d]{3} MiB",
         "",
         "PIPELINE                  WORKER            IN/S   OUT/S  FILTERED BY",
-        r"◷ audit/doors {13}- {20}0 {7}0  .+",
+        r"✕ audit/doors {13}- {20}0 {7}0  .+",
         busy,
         "",
         "RECENT EVENTS",
@@ -132,7 +132,7 @@ def test_wide_layout_shows_all_sections_and_redraws_only_changes(single):
         ).split("\n")
         assert len(lines[0]) == len(lines[3]) == 100 and top.written.count("FILTERED BY") == 1
         top.type("?")
-        top.wait_for("● running  → migrating\n◷ waiting  ✕ failed or lost")
+        top.wait_for("● healthy  → migrating  ◷ starting\n▲ degraded  ✕ failing or lost")
         top.type(" ")
         top.wait_for("FILTERED BY")
     wait_until(
@@ -203,7 +203,7 @@ def test_top_truncates_long_lists_to_the_window(single):
     deploy_unplaceable(single)
     with Top(single, 12, 60) as top:
         top.wait_for(
-            r"\Aperun   30 of 31 pipelines up.*\n◷ audit/doors is waiting.*\n(.*\n)*PIPELINE .*\n◷ audit/doors .*\n(● g/.*\n)*  and \d+ more running\n\n↑↓ select"
+            r"\Aperun   30 of 31 pipelines up.*\n✕ audit/doors is failing.*\n(.*\n)*PIPELINE .*\n✕ audit/doors .*\n(● g/.*\n)*  and \d+ more running\n\n↑↓ select"
         )
         top.type("\x1b[B" * 31)
         top.wait_for("g/p29 <")

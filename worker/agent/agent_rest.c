@@ -109,6 +109,7 @@ void agent_heartbeat(struct agent *agent, const char *url, struct ws_frame *fram
     agent->heartbeat_cursor = wire_heartbeat_part(&frame->heartbeat, agent->heartbeat_cursor, &part);
     part.has_desired_index = frame->heartbeat.has_desired_index;
     part.copies_count = frame->heartbeat.copies_count;
+    part.conditions_count = frame->heartbeat.conditions_count;
     wire_heartbeat_write(&w, &part);
     text_append_format(&path, "%s/heartbeat", agent->worker_id);
     post(agent, url, text_builder_cstr(&path), text_builder_view(&body), on_heartbeat_response);

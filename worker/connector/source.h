@@ -50,6 +50,8 @@ struct source_ops {
     void (*subscribe)(struct connection *connection, const struct connection_filters *filters);
     void (*ack)(struct connection *connection, uint64_t ack); /* Acknowledges a processed input, in any order. */
     void (*resume)(struct connection *connection); /* Call when can_take is true again. */
+    /* True if inputs wait for can_take, or if the peer must wait for acknowledgements. May be NULL. */
+    bool (*has_backlog)(struct connection *connection);
     /* Starts a round trip to the peer. on_quiet follows if the response arrives before any input. Returns false and
      * sends nothing while an input is unacknowledged or an earlier ping is unanswered. */
     bool (*ping)(struct connection *connection);
@@ -62,6 +64,7 @@ struct source_ops {
     /* Inputs are acknowledged on arrival, so unprocessed inputs are lost when the connection is freed. */
     bool acks_early;
     const char *dropped_fix; /* Advice for the user when connection_stats.messages_dropped grows. */
+    const char *drops_topic; /* The topic on which the peer publishes its count of dropped messages, or NULL. */
     const struct session_ops *sessions;
     const struct progress_ops *progress;
     const struct barrier_ops *barrier; /* NULL if a rescale cannot preserve state. */

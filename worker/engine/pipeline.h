@@ -383,6 +383,14 @@ struct pipeline_mismatch {
 /* Reports each source with a type mismatch once. Returns false if there is no new mismatch. This is cheap enough to
  * call after every batch. */
 bool pipeline_next_mismatch(struct pipeline *pipeline, struct pipeline_mismatch *out);
+/* Iterates over the sources that have accepted no input. Start with *at = 0. `received` is empty without a mismatch. */
+bool pipeline_next_unused_source(const struct pipeline *pipeline, uint32_t *at, struct pipeline_mismatch *out);
+struct pipeline_time_progress { /* Zeroed if the program does not use event time. */
+    int64_t watermark_ms; /* INT64_MIN until the first watermark. */
+    uint64_t events; /* Grows when a source with event time accepts an event. */
+    bool is_overdue; /* A timer would have fired if event time had followed the wall clock. */
+};
+struct pipeline_time_progress pipeline_time_progress(const struct pipeline *pipeline);
 uint32_t pipeline_streams_count(const struct pipeline *pipeline);
 /* Returns the number of evaluation errors in program->streams[stream]. */
 uint64_t pipeline_stream_errors(const struct pipeline *pipeline, uint32_t stream);

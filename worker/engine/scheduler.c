@@ -149,6 +149,22 @@ int64_t pipeline_due_ms(const struct pipeline *p)
     return due_ms;
 }
 
+struct pipeline_time_progress pipeline_time_progress(const struct pipeline *p)
+{
+    if (p->event_time == NULL) return (struct pipeline_time_progress){0};
+    int64_t due_ms;
+    (void)next_due(p, &due_ms);
+    struct pipeline_time_progress progress = {.watermark_ms = p->event_time->target_ms,
+                                              .is_overdue = due_ms < p->watermark.wall_ms - p->watermark.lateness_ms};
+    for (const struct source *source = p->sources; source < p->sources + p->sources_count; source++) {
+        if (source->from->time.code.count == 0) continue;
+        progress.events += source->canonical->events_out;
+        /* The watermark stands still on purpose after an outage. */
+        progress.is_overdue &= p->watermark.wall_ms >= source->connection->grace_end_ms;
+    }
+    return progress;
+}
+
 /* Fires all timers up to `to_ms`. Returns false if it paused at the output or step limit. */
 static bool fire_due_timers(struct pipeline *p, int64_t to_ms)
 {

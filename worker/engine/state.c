@@ -2,6 +2,7 @@
  *
  * A snapshot consists of the clocks, the partitioning id, the program's state manifest and one section per store. */
 
+#include "common/base/condition.h"
 #include "common/base/mem.h"
 #include "worker/engine/ordering.h"
 #include "worker/engine/wall_clock.h"
@@ -168,7 +169,7 @@ static bool open_snapshot(const struct pipeline *p, struct bytes in, struct snap
 /* Adds a stream to the list in `reset_reason`, unless it is already listed. */
 static void report_reset(struct text_builder *reset_reason, struct text name, bool is_repartitioned)
 {
-    static const char *const causes[] = {"the update changed ", "the update changed the partitioning of "};
+    static const char *const causes[] = {CONDITION_UPDATE_PREFIX, CONDITION_UPDATE_PREFIX "the partitioning of "};
     struct text listed, rest = text_builder_view(reset_reason);
     size_t cause_bytes = rest.length == 0 ? 0 : strlen(causes[text_starts_with(rest, causes[1])]);
     bool has_more = rest.length > cause_bytes;

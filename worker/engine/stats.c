@@ -83,6 +83,25 @@ void pipeline_reset_counters(struct pipeline *p)
         p->merges[i].events_in = p->merges[i].events_out = p->merges[i].mistyped.count = 0;
 }
 
+static struct pipeline_mismatch mismatch_of(const struct pipeline *p, const struct source *source)
+{
+    return (struct pipeline_mismatch){.stream = p->program->streams[source->stream].name,
+                                      .filter = source->from->topic,
+                                      .expected = p->type_routes[source->type].type,
+                                      .received = {source->mismatch.type, source->mismatch.type_length}};
+}
+
+bool pipeline_next_unused_source(const struct pipeline *p, uint32_t *at, struct pipeline_mismatch *out)
+{
+    while (*at < p->sources_count) {
+        const struct source *source = &p->sources[(*at)++];
+        if (source->canonical != source || source->events_out > 0) continue;
+        *out = mismatch_of(p, source);
+        return true;
+    }
+    return false;
+}
+
 bool pipeline_next_mismatch(struct pipeline *p, struct pipeline_mismatch *out)
 {
     for (uint32_t i = 0; p->has_mismatch && i < p->sources_count; i++) {
@@ -90,10 +109,7 @@ bool pipeline_next_mismatch(struct pipeline *p, struct pipeline_mismatch *out)
         if (source->mismatch.state != MISMATCH_FOUND) continue;
         source->mismatch.state = MISMATCH_DONE;
         if (source->events_out > 0) continue;
-        *out = (struct pipeline_mismatch){.stream = p->program->streams[source->stream].name,
-                                          .filter = source->from->topic,
-                                          .expected = p->type_routes[source->type].type,
-                                          .received = {source->mismatch.type, source->mismatch.type_length}};
+        *out = mismatch_of(p, source);
         return true;
     }
     p->has_mismatch = false;

@@ -33,6 +33,7 @@ static void host_free(struct host *host)
 {
     for (uint32_t i = 0; i < host->threads_count; i++) data_thread_join(host->threads[i]);
     MAP_EACH (at, &host->slots) slot_free(at->value);
+    host_free_conditions(host);
     map_free(&host->slots);
     map_free(&host->rule_metric_names);
     copy_store_free(&host->copies);
@@ -75,7 +76,9 @@ int host_open(struct host **out, uv_loop_t *control_loop, const struct host_opti
     host->metrics = options->metrics;
     host->events = options->events;
     list_init(&host->stopped);
+    list_init(&host->conditions_queue);
     int rc = host_start_threads(host, options->threads == 0 ? 1 : options->threads);
+    for (uint32_t i = 0; i < host->threads_count; i++) host->threads[i]->watches_drops = options->watches_drops;
     if (rc == 0) rc = mailbox_open(&host->mailbox, control_loop, thread_task_run, host);
     if (rc != 0) {
         host_free(host);

@@ -9,6 +9,7 @@
 #include <stdint.h>
 #include <uv.h>
 
+#include "common/base/condition.h"
 #include "common/base/arena.h"
 #include "common/base/bytes.h"
 #include "common/base/diag.h"
@@ -58,6 +59,7 @@ struct host_options {
     /* TLS files for connections to other workers, or NULL for the system defaults. Borrowed until host_close
      * completes. */
     const struct tls_files *peers;
+    bool watches_drops; /* Report the messages that brokers drop. */
     bool is_local; /* Set by `perun run`. Allows console and file sinks, and uses client_id unchanged. */
     struct metrics *metrics; /* Borrowed until host_close completes. NULL disables metrics. */
     struct host_events events; /* Borrowed until host_close completes. */
@@ -142,9 +144,6 @@ struct host_connection_view { /* The source of connector health and of the conne
     const char *connector_type;
     bool is_connected;
     const char *last_error; /* May be NULL. */
-    /* A feature that outputs were sent without because the broker does not support it, or NULL. */
-    const char *unsupported_feature;
-    uint64_t late_redeliveries; /* Redeliveries to a stateful pipeline that arrived after newer inputs. */
     uint64_t messages_received;
     uint64_t last_message_wall_ms; /* 0 before the first message. */
     uint64_t inflight_messages; /* Outputs that the broker has not acknowledged yet. */
@@ -166,7 +165,6 @@ struct host_view { /* Valid during the host_each callback, or after host_get unt
     uint64_t started_wall_ms; /* Start time of this epoch. */
     uint32_t streams_count;
     uint64_t sessions_lost; /* See struct run_report. */
-    int journal_errno; /* Why the journal cannot be written, or 0. */
     struct host_counts counts;
     const struct host_connection_view *connections;
     size_t connections_count;
@@ -220,3 +218,7 @@ MUST_CHECK int host_trace(struct host *host, const char *pipeline_id, struct hos
  * Returns ERR_NOT_FOUND for any other epoch. */
 MUST_CHECK int host_trace_rest(const struct host *host, const char *pipeline_id, struct host_trace_cursor after,
                                struct json_writer *w);
+
+/* Lists up to CONDITION_REPORTS_MAX health conditions for a heartbeat, and returns their number. Successive calls cycle
+ * through all conditions. *out points into `arena`. */
+uint32_t host_list_conditions(struct host *host, struct arena *arena, const struct condition_report **out);

@@ -49,6 +49,9 @@ struct host {
     uint32_t *loads; /* Number of pipelines pinned to each thread. */
     uint32_t threads_count;
     char *worker_id, *workdir, *secrets_dir, *state_dir;
+    struct map conditions; /* See host_conditions.c. */
+    struct list conditions_queue;
+    uint64_t conditions_seq;
     bool is_local, is_state_synced;
     const struct vpl_files *files;
     const struct tls_files *peers;
@@ -76,6 +79,7 @@ struct host {
 struct slot_metrics {
     struct metric *up, *epoch, *in, *out, *refused, *tables_incomplete, *lost, *filtered, *late, *in_flight,
         *unaccounted, *last_event, *gaps, *restarts, *unnumbered, *processing;
+    struct metric *backpressure, *output_age;
     struct metric *in_sync, *state_bytes, *state_budget, *state_lost; /* NULL for a stateless pipeline. */
     struct metric *invalid_times, *clock_steps, *listening_pauses, *not_listening, *watermark_forced, *periods_skipped;
     struct metric *errors[3], *dead_letters[HOST_DEAD_LETTERS];
@@ -296,3 +300,7 @@ void slot_trace_end(struct pipeline_slot *slot,
 void slot_trace_resume(
     struct pipeline_slot *slot); /* Continues an active trace from the first input of the new instance. */
 void slot_trace_free(struct pipeline_slot *slot);
+
+/* ---- host_conditions.c ---- */
+void host_on_condition(struct host *host, const struct instance_report *report);
+void host_free_conditions(struct host *host);

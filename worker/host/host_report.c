@@ -200,6 +200,8 @@ void host_on_report(struct thread_task *task)
     case REPORT_INPUT_WAITING: on_input_waiting(slot, report->instance); break;
     case REPORT_PAUSED:
     case REPORT_RESUMED: on_pause_changed(slot, report); break;
+    case REPORT_CONDITION:
+    case REPORT_CONDITION_CLEARED: host_on_condition(slot->host, report); break;
     case REPORT_STALE: on_stale(slot, report->instance); break;
     case REPORT_CLOSED: slot_save_state(slot, slot_on_instance_closed); break;
     }

@@ -18,15 +18,12 @@ static void channel_add_to(const struct channel *channel, struct host_connection
     uint64_t last_ms = stat_read(&channel->shared.stats.last_message_wall_ms);
     out->is_connected &= channel->status.is_connected;
     if (out->last_error == NULL) out->last_error = channel->status.last_error;
-    if (out->unsupported_feature == NULL)
-        out->unsupported_feature = atomic_load_explicit(&channel->shared.unsupported_feature, memory_order_relaxed);
     if (last_ms > out->last_message_wall_ms) out->last_message_wall_ms = last_ms;
     out->messages_received += stat_read(&channel->shared.stats.messages_received);
     out->inflight_messages += stat_read(&channel->shared.stats.inflight_messages);
     out->reconnects += stat_read(&channel->shared.reconnects);
     out->session_takeovers += stat_read(&channel->shared.takeovers);
     out->sessions_lost += stat_read(&channel->shared.sessions_lost);
-    out->late_redeliveries += stat_read(&channel->shared.stats.late_redeliveries);
     out->window_exceeded += stat_read(&channel->shared.stats.window_exceeded);
 }
 /* A connector is shown once, even if its filters need several connections. */
@@ -67,7 +64,6 @@ static void slot_view(struct pipeline_slot *slot, struct host_view *out)
     out->pipeline = instance->pipeline;
     out->streams_count = instance->program->streams_count;
     out->sessions_lost = instance_sessions_lost(instance);
-    out->journal_errno = instance->replication->journal_errno;
     out->connections = host->views;
     instance_counts(instance, &out->counts);
 }
@@ -190,6 +186,9 @@ static void pipeline_series(struct series *s, struct slot_metrics *m)
                                   "Times that the watermark was moved forward to stay within the state budget");
     m->periods_skipped = counter(s, "perun_pipeline_timer_periods_skipped_total",
                                  "Timer periods that did not fire because too many were due at once");
+    m->backpressure =
+        gauge(s, "perun_pipeline_backpressure_ratio", "Share of the last 9 s in which inputs had to wait");
+    m->output_age = gauge(s, "perun_pipeline_output_age_seconds", "Estimated age of the oldest unacknowledged output");
     m->last_event = gauge(s, "perun_pipeline_last_event_timestamp_seconds", "Time of the last input");
     for (size_t i = 0; i < ARRAY_COUNT(error_reasons); i++)
         m->errors[i] = visit_metric(s, metrics_counter(s->metrics, "perun_pipeline_errors_total", "Errors by reason",
@@ -407,6 +406,8 @@ void host_collect_metrics(struct host *host)
         metric_set(m->epoch, (double)slot->epoch);
         instance_counts(slot->instance, &counts);
         export_counts(m, &counts);
+        metric_set(m->backpressure, (double)stat_read(&slot->instance->shared.backpressure_percent) / 100);
+        metric_set(m->output_age, (double)stat_read(&slot->instance->shared.output_age_ms) / 1e3);
         if (m->in_sync != NULL) export_state(slot);
         for (uint32_t i = 0; i < m->channels_count; i++) {
             if (m->channels[i].connected == NULL) continue;

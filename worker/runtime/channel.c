@@ -252,6 +252,7 @@ static void channel_ready(struct channel *channel)
     channel_report(channel, REPORT_READY, CONNECTION_LOST, "");
     if (channel->data->drain == DRAIN_UNSUBSCRIBED) channel->class->source->drain(channel->data->connection);
     listening_on_ready(channel);
+    drops_watch(channel);
     instance_open_retired(channel->instance);
 }
 /* Subscribes to the current filters and unsubscribes from those of earlier versions. */
@@ -325,6 +326,7 @@ void channel_on_connected(void *self, bool has_session)
     if (channel->data->phase != CHANNEL_CONNECTING) return;
     channel_check_session(channel, has_session);
     channel_adopt_retired(channel, has_session);
+    channel->data->health.unsupported_feature = NULL;
     if (channel->data->progress != NULL) channel->class->source->progress->on_connected(channel->data->progress);
     const char *unusable_reason = takeover_on_connected(channel);
     if (unusable_reason != NULL) {
@@ -514,6 +516,7 @@ void channel_close(struct channel *channel, enum connection_close how)
 {
     if (channel->data->connection == NULL || channel->data->phase == CHANNEL_CLOSING) return;
     channel_stop_probe(channel);
+    drops_unwatch(channel);
     breaker_leave(&channel->data->breaker);
     channel_enter(channel, CHANNEL_CLOSING);
     /* If the channel is not allowed to reconnect, another worker may own the session. */

@@ -20,7 +20,13 @@ struct circuit_breaker {
     uint64_t lost; /* Total number of established connections that have ended. */
     uint32_t failures; /* Consecutive failed probes. */
     char *reason; /* NULL while the breaker is closed. */
+    struct peer_drops drops;
 };
+
+struct peer_drops *breaker_drops(const struct breaker_member *member)
+{
+    return member->breaker == NULL ? NULL : &member->breaker->drops;
+}
 
 void breaker_join(struct list *breakers, struct breaker_member *member, const char *address)
 {

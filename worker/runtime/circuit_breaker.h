@@ -52,6 +52,14 @@ uint64_t breaker_others_lost(const struct breaker_member *member);
 /* Returns the error that opened the breaker, or "" if the breaker is closed. */
 const char *breaker_reason(const struct breaker_member *member);
 
+struct peer_drops { /* The messages that the broker has dropped. See drops.c. */
+    uint64_t total; /* Since the first reading. */
+    uint64_t reading;
+    bool has_reading;
+    uint64_t watch_at_ms; /* Loop time from which a member may start a watch. UINT64_MAX during a watch. */
+};
+struct peer_drops *breaker_drops(const struct breaker_member *member); /* NULL if the member has no breaker. */
+
 /* ---- Session takeover detection ---- */
 /* Detects that another client has taken over a connection's session. Brokers rarely report this. Many just
  * close the socket, which resembles a restart. A takeover is assumed if the broker closed the

@@ -46,7 +46,6 @@ static void counts_collect(const struct instance *instance, struct host_counts *
         const struct channel_listening *listening = &instance->channels[i].data->listening;
         out->sources_not_listening +=
             !instance->data->is_paused && listening->is_tracked && listening->applied == PIPELINE_NOT_LISTENING;
-        out->failed_table_sources += instance->channels[i].data->load.error != NULL;
         const struct gap_counts *numbers = &instance->channels[i].data->sequence.counts;
         out->input_gaps += numbers->missing;
         out->input_repeats += numbers->repeated + instance->channels[i].data->redelivered;

@@ -75,11 +75,23 @@ static void dead_letter_sample(struct instance *instance, const char *reason, st
     instance->data->last_sample_ms = now_ms;
     instance->data->samples_skipped = 0;
 }
+static void count_input(struct instance *instance, struct text topic, const struct pipeline_result *result)
+{
+    if (result->outcome == PIPELINE_REJECTED) {
+        if (condition_count(instance, CONDITION_INPUTS_REJECTED, 1))
+            condition_observe(instance, CONDITION_INPUTS_REJECTED, NULL, "%s on topic %.*s", result->reason,
+                              TEXT_ARGS(topic));
+    } else if (condition_count(instance, CONDITION_INPUTS_LATE, 1)) {
+        condition_observe(instance, CONDITION_INPUTS_LATE, NULL, "%" PRIu64 " ms late on topic %.*s",
+                          pipeline_counters(instance->pipeline)->last_late_by_ms, TEXT_ARGS(topic));
+    }
+}
 void instance_dead_letter(struct instance *instance, uint32_t connector, struct text topic,
                           const struct pipeline_result *result, uint64_t now_ms)
 {
     const struct dead_letter_target *target = &instance->dead_letters[connector];
     const char *reason = result->outcome == PIPELINE_REJECTED ? result->reason : PIPELINE_LATE_REASON;
+    count_input(instance, topic, result);
     if (result->outcome == PIPELINE_REJECTED)
         dead_letter_sample(instance, reason, topic, result->rejected, now_ms);
     else
@@ -122,6 +134,11 @@ void instance_log_refused(struct instance *instance, struct text connector, stru
     instance->data->last_refusal_ms = now_ms;
     instance->data->refusals_skipped = 0;
 }
+static void count_output(const struct channel *channel, enum condition_type type, const char *reason)
+{
+    if (condition_count(channel->instance, type, 1))
+        condition_observe(channel->instance, type, NULL, "connector %s: %s", channel->name, reason);
+}
 void channel_on_refused(void *self, const struct connection_publication *publication, const char *reason)
 {
     struct channel *channel = self;
@@ -133,6 +150,9 @@ void channel_on_refused(void *self, const struct connection_publication *publica
     if (instance->data->deliveries != NULL) trace_delivery_on_refused(channel, publication, reason);
     instance->data->outputs_refused += !was_dead_letter;
     instance->data->refused_lost += is_lost;
+    channel->data->health.refused++;
+    count_output(channel, CONDITION_OUTPUTS_REJECTED, reason);
+    if (is_lost) count_output(channel, CONDITION_OUTPUTS_LOST, reason);
     if (is_lost) return; /* A refused dead letter never produces another dead letter. */
     OWNED(text_builder) letter = {0};
     dead_letter_append(&letter, &(struct dead_letter){.reason = "output_refused",
@@ -198,7 +218,7 @@ void channel_on_downgraded(void *self, struct text topic, const char *feature)
     struct channel *channel = self;
     char shown_topic[SHOWN_TOPIC_BYTES];
     copy_topic(shown_topic, topic);
-    atomic_store_explicit(&channel->shared.unsupported_feature, feature, memory_order_relaxed);
+    channel->data->health.unsupported_feature = feature;
     log_event(EVENT_OUTPUT_DOWNGRADED, "pipeline=%s connector=%s topic=%s unsupported=%s fix=%s",
               log_quote(channel->instance->label), channel->name, log_quote(shown_topic), log_quote(feature),
               log_quote(channel->class->sink->downgraded_fix));

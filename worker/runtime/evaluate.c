@@ -47,6 +47,9 @@ static void channel_check_sequence(struct channel *channel, const struct connect
     }
     uint64_t missing =
         gap_watch_record(&channel->data->sequence, message->topic, result->sequence_number, message->is_duplicate);
+    if (condition_count(channel->instance, CONDITION_INPUTS_LOST, missing))
+        condition_observe(channel->instance, CONDITION_INPUTS_LOST, NULL,
+                          "the sequence numbers on topic %.*s have a gap", TEXT_ARGS(message->topic));
     if (missing > 0) log_gap(channel->instance, message->topic, result->sequence_number, missing, now_ms);
 }
 static void channel_handle_result(struct channel *channel, const struct connection_message *message,

@@ -21,6 +21,7 @@ void channel_on_message(void *self, const struct connection_message *message)
     const struct connection_message *input =
         instance->partition_replicas > 0 ? rescale_inspect(channel, message, &scratch) : message;
     bool is_new = input != NULL && channel_process(channel, input, channel->data->received_wall_ms);
+    if (is_new && !message->is_durable) health_on_volatile_input(channel, message->topic);
     if (is_new && instance->processing_seconds != NULL)
         metric_observe(instance->processing_seconds, (double)(clock_monotonic_ns() - message->received_ns) / 1e9);
     if (instance->data->has_dead_letters) instance_send_dead_letters(instance);

@@ -111,6 +111,7 @@ static void instance_end(struct instance *instance)
     standby_link_drop_lingering(instance->replication);
     instance_log_undelivered(instance);
     instance_batch_end(instance);
+    health_stop(instance, on_timer_closed);
     uv_close((uv_handle_t *)&instance->data->timer, on_timer_closed);
     uv_close((uv_handle_t *)&instance->data->listening.timer, on_timer_closed);
     uv_close((uv_handle_t *)&instance->data->due, on_timer_closed);
@@ -241,6 +242,7 @@ static const struct connection_events channel_events = {
     .on_settled = on_settled,
     .on_refused = on_refused,
     .on_downgraded = channel_on_downgraded,
+    .on_problem = health_on_problem,
     .on_capacity = on_capacity,
     .on_undelivered = channel_on_undelivered,
     .on_fence = takeover_on_fence,
@@ -262,6 +264,7 @@ void instance_open(struct instance *instance)
     instance_enter(instance, INSTANCE_RUNNING);
     open_timer(instance, &data->timer);
     open_timer(instance, &data->due);
+    open_timer(instance, &data->health.timer);
     open_timer(instance, &data->listening.timer);
     open_timer(instance, &data->barrier.timer);
     open_timer(instance, &data->loads.timer);
@@ -275,6 +278,7 @@ void instance_open(struct instance *instance)
     data->time_problems = (struct time_problems){0}; /* The previous primary has reported the replayed inputs. */
     timekeeping_start(instance);
     instance_batch_end(instance); /* Publish the counters of the restored state. */
+    health_start(instance);
 }
 
 /* ---- Pausing. The engine treats a pause as downtime, so it does not count as silence of the devices. ---- */

@@ -24,7 +24,6 @@ struct channel_shared { /* Any thread. */
     _Atomic uint64_t reconnects;
     _Atomic uint64_t takeovers;
     _Atomic uint64_t sessions_lost; /* Sessions that the broker lost while the channel was disconnected. */
-    const char *_Atomic unsupported_feature; /* The last feature passed to on_downgraded, or NULL. */
 };
 
 struct channel_status { /* Control loop only. Derived from reports. */
@@ -94,6 +93,7 @@ struct dead_letter_target {
 };
 struct instance_shared { /* Any thread. */
     struct shared_counts counts;
+    _Atomic uint64_t backpressure_percent, output_age_ms; /* As of the last health check. */
     _Atomic uint32_t taps; /* Number of open output taps. */
     _Atomic uint32_t taps_waiting; /* Number of REPORT_OUTPUT messages not yet handled. */
     _Atomic uint64_t traced_until_ms; /* Monotonic time at which tracing expires. See trace.h. */

@@ -235,6 +235,9 @@ static void publish_pending_output(struct instance *instance, struct text connec
         return;
     }
     instance->data->errors_publish++;
+    if (condition_count(instance, CONDITION_OUTPUTS_LOST, 1))
+        condition_observe(instance, CONDITION_OUTPUTS_LOST, "let a sink catch up before removing it",
+                          "connector %.*s was removed from the program", TEXT_ARGS(connector));
     instance_log_refused(instance, connector, publication->topic,
                          "the output's connector was removed from the program");
 }

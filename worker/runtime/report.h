@@ -1,6 +1,7 @@
 /* Messages from an instance to the control loop. */
 #pragma once
 
+#include "common/base/condition.h"
 #include "worker/connector/connector.h"
 
 struct instance;
@@ -28,6 +29,9 @@ enum report_kind {
     REPORT_INPUT_WAITING, /* The first input has arrived while the input gate is closed. */
     REPORT_PAUSED, /* instance_pause has taken effect. */
     REPORT_RESUMED, /* instance_resume has taken effect. */
+    /* `condition` appeared or changed. `number` is its count. `text` has the cause and the fix, one per line. */
+    REPORT_CONDITION,
+    REPORT_CONDITION_CLEARED, /* Sets `condition` and `number`. */
     REPORT_STALE, /* The instance was fenced. It never processes an input. */
     REPORT_CLOSED, /* The data thread no longer uses the instance. */
 };
@@ -38,6 +42,7 @@ struct instance_report {
     struct instance *instance;
     uint32_t channel;
     enum connection_end end;
+    enum condition_type condition;
     /* For REPORT_DOWN, true if the failure would occur on any worker, such as a client id conflict or a rejected
      * output. */
     bool is_worker_independent;

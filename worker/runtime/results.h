@@ -46,7 +46,6 @@ struct host_counts {
     uint64_t clock_steps, watermark_forced, timer_periods_skipped;
     uint64_t listening_pauses;
     uint64_t sources_not_listening; /* The current number, which can also decrease. */
-    uint64_t failed_table_sources; /* The current number of channels whose last load of lookup tables failed. */
     uint64_t last_event_wall_ms; /* 0 before the first event. */
 };
 

@@ -9,6 +9,7 @@
 #include "worker/engine/time_field.h"
 #include "worker/replication/primary.h"
 #include "worker/runtime/circuit_breaker.h"
+#include "worker/runtime/health.h"
 #include "worker/runtime/instance.h"
 #include "worker/runtime/listening.h"
 #include "worker/runtime/timekeeping.h"
@@ -179,6 +180,7 @@ struct channel_data {
     uint64_t received_ns; /* Monotonic time of the last message. */
     uint64_t received_wall_ms; /* Wall-clock time of the last message. */
     struct channel_listening listening;
+    struct channel_health health;
     struct progress *progress; /* NULL unless the class is a source. */
     struct output_buffer standby_outputs;
     struct table_load load;
@@ -207,6 +209,7 @@ struct instance_data {
     struct barrier barrier;
     struct timekeeping time;
     struct listening listening;
+    struct health health;
     struct time_problems time_problems;
     char late_topic[SHOWN_TOPIC_BYTES]; /* Topic of the last late input. */
     struct table_loads loads;
@@ -263,6 +266,12 @@ void channel_mark_siblings(const struct channel *disconnected); /* Sets has_lost
 void instance_publish_counts(struct instance *instance);
 void instance_log_counts(struct instance *instance); /* Logs the counters that indicate a problem. Rate-limited. */
 uint64_t instance_inputs_dropped(const struct instance *instance); /* Summed over all channels. Thread-safe. */
+
+/* ---- drops.c ---- */
+
+void drops_watch(struct channel *channel); /* Starts watching the channel's broker, unless it is already watched. */
+void drops_unwatch(const struct channel *channel); /* Call before breaker_leave. */
+uint64_t drops_total(const struct channel *channel);
 
 /* ---- acks.c ---- */
 

@@ -866,13 +866,22 @@ static int client_open(struct connection **out, const struct connection_options 
     return 0;
 }
 
+static bool client_has_backlog(struct connection *connection)
+{
+    const struct mqtt_client *c = container_of(connection, struct mqtt_client, base);
+    /* MQTT 3.1.1 does not negotiate the window. Mosquitto's default is 20. */
+    return client_is_up(c) && (c->is_paused || c->unacked >= (c->is_v5 ? c->mqtt.inflight : 20));
+}
+
 static const struct source_ops source_ops = {
     .subscribe = client_subscribe,
     .ack = client_ack,
     .resume = client_resume,
+    .has_backlog = client_has_backlog,
     .ping = client_check_quiet,
     .drain = client_drain,
     .load = mqtt_load,
+    .drops_topic = MQTT_DROPS_TOPIC,
     .dropped_fix = MQTT_DROPPED_FIX,
     .sessions = &mqtt_session_ops,
     .progress = &mqtt_progress_ops,

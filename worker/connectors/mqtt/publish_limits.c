@@ -18,7 +18,7 @@ void publish_limits_on_up(struct publish_limits *a, const struct broker_limits *
     a->up_ms = now_ms;
     a->sent_ms = a->sent_without_code_ms = 0;
     a->refused.broker_reason = NULL;
-    a->is_isolated = false;
+    a->is_isolated = a->has_reported_qos = a->has_reported_retain = false;
 }
 static void report_once(const char **unsupported, bool *has_reported, const char *feature)
 {

@@ -11,6 +11,7 @@ extern const struct connection_metrics mqtt_metrics;
 struct loader *mqtt_load(const struct load_request *request,
                          struct text_builder *why); /* Implements source_ops.load. */
 
+#define MQTT_DROPS_TOPIC "$SYS/broker/publish/messages/dropped"
 #define MQTT_DROPPED_FIX \
     "publish and subscribe with QoS 1 and use the native client, so that the broker queues the inputs"
 #define MQTT_DOWNGRADED_FIX "enable the feature at the broker, or lower qos or disable retain in .to"

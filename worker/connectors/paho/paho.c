@@ -616,6 +616,14 @@ static int paho_open(struct connection **out, const struct connection_options *o
     return 0;
 }
 
+static bool paho_has_backlog(struct connection *connection)
+{
+    struct paho *paho = container_of(connection, struct paho, base);
+    struct bytes record;
+    return paho_queue_peek(&paho->link.messages, &record) &&
+           !connection->options.events->can_take(connection->options.self);
+}
+
 static const struct source_ops source_ops = {
     .subscribe = paho_subscribe,
     .load = mqtt_load,
@@ -624,6 +632,8 @@ static const struct source_ops source_ops = {
     .ping = paho_ping,
     .drain = paho_drain,
     .acks_early = true,
+    .has_backlog = paho_has_backlog,
+    .drops_topic = MQTT_DROPS_TOPIC,
     .dropped_fix = MQTT_DROPPED_FIX,
     .sessions = &mqtt_session_ops,
     .progress = &mqtt_progress_ops,

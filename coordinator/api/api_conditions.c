@@ -1,0 +1,78 @@
+/* Handlers that list the health conditions of pipelines and acknowledge past losses. */
+#include "common/base/clock.h"
+#include "common/base/mem.h"
+#include "coordinator/api/api_common.h"
+
+void api_conditions_list(struct request *req)
+{
+    const struct control *control = backend_control(req->backend);
+    uint64_t counts[SEVERITIES] = {0}, wall_ms = clock_wall_ms();
+    enum severity worst = SEVERITY_INFO;
+    size_t groups_count;
+    void **groups = view_sorted(&control->groups_by_name, &groups_count);
+    struct json_writer *w = request_json(req);
+    json_begin_object(w);
+    json_field_array(w, "conditions");
+    for (size_t g = 0; g < groups_count; g++) {
+        const struct group *group = groups[g];
+        for (uint32_t i = 0; i < group->instances.count; i++) {
+            struct instance_health health;
+            health_of_instance(control, group->instances.items[i], wall_ms, &health);
+            view_conditions(w, group->instances.items[i], &health);
+            counts[health.worst]++;
+            if (health.worst > worst) worst = health.worst;
+        }
+    }
+    json_end_array(w);
+    json_field_cstr(w, "health", severity_health(worst));
+    json_field_object(w, "pipelines");
+    for (enum severity i = 0; i < SEVERITIES; i++) json_field_u64(w, severity_health(i), counts[i]);
+    json_end_object(w);
+    json_end_object(w);
+    free((void *)groups);
+    request_respond_json(req, 200);
+}
+
+static void on_acknowledged(struct request *req, uint64_t index, int result)
+{
+    (void)index;
+    if (result != 0 && result != ERR_NOT_FOUND) {
+        request_fail_refused(req, result);
+        return;
+    }
+    const struct group *group = api_group(req);
+    if (group != NULL) api_respond_group(req, 200, group);
+}
+
+/* Returns a query parameter, or NULL if it is absent. The request owns the string. */
+static const char *query_text(struct request *req, const char *name)
+{
+    struct text value;
+    return http_request_query(req->received, name, &value) ? arena_strndup(&req->arena, value.data, value.length)
+                                                           : NULL;
+}
+
+void api_group_acknowledge(struct request *req)
+{
+    const struct group *group = api_group(req);
+    if (group == NULL) return;
+    const char *pipeline = query_text(req, "pipeline"), *name = query_text(req, "type");
+    enum condition_type type = condition_find(name);
+    bool is_found = pipeline == NULL;
+    for (uint32_t i = 0; i < group->instances.count; i++)
+        is_found |= health_selects(group->instances.items[i], pipeline);
+    if (!is_found) {
+        request_fail(req, 404, "pipeline_not_found", "There is no pipeline '%s' in '%s'", pipeline, group->name);
+    } else if (name != NULL && type == CONDITION_TYPES) {
+        request_fail(req, 400, "invalid_parameter", "type '%s' is not a known condition", name);
+    } else if (name != NULL && condition_defs[type].kind == CONDITION_KIND_ONGOING) {
+        request_fail(req, 400, "invalid_parameter", "type '%s' cannot be acknowledged; it clears when its cause ends",
+                     name);
+    } else {
+        struct command *command = request_command(req, COMMAND_CONDITIONS_ACKNOWLEDGED);
+        command->conditions_acknowledged.group_id = command_text(command, text_of(group->id));
+        command->conditions_acknowledged.pipeline = command_text(command, text_of(pipeline));
+        command->conditions_acknowledged.type = command_text(command, text_of(name));
+        request_propose(req, command, on_acknowledged);
+    }
+}

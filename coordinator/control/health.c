@@ -1,0 +1,202 @@
+/* Stores reported conditions and losses, and derives the health of an instance. */
+#include "coordinator/control/health.h"
+
+#include "common/base/mem.h"
+#include "coordinator/control/machine.h"
+
+#define UPDATE_MS 5000u /* A new count or cause of a visible condition is committed at most once per period. */
+#define START_GRACE_MS 10000u
+#define STANDBY_GRACE_MS 3000u
+
+/* ---- Records ---- */
+
+static struct condition_record *find_record(const struct instance *instance, enum condition_type type)
+{
+    for (uint32_t i = 0; i < instance->conditions.count; i++)
+        if (instance->conditions.items[i].type == type) return &instance->conditions.items[i];
+    return NULL;
+}
+
+static struct condition_record *record_of(struct instance *instance, enum condition_type type)
+{
+    struct condition_record *record = find_record(instance, type);
+    if (record != NULL) return record;
+    instance->conditions.items =
+        mem_realloc_array(instance->conditions.items, instance->conditions.count + 1, sizeof *record);
+    record = &instance->conditions.items[instance->conditions.count++];
+    *record = (struct condition_record){.type = type};
+    return record;
+}
+
+/* Only a loss outlives the epoch that reported it. */
+static bool is_present(const struct condition_record *record, uint64_t epoch)
+{
+    enum condition_kind kind = condition_defs[record->type].kind;
+    if (kind != CONDITION_KIND_ONGOING && record->count == 0) return false;
+    return kind == CONDITION_KIND_LOSS || (record->is_active && record->epoch >= epoch);
+}
+
+void health_count(struct instance *instance, enum condition_type type, uint64_t count, const char *cause,
+                  uint64_t at_ms)
+{
+    struct condition_record *record = record_of(instance, type);
+    if (record->count == 0) record->since_ms = at_ms;
+    record->count = record->count + count < JSON_INTEGER_MAX ? record->count + count : JSON_INTEGER_MAX;
+    mem_replace(&record->cause, cause);
+}
+
+void health_keep_losses(const struct instance *leaving)
+{
+    struct instance *first = leaving->replica == 0 ? NULL : instance_sibling(leaving, 0);
+    for (uint32_t i = 0; first != NULL && i < leaving->conditions.count; i++) {
+        struct condition_record *record = &leaving->conditions.items[i];
+        if (condition_defs[record->type].kind != CONDITION_KIND_LOSS || record->count == 0) continue;
+        health_count(first, record->type, record->count, record->cause, record->since_ms);
+        record->count = 0;
+    }
+}
+
+/* ---- Reports and acknowledgements ---- */
+
+static bool is_newer(const struct condition_record *record, uint64_t epoch, uint64_t seq)
+{
+    return record == NULL || epoch > record->epoch || (epoch == record->epoch && seq > record->seq);
+}
+
+bool health_report_is_due(const struct control *c, const struct worker *worker, const struct condition_report *report,
+                          uint64_t wall_ms)
+{
+    const struct instance *instance = control_instance(c, report->pipeline_id);
+    enum condition_type type = condition_find(report->type);
+    if (instance == NULL || type == CONDITION_TYPES) return false;
+    bool is_past_loss = condition_defs[type].kind == CONDITION_KIND_LOSS && report->epoch < instance->current.epoch;
+    if (!is_past_loss && instance_seq(instance, worker, report->epoch) == NULL) return false;
+    const struct condition_record *record = find_record(instance, type);
+    if (!is_newer(record, report->epoch, report->seq)) return false;
+    return record == NULL || is_past_loss || is_present(record, report->epoch) != report->is_active ||
+           wall_ms / UPDATE_MS != record->reported_ms / UPDATE_MS;
+}
+
+static void apply_condition(struct change *change, const struct command_condition *report)
+{
+    struct instance *instance = control_instance(change->c, report->pipeline_id);
+    if (instance == NULL || !is_newer(find_record(instance, report->type), report->epoch, report->seq)) return;
+    struct condition_record *record = record_of(instance, report->type);
+    uint64_t known = record->epoch == report->epoch ? record->reported_count : 0, since_ms = record->since_ms;
+    if (!is_present(record, report->epoch)) {
+        record->count = 0;
+        since_ms = change->cmd->at_ms;
+    }
+    health_count(instance, report->type, report->count > known ? report->count - known : 0, report->cause, since_ms);
+    mem_replace(&record->fix, report->fix);
+    record->is_active = report->is_active;
+    record->epoch = report->epoch;
+    record->seq = report->seq;
+    record->reported_count = report->count;
+    record->reported_ms = change->cmd->at_ms;
+}
+
+int apply_conditions_reported(struct change *change, const struct command_conditions_reported *cmd)
+{
+    for (uint32_t i = 0; i < cmd->conditions.count; i++) apply_condition(change, &cmd->conditions.items[i]);
+    return 0;
+}
+
+bool health_selects(const struct instance *instance, const char *name)
+{
+    return name == NULL || strcmp(instance->name, name) == 0 || strcmp(instance_spec(instance)->name, name) == 0;
+}
+
+static void acknowledge(struct change *change, struct instance *instance, const char *type)
+{
+    OWNED(text_builder) names = {0};
+    for (uint32_t i = 0; i < instance->conditions.count; i++) {
+        struct condition_record *record = &instance->conditions.items[i];
+        if (record->count == 0 || !is_present(record, instance->current.epoch)) continue;
+        if (type != NULL && condition_find(type) != record->type) continue;
+        text_append_format(&names, "%s%s (%llu)", names.length == 0 ? "" : ", ", condition_defs[record->type].name,
+                           (unsigned long long)record->count);
+        record->count = 0;
+    }
+    if (names.length > 0)
+        history_add_instance(change, HISTORY_CONDITIONS_ACKNOWLEDGED, instance, text_builder_cstr(&names));
+}
+
+int apply_conditions_acknowledged(struct change *change, const struct command_conditions_acknowledged *cmd)
+{
+    const struct group *group = control_group(change->c, cmd->group_id);
+    if (group == NULL) return ERR_NOT_FOUND;
+    for (uint32_t i = 0; i < group->instances.count; i++)
+        if (health_selects(group->instances.items[i], cmd->pipeline))
+            acknowledge(change, group->instances.items[i], cmd->type);
+    return 0;
+}
+
+/* ---- Derived conditions ---- */
+
+const char *health_placement_reason(const struct instance *instance)
+{
+    const char *error = instance_error(instance);
+    bool is_unplaced =
+        instance->status == INSTANCE_DEPLOYING && instance->current.worker == NULL && instance->target.worker == NULL;
+    if (error != NULL || !is_unplaced) return error;
+    if (instance->roll == ROLL_WAITING) return "waiting for its turn in the rolling update";
+    if (instance->oom_count >= QUARANTINE_OOM_COUNT)
+        return "workers ran out of memory while running this pipeline, so it is waiting for a worker with no other "
+               "suspect pipeline";
+    return "no ready worker has free capacity and the required labels";
+}
+
+static void add(struct instance_health *health, enum condition_type type, uint64_t since_ms, const char *cause)
+{
+    health->conditions[type] = (struct health_condition){.is_present = true, .since_ms = since_ms, .cause = cause};
+}
+
+/* Returns CONDITION_TYPES if the placement has no condition. */
+static enum condition_type placement_condition(const struct instance *instance, bool has_reason, uint64_t wall_ms)
+{
+    if (instance->status == INSTANCE_QUARANTINED) return CONDITION_QUARANTINED;
+    if (instance->status == INSTANCE_WAITING_FOR_STATE) return CONDITION_WAITING_FOR_STATE;
+    if (instance->status == INSTANCE_FAILED) return CONDITION_NOT_RUNNING;
+    if (instance->status == INSTANCE_STOPPED) return CONDITION_TYPES;
+    if (instance_is_running(instance)) return has_reason ? CONDITION_UPDATE_BLOCKED : CONDITION_TYPES;
+    if (instance_next(instance)->worker == NULL)
+        return instance->roll == ROLL_WAITING && !instance->has_run ? CONDITION_STARTING : CONDITION_UNPLACED;
+    if (has_reason) return CONDITION_CONNECTOR_DOWN;
+    bool is_overdue = instance->failures > 0 || wall_ms >= instance->since_ms + START_GRACE_MS;
+    return is_overdue ? CONDITION_NOT_RUNNING : CONDITION_STARTING;
+}
+
+static void add_standby(struct instance_health *health, const struct control *c, const struct instance *instance,
+                        uint64_t wall_ms)
+{
+    const struct standby *standby = &instance->standby;
+    if (!instance_is_stateful(instance) || !instance_is_processing(instance) || standby->is_in_sync) return;
+    uint64_t since_ms = standby->since_ms > instance->since_ms ? standby->since_ms : instance->since_ms;
+    if (standby->worker == NULL && wall_ms >= since_ms + STANDBY_GRACE_MS)
+        add(health, CONDITION_STANDBY_MISSING, since_ms, instance_standby_obstacle(c, instance));
+    else if (standby->failures > 2)
+        add(health, CONDITION_STANDBY_MISSING, since_ms, standby->error);
+    else
+        add(health, CONDITION_STANDBY_COPYING, since_ms, NULL);
+}
+
+void health_of_instance(const struct control *c, const struct instance *instance, uint64_t wall_ms,
+                        struct instance_health *out)
+{
+    *out = (struct instance_health){0};
+    uint64_t epoch = instance->current.worker == NULL ? UINT64_MAX : instance->current.epoch;
+    for (uint32_t i = 0; i < instance->conditions.count; i++) {
+        const struct condition_record *record = &instance->conditions.items[i];
+        out->conditions[record->type] = (struct health_condition){is_present(record, epoch), record->since_ms,
+                                                                  record->count, record->cause, record->fix};
+    }
+    const char *reason = health_placement_reason(instance);
+    enum condition_type placement = placement_condition(instance, reason != NULL, wall_ms);
+    if (placement != CONDITION_TYPES)
+        add(out, placement, instance->since_ms, reason != NULL ? reason : instance->logged_error);
+    add_standby(out, c, instance, wall_ms);
+    for (enum condition_type type = 0; type < CONDITION_TYPES; type++)
+        if (out->conditions[type].is_present && condition_defs[type].severity > out->worst)
+            out->worst = condition_defs[type].severity;
+}

@@ -1,0 +1,28 @@
+/* The health of instances. It depends only on the replicated state and the time, so all coordinators agree on it.
+ * Conditions of the placement are derived when they are read. The others are stored in instance.conditions. */
+#pragma once
+
+#include "coordinator/control/command.h"
+
+struct health_condition { /* The strings are valid until the next apply. */
+    bool is_present;
+    uint64_t since_ms;
+    uint64_t count; /* Unacknowledged occurrences, or 0 for an ongoing condition. */
+    const char *cause; /* May be NULL. */
+    const char *fix; /* NULL selects the fix in conditions.def. */
+};
+
+struct instance_health {
+    enum severity worst;
+    struct health_condition conditions[CONDITION_TYPES];
+};
+
+void health_of_instance(const struct control *c, const struct instance *instance, uint64_t wall_ms,
+                        struct instance_health *out);
+/* Returns the reason why the instance is not running, or NULL if it is running or the reason is unknown. */
+const char *health_placement_reason(const struct instance *instance);
+/* True if `name` is NULL, or is the name of the instance or of its pipeline. */
+bool health_selects(const struct instance *instance, const char *name);
+/* Returns true if a worker's report should be committed now. */
+bool health_report_is_due(const struct control *c, const struct worker *worker, const struct condition_report *report,
+                          uint64_t wall_ms);

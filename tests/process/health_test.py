@@ -1,0 +1,454 @@
+"""Provokes every condition of common/base/conditions.def, finds it in the API, the metrics and `perun doctor`, and sees
+it clear. Many conditions take 10 s to appear, so the scenarios run concurrently."""
+import contextlib
+import http.server
+import json
+import re
+import subprocess
+import threading
+import time
+import traceback
+from concurrent.futures import ThreadPoolExecutor
+
+from tests.harness.cluster import Broker, Cluster, binary
+from tests.harness.load import new_client
+from tests.harness.preload import failing_sync, faulty_sin
+from tests.harness.process import ROOT, Process, free_port, wait_until
+
+SEVERITIES = dict(re.findall(r'^X\(\w+, "(\w+)", (\w+),', (ROOT / "common/base/conditions.def").read_text(), re.M))
+LEVELS = {"FAILING": "critical", "DEGRADED": "warning", "INFO": "info"}
+FROM, TO = 'stream S = E.from(mq, topic: "@/in")', '.to(mq, topic: "@/out")'
+TIMED = 'stream S = E.from(mq, topic: "@/in", time: ts).window(1s).aggregate(n: count())' + TO
+COUNTS = FROM + ".window(1000).aggregate(n: count())" + TO
+LOOKUP = f'stream Limits = Limit.from(mq, topic: "@/limit")\n{FROM}.lookup(Limits, k){TO}'
+PATIENT = ["--ping-misses", "600"]  # A frozen worker stays connected.
+SCENARIOS = []
+
+
+def scenario(function):
+    SCENARIOS.append(function)
+    return function
+
+
+class Rule(contextlib.ExitStack):
+    """The pipeline of one scenario, and the servers that the scenario starts."""
+
+    def __init__(self, cluster, name):
+        super().__init__()
+        self.cluster, self.name, self.path = cluster, name, f"pipeline-groups/{name}"
+        self.port, self.client, self.declarations = cluster.broker.port, None, ""
+        self.folder = cluster.folder / name
+        self.folder.mkdir()
+        self.raised, self.cleared, self.started = set(), set(), time.monotonic()
+
+    def own_cluster(self, coordinators=1, **options):
+        self.cluster = self.enter_context(Cluster(coordinators=coordinators, broker=False, **options))
+        return self.cluster
+
+    def own_broker(self, extra=""):
+        broker = Broker(self.folder, extra=extra).start()
+        self.callback(broker.stop)
+        self.port = broker.port
+        return broker
+
+    def web_server(self, respond):
+        """Declares the connector `web`. respond() returns the status of each response."""
+
+        class Handler(http.server.BaseHTTPRequestHandler):
+            protocol_version = "HTTP/1.1"
+
+            def do_POST(self):
+                self.rfile.read(int(self.headers["content-length"]))
+                self.wfile.write(b"HTTP/1.1 %d X\r\ncontent-length: 9\r\n\r\nno bucket" % respond())
+
+        server = self.enter_context(http.server.ThreadingHTTPServer(("127.0.0.1", 0), Handler))
+        threading.Thread(target=server.serve_forever, daemon=True).start()
+        self.callback(server.shutdown)
+        self.declarations = f'connector web = http(url: "http://127.0.0.1:{server.server_port}/", timeout_ms: 120000)\n'
+
+    def deploy(self, source, params="", runs=True, **spec):
+        connector = f'connector mq = mqtt(host: "127.0.0.1", port: {self.port}{params})\n'
+        pipeline = {"name": "p", "source": connector + self.declarations + source.replace("@", self.name), **spec}
+        response = self.cluster.api().put(f"{self.path}?wait=0", {"pipelines": [pipeline]})
+        assert response.status < 300, response
+        if runs:
+            self.wait(lambda p: (p["status"], p["version"]) == ("Running", response.json["version"]), "the start")
+        self.started = time.monotonic()
+
+    def publish(self, *events, topic="in", qos=1):
+        if not self.client:
+            self.client = new_client(f"device-{self.name}")
+            self.client.connect("127.0.0.1", self.port)
+            self.client.loop_start()
+            self.callback(self.client.loop_stop)
+            self.callback(self.client.disconnect)
+        payloads = [event if isinstance(event, str) else json.dumps(event) for event in events]
+        [self.client.publish(f"{self.name}/{topic}", payload, qos) for payload in payloads][-1].wait_for_publish(60)
+
+    def cli(self, *words):
+        argv = [binary(), *words, "--server", self.cluster.alive()[0].url, "--timeout", "60"]
+        return subprocess.run(argv, capture_output=True, text=True, timeout=120).stdout
+
+    def placement(self):
+        return self.cluster.api().get(self.path).json["placements"][0]
+
+    def primary(self):
+        return self.cluster.worker(self.placement()["worker_id"])
+
+    def wait(self, check, what, meanwhile=lambda: None):
+        def poll():
+            meanwhile()
+            placement = self.placement()
+            if not check(placement):
+                raise ValueError(placement["status"], [(c["type"], c["count"], c["cause"]) for c in placement["conditions"]])
+            return placement
+
+        return wait_until(poll, 60, what, every=0.5)
+
+    def wait_in_sync(self):
+        self.wait(lambda p: p["status"] == "Running" and p["standby"]["in_sync"], "a standby")
+
+    def expect(self, kind, cause="", count=None, **options):
+        def matches(c):
+            return c["type"] == kind and cause in (c["cause"] or "") and count in (None, c["count"])
+
+        health = self.wait(lambda p: any(map(matches, p["conditions"])), kind, **options)["health"]
+        print(f"{self.name}: {kind} {time.monotonic() - self.started:.1f} s after the deployment")
+        severity = SEVERITIES[kind]
+        assert severity == "INFO" or health in (severity.lower(), "failing")
+        labels = f'type="{kind}",severity="{severity.lower()}",group="{self.name}",pipeline="p"'
+        series = f"perun_cluster_condition{{{labels}}} 1"
+        self.wait(lambda _: series in self.cluster.api().get("/metrics").body.decode(), series, **options)
+        self.wait(lambda _: (kind, LEVELS[severity]) in self.findings(), f"doctor to report {kind}", **options)
+        self.raised.add(kind)
+
+    def findings(self):
+        found = json.loads(self.cli("doctor", "-o", "json"))["findings"]
+        return [(f["kind"], f["level"]) for f in found if f"{self.name}/p" in f["subjects"] and f["fix"]]
+
+    def expect_cleared(self, *kinds, **options):
+        self.wait(lambda p: not any(c["type"] in kinds for c in p["conditions"]), f"{kinds} to clear", **options)
+        self.cleared |= self.raised & set(kinds)
+
+    def acknowledge(self, kind):
+        self.expect_cleared(kind, meanwhile=lambda: self.cli("acknowledge", self.name, "p", "--type", kind))
+
+    def assert_never_unhealthy(self):
+        lines = [line for worker in self.cluster.workers for line in worker.process.lines]
+        assert [line for line in lines if " condition_raised " in line and f"{self.name}/p" in line] == []
+        assert self.placement()["health"] == "healthy"
+
+
+@scenario
+def quiet(rule):
+    """A window stays open, a filter passes nothing, and a second source stays silent."""
+    rule.deploy(f'{TIMED}\nstream Rare = F.from(mq, topic: "@/rare", time: ts).where(k > 1){TO}')
+    rule.publish({"ts": 1700000000000})
+    rule.expect("no_input", "quiet/rare")
+    rule.publish({"ts": 1700000000000, "k": 0}, topic="rare")
+    rule.expect_cleared("no_input")
+    rule.assert_never_unhealthy()
+
+
+@scenario
+def paused(rule):
+    rule.deploy(TIMED)
+    assert rule.cluster.api().post(f"{rule.path}/pause").status == 200
+    rule.publish(*[{"ts": 1700000000000}] * 50)
+    with Rule(rule.cluster, "clock") as clock:  # Waits for longer than any condition takes to appear.
+        for source in FROM + TO, FROM.replace("/in", "/other") + TO:
+            clock.deploy(source)
+            clock.expect("no_input")
+    rule.assert_never_unhealthy()
+
+
+@scenario
+def invalid(rule):
+    rule.deploy(FROM + TO)
+    rule.publish("{", "{", "{")
+    rule.expect("inputs_rejected", "malformed_json on topic invalid/in", 3)
+    rule.expect("inputs_unusable")
+    assert rule.cluster.api().post(f"{rule.path}/acknowledge?type=inputs_unusable").status == 400
+    assert rule.cluster.api().post(f"{rule.path}/acknowledge?pipeline=other").status == 404
+    rule.publish({})
+    rule.expect_cleared("inputs_rejected", "inputs_unusable")
+
+
+@scenario
+def unrouted(rule):
+    rule.deploy(FROM + TO)
+    rule.publish({"event_type": "Other"})
+    rule.expect("inputs_unrouted", "but received Other")
+    rule.expect("inputs_unusable")
+    rule.publish({"event_type": "E"})
+    rule.expect_cleared("inputs_unrouted", "inputs_unusable")
+
+
+@scenario
+def sloppy(rule):
+    rule.deploy(f"fn depth(n): if n < 1 then 0 else 1 + depth(n - 1)\n{FROM}.where(k > 1 and depth(k) > 0){TO}")
+    rule.publish({"k": "hot"}, {"k": 100000}, qos=0)
+    rule.expect("inputs_mistyped", "stream S, where", 1)
+    rule.expect("evaluation_failed", count=1)
+    rule.expect("inputs_at_most_once", "sloppy/in", 2)
+    rule.publish({"k": 2})
+    rule.expect_cleared("inputs_mistyped", "evaluation_failed", "inputs_at_most_once")
+
+
+@scenario
+def stuck_clock(rule):
+    rule.deploy(TIMED)
+    rule.expect("watermark_stalled", "2023-11-14", meanwhile=lambda: rule.publish({"ts": 1700000000000}))
+    rule.publish({"ts": 1700000100000}, {"ts": 1600000000000})
+    rule.expect("inputs_late", "stuck_clock/in", 1)
+    rule.publish({"ts": 1700000200000})
+    rule.expect_cleared("watermark_stalled", "inputs_late")
+
+
+@scenario
+def rejecting_sink(rule):
+    status = 400
+    rule.web_server(lambda: status)
+    rule.deploy(FROM + ".to(web)")
+    rule.publish({}, {})
+    rule.expect("outputs_rejected", "400", 2)
+    rule.expect("sink_failing", "400")
+    status = 200
+    rule.publish({})
+    rule.expect_cleared("outputs_rejected", "sink_failing")
+    rule.expect("outputs_lost", "400", 2)
+    rule.acknowledge("outputs_lost")
+
+
+def delay_responses(rule, seconds, kind):
+    is_fast = threading.Event()
+
+    def respond():
+        is_fast.wait(seconds)
+        return 200
+
+    rule.web_server(respond)
+    rule.callback(is_fast.set)
+    rule.deploy(FROM + ".to(web)")
+    rule.publish(*[{}] * 200)
+    rule.expect(kind, "connector web")
+    is_fast.set()
+    rule.expect_cleared("stalled", "falling_behind")
+
+
+@scenario
+def slow_sink(rule):
+    delay_responses(rule, 0.3, "falling_behind")
+
+
+@scenario
+def hung_sink(rule):
+    delay_responses(rule, None, "stalled")
+
+
+@scenario
+def full_state(rule):
+    source = FROM + ".partition_by(k).window(2).aggregate(pad: last(pad))" + TO
+    rule.deploy(source, state={"budget": "1MiB"})
+    rule.publish(*[{"k": k, "pad": "x" * 20000} for k in range(80)])
+    rule.expect("state_at_limit")
+    rule.expect("state_overflow")
+    rule.deploy(source.replace("window(2)", "window(1h)"))
+    rule.expect_cleared("state_at_limit")
+    rule.expect("state_changed", "the update changed S", 1)
+    rule.acknowledge("state_changed")
+    rule.expect("state_overflow")
+    rule.acknowledge("state_overflow")
+
+
+@scenario
+def empty_table(rule):
+    rule.deploy(LOOKUP)
+    rule.expect("table_empty", "Limits")
+    rule.publish({"k": 1}, topic="limit")
+    rule.expect_cleared("table_empty")
+
+
+@scenario
+def refused_load(rule):
+    limited = free_port()
+    rule.own_broker(f"listener {limited} 127.0.0.1\nmax_connections 2")
+    rule.port, other = limited, new_client("other")
+    other.connect("127.0.0.1", limited)
+    rule.deploy(LOOKUP)
+    rule.expect("table_incomplete", "connector mq")
+    other.disconnect()
+    rule.expect_cleared("table_incomplete")
+
+
+@scenario
+def misconfigured(rule):
+    rule.deploy(FROM + TO, runs=False, worker_selector={"zone": "none"})
+    rule.expect("unplaced", "labels")
+    rule.deploy(FROM + TO, ', password: "env:PERUN_SECRET_UNSET"', runs=False)
+    rule.expect("not_running", "PERUN_SECRET_UNSET")
+    rule.deploy(FROM + TO)
+    rule.expect_cleared("unplaced", "not_running")
+    rule.deploy(FROM + TO, runs=False, worker_selector={"zone": "none"})
+    rule.expect("update_blocked", "labels")
+    rule.deploy(FROM + TO, runs=False)
+    rule.expect_cleared("update_blocked")
+
+
+@scenario
+def replaced_broker(rule):
+    broker = rule.own_broker("max_qos 1")
+    rule.deploy(FROM.replace('in"', 'in", qos: 2') + TO)
+    rule.expect("guarantee_weakened", "granted QoS 1")
+    broker.process.terminate()
+    rule.expect("connector_down", "refused")
+    broker.config.write_text(broker.config.read_text().replace("max_qos 1", ""))
+    broker.restart_empty()
+    rule.expect("session_lost", count=1)
+    rule.acknowledge("session_lost")
+    rule.expect_cleared("connector_down", "guarantee_weakened")
+
+
+@scenario
+def frozen_broker(rule):
+    broker = rule.own_broker()
+    rule.deploy(TIMED, ", response_timeout_ms: 120000")
+    rule.wait_in_sync()
+    broker.process.freeze()
+    rule.expect("listening_paused", "connector mq")
+    broker.process.thaw()
+    rule.expect_cleared("listening_paused")
+
+
+@scenario
+def small_queue(rule):
+    broker = rule.own_broker("max_queued_messages 10\nsys_interval 1\nlog_type all")
+    rule.deploy(FROM + TO, ", inflight: 20")
+    broker.process.wait_line("'$SYS/broker/publish/messages/dropped'")
+    assert rule.cluster.api().post(f"{rule.path}/pause?wait=9").status == 200
+    rule.publish(*[{}] * 100)
+    rule.expect("broker_drops", f":{broker.port}", 100 - 20 - 10)
+    rule.acknowledge("broker_drops")
+
+
+@scenario
+def slow_redelivery(rule):
+    """nats-server redelivers on a timer."""
+    rule.port = free_port()
+    (rule.folder / "nats.conf").write_text(
+        f'server_name: n\nlisten: 127.0.0.1:{free_port()}\njetstream {{ store_dir: "store" }}\n'
+        f'mqtt {{ listen: 127.0.0.1:{rule.port}, ack_wait: "1s" }}\n'
+    )
+    nats = Process("nats", ["nats-server", "-c", "nats.conf"], rule.folder, cwd=rule.folder).start()
+    rule.callback(nats.stop)
+    nats.wait_line("Server is ready")
+    may_respond = threading.Event()
+    rule.web_server(lambda: may_respond.wait() and 200)
+    rule.callback(may_respond.set)
+    rule.deploy(FROM + ".window(1).aggregate(n: count()).to(web)")
+    rule.publish({})
+    rule.expect("late_redelivery")
+    may_respond.set()
+    rule.acknowledge("late_redelivery")
+
+
+@scenario
+def crash(rule):
+    rule.own_cluster(workers=3, env=faulty_sin())
+    rule.deploy(FROM + ".where(sin(x) > 0)" + TO)
+    rule.publish({"x": 1})
+    rule.expect("quarantined", "segmentation fault")
+    rule.deploy(FROM + TO)
+    rule.expect_cleared("quarantined")
+
+
+@scenario
+def lost_workers(rule):
+    cluster = rule.own_cluster(workers=2, coordinator_flags=PATIENT, worker_flags=PATIENT)
+    for worker in cluster.workers:
+        worker.process.freeze()
+    rule.deploy(COUNTS, runs=False)
+    rule.expect("starting")
+    primary = rule.primary()
+    (standby,) = set(cluster.workers) - {primary}
+    primary.process.thaw()
+    rule.expect("standby_copying")
+    standby.kill()
+    rule.expect("standby_missing", "only one worker")
+    rule.publish({})
+    rule.wait(lambda p: p["has_state"], "state")
+    primary.kill()
+    standby.start()
+    rule.expect("waiting_for_state", primary.id)
+    rule.cli("release", rule.name, "p")
+    primary.start()
+    rule.wait_in_sync()
+    rule.expect_cleared("starting", "standby_copying", "standby_missing", "waiting_for_state")
+    rule.expect("state_lost", "empty state", 1)
+    rule.acknowledge("state_lost")
+
+
+@scenario
+def broken_disk(rule):
+    rule.own_cluster(workers=1)
+    worker = rule.cluster.workers[0]
+    worker.kill()
+    rule.cluster.env = failing_sync(rule.folder)
+    worker.start()
+    wait_until(lambda: worker.api.get("/readyz").status == 200, what="the worker to restart")
+    faults = [rule.folder / "fsync", rule.folder / "fdatasync"]
+    for fault in faults:
+        fault.touch()
+    rule.deploy(COUNTS)
+    rule.expect("journal_failed", "worker w1")
+    for fault in faults:
+        fault.unlink()
+    rule.deploy(COUNTS.replace("/out", "/other"))  # Rewrites the journal without waiting a minute for the retry.
+    rule.expect("no_input")
+    rule.expect_cleared("journal_failed")
+
+
+@scenario
+def durable_loss(rule):
+    """A loss and its acknowledgement survive a failover and a restart of all coordinators."""
+    cluster = rule.own_cluster(coordinators=3, workers=2)
+
+    def losses(coordinator):
+        found = coordinator.api.get("conditions").json["conditions"]
+        return [c for c in found if c["type"] == "inputs_lost"]
+
+    def restart_and_expect(expected):
+        for coordinator in cluster.coordinators:
+            coordinator.kill()
+        for coordinator in cluster.coordinators:
+            coordinator.start()
+        cluster.wait_leader()
+        wait_until(lambda: [losses(c) for c in cluster.coordinators] == [expected] * 3, what="the same losses")
+
+    rule.deploy(FROM.replace('in"', 'in", sequence: "n"') + TO)
+    rule.publish({"n": 1}, {"n": 5})
+    rule.expect("inputs_lost", "durable_loss/in", 3)
+    before, primary = losses(cluster.coordinators[0]), rule.primary()
+    primary.kill()
+    rule.wait(lambda p: p["worker_id"] != primary.id and p["status"] == "Running", "the failover")
+    restart_and_expect(before)
+    rule.publish({"n": 6}, {"n": 9})
+    rule.expect("inputs_lost", count=5)
+    rule.acknowledge("inputs_lost")
+    restart_and_expect([])
+    rule.publish({"n": 11})
+    rule.expect("inputs_lost", count=1)
+    assert [event["why"] for event in cluster.events_of("conditions_acknowledged")] == ["inputs_lost (5)"]
+
+
+def test_every_condition_appears_and_clears():
+    def run(function):
+        with Rule(cluster, function.__name__) as rule:
+            function(rule)
+        return rule.cleared
+
+    with Cluster(coordinators=1, workers=2) as cluster, ThreadPoolExecutor(len(SCENARIOS)) as pool:
+        runs = [pool.submit(run, function) for function in SCENARIOS]
+    errors = ["".join(traceback.format_exception(run.exception())) for run in runs if run.exception()]
+    assert not errors, "\n".join(errors)
+    assert set().union(*(run.result() for run in runs)) == set(SEVERITIES)

@@ -1,0 +1,121 @@
+/* Decides when conditions appear and clear. health.c supplies the observations. */
+#include <stdarg.h>
+#include <stdio.h>
+
+#include "common/base/log.h"
+#include "common/base/mem.h"
+#include "worker/runtime/runtime.h"
+
+#define GAP_CHECKS_MAX (600000u / CHECK_MS) /* Occurrences that are further apart count as unrelated. */
+
+/* The number of checks for which an ongoing condition must hold before it is reported. */
+static const uint32_t delays[CONDITION_TYPES] = {
+    [CONDITION_SINK_FAILING] = 3,
+    [CONDITION_STALLED] = SUSTAINED_CHECKS,
+    [CONDITION_INPUTS_UNUSABLE] = SUSTAINED_CHECKS,
+    [CONDITION_INPUTS_UNROUTED] = SUSTAINED_CHECKS,
+    [CONDITION_LISTENING_PAUSED] = 5,
+    [CONDITION_TABLE_EMPTY] = SUSTAINED_CHECKS,
+    [CONDITION_NO_INPUT] = SUSTAINED_CHECKS,
+};
+
+bool condition_count(struct instance *instance, enum condition_type type, uint64_t count)
+{
+    struct condition *condition = &instance->data->health.conditions[type];
+    /* An instance that is not open replays inputs that another instance has already counted. */
+    if (count == 0 || instance->data->phase == INSTANCE_BUILT) return false;
+    condition->new_count += count;
+    return !condition->is_observed;
+}
+
+/* Stores a printable prefix of `text`, which may contain untrusted input. Returns true if *stored has changed. */
+static bool store_text(char **stored, const char *text)
+{
+    char line[CONDITION_TEXT_BYTES_MAX + 1];
+    struct text prefix = text_prefix(text_of(text), CONDITION_TEXT_BYTES_MAX);
+    for (size_t i = 0; i < prefix.length; i++) line[i] = (char)((uint8_t)prefix.data[i] < ' ' ? ' ' : prefix.data[i]);
+    line[prefix.length] = '\0';
+    if (text_is(text_of(*stored), line)) return false;
+    mem_replace(stored, prefix.length == 0 ? NULL : line);
+    return true;
+}
+
+void condition_observe(struct instance *instance, enum condition_type type, const char *fix, const char *cause, ...)
+{
+    struct condition *condition = &instance->data->health.conditions[type];
+    if (condition->is_observed) return;
+    char line[2 * CONDITION_TEXT_BYTES_MAX];
+    va_list arguments;
+    va_start(arguments, cause);
+    (void)vsnprintf(line, sizeof line, cause, arguments);
+    va_end(arguments);
+    condition->is_observed = true;
+    condition->is_changed = store_text(&condition->cause, line);
+    condition->is_changed |= store_text(&condition->fix, fix);
+}
+
+/* The condition is held for twice the longest gap between occurrences, so that a slow device does not make it flap.
+ * Silence alone does not clear it. */
+static bool is_recurring(struct condition *condition, uint64_t attempts)
+{
+    if (condition->new_count == 0) {
+        condition->streak++;
+        condition->has_recovered |= attempts > 0;
+        return condition->is_active && (condition->streak < condition->hold || !condition->has_recovered);
+    }
+    bool is_related = condition->count > 0 && condition->streak <= GAP_CHECKS_MAX;
+    if (!condition->is_active) condition->hold = SUSTAINED_CHECKS;
+    if (is_related && 2 * condition->streak > condition->hold) condition->hold = 2 * condition->streak;
+    condition->streak = 0;
+    condition->has_recovered = attempts > condition->new_count;
+    return true;
+}
+
+static bool evaluate(struct condition *condition, enum condition_type type, uint64_t attempts)
+{
+    switch (condition_defs[type].kind) {
+    case CONDITION_KIND_ONGOING:
+        condition->streak = condition->is_observed ? condition->streak + 1 : 0;
+        return condition->is_observed && condition->streak >= delays[type];
+    case CONDITION_KIND_RECURRING: return is_recurring(condition, attempts);
+    case CONDITION_KIND_LOSS: return condition->count + condition->new_count > 0;
+    }
+    UNREACHABLE();
+}
+
+static void log_change(const struct instance *instance, enum condition_type type, const struct condition *condition)
+{
+    const struct condition_def *def = &condition_defs[type];
+    if (def->severity == SEVERITY_INFO || instance_is_closing(instance)) return;
+    if (condition->is_active)
+        log_event(EVENT_CONDITION_RAISED, "pipeline=%s type=%s cause=%s", log_quote(instance->label), def->name,
+                  log_quote(condition->cause == NULL ? def->problem : condition->cause));
+    else
+        log_event(EVENT_CONDITION_CLEARED, "pipeline=%s type=%s", log_quote(instance->label), def->name);
+}
+
+static void send_change(struct instance *instance, enum condition_type type, const struct condition *condition)
+{
+    struct instance_report *report = mem_zalloc(sizeof *report);
+    report->kind = condition->is_active ? REPORT_CONDITION : REPORT_CONDITION_CLEARED;
+    report->condition = type;
+    report->number = condition->count;
+    if (condition->is_active)
+        text_append_format(&report->text, "%s\n%s", condition->cause == NULL ? "" : condition->cause,
+                           condition->fix == NULL ? "" : condition->fix);
+    instance_report(instance, report);
+}
+
+void conditions_report(struct instance *instance, uint64_t inputs, uint64_t outputs)
+{
+    for (enum condition_type type = 0; type < CONDITION_TYPES; type++) {
+        struct condition *condition = &instance->data->health.conditions[type];
+        bool was_active = condition->is_active, is_changed = condition->is_changed || condition->new_count > 0;
+        condition->is_active = evaluate(condition, type, type == CONDITION_OUTPUTS_REJECTED ? outputs : inputs);
+        condition->count += condition->new_count;
+        condition->new_count = 0;
+        condition->is_observed = condition->is_changed = false;
+        if (condition->is_active != was_active) log_change(instance, type, condition);
+        if (condition->is_active != was_active || (was_active && is_changed)) send_change(instance, type, condition);
+    }
+}

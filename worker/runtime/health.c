@@ -1,0 +1,384 @@
+/* Observes the conditions of conditions.def that are visible on a worker. */
+#include <inttypes.h>
+
+#include "common/base/clock.h"
+#include "common/base/mem.h"
+#include "worker/runtime/runtime.h"
+
+#define BEHIND_SAMPLES 9u /* Out of SUSTAINED_CHECKS. */
+#define CAUGHT_UP_SAMPLES 6u
+#define REFUSED_STREAK 3u
+#define INVALID_STREAK 10u
+#define WATERMARK_INPUT_CHECKS 3u /* A single out-of-order event does not indicate a stalled watermark. */
+#define STATE_LIMIT_PERCENT 85u /* New keys are rejected at 90%. */
+#define BUSY_INPUTS 90u /* Per check. */
+#define BUSY_MS 30000u /* Covers the interval at which a broker publishes its statistics. */
+
+struct flow { /* The sum over the channels in one check. */
+    uint64_t settled; /* Outputs since the last check. */
+    const struct channel *slowest; /* The channel whose outputs wait longest, or NULL if none waits. */
+    uint32_t wait_checks;
+    bool has_backlog;
+};
+
+/* Returns the growth of a counter since *last, and updates *last. */
+static uint64_t growth(uint64_t *last, uint64_t now)
+{
+    uint64_t before = *last;
+    *last = now;
+    return now > before ? now - before : 0;
+}
+
+static void count_with_cause(struct instance *instance, enum condition_type type, uint64_t count, const char *cause,
+                             const char *fix)
+{
+    if (condition_count(instance, type, count)) condition_observe(instance, type, fix, "%s", cause);
+}
+
+static void observe_channel(const struct channel *channel, enum condition_type type, const char *cause, const char *fix)
+{
+    condition_observe(channel->instance, type, fix, "connector %s%s%s", channel->name, cause == NULL ? "" : ": ",
+                      cause == NULL ? "" : cause);
+}
+
+/* ---- Connections ---- */
+
+void health_on_problem(void *self, const struct connection_problem *problem)
+{
+    struct channel *channel = self;
+    if (condition_defs[problem->type].kind != CONDITION_KIND_ONGOING) {
+        if (condition_count(channel->instance, problem->type, problem->count == 0 ? 1 : problem->count))
+            observe_channel(channel, problem->type, problem->cause, problem->fix);
+        return;
+    }
+    struct channel_problem **known = &channel->data->health.problems;
+    while (*known != NULL && (*known)->type != problem->type) known = &(*known)->next;
+    if (*known == NULL) *known = mem_zalloc(sizeof **known);
+    (*known)->type = problem->type;
+    mem_replace(&(*known)->cause, problem->cause);
+    mem_replace(&(*known)->fix, problem->fix);
+}
+
+void health_on_volatile_input(struct channel *channel, struct text topic)
+{
+    struct instance *instance = channel->instance;
+    instance->data->health.has_volatile_input = true;
+    if (channel->data->health.expects_durable && condition_count(instance, CONDITION_INPUTS_AT_MOST_ONCE, 1))
+        condition_observe(instance, CONDITION_INPUTS_AT_MOST_ONCE, NULL, "topic %.*s", TEXT_ARGS(topic));
+}
+
+static void check_refusals(const struct channel *channel, uint64_t settled)
+{
+    struct channel_health *health = &channel->data->health;
+    health->has_delivered |= settled > health->refused;
+    health->refused_streak = settled > health->refused ? 0 : health->refused_streak + health->refused;
+    health->refused = 0;
+    if (health->refused_streak >= (health->has_delivered ? REFUSED_STREAK : 1))
+        condition_observe(channel->instance, CONDITION_SINK_FAILING, NULL, "%s",
+                          channel->instance->data->health.conditions[CONDITION_OUTPUTS_REJECTED].cause);
+}
+
+static void check_sink(const struct channel *channel, struct flow *flow)
+{
+    struct channel_health *health = &channel->data->health;
+    const struct outbox *outbox = channel->data->connection->outbox;
+    uint64_t settled = growth(&health->settled, outbox == NULL ? channel->data->published : outbox->settled);
+    flow->settled += settled;
+    check_refusals(channel, settled);
+    if (health->unsupported_feature != NULL)
+        observe_channel(channel, CONDITION_GUARANTEE_WEAKENED, health->unsupported_feature,
+                        channel->class->sink->downgraded_fix);
+    if (outbox == NULL || outbox_is_empty(outbox)) {
+        health->timed_output = health->timed_wait = health->previous_wait = 0;
+        return;
+    }
+    if (settled == 0) observe_channel(channel, CONDITION_STALLED, "outputs are not acknowledged", NULL);
+    if (health->settled < health->timed_output) {
+        health->timed_wait++;
+    } else {
+        health->timed_output = health->settled + outbox->sent + outbox->waiting;
+        health->previous_wait = health->timed_wait;
+        health->timed_wait = 0;
+    }
+    uint32_t wait = health->timed_wait > health->previous_wait ? health->timed_wait : health->previous_wait;
+    if (wait < flow->wait_checks) return;
+    flow->slowest = channel;
+    flow->wait_checks = wait;
+}
+
+/* The broker's counter covers all of its clients. A channel with little traffic and no backlog was not affected. */
+static void check_drops(struct channel *channel, bool has_backlog)
+{
+    struct channel_health *health = &channel->data->health;
+    uint64_t now_ms = uv_now(&channel->instance->thread->loop),
+             count = growth(&health->peer_drops, drops_total(channel));
+    if (growth(&health->received, channel->shared.stats.messages_received) > BUSY_INPUTS || has_backlog)
+        health->busy_until_ms = now_ms + BUSY_MS;
+    if (now_ms < health->busy_until_ms && condition_count(channel->instance, CONDITION_BROKER_DROPS, count))
+        observe_channel(channel, CONDITION_BROKER_DROPS, channel->data->connection->address, NULL);
+    drops_watch(channel);
+}
+
+static void check_source(struct channel *channel, struct flow *flow)
+{
+    struct channel_data *data = channel->data;
+    const struct source_ops *source = channel->class->source;
+    bool has_backlog = source->has_backlog != NULL && source->has_backlog(data->connection);
+    check_drops(channel, has_backlog);
+    if (data->phase != CHANNEL_READY || data->session.filters_count == 0) return;
+    uint8_t granted = data->connection->delivery_max;
+    for (uint32_t i = 0; i < data->session.filters_count; i++)
+        if (data->session.filters[i].delivery > granted)
+            condition_observe(channel->instance, CONDITION_GUARANTEE_WEAKENED, NULL,
+                              "connector %s: the subscription requested QoS %u and was granted QoS %u", channel->name,
+                              data->session.filters[i].delivery, granted);
+    if (data->load.error != NULL) observe_channel(channel, CONDITION_TABLE_INCOMPLETE, data->load.error, NULL);
+    if (channel->instance->data->is_paused) return;
+    flow->has_backlog |= has_backlog;
+    if (data->listening.is_tracked && data->listening.applied == PIPELINE_NOT_LISTENING && !has_backlog)
+        observe_channel(channel, CONDITION_LISTENING_PAUSED, NULL, NULL);
+}
+
+static struct flow check_channels(struct instance *instance)
+{
+    struct flow flow = {0};
+    for (uint32_t i = 0; i < instance->channels_count; i++) {
+        struct channel *channel = &instance->channels[i];
+        if (channel->data->connection == NULL || channel->is_retired) continue;
+        for (const struct channel_problem *p = channel->data->health.problems; p != NULL; p = p->next)
+            if (p->cause != NULL) observe_channel(channel, p->type, p->cause, p->fix);
+        check_sink(channel, &flow);
+        if (channel->has_inputs) check_source(channel, &flow);
+    }
+    return flow;
+}
+
+/* ---- Progress ---- */
+
+static void observe_bottleneck(struct instance *instance, enum condition_type type, const struct flow *flow)
+{
+    const struct instance_data *data = instance->data;
+    const char *cause = NULL;
+    if (data->loads.is_active)
+        cause = "lookup tables are loading";
+    else if (data->barrier.phase == BARRIER_REACHED)
+        cause = "a rescale is waiting for the other replicas";
+    else if (replication_needs_fence_check(instance->replication) || instance->handoff.input_gate != GATE_OPEN)
+        cause = "the pipeline's ownership is not confirmed yet";
+    else if (data->slice.is_yielding && flow->wait_checks == 0)
+        cause = "evaluating the rules takes too long";
+    else if (flow->slowest == NULL)
+        cause = data->deferred.count > 0 ? "outputs are waiting for the standby" : "inputs are queued";
+    if (cause != NULL)
+        condition_observe(instance, type, NULL, "%s", cause);
+    else
+        observe_channel(flow->slowest, type, "the sink is slower than the inputs", NULL);
+}
+
+static void check_progress(struct instance *instance, const struct flow *flow, uint64_t inputs)
+{
+    struct health *health = &instance->data->health;
+    bool has_progress = growth(&health->steps, pipeline_steps(instance->pipeline)) + inputs + flow->settled > 0;
+    bool is_deferring = instance->data->deferred.count > 0;
+    if ((!has_progress && (flow->has_backlog || is_deferring)) ||
+        (is_deferring && primary_phase(instance->replication) == REPLICATION_LOST))
+        observe_bottleneck(instance, CONDITION_STALLED, flow);
+    health->backlog_samples = (health->backlog_samples << 1 | flow->has_backlog) & ((1u << SUSTAINED_CHECKS) - 1);
+    uint32_t samples = (uint32_t)__builtin_popcount(health->backlog_samples);
+    instance->shared.backpressure_percent = 100 * samples / SUSTAINED_CHECKS;
+    instance->shared.output_age_ms = (uint64_t)flow->wait_checks * CHECK_MS;
+    bool is_behind = health->conditions[CONDITION_FALLING_BEHIND].is_active
+                         ? samples > CAUGHT_UP_SAMPLES
+                         : samples >= BEHIND_SAMPLES && flow->has_backlog && has_progress;
+    if ((is_behind || flow->wait_checks >= SUSTAINED_CHECKS) && !health->conditions[CONDITION_STALLED].is_active)
+        observe_bottleneck(instance, CONDITION_FALLING_BEHIND, flow);
+}
+
+static void check_watermark(struct instance *instance)
+{
+    struct health *health = &instance->data->health;
+    struct pipeline_time_progress before = health->time;
+    health->time = pipeline_time_progress(instance->pipeline);
+    health->watermark_idle_checks++;
+    health->watermark_input_checks += health->time.events > before.events;
+    if (health->time.watermark_ms != before.watermark_ms || !health->time.is_overdue)
+        health->watermark_idle_checks = health->watermark_input_checks = 0;
+    if (health->watermark_idle_checks < SUSTAINED_CHECKS || health->watermark_input_checks < WATERMARK_INPUT_CHECKS)
+        return;
+    char at[CLOCK_RFC3339_BYTES] = "not set";
+    if (clock_is_valid(health->time.watermark_ms)) clock_format_rfc3339(health->time.watermark_ms, at);
+    condition_observe(instance, CONDITION_WATERMARK_STALLED, NULL, "the watermark is %s", at);
+}
+
+/* ---- Inputs and state ---- */
+
+static void check_streams(struct instance *instance)
+{
+    struct pipeline_mismatch source;
+    for (uint32_t at = 0; pipeline_next_unused_source(instance->pipeline, &at, &source);) {
+        if (source.received.length == 0) {
+            condition_observe(instance, CONDITION_NO_INPUT, NULL, "stream %.*s, topic %.*s", TEXT_ARGS(source.stream),
+                              TEXT_ARGS(source.filter));
+            continue;
+        }
+        OWNED(text_builder) fix = {0};
+        program_append_type_fix(&fix, source.stream, source.received);
+        condition_observe(instance, CONDITION_INPUTS_UNROUTED, text_builder_cstr(&fix),
+                          "stream %.*s expects %.*s on %.*s, but received %.*s", TEXT_ARGS(source.stream),
+                          TEXT_ARGS(source.expected), TEXT_ARGS(source.filter), TEXT_ARGS(source.received));
+    }
+}
+
+/* Once an input has been usable, unrouted inputs prove nothing, because the expected event type may just be rare. */
+static void check_usable(struct instance *instance, const struct pipeline_counters *now)
+{
+    struct health *health = &instance->data->health;
+    const struct pipeline_counters *last = &health->counters;
+    uint64_t invalid = now->events_rejected + now->events_failed - last->events_rejected - last->events_failed;
+    uint64_t unusable = invalid + now->events_unrouted - last->events_unrouted;
+    bool is_usable = now->events_in - last->events_in > unusable;
+    health->has_usable_input |= is_usable;
+    health->invalid_streak = is_usable ? 0 : health->invalid_streak + invalid;
+    health->unusable_streak = is_usable ? 0 : health->unusable_streak + unusable;
+    if (health->has_usable_input ? health->invalid_streak >= INVALID_STREAK : health->unusable_streak > 0)
+        condition_observe(instance, CONDITION_INPUTS_UNUSABLE, NULL, "%s",
+                          health->invalid_streak > 0 ? "the inputs are invalid or exceed a limit"
+                                                     : "no stream reads their event type");
+}
+
+static void check_mistyped(struct instance *instance)
+{
+    struct health *health = &instance->data->health;
+    const struct pipeline *pipeline = instance->pipeline;
+    if (!condition_count(instance, CONDITION_INPUTS_MISTYPED, growth(&health->mistyped, pipeline_mistyped(pipeline))))
+        return;
+    if (health->operators_mistyped == NULL)
+        health->operators_mistyped = mem_zalloc_array(pipeline_operators_count(pipeline) + 1, sizeof(uint64_t));
+    for (uint32_t i = 0; i < pipeline_operators_count(pipeline); i++) {
+        struct pipeline_operator op = pipeline_operator(pipeline, i);
+        if (growth(&health->operators_mistyped[i], op.mistyped) > 0)
+            condition_observe(instance, CONDITION_INPUTS_MISTYPED, op.mistyped_fix, "stream %.*s, %s on line %u",
+                              TEXT_ARGS(op.stream), op.name, op.line);
+    }
+}
+
+static void check_state(struct instance *instance)
+{
+    const struct pipeline *pipeline = instance->pipeline;
+    int error = instance->replication->journal_errno;
+    if (error != 0)
+        condition_observe(instance, CONDITION_JOURNAL_FAILED, NULL, "%s (worker %s)", strerror(error),
+                          instance->worker_id);
+    if (pipeline_memory_bytes(pipeline) * 100 >= pipeline_budget_bytes(pipeline) * STATE_LIMIT_PERCENT)
+        condition_observe(instance, CONDITION_STATE_AT_LIMIT, NULL, "the budget is %" PRIu64 " bytes",
+                          pipeline_budget_bytes(pipeline));
+    for (uint32_t i = 0;
+         !instance->data->loads.is_active && !instance->data->is_paused && i < pipeline_tables_count(pipeline); i++) {
+        struct pipeline_table table = pipeline_table(pipeline, i);
+        if (table.rows == 0)
+            condition_observe(instance, CONDITION_TABLE_EMPTY, NULL, "table %.*s", TEXT_ARGS(table.name));
+    }
+}
+
+static void count_losses(struct instance *instance, const struct pipeline_counters *now)
+{
+    struct health *health = &instance->data->health;
+    const struct pipeline_counters *last = &health->counters;
+    (void)condition_count(instance, CONDITION_STATE_OVERFLOW,
+                          growth(&health->rejected, instance->data->rejected + now->watermark_forced));
+    count_with_cause(instance, CONDITION_OUTPUTS_LOST, now->outputs_dropped_topic - last->outputs_dropped_topic,
+                     "the topic is invalid", "make sure that every field in the topic has a value");
+    count_with_cause(instance, CONDITION_OUTPUTS_LOST, now->outputs_dropped_size - last->outputs_dropped_size,
+                     "the payload is too large", "emit fewer or smaller fields");
+    count_with_cause(instance, CONDITION_OUTPUTS_LOST,
+                     now->outputs_dropped_incomplete - last->outputs_dropped_incomplete,
+                     "the results are incomplete because of the state budget", "raise state.budget");
+    for (uint32_t i = 0; i < instance->channels_count; i++) {
+        const struct channel *channel = &instance->channels[i];
+        const struct connection_stats *stats = &channel->shared.stats;
+        struct channel_health *seen = &channel->data->health;
+        if (condition_count(instance, CONDITION_INPUTS_LOST, growth(&seen->dropped, stats->messages_dropped)))
+            observe_channel(channel, CONDITION_INPUTS_LOST, "the worker dropped queued inputs",
+                            channel->class->source->dropped_fix);
+        if (condition_count(instance, CONDITION_LATE_REDELIVERY,
+                            growth(&seen->late_redeliveries, stats->late_redeliveries)))
+            observe_channel(channel, CONDITION_LATE_REDELIVERY, NULL, NULL);
+    }
+}
+
+/* ---- The check ---- */
+
+static void on_check(uv_timer_t *timer);
+
+/* All instances of a thread are checked in the same wake-up. */
+static void schedule(uv_timer_t *timer)
+{
+    (void)uv_timer_start(timer, on_check, CHECK_MS - uv_now(timer->loop) % CHECK_MS, 0);
+}
+
+static void on_check(uv_timer_t *timer)
+{
+    struct instance *instance = timer->data;
+    struct health *health = &instance->data->health;
+    if (instance_is_closing(instance)) return;
+    const struct pipeline_counters *now = pipeline_counters(instance->pipeline);
+    uint64_t inputs = now->events_in - health->counters.events_in;
+    struct flow flow = check_channels(instance);
+    check_progress(instance, &flow, inputs);
+    if (!instance->data->is_paused) {
+        check_watermark(instance);
+        check_streams(instance);
+    }
+    check_usable(instance, now);
+    check_mistyped(instance);
+    (void)condition_count(instance, CONDITION_EVALUATION_FAILED, now->errors_eval - health->counters.errors_eval);
+    check_state(instance);
+    count_losses(instance, now);
+    health->counters = *now;
+    conditions_report(instance, inputs, flow.settled);
+    schedule(timer);
+}
+
+void health_start(struct instance *instance)
+{
+    struct health *health = &instance->data->health;
+    health->counters = *pipeline_counters(instance->pipeline);
+    health->mistyped = pipeline_mistyped(instance->pipeline);
+    health->rejected = instance->data->rejected + health->counters.watermark_forced;
+    health->has_usable_input = pipeline_has_state(instance->pipeline);
+    for (uint32_t i = 0; i < instance->channels_count; i++) {
+        struct channel_data *data = instance->channels[i].data;
+        bool expects_durable = data->session.is_persistent && data->session.filters_count > 0 &&
+                               !instance->channels[i].class->source->acks_early;
+        for (uint32_t f = 0; f < data->session.filters_count; f++)
+            expects_durable &= data->session.filters[f].delivery > DELIVERY_AT_MOST_ONCE;
+        data->health.expects_durable = expects_durable;
+        data->health.peer_drops = drops_total(&instance->channels[i]);
+    }
+    schedule(&health->timer);
+}
+
+void health_stop(struct instance *instance, uv_close_cb on_closed)
+{
+    struct health *health = &instance->data->health;
+    count_losses(instance, pipeline_counters(instance->pipeline));
+    /* Other undelivered outputs are part of the state, or are produced again from redelivered inputs. */
+    if (!instance->is_stateful && health->has_volatile_input)
+        count_with_cause(instance, CONDITION_OUTPUTS_LOST, instance->data->outputs_undelivered,
+                         "the pipeline stopped before the sink accepted them", "publish and subscribe with QoS 1");
+    conditions_report(instance, 0, 0);
+    health->on_closed = on_closed;
+    if (health->drops_watches == 0) uv_close((uv_handle_t *)&health->timer, on_closed);
+    free(health->operators_mistyped);
+    for (enum condition_type type = 0; type < CONDITION_TYPES; type++) {
+        mem_free_at(&health->conditions[type].cause);
+        mem_free_at(&health->conditions[type].fix);
+    }
+    for (uint32_t i = 0; i < instance->channels_count; i++)
+        for (struct channel_problem *next, *p = instance->channels[i].data->health.problems; p != NULL; p = next) {
+            next = p->next;
+            free(p->cause);
+            free(p->fix);
+            free(p);
+        }
+}
