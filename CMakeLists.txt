@@ -4,6 +4,7 @@ project(perun VERSION 0.1.0 LANGUAGES C DESCRIPTION "Fault-tolerant complex even
 option(PERUN_TESTS "Build the tests" ON)
 option(PERUN_WITH_HTTP "Build the HTTP connector, which needs libcurl" ON)
 option(PERUN_WERROR "Treat compiler warnings as errors" OFF)
+option(PERUN_WITH_POSTGRES "Build the PostgreSQL connector, which needs libpq" ON)
 set(PERUN_SANITIZE "" CACHE STRING "Value of -fsanitize=, such as `address,undefined` or `thread`")
 if(NOT CMAKE_BUILD_TYPE)
   set(CMAKE_BUILD_TYPE Release)

@@ -95,6 +95,17 @@ static bool has_http_conflict(const struct connector_param_source *params, struc
     return has_http_syntax_error(params, out);
 }
 
+static bool has_postgres_conflict(const struct connector_param_source *params, struct connector_conflict *out)
+{
+    struct text mode;
+    if (has(params, "cert_file") != has(params, "key_file"))
+        return set_conflict(out, "key_file", "set together with cert_file");
+    bool allows_plain =
+        params->get(params->self, "sslmode", &mode) && (text_is(mode, "disable") || text_is(mode, "prefer"));
+    return allows_plain && (has(params, "ca_file") || has(params, "cert_file")) &&
+           set_conflict(out, "sslmode", "require, verify-ca, verify-full or omitted when a certificate file is set");
+}
+
 static unsigned mqtt_capabilities(const struct connector_param_source *params)
 {
     struct text client, clean;
@@ -130,6 +141,16 @@ static const struct topic_syntax mqtt_topics = {
     .overlaps = topic_filters_overlap,
 };
 
+/* The topic of an output is "table", or "table(key,key)" for an upsert. The topic of a query is its stream's name. */
+static const struct topic_syntax table_names = {
+    .argument = "table",
+    .is_valid = topic_is_valid,
+    .invalid_hint = "expected a name such as \"hourly\" or \"plant.hourly\"",
+    .matches = text_equal,
+    .covers = text_equal,
+    .overlaps = text_equal,
+};
+
 /* ---- Types ---- */
 
 #define PARAMS(...) ((const char *const[]){__VA_ARGS__, NULL})
@@ -150,6 +171,12 @@ static const struct connector_type types[] = {
      .to_args = PARAMS("path", "key"),
      .endpoint = PARAMS("url", "ca_file", "cert_file", "key_file", "proxy"),
      .has_conflict = has_http_conflict},
+    {.name = "postgres",
+     .capabilities = CONNECTOR_SOURCE | CONNECTOR_NEEDS_IDS | CONNECTOR_BATCHES | CONNECTOR_TABLES,
+     .topics = &table_names,
+     .required = PARAMS("host"),
+     .endpoint = PARAMS("host", "port", "sslmode", "ca_file", "cert_file", "key_file"),
+     .has_conflict = has_postgres_conflict},
     {.name = "file", .capabilities = CONNECTOR_LOCAL, .required = PARAMS("path")},
     {.name = "console", .capabilities = CONNECTOR_LOCAL},
 };

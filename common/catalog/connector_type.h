@@ -26,6 +26,10 @@ enum connector_capability {
     CONNECTOR_ACKS_EARLY = 1 << 2, /* Acknowledges inputs on receipt, so a crash can lose them. */
     CONNECTOR_CLEAN_SESSION = 1 << 8, /* The peer discards queued and unacknowledged inputs on a reconnect. */
     CONNECTOR_RESCALE = 1 << 3, /* Can stop at a rescale barrier. */
+    CONNECTOR_NEEDS_IDS = 1 << 4, /* Its outputs need identities, so a .to makes the pipeline stateful. */
+    CONNECTOR_BATCHES = 1 << 5, /* Sends many outputs at once, so the sources need a wide in-flight window. */
+    /* A database. It stores each output exactly once as a row, and its queries can fill lookup tables. */
+    CONNECTOR_TABLES = 1 << 6,
 };
 
 struct connector_type {

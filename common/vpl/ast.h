@@ -348,6 +348,7 @@ struct topic_piece { /* A segment of a topic template. `literal` is used if `exp
 
 struct sink { /* The checked arguments of .to. */
     uint32_t connector; /* index into ast.uses */
+    LIST_OF(struct text) fields; /* See program_sink.fields. */
     LIST_OF(struct topic_piece) pieces;
     struct expr *payload; /* NULL if the whole event is published. */
     struct expr *key; /* NULL if omitted. */

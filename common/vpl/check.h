@@ -203,6 +203,10 @@ bool check_item_reference(struct checker *c, const struct scope *scope, struct e
 /* Warns about arguments that the function cannot use. `first` is the type of the first argument. */
 void check_builtin_arguments(struct checker *c, const struct expr *call, enum vpl_kind first);
 
+/* ---- The arguments of .from and .to for a database (check_database.c) ---- */
+void check_database_from(struct checker *c, struct stream_decl *stream);
+void check_database_to(struct checker *c, const struct shape *shape, struct op *op); /* `shape` may be NULL. */
+
 /* ---- Time zones (check_zone.c) ---- */
 void check_time_call(struct checker *c, const struct expr *call); /* Ignores calls of other built-in functions. */
 /* Sets the zone of a period that already has its length. */

@@ -650,6 +650,13 @@ static void check_source_client(struct checker *c, const struct program_from *fr
            TEXT_ARGS(use->name));
 }
 
+/* If the connector's type is unknown, the presence of `argument` indicates a database. */
+static bool is_database(const struct checker *c, uint32_t use, const struct arg_list *args, const char *argument)
+{
+    struct text kind = kind_of(c, use);
+    return kind.length == 0 ? has_arg(args, argument) : connector_has_capability(kind, NULL, CONNECTOR_TABLES);
+}
+
 void check_from(struct checker *c, struct stream_decl *stream)
 {
     bool has_topics;
@@ -658,6 +665,10 @@ void check_from(struct checker *c, struct stream_decl *stream)
     bool is_found = stream->from.connector != PROGRAM_NONE;
     stream->from.ahead_ms_max = LIMIT_TIME_AHEAD_MS;
     stream->from.delivery = is_found ? check_default_qos(c, stream->from.connector) : 1;
+    if (is_database(c, stream->from.connector, &stream->args, "query")) {
+        check_database_from(c, stream);
+        return;
+    }
     for (uint32_t i = 1; i < stream->args.count; i++) {
         const struct arg *arg = &stream->args.items[i];
         if (is_repeated(&stream->args, i))
@@ -732,6 +743,10 @@ void check_to(struct checker *c, struct stream_state *state, struct op *op)
     bool is_found = op->sink.connector != PROGRAM_NONE;
     op->sink.delivery = is_found ? check_default_qos(c, op->sink.connector) : 1;
     op->sink.is_keyed = !connector_ignores_argument(kind_of(c, op->sink.connector), false, TEXT("key"));
+    if (is_database(c, op->sink.connector, &op->args, "table")) {
+        check_database_to(c, state->scope.shape, op);
+        return;
+    }
     bool has_unnamed = false;
     for (uint32_t i = 1; i < op->args.count; i++) {
         const struct arg *arg = &op->args.items[i];

@@ -120,14 +120,20 @@ static uint64_t hash_word(uint64_t hash, uint64_t word)
 
 static uint64_t hash_source(const struct program_from *from)
 {
+    if (from->query.length > 0) return text_hash(BYTES_HASH_SEED, from->query);
     return hash_word(text_hash(text_hash(from->typing, from->topic), from->type_field), from->is_value);
 }
 
 /* A source also feeds the streams that read its event type by name. */
-static void finish_source(struct table_role *type, struct stream_decl *stream)
+static void finish_source(struct checker *c, struct table_role *type, struct stream_decl *stream)
 {
     stream->from.feeds_table = stream->role.feeds_table || type->feeds_table;
     stream->from.is_table_only = stream->from.feeds_table && !stream->role.has_other_use && !type->has_other_use;
+    if (stream->from.query.length > 0 && !stream->from.is_table_only)
+        report(c->front, E032, stream->source_at,
+               front_format(c->front, "read it with `.lookup(%.*s, ...)`, without a stateful operator in between",
+                            TEXT_ARGS(stream->name.text)),
+               "a query can only fill a lookup table");
     type->lineage += hash_source(&stream->from);
 }
 
@@ -155,6 +161,6 @@ void check_tables(struct checker *c)
     struct stream_decl **streams = c->order.items;
     for (uint32_t i = c->order.count; i > 0; i--) propagate_uses(c, types, streams[i - 1]);
     for (uint32_t i = 0; i < c->order.count; i++)
-        if (streams[i]->source == SOURCE_FROM) finish_source(upstream_of(c, types, &streams[i]->step), streams[i]);
+        if (streams[i]->source == SOURCE_FROM) finish_source(c, upstream_of(c, types, &streams[i]->step), streams[i]);
     for (uint32_t i = 0; i < c->order.count; i++) hash_lineage(c, types, streams[i]);
 }

@@ -302,7 +302,11 @@ static void emit_sink(struct emitter *e, const struct sink *sink, struct program
         pieces[i].code = emit_expr_code(e, piece->expr);
         pieces[i].path = piece->expr == NULL ? PROGRAM_NONE : emit_path_of(e, piece->expr);
     }
+    struct text *fields = emit_copy(e, sink->fields.items, sink->fields.count, sizeof *fields);
+    for (uint32_t i = 0; i < sink->fields.count; i++) fields[i] = emit_text(e, fields[i]);
     *out = (struct program_sink){.connector = sink->connector,
+                                 .fields = fields,
+                                 .fields_count = sink->fields.count,
                                  .pieces = pieces,
                                  .pieces_count = sink->pieces.count,
                                  .delivery = sink->delivery,
@@ -459,6 +463,7 @@ static struct program_input emit_from(struct emitter *e, const struct stream_dec
     input.kind = PROGRAM_INPUT_FROM;
     input.from = stream->from;
     input.from.topic = emit_text(e, stream->from.topic);
+    input.from.query = emit_text(e, stream->from.query);
     input.from.share = emit_text(e, stream->from.share);
     input.from.dead_letter = emit_text(e, stream->from.dead_letter);
     input.from.sequence = stream->from.share.length > 0 ? TEXT("") : emit_text(e, stream->from.sequence);

@@ -72,8 +72,8 @@ static uint64_t hash_stream(const struct statement *statement)
 }
 static bool is_delivery_argument(const struct token *comma)
 {
-    static const char *const names[] = {"qos",       "share", "dead_letter", "sequence", "allowed_lateness",
-                                        "max_ahead", "idle"};
+    static const char *const names[] = {"refresh",          "qos",       "share", "dead_letter", "sequence",
+                                        "allowed_lateness", "max_ahead", "idle"};
     for (size_t i = 0; i < ARRAY_COUNT(names); i++)
         if (text_is(comma[1].text, names[i])) return true;
     return false;

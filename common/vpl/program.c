@@ -176,6 +176,30 @@ const struct program_stream *program_stream_find(const struct program *program, 
     return NULL;
 }
 
+static bool get_connector_param(const void *self, const char *name, struct text *value)
+{
+    const struct program_connector *connector = self;
+    const struct program_param *param = connector->params;
+    for (uint32_t left = connector->params_count; left > 0; left--, param++) {
+        *value = param->value;
+        if (text_is(param->name, name)) return true;
+    }
+    return false;
+}
+
+bool program_has_sink_with(const struct program *program, enum connector_capability capability)
+{
+    for (uint32_t s = 0; s < program->streams_count; s++)
+        for (uint32_t i = 0; i < program->streams[s].operators_count; i++) {
+            const struct program_operator *op = &program->streams[s].operators[i];
+            if (op->kind != OPERATOR_TO) continue;
+            const struct program_connector *connector = &program->connectors[op->sink.connector];
+            struct connector_param_source params = {connector, get_connector_param};
+            if (connector_has_capability(connector->kind, &params, capability)) return true;
+        }
+    return false;
+}
+
 /* ---- Subscriptions ---- */
 static struct program_subscription subscription_of(const struct program_from *from, const struct topic_syntax *topics)
 {
@@ -183,6 +207,7 @@ static struct program_subscription subscription_of(const struct program_from *fr
                                          .topics = topics,
                                          .filter = from->topic,
                                          .share = from->share,
+                                         .query = from->query.length > 0 ? from : NULL,
                                          .delivery = from->delivery,
                                          .is_table_only = from->is_table_only};
 }
@@ -229,24 +254,37 @@ static bool remove_if_covered(struct program_subscription *all, uint32_t count, 
     return false;
 }
 
-struct program_subscription *program_subscriptions(const struct program *program, uint32_t *count)
+static uint32_t add_sources(const struct program *program, struct program_subscription *all, uint32_t count,
+                            bool are_queries)
 {
-    uint32_t inputs = 0, found = 0;
-    for (uint32_t s = 0; s < program->streams_count; s++) inputs += program->streams[s].inputs_count;
-    struct program_subscription *all = mem_zalloc_array(inputs + 1, sizeof *all);
     for (uint32_t s = 0; s < program->streams_count; s++)
         for (uint32_t i = 0; i < program->streams[s].inputs_count; i++) {
             const struct program_input *input = &program->streams[s].inputs[i];
-            if (input->kind == PROGRAM_INPUT_FROM)
-                found = add_subscription(
-                    all, found, subscription_of(&input->from, program->connectors[input->from.connector].topics));
+            if (input->kind == PROGRAM_INPUT_FROM && (input->from.query.length > 0) == are_queries)
+                count = add_subscription(
+                    all, count, subscription_of(&input->from, program->connectors[input->from.connector].topics));
         }
+    return count;
+}
+
+uint32_t program_count_subscribed(const struct program_subscription *all, uint32_t count)
+{
+    while (count > 0 && all[count - 1].query != NULL) count--;
+    return count;
+}
+
+struct program_subscription *program_subscriptions(const struct program *program, uint32_t *count)
+{
+    uint32_t inputs = 0;
+    for (uint32_t s = 0; s < program->streams_count; s++) inputs += program->streams[s].inputs_count;
+    struct program_subscription *all = mem_zalloc_array(inputs + 1, sizeof *all);
+    uint32_t found = add_sources(program, all, 0, false);
     for (uint32_t i = 0; i < found;)
         if (remove_if_covered(all, found, i))
             found--;
         else
             i++;
-    *count = found;
+    *count = add_sources(program, all, found, true);
     return all;
 }
 

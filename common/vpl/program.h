@@ -14,7 +14,7 @@
 #include "common/base/file_bundle.h"
 #include "common/base/period.h"
 #include "common/base/text.h"
-#include "common/catalog/topic_syntax.h"
+#include "common/catalog/connector_type.h"
 #include "common/vpl/state_manifest.h"
 
 #define PROGRAM_NONE UINT32_MAX
@@ -226,6 +226,8 @@ struct program_sink { /* The settings of a .to, with the connector's defaults ap
     bool is_keyed; /* The connector type uses ordering keys. */
     uint8_t delivery; /* The `qos` argument. */
     bool is_retained;
+    const struct text *fields; /* For a database, the fields that the events are known to have. */
+    uint32_t fields_count;
     uint32_t line; /* Source line of the .to operator. */
     uint32_t column;
 };
@@ -589,6 +591,8 @@ struct program_from { /* The settings of a .from, with the connector's defaults 
     uint32_t connector; /* index into connectors */
     struct text topic; /* The topic filter. Empty if the connector type has no topics. */
     uint8_t delivery; /* The `qos` argument. */
+    struct text query; /* The SQL of a database source, or empty. `topic` is then the name of the stream. */
+    int64_t refresh_ms; /* The interval at which `query` runs. */
     struct text share; /* The shared subscription group, or empty. */
     struct text dead_letter; /* The dead letter topic, or empty. */
     struct text sequence; /* The top-level field that holds a per-topic sequence number, or empty. */
@@ -776,6 +780,8 @@ const struct zone *program_zone_find(const struct program *program, struct text 
 /* Returns NULL if there is no such stream. */
 const struct program_stream *program_stream_find(const struct program *program, struct text name);
 bool program_stream_is_stateful(const struct program_stream *stream); /* True if the stream has a stateful operator. */
+/* True if a .to uses a connector that has this capability. */
+bool program_has_sink_with(const struct program *program, enum connector_capability capability);
 
 struct program_subscription { /* A broker subscription. Its strings are borrowed from the program. */
     uint32_t connector;
@@ -783,12 +789,15 @@ struct program_subscription { /* A broker subscription. Its strings are borrowed
     /* The topic filter without the "$share/<share>/" prefix, which the subscriber adds if `share` is set. */
     struct text filter;
     struct text share;
+    const struct program_from *query; /* Set if this stands for a database query, which needs no broker. */
     uint8_t delivery; /* The highest QoS of the sources that the subscription covers. */
     bool is_table_only; /* True if that applies to all the sources that the subscription covers. */
 };
 /* Returns the subscriptions that the program needs. Filters covered by a wider one are omitted, because a broker may
  * deliver a message once per matching subscription. The caller frees the array. */
 struct program_subscription *program_subscriptions(const struct program *program, uint32_t *count);
+/* Returns the number of broker subscriptions in such an array. They precede the queries. */
+uint32_t program_count_subscribed(const struct program_subscription *all, uint32_t count);
 bool program_subscription_covers(const struct program_subscription *subscription, const struct program_from *from);
 
 /* Appends advice on how to make the source of `stream` accept messages of `type`. */

@@ -212,6 +212,7 @@ static struct session session_of(const struct program *program)
     uint32_t count;
     struct program_subscription *all = program_subscriptions(program, &count);
     struct session session = {0};
+    count = program_count_subscribed(all, count);
     if (is_one_connection(program, all, count)) {
         session.connector = &program->connectors[all[0].connector];
         struct connector_param_source params = {session.connector, get_param};

@@ -16,6 +16,7 @@
 #include "worker/connector/probe.h"
 #include "worker/connector/sink.h"
 #include "worker/connector/source.h"
+#include "worker/connector/targets.h"
 
 /* ---- Connector parameters ---- */
 struct connector_param {
@@ -120,12 +121,15 @@ struct connection_stats { /* Written by the connection. Any thread may read. */
 struct connection_options { /* All pointers must stay valid until on_closed. */
     struct data_thread *thread;
     const struct connector_params *params;
+    const char *name; /* The name of the connector. */
+    const struct targets *targets;
     const char *session_id;
     const char *workdir;
     bool is_stateful; /* The pipeline skips redelivered inputs, so the connection must resend their outputs. */
     /* The program publishes on several connections. While one is down, its inputs stay unacknowledged and other inputs
      * overtake them. */
     bool has_several_sinks;
+    bool has_batching_sink; /* A sink of the program has CONNECTOR_BATCHES. */
     uint32_t exactly_once_sinks; /* Number of exactly-once `.to` operators that publish on this connection. */
     struct connection_stats *stats;
     const struct connection_events *events;
@@ -155,6 +159,9 @@ struct connection_class {
     const struct fence_ops *fence; /* If NULL, a primary that loses its standby waits for the coordinators. */
     const struct probe_ops *probe; /* NULL if there is no remote peer. */
     const struct connection_metrics *metrics; /* May be NULL. */
+    /* Like source_ops.load, for the query in the connection's targets. Each row is a message whose topic is the
+     * request's only filter. NULL unless the peer is a database. */
+    struct loader *(*query)(const struct load_request *request, struct text_builder *why);
     /* Creates an unconnected connection. Returns ERR_INVALID with a message in *why if a parameter is invalid. Never
      * frees anything in `options`. */
     int (*open)(struct connection **out, const struct connection_options *options, struct text_builder *why);

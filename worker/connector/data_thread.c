@@ -19,13 +19,12 @@ static void thread_main(void *arg)
     struct data_thread *thread = arg;
     (void)uv_run(&thread->loop, UV_RUN_DEFAULT);
 }
-/* Creates the thread with all signals blocked, so that only the control loop receives them. */
-static int thread_create_without_signals(struct data_thread *thread)
+int thread_create_without_signals(uv_thread_t *id, uv_thread_cb run, void *arg)
 {
     sigset_t all, before;
     (void)sigfillset(&all);
     (void)pthread_sigmask(SIG_BLOCK, &all, &before);
-    int rc = uv_thread_create(&thread->id, thread_main, thread);
+    int rc = uv_thread_create(id, run, arg);
     (void)pthread_sigmask(SIG_SETMASK, &before, NULL);
     return rc;
 }
@@ -40,7 +39,7 @@ int data_thread_start(struct data_thread **out)
         return ERR_IO;
     }
     int rc = mailbox_open(&thread->mailbox, &thread->loop, thread_task_run, thread);
-    if (rc == 0 && thread_create_without_signals(thread) != 0) {
+    if (rc == 0 && thread_create_without_signals(&thread->id, thread_main, thread) != 0) {
         mailbox_close(thread->mailbox, NULL, NULL);
         (void)uv_run(&thread->loop, UV_RUN_DEFAULT);
         rc = ERR_IO;

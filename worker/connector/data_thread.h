@@ -36,6 +36,9 @@ struct data_thread {
     bool is_running;
 };
 
+/* Like uv_thread_create, but blocks all signals, so that only the control loop receives them. */
+int thread_create_without_signals(uv_thread_t *id, uv_thread_cb run, void *arg);
+
 /* Starts a thread, which the caller must free with data_thread_join. Returns ERR_IO on failure. */
 MUST_CHECK int data_thread_start(struct data_thread **out);
 /* Thread-safe. Takes ownership of the task. */

@@ -9,6 +9,7 @@
 #include "common/base/text.h"
 
 struct connector_params;
+struct targets;
 
 struct probe { /* The first member of each implementation's struct. */
     void (*drop)(struct probe *probe);
@@ -17,6 +18,7 @@ struct probe { /* The first member of each implementation's struct. */
 struct probe_request {
     uv_loop_t *loop;
     const struct connector_params *params; /* Borrowed until probe_drop. */
+    const struct targets *targets; /* The probe verifies these. Borrowed for the call, and may be NULL. */
     const char *session_id;
     uint32_t timeout_ms; /* 0 selects the connector's own response timeout. */
     bool must_authenticate; /* A peer that rejects the credentials counts as a failure, although it is reachable. */

@@ -4,12 +4,16 @@
 #include "worker/connectors/file/file_sink.h"
 #include "worker/connectors/http/http_sink.h"
 #include "worker/connectors/mqtt/options.h"
+#include "worker/connectors/postgres/postgres.h"
 
 /* Classes of one type are adjacent, and the first is its default. */
 static const struct connection_class *const classes[] = {
     &mqtt_native_class, &mqtt_paho_class, &console_class, &file_class,
 #ifdef PERUN_WITH_HTTP
     &http_class,
+#endif
+#ifdef PERUN_WITH_POSTGRES
+    &postgres_class,
 #endif
 };
 

@@ -238,10 +238,10 @@ struct text *pipeline_table_filters(const struct pipeline *p, enum table_scope s
     return filters;
 }
 
-static uint64_t sweep_source(struct store *store, struct row_origin loaded)
+static uint64_t sweep_source(struct store *store, struct row_origin loaded, bool may_be_empty)
 {
     uint32_t count = store->count;
-    bool has_rows = false;
+    bool has_rows = may_be_empty;
     for (uint32_t i = 0; !has_rows && i < store->cells_used; i++)
         has_rows = store->cells[i] != NULL && memcmp(cell_bytes(store, store->cells[i]), &loaded, sizeof loaded) == 0;
     for (uint32_t i = 0; has_rows && i < store->cells_used; i++) {
@@ -260,7 +260,7 @@ uint64_t pipeline_sweep_rows(struct pipeline *p, enum table_scope scope, uint32_
         struct row_origin loaded = {source_id_of(p, &p->sources[i]), (int64_t)load_ms};
         for (uint32_t k = 0; p->sources[i].route == route && k < p->tables_count; k++)
             if (p->tables[k].has_source[i] && is_in_scope(&p->tables[k], scope))
-                deleted += sweep_source(&p->tables[k].stage->store, loaded);
+                deleted += sweep_source(&p->tables[k].stage->store, loaded, p->sources[i].from->query.length > 0);
     }
     return deleted;
 }

@@ -2,6 +2,8 @@
  * one event are complete before the next event starts. */
 #include "worker/engine/streams.h"
 
+#include "common/json/value.h"
+
 #include "worker/engine/ordering.h"
 #include "worker/engine/reason.h"
 #include "worker/engine/unnest.h"
@@ -64,6 +66,28 @@ static bool write_payload(struct pipeline *p, const struct event *event, struct 
         return false;
     *payload = bytes_of(p->payload.data, p->payload.length);
     return true;
+}
+
+static bool has_value(const struct event *event, struct text name)
+{
+    for (uint32_t i = 0; i < event->fields_count; i++)
+        if (text_equal_short(event->fields[i].key, name)) return event->fields[i].value.kind != VALUE_NULL;
+    return false;
+}
+
+/* Adds the null fields that write_payload() omitted. A database stores NULL for them, instead of using a default or
+ * keeping the previous value of an upsert. */
+__attribute__((noinline)) static void append_nulls(struct pipeline *p, const struct event *event,
+                                                   const struct program_sink *sink, struct bytes *payload)
+{
+    for (uint32_t i = 0; event->kind == EVENT_BUILT && event->captures == NULL && i < sink->fields_count; i++) {
+        if (has_value(event, sink->fields[i])) continue;
+        p->payload.data[p->payload.length - 1] = ',';
+        struct json_writer writer = json_writer_of(&p->payload);
+        json_put_text(&writer, sink->fields[i]);
+        text_append_cstr(&p->payload, ":null}");
+        *payload = bytes_of(p->payload.data, p->payload.length);
+    }
 }
 
 /* Evaluates `payload:`. A string is written raw, any other value as JSON. Returns false if the result is too large. */
@@ -187,6 +211,7 @@ __attribute__((noinline)) static void run_to(struct pipeline *p, const struct ev
     if (UNLIKELY(sink->is_keyed)) output.traits = keyed_traits(p, event, sink, output.topic);
     bool is_written = LIKELY(sink->payload.code.count == 0) ? write_payload(p, event, &output.payload)
                                                             : write_value(p, event, &sink->payload, &output.payload);
+    if (UNLIKELY(sink->fields_count > 0) && is_written) append_nulls(p, event, sink, &output.payload);
     if (!finish_payload(p, is_written, &output.payload)) return;
     p->counters.outputs_published++;
     deliver_output(p, &output, event);

@@ -25,7 +25,7 @@ struct text *pipeline_table_filters(const struct pipeline *pipeline, enum table_
 const char *pipeline_load_rows(struct pipeline *pipeline, enum table_scope scope, uint32_t route, struct text topic,
                                struct bytes payload, uint64_t now_ms);
 /* Call after pipeline_load_rows() has received all stored messages of `route` with the time `load_ms`. Deletes the rows
- * whose stored message no longer exists, and returns their number. A source that supplied no rows keeps all of its
+ * whose stored message no longer exists, and returns their number. A topic that supplied no rows keeps all of its
  * rows, because its broker has probably restarted without persistence. */
 uint64_t pipeline_sweep_rows(struct pipeline *pipeline, enum table_scope scope, uint32_t route, uint64_t load_ms);
 /* Sets whether the source stores the following inputs for later loads, like retained MQTT messages. Initially false. */

@@ -47,7 +47,7 @@ void wall_clock_shift_stage(struct pipeline *p, struct stage *stage, int64_t by_
 static bool is_type_down(const struct pipeline *p, uint32_t type)
 {
     for (const struct source *source = p->sources; source < p->sources + p->sources_count; source++)
-        if (source->connection->listening == PIPELINE_NOT_LISTENING &&
+        if (source->connection->listening == PIPELINE_NOT_LISTENING && source->from->query.length == 0 &&
             (source->type == type || !p->program->types[type].has_from))
             return true;
     return false;

@@ -79,9 +79,10 @@ void slot_report_waiting(struct pipeline_slot *slot)
 }
 
 /* ---- Choosing the servers to probe ---- */
-/* Appends the address of the channel's server. Returns false if there is none to check. */
+/* Appends the address of the channel's server, and the targets on it. Returns false if there is none to check. */
 static bool channel_server(struct text_builder *out, const struct channel *channel)
 {
+    targets_append(out, &channel->targets);
     return !channel->is_retired && channel->class->probe != NULL &&
            channel->class->probe->address(&channel->params, out);
 }

@@ -415,6 +415,7 @@ static void on_probe_result(void *self, const char *error)
 }
 struct probe *channel_open_probe(const struct channel *channel, struct probe_request request)
 {
+    request.targets = &channel->targets;
     request.params = &channel->params;
     request.session_id = channel->data->session.id;
     return channel->class->probe->open(&request);
@@ -483,6 +484,10 @@ static int channel_make_connection(struct channel *channel, struct text_builder 
                                          .workdir = instance->workdir,
                                          .is_stateful = instance->is_stateful,
                                          .has_several_sinks = instance->has_several_sinks,
+                                         .has_batching_sink =
+                                             program_has_sink_with(instance->program, CONNECTOR_BATCHES),
+                                         .name = channel->name,
+                                         .targets = &channel->targets,
                                          .exactly_once_sinks = channel->exactly_once_sinks,
                                          .stats = &channel->shared.stats,
                                          .events = instance->data->channel_events,

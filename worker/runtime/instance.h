@@ -46,6 +46,7 @@ struct channel { /* One connection of an instance. Connectors with the same conn
     char *name; /* Name of the first connector that uses the channel. */
     const struct connection_class *class;
     struct connector_params params;
+    struct targets targets; /* Empty unless the peer is a database. */
     const struct dead_letter_target *outputs_dead_letter; /* Destination of refused outputs, or NULL. */
     uint32_t exactly_once_sinks; /* Number of exactly-once `.to` operators that publish on this channel. */
     /* Hash of the broker whose streams receive this channel's messages. May differ from session.broker for a retired

@@ -80,7 +80,8 @@ static int make_program(struct build_context *build)
     if (rc == 0)
         rc = pipeline_create(&build->instance->pipeline, build->instance->program, &pipeline_options, &diagnostics);
     if (rc != 0) why_from_diagnostics(build->why, &diagnostics);
-    build->instance->is_stateful = rc == 0 && pipeline_is_stateful(build->instance->pipeline);
+    build->instance->is_stateful = rc == 0 && (pipeline_is_stateful(build->instance->pipeline) ||
+                                               program_has_sink_with(build->instance->program, CONNECTOR_NEEDS_IDS));
     vpl_connectors_free(connectors, spec->connectors_count);
     return rc;
 }
@@ -93,6 +94,7 @@ static void channel_free(struct channel *channel)
     bytes_buffer_free(&channel->data->dead_letters);
     gap_watch_free(&channel->data->sequence);
     free(channel->data);
+    targets_free(&channel->targets);
     free(channel->name);
     free(channel->status.last_error);
     connector_params_free(&channel->params);
@@ -115,12 +117,13 @@ struct channel *channel_add(struct instance *instance, const struct connection_c
     instance->channels_count++;
     return channel;
 }
-/* Finds a channel to share. Connectors share a channel if they differ only in per-topic parameters. */
+/* Finds a channel to share. Connectors share a channel if they differ only in per-topic parameters. Databases
+ * never do, because they record their progress under the name of the channel. */
 static uint32_t channel_find(const struct instance *instance, const struct connection_class *class,
                              const struct connector_params *params)
 {
     static const char *const topic_params[] = {PROGRAM_TOPIC_PARAMS, NULL};
-    for (uint32_t i = 0; i < instance->channels_count; i++)
+    for (uint32_t i = 0; class->query == NULL && i < instance->channels_count; i++)
         if (instance->channels[i].class == class &&
             connector_params_equal(&instance->channels[i].params, params, topic_params))
             return i;
@@ -170,6 +173,11 @@ static int make_channels(struct build_context *build)
     return 0;
 }
 
+static void add_target(struct channel *channel, struct text table, const struct text *fields, uint32_t fields_count)
+{
+    if (channel->class->query != NULL) targets_add_table(&channel->targets, table, fields, fields_count);
+}
+
 static void count_sinks(struct instance *instance)
 {
     const struct program *program = instance->program;
@@ -181,6 +189,8 @@ static void count_sinks(struct instance *instance)
             uint32_t first = instance->channel_of_connector[operator->sink.connector];
             instance->has_several_sinks |= before != PROGRAM_NONE && before != first;
             before = first;
+            add_target(&instance->channels[first], operator->sink.pieces[0].literal, operator->sink.fields,
+                                                                                     operator->sink.fields_count);
             if (operator->sink.delivery != DELIVERY_EXACTLY_ONCE) continue;
             for (uint32_t j = first; j < instance->channels_count; j++)
                 instance->channels[j].exactly_once_sinks += instance->channels[j].first == first;
@@ -223,7 +233,7 @@ static int make_session_filters(struct build_context *build, const struct layout
     const struct program_subscription *all = pipeline_subscriptions(instance->pipeline, &count);
     for (uint32_t i = 0; i < count; i++) {
         OWNED(text_builder) group = {0};
-        if (planned[i].session != session) continue;
+        if (all[i].query != NULL || planned[i].session != session) continue;
         if (channel == NULL) channel = channel_for_session(instance, planned[i].connection);
         if (channel == NULL) {
             text_append_format(build->why,
@@ -261,6 +271,22 @@ static int describe_subscription(const struct build_context *build, const struct
                                         .ops = ops};
     return 0;
 }
+/* Each query gets a channel, so that it has its own refresh interval and fails independently. */
+static void make_query_channel(struct instance *instance, uint32_t subscription, const struct program_from *from)
+{
+    uint32_t first = instance->channel_of_connector[from->connector];
+    const struct channel *like = &instance->channels[first];
+    struct channel *channel =
+        channel_add(instance, like->class, connector_params_copy(&like->params), text_of(like->name));
+    struct text_builder id = {0};
+    text_append_format(&id, "perun-%s-from-%.*s", instance->pipeline_id, TEXT_ARGS(from->topic));
+    channel->first = first;
+    channel->targets.query = mem_strndup(from->query.data, from->query.length);
+    channel->data->session.id = text_builder_take(&id);
+    channel->data->load.refresh_ms = (uint64_t)from->refresh_ms;
+    instance->channel_of_subscription[subscription] = channel->index;
+    pipeline_set_route(instance->pipeline, subscription, channel->index, first);
+}
 static int make_filters(struct build_context *build)
 {
     struct instance *instance = build->instance;
@@ -270,6 +296,8 @@ static int make_filters(struct build_context *build)
     struct layout_subscription *planned = mem_zalloc_array(count + 1, sizeof *planned);
     uint32_t *channels = instance->channel_of_subscription = mem_zalloc_array(count + 1, sizeof *channels);
     int rc = 0;
+    for (; count > 0 && all[count - 1].query != NULL; count--)
+        make_query_channel(instance, count - 1, all[count - 1].query);
     for (uint32_t i = 0; i < count && rc == 0; i++) rc = describe_subscription(build, &all[i], &planned[i]);
     if (rc == 0) session_layout_plan(&layout, build->spec->spec->sessions, planned, count);
     for (uint32_t i = 0; i < layout.count && rc == 0; i++)
@@ -384,6 +412,7 @@ static int make_dead_letters(struct build_context *build)
     if (spec->dead_letter.connector != NULL && spec->dead_letter.topic != NULL) {
         int rc = make_group_dead_letter(build, &group_channel);
         if (rc != 0) return rc;
+        add_target(&instance->channels[group_channel], text_of(spec->dead_letter.topic), NULL, 0);
     }
     instance->dead_letters = mem_zalloc_array(instance->program->connectors_count + 1, sizeof *instance->dead_letters);
     for (uint32_t i = 0; i < instance->program->connectors_count; i++) {

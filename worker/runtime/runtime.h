@@ -114,10 +114,22 @@ struct suspended_input { /* A message that needs another slice. It is part of th
 
 struct table_load { /* The loading of table rows from one channel. See tables.c. */
     /* Inputs are paused in all phases after LOAD_POSTPONED. */
-    enum { LOAD_IDLE, LOAD_POSTPONED, LOAD_WAITING, LOAD_READING, LOAD_APPLYING } phase;
+    enum {
+        LOAD_IDLE,
+        LOAD_REFRESHING,
+        LOAD_REFRESHED,
+        LOAD_POSTPONED,
+        LOAD_WAITING,
+        LOAD_READING,
+        LOAD_APPLYING
+    } phase;
     enum table_scope scope; /* The tables that are being loaded. */
     bool must_repeat; /* The channel may have missed updates since this load started. */
-    struct loader *loader; /* Set in LOAD_READING. */
+    struct loader *loader; /* Set in LOAD_READING and LOAD_REFRESHING. */
+    uint64_t refresh_ms; /* The interval of a query, or 0. */
+    uint64_t refresh_at_ms; /* Loop time. */
+    uint64_t rows_hash; /* Identifies the result of a query that the tables contain, or is 0. */
+    uint64_t read_hash; /* The same for the result that is being read. */
     uint32_t attempts;
     uint64_t retry_at_ms; /* Loop time. */
     uint64_t backoff_ms; /* The minimum time between the end of this load and the next load. */

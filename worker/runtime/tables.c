@@ -4,7 +4,10 @@
  * buffered, because a loader cannot pause, and then pass through the input log in slices. A table counts as loaded only
  * after a final record. An instance that takes over before that record repeats the load.
  *
- * Failed and frequent loads are postponed with exponential backoff, so that they cannot starve the inputs. */
+ * Failed and frequent loads are postponed with exponential backoff, so that they cannot starve the inputs.
+ *
+ * A database query is also refreshed on an interval. Inputs continue while it runs. They pause only to apply a complete
+ * result that differs from the previous one, so no input sees a mix of two results. */
 #include <inttypes.h>
 
 #include "common/base/limits.h"
@@ -56,7 +59,7 @@ static void log_rejection(struct instance *instance, struct text topic, const ch
     text_append(&instance->data->scratch, topic);
     log_event(EVENT_TABLE_ROW_REJECTED, "pipeline=%s topic=%s reason=%s fix=%s", log_quote(instance->label),
               log_quote(text_builder_cstr(&instance->data->scratch)), reason,
-              log_quote("replace or delete the retained message"));
+              log_quote("replace or delete the retained message or database row"));
 }
 
 static void append_record(const struct channel *channel, enum input_kind kind, uint64_t time_ms)
@@ -134,38 +137,59 @@ static void on_message(void *self, const struct connection_message *message)
                                                               .channel = (uint16_t)channel->index,
                                                               .topic = topic,
                                                               .payload = payload});
+    if (load->refresh_ms > 0) load->read_hash = bytes_hash(load->read_hash, payload.data, payload.length);
     if (load->records.length <= LIMIT_TABLE_LOAD_BYTES_MAX) return;
     load->attempts = ATTEMPTS_MAX;
     load->loader->cancel(load->loader, "the stored messages exceed 256 MiB");
 }
 
-/* The rows of a failed attempt are applied too, because a later attempt may receive fewer. */
+static void end_query(const struct channel *channel, bool is_refresh)
+{
+    struct table_load *load = &channel->data->load;
+    bool is_new = load->error == NULL && load->read_hash != load->rows_hash;
+    uint64_t delay_ms = load->error != NULL && load->refresh_ms > BACKOFF_MS_MIN ? BACKOFF_MS_MIN : load->refresh_ms;
+    load->refresh_at_ms = uv_now(&channel->instance->thread->loop) + delay_ms;
+    if (load->error == NULL) load->rows_hash = load->read_hash;
+    if (is_refresh) load->phase = load->must_repeat ? LOAD_POSTPONED : is_new ? LOAD_REFRESHED : LOAD_IDLE;
+    if (load->error != NULL || (is_refresh && load->phase != LOAD_REFRESHED)) bytes_buffer_free(&load->records);
+    if (is_refresh && load->error != NULL && !instance_is_closing(channel->instance))
+        log_event(EVENT_TABLE_REFRESH_FAILED, "pipeline=%s connector=%s cause=%s", log_quote(channel->instance->label),
+                  channel->name, log_quote(load->error));
+}
+
+/* The stored messages of a failed attempt are applied too, because a later attempt may receive fewer. */
 static void on_done(void *self, const char *error)
 {
     const struct channel *channel = self;
     struct table_load *load = &channel->data->load;
+    bool is_refresh = load->phase == LOAD_REFRESHING;
     load->loader = NULL;
     load->phase = LOAD_APPLYING;
     load->rows_ms = timekeeping_peek(channel->instance);
     load->retry_at_ms = uv_now(&channel->instance->thread->loop) + RETRY_MS;
     mem_replace(&load->error, error);
+    if (load->refresh_ms > 0) end_query(channel, is_refresh);
     if (channel->instance->data->loads.on_closed != NULL) close_if_idle(channel->instance);
 }
 
-static void start_attempt(struct channel *channel)
+static void start_attempt(struct channel *channel, bool is_refresh)
 {
     OWNED(text_builder) why = {0};
     struct table_load *load = &channel->data->load;
     struct load_request request = {
         .connection = channel->data->connection, .on_message = on_message, .on_done = on_done, .self = channel};
     struct text *filters =
-        pipeline_table_filters(channel->instance->pipeline, load->scope, channel->index, &request.filters_count);
+        pipeline_table_filters(channel->instance->pipeline, is_refresh ? TABLES_LOADABLE : load->scope, channel->index,
+                               &request.filters_count);
     request.filters = filters;
-    load->phase = LOAD_READING;
+    load->phase = is_refresh ? LOAD_REFRESHING : LOAD_READING;
+    load->read_hash = BYTES_HASH_SEED;
     load->must_repeat = false;
     load->attempts++;
     /* A restored checkpoint may have supplied the tables in the meantime. */
-    if (request.filters_count > 0) load->loader = channel->class->source->load(&request, &why);
+    if (request.filters_count > 0)
+        load->loader =
+            load->refresh_ms > 0 ? channel->class->query(&request, &why) : channel->class->source->load(&request, &why);
     if (load->loader == NULL) on_done(channel, why.length > 0 ? text_builder_cstr(&why) : NULL);
     free(filters);
 }
@@ -180,15 +204,17 @@ static void finish_table(struct instance *instance, uint32_t index)
     for (uint32_t i = 0; i < instance->channels_count; i++) {
         const struct table_load *load = &instance->channels[i].data->load;
         if (!pipeline_table_reads(instance->pipeline, index, load->scope, i)) continue;
-        if (load->phase == LOAD_POSTPONED) return;
+        if (load->phase != LOAD_IDLE) return;
         was_loading = true;
         if (load->error != NULL) error = load->error;
     }
     if (error != NULL) {
         instance->data->loads.incomplete++;
-        log_event(EVENT_TABLE_INCOMPLETE, "pipeline=%s table=%.*s rows=%u cause=%s fix=%s", log_quote(instance->label),
-                  TEXT_ARGS(table.name), table.rows, log_quote(error),
-                  log_quote("check the broker's access rules and queue limit; the load is retried automatically"));
+        log_event(
+            EVENT_TABLE_INCOMPLETE, "pipeline=%s table=%.*s rows=%u cause=%s fix=%s", log_quote(instance->label),
+            TEXT_ARGS(table.name), table.rows, log_quote(error),
+            log_quote(
+                "check the query, or the broker's access rules and queue limit; the load is retried automatically"));
     } else if (was_loading && pipeline_mark_loaded(instance->pipeline, index)) {
         replication_append(instance->replication, &(struct input_record){.kind = INPUT_TABLE_LOADED,
                                                                          .position.offset = index,
@@ -201,10 +227,10 @@ static void finish_table(struct instance *instance, uint32_t index)
 
 static void finish_load(struct table_load *load, uint64_t now_ms)
 {
-    if (load->phase == LOAD_POSTPONED || load->scope == TABLES_NONE) return;
+    if (load->phase != LOAD_IDLE || load->scope == TABLES_NONE) return;
     bool is_pending = load->error != NULL || load->must_repeat;
     bool is_frequent = load->ended_ms != 0 && now_ms - load->ended_ms < load->backoff_ms + FREQUENT_MS;
-    if (!is_pending && !is_frequent)
+    if (!is_pending && (!is_frequent || load->refresh_ms > 0))
         load->backoff_ms = 0;
     else if (load->backoff_ms < BACKOFF_MS_MAX)
         load->backoff_ms = load->backoff_ms == 0 ? BACKOFF_MS_MIN : 2 * load->backoff_ms;
@@ -224,6 +250,20 @@ static void begin_if_due(struct channel *channel)
     load->phase = LOAD_WAITING;
     load->attempts = load->error == NULL ? 0 : ATTEMPTS_MAX - 1;
     channel->instance->data->loads.is_active = true;
+}
+
+static void refresh_if_due(struct channel *channel)
+{
+    struct instance *instance = channel->instance;
+    struct table_load *load = &channel->data->load;
+    if (load->phase == LOAD_REFRESHED && instance->data->suspended.channel == NULL) {
+        load->phase = LOAD_APPLYING;
+        load->scope = TABLES_LOADABLE;
+        instance->data->loads.is_active = true;
+    } else if (load->refresh_ms > 0 && load->phase == LOAD_IDLE && load->scope == TABLES_NONE &&
+               uv_now(&instance->thread->loop) >= load->refresh_at_ms) {
+        start_attempt(channel, true);
+    }
 }
 
 static void finish(struct instance *instance)
@@ -249,17 +289,18 @@ static void on_timer(uv_timer_t *timer)
         struct channel *channel = &instance->channels[i];
         const struct table_load *load = &channel->data->load;
         if (may_apply && channel->data->phase == CHANNEL_READY && instance->data->barrier.phase != BARRIER_REACHED) {
+            refresh_if_due(channel);
             has_applied |= mark_stale(channel);
             begin_if_due(channel);
         }
         if (load->phase == LOAD_WAITING && channel->data->phase == CHANNEL_READY &&
             uv_now(timer->loop) >= load->retry_at_ms)
-            start_attempt(channel);
+            start_attempt(channel, false);
         if (load->phase == LOAD_APPLYING && may_apply) {
             apply_slice(channel);
             has_applied = true;
         }
-        has_loads |= load->scope != TABLES_NONE;
+        has_loads |= load->scope != TABLES_NONE || load->refresh_ms > 0;
         is_done &= load->phase <= LOAD_POSTPONED;
     }
     if (has_applied) instance_batch_end(instance);
@@ -276,12 +317,14 @@ static void request_load(struct channel *channel, enum table_scope scope)
     if (scope < load->scope) scope = load->scope;
     for (uint32_t i = 0; i < pipeline_tables_count(instance->pipeline); i++)
         is_needed |= pipeline_table_reads(instance->pipeline, i, scope, channel->index);
-    if (!is_needed || channel->class->source->load == NULL || instance_is_closing(instance)) return;
-    load->scope = scope;
+    if (instance_is_closing(instance)) return;
+    if (is_needed || load->refresh_ms > 0) (void)uv_timer_start(&instance->data->loads.timer, on_timer, POLL_MS, 0);
+    if (!is_needed || (load->refresh_ms == 0 && channel->class->source->load == NULL)) return;
+    /* All tables of a query hold the same result, which rows_hash identifies. */
+    load->scope = load->refresh_ms > 0 ? TABLES_LOADABLE : scope;
     load->must_repeat = true;
     if (load->phase == LOAD_IDLE) load->phase = LOAD_POSTPONED;
     begin_if_due(channel);
-    (void)uv_timer_start(&instance->data->loads.timer, on_timer, POLL_MS, 0);
 }
 
 void tables_start(struct instance *instance, enum table_scope scope)
@@ -295,7 +338,7 @@ void tables_on_connected(struct channel *channel, bool has_session)
     bool has_all_updates = has_session && session->is_persistent;
     for (uint32_t i = 0; i < session->filters_count; i++)
         has_all_updates &= !session->filters[i].skips_stored || session->filters[i].delivery > 0;
-    if (!has_all_updates) request_load(channel, TABLES_LOADABLE);
+    if (!has_all_updates && channel->data->load.refresh_ms == 0) request_load(channel, TABLES_LOADABLE);
 }
 
 void tables_stop(struct instance *instance, uv_close_cb on_closed)

@@ -16,6 +16,8 @@
 #include "common/base/limits.h"
 #include "common/base/mem.h"
 
+/* The default `inflight` if redelivered inputs are skipped, or if a sink needs many inputs to fill its batches. */
+#define INFLIGHT_WIDE 1024u
 #define LIVENESS_TIMEOUT_MS 500u /* Response timeout after other connections to the same broker have timed out. */
 #define DELETE_SESSION_TIMEOUT_MS 2000u /* Timeout of the extra connection that deletes an MQTT 3.1.1 session. */
 /* A fixed delay, because the broker does not signal when the previous connection is closed. */
@@ -858,6 +860,7 @@ static int client_open(struct connection **out, const struct connection_options 
     if (options->exactly_once_sinks > 0) qos2_open(&c->qos2, options->is_stateful ? 0 : options->exactly_once_sinks);
     bool has_inflight = connector_param(options->params, "inflight", NULL) != NULL;
     if (options->has_several_sinks && !has_inflight) c->mqtt.inflight = LIMIT_SINK_BACKLOG_MAX;
+    if ((options->is_stateful || options->has_batching_sink) && !has_inflight) c->mqtt.inflight = INFLIGHT_WIDE;
     if (c->qos2.rows > 0 && (!has_inflight || c->mqtt.inflight > QOS2_INPUTS_MAX)) c->mqtt.inflight = QOS2_INPUTS_MAX;
     c->wake.run = on_wake;
     (void)uv_timer_init(&options->thread->loop, &c->timer);

@@ -16,7 +16,7 @@
 #include "worker/connectors/mqtt/shared_ops.h"
 #include "worker/connectors/mqtt/pace.h"
 
-/* Limit on the input bytes buffered under backpressure. It fits the default `inflight` number of maximum-size messages.
+/* Limit on the input bytes buffered under backpressure. It fits at least 20 maximum-size messages.
  * See client_is_read_blocked. */
 #define CLIENT_PAUSED_BYTES_MAX (32u << 20)
 #define CLIENT_MEMORY_BYTES_MAX (2u << 20) /* Buffered inputs beyond this size go to the spill queue. */

@@ -1,0 +1,27 @@
+/* The bookkeeping that makes rows exactly once. `perun_progress` holds the count of the last settled output for each
+ * series and connector. It changes in the transaction that stores the rows. `perun_rejected` lists recently rejected
+ * outputs, so that a successor can still publish their dead letters. */
+#pragma once
+
+#include "worker/connectors/postgres/session.h"
+
+struct pg_progress {
+    char *connector;
+    struct output_id last; /* The position in the current series. */
+    uint64_t rows; /* The number of rows that the series has stored. */
+    uint64_t lost_rows; /* Committed rows that the database no longer has. The caller resets it. */
+};
+
+/* Creates the tables if they are missing. Does nothing if the session writes no table. */
+bool pg_progress_install(struct pg_session *session);
+bool pg_progress_clean_up(struct pg_session *session); /* Deletes series that were superseded long ago. */
+/* Ends the backends of frozen predecessors, which hold their locks until the client sends the rest of a batch. */
+bool pg_progress_evict(struct pg_session *session);
+
+bool pg_progress_read(struct pg_progress *progress, struct pg_session *session, uint64_t series);
+/* Yields the count and the reason of each rejected output from `first` on, in order. */
+bool pg_progress_read_rejected(const struct pg_progress *progress, struct pg_session *session, uint64_t first);
+/* Queues the step to `count`. It fails the transaction if the stored position differs from progress->last. `rejection`
+ * is NULL, or the reason why the output `count` is not stored. */
+void pg_progress_send(const struct pg_progress *progress, struct pg_session *session, uint64_t count, uint64_t rows,
+                      const char *rejection);

@@ -1,0 +1,123 @@
+/* Matches fields to columns. The server parses the values, except where VPL and SQL represent a type differently. */
+#include "worker/connectors/postgres/row.h"
+
+#include <inttypes.h>
+
+#include "common/base/clock.h"
+
+#define ESCAPED_NAME_BYTES_MAX 384u /* An identifier of 63 bytes, each written as a \u escape. */
+
+/* ---- Matching ---- */
+
+static struct pg_column *column_of(const struct pg_table *table, const struct scan_value *key)
+{
+    char name[ESCAPED_NAME_BYTES_MAX];
+    if (key->kind != SCAN_ESCAPED) return pg_table_column(table, key->text);
+    if (key->text.length > sizeof name) return NULL;
+    return pg_table_column(table, text_slice(name, scan_unescape(key->text, name)));
+}
+
+/* A null cannot be stored in a NOT NULL column, so it selects the default. */
+static void set_value(struct pg_column *column, struct scan_value value)
+{
+    if (column != NULL && !(value.kind == SCAN_NULL && column->is_not_null && column->has_default))
+        column->value = value;
+}
+
+/* Returns false if the object is marked as incomplete and the table cannot store the mark. */
+static bool bind_fields(struct pg_table *table, struct text object, struct scan_value *time)
+{
+    struct scan_value key, value;
+    for (struct scan_cursor cursor = scan_cursor_of(object); scan_next_member(&cursor, &key, &value);) {
+        struct pg_column *column = column_of(table, &key);
+        if (column == NULL && text_is(key.text, "_incomplete")) return false;
+        if (text_is(key.text, "timestamp")) *time = value;
+        set_value(column, value);
+    }
+    return true;
+}
+
+const char *pg_row_bind(struct pg_table *table, struct scan_keys *keys, struct text payload, struct text id)
+{
+    struct scan_event event;
+    struct scan_value object, time = {0};
+    bool has_value = false;
+    for (uint32_t i = 0; i < table->columns_count; i++) table->columns[i].value = (struct scan_value){0};
+    if (scan_event(keys, payload, &event, &object) != SCAN_OK) return "the output is not a valid JSON object";
+    object.text = event.body;
+    if (event.is_envelope && scan_fields(keys, payload, &object.text, &time) != SCAN_OK) return "invalid envelope";
+    bool must_unwrap = event.is_envelope && pg_table_column(table, TEXT("data")) == NULL;
+    if (!bind_fields(table, object.text, &time) || (must_unwrap && !bind_fields(table, event.body, &time)))
+        return "the result is incomplete; add a boolean column \"_incomplete\" to store such rows";
+    if (table->time != NULL && table->time->value.kind == SCAN_MISSING) set_value(table->time, time);
+    for (uint32_t i = 0; i < table->columns_count; i++) has_value |= table->columns[i].value.kind != SCAN_MISSING;
+    set_value(pg_table_column(table, TEXT(PG_ID_COLUMN)),
+              (struct scan_value){id, id.length > 0 ? SCAN_STRING : SCAN_MISSING});
+    return has_value ? NULL : "no field of the event matches a column";
+}
+
+/* ---- Values ---- */
+
+/* Turns 21.0 into 21. Other fractions stay, so that the server rejects them. */
+static struct text without_zero_fraction(struct text number)
+{
+    size_t length = number.length;
+    while (length > 1 && number.data[length - 1] == '0') length--;
+    return number.data[length - 1] == '.' ? text_slice(number.data, length - 1) : number;
+}
+
+static void append_number(struct text_builder *out, enum pg_conversion conversion, struct text number)
+{
+    double ms;
+    if (conversion == PG_TIMESTAMP && text_parse_f64(number, &ms) == 0 && ms >= (double)CLOCK_MS_MIN &&
+        ms <= (double)CLOCK_MS_MAX) {
+        char time[CLOCK_RFC3339_BYTES];
+        clock_format_rfc3339((int64_t)ms, time);
+        text_append_format(out, "\"%s\"", time);
+    } else if (conversion == PG_TIMESTAMP || conversion == PG_INTERVAL) {
+        /* The unit also stops the server from reading an out-of-range timestamp as YYYYMMDD. */
+        text_append_format(out, "\"%.*s ms\"", TEXT_ARGS(number));
+    } else {
+        text_append(out, conversion == PG_INTEGER ? without_zero_fraction(number) : number);
+    }
+}
+
+static void append_value(struct text_builder *out, const struct pg_column *column)
+{
+    struct text text = column->value.text;
+    int64_t ms;
+    switch (column->value.kind) {
+    case SCAN_STRING:
+    case SCAN_ESCAPED:
+        if (column->conversion == PG_INTEGER && text_ends_with(text, "Z") && clock_parse_time(text, 0, &ms) == 0) {
+            text_append_format(out, "%" PRId64, ms);
+            return;
+        }
+        text_append_char(out, '"');
+        text_append(out, text);
+        text_append_char(out, '"');
+        return;
+    case SCAN_NUMBER: append_number(out, column->conversion, text); return;
+    case SCAN_ARRAY:
+    case SCAN_OBJECT: text_append(out, text); return;
+    case SCAN_TRUE: text_append_cstr(out, "true"); return;
+    case SCAN_FALSE: text_append_cstr(out, "false"); return;
+    case SCAN_NULL:
+    case SCAN_MISSING:
+    case SCAN_UNREAD: text_append_cstr(out, "null"); return;
+    }
+}
+
+void pg_row_append(struct text_builder *out, const struct pg_table *table)
+{
+    const char *separator = "{\"";
+    for (uint32_t i = 0; i < table->columns_count; i++) {
+        if (table->columns[i].value.kind == SCAN_MISSING) continue;
+        text_append_cstr(out, separator);
+        text_append_u64(out, i);
+        text_append_cstr(out, "\":");
+        append_value(out, &table->columns[i]);
+        separator = ",\"";
+    }
+    text_append_char(out, '}');
+}

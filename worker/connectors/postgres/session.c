@@ -1,0 +1,291 @@
+/* Drives libpq in non-blocking pipeline mode. Only one transaction is in flight, so none can commit past a failed one.
+ * Nothing outlives a transaction on the server, so that a pooler may use another backend for the next one. */
+#include "worker/connectors/postgres/session.h"
+
+#include <errno.h>
+#include <poll.h>
+#include <stdio.h>
+
+#include "common/base/mem.h"
+#include "common/base/shared_library.h"
+
+#define TIMEOUT_DEFAULT_MS 30000u
+#define CONNECT_TIMEOUT_MS_MAX 10000u
+#define TIMEOUT_MARGIN_MS 500u /* Lets the server report its statement timeout first. */
+#define MESSAGE_BYTES_MAX 400u
+#define SYSTEM_CA_FILE "/etc/ssl/certs/ca-certificates.crt"
+#define NO_FILE "/dev/null/none"
+
+/* clang-format off */
+#define PQ_FUNCTIONS(X) \
+    X(PQclear) X(PQconnectPoll) X(PQconnectStart) X(PQconsumeInput) X(PQenterPipelineMode) X(PQerrorMessage) \
+    X(PQfinish) X(PQflush) X(PQgetResult) X(PQgetvalue) X(PQisBusy) X(PQntuples) X(PQpipelineSync) \
+    X(PQresultErrorField) X(PQresultErrorMessage) X(PQresultStatus) X(PQsendPrepare) X(PQsendQueryPrepared) \
+    X(PQsetNoticeProcessor) X(PQsetnonblocking) X(PQsocket) X(PQstatus)
+/* clang-format on */
+static struct {
+    PQ_FUNCTIONS(SHARED_LIBRARY_FIELD)
+} pq;
+
+void pg_session_init(struct pg_session *session, const struct connector_params *params, const struct targets *targets,
+                     const char *application_name)
+{
+    uint64_t timeout_ms;
+    if (text_parse_u64(text_of(connector_param(params, "timeout_ms", "")), INT32_MAX, &timeout_ms) != 0)
+        timeout_ms = TIMEOUT_DEFAULT_MS;
+    *session = (struct pg_session){.params = connector_params_copy(params),
+                                   .targets = targets_copy(targets),
+                                   .application_name = mem_strdup(application_name),
+                                   .timeout_ms = (uint32_t)timeout_ms,
+                                   .connect_timeout_ms = timeout_ms < CONNECT_TIMEOUT_MS_MAX ? (uint32_t)timeout_ms
+                                                                                             : CONNECT_TIMEOUT_MS_MAX,
+                                   .cancel_fd = -1};
+}
+
+void pg_session_free(struct pg_session *session)
+{
+    connector_params_free(&session->params);
+    targets_free(&session->targets);
+    free(session->application_name);
+    text_builder_free(&session->prepared);
+    text_builder_free(&session->error);
+}
+
+bool pg_append_address(const struct connector_params *params, struct text_builder *out)
+{
+    text_append_format(out, "%s:%s/%s", connector_param(params, "host", ""), connector_param(params, "port", "5432"),
+                       connector_param(params, "database", ""));
+    return true;
+}
+
+/* ---- Errors ---- */
+
+bool pg_fail(struct pg_session *session, const char *sqlstate, const char *format, ...)
+{
+    va_list args;
+    text_builder_clear(&session->error);
+    va_start(args, format);
+    text_append_format_list(&session->error, format, args);
+    va_end(args);
+    (void)snprintf(session->sqlstate, sizeof session->sqlstate, "%s", sqlstate);
+    return false;
+}
+
+bool pg_explain(struct pg_session *session, const char *format, ...)
+{
+    va_list args;
+    char *cause = text_builder_take(&session->error);
+    va_start(args, format);
+    text_append_format_list(&session->error, format, args);
+    va_end(args);
+    text_append_format(&session->error, ": %s", cause);
+    free(cause);
+    return false;
+}
+
+bool pg_failed_with(const struct pg_session *session, const char *prefixes)
+{
+    for (struct text rest = text_of(prefixes), prefix; rest.length > 0;) {
+        (void)text_cut(rest, ' ', &prefix, &rest);
+        if (strncmp(session->sqlstate, prefix.data, prefix.length) == 0) return true;
+    }
+    return false;
+}
+
+static bool fail_with_first_line(struct pg_session *session, const char *sqlstate, const char *message)
+{
+    struct text line = text_prefix(text_slice(message, strcspn(message, "\n")), MESSAGE_BYTES_MAX);
+    return pg_fail(session, sqlstate, "%.*s", TEXT_ARGS(line));
+}
+
+static void record_error(struct pg_session *session, const PGresult *result)
+{
+    const char *sqlstate = pq.PQresultErrorField(result, PG_DIAG_SQLSTATE);
+    const char *message = pq.PQresultErrorField(result, PG_DIAG_MESSAGE_PRIMARY);
+    (void)fail_with_first_line(session, sqlstate == NULL ? "" : sqlstate,
+                               message == NULL ? pq.PQresultErrorMessage(result) : message);
+}
+
+static bool lose_connection(struct pg_session *session)
+{
+    (void)fail_with_first_line(session, "", pq.PQerrorMessage(session->connection));
+    pg_disconnect(session);
+    return false;
+}
+
+/* ---- Connecting ---- */
+
+static bool wait_for(struct pg_session *session, short events, uint32_t timeout_ms)
+{
+    struct pollfd fds[] = {{.fd = pq.PQsocket(session->connection), .events = events},
+                           {.fd = session->cancel_fd, .events = POLLIN}};
+    int ready;
+    if (fds[0].fd < 0) return lose_connection(session);
+    do ready = poll(fds, ARRAY_COUNT(fds), (int)timeout_ms);
+    while (ready < 0 && errno == EINTR);
+    if (ready > 0 && fds[1].revents == 0) return true;
+    pg_disconnect(session);
+    session->was_reached = false;
+    return pg_fail(session, "", "no response from the database within %u ms", timeout_ms);
+}
+
+/* Sets every credential explicitly. Otherwise libpq would take them from the worker's environment or home directory,
+ * and send them to any host that a program names. */
+static void append_conninfo(struct text_builder *out, const struct pg_session *session)
+{
+    const struct connector_params *params = &session->params;
+    bool has_files =
+        connector_param(params, "ca_file", NULL) != NULL || connector_param(params, "cert_file", NULL) != NULL;
+    const char *mode = connector_param(params, "sslmode", has_files ? "verify-full" : "prefer");
+    bool must_verify = text_starts_with(text_of(mode), "verify");
+    const char *const settings[][2] = {
+        {"host", connector_param(params, "host", "")},
+        {"port", connector_param(params, "port", "5432")},
+        {"dbname", connector_param(params, "database", "")},
+        {"user", connector_param(params, "username", "postgres")},
+        {"password", connector_param(params, "password", "")},
+        {"sslmode", mode},
+        {"sslrootcert", connector_param(params, "ca_file", must_verify ? SYSTEM_CA_FILE : NO_FILE)},
+        {"sslcert", connector_param(params, "cert_file", NO_FILE)},
+        {"sslkey", connector_param(params, "key_file", NO_FILE)},
+        {"application_name", session->application_name},
+    };
+    text_append_cstr(out, "hostaddr='' options='' passfile=" NO_FILE " gssencmode=disable client_encoding=UTF8"
+                          " keepalives_idle=30");
+    for (size_t i = 0; i < ARRAY_COUNT(settings); i++) {
+        text_append_format(out, " %s='", settings[i][0]);
+        for (const char *at = settings[i][1]; *at != '\0'; at++) {
+            if (*at == '\'' || *at == '\\') text_append_char(out, '\\');
+            text_append_char(out, *at);
+        }
+        text_append_char(out, '\'');
+    }
+}
+
+static void ignore_notice(void *arg, const char *message)
+{
+    (void)arg;
+    (void)message;
+}
+
+bool pg_connect(struct pg_session *session)
+{
+    OWNED(text_builder) text = {0};
+    session->was_reached = false;
+    if (shared_library_load("libpq.so.5", PQ_FUNCTIONS(SHARED_LIBRARY_NAME), &pq, &text) != 0)
+        return pg_fail(session, "", "%s", text_builder_cstr(&text));
+    connector_params_reload(&session->params);
+    append_conninfo(&text, session);
+    PGconn *connection = session->connection = pq.PQconnectStart(text_builder_cstr(&text));
+    if (pq.PQstatus(connection) == CONNECTION_BAD) return lose_connection(session);
+    (void)pq.PQsetNoticeProcessor(connection, ignore_notice, NULL);
+    for (PostgresPollingStatusType status = PGRES_POLLING_WRITING; status != PGRES_POLLING_OK;) {
+        session->was_reached |= status == PGRES_POLLING_READING;
+        if (!wait_for(session, status == PGRES_POLLING_READING ? POLLIN : POLLOUT, session->connect_timeout_ms))
+            return false;
+        status = pq.PQconnectPoll(connection);
+        if (status == PGRES_POLLING_FAILED) return lose_connection(session);
+    }
+    return (pq.PQsetnonblocking(connection, 1) == 0 && pq.PQenterPipelineMode(connection)) || lose_connection(session);
+}
+
+void pg_disconnect(struct pg_session *session)
+{
+    if (session->connection == NULL) return;
+    pq.PQclear(session->result);
+    pq.PQfinish(session->connection);
+    session->result = NULL;
+    session->connection = NULL;
+    text_builder_clear(&session->prepared);
+}
+
+/* ---- Statements ---- */
+
+static void send_statement(struct pg_session *session, const char *sql, const char *const *args)
+{
+    int count = 0;
+    if (session->connection == NULL) return; /* pg_commit reports the earlier failure. */
+    while (args != NULL && args[count] != NULL) count++;
+    bool is_prepared = strcmp(text_builder_cstr(&session->prepared), sql) == 0 ||
+                       pq.PQsendPrepare(session->connection, "", sql, 0, NULL);
+    text_builder_clear(&session->prepared);
+    text_append_cstr(&session->prepared, sql);
+    if (!is_prepared || !pq.PQsendQueryPrepared(session->connection, "", count, args, NULL, NULL, 0))
+        (void)lose_connection(session);
+}
+
+void pg_send(struct pg_session *session, const char *sql, const char *const *args)
+{
+    if (session->prepared.length == 0) {
+        char timeout[16];
+        (void)snprintf(timeout, sizeof timeout, "%u", session->timeout_ms);
+        send_statement(session,
+                       "SELECT set_config('statement_timeout', $1, true), set_config('lock_timeout', '1s', true),"
+                       " set_config('idle_in_transaction_session_timeout', $1, true),"
+                       " set_config('TimeZone', 'UTC', true)",
+                       PG_ARGS(timeout));
+    }
+    send_statement(session, sql, args);
+}
+
+static bool await_result(struct pg_session *session)
+{
+    while (pq.PQisBusy(session->connection)) {
+        int unsent = pq.PQflush(session->connection);
+        if (unsent < 0) return lose_connection(session);
+        if (!pq.PQisBusy(session->connection)) break; /* Flushing also reads. */
+        if (!wait_for(session, unsent > 0 ? POLLIN | POLLOUT : POLLIN, session->timeout_ms + TIMEOUT_MARGIN_MS))
+            return false;
+        if (!pq.PQconsumeInput(session->connection)) return lose_connection(session);
+    }
+    return pq.PQstatus(session->connection) == CONNECTION_OK || lose_connection(session);
+}
+
+/* The transaction has committed only when the server confirms the sync, because a deferred constraint can still fail.
+ */
+bool pg_commit(struct pg_session *session)
+{
+    bool has_failed = false, was_null = false;
+    if (session->connection == NULL) return false;
+    text_builder_clear(&session->prepared);
+    if (!pq.PQpipelineSync(session->connection)) return lose_connection(session);
+    while (await_result(session)) {
+        PGresult *result = pq.PQgetResult(session->connection);
+        /* One NULL separates two statements. A second one means that libpq expects nothing more. */
+        if (result == NULL && was_null) return lose_connection(session);
+        was_null = result == NULL;
+        if (was_null) continue;
+        ExecStatusType status = pq.PQresultStatus(result);
+        if (status == PGRES_FATAL_ERROR && !has_failed) record_error(session, result);
+        has_failed |= status == PGRES_FATAL_ERROR;
+        pq.PQclear(status == PGRES_TUPLES_OK ? session->result : result);
+        if (status == PGRES_TUPLES_OK) session->result = result;
+        if (status == PGRES_PIPELINE_SYNC) return !has_failed;
+        if (status == PGRES_COPY_IN || status == PGRES_COPY_OUT || status == PGRES_COPY_BOTH)
+            return lose_connection(session);
+    }
+    return false;
+}
+
+bool pg_run(struct pg_session *session, const char *sql, const char *const *args)
+{
+    pg_send(session, sql, args);
+    return pg_commit(session);
+}
+
+uint32_t pg_rows(const struct pg_session *session)
+{
+    return (uint32_t)pq.PQntuples(session->result);
+}
+
+const char *pg_value(const struct pg_session *session, uint32_t row, int column)
+{
+    const char *value = pq.PQgetvalue(session->result, (int)row, column);
+    return value == NULL ? "" : value;
+}
+
+uint64_t pg_number(const struct pg_session *session, uint32_t row, int column)
+{
+    uint64_t number;
+    return text_parse_u64(text_of(pg_value(session, row, column)), UINT64_MAX, &number) == 0 ? number : 0;
+}

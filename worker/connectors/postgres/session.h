@@ -1,0 +1,49 @@
+/* One connection to PostgreSQL. The functions wait for the server, so they run only in the jobs of a pg_thread. Every
+ * wait has a timeout and ends when `cancel_fd` becomes readable. */
+#pragma once
+
+#include <libpq-fe.h>
+
+#include "worker/connector/connector.h"
+
+struct pg_session {
+    struct connector_params params;
+    struct targets targets;
+    char *application_name;
+    uint32_t timeout_ms, connect_timeout_ms;
+    int cancel_fd;
+    PGconn *connection; /* NULL while disconnected. A network error or a timeout disconnects. */
+    PGresult *result; /* The result of the last statement that returned rows. */
+    struct text_builder prepared; /* The SQL of the last statement in the open transaction, or empty. */
+    /* These describe the last failure. */
+    struct text_builder error;
+    char sqlstate[6]; /* Empty unless the server or pg_fail supplied one. */
+    bool was_reached;
+};
+
+/* Copies its arguments. `targets` may be NULL. */
+void pg_session_init(struct pg_session *session, const struct connector_params *params, const struct targets *targets,
+                     const char *application_name);
+void pg_session_free(struct pg_session *session);
+bool pg_append_address(const struct connector_params *params, struct text_builder *out); /* Always returns true. */
+
+/* The functions that return a bool return false after a failure. */
+bool pg_connect(struct pg_session *session);
+void pg_disconnect(struct pg_session *session);
+
+#define PG_ARGS(...) ((const char *const[]){__VA_ARGS__, NULL})
+/* Queues a statement. `args` is NULL or a PG_ARGS list with the values of $1, $2 and so on. */
+void pg_send(struct pg_session *session, const char *sql, const char *const *args);
+bool pg_commit(struct pg_session *session); /* Runs the queued statements as one transaction, in one round trip. */
+bool pg_run(struct pg_session *session, const char *sql, const char *const *args); /* Sends and commits. */
+
+/* These read session->result. NULL reads as an empty string and as 0. */
+uint32_t pg_rows(const struct pg_session *session);
+const char *pg_value(const struct pg_session *session, uint32_t row, int column);
+uint64_t pg_number(const struct pg_session *session, uint32_t row, int column);
+
+/* These record a failure, or add a prefix to its message. They return false. */
+bool pg_fail(struct pg_session *session, const char *sqlstate, const char *format, ...) PRINTF_LIKE(3, 4);
+bool pg_explain(struct pg_session *session, const char *format, ...) PRINTF_LIKE(2, 3);
+/* True if the SQLSTATE starts with one of the space-separated `prefixes`. */
+bool pg_failed_with(const struct pg_session *session, const char *prefixes);

@@ -1,0 +1,228 @@
+/* The connection class. It passes one batch at a time to the writer's thread. The next batch consists of the outputs
+ * that were queued in the meantime, so batches grow with the load and no timer delays a row. */
+#include "common/base/mem.h"
+#include "worker/connector/problem.h"
+#include "worker/connector/sink_queue.h"
+#include "worker/connectors/postgres/postgres.h"
+#include "worker/connectors/postgres/thread.h"
+#include "worker/connectors/postgres/writer.h"
+
+#define BATCH_BYTES_MAX (1u << 20)
+
+struct writer_job { /* Outlives its sink until the thread has ended. */
+    struct pg_thread thread;
+    struct pg_writer writer;
+    struct sink *sink;
+};
+
+struct sink {
+    struct sink_queue queue;
+    enum { SINK_DOWN, SINK_CONNECTING, SINK_UP, SINK_CLOSING, SINK_CLOSED } phase;
+    struct writer_job *job;
+    uint32_t reported; /* The outputs of the batch that are settled in the queue. */
+    /* Inputs stay at their source while the targets may be wrong, so that a corrected program still receives them. */
+    bool awaits_verification;
+    uv_timer_t close_timer;
+    uint32_t close_ticks;
+};
+
+static struct sink *sink_of(struct connection *connection)
+{
+    return container_of(connection, struct sink, queue.base);
+}
+
+static void finish_close(struct sink *sink)
+{
+    sink->phase = SINK_CLOSED;
+    (void)uv_timer_stop(&sink->close_timer);
+    pg_thread_close(&sink->job->thread);
+    sink_queue_close(&sink->queue);
+}
+
+/* ---- Batches ---- */
+
+static void fill_batch(struct sink *sink)
+{
+    struct pg_writer *writer = &sink->job->writer;
+    struct outbox_item item;
+    pg_writer_clear(writer);
+    sink->reported = 0;
+    while (writer->count < PG_BATCH_ROWS_MAX && writer->data.length < BATCH_BYTES_MAX &&
+           outbox_peek(&sink->queue.outbox, &item)) {
+        pg_writer_add(writer, &item);
+        outbox_sent(&sink->queue.outbox);
+    }
+}
+
+/* A connection attempt includes the first batch, so that a persistent write error is retried with a backoff. */
+static void on_wake(struct sink_queue *queue)
+{
+    struct sink *sink = sink_of(&queue->base);
+    if (sink->phase == SINK_DOWN || sink->phase == SINK_CLOSED || sink->job->thread.is_busy) return;
+    const struct pg_writer *writer = &sink->job->writer;
+    if (writer->settled == writer->count) fill_batch(sink);
+    if (writer->count > 0 || sink->phase == SINK_CONNECTING)
+        pg_thread_run(&sink->job->thread);
+    else if (sink->phase == SINK_CLOSING)
+        finish_close(sink);
+}
+
+static bool write_batch(struct pg_thread *thread)
+{
+    return pg_writer_step(&container_of(thread, struct writer_job, thread)->writer, &thread->session);
+}
+
+static void report_results(struct sink *sink, struct pg_writer *writer)
+{
+    for (; sink->reported < writer->settled; sink->reported++) {
+        const struct pg_output *output = &writer->outputs[sink->reported];
+        if (output->rejection == NULL)
+            sink_queue_deliver(&sink->queue, output->position);
+        else
+            sink_queue_reject(&sink->queue, output->position, output->rejection);
+    }
+    if (writer->progress.lost_rows == 0) return;
+    connection_report(
+        &sink->queue.base,
+        (struct connection_problem){.type = CONDITION_OUTPUTS_LOST,
+                                    .count = writer->progress.lost_rows,
+                                    .cause = "the database lost committed rows in a restore, a crash or a failover",
+                                    .fix = "use synchronous_commit and synchronous replication in the database"});
+    writer->progress.lost_rows = 0;
+}
+
+static void on_failure(struct sink *sink, const char *error)
+{
+    OWNED(text_builder) reason = {0};
+    struct connection *base = &sink->queue.base;
+    text_append_format(&reason, "connector \"%s\": %s", base->options.name, error);
+    sink->phase = SINK_DOWN;
+    pg_writer_clear(&sink->job->writer);
+    sink_queue_retry(&sink->queue, base->was_reached ? CONNECTION_BUSY : CONNECTION_UNREACHABLE, reason.data);
+}
+
+static void on_batch_done(struct pg_thread *thread, const char *error)
+{
+    struct writer_job *job = container_of(thread, struct writer_job, thread);
+    struct sink *sink = job->sink;
+    const struct connection_options *options = &sink->queue.base.options;
+    bool has_new_capacity = sink->awaits_verification && !job->writer.has_wrong_targets;
+    if (has_new_capacity) sink->awaits_verification = false;
+    sink->queue.base.was_reached = thread->session.was_reached;
+    report_results(sink, &job->writer);
+    sink_queue_wake(&sink->queue);
+    if (error != NULL && sink->phase == SINK_CLOSING) {
+        finish_close(sink);
+    } else if (error != NULL && sink->phase != SINK_DOWN) {
+        on_failure(sink, error);
+    } else if (sink->phase == SINK_CONNECTING) {
+        sink->phase = SINK_UP;
+        options->events->on_connected(options->self, false);
+    }
+    sink_queue_notify(&sink->queue);
+    if (has_new_capacity) options->events->on_capacity(options->self);
+}
+
+/* ---- Sink operations ---- */
+
+static int sink_publish(struct connection *connection, const struct connection_publication *publication)
+{
+    sink_queue_append(&sink_of(connection)->queue, publication);
+    return 0;
+}
+
+static bool sink_is_full(const struct connection *connection)
+{
+    return container_of(connection, const struct sink, queue.base)->awaits_verification ||
+           sink_queue_is_full(connection);
+}
+
+static void sink_flush(struct connection *connection)
+{
+    struct sink *sink = sink_of(connection);
+    if (sink->phase == SINK_UP && sink->queue.outbox.waiting > 0 && !sink->job->thread.is_busy)
+        sink_queue_wake(&sink->queue);
+}
+
+/* ---- Lifecycle ---- */
+
+static void sink_connect(struct connection *connection)
+{
+    sink_of(connection)->phase = SINK_CONNECTING;
+    sink_queue_wake(&sink_of(connection)->queue);
+}
+
+static void sink_disconnect(struct connection *connection)
+{
+    sink_of(connection)->phase = SINK_DOWN;
+}
+
+static void on_close_tick(uv_timer_t *timer)
+{
+    struct sink *sink = timer->data;
+    if (++sink->close_ticks == CONNECTION_CLOSE_TICKS) finish_close(sink);
+}
+
+static void sink_close(struct connection *connection, enum connection_close how, uint32_t timeout_ms)
+{
+    struct sink *sink = sink_of(connection);
+    uint64_t tick_ms = timeout_ms / CONNECTION_CLOSE_TICKS + 1;
+    if (how == CONNECTION_ABANDON || outbox_is_empty(&sink->queue.outbox)) {
+        finish_close(sink);
+        return;
+    }
+    sink->phase = SINK_CLOSING;
+    (void)uv_timer_start(&sink->close_timer, on_close_tick, tick_ms, tick_ms);
+    sink_queue_wake(&sink->queue);
+}
+
+static void on_timer_closed(uv_handle_t *handle)
+{
+    struct sink *sink = handle->data;
+    sink_queue_free(&sink->queue, sink);
+}
+
+static void on_queue_close(struct sink_queue *queue)
+{
+    uv_close((uv_handle_t *)&sink_of(&queue->base)->close_timer, on_timer_closed);
+}
+
+static void on_thread_closed(struct pg_thread *thread)
+{
+    struct writer_job *job = container_of(thread, struct writer_job, thread);
+    pg_writer_free(&job->writer);
+    free(job);
+}
+
+static int sink_open(struct connection **out, const struct connection_options *options, struct text_builder *why)
+{
+    static const struct sink_queue_ops queue_ops = {
+        .waiting_max = PG_BATCH_ROWS_MAX, .on_wake = on_wake, .on_close = on_queue_close};
+    static const struct pg_thread_ops thread_ops = {write_batch, on_batch_done, on_thread_closed};
+    int rc = connector_params_check_conflicts(options->params, postgres_class.type, why);
+    if (rc != 0) return rc;
+    struct sink *sink = mem_zalloc(sizeof *sink);
+    sink_queue_init(&sink->queue, &postgres_class, options, &queue_ops);
+    sink->awaits_verification = options->targets->tables_count > 0;
+    sink->job = mem_zalloc(sizeof *sink->job);
+    sink->job->sink = sink;
+    pg_writer_init(&sink->job->writer, options->name);
+    pg_session_init(&sink->job->thread.session, options->params, options->targets, options->session_id);
+    pg_thread_open(&sink->job->thread, &options->thread->loop, &thread_ops);
+    (void)uv_timer_init(&options->thread->loop, &sink->close_timer);
+    sink->close_timer.data = sink;
+    *out = &sink->queue.base;
+    return 0;
+}
+
+static const struct sink_ops sink_ops = {.publish = sink_publish, .is_full = sink_is_full, .flush = sink_flush};
+
+const struct connection_class postgres_class = {.type = "postgres",
+                                                .client = "",
+                                                .sink = &sink_ops,
+                                                .probe = &pg_probe_ops,
+                                                .query = pg_load,
+                                                .open = sink_open,
+                                                .connect = sink_connect,
+                                                .disconnect = sink_disconnect,
+                                                .close = sink_close};

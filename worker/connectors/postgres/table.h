@@ -1,0 +1,45 @@
+/* Describes a target table and builds its INSERT statements. All identifiers in them come from the server's catalog. */
+#pragma once
+
+#include "common/base/map.h"
+#include "common/json/scan.h"
+#include "worker/connectors/postgres/session.h"
+
+#define PG_ID_COLUMN "perun_id" /* Receives the output's identity. */
+
+enum pg_conversion { PG_AS_IS, PG_INTEGER, PG_TIMESTAMP, PG_INTERVAL };
+
+struct pg_column {
+    char *name;
+    char *identifier, *type; /* As SQL. */
+    enum pg_conversion conversion;
+    bool is_not_null, has_default, is_key;
+    struct scan_value value; /* The value in the current row, or SCAN_MISSING. */
+};
+
+struct pg_table {
+    char *identifier; /* As SQL. */
+    struct pg_column *columns; /* Only those that the user may write. */
+    uint32_t columns_count;
+    struct map by_name;
+    struct pg_column *time; /* Receives the field `timestamp`. May be NULL. */
+    bool is_upsert;
+};
+
+struct pg_tables { /* A cache of descriptions. A zeroed struct is empty. */
+    struct map by_topic;
+};
+
+/* Returns NULL after a failure. The result is valid until pg_tables_verify or pg_tables_free. */
+struct pg_table *pg_tables_get(struct pg_tables *tables, struct pg_session *session, const char *topic);
+/* Empties the cache, and checks without writing that the database accepts the session's targets. */
+bool pg_tables_verify(struct pg_tables *tables, struct pg_session *session);
+void pg_tables_free(struct pg_tables *tables);
+
+/* Finds a column by its exact name, or else in lower case like an unquoted identifier. Returns NULL if there is none.
+ */
+struct pg_column *pg_table_column(const struct pg_table *table, struct text field);
+/* Appends an INSERT for the columns that have a value. $1 is a JSON array of objects, keyed by column index. */
+void pg_table_append_insert(struct text_builder *sql, const struct pg_table *table, bool skips_conflicts);
+/* Starts a read-only transaction with the cursor `perun_rows`, which yields the rows of the session's query as JSON. */
+void pg_send_query(struct pg_session *session);

@@ -1,0 +1,242 @@
+/* Each transaction stores consecutive outputs of one series and advances that series' position. The position is read
+ * again after every failure, because a commit may have succeeded unnoticed or another instance may have moved it. */
+#include "worker/connectors/postgres/writer.h"
+
+#include "common/base/clock.h"
+#include "common/base/mem.h"
+#include "worker/connectors/postgres/inserts.h"
+#include "worker/connectors/postgres/row.h"
+
+#define VERIFY_EVERY_MS 10000u /* Bounds the time until a new column is filled. */
+/* Before a row is rejected, the table must have been verified this recently. An incompatible change of the table then
+ * stops the sink instead of rejecting every row. */
+#define VERIFY_BEFORE_REJECTION_MS 100u
+
+/* Cardinality, data, constraint and view violations, oversized values, and exceptions that a trigger raised. */
+#define ROW_ERRORS "21 22 23 44 54 P0"
+#define SEQUENCE_EXHAUSTED "2200H"
+#define INVALID_ROW "22000"
+#define MISSING_OBJECTS "42P01 42703 42P10 42602"
+#define CONTENTION "40 55P03"
+#define STATEMENT_TIMEOUT "57014"
+
+/* ---- The batch ---- */
+
+void pg_writer_init(struct pg_writer *writer, const char *connector)
+{
+    *writer = (struct pg_writer){
+        .progress.connector = mem_strdup(connector), .keys = scan_keys_create(NULL, 0), .limit = PG_BATCH_ROWS_MAX};
+}
+
+void pg_writer_clear(struct pg_writer *writer)
+{
+    for (uint32_t i = 0; i < writer->count; i++) free(writer->outputs[i].rejection);
+    writer->count = writer->settled = 0;
+    writer->data.length = 0;
+}
+
+void pg_writer_free(struct pg_writer *writer)
+{
+    pg_writer_clear(writer);
+    free(writer->outputs);
+    bytes_buffer_free(&writer->data);
+    free(writer->progress.connector);
+    pg_tables_free(&writer->tables);
+    scan_keys_free(writer->keys);
+}
+
+void pg_writer_add(struct pg_writer *writer, const struct outbox_item *item)
+{
+    size_t topic_bytes = strlen(item->topic) + 1;
+    if (writer->count == writer->capacity) {
+        writer->capacity = writer->capacity == 0 ? 16 : 2 * writer->capacity;
+        writer->outputs = mem_realloc_array(writer->outputs, writer->capacity, sizeof *writer->outputs);
+    }
+    writer->outputs[writer->count++] =
+        (struct pg_output){.position = item->position,
+                           .id = item->output_id,
+                           .topic_at = writer->data.length,
+                           .payload_at = writer->data.length + topic_bytes,
+                           .payload_bytes = item->payload.length,
+                           .is_tracked = item->output_id.count > 0 && (item->reason == 0 || item->number > 0),
+                           .is_dead_letter = item->reason != 0};
+    bytes_buffer_append(&writer->data, item->topic, topic_bytes);
+    bytes_buffer_append(&writer->data, item->payload.data, item->payload.length);
+}
+
+static const char *string_at(const struct pg_writer *writer, size_t offset)
+{
+    return (const char *)writer->data.data + offset;
+}
+
+/* ---- Connecting ---- */
+
+static bool verify_if_older(struct pg_writer *writer, struct pg_session *session, uint64_t age_ms)
+{
+    if (clock_monotonic_ms() - writer->verified_ms < age_ms) return true;
+    if (!pg_tables_verify(&writer->tables, session)) return false;
+    writer->verified_ms = clock_monotonic_ms();
+    return true;
+}
+
+static bool reread_progress(struct pg_writer *writer, struct pg_session *session)
+{
+    uint64_t series = writer->progress.last.series;
+    return series == 0 || pg_progress_read(&writer->progress, session, series);
+}
+
+static bool open_session(struct pg_writer *writer, struct pg_session *session)
+{
+    writer->has_wrong_targets = false;
+    if (!pg_connect(session)) return false;
+    writer->has_wrong_targets = !verify_if_older(writer, session, 0);
+    if (writer->has_wrong_targets) return false;
+    if (session->targets.tables_count > 0 &&
+        !(pg_progress_evict(session) && pg_progress_install(session) && pg_progress_clean_up(session)))
+        return false;
+    return reread_progress(writer, session);
+}
+
+/* ---- Transactions ---- */
+
+static bool was_settled(const struct pg_writer *writer, const struct pg_output *output)
+{
+    struct output_id last = writer->progress.last;
+    return output->is_tracked && output->id.series == last.series && output->id.count <= last.count;
+}
+
+/* Gives resent outputs the outcome of their first attempt. */
+static bool skip_settled(struct pg_writer *writer, struct pg_session *session)
+{
+    if (!pg_progress_read_rejected(&writer->progress, session, writer->outputs[writer->settled].id.count)) return false;
+    for (uint32_t row = 0; writer->settled < writer->count; writer->settled++) {
+        struct pg_output *output = &writer->outputs[writer->settled];
+        if (!was_settled(writer, output)) break;
+        while (row < pg_rows(session) && pg_number(session, row, 0) < output->id.count) row++;
+        if (pg_number(session, row, 0) == output->id.count) output->rejection = mem_strdup(pg_value(session, row, 1));
+    }
+    return true;
+}
+
+struct transaction {
+    uint32_t size; /* It covers this many outputs from pg_writer.settled on. */
+    uint32_t tracked;
+    uint64_t last_count;
+};
+
+static struct transaction plan(const struct pg_writer *writer)
+{
+    struct transaction next = {.last_count = writer->progress.last.count};
+    for (; next.size < writer->limit && writer->settled + next.size < writer->count; next.size++) {
+        const struct pg_output *output = &writer->outputs[writer->settled + next.size];
+        if (!output->is_tracked) continue;
+        if (output->id.series != writer->progress.last.series || output->id.count <= next.last_count) break;
+        next.last_count = output->id.count;
+        next.tracked++;
+    }
+    return next;
+}
+
+static bool store(struct pg_writer *writer, struct pg_session *session, struct transaction next)
+{
+    OWNED(pg_inserts) inserts = {0};
+    for (uint32_t i = 0; i < next.size; i++) {
+        const struct pg_output *output = &writer->outputs[writer->settled + i];
+        struct pg_table *table = pg_tables_get(&writer->tables, session, string_at(writer, output->topic_at));
+        if (table == NULL) return false;
+        char id[OUTPUT_ID_BYTES_MAX];
+        struct text payload = text_slice(string_at(writer, output->payload_at), output->payload_bytes);
+        const char *problem = pg_row_bind(table, writer->keys, payload, output_id_format(output->id, id));
+        if (problem != NULL) return pg_fail(session, INVALID_ROW, "%s", problem);
+        pg_inserts_add(&inserts, table, output->is_dead_letter);
+    }
+    if (next.tracked > 0) pg_progress_send(&writer->progress, session, next.last_count, next.tracked, NULL);
+    pg_inserts_send(&inserts, session);
+    if (!pg_commit(session)) return false;
+    writer->progress.last.count = next.last_count;
+    writer->progress.rows += next.tracked;
+    writer->settled += next.size;
+    if (writer->limit < PG_BATCH_ROWS_MAX) writer->limit *= 2;
+    return true;
+}
+
+/* ---- Failures ---- */
+
+/* Settles the next output with the session's error. */
+static bool reject(struct pg_writer *writer, struct pg_session *session)
+{
+    OWNED(text_builder) reason = {0};
+    struct pg_output *output = &writer->outputs[writer->settled];
+    text_append_format(&reason, "%s (SQLSTATE %s)", text_builder_cstr(&session->error), session->sqlstate);
+    if (!verify_if_older(writer, session, VERIFY_BEFORE_REJECTION_MS)) return false;
+    if (output->is_tracked) {
+        pg_progress_send(&writer->progress, session, output->id.count, 0, reason.data);
+        if (!pg_commit(session)) return false;
+        writer->progress.last.count = output->id.count;
+    }
+    output->rejection = text_builder_take(&reason);
+    writer->settled++;
+    return true;
+}
+
+static bool is_target(const struct pg_session *session, const char *topic)
+{
+    for (uint32_t i = 0; i < session->targets.tables_count; i++)
+        if (strcmp(session->targets.tables[i].topic, topic) == 0) return true;
+    return false;
+}
+
+/* The sink waits for a missing table, unless only an earlier version of the program used it. */
+static bool is_row_error(const struct pg_writer *writer, const struct pg_session *session, struct transaction failed)
+{
+    for (uint32_t i = 0; pg_failed_with(session, MISSING_OBJECTS) && i < failed.size; i++)
+        if (!is_target(session, string_at(writer, writer->outputs[writer->settled + i].topic_at))) return true;
+    return pg_failed_with(session, ROW_ERRORS) && !pg_failed_with(session, SEQUENCE_EXHAUSTED);
+}
+
+/* Returns true if an output was settled or another attempt may succeed at once. */
+static bool recover(struct pg_writer *writer, struct pg_session *session, struct transaction failed)
+{
+    uint64_t expected = writer->progress.last.count;
+    bool has_bad_row = is_row_error(writer, session, failed);
+    if (has_bad_row || pg_failed_with(session, STATEMENT_TIMEOUT)) writer->limit = (failed.size + 1) / 2;
+    if (!has_bad_row) return false;
+    /* A moved position also appears as a constraint violation. */
+    if (pg_failed_with(session, "23502") && !reread_progress(writer, session)) return false;
+    return failed.size > 1 || writer->progress.last.count != expected || reject(writer, session);
+}
+
+static bool attempt(struct pg_writer *writer, struct pg_session *session)
+{
+    const struct pg_output *first = &writer->outputs[writer->settled];
+    if (!verify_if_older(writer, session, VERIFY_EVERY_MS)) return false;
+    if (first->is_tracked && first->id.series != writer->progress.last.series &&
+        !pg_progress_read(&writer->progress, session, first->id.series))
+        return false;
+    if (was_settled(writer, first)) return skip_settled(writer, session);
+    struct transaction next = plan(writer);
+    return store(writer, session, next) || recover(writer, session, next);
+}
+
+static bool settle_next(struct pg_writer *writer, struct pg_session *session)
+{
+    uint64_t deadline_ms = clock_monotonic_ms() + session->timeout_ms;
+    for (uint32_t before = writer->settled; writer->settled == before && before < writer->count;) {
+        if (attempt(writer, session)) continue;
+        if (!pg_failed_with(session, CONTENTION) || clock_monotonic_ms() >= deadline_ms) return false;
+        if (!pg_progress_evict(session)) return false;
+    }
+    return true;
+}
+
+bool pg_writer_step(struct pg_writer *writer, struct pg_session *session)
+{
+    if (session->connection != NULL) {
+        if (settle_next(writer, session)) return true;
+        /* A server or a pooler may close an idle connection. That is a failure only if a new one fails too. */
+        if (session->connection != NULL || !session->was_reached) return false;
+    }
+    if (!open_session(writer, session) || !settle_next(writer, session)) return false;
+    if (session->targets.tables_count == 0 && writer->count == 0) pg_disconnect(session);
+    return true;
+}

@@ -1,0 +1,39 @@
+/* Stores batches of outputs exactly once, and isolates the rows that the database rejects. */
+#pragma once
+
+#include "worker/connector/outbox.h"
+#include "worker/connectors/postgres/progress.h"
+#include "worker/connectors/postgres/table.h"
+
+#define PG_BATCH_ROWS_MAX 5000u
+
+struct pg_output {
+    uint64_t position; /* In the outbox. */
+    struct output_id id;
+    size_t topic_at, payload_at, payload_bytes; /* In pg_writer.data. */
+    bool is_tracked; /* The identity is in sequence. The dead letter of a refused output reuses an earlier one. */
+    bool is_dead_letter;
+    char *rejection; /* Why a settled output is not stored, or NULL. */
+};
+
+struct pg_writer {
+    struct pg_output *outputs; /* The current batch. */
+    uint32_t count, capacity;
+    uint32_t settled; /* The outputs before this index are stored or rejected. */
+    struct bytes_buffer data;
+    struct pg_progress progress;
+    bool has_wrong_targets; /* The last connection failed its verification. */
+    /* The remaining fields are private. */
+    struct pg_tables tables;
+    struct scan_keys *keys;
+    uint64_t verified_ms; /* Monotonic time. */
+    uint32_t limit; /* Outputs per transaction. It halves after a bad row and doubles after a commit. */
+};
+
+void pg_writer_init(struct pg_writer *writer, const char *connector);
+void pg_writer_free(struct pg_writer *writer);
+void pg_writer_clear(struct pg_writer *writer); /* Empties the batch. */
+void pg_writer_add(struct pg_writer *writer, const struct outbox_item *item); /* Copies the output. */
+/* Connects if necessary, and settles at least one output if there is any. After a failure, none is settled. Runs as the
+ * job of a pg_thread. */
+bool pg_writer_step(struct pg_writer *writer, struct pg_session *session);
