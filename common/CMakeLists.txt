@@ -1,7 +1,8 @@
-perun_library(common_base base LTO m PkgConfig::PCRE2)
+perun_library(common_base base LTO m PkgConfig::CRYPTO PkgConfig::PCRE2)
 perun_library(common_json json HOT common_base PkgConfig::CJSON)
 perun_library(common_catalog catalog common_base)
-perun_library(common_vpl vpl common_catalog common_json)
+add_subdirectory(codec)
+perun_library(common_vpl vpl common_catalog common_codec common_json)
 perun_library(common_wire wire common_json)
 perun_library(common_net net common_json PkgConfig::LWS PkgConfig::UV PkgConfig::SSL PkgConfig::CRYPTO)
 

@@ -1,4 +1,4 @@
-/* Finds a program's table files by compiling it. The coordinator reports all other errors in the program. */
+/* Finds a program's table and schema files by compiling it. The coordinator reports all other errors. */
 #include "cli/client/table_files.h"
 
 #include <stdio.h>
@@ -28,8 +28,9 @@ int table_files_write(struct json_writer *w, struct text source, const char *pat
 {
     OWNED(arena) arena = {0};
     OWNED(program_file) file = {0};
-    bool has_tables = source.length > 0 && memmem(source.data, source.length, "table", 5) != NULL;
-    if (!has_tables || (given != NULL && !json_is(given, JSON_OBJECT))) {
+    bool has_files = source.length > 0 && (memmem(source.data, source.length, "table", 5) != NULL ||
+                                           memmem(source.data, source.length, "schema", 6) != NULL);
+    if (!has_files || (given != NULL && !json_is(given, JSON_OBJECT))) {
         if (given != NULL) json_field_value(w, "files", given);
         return 0;
     }

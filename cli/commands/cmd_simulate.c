@@ -20,7 +20,7 @@
 #include "common/base/state_budget.h"
 #include "common/json/scan.h"
 #include "common/json/value.h"
-#include "common/net/base64.h"
+#include "common/base/base64.h"
 #include "worker/engine/explanation.h"
 #include "worker/engine/inspect.h"
 #include "worker/engine/rule_metrics.h"

@@ -6,6 +6,7 @@
 #include <sys/stat.h>
 
 #include "cli/core/input.h"
+#include "common/base/base64.h"
 #include "common/base/limits.h"
 #include "common/base/mem.h"
 #include "common/base/tzdata.h"
@@ -49,10 +50,18 @@ static const struct vpl_file *open_import(void *self, uint32_t from, struct text
     return rc == 0 ? &file->files[*number] : NULL;
 }
 
+static void mark_binary(void *self, struct text path, uint32_t number)
+{
+    struct program_file *file = self;
+    OWNED(text_builder) encoded = {0};
+    base64_append(&encoded, bytes_of(file->files[number].source.data, file->files[number].source.length));
+    map_put(&file->opened, path, arena_strndup(&file->arena, text_builder_cstr(&encoded), encoded.length));
+}
+
 static void compile(struct program_file *out, const struct vpl_options *vpl, const struct pipeline_options *options)
 {
     struct vpl_options with_files = *vpl;
-    out->imports = (struct vpl_files){.self = out, .open = open_import};
+    out->imports = (struct vpl_files){.self = out, .open = open_import, .mark_binary = mark_binary};
     with_files.zones = &tzdata;
     with_files.files = &out->imports;
     if (vpl_compile(&out->program, out->files[0].source, &with_files, &out->diagnostics) != 0) return;
@@ -93,6 +102,7 @@ void program_file_free(struct program_file *file)
         free((void *)(uintptr_t)file->files[i].source.data);
     }
     map_free(&file->opened);
+    arena_free(&file->arena);
     free(file->files);
     *file = (struct program_file){0};
 }

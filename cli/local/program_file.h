@@ -8,7 +8,8 @@
 struct program_file { /* Must not move in memory until program_file_free(). */
     struct vpl_file *files; /* The main file, followed by its imports. The names and sources are owned. */
     uint32_t files_count;
-    struct map opened; /* Maps each path, as the program spells it, to its content in `files`. */
+    struct map opened; /* Maps each path, as the program spells it, to its content in a file bundle. */
+    struct arena arena; /* Owns the base64 form of binary files. */
     struct vpl_files imports; /* Import resolver. It can be reused to compile the program again. */
     struct program *program; /* Owned. NULL if compilation failed. */
     struct pipeline *pipeline; /* Owned. NULL if the program has errors. */

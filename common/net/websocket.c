@@ -8,7 +8,7 @@
 
 #include "common/base/mem.h"
 #include "common/base/url.h"
-#include "common/net/base64.h"
+#include "common/base/base64.h"
 #include "common/net/http_internal.h"
 #include "common/net/http_tunnel.h"
 #include "common/net/websocket_frame.h"

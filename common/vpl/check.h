@@ -252,6 +252,13 @@ struct shape *check_emit_items(struct checker *c, struct scope *scope, const str
 const struct shape *check_shape_of_step(struct checker *c, const struct step *step);
 /* Makes the step's source name and alias refer to the current event in `scope`. */
 void check_add_step(struct checker *c, struct scope *scope, const struct step *step);
+/* These two read a constant parameter. They return false after reporting an error. */
+bool check_param_text(struct checker *c, const struct arg *arg, struct text *out);
+bool check_param_bool(struct checker *c, const struct arg *arg, bool *out);
+#define CHECK_FORMAT_PARAMS "format", "compression", "schema", "message", "rebirth"
+bool check_is_format_param(struct text name);
+/* Checks the CHECK_FORMAT_PARAMS of a .from, after its other parameters. */
+void check_source_format(struct checker *c, struct stream_decl *stream);
 void check_from(struct checker *c, struct stream_decl *stream);
 /* Checks the `time:` parameter of .from. The scope must already describe the source's events. */
 void check_time(struct checker *c, struct stream_state *state);

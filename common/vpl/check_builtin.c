@@ -1,5 +1,6 @@
 /* Warns about calls of built-in functions that cannot produce the intended result for any event. */
 #include "common/base/format_spec.h"
+#include "common/codec/binary.h"
 #include "common/vpl/check.h"
 
 /* ---- Argument types ---- */
@@ -40,6 +41,8 @@ static const unsigned first_types[BUILTIN_COUNT] = {
     [BUILTIN_SPLIT] = STRINGS,
     [BUILTIN_FORMAT] = STRINGS,
     [BUILTIN_PARSE] = STRINGS,
+    [BUILTIN_FROM_HEX] = STRINGS,
+    [BUILTIN_FROM_BASE64] = STRINGS,
     [BUILTIN_JOIN] = ARRAYS,
     [BUILTIN_FIRST] = ARRAYS,
     [BUILTIN_LAST] = ARRAYS,
@@ -102,9 +105,24 @@ static void check_format(struct checker *c, const struct expr *call)
                needed == 1 ? "" : "s", given);
 }
 
+static void check_unpack(struct checker *c, const struct expr *call, enum vpl_kind first)
+{
+    struct constant name;
+    struct binary_type type;
+    if (first != KIND_UNKNOWN && first != KIND_NULL && first != KIND_ARRAY)
+        report(c->front, W035, call->operands.items[0]->at, "decode a string with `from_hex(s)` or `from_base64(s)`",
+               "`unpack` cannot use an argument of type %s", kind_name(first));
+    if (!check_call_constant(c, call, 2, &name)) return;
+    if (name.kind != CONSTANT_STRING || !binary_type_parse(name.string, &type))
+        report(c->front, E034, call->operands.items[2]->at,
+               "expected a type such as \"u8\", \"i16\", \"u32\" or \"f32\", followed by `le` for little-endian",
+               "invalid type for `unpack`");
+}
+
 void check_builtin_arguments(struct checker *c, const struct expr *call, enum vpl_kind first)
 {
     if (call->operands.count == 0) return;
     check_first_type(c, call, first);
     if (call->builtin == BUILTIN_FORMAT) check_format(c, call);
+    if (call->builtin == BUILTIN_UNPACK && call->operands.count == 3) check_unpack(c, call, first);
 }

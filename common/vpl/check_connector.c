@@ -50,7 +50,7 @@ static bool read_text(struct checker *c, const struct arg *arg, const char *hint
     return true;
 }
 
-static bool check_param_text(struct checker *c, const struct arg *arg, struct text *out)
+bool check_param_text(struct checker *c, const struct arg *arg, struct text *out)
 {
     return read_text(c, arg, "expected a constant string", out);
 }
@@ -61,7 +61,7 @@ static bool check_param_template(struct checker *c, const struct arg *arg, struc
     return read_text(c, arg, "expected a constant string; use `${x}` inside it to insert the field `x`", out);
 }
 
-static bool check_param_bool(struct checker *c, const struct arg *arg, bool *out)
+bool check_param_bool(struct checker *c, const struct arg *arg, bool *out)
 {
     struct constant value;
     if (!check_constant(c, arg->value, &value) || value.kind != CONSTANT_BOOL)
@@ -475,7 +475,7 @@ static void warn_if_ignored(struct checker *c, uint32_t use, bool is_source, con
 
 static const char *const from_params[] = {"topic",     "qos",  "share",     "dead_letter",
                                           "sequence",  "time", "time_unit", "allowed_lateness",
-                                          "max_ahead", "idle", "type",      "format"};
+                                          "max_ahead", "idle", "type",      CHECK_FORMAT_PARAMS};
 
 static void check_filter(struct checker *c, const struct topic_syntax *syntax, struct text filter, struct position at)
 {
@@ -523,16 +523,6 @@ static void check_type_param(struct checker *c, const struct arg *arg, struct pr
     }
 }
 
-static void check_format(struct checker *c, const struct arg *arg, struct program_from *from)
-{
-    struct text format = TEXT("json");
-    if (!check_param_text(c, arg, &format)) return;
-    from->is_value = text_is(format, "value");
-    if (!from->is_value && !text_is(format, "json"))
-        report(c->front, E034, arg->value->at, "expected \"json\", or \"value\" for plain payloads such as 23.5 and ON",
-               "invalid value for parameter `format`");
-}
-
 static void check_time_unit(struct checker *c, const struct arg *arg, struct program_from *from)
 {
     struct text name = {0};
@@ -574,8 +564,6 @@ static void check_from_param(struct checker *c, struct stream_decl *stream, cons
         check_sequence(c, arg, &from->sequence);
     } else if (text_is(arg->name.text, "type")) {
         check_type_param(c, arg, from);
-    } else if (text_is(arg->name.text, "format")) {
-        check_format(c, arg, from);
     } else if (text_is(arg->name.text, "time")) {
         stream->time = arg->value; /* Checked later by check_time(), once the event's fields are known. */
     } else if (text_is(arg->name.text, "time_unit")) {
@@ -586,7 +574,7 @@ static void check_from_param(struct checker *c, struct stream_decl *stream, cons
         check_duration(c, arg->value, &from->idle_ms);
     } else if (text_is(arg->name.text, "max_ahead")) {
         check_duration(c, arg->value, &from->ahead_ms_max);
-    } else {
+    } else if (!check_is_format_param(arg->name.text)) {
         unknown_param(c, "from", arg->name, from_params, ARRAY_COUNT(from_params));
     }
 }
@@ -657,7 +645,7 @@ static bool is_database(const struct checker *c, uint32_t use, const struct arg_
     return kind.length == 0 ? has_arg(args, argument) : connector_has_capability(kind, NULL, CONNECTOR_TABLES);
 }
 
-void check_from(struct checker *c, struct stream_decl *stream)
+static void check_subscription(struct checker *c, struct stream_decl *stream)
 {
     bool has_topics;
     const struct expr *connector = stream->args.items[0].value;
@@ -692,6 +680,13 @@ void check_from(struct checker *c, struct stream_decl *stream)
     } else if (has_topics) {
         check_filter(c, syntax, stream->from.topic, stream->source_at);
     }
+}
+
+void check_from(struct checker *c, struct stream_decl *stream)
+{
+    check_subscription(c, stream);
+    check_source_format(c, stream);
+    if (stream->from.format.type->traits & CODEC_WRAPS) stream->from.typing = PROGRAM_TYPING_NONE;
 }
 
 /* ---- .to ---- */

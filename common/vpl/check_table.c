@@ -121,7 +121,7 @@ static uint64_t hash_word(uint64_t hash, uint64_t word)
 static uint64_t hash_source(const struct program_from *from)
 {
     if (from->query.length > 0) return text_hash(BYTES_HASH_SEED, from->query);
-    return hash_word(text_hash(text_hash(from->typing, from->topic), from->type_field), from->is_value);
+    return hash_word(text_hash(text_hash(from->typing, from->topic), from->type_field), from->format_id);
 }
 
 /* A source also feeds the streams that read its event type by name. */

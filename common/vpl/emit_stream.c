@@ -464,6 +464,10 @@ static struct program_input emit_from(struct emitter *e, const struct stream_dec
     input.from = stream->from;
     input.from.topic = emit_text(e, stream->from.topic);
     input.from.query = emit_text(e, stream->from.query);
+    struct bytes schema = stream->from.format.schema;
+    input.from.format.schema.data =
+        (const uint8_t *)emit_text(e, text_slice((const char *)schema.data, schema.length)).data;
+    input.from.format.message = emit_text(e, stream->from.format.message);
     input.from.share = emit_text(e, stream->from.share);
     input.from.dead_letter = emit_text(e, stream->from.dead_letter);
     input.from.sequence = stream->from.share.length > 0 ? TEXT("") : emit_text(e, stream->from.sequence);

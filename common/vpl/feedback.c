@@ -238,7 +238,7 @@ static bool receives(struct graph *graph, const struct program *program, const s
 
 static bool has_default_typing(const struct program_from *from)
 {
-    return from->typing == PROGRAM_TYPING_DEFAULT && !from->is_value;
+    return from->typing == PROGRAM_TYPING_DEFAULT;
 }
 
 /* Adds the sources of `type` that accept the publication, and returns true if there are any. Sets *is_delivered if a

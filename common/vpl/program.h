@@ -15,6 +15,7 @@
 #include "common/base/period.h"
 #include "common/base/text.h"
 #include "common/catalog/connector_type.h"
+#include "common/codec/codec.h"
 #include "common/vpl/state_manifest.h"
 
 #define PROGRAM_NONE UINT32_MAX
@@ -600,7 +601,9 @@ struct program_from { /* The settings of a .from, with the connector's defaults 
     enum program_typing typing;
     struct text type_field;
     uint32_t type_path; /* The path index of `type_field`, or PROGRAM_NONE. */
-    bool is_value; /* If true, each payload v becomes the event {"value": v}. */
+    struct codec_format format;
+    uint64_t format_id; /* The codec_format_hash() of `format`. */
+    bool may_reply; /* The `rebirth` parameter. The codec may publish requests on the source's connector. */
     bool feeds_table; /* The events can reach a PROGRAM_TABLE_LOADED. */
     bool is_table_only; /* The events have no other effect, so they need no event time. */
     enum program_time_unit time_unit;
@@ -743,6 +746,8 @@ struct vpl_files { /* A callback through which the compiler reads imported files
      * same for the same file. The result is valid until the next call. Returns NULL and sets *why if the file cannot be
      * read. */
     const struct vpl_file *(*open)(void *self, uint32_t from, struct text path, uint32_t *number, const char **why);
+    /* Reports that a bundle must hold this opened file in base64. May be NULL. */
+    void (*mark_binary)(void *self, struct text path, uint32_t number);
 };
 
 #define PROGRAM_ZONE_FILE_PREFIX "zoneinfo:" /* Precedes the name of a time zone whose rules are in a bundle. */

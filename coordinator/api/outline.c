@@ -65,7 +65,7 @@ static void put_input(struct writer *w, const struct program_input *input)
     put_number(w, input->type);
     put_number(w, input->from.connector);
     put_text(w, input->from.topic);
-    put_number(w, input->from.typing != PROGRAM_TYPING_DEFAULT || input->from.is_value);
+    put_number(w, input->from.typing != PROGRAM_TYPING_DEFAULT);
 }
 
 /* Writes one output for each event type of each sink that has a topic. Returns their number. */
@@ -201,7 +201,7 @@ static void take_input(struct reader *r, struct program_input *out)
     out->from.connector = take_below(r, r->program->connectors_count);
     out->from.topic = take_text(r);
     out->from.typing = PROGRAM_TYPING_DEFAULT;
-    out->from.is_value = take_bool(r); /* Represents every source that accepts any event type. */
+    out->from.typing = take_bool(r) ? PROGRAM_TYPING_NONE : PROGRAM_TYPING_DEFAULT;
 }
 
 /* Each output becomes an .emit of its event type, followed by a .to. */

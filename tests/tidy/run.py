@@ -21,7 +21,8 @@ LAYERS = {
     "common/base": [],
     "common/catalog": ["common/base"],
     "common/json": ["common/base"],
-    "common/vpl": ["common/catalog", "common/json", "common/base"],
+    "common/codec": ["common/json", "common/base"],
+    "common/vpl": ["common/catalog", "common/codec", "common/json", "common/base"],
     "common/wire": ["common/json", "common/base"],
     "common/net": ["common/json", "common/base"],
     "raft": ["common/base"],
@@ -48,7 +49,7 @@ LAYERS = {
         "common/json",
         "common/base",
     ],
-    "worker/engine": ["common/vpl", "common/json", "common/base"],
+    "worker/engine": ["common/vpl", "common/codec", "common/json", "common/base"],
     "worker/agent": ["common/wire", "common/net", "common/json", "common/base"],
     "worker/connector": ["common/net", "common/json", "common/catalog", "common/base"],
     "worker/connectors/mqtt": ["worker/connector", "common/catalog", "common/net", "common/json", "common/base"],
@@ -166,7 +167,15 @@ FOREIGN = {
     "cjson/cJSON.h": {"common/json"},
     "pcre2.h": {"common/base"},
 }
-PURE = ["common/catalog", "common/json", "common/vpl", "common/wire", "coordinator/control", "worker/engine"]
+PURE = [
+    "common/catalog",
+    "common/codec",
+    "common/json",
+    "common/vpl",
+    "common/wire",
+    "coordinator/control",
+    "worker/engine",
+]
 PURE_FILES = {"worker/agent/session.c", "worker/agent/session.h"}
 PURE_BANNED_INCLUDES = {
     "time.h",
@@ -242,9 +251,11 @@ def sources():
 
 
 def folder_of(path):
-    """Returns the layer of a file. The subfolders of cli/ form one layer."""
+    """Returns the layer of a file. The subfolders of cli/ form one layer, as do those of common/codec/."""
     if path.startswith("cli/"):
         return "cli"
+    if path.startswith("common/codec/"):
+        return "common/codec"
     return path.rsplit("/", 1)[0] if "/" in path else ""
 
 

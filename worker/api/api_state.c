@@ -2,7 +2,7 @@
 #include <inttypes.h>
 #include <stdio.h>
 
-#include "common/net/base64.h"
+#include "common/base/base64.h"
 #include "common/net/http_tunnel.h"
 #include "common/net/ticket.h"
 #include "worker/api/call.h"

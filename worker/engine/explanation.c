@@ -11,7 +11,9 @@ static const char *const reject_messages[PIPELINE_REJECT_REASONS] = {"invalid JS
                                                                      "nested too deeply",
                                                                      "too large",
                                                                      "missing or invalid event time",
-                                                                     "event time is too far in the future"};
+                                                                     "event time is too far in the future",
+                                                                     "cannot be decoded",
+                                                                     "unknown metric alias"};
 
 void explanation_add_output(struct explanation *explanation, const struct pipeline_output *output)
 {
@@ -77,8 +79,9 @@ static void append_rejection(const struct pipeline_result *result, struct text_b
 {
     for (size_t i = 0; i < PIPELINE_REJECT_REASONS; i++)
         if (result->reason == pipeline_reject_reasons[i]) text_append_cstr(out, reject_messages[i]);
-    if (result->reason == pipeline_reject_reasons[0])
+    if (result->reason == pipeline_reject_reasons[0] && result->cause == NULL)
         append_error_offset(text_slice((const char *)result->rejected.data, result->rejected.length), out);
+    if (result->cause != NULL) text_append_format(out, " (%s)", result->cause);
     if (result->dead_letter_topic.length > 0)
         text_append_format(out, "; sent to %.*s", TEXT_ARGS(result->dead_letter_topic));
 }

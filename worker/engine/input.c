@@ -1,6 +1,7 @@
 /* Processes one input message. Matches it to sources, splits it into events, determines their types and delivers them
  * to streams. */
 #include "common/base/partition.h"
+#include "worker/engine/formats.h"
 #include "worker/engine/reason.h"
 #include "worker/engine/sort.h"
 
@@ -40,6 +41,14 @@ static inline void end_input(struct pipeline *p, struct pipeline_result *result)
     p->counters.events_in++;
     p->counters.events_by_outcome[result->outcome]++;
     if (result->outcome == PIPELINE_PASSED && result->outputs == 0) p->counters.events_buffered++;
+}
+
+/* Like end_input(), for an input that may have been decoded. */
+static void end_decoded_input(struct pipeline *p, struct pipeline_result *result)
+{
+    end_input(p, result);
+    p->event_format = FORMAT_NATIVE;
+    p->event_raw = (struct bytes){0};
 }
 
 /* Postpones the watermark until the last event of the message has been delivered. */
@@ -98,7 +107,7 @@ void input_reject(struct pipeline *p, uint32_t reason, struct text payload, stru
 
 void input_set_dead_letter(const struct pipeline *p, struct text payload, struct pipeline_result *result)
 {
-    result->rejected = bytes_of(payload.data, payload.length);
+    result->rejected = p->event_raw.data != NULL ? p->event_raw : bytes_of(payload.data, payload.length);
     for (uint32_t i = 0; i < p->sources_count; i++) {
         const struct program_from *from = p->sources[i].from;
         if (!p->sources[i].is_matched || from->dead_letter.length == 0) continue;
@@ -196,7 +205,7 @@ __attribute__((noinline)) static void record_mismatch(struct pipeline *p, struct
 {
     const struct program_from *from = source->from;
     struct mismatch *mismatch = &source->mismatch;
-    if (p->matched_route == PIPELINE_INJECTED || from->is_value != p->pending_events.is_value) return;
+    if (p->matched_route == PIPELINE_INJECTED || source->format != p->event_format) return;
     struct text type = p->original.scan.type.text;
     if (from->typing == PROGRAM_TYPING_BY_FIELD) type = p->values[p->program->paths[from->type_path].field].text;
     const struct type_route *route = find_type_route(p, type);
@@ -278,7 +287,7 @@ static struct type_route *type_route_for(struct pipeline *p, const struct source
 {
     const struct program_from *from = source->from;
     struct type_route *default_type = &p->type_routes[source->type];
-    if (from->is_value || from->typing == PROGRAM_TYPING_NONE) return default_type;
+    if (from->typing == PROGRAM_TYPING_NONE) return default_type;
     if (from->typing == PROGRAM_TYPING_DEFAULT) return message_type->is_explicit ? message_type->route : default_type;
     const struct scan_value *member = &p->values[p->program->paths[from->type_path].field];
     return is_name(member) ? find_type_route(p, type_text(p, member)) : default_type;
@@ -289,16 +298,15 @@ static void resolve_source_types(struct pipeline *p, const struct message_type *
     for (uint32_t i = 0; i < p->program->types_count; i++) p->type_routes[i].is_matched = false;
     for (uint32_t i = 0; i < p->sources_count; i++) {
         struct source *source = &p->sources[i];
-        bool is_eligible = source->is_matched && source->from->is_value == p->pending_events.is_value;
+        bool is_eligible = source->is_matched && source->format == p->event_format;
         struct type_route *route = is_eligible ? type_route_for(p, source, message_type) : NULL;
         source->is_accepting = route == &p->type_routes[source->type];
         if (LIKELY(route != NULL)) route->is_matched = true;
     }
     for (uint32_t i = 0; i < p->sources_count; i++) {
-        struct type_route *route =
-            p->sources[i].has_earlier_copy && p->sources[i].from->is_value == p->pending_events.is_value
-                ? type_route_for(p, &p->sources[i], message_type)
-                : NULL;
+        struct type_route *route = p->sources[i].has_earlier_copy && p->sources[i].format == p->event_format
+                                       ? type_route_for(p, &p->sources[i], message_type)
+                                       : NULL;
         if (LIKELY(route != NULL)) route->is_matched = false;
     }
     for (uint32_t i = 0; i < p->program->types_count; i++)
@@ -376,13 +384,14 @@ static void read_original_noinline(struct pipeline *p, struct text source, struc
                                    struct pipeline_result *result);
 static struct source *timing_source(struct pipeline *p, const struct arrival *arrival);
 
-struct timed_element {
+struct element { /* One event of a message. */
     struct text json;
+    const struct codec_item *item; /* NULL for an element of a JSON array. It may be a rejection instead of an event. */
     int64_t time_ms;
 };
 static bool is_earlier(const void *a, const void *b)
 {
-    return ((const struct timed_element *)a)->time_ms < ((const struct timed_element *)b)->time_ms;
+    return ((const struct element *)a)->time_ms < ((const struct element *)b)->time_ms;
 }
 
 static bool read_element_time(struct pipeline *p, struct text json, int64_t *time_ms)
@@ -392,50 +401,67 @@ static bool read_element_time(struct pipeline *p, struct text json, int64_t *tim
     return source != NULL && event_time_peek(p, source, time_ms);
 }
 
-/* Sorts the opened array by event time, so that its elements cannot make each other late. An element without a time
+/* Sorts the opened message by event time, so that its elements cannot make each other late. An element without a time
  * follows its predecessor. The separate step budget gives a resumed message the same order. */
 static void sort_elements(struct pipeline *p)
 {
     struct work *work = &p->vm.work;
-    struct bytes_buffer *sorted = &p->event_time->sorted_elements;
     size_t count = p->pending_events.elements_count;
+    if (p->event_time == NULL || count < 2) return;
     struct work_mark mark = work_mark(work);
-    struct scan_value element;
     int64_t time_ms, previous_ms = INT64_MIN;
-    sorted->length = 0;
-    struct timed_element *items = (void *)bytes_buffer_reserve(sorted, (2 * count + 1) * sizeof *items);
+    void *scratch = bytes_buffer_reserve(&p->elements, p->elements.length);
+    struct element *items = (void *)p->elements.data;
     work_grant(work, LIMIT_EVALUATION_STEPS_MAX);
-    for (size_t i = 0; i < count && scan_next_element(&p->pending_events.elements, &element); i++) {
-        if (read_element_time(p, element.text, &time_ms)) previous_ms = time_ms;
-        items[i] = (struct timed_element){element.text, previous_ms};
+    for (size_t i = 0; i < count; i++) {
+        if (read_element_time(p, items[i].json, &time_ms)) previous_ms = time_ms;
+        items[i].time_ms = previous_ms;
         work_reclaim(work, mark);
     }
-    sort_stable(items, items + count, count, sizeof *items, is_earlier);
-    sorted->length = count * sizeof *items;
+    sort_stable(items, scratch, count, sizeof *items, is_earlier);
     work_grant(work, LIMIT_EVALUATION_STEPS_MAX);
     p->vm.now_ms = p->clock_ms;
 }
 
-static struct text take_element(struct pipeline *p)
+static const struct element *take_element(struct pipeline *p)
 {
-    uint32_t remaining = p->pending_events.elements_count--;
-    if (p->event_time != NULL) {
-        const struct bytes_buffer *sorted = &p->event_time->sorted_elements;
-        const struct timed_element *end = (const void *)(sorted->data + sorted->length);
-        return (end - remaining)->json;
+    const struct element *end = (const void *)(p->elements.data + p->elements.length);
+    return end - p->pending_events.elements_count--;
+}
+
+/* Returns an index into pipeline_reject_reasons. */
+static uint32_t reason_of(enum codec_status status)
+{
+    return status < CODEC_MALFORMED ? status - CODEC_MALFORMED_JSON
+                                    : PIPELINE_REJECTED_UNDECODABLE + status - CODEC_MALFORMED;
+}
+
+static void read_decoded(struct pipeline *p, const struct element *element, struct pipeline_result *result)
+{
+    struct text json = element->json,
+                payload = text_slice((const char *)p->decoded->payload.data, p->decoded->payload.length);
+    p->event_raw = element->item->raw;
+    if (element->item->status == CODEC_OK) {
+        bool is_wrapper = p->formats[p->event_format].from->format.type->traits & CODEC_WRAPS;
+        read_original_noinline(p, json, is_wrapper ? payload : json, result);
+    } else if (p->is_partitioned && !owns_partition(p, false)) {
+        skip_for_other_replica(p, result);
+    } else {
+        input_reject(p, reason_of(element->item->status), payload, result);
+        result->cause = json.length > 0 ? json.data : NULL;
     }
-    struct scan_value element;
-    bool has_element = scan_next_element(&p->pending_events.elements, &element);
-    INVARIANT(has_element); /* open_array() has counted the elements. */
-    return element.text;
 }
 
 static void read_element(struct pipeline *p, struct pipeline_result *result)
 {
-    struct text element = take_element(p);
-    mark_as_batch(p);
-    read_original_noinline(p, element, element, result);
-    result->has_more = p->pending_events.elements_count > 0 || p->pending_events.has_value;
+    const struct element *element = take_element(p);
+    bool has_more = p->pending_events.elements_count > 0 || p->pending_events.has_next_format;
+    if (has_more || element->item == NULL) mark_as_batch(p);
+    if (element->item == NULL)
+        read_original_noinline(p, element->json, element->json, result);
+    else
+        read_decoded(p, element, result);
+    result->has_more = has_more;
 }
 
 /* Prepares to read an array of objects as one event per element. Returns SCAN_NOT_OBJECT if the text is not such an
@@ -445,10 +471,13 @@ static enum scan_status open_array(struct pipeline *p, struct text source)
     struct scan_value root, element;
     uint32_t count = 0;
     if (scan_document(source, &root) != SCAN_OK || root.kind != SCAN_ARRAY) return SCAN_NOT_OBJECT;
-    for (struct scan_cursor cursor = scan_cursor_of(root.text); scan_next_element(&cursor, &element); count++)
+    p->elements.length = 0;
+    for (struct scan_cursor cursor = scan_cursor_of(root.text); scan_next_element(&cursor, &element); count++) {
         if (element.kind != SCAN_OBJECT) return SCAN_NOT_OBJECT;
-    if (count > LIMIT_PAYLOAD_EVENTS_MAX) return SCAN_TOO_LARGE;
-    p->pending_events.elements = scan_cursor_of(root.text);
+        if (count == LIMIT_PAYLOAD_EVENTS_MAX) return SCAN_TOO_LARGE;
+        bytes_buffer_append(&p->elements, &(struct element){.json = element.text}, sizeof(struct element));
+    }
+    p->pending_events.format = FORMAT_NATIVE;
     p->pending_events.elements_count = count;
     return SCAN_OK;
 }
@@ -464,7 +493,7 @@ __attribute__((noinline)) static void read_non_object(struct pipeline *p, enum s
         return;
     }
     if (status == SCAN_NOT_OBJECT) status = open_array(p, source);
-    if (status == SCAN_OK && p->event_time != NULL) sort_elements(p);
+    if (status == SCAN_OK) sort_elements(p);
     if (status == SCAN_OK && p->pending_events.elements_count > 0)
         read_element(p, result);
     else if (status == SCAN_OK)
@@ -530,7 +559,7 @@ __attribute__((noinline)) static struct source *timing_source(struct pipeline *p
     if (!message_type.is_explicit && p->original.scan.is_envelope) read_flat(p, arrival->json);
     for (uint32_t i = 0; i < p->distinct_sources_count; i++) {
         struct source *source = p->distinct_sources[i];
-        bool is_eligible = is_injected || source->from->is_value == p->pending_events.is_value;
+        bool is_eligible = is_injected || source->format == p->event_format;
         if (is_eligible && !source->from->is_table_only &&
             (is_injected ? message_type.route : type_route_for(p, source, &message_type)) ==
                 &p->type_routes[source->type])
@@ -607,67 +636,79 @@ __attribute__((noinline)) static void read_original_noinline(struct pipeline *p,
     read_original(p, source, payload, result);
 }
 
-/* Writes the event {"value": payload} to p->value. A payload that is not valid JSON becomes a string. */
-static enum scan_status wrap_value(struct pipeline *p, struct text payload)
+/* ---- Payload formats ---- */
+/* An empty payload that deletes table rows is also an event for some formats, if the source has other uses. */
+static bool reads_deletion(const struct source *source)
 {
-    struct text source = payload;
-    struct scan_value value;
-    if (text_starts_with(source, BYTE_ORDER_MARK)) source = text_slice(source.data + 3, source.length - 3);
-    enum scan_status status = scan_document(source, &value);
-    if (status != SCAN_OK && status != SCAN_MALFORMED) return status;
-    text_builder_clear(&p->value);
-    text_append_cstr(&p->value, "{\"value\":");
-    if (status == SCAN_OK)
-        text_append(&p->value, text_trim(source));
-    else
-        json_append_text(&p->value, source);
-    text_append_char(&p->value, '}');
-    return SCAN_OK;
+    return source->format != FORMAT_NATIVE && (source->from->format.type->traits & CODEC_ACCEPTS_EMPTY) &&
+           !source->from->format.is_gzip && !source->from->is_table_only;
 }
 
-static void read_value(struct pipeline *p, struct text payload, struct pipeline_result *result)
+/* Returns the first format from `first` on in which a source reads the pending message, or PROGRAM_NONE. */
+static uint32_t next_format(struct pipeline *p, uint32_t first)
 {
-    enum scan_status status = wrap_value(p, payload);
-    if (status != SCAN_OK) {
-        reject(p, status, payload, result);
-        return;
+    bool is_deletion = p->pending_events.payload.length == 0 && tables_match_message(p);
+    uint32_t next = PROGRAM_NONE;
+    for (uint32_t i = 0; i < p->distinct_sources_count; i++) {
+        const struct source *source = p->distinct_sources[i];
+        if (source->format >= first && source->format < next && (!is_deletion || reads_deletion(source)))
+            next = source->format;
     }
-    p->pending_events.is_value = true;
-    read_original_noinline(p, text_builder_view(&p->value), payload, result);
-    p->pending_events.is_value = false;
+    return next;
 }
 
-/* Reads a message under per-source rules. If only some of its sources use format: "value", the message is processed
- * once in each format. */
+static void select_format(struct pipeline *p, uint32_t format)
+{
+    p->event_format = p->pending_events.format = format;
+    p->pending_events.has_next_format = next_format(p, format + 1) != PROGRAM_NONE;
+}
+
+/* Decodes a payload in p->event_format and prepares to read its elements. */
+static void open_decoded(struct pipeline *p, struct text payload, bool may_publish)
+{
+    const struct codec_output *out = p->decoded;
+    formats_decode(p, p->event_format, payload, may_publish);
+    p->elements.length = 0;
+    struct element *elements = (void *)bytes_buffer_reserve(&p->elements, out->count * sizeof *elements);
+    for (uint32_t i = 0; i < out->count; i++) {
+        const struct codec_item *item = &out->items[i];
+        elements[i] = (struct element){.json = text_slice(out->json.data + item->offset, item->length), .item = item};
+    }
+    p->elements.length = out->count * sizeof *elements;
+    p->pending_events.elements_count = out->count;
+}
+
+/* Processes the first event of the pending message in one format. */
+static void read_format(struct pipeline *p, uint32_t format, struct pipeline_result *result)
+{
+    struct pending_events *pending = &p->pending_events;
+    select_format(p, format);
+    if (pending->has_next_format) mark_as_batch(p);
+    if (format == FORMAT_NATIVE) {
+        read_original_noinline(p, pending->payload, pending->payload, result);
+    } else {
+        open_decoded(p, pending->payload, !p->is_partitioned || owns_partition(p, false));
+        sort_elements(p);
+        if (pending->elements_count > 0)
+            read_element(p, result);
+        else
+            result->outcome = PIPELINE_FILTERED;
+    }
+    result->has_more |= pending->has_next_format;
+}
+
+/* Reads a message under per-source rules, once in each format of its sources. An empty payload deletes table rows. */
 __attribute__((noinline)) static void read_with_source_rules(struct pipeline *p, struct text payload,
                                                              struct pipeline_result *result)
 {
-    bool has_objects = false;
     p->pending_events = (struct pending_events){.payload = payload};
-    for (uint32_t i = 0; i < p->sources_count; i++) {
-        const struct source *source = &p->sources[i];
-        p->pending_events.has_value |= source->is_matched && source->from->is_value;
-        has_objects |= source->is_matched && !source->from->is_value;
-    }
-    if (has_objects) {
-        if (p->pending_events.has_value) mark_as_batch(p);
-        read_original_noinline(p, payload, payload, result);
-        result->has_more |= p->pending_events.has_value;
-    } else {
-        p->pending_events.has_value = false;
-        read_value(p, payload, result);
-    }
-}
-
-/* An empty payload deletes table rows. It is also an event for sources with format: "value" that have other uses. */
-__attribute__((noinline)) static void read_deletion(struct pipeline *p, struct pipeline_result *result)
-{
-    bool is_event = false;
-    for (const struct source *source = p->sources; source < p->sources + p->sources_count; source++)
-        is_event |= source->is_matched && source->from->is_value && !source->from->is_table_only;
-    result->outcome = PIPELINE_FILTERED;
-    if (is_event) read_value(p, TEXT(""), result);
-    tables_delete_topic(p);
+    uint32_t format = p->distinct_sources_count == 0 ? FORMAT_NATIVE : next_format(p, FORMAT_NATIVE);
+    if (format != PROGRAM_NONE)
+        read_format(p, format, result);
+    else
+        result->outcome = PIPELINE_FILTERED;
+    if (payload.length == 0 && tables_match_message(p)) tables_delete_topic(p);
+    end_decoded_input(p, result);
 }
 
 void pipeline_input(struct pipeline *p, uint32_t route, struct text topic, struct bytes payload, uint64_t now_ms,
@@ -678,12 +719,11 @@ void pipeline_input(struct pipeline *p, uint32_t route, struct text topic, struc
     begin_input(p, now_ms, result);
     if (route == PIPELINE_INJECTED) topic = text_slice(NULL, 0);
     if (LIKELY(input_match(p, route, topic))) {
-        if (UNLIKELY(source.length == 0) && tables_match_message(p))
-            read_deletion(p, result);
-        else if (UNLIKELY(p->has_source_rules))
+        if (UNLIKELY(p->has_source_rules || source.length == 0)) {
             read_with_source_rules(p, source, result);
-        else
-            read_original(p, source, source, result);
+            return;
+        }
+        read_original(p, source, source, result);
     }
     end_input(p, result);
 }
@@ -696,19 +736,23 @@ void pipeline_next(struct pipeline *p, struct pipeline_result *result)
     begin_input(p, p->counters.last_event_ms, result);
     mark_as_batch(p);
     p->vm.work.output_bytes_left = output_bytes_left;
-    if (p->pending_events.elements_count > 0) {
+    p->event_format = p->pending_events.format;
+    if (p->pending_events.elements_count > 0)
         read_element(p, result);
-    } else {
-        p->pending_events.has_value = false;
-        read_value(p, p->pending_events.payload, result);
-    }
-    end_input(p, result);
+    else
+        read_format(p, next_format(p, p->event_format + 1), result);
+    end_decoded_input(p, result);
+}
+
+static uint32_t bookmark_id(const struct pipeline *p, uint32_t format)
+{
+    return (uint32_t)p->formats[format].id | 1;
 }
 
 struct pipeline_bookmark pipeline_suspend(struct pipeline *p)
 {
     struct pipeline_bookmark bookmark = {p->vm.work.output_bytes_left, p->pending_events.elements_count,
-                                         p->pending_events.has_value};
+                                         bookmark_id(p, p->pending_events.format)};
     p->pending_events = (struct pending_events){0};
     return bookmark;
 }
@@ -719,13 +763,22 @@ bool pipeline_seek(struct pipeline *p, uint32_t route, struct text topic, struct
     struct pending_events *pending = &p->pending_events;
     struct text source = text_slice((const char *)payload.data, payload.length);
     if (!input_match(p, route, topic)) return false;
-    *pending = (struct pending_events){.payload = source, .has_value = bookmark.has_value != 0 && p->has_source_rules};
+    *pending = (struct pending_events){.payload = source};
+    uint32_t first = next_format(p, FORMAT_NATIVE), format = first;
+    if (first == PROGRAM_NONE) return false;
+    while (format != PROGRAM_NONE && bookmark_id(p, format) != bookmark.format) format = next_format(p, format + 1);
+    select_format(p, format == PROGRAM_NONE ? first : format); /* An update may have changed the schema. */
     if (text_starts_with(source, BYTE_ORDER_MARK)) source = text_slice(source.data + 3, source.length - 3);
     p->counters.last_event_ms = now_ms;
-    if (bookmark.elements_left > 0 && open_array(p, source) == SCAN_OK && p->event_time != NULL) sort_elements(p);
-    while (pending->elements_count > bookmark.elements_left) (void)take_element(p);
+    if (pending->format != FORMAT_NATIVE)
+        open_decoded(p, pending->payload, false);
+    else
+        (void)open_array(p, source);
+    sort_elements(p);
+    p->event_format = FORMAT_NATIVE;
+    if (pending->elements_count > bookmark.elements_left) pending->elements_count = bookmark.elements_left;
     p->vm.work.output_bytes_left = bookmark.output_bytes_left;
-    return pending->elements_count > 0 || pending->has_value;
+    return pending->elements_count > 0 || pending->has_next_format;
 }
 
 void pipeline_set_replicas(struct pipeline *p, uint32_t replicas)
@@ -767,35 +820,46 @@ static enum scan_status load_object(struct pipeline *p, enum table_scope scope, 
     return status;
 }
 
-static enum scan_status load_objects(struct pipeline *p, enum table_scope scope, struct text source, uint64_t now_ms)
+/* Loads the rows of a payload in p->event_format. Returns the status of the last invalid row. */
+static enum codec_status load_objects(struct pipeline *p, enum table_scope scope, struct text source, uint64_t now_ms)
 {
-    struct scan_value element;
-    if (text_starts_with(source, BYTE_ORDER_MARK)) source = text_slice(source.data + 3, source.length - 3);
-    enum scan_status status = load_object(p, scope, source, now_ms);
-    if (status != SCAN_NOT_OBJECT || (status = open_array(p, source)) != SCAN_OK) return status;
-    while (scan_next_element(&p->pending_events.elements, &element)) {
-        enum scan_status element_status = load_object(p, scope, element.text, now_ms);
-        if (element_status != SCAN_OK) status = element_status;
+    enum codec_status result = CODEC_OK;
+    if (p->event_format != FORMAT_NATIVE) {
+        open_decoded(p, source, false);
+    } else {
+        if (text_starts_with(source, BYTE_ORDER_MARK)) source = text_slice(source.data + 3, source.length - 3);
+        enum scan_status status = load_object(p, scope, source, now_ms);
+        if (status != SCAN_NOT_OBJECT || (status = open_array(p, source)) != SCAN_OK) return (enum codec_status)status;
     }
-    return status;
+    while (p->pending_events.elements_count > 0) {
+        const struct element *element = take_element(p);
+        enum codec_status status = element->item == NULL ? CODEC_OK : element->item->status;
+        if (status == CODEC_OK) status = (enum codec_status)load_object(p, scope, element->json, now_ms);
+        if (status != CODEC_OK) result = status;
+    }
+    return result;
+}
+
+static bool feeds_table_in(const struct pipeline *p, uint32_t format)
+{
+    for (const struct source *source = p->sources; source < p->sources + p->sources_count; source++)
+        if (source->is_matched && source->from->feeds_table && source->format == format) return true;
+    return false;
 }
 
 const char *pipeline_load_rows(struct pipeline *p, enum table_scope scope, uint32_t route, struct text topic,
                                struct bytes payload, uint64_t now_ms)
 {
     struct text source = text_slice((const char *)payload.data, payload.length);
-    bool has_format[2] = {false, false}; /* Indexed by program_from.is_value. */
+    enum codec_status status = CODEC_OK;
     if (source.length == 0 || !input_match(p, route, topic)) return NULL;
-    for (const struct source *one = p->sources; one < p->sources + p->sources_count; one++)
-        has_format[one->from->is_value] |= one->is_matched && one->from->feeds_table;
     p->load_ms = (int64_t)now_ms;
-    enum scan_status status = has_format[false] ? load_objects(p, scope, source, now_ms) : SCAN_OK;
-    p->pending_events.is_value = true;
-    if (has_format[true] && (status = wrap_value(p, source)) == SCAN_OK)
-        status = load_object(p, scope, text_builder_view(&p->value), now_ms);
+    for (p->event_format = 0; p->event_format < p->formats_count; p->event_format++)
+        if (feeds_table_in(p, p->event_format)) status = load_objects(p, scope, source, now_ms);
+    p->event_format = FORMAT_NATIVE;
     p->pending_events = (struct pending_events){0};
     p->load_ms = 0;
-    return status == SCAN_OK ? NULL : pipeline_reject_reasons[status - SCAN_MALFORMED];
+    return status == CODEC_OK ? NULL : pipeline_reject_reasons[reason_of(status)];
 }
 
 void pipeline_batch_end(struct pipeline *p)

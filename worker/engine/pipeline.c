@@ -4,6 +4,7 @@
 #include "common/base/mem.h"
 #include "common/base/partition.h"
 #include "worker/engine/blame.h"
+#include "worker/engine/formats.h"
 #include "worker/engine/ordering.h"
 
 #define SCAN_PATHS_MAX 64u
@@ -120,7 +121,6 @@ static void close_stages(struct pipeline *p)
     free(p->emits);
     free(p->schedule);
     free(p->stream_order);
-    if (p->event_time != NULL) bytes_buffer_free(&p->event_time->sorted_elements);
     free(p->event_time);
 }
 
@@ -203,6 +203,7 @@ int pipeline_create(struct pipeline **out, const struct program *program, const 
 void pipeline_free(struct pipeline *p)
 {
     if (p == NULL) return;
+    formats_close(p);
     routes_close(p);
     tables_close(p);
     rule_metrics_close(p);
@@ -217,7 +218,7 @@ void pipeline_free(struct pipeline *p)
     free(p->nested);
     free(p->values);
     free(p->cache);
-    text_builder_free(&p->value);
+    bytes_buffer_free(&p->elements);
     text_builder_free(&p->payload);
     text_builder_free(&p->topic);
     bytes_buffer_free(&p->output_key);

@@ -47,7 +47,7 @@ struct pipeline_output { /* Valid only during the callback. */
     uint8_t delivery; /* The `qos` argument. */
     bool retain;
     bool is_original; /* The event is an unmodified input. */
-    const void *event; /* Opaque handle for pipeline_output_fields(). */
+    const void *event; /* Opaque handle for pipeline_output_fields(). NULL for the reply of a codec. */
 };
 
 typedef void (*pipeline_output_fn)(void *self, const struct pipeline_output *output);
@@ -158,6 +158,7 @@ struct pipeline_result {
     /* For a rejected input, one of pipeline_reject_reasons. For a failed input, an error message that is valid until
      * the next input. */
     const char *reason;
+    const char *cause; /* Explains why a codec rejected the input, or is NULL. Valid until the next input. */
     /* At least one operator found the event late. Other operators may still have used it, so any outcome is possible.
      */
     bool is_late;
@@ -206,7 +207,7 @@ bool pipeline_catch_up(struct pipeline *pipeline, uint64_t now_ms);
 struct pipeline_bookmark { /* A position between two events of a message. */
     uint64_t output_bytes_left;
     uint32_t elements_left;
-    uint32_t has_value;
+    uint32_t format; /* Identifies the payload format that is being read. Never 0. */
 };
 /* Releases the current message and returns the position of its next event. Call it only if the last result had
  * `has_more` set. */
@@ -310,10 +311,11 @@ void pipeline_batch_end(struct pipeline *pipeline);
  * - events_filtered_total = events_filtered + events_unrouted
  * - dead_lettered_total = events_rejected, by reason
  * - errors_total{eval} = errors_eval */
-#define PIPELINE_REJECT_REASONS 7
+#define PIPELINE_REJECT_REASONS 9
 /* Indexes into pipeline_reject_reasons for an event time that is unreadable or too far in the future. */
 #define PIPELINE_REJECTED_NO_TIME 5
 #define PIPELINE_REJECTED_AHEAD 6
+#define PIPELINE_REJECTED_UNDECODABLE 7 /* The first of the reasons that only codecs report. */
 struct pipeline_counters {
     uint64_t events_in;
     union {

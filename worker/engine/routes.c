@@ -2,6 +2,7 @@
  * read it. */
 
 #include "common/base/mem.h"
+#include "worker/engine/formats.h"
 #include "worker/engine/wall_clock.h"
 
 /* ---- Sources and feeds ---- */
@@ -17,7 +18,7 @@ static bool is_same_source(const struct source *a, const struct source *b)
 {
     const struct program_from *x = a->from, *y = b->from;
     return a->id == b->id && a->type == b->type && x->typing == y->typing && x->type_path == y->type_path &&
-           x->is_value == y->is_value && x->is_table_only == y->is_table_only;
+           x->format_id == y->format_id && x->is_table_only == y->is_table_only;
 }
 
 static void add_source(struct pipeline *p, uint32_t stream, const struct program_input *input)
@@ -193,6 +194,7 @@ void routes_open(struct pipeline *p)
     collect_sources(p);
     wall_clock_map_connections(p);
     p->subscriptions = program_subscriptions(p->program, &p->subscriptions_count);
+    formats_open(p);
     collect_type_routes(p);
     collect_feeds(p);
     routes_mark_sources(p, PIPELINE_INJECTED, text_slice(NULL, 0));
@@ -218,10 +220,14 @@ static void find_default_type(struct pipeline *p)
     p->distinct_sources_count = 0;
     for (uint32_t i = 0; i < p->sources_count; i++) {
         struct source *source = &p->sources[i];
+        /* An injected message is text, so it takes the place of the decoded event. */
+        bool is_decoded = p->matched_route == PIPELINE_INJECTED &&
+                          (source->from->format.type != &codec_types[CODEC_VALUE] || source->from->format.is_gzip);
+        source->format = is_decoded ? FORMAT_NATIVE : source->declared_format;
         if (!source->is_matched) continue;
         if (source->canonical == source || !source->canonical->is_matched)
             p->distinct_sources[p->distinct_sources_count++] = source;
-        p->has_source_rules |= source->from->typing != PROGRAM_TYPING_DEFAULT || source->from->is_value;
+        p->has_source_rules |= source->from->typing != PROGRAM_TYPING_DEFAULT || source->format != FORMAT_NATIVE;
         has_single_type &= type == PROGRAM_NONE || type == source->type;
         type = source->type;
     }

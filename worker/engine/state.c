@@ -1,9 +1,11 @@
 /* Writes operator state to snapshots, and validates and restores them.
  *
- * A snapshot consists of the clocks, the partitioning id, the program's state manifest and one section per store. */
+ * A snapshot consists of the clocks, the partitioning id, the program's state manifest and one section per store.
+ * The state of the decoders is a further section. */
 
 #include "common/base/condition.h"
 #include "common/base/mem.h"
+#include "worker/engine/formats.h"
 #include "worker/engine/ordering.h"
 #include "worker/engine/wall_clock.h"
 
@@ -17,8 +19,8 @@ static uint64_t partitioning_id_of(const struct pipeline *p, uint32_t replicas)
                       strlen(p->options.partition_key));
 }
 
-/* Distinguishes an operator's stage from its helper stages. */
-enum role { ROLE_OPERATOR, ROLE_KEY_CLOCKS, ROLE_REORDER_BUFFER };
+/* Distinguishes an operator's stage from its helper stages. ROLE_DECODERS belongs to no operator. */
+enum role { ROLE_OPERATOR, ROLE_KEY_CLOCKS, ROLE_REORDER_BUFFER, ROLE_DECODERS };
 
 static enum role role_of(const struct stage *stage)
 {
@@ -34,14 +36,14 @@ void state_open(struct pipeline *p)
 /* ---- Writing snapshots ---- */
 bool pipeline_is_stateful(const struct pipeline *p)
 {
-    return p->stateful_count > 0;
+    return p->stateful_count > 0 || formats_are_stateful(p);
 }
 
 bool pipeline_has_state(const struct pipeline *p)
 {
     for (uint32_t i = 0; i < p->stateful_count; i++)
         if (!store_is_empty(&p->stateful_stages[i]->store)) return true;
-    return false;
+    return formats_have_state(p);
 }
 
 /* Header of one stage's state in a snapshot. The schema and the store contents follow it. */
@@ -65,6 +67,14 @@ static void write_section(const struct stage *stage, struct bytes_buffer *out)
     memcpy(out->data + at, &section, sizeof section);
 }
 
+static void write_decoders(const struct pipeline *p, struct bytes_buffer *out)
+{
+    OWNED(bytes_buffer) content = {0};
+    formats_write_state(p, &content);
+    bytes_buffer_append(out, &(struct section){.bytes = content.length, .role = ROLE_DECODERS}, sizeof(struct section));
+    bytes_buffer_append(out, content.data, content.length);
+}
+
 void pipeline_write_state(const struct pipeline *p, struct bytes_buffer *out)
 {
     size_t begin = out->length;
@@ -74,6 +84,7 @@ void pipeline_write_state(const struct pipeline *p, struct bytes_buffer *out)
     state_manifest_write(&p->program->manifest, out);
     for (uint32_t i = 0; i < p->stateful_count; i++)
         if (!store_is_empty(&p->stateful_stages[i]->store)) write_section(p->stateful_stages[i], out);
+    if (formats_are_stateful(p)) write_decoders(p, out);
     bytes_buffer_append_crc(out, begin);
 }
 
@@ -202,8 +213,10 @@ static int read_section(struct pipeline *p, struct snapshot *snapshot, const str
     struct section section;
     struct bytes content;
     if (!bytes_take(&snapshot->sections, &section, sizeof section) ||
-        !bytes_cut(&snapshot->sections, section.bytes, &content) || section.identity >= snapshot->manifest.count)
+        !bytes_cut(&snapshot->sections, section.bytes, &content))
         return ERR_CORRUPT;
+    if (section.role == ROLE_DECODERS) return formats_read_state(p, content) ? 0 : ERR_CORRUPT;
+    if (section.identity >= snapshot->manifest.count) return ERR_CORRUPT;
     const struct state_identity *old = snapshot->manifest.operators[section.identity];
     enum state_effect effect = snapshot->changes[section.identity].effect;
     struct stage *stage = successor_of(p, snapshot, section);
@@ -236,6 +249,7 @@ static int read_sections(struct pipeline *p, struct snapshot *snapshot, const st
 
 void pipeline_clear_state(struct pipeline *p)
 {
+    formats_read_state(p, (struct bytes){0});
     for (uint32_t i = 0; i < p->stateful_count; i++) {
         struct store *store = &p->stateful_stages[i]->store;
         struct store_layout layout = store->layout;
@@ -276,7 +290,9 @@ int pipeline_replace_state(struct pipeline *p, struct bytes state)
         int64_t paused_ms;
     } *before = mem_zalloc_array(p->stateful_count + 1, sizeof *before);
     OWNED(bytes_buffer) written_clocks = {0};
+    OWNED(bytes_buffer) decoders = {0};
     wall_clock_write(p, &written_clocks);
+    formats_write_state(p, &decoders);
     for (uint32_t i = 0; i < p->stateful_count; i++) {
         before[i].store = p->stateful_stages[i]->store;
         before[i].paused_ms = p->stateful_stages[i]->paused_ms;
@@ -290,6 +306,7 @@ int pipeline_replace_state(struct pipeline *p, struct bytes state)
         p->stateful_stages[i]->paused_ms = before[i].paused_ms;
     }
     free(before);
+    if (rc != 0) formats_read_state(p, bytes_buffer_view(&decoders));
     struct bytes in = bytes_buffer_view(&written_clocks);
     struct saved_clocks clocks;
     if (rc != 0 && wall_clock_read(&in, &clocks)) wall_clock_restore(p, &clocks);

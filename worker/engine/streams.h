@@ -85,12 +85,13 @@ struct output_context { /* The target of pipeline_output.event. */
     bool is_incomplete;
 };
 
-struct pending_events { /* The unprocessed events of a message that contains several. */
+#define FORMAT_NATIVE 0u /* The index of uncompressed JSON in pipeline.formats. */
+
+struct pending_events { /* The unprocessed events of a message that contains several or needs decoding. */
     struct text payload;
-    struct scan_cursor elements;
-    uint32_t elements_count;
-    bool has_value; /* The event {"value": payload} is still pending for sources with format: "value". */
-    bool is_value; /* The current event is the {"value": payload} wrapper. */
+    uint32_t format; /* The format of pipeline.elements. */
+    uint32_t elements_count; /* The number of unprocessed entries at the end of pipeline.elements. */
+    bool has_next_format; /* Other matched sources read the message in a later format. */
 };
 
 struct event_time { /* State of a program whose sources use `time:`. */
@@ -99,7 +100,6 @@ struct event_time { /* State of a program whose sources use `time:`. */
     uint64_t arrivals; /* Number of events that have entered a reorder buffer. */
     bool is_behind; /* The clock paused before target_ms. See pipeline_options.outputs_per_advance. */
     bool has_element_times; /* An operator can derive events with times of their own from one input. */
-    struct bytes_buffer sorted_elements; /* The elements of the current JSON array in time order. See input.c. */
     /* The following members describe the current input. */
     bool is_unsettled; /* The input needs event_time_settle(). If set early, the watermark moves only then. */
     bool must_wait; /* Every event for an ordered operator goes through the reorder buffer. */
@@ -160,7 +160,12 @@ struct pipeline {
     struct source **distinct_sources;
     uint32_t distinct_sources_count;
     struct pending_events pending_events;
-    struct text_builder value; /* Buffer for the {"value": payload} wrapper. */
+    struct bytes_buffer elements; /* The events of the current message, as an array of struct element. See input.c. */
+    struct format *formats; /* See formats.h. */
+    uint32_t formats_count;
+    uint32_t event_format; /* The format of the event that is being delivered. FORMAT_NATIVE between inputs. */
+    struct bytes event_raw; /* If `data` is set, the bytes from which that event was decoded. */
+    struct codec_output *decoded;
     struct event original; /* The current input event. An injected event uses a copy. */
     struct program_subscription *subscriptions;
     uint32_t subscriptions_count;
@@ -239,6 +244,8 @@ struct source {
     const struct program_from *from;
     uint32_t stream;
     uint32_t type;
+    uint32_t declared_format; /* Index into pipeline.formats. */
+    uint32_t format; /* The format of the current message, if the source matches it. */
     uint32_t time_field; /* Index of the field if `time:` is a top-level field, otherwise PROGRAM_NONE. */
     uint64_t id; /* Hash of the subscription. Stable across program versions. */
     uint32_t route; /* The route that delivers this source's messages. */

@@ -8,7 +8,7 @@
 #include "common/base/clock.h"
 #include "common/base/log.h"
 #include "common/json/value.h"
-#include "common/net/base64.h"
+#include "common/base/base64.h"
 #include "worker/runtime/runtime.h"
 #include "worker/runtime/tail.h"
 #include "worker/runtime/trace_delivery.h"
@@ -105,6 +105,7 @@ void instance_dead_letter(struct instance *instance, uint32_t connector, struct 
     if (target->channel == PROGRAM_NONE) return;
     text_builder_clear(&instance->data->scratch);
     dead_letter_append(&instance->data->scratch, &(struct dead_letter){.reason = reason,
+                                                                       .cause = result->cause,
                                                                        .topic = topic,
                                                                        .pipeline = instance->label,
                                                                        .worker = instance->worker_id,

@@ -73,7 +73,7 @@ static inline bool evaluate(struct channel *channel, const struct connection_mes
     if (UNLIKELY(message->is_retained)) pipeline_set_input_stored(pipeline, true);
     instance->data->input = channel;
     activity_begin(&instance->data->owner);
-    bool is_started = bookmark->elements_left > 0 || bookmark->has_value != 0;
+    bool is_started = bookmark->format != 0;
     bool is_ready = is_started || !instance->is_stateful || pipeline_catch_up(pipeline, now_ms);
     result.has_more =
         is_started && pipeline_seek(pipeline, channel->index, message->topic, message->payload, now_ms, *bookmark);

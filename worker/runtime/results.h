@@ -13,6 +13,8 @@ enum host_dead_letter { /* In the same order as pipeline_reject_reasons. */
                         HOST_TOO_LARGE,
                         HOST_NO_TIME,
                         HOST_TIME_AHEAD,
+                        HOST_MALFORMED_PAYLOAD,
+                        HOST_UNKNOWN_ALIAS,
                         HOST_DEAD_LETTERS
 };
 

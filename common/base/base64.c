@@ -1,5 +1,5 @@
 /* Base64 encoding and strict decoding, built on OpenSSL. */
-#include "common/net/base64.h"
+#include "common/base/base64.h"
 
 #include <openssl/evp.h>
 

@@ -1,0 +1,25 @@
+/* The list of payload formats. */
+#include "common/codec/codec.h"
+
+extern const struct codec_ops codec_json, codec_value, codec_bytes;
+
+const struct codec_type codec_types[] = {
+    [CODEC_JSON] = {"json", &codec_json, 0},
+    [CODEC_VALUE] = {"value", &codec_value, CODEC_WRAPS | CODEC_ACCEPTS_EMPTY},
+    {"bytes", &codec_bytes, CODEC_WRAPS | CODEC_ACCEPTS_EMPTY},
+};
+const uint32_t codec_types_count = ARRAY_COUNT(codec_types);
+
+const struct codec_type *codec_type_find(struct text name)
+{
+    for (uint32_t i = 0; i < codec_types_count; i++)
+        if (text_is(name, codec_types[i].name)) return &codec_types[i];
+    return NULL;
+}
+
+uint64_t codec_format_hash(const struct codec_format *format)
+{
+    uint64_t hash = text_hash(text_hash(BYTES_HASH_SEED, text_of(format->type->name)), format->message);
+    hash = bytes_hash(hash, &format->is_gzip, sizeof format->is_gzip);
+    return bytes_hash(hash, format->schema.data, format->schema.length);
+}

@@ -1,0 +1,69 @@
+/* Payload formats. A codec translates a message into JSON events, so the engine has only one event model. */
+#pragma once
+
+#include "common/base/bytes.h"
+#include "common/base/err.h"
+#include "common/base/text.h"
+
+struct codec_output;
+
+struct codec_format { /* The format parameters of one `.from`. Borrows its memory. */
+    const struct codec_type *type;
+    bool is_gzip;
+    struct bytes schema; /* The content of the `schema` file. */
+    struct text message; /* The type of the payload within the schema. */
+};
+
+struct codec_input { /* Borrowed until the output has been consumed. */
+    struct text topic;
+    struct bytes payload;
+    int64_t now_ms; /* The arrival time. */
+    uint64_t state_bytes_max; /* A stateful codec does not grow beyond this size. */
+    bool may_reply; /* The caller publishes the reply in the output. */
+};
+
+struct codec_state_ops {
+    /* Returns the size of the state, which is the same after `save` and `load`. 0 means that there is no state. */
+    uint64_t (*size_bytes)(const void *self);
+    void (*save)(const void *self, struct bytes_buffer *out);
+    /* Replaces the state. Empty data clears it. Returns false if the data is malformed, and may then keep a part. */
+    bool (*load)(void *self, struct bytes saved);
+};
+
+struct codec_ops {
+    /* Creates *self, which may borrow from `format`. Returns ERR_INVALID and explains the problem if the schema is
+     * unusable. `open` and `close` are NULL if the codec needs no instance. */
+    int (*open)(void **self, const struct codec_format *format, struct text_builder *why);
+    void (*close)(void *self);
+    /* Adds events and rejections to the empty `out`. Decoding a message twice in a row must give the same items,
+     * because the engine decodes a suspended message again. */
+    void (*decode)(void *self, const struct codec_input *in, struct codec_output *out);
+    const struct codec_state_ops *state; /* NULL for a stateless codec. */
+    /* Returns NULL if a source with this topic filter can send replies, and otherwise a static hint. The member is NULL
+     * if the codec never replies. */
+    const char *(*reply_problem)(struct text filter);
+};
+
+enum codec_trait {
+    CODEC_WRAPS = 1, /* The event is {"value": payload}. Forwarding it publishes the payload instead of the JSON. */
+    CODEC_ACCEPTS_EMPTY = 2, /* An empty payload is an event. */
+    CODEC_HAS_SCHEMA = 4, /* Requires the parameters `schema` and `message`. */
+};
+
+struct codec_type {
+    const char *name; /* The value of the `format` parameter. */
+    const struct codec_ops *ops; /* NULL if the build omits the codec. */
+    unsigned traits; /* A set of enum codec_trait. */
+};
+
+enum { CODEC_JSON, CODEC_VALUE }; /* Indexes into codec_types. */
+extern const struct codec_type codec_types[];
+extern const uint32_t codec_types_count;
+const struct codec_type *codec_type_find(struct text name); /* Returns NULL for an unknown name. */
+
+/* True for uncompressed JSON, which needs no decoder. */
+static inline bool codec_format_is_native(const struct codec_format *format)
+{
+    return format->type == &codec_types[CODEC_JSON] && !format->is_gzip;
+}
+uint64_t codec_format_hash(const struct codec_format *format);

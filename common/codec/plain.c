@@ -1,0 +1,64 @@
+/* The formats that every build has: "json", "value" and "bytes". */
+#include "common/codec/output.h"
+#include "common/json/scan.h"
+#include "common/json/value.h"
+
+_Static_assert((int)CODEC_TOO_LARGE == (int)SCAN_TOO_LARGE, "enum codec_status must extend enum scan_status");
+
+static struct text without_byte_order_mark(struct bytes payload)
+{
+    struct text text = text_slice((const char *)payload.data, payload.length);
+    return text_starts_with(text, "\xef\xbb\xbf") ? text_slice(text.data + 3, text.length - 3) : text;
+}
+
+/* Only compressed JSON comes here. The engine scans other JSON in place. */
+static void decode_json(void *self, const struct codec_input *in, struct codec_output *out)
+{
+    (void)self;
+    struct scan_value value;
+    struct text source = without_byte_order_mark(in->payload);
+    enum scan_status status = scan_document(source, &value);
+    if (status == SCAN_OK) {
+        codec_put(out, text_trim(source));
+        if (!codec_add_objects(out, 0)) status = SCAN_NOT_OBJECT;
+    }
+    if (status != SCAN_OK) codec_reject(out, (enum codec_status)status, "the error is in the decompressed payload");
+}
+
+/* A payload that is not valid JSON becomes a string. */
+static void decode_value(void *self, const struct codec_input *in, struct codec_output *out)
+{
+    (void)self;
+    struct scan_value value;
+    struct text source = without_byte_order_mark(in->payload);
+    enum scan_status status = scan_document(source, &value);
+    if (status != SCAN_OK && status != SCAN_MALFORMED) {
+        codec_reject(out, (enum codec_status)status, "%s",
+                     status == SCAN_NOT_UTF8 ? "use `format: \"bytes\"` for binary payloads" : "");
+        return;
+    }
+    codec_put(out, TEXT("{\"value\":"));
+    if (status == SCAN_OK)
+        codec_put(out, text_trim(source));
+    else
+        json_append_text(&out->json, source);
+    codec_put(out, TEXT("}"));
+    codec_add_event(out, 0, in->payload);
+}
+
+static void decode_bytes(void *self, const struct codec_input *in, struct codec_output *out)
+{
+    (void)self;
+    if (in->payload.length > LIMIT_EXPRESSION_ELEMENTS_MAX) {
+        codec_reject(out, CODEC_TOO_LARGE, "`format: \"bytes\"` accepts up to %u bytes", LIMIT_EXPRESSION_ELEMENTS_MAX);
+        return;
+    }
+    codec_put(out, TEXT("{\"value\":"));
+    codec_put_bytes(out, in->payload);
+    codec_put(out, TEXT("}"));
+    codec_add_event(out, 0, in->payload);
+}
+
+const struct codec_ops codec_json = {.decode = decode_json};
+const struct codec_ops codec_value = {.decode = decode_value};
+const struct codec_ops codec_bytes = {.decode = decode_bytes};
