@@ -6,7 +6,7 @@
 #include "common/base/clock.h"
 #include "common/base/mem.h"
 #include "coordinator/api/api_common.h"
-#include "coordinator/api/inject.h"
+#include "coordinator/api/inspect.h"
 #include "coordinator/api/trace_view.h"
 
 /* Interval for detecting a migration. It is short because the new worker only starts tracing when it is first
@@ -153,8 +153,7 @@ static void poll_previous_worker(struct trace *trace, const struct instance *ins
     const struct worker *previous = control_worker(backend_control(trace->req->backend), trace->worker);
     trace->has_polled_previous = trace->has_gap = true;
     trace->polled_ms = 0;
-    if (previous != NULL && previous->address != NULL && !worker_is_lost(previous))
-        poll_worker(trace, instance, previous, "&ended=true", on_previous_response);
+    if (inspect_is_reachable(previous)) poll_worker(trace, instance, previous, "&ended=true", on_previous_response);
 }
 
 static void process_response(struct trace *trace, const struct instance *instance, const struct json *body)
@@ -162,19 +161,21 @@ static void process_response(struct trace *trace, const struct instance *instanc
     const char *worker = json_text_or(body, "worker_id", "");
     uint64_t epoch = json_u64_or(body, "epoch", 0);
     bool is_first = trace->worker == NULL, is_new_epoch = epoch != trace->epoch;
-    trace->responded_ms = clock_monotonic_ms();
+    bool is_running = is_new_epoch || instance_is_running(instance);
+    if (is_running) trace->responded_ms = clock_monotonic_ms();
     if (is_new_epoch && !is_first && !trace->has_polled_previous) {
         poll_previous_worker(trace, instance);
         return;
     }
-    if (is_new_epoch || trace->is_waiting) emit_placement(trace, instance, worker, epoch);
+    if (is_new_epoch || (is_running && trace->is_waiting)) emit_placement(trace, instance, worker, epoch);
     /* Do not count inputs that arrived before the client connected. */
     if (is_new_epoch) trace_view_set_baseline(&trace->view, is_first ? body : NULL);
     mem_replace(&trace->worker, worker);
     trace->epoch = epoch;
     trace->count = json_u64_or(body, "count", 0);
-    trace->has_polled_previous = trace->is_waiting = false;
-    trace_view_add_response(&trace->view, body, trace->responded_ms);
+    trace->has_polled_previous = false;
+    trace->is_waiting &= !is_running;
+    trace_view_add_response(&trace->view, body, clock_monotonic_ms());
 }
 
 static void on_response(void *arg, const struct http_response *response)
@@ -194,11 +195,13 @@ static void on_response(void *arg, const struct http_response *response)
 
 static void poll_if_due(struct trace *trace, const struct instance *instance, uint64_t now_ms)
 {
-    const struct worker *worker = inject_runner(instance);
-    if (worker == NULL) {
-        emit_waiting(trace, "not running", view_reason(instance));
-    } else if (trace->call == NULL &&
-               (now_ms >= trace->polled_ms + POLL_INTERVAL_MS || instance->current.epoch != trace->polled_epoch)) {
+    const struct worker *worker = instance->current.worker;
+    bool is_running = inject_runner(instance) != NULL;
+    if (!is_running) emit_waiting(trace, "not running", view_reason(instance));
+    /* An instance that has lost a connection still reports its deliveries. */
+    bool has_trace = is_running || (inspect_is_reachable(worker) && instance->current.epoch == trace->epoch);
+    if (has_trace && trace->call == NULL &&
+        (now_ms >= trace->polled_ms + POLL_INTERVAL_MS || instance->current.epoch != trace->polled_epoch)) {
         trace->polled_ms = now_ms;
         trace->polled_epoch = instance->current.epoch;
         poll_worker(trace, instance, worker, "", on_response);

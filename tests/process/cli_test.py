@@ -699,6 +699,8 @@ def test_every_client_command_explains_connection_and_authorization_errors(tmp_p
             "leader transfer",
             "backup save copy",
             "why filters p0 p.vpl",
+            "tail filters",
+            "state filters",
             "rebalance",
         ]
         listed = re.findall(

@@ -160,14 +160,27 @@ def test_state_pages_through_replicas_and_tail_accounts_for_every_output(cluster
     assert all(output["fields"]["s"] == 2 * int(output["key"][1:]) for output in outputs)
 
 
+def test_replicated_table_is_listed_once_and_binary_outputs_have_fields(cluster):
+    source = """stream Limit = L.from(mq, topic: "limits")
+stream Out = E.from(mq, topic: "in").lookup(Limit, k).emit(k, raw, max: Limit.max).to(mq, topic: "out", payload: raw)"""
+    cluster.publisher.publish("limits", '{"k":"a","max":4}', qos=1, retain=True).wait_for_publish()
+    deploy(cluster, source, replicas=2, partition_key="k")
+    with following(cluster, "tail", "g", "--key", "a") as tail:
+        tail("running on")
+        tail("running on")
+        publish(cluster, [{"k": k, "raw": "\1\2"} for k in "ba"])
+        assert re.fullmatch(r'\S+  Out\[a\] -> mq out  base64:AQI=  \{"k":"a",.*"max":4\}\n', tail("")[0])
+    wait_until(lambda: state(cluster))
+    assert [entry["rows"] for entry in state(cluster)] == [[{"values": {"k": "a", "max": 4}}]]
+
+
 def test_trace_follows_window_results_to_the_response(cluster):
-    may_respond = threading.Event()
+    is_up = threading.Event()
 
     class Hook(http.server.BaseHTTPRequestHandler):
         def do_POST(self):
             body = self.rfile.read(int(self.headers["content-length"]))
-            may_respond.wait()
-            self.send_response(400 if b"bad" in body else 200)
+            self.send_response(503 if not is_up.is_set() else 400 if b"bad" in body else 200)
             self.send_header("content-length", "0")
             self.end_headers()
 
@@ -181,8 +194,11 @@ def test_trace_follows_window_results_to_the_response(cluster):
             trace("running on")
             tail("running on")
             publish(cluster, [{"k": "good"}])
-            assert "W[good] -> hook" in trace("pending after")[-1]
-            may_respond.set()
+            lines = trace("pending after")
+            assert "W[good] -> hook" in lines[-1]
+            if "503 Service" not in "".join(lines):
+                trace("503 Service")
+            is_up.set()
             assert "W[good] -> hook" in trace("delivered after")[-1]
             publish(cluster, [{"k": "bad"}])
             assert re.search(r"refused: .*400.* W\[bad\] -> hook", trace("W[bad]")[-1])

@@ -128,7 +128,7 @@ ONLY_FILES = {
     ("cli", "worker"): {"worker/node.h", "worker/options.def"},
     ("coordinator/sessions", "raft"): {"raft/status.h"},
     ("coordinator", "worker/engine"): {"worker/engine/explanation.h"},
-    ("worker/api", "worker/host"): {"worker/host/host.h"},
+    ("worker/api", "worker/host"): {"worker/host/host.h", "worker/host/host_inspect.h"},
     ("worker/engine", "common/vpl"): {
         "common/vpl/program.h",
         "common/vpl/program_key.h",

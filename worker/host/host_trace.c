@@ -135,9 +135,11 @@ int host_trace(struct host *host, const char *pipeline_id, struct host_trace_cur
     struct instance *instance;
     struct pipeline_slot *slot = host_slot(host, pipeline_id);
     int rc = host_find_running(host, pipeline_id, &instance);
+    /* An active trace continues while a connection is down, to show the pending deliveries. */
+    if (rc == ERR_BUSY && is_active(slot->trace) && slot->instance != NULL && !slot->is_instance_closing) rc = 0;
     if (rc == 0) rc = keep_tracing(slot, clock_monotonic_ms() + IDLE_TIMEOUT_MS);
     if (rc != 0) return rc;
-    instance_counts(instance, &slot->trace->counts);
+    instance_counts(slot->instance, &slot->trace->counts);
     put_trace(slot->trace, after, w);
     return 0;
 }

@@ -6,6 +6,7 @@
 #include "common/base/clock.h"
 #include "common/base/mem.h"
 #include "common/base/topic.h"
+#include "common/catalog/connector_type.h"
 #include "worker/connectors/registry.h"
 #include "worker/host/host_inspect.h"
 #include "worker/host/host_internal.h"
@@ -173,7 +174,8 @@ static void start_sample(struct attempt *attempt)
                                    .on_message = on_message,
                                    .on_done = on_result,
                                    .self = attempt};
-    if (attempt->class->source == NULL || attempt->class->source->load == NULL)
+    if (attempt->class->source == NULL || attempt->class->source->load == NULL ||
+        connector_has_capability(text_of(attempt->class->type), NULL, CONNECTOR_TABLES))
         text_append_format(&attempt->error, "%s connectors have no messages to sample", attempt->class->type);
     else if (!topic_is_filter(filter))
         text_append_cstr(&attempt->error, "topic is not a valid topic filter, such as plant/+/temperature or plant/#");
