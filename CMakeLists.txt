@@ -3,6 +3,7 @@ project(perun VERSION 0.1.0 LANGUAGES C DESCRIPTION "Fault-tolerant complex even
 
 option(PERUN_TESTS "Build the tests" ON)
 option(PERUN_WITH_HTTP "Build the HTTP connector, which needs libcurl" ON)
+option(PERUN_WITH_PAHO "Build the alternative MQTT client that uses Eclipse Paho" ON)
 option(PERUN_WERROR "Treat compiler warnings as errors" OFF)
 option(PERUN_WITH_POSTGRES "Build the PostgreSQL connector, which needs libpq" ON)
 set(PERUN_SANITIZE "" CACHE STRING "Value of -fsanitize=, such as `address,undefined` or `thread`")
@@ -89,7 +90,9 @@ pkg_check_modules(ZLIB REQUIRED IMPORTED_TARGET zlib)
 # Since 10.41, PCRE2 reuses its backtracking memory from one search to the next.
 pkg_check_modules(PCRE2 REQUIRED IMPORTED_TARGET libpcre2-8>=10.41)
 pkg_check_modules(SSL REQUIRED IMPORTED_TARGET libssl)
-find_library(PAHO_LIBRARY paho-mqtt3as REQUIRED)
+if(PERUN_WITH_PAHO)
+  find_library(PAHO_LIBRARY paho-mqtt3as REQUIRED)
+endif()
 
 # ---- Targets ----
 

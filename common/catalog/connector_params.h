@@ -50,7 +50,7 @@ const char *connector_reference_problem(const struct connector_rule *rule, struc
 bool connector_param_is_reference(struct text value);
 
 struct connector_url {
-    bool is_valid, is_tls, is_websocket;
+    bool is_valid, is_tls;
 };
 /* `kind` is CONNECTOR_URL or CONNECTOR_BROKER. */
 struct connector_url connector_url_inspect(struct text value, enum connector_value kind);

@@ -37,16 +37,12 @@ static bool has_tls_conflict(const struct connector_param_source *params, bool h
 
 static bool has_broker_conflict(const struct connector_param_source *params, struct connector_conflict *out)
 {
-    struct text url, client;
+    struct text url;
     bool has_url = params->get(params->self, "url", &url);
     struct connector_url info = has_url ? connector_url_inspect(url, CONNECTOR_BROKER) : (struct connector_url){0};
     if (has_url && has(params, "host")) return set_conflict(out, "host", "omitted when url is set");
     if (has_url && has(params, "port"))
         return set_conflict(out, "port", "specified in the URL, as in mqtt://host:port");
-    bool is_paho = params->get(params->self, "client", &client) &&
-                   (text_is(client, "paho") || connector_param_is_reference(client));
-    if ((info.is_websocket || has(params, "websocket")) && !is_paho)
-        return set_conflict(out, "client", "paho when connecting to the broker over WebSocket");
     return has_tls_conflict(params, info.is_tls, out);
 }
 

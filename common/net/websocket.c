@@ -3,24 +3,18 @@
  * owner. */
 #include "common/net/websocket.h"
 
-#include <openssl/evp.h>
-#include <openssl/sha.h>
-
 #include "common/base/mem.h"
 #include "common/base/url.h"
-#include "common/base/base64.h"
 #include "common/net/http_internal.h"
 #include "common/net/http_tunnel.h"
 #include "common/net/websocket_frame.h"
+#include "common/net/websocket_handshake.h"
 
 #define CLOSE_WAIT_MS 350u /* Time to wait for the peer's Close frame. The deadline timer adds up to 100 ms. */
 #define FLUSH_MS 1000u
 #define PONGS_UNSENT_BYTES_MAX 65536u
 #define KERNEL_BYTES_MAX (64 << 10) /* Requested send buffer size. The kernel doubles it for bookkeeping. */
 #define REASON_BYTES 128
-#define KEY_BYTES 25 /* 16 bytes in base64, plus the terminator. */
-#define ACCEPT_BYTES 29 /* 20 bytes in base64, plus the terminator. */
-#define HANDSHAKE_GUID "258EAFA5-E914-47DA-95CA-C5AB0DC85B11"
 
 enum websocket_state { WS_HANDSHAKE, WS_OPEN, WS_CLOSING, WS_CLOSED };
 
@@ -38,7 +32,7 @@ struct websocket {
     struct bytes_buffer early;
     size_t scanned;
     struct bytes_buffer request; /* The handshake request of a client socket. */
-    char accept[ACCEPT_BYTES]; /* The Sec-WebSocket-Accept value for this handshake. */
+    char accept[WEBSOCKET_ACCEPT_BYTES]; /* The Sec-WebSocket-Accept value for this handshake. */
     unsigned code;
     unsigned http_status;
     char reason[REASON_BYTES];
@@ -148,22 +142,6 @@ static void process_input(struct websocket *ws, struct bytes data)
 }
 
 /* ---- Handshake ---- */
-static void make_accept(const char *key, char out[ACCEPT_BYTES])
-{
-    char joined[KEY_BYTES + sizeof HANDSHAKE_GUID];
-    unsigned char digest[20];
-    int length = snprintf(joined, sizeof joined, "%s" HANDSHAKE_GUID, key);
-    SHA1((const unsigned char *)joined, (size_t)length, digest);
-    EVP_EncodeBlock((unsigned char *)out, digest, sizeof digest);
-}
-
-/* A valid Sec-WebSocket-Key is 16 bytes encoded in base64. */
-static bool is_key(const char *key)
-{
-    OWNED(bytes_buffer) bytes = {0};
-    return key != NULL && strlen(key) == KEY_BYTES - 1 && base64_read(text_of(key), &bytes) == 0 && bytes.length == 16;
-}
-
 bool websocket_is_handshake(const struct http_request *request)
 {
     const struct http_head *head = &request->head;
@@ -171,7 +149,7 @@ bool websocket_is_handshake(const struct http_request *request)
                *version = http_head_value(head, "sec-websocket-version");
     return path != NULL && text_is(request->path, path) && head->method == HTTP_GET && !head->is_http_1_0 &&
            head->length == 0 && http_tunnel_is_requested(request, "websocket") && version != NULL &&
-           strcmp(version, "13") == 0 && is_key(http_head_value(head, "sec-websocket-key"));
+           strcmp(version, "13") == 0 && websocket_is_key(http_head_value(head, "sec-websocket-key"));
 }
 
 static void fail_handshake(struct websocket *ws, unsigned status, const char *reason)
@@ -186,13 +164,9 @@ static void on_handshake_data(struct websocket *ws)
     struct http_head head;
     size_t length;
     if (!http_head_try_read_response(&ws->early, &ws->scanned, &head, &length)) return;
-    const char *accept = head.status == 101 ? http_head_value(&head, "sec-websocket-accept") : NULL;
-    if (head.status != 101) {
-        fail_handshake(ws, head.status,
-                       head.status == 0 ? "the handshake response is not valid HTTP" : "handshake refused");
-    } else if (accept == NULL || strcmp(accept, ws->accept) != 0 ||
-               !http_head_has_token(&head, "upgrade", "websocket")) {
-        fail_handshake(ws, head.status, "the peer does not support WebSocket");
+    const char *problem = websocket_response_problem(&head, ws->accept);
+    if (problem != NULL) {
+        fail_handshake(ws, head.status, problem);
     } else {
         ws->state = WS_OPEN;
         connection_set_deadline(ws->connection, 0);
@@ -293,7 +267,7 @@ struct websocket *websocket_accept(struct http_server *server, struct http_conne
 {
     struct websocket *ws = new_socket(server->loop, handler, false);
     ws->state = WS_OPEN;
-    make_accept(http_head_value(&hc->request->head, "sec-websocket-key"), ws->accept);
+    websocket_make_accept(http_head_value(&hc->request->head, "sec-websocket-key"), ws->accept);
     ws->server = server;
     /* Register the socket before releasing the HTTP connection, so that a closing server never sees a count of 0. */
     http_server_socket_added(server, &ws->server_node);
@@ -318,25 +292,6 @@ void websocket_close_by_server(struct list *server_node)
 }
 
 /* ---- Client side ---- */
-static void append_request(struct websocket *ws, const struct url *url, const struct http_header *headers,
-                           size_t headers_count)
-{
-    uint64_t random[2] = {rng_next(&ws->loop->rng), rng_next(&ws->loop->rng)};
-    char key[KEY_BYTES];
-    EVP_EncodeBlock((unsigned char *)key, (const unsigned char *)random, sizeof random);
-    make_accept(key, ws->accept);
-    OWNED(text_builder) out = {0};
-    text_append_format(
-        &out,
-        "GET %s%s HTTP/1.1\r\nhost: %s\r\nupgrade: websocket\r\nconnection: Upgrade\r\nsec-websocket-version: 13\r\n"
-        "sec-websocket-key: %s\r\n",
-        url->target[0] == '/' ? "" : "/", url->target, url->authority, key);
-    for (size_t i = 0; i < headers_count; i++)
-        text_append_format(&out, "%s: %s\r\n", headers[i].name, headers[i].value);
-    text_append_cstr(&out, "\r\n");
-    bytes_buffer_append(&ws->request, out.data, out.length);
-}
-
 int websocket_connect(struct websocket **out, struct net_loop *loop, const char *url_text,
                       const struct http_header *headers, size_t headers_count, uint32_t timeout_ms,
                       const struct websocket_handler *handler)
@@ -348,7 +303,8 @@ int websocket_connect(struct websocket **out, struct net_loop *loop, const char 
     if (loop->is_stopping) return ERR_CLOSED;
     struct websocket *ws = new_socket(loop, handler, true);
     ws->is_started = true;
-    append_request(ws, &url, headers, headers_count);
+    struct websocket_request request = {url.authority, url.target, headers, headers_count};
+    websocket_request_write(&ws->request, &request, &loop->rng, ws->accept);
     loop_task_init(&ws->task, report_closed, ws);
     ws->connection = connection_new(loop, &socket_events, ws);
     connection_set_deadline(ws->connection, timeout_ms);

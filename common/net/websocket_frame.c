@@ -43,7 +43,8 @@ static bool check_first_bytes(struct websocket_decoder *d)
         return protocol_error(d, 1002, "unexpected continuation frame");
     if (opcode != WEBSOCKET_CONTINUATION && d->is_fragmented)
         return protocol_error(d, 1002, "expected a continuation frame");
-    if (opcode == WEBSOCKET_BINARY) return protocol_error(d, 1003, "only text messages are supported");
+    if (opcode == WEBSOCKET_TEXT && d->is_stream) return protocol_error(d, 1003, "only binary messages are supported");
+    if (opcode == WEBSOCKET_BINARY && !d->is_stream) return protocol_error(d, 1003, "only text messages are supported");
     return true;
 }
 
@@ -61,7 +62,7 @@ static bool read_header(struct websocket_decoder *d)
     d->mask_at = 0;
     d->has_header = true;
     d->control_length = is_control(d->opcode) ? 0 : d->control_length;
-    if (!is_control(d->opcode) && length > d->message_bytes_max - d->message.length)
+    if (!is_control(d->opcode) && !d->is_stream && length > d->message_bytes_max - d->message.length)
         return protocol_error(d, 1009, "message is too big");
     return true;
 }
@@ -117,7 +118,7 @@ static enum websocket_found finish_frame(struct websocket_decoder *d)
     if (d->opcode == WEBSOCKET_PONG) return WEBSOCKET_FOUND_PONG;
     if (d->opcode == WEBSOCKET_CLOSE) return finish_close(d);
     d->is_fragmented = !d->is_final;
-    if (!d->is_final) return WEBSOCKET_FOUND_NOTHING;
+    if (!d->is_final || d->is_stream) return WEBSOCKET_FOUND_NOTHING;
     if (!text_is_utf8(text_slice((const char *)d->message.data, d->message.length))) {
         protocol_error(d, 1007, "text is not UTF-8");
         return WEBSOCKET_FOUND_ERROR;

@@ -29,9 +29,12 @@ enum websocket_found {
     WEBSOCKET_FOUND_ERROR,
 };
 
-struct websocket_decoder { /* Initialize the first two fields and zero the rest. */
+struct websocket_decoder { /* Initialize the first three fields and zero the rest. */
     bool expects_mask; /* True on the server side. */
     size_t message_bytes_max;
+    /* Accepts binary instead of text frames, and appends their data to `message` as it arrives. Message boundaries are
+     * not reported and sizes are not limited. The caller empties `message`. */
+    bool is_stream;
     uint8_t header[14];
     size_t header_length; /* Header bytes received so far. */
     bool has_header;

@@ -8,8 +8,6 @@ import socket
 import threading
 import time
 
-import pytest
-
 from tests.harness.broker import Broker
 from tests.harness.cluster import binary
 from tests.harness.load import new_client
@@ -17,17 +15,16 @@ from tests.harness.process import TIMEOUT_S_MIN, Process
 
 PAIRS = 60
 DELAYED_ACK_S = 0.03
-LONG_ID = "i" * 300  # perun finds Paho's sockets in its trace output. A long client id makes Paho truncate those lines.
 
 
 @contextlib.contextmanager
-def round_trips(folder, name, setting, client):
+def round_trips(folder, name, setting):
     """Starts perun and a broker with `setting`. Yields a function that returns the round-trip time of one event in
     seconds."""
     broker, arrived, subscribed = Broker(folder, name=name), queue.Queue(), threading.Event()
     broker.config.write_text(f"listener {broker.port} 127.0.0.1\nallow_anonymous true\nlog_dest stderr\n{setting}\n")
     broker.start()
-    text = f'connector Mq = mqtt(host: "127.0.0.1", port: {broker.port}, client: "{client}", client_id: "{LONG_ID}")\nstream S = E.from(Mq, topic: "in").to(Mq, topic: "out")\n'
+    text = f'connector Mq = mqtt(host: "127.0.0.1", port: {broker.port})\nstream S = E.from(Mq, topic: "in").to(Mq, topic: "out")\n'
     running = Process(f"run-{name}", [binary(), "run", "-c", text], folder).start()
     running.wait_line("state=running")
     device = new_client("device")
@@ -50,12 +47,11 @@ def round_trips(folder, name, setting, client):
     broker.stop()
 
 
-@pytest.mark.parametrize("client", ["native", "paho"])
-def test_nagle_at_the_broker_adds_no_latency(tmp_path, client):
+def test_nagle_at_the_broker_adds_no_latency(tmp_path):
     """Compares two brokers instead of checking absolute times. Machine load affects both equally, but delayed ACKs
     affect only the default broker."""
-    with round_trips(tmp_path, "stock", "", client) as stock, round_trips(
-        tmp_path, "tuned", "set_tcp_nodelay true", client
+    with round_trips(tmp_path, "stock", "") as stock, round_trips(
+        tmp_path, "tuned", "set_tcp_nodelay true"
     ) as tuned:
         # Measure the second event, which directly follows a PUBACK.
         pairs = [[[through(), through()][1] for through in (stock, tuned)] for _ in range(PAIRS)]

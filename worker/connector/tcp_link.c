@@ -1,4 +1,4 @@
-/* Implements TCP and TLS links on libuv, including the detection of dead peers. */
+/* Implements TCP, TLS and WebSocket links on libuv, including the detection of dead peers. */
 #include "worker/connector/tcp_link.h"
 
 #include <netinet/in.h>
@@ -7,6 +7,8 @@
 #include <sys/socket.h>
 
 #include "common/base/mem.h"
+#include "common/base/url.h"
+#include "common/net/websocket_stream.h"
 #include "worker/connector/tcp_silence.h"
 
 #define READ_BYTES 65536u /* Size of the per-thread read buffer. Link owners must copy incomplete packets. */
@@ -27,7 +29,9 @@ struct tcp_link {
     struct tcp_silence silence;
     uint64_t written_ms;
     struct tls *tls; /* NULL for plain TCP. */
+    struct websocket_stream *websocket; /* May be NULL. */
     struct bytes_buffer out; /* Output for the next flush. */
+    struct bytes_buffer frames; /* Framed output. WebSocket only. */
     struct bytes_buffer wire; /* Encrypted output. TLS only. */
     struct bytes_buffer writing; /* Output owned by the pending uv_write. */
     bool is_writing;
@@ -52,6 +56,8 @@ static void link_free_when_done(struct tcp_link *link)
     bytes_buffer_free(&link->out);
     bytes_buffer_free(&link->writing);
     bytes_buffer_free(&link->wire);
+    bytes_buffer_free(&link->frames);
+    websocket_stream_free(link->websocket);
     tls_free(link->tls);
     if (link->found != NULL) uv_freeaddrinfo(link->found);
     free(link);
@@ -80,6 +86,49 @@ static void on_alloc(uv_handle_t *handle, size_t suggested, uv_buf_t *buffer)
     (void)suggested;
     *buffer = uv_buf_init((char *)read_buffer, READ_BYTES);
 }
+
+/* ---- WebSocket ---- */
+/* Call when the TCP and TLS handshakes are complete. */
+static void link_transport_opened(struct tcp_link *link)
+{
+    if (link->websocket == NULL)
+        link->events->on_open(link->self);
+    else
+        tcp_link_flush(link); /* Sends the handshake request. */
+}
+/* Passes received plaintext to the owner, without its WebSocket framing. */
+static void link_deliver(struct tcp_link *link, struct bytes plain)
+{
+    if (link->websocket == NULL) {
+        link->events->on_bytes(link->self, plain);
+        return;
+    }
+    struct bytes data;
+    bool was_open = websocket_stream_is_open(link->websocket);
+    int rc = websocket_stream_receive(link->websocket, plain, &data);
+    if (!was_open && websocket_stream_is_open(link->websocket)) link->events->on_open(link->self);
+    if (link->events != NULL && data.length > 0) link->events->on_bytes(link->self, data);
+    if (link->events != NULL) tcp_link_flush(link);
+    if (rc == 0) return;
+    link->was_closed = rc == ERR_CLOSED;
+    link_end(link, websocket_stream_error(link->websocket));
+}
+/* Returns the buffer with the plaintext to send. On a WebSocket link, pending output is framed first. */
+static struct bytes_buffer *link_plain(struct tcp_link *link)
+{
+    if (link->websocket == NULL) return &link->out;
+    websocket_stream_write(link->websocket, &link->out, &link->frames);
+    return &link->frames;
+}
+static struct websocket_stream *create_websocket(const struct tcp_link_target *target)
+{
+    OWNED(text_builder) authority = {0};
+    url_append_address(&authority, target->host, target->port);
+    /* The Host header omits the default port (RFC 6455, section 4.1). Signed URLs depend on that. */
+    if (target->port == (target->tls == NULL ? 80 : 443)) *strrchr(text_builder_cstr(&authority), ':') = '\0';
+    return websocket_stream_create(text_builder_cstr(&authority), target->websocket_path, target->websocket_protocol);
+}
+
 /* ---- TLS ---- */
 static const char *tls_reason(const struct tls *tls, int rc)
 {
@@ -96,17 +145,19 @@ static void link_take_tls(struct tcp_link *link, struct bytes data)
     int rc = tls_receive(link->tls, data, &plain, &link->wire);
     bool is_open = tls_is_open(link->tls);
     tcp_link_flush(link);
-    if (is_open && !was_open) link->events->on_open(link->self);
-    if (link->events != NULL && plain.length > 0) link->events->on_bytes(link->self, bytes_buffer_view(&plain));
+    if (is_open && !was_open) link_transport_opened(link);
+    if (link->events != NULL && plain.length > 0) link_deliver(link, bytes_buffer_view(&plain));
+    link->was_closed |= rc == ERR_CLOSED;
     if (link->events != NULL && rc != 0) link_end(link, tls_reason(link->tls, rc));
 }
 /* Returns the buffer to write to the socket. On a TLS link, pending output is encrypted first. */
 static struct bytes_buffer *link_wire(struct tcp_link *link)
 {
-    if (link->tls == NULL) return &link->out;
-    if (link->out.length > 0 && tls_is_open(link->tls)) {
-        int rc = tls_write(link->tls, bytes_buffer_view(&link->out), &link->wire);
-        link->out.length = 0;
+    struct bytes_buffer *plain = link_plain(link);
+    if (link->tls == NULL) return plain;
+    if (plain->length > 0 && tls_is_open(link->tls)) {
+        int rc = tls_write(link->tls, bytes_buffer_view(plain), &link->wire);
+        plain->length = 0;
         (void)rc; /* The next read reports a broken TLS session. */
     }
     return &link->wire;
@@ -118,6 +169,8 @@ static void link_broken(struct tcp_link *link, int error)
     link->was_closed = error == UV_EOF || error == UV_ECONNRESET;
     if (link->tls != NULL && !tls_is_open(link->tls))
         link_end(link, tls_reason(link->tls, ERR_PROTOCOL));
+    else if (link->was_closed && link->websocket != NULL && !websocket_stream_is_open(link->websocket))
+        link_end(link, "WebSocket: the peer closed the connection during the handshake; check the scheme, port and path");
     else
         link_end(link, error == UV_EOF ? "connection closed by peer" : uv_strerror(error));
 }
@@ -160,7 +213,7 @@ static void on_read(uv_stream_t *stream, ssize_t count, const uv_buf_t *buffer)
     if (link->tls != NULL)
         link_take_tls(link, bytes_of(buffer->base, (size_t)count));
     else
-        link->events->on_bytes(link->self, bytes_of(buffer->base, (size_t)count));
+        link_deliver(link, bytes_of(buffer->base, (size_t)count));
     link_acknowledge(link);
 }
 static void link_read(struct tcp_link *link)
@@ -261,7 +314,7 @@ static void on_connected(uv_connect_t *request, int status)
     if (link->tls != NULL)
         link_take_tls(link, bytes_of("", 0));
     else
-        link->events->on_open(link->self);
+        link_transport_opened(link);
 }
 static void on_resolved(uv_getaddrinfo_t *request, int status, struct addrinfo *found)
 {
@@ -314,6 +367,7 @@ struct tcp_link *tcp_link_open(uv_loop_t *loop, const struct tcp_link_target *ta
     link->silence_ms = target->silence_ms;
     link->is_peer_worker = target->is_peer_worker;
     if (target->tls != NULL) link->tls = tls_connect(target->tls, target->host);
+    if (target->websocket_path != NULL) link->websocket = create_websocket(target);
     if (link_connect_numeric(link, target->host, target->port)) return link;
     (void)snprintf(service, sizeof service, "%u", target->port);
     link->is_resolving = uv_getaddrinfo(loop, &link->resolve, on_resolved, target->host, service, &hints) == 0;
@@ -335,7 +389,7 @@ struct bytes_buffer *tcp_link_out(struct tcp_link *link)
 }
 size_t tcp_link_unsent_bytes(const struct tcp_link *link)
 {
-    return link->out.length + link->wire.length + link->writing.length;
+    return link->out.length + link->frames.length + link->wire.length + link->writing.length;
 }
 
 static void on_written(uv_write_t *request, int status)

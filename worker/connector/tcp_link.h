@@ -1,4 +1,4 @@
-/* A TCP or TLS connection with name resolution and buffered writes, independent of the application protocol. A link may
+/* A TCP, TLS or WebSocket connection with name resolution and buffered writes, independent of the application protocol. A link may
  * be used only on the thread of its loop. */
 #pragma once
 
@@ -21,6 +21,9 @@ struct tcp_link_target { /* Borrowed only during tcp_link_open. */
     const char *host;
     uint16_t port;
     struct tls_context *tls; /* NULL for plain TCP. The context may be closed before its links. */
+    /* If not NULL, the link upgrades to WebSocket at this path before on_open, and carries its bytes in binary frames. */
+    const char *websocket_path;
+    const char *websocket_protocol; /* The subprotocol to request. */
     uint32_t silence_ms; /* The link ends if packets stay unacknowledged for this long. 0 uses the kernel default. */
     bool is_peer_worker; /* The peer is a perun worker, which does not wait for TCP ACKs before sending more. */
 };

@@ -607,8 +607,7 @@ static void client_open_link(struct mqtt_client *c)
     c->sent_ms = 0;
     c->read_ms = client_now_ms(c);
     for (uint32_t i = 0; i < c->window; i++) c->positions[i] = UINT64_MAX;
-    struct tcp_link_target target = {
-        .host = c->mqtt.host, .port = c->mqtt.port, .tls = c->tls, .silence_ms = c->mqtt.silence_ms};
+    struct tcp_link_target target = mqtt_link_target(&c->mqtt, c->tls);
     c->link = tcp_link_open(&c->base.options.thread->loop, &target, &link_events, c);
     (void)uv_timer_start(&c->timer, on_timer, c->mqtt.response_timeout_ms, 0);
 }

@@ -26,7 +26,11 @@ static int read_url(struct mqtt_options *o, const char *source, uint16_t *port, 
     o->is_tls = url.is_tls;
     o->host = mem_strdup(url.host);
     if (url.has_port) *port = url.port;
-    if (is_websocket) o->websocket_path = mem_strdup(has_path ? url.target : "/mqtt");
+    if (is_websocket) {
+        struct text_builder path = {0};
+        text_append_format(&path, "%s%s", url.target[0] == '/' ? "" : "/mqtt", url.target);
+        o->websocket_path = text_builder_take(&path);
+    }
     if (url.has_user) o->url_username = mem_strdup(url.username);
     if (url.has_user && url.password[0] != '\0') o->url_password = mem_strdup(url.password);
     return 0;
@@ -52,7 +56,7 @@ static int read_websocket(struct mqtt_options *o, const struct connector_params 
 {
     const char *path = connector_param(params, "websocket", NULL);
     if (path != NULL) mem_replace(&o->websocket_path, path);
-    if (o->websocket_path == NULL || o->websocket_path[0] == '/') return 0;
+    if (o->websocket_path == NULL || (o->websocket_path[0] == '/' && strpbrk(o->websocket_path, " \t\r\n") == NULL)) return 0;
     text_append_cstr(why, "parameter websocket must be a path such as /mqtt");
     return ERR_INVALID;
 }
@@ -125,6 +129,10 @@ void mqtt_options_free(struct mqtt_options *options)
     free(options->url_username);
     free(options->url_password);
     options->host = options->address = options->websocket_path = options->url_username = options->url_password = NULL;
+}
+struct tcp_link_target mqtt_link_target(const struct mqtt_options *options, struct tls_context *tls)
+{
+    return (struct tcp_link_target){.host = options->host, .port = options->port, .tls = tls, .websocket_path = options->websocket_path, .websocket_protocol = "mqtt", .silence_ms = options->silence_ms};
 }
 void mqtt_append_broker(struct text_builder *out, const struct mqtt_options *options)
 {

@@ -48,11 +48,6 @@ static void on_timer(uv_timer_t *timer)
 static void on_open(void *self)
 {
     struct mqtt_probe *probe = self;
-    /* The probe does not implement WebSocket, so an accepted connection counts as success. */
-    if (probe->mqtt.websocket_path != NULL) {
-        probe_finish(probe, NULL);
-        return;
-    }
     mqtt_connect_write(tcp_link_out(probe->link),
                        &(struct mqtt_connect){.client_id = probe->client_id,
                                               .username = probe->mqtt.username,
@@ -122,8 +117,7 @@ static void probe_connect(struct mqtt_probe *probe)
         .on_open = on_open, .on_bytes = on_bytes, .on_drained = on_drained, .on_end = on_end};
     probe->has_sent_connect = false;
     probe->rx.length = 0;
-    struct tcp_link_target target = {
-        .host = probe->mqtt.host, .port = probe->mqtt.port, .tls = probe->tls, .silence_ms = probe->mqtt.silence_ms};
+    struct tcp_link_target target = mqtt_link_target(&probe->mqtt, probe->tls);
     probe->link = tcp_link_open(probe->timer.loop, &target, &events, probe);
 }
 

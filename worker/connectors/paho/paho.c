@@ -44,7 +44,6 @@ struct paho {
     bool is_v5; /* The next attempt uses MQTT 5. */
     bool is_final_connection_up;
     bool was_full;
-    bool has_sent; /* A packet was sent during this wake-up, so no separate TCP ACK is needed. */
     enum connection_close how;
     uint32_t window;
     struct thread_task wake;
@@ -116,7 +115,6 @@ static enum paho_send paho_send_one(struct paho *paho, struct outbox_item *item)
         return PAHO_SEND_NEVER;
     }
     enum paho_send sent = paho_link_send(&paho->link, item);
-    paho->has_sent |= sent == PAHO_SENT;
     if (sent == PAHO_SENT)
         publish_limits_on_sent(&paho->publish_limits, item, bytes, verdict == PUBLISH_LIMITS_SEND_ALONE,
                                paho_now_ms(paho));
@@ -213,8 +211,6 @@ static void paho_interrupted(struct paho *paho)
 /* ---- Link events ---- */
 static void paho_on_connected(struct paho *paho, const struct paho_event *event)
 {
-    paho_link_end_attempt(&paho->link);
-    paho->link.socket = event->socket;
     paho->window = paho->mqtt.window;
     if (event->receive_max > 0 && event->receive_max < paho->window) paho->window = event->receive_max;
     publish_limits_on_up(&paho->publish_limits, &event->limits, paho_now_ms(paho));
@@ -287,7 +283,7 @@ static void paho_diagnose_tls(struct paho *paho)
         return;
     }
     paho_link_down(paho);
-    struct tcp_link_target target = {.host = o->host, .port = o->port, .tls = tls, .silence_ms = o->silence_ms};
+    struct tcp_link_target target = mqtt_link_target(o, tls);
     paho->diagnosis_link = tcp_link_open(&paho->base.options.thread->loop, &target, &diagnosis_events, paho);
     tls_context_close(tls);
     (void)uv_timer_start(&paho->timer, on_diagnosis_timer, TLS_DIAGNOSIS_MS, 0);
@@ -530,7 +526,6 @@ static void on_wake(struct thread_task *task)
     /* Check before handling events, which may close the connection and post the final wake-up. */
     bool is_last = paho->phase == PHASE_CLOSED;
     atomic_store(&paho->is_awake, is_last); /* Prevent further wake-ups while the connection is being freed. */
-    paho->has_sent = false;
     paho_drain_events(paho);
     if (is_last) uv_close((uv_handle_t *)&paho->timer, on_timer_closed);
     if (paho->phase == PHASE_CLOSED) return;
@@ -540,7 +535,6 @@ static void on_wake(struct thread_task *task)
         paho->base.options.events->on_capacity(paho->base.options.self);
     }
     paho_drain_messages(paho);
-    if (!paho->has_sent) paho_link_acknowledge(&paho->link);
     paho_close_step(paho);
 }
 static void on_drain_timer(uv_timer_t *timer)

@@ -1,27 +1,16 @@
 /* Paho handles and callbacks. This file works around the following behavior of the library:
- * - Destroying the last handle blocks until Paho's threads exit. The process therefore keeps one idle handle, which
- *   also serves to wake the receive thread.
+ * - Destroying the last handle blocks until Paho's threads exit. The process therefore keeps one unused handle.
  * - Destroying a handle traverses a list that a concurrent send may modify. A mutex therefore serializes calls into
  *   Paho.
  * - With MQTT 3.1.1, Paho delivers a QoS 2 message only after acknowledging it, so a disconnect could lose the message.
  *   Subscriptions use at most QoS 1 with that version.
- * - Paho leaves Nagle's algorithm enabled and exposes its sockets only in trace output. The trace is parsed while
- *   connecting in order to set TCP_NODELAY.
  * - A reused handle keeps part of its state across a reconnect. Each attempt therefore uses a new handle, and the
  *   outbox handles resending. */
 #include "worker/connectors/paho/paho_link.h"
 
 #include <MQTTAsync.h>
-#include <arpa/inet.h>
-#include <netinet/in.h>
-#include <netinet/tcp.h>
-#include <poll.h>
 #include <pthread.h>
-#include <signal.h>
 #include <stdio.h>
-#include <sys/socket.h>
-#include <time.h>
-#include <unistd.h>
 
 #include "common/base/clock.h"
 #include "common/base/mem.h"
@@ -33,108 +22,9 @@
 #define SLOT_NONE UINT32_MAX
 /* Limit on queued inputs. Backpressure is impossible, because Paho acknowledges automatically. */
 #define WAITING_BYTES_MAX (64u << 20)
-#define BUSY_PAUSE_MS 2
-#define IDLE_PAUSE_MS 700 /* Must be below the 1 s idle time after which Paho's receive thread sleeps. */
-#define ACCEPT_TIMEOUT_MS 10000
 
 static pthread_mutex_t calls_lock = PTHREAD_MUTEX_INITIALIZER; /* Never acquired in a callback. */
 static MQTTAsync idle_handle;
-
-/* ---- Waker thread ---- */
-/* The waker keeps Paho's receive thread responsive. That thread polls a fixed set of sockets for up to 1 s and sleeps
- * for another 100 ms when idle, which would delay new connections. The waker interrupts the poll by sending two bytes
- * on a loopback connection. */
-static pthread_mutex_t waker_lock = PTHREAD_MUTEX_INITIALIZER; /* Protects waker_attempts. */
-static pthread_cond_t waker_changed = PTHREAD_COND_INITIALIZER;
-static unsigned waker_attempts;
-
-/* Until waker_end, wakes the receive thread every 2 ms and enables packet tracing for on_trace. Thread-safe. */
-static void waker_begin(void)
-{
-    (void)pthread_mutex_lock(&waker_lock);
-    if (waker_attempts++ == 0) {
-        MQTTAsync_setTraceLevel(MQTTASYNC_TRACE_PROTOCOL);
-        (void)pthread_cond_signal(&waker_changed);
-    }
-    (void)pthread_mutex_unlock(&waker_lock);
-}
-static void waker_end(void)
-{
-    (void)pthread_mutex_lock(&waker_lock);
-    if (--waker_attempts == 0) MQTTAsync_setTraceLevel(MQTTASYNC_TRACE_FATAL);
-    (void)pthread_mutex_unlock(&waker_lock);
-}
-static void waker_pause(void)
-{
-    struct timespec until;
-    (void)pthread_mutex_lock(&waker_lock);
-    (void)clock_gettime(CLOCK_REALTIME, &until);
-    until.tv_nsec += (waker_attempts > 0 ? BUSY_PAUSE_MS : IDLE_PAUSE_MS) * 1000000L;
-    until.tv_sec += until.tv_nsec / 1000000000L;
-    until.tv_nsec %= 1000000000L;
-    (void)pthread_cond_timedwait(&waker_changed, &waker_lock, &until);
-    (void)pthread_mutex_unlock(&waker_lock);
-}
-static int waker_accept(int listener)
-{
-    struct pollfd poller = {.fd = listener, .events = POLLIN};
-    int fd =
-        poll(&poller, 1, ACCEPT_TIMEOUT_MS) == 1 ? accept4(listener, NULL, NULL, SOCK_CLOEXEC | SOCK_NONBLOCK) : -1;
-    (void)close(listener);
-    return fd;
-}
-/* A minimal broker that accepts one connection, sends CONNACK and then sends PINGRESP periodically. */
-static void *waker_main(void *arg)
-{
-    static const uint8_t connack[] = {0x20, 2, 0, 0}, pingresp[] = {0xD0, 0};
-    uint8_t ignored[256];
-    int fd = waker_accept((int)(intptr_t)arg);
-    bool is_open = fd >= 0 && send(fd, connack, sizeof connack, MSG_NOSIGNAL) > 0;
-    while (is_open) {
-        waker_pause();
-        while (recv(fd, ignored, sizeof ignored, 0) > 0) {
-        }
-        is_open = send(fd, pingresp, sizeof pingresp, MSG_NOSIGNAL) > 0;
-    }
-    if (fd >= 0) (void)close(fd);
-    return NULL;
-}
-static int listen_on_loopback(uint16_t *port)
-{
-    struct sockaddr_in address = {.sin_family = AF_INET};
-    socklen_t length = sizeof address;
-    address.sin_addr.s_addr = htonl(INADDR_LOOPBACK);
-    int fd = socket(AF_INET, SOCK_STREAM | SOCK_CLOEXEC, 0);
-    if (fd < 0) return -1;
-    if (bind(fd, (struct sockaddr *)&address, length) != 0 || listen(fd, 1) != 0 ||
-        getsockname(fd, (struct sockaddr *)&address, &length) != 0) {
-        (void)close(fd);
-        return -1;
-    }
-    *port = ntohs(address.sin_port);
-    return fd;
-}
-/* Starts the waker and returns the loopback port for the idle handle. Returns 0 on failure, which only makes connecting
- * slower. */
-static uint16_t waker_start(void)
-{
-    pthread_t thread;
-    pthread_attr_t attributes;
-    sigset_t all, before;
-    uint16_t port = 0;
-    int listener = listen_on_loopback(&port);
-    if (listener < 0) return 0;
-    (void)sigfillset(&all);
-    (void)pthread_sigmask(SIG_BLOCK, &all, &before);
-    (void)pthread_attr_init(&attributes);
-    (void)pthread_attr_setdetachstate(&attributes, PTHREAD_CREATE_DETACHED);
-    int rc = pthread_create(&thread, &attributes, waker_main, (void *)(intptr_t)listener);
-    (void)pthread_attr_destroy(&attributes);
-    (void)pthread_sigmask(SIG_SETMASK, &before, NULL);
-    if (rc == 0) return port;
-    (void)close(listener);
-    return 0;
-}
 
 /* ---- Callbacks on Paho's threads ---- */
 static void push_event(struct paho_link *link, const struct paho_event *event)
@@ -195,30 +85,9 @@ static void on_disconnect_packet(void *context, MQTTProperties *properties, enum
     (void)properties;
     push_event(context, &(struct paho_event){.kind = PAHO_LOST, .code = (int)reason});
 }
-static _Thread_local int connack_socket = -1;
-
-/* Extracts the socket from a trace line. The last line on a thread before on_connected is "DATE TIME SOCKET CLIENT <-
- * CONNACK rc: 0". Paho truncates long lines, so only the start is parsed. */
-static void on_trace(enum MQTTASYNC_TRACE_LEVELS level, char *line)
-{
-    int socket;
-    if (level == MQTTASYNC_TRACE_PROTOCOL && sscanf(line, "%*s %*s %9d", &socket) == 1) connack_socket = socket;
-}
-static void socket_switch_on(int socket, int option)
-{
-    if (socket >= 0) (void)setsockopt(socket, IPPROTO_TCP, option, &(int){1}, sizeof(int));
-}
-static int connack_socket_without_delay(void)
-{
-    int socket = connack_socket;
-    connack_socket = -1;
-    socket_switch_on(socket, TCP_NODELAY);
-    return socket;
-}
 static void on_connected(void *context, MQTTAsync_successData *data)
 {
     push_event(context, &(struct paho_event){.kind = PAHO_CONNECTED,
-                                             .socket = connack_socket_without_delay(),
                                              .has_session = data->alt.connect.sessionPresent != 0,
                                              .limits = {UINT32_MAX, 2, true, false}});
 }
@@ -232,7 +101,6 @@ static void on_connected5(void *context, MQTTAsync_successData5 *data)
     push_event(context,
                &(struct paho_event){
                    .kind = PAHO_CONNECTED,
-                   .socket = connack_socket_without_delay(),
                    .has_session = data->alt.connect.sessionPresent != 0,
                    .has_subscription_ids =
                        property_of(&data->properties, MQTTPROPERTY_CODE_SUBSCRIPTION_IDENTIFIERS_AVAILABLE, 1) != 0,
@@ -339,26 +207,12 @@ static void on_publish_failed5(void *context, MQTTAsync_failureData5 *data)
     published(context, PAHO_PUBLISH_FAILED, data == NULL ? 0 : (int)data->reasonCode);
 }
 
-static int on_idle_message(void *context, char *topic, int topic_length, MQTTAsync_message *message)
-{
-    (void)context;
-    (void)topic_length;
-    MQTTAsync_freeMessage(&message);
-    MQTTAsync_free(topic);
-    return 1;
-}
-static void on_idle_lost(void *context, char *cause)
-{
-    (void)context; /* Losing the idle connection only delays new connections by about 1 s. */
-    (void)cause;
-}
-
 /* ---- Functions for the data thread ---- */
 void paho_link_init(struct paho_link *link, struct connection_stats *stats, uint32_t window,
                     void (*wake)(struct paho_link *link))
 {
     *link =
-        (struct paho_link){.socket = -1, .slots_count = window, .slot_free = SLOT_NONE, .stats = stats, .wake = wake};
+        (struct paho_link){.slots_count = window, .slot_free = SLOT_NONE, .stats = stats, .wake = wake};
     paho_queue_init(&link->messages);
     paho_queue_init(&link->events);
 }
@@ -368,23 +222,6 @@ void paho_link_free(struct paho_link *link)
     paho_queue_free(&link->messages);
     paho_queue_free(&link->events);
     free(link->slots);
-}
-static void idle_handle_open(void)
-{
-    MQTTAsync_createOptions options = MQTTAsync_createOptions_initializer;
-    MQTTAsync_connectOptions connect = MQTTAsync_connectOptions_initializer;
-    char uri[64];
-    if (idle_handle != NULL) return;
-    MQTTAsync_setTraceCallback(on_trace);
-    uint16_t port = waker_start();
-    (void)snprintf(uri, sizeof uri, "tcp://127.0.0.1:%u", port == 0 ? 1 : port);
-    options.MQTTVersion = connect.MQTTVersion = MQTTVERSION_3_1_1;
-    connect.keepAliveInterval = 0;
-    if (MQTTAsync_createWithOptions(&idle_handle, uri, "perun-idle", MQTTCLIENT_PERSISTENCE_NONE, NULL, &options) !=
-        MQTTASYNC_SUCCESS)
-        return;
-    (void)MQTTAsync_setCallbacks(idle_handle, NULL, on_idle_lost, on_idle_message, NULL);
-    if (port != 0) (void)MQTTAsync_connect(idle_handle, &connect);
 }
 static void append_uri(struct text_builder *uri, const struct mqtt_options *mqtt)
 {
@@ -401,9 +238,9 @@ static int handle_create(struct paho_link *link, const struct paho_connect *conn
     /* Never reached, because the send window is smaller. */
     options.maxBufferedMessages = (int)link->slots_count * 2 + 16;
     options.restoreMessages = 0;
-    idle_handle_open();
     OWNED(text_builder) uri = {0};
     append_uri(&uri, connect->mqtt);
+    if (idle_handle == NULL) (void)MQTTAsync_create(&idle_handle, "unused", "unused", MQTTCLIENT_PERSISTENCE_NONE, NULL);
     int rc = MQTTAsync_createWithOptions(&link->handle, text_builder_cstr(&uri), connect->client_id,
                                          MQTTCLIENT_PERSISTENCE_NONE, NULL, &options);
     if (rc != MQTTASYNC_SUCCESS) {
@@ -464,8 +301,6 @@ static int handle_connect(struct paho_link *link, const struct paho_connect *con
 void paho_link_connect(struct paho_link *link, const struct paho_connect *connect)
 {
     INVARIANT(link->handle == NULL);
-    link->is_attempting = true;
-    waker_begin();
     (void)pthread_mutex_lock(&calls_lock);
     int rc = handle_create(link, connect);
     if (rc == MQTTASYNC_SUCCESS) rc = handle_connect(link, connect);
@@ -475,26 +310,14 @@ void paho_link_connect(struct paho_link *link, const struct paho_connect *connec
     paho_link_destroy(link); /* Stop the callbacks first, because the event queue allows only one producer. */
     connect_failed(link, rc, text);
 }
-void paho_link_end_attempt(struct paho_link *link)
-{
-    if (link->is_attempting) waker_end();
-    link->is_attempting = false;
-}
 void paho_link_destroy(struct paho_link *link)
 {
-    paho_link_end_attempt(link);
     if (link->handle == NULL) return;
     (void)pthread_mutex_lock(&calls_lock);
     MQTTAsync_destroy(&link->handle);
     (void)pthread_mutex_unlock(&calls_lock);
     link->handle = NULL;
-    link->socket = -1;
     link->generation++;
-}
-void paho_link_acknowledge(const struct paho_link *link)
-{
-    /* Harmless even if Paho has closed the socket and the descriptor was reused. */
-    socket_switch_on(link->socket, TCP_QUICKACK);
 }
 int paho_link_subscribe(struct paho_link *link, const struct connection_filter *filters, size_t count,
                         uint32_t subscription)

@@ -13,7 +13,7 @@
 #include "worker/connectors/paho/paho_queue.h"
 
 enum paho_kind {
-    PAHO_CONNECTED, /* Sets socket, has_session, receive_max, limits and has_subscription_ids. */
+    PAHO_CONNECTED, /* Sets has_session, receive_max, limits and has_subscription_ids. */
     PAHO_CONNECT_FAILED, /* Sets code and text. */
     PAHO_LOST, /* `code` is the DISCONNECT reason, or 0 if there was no DISCONNECT packet. */
     PAHO_SUBSCRIBED, /* `code` is 0 on success. Otherwise `code` and `filter` describe the first rejected filter. */
@@ -26,7 +26,6 @@ struct paho_event {
     enum paho_kind kind;
     uint32_t generation; /* The event is stale if this differs from paho_link.generation. */
     int code;
-    int socket;
     uint32_t slot;
     uint32_t filter;
     uint32_t receive_max; /* 0 if not announced. */
@@ -51,10 +50,8 @@ struct paho_slot { /* The callback context of a publication in flight. */
 };
 struct paho_link {
     void *handle; /* MQTTAsync, or NULL */
-    int socket; /* The socket reported by PAHO_CONNECTED, or -1 if unknown. */
     uint32_t generation; /* Changes only while there is no handle. */
     bool is_v5; /* The handle uses MQTT 5. */
-    bool is_attempting; /* True from paho_link_connect until paho_link_end_attempt. */
     uint32_t subscribing_count;
     struct paho_queue messages;
     struct paho_queue events;
@@ -76,11 +73,8 @@ void paho_link_init(struct paho_link *link, struct connection_stats *stats, uint
 void paho_link_free(struct paho_link *link); /* The handle must already be destroyed. */
 /* Creates a handle and starts one attempt, which always results in PAHO_CONNECTED or PAHO_CONNECT_FAILED. */
 void paho_link_connect(struct paho_link *link, const struct paho_connect *connect);
-void paho_link_end_attempt(struct paho_link *link); /* Call when the attempt has succeeded or failed. */
 /* Destroys the handle, sending DISCONNECT if connected. No callback runs afterwards. Queued records are preserved. */
 void paho_link_destroy(struct paho_link *link);
-/* Forces an immediate TCP ACK. See link_acknowledge in tcp_link.c. */
-void paho_link_acknowledge(const struct paho_link *link);
 /* `subscription` is the subscription identifier, or 0. Returns 0 or a Paho error code. PAHO_SUBSCRIBED follows only on
  * success. */
 MUST_CHECK int paho_link_subscribe(struct paho_link *link, const struct connection_filter *filters, size_t count,

@@ -39,19 +39,19 @@ TEST(mqtt_options_have_the_documented_defaults)
     CHECK_INT(o.port, 18830);
     CHECK(o.is_tls && o.websocket_path == NULL);
     mqtt_options_free(&o);
-    CHECK_INT(read_options(&o, OPTIONS("url", "ws://b3:9001/a/b", "client", "paho"), &why), 0);
+    CHECK_INT(read_options(&o, OPTIONS("url", "ws://b3:9001/a/b"), &why), 0);
     CHECK_STR(o.host, "b3");
     CHECK_INT(o.port, 9001);
     CHECK_STR(o.websocket_path, "/a/b");
     CHECK_STR(o.address, "websocket b3:9001");
     CHECK(!o.is_tls);
     mqtt_options_free(&o);
-    CHECK_INT(read_options(&o, OPTIONS("url", "wss://b4", "client", "paho"), &why), 0);
+    CHECK_INT(read_options(&o, OPTIONS("url", "wss://b4"), &why), 0);
     CHECK_INT(o.port, 443);
     CHECK_STR(o.websocket_path, "/mqtt");
     CHECK(o.is_tls);
     mqtt_options_free(&o);
-    CHECK_INT(read_options(&o, OPTIONS("host", "b5", "websocket", "/x", "client", "paho"), &why), 0);
+    CHECK_INT(read_options(&o, OPTIONS("host", "b5", "websocket", "/x"), &why), 0);
     CHECK_INT(o.port, 80);
     mqtt_options_free(&o);
     text_builder_free(&why);
@@ -85,6 +85,7 @@ TEST(mqtt_option_errors_name_the_parameter)
         {"tls", "maybe", "parameter tls must be true or false"},
         {"silence_ms", "600001", "parameter silence_ms must be a number from 0 to 600000"},
         {"response_timeout_ms", "99", "parameter response_timeout_ms must be a number from 100 to 600000"},
+        {"websocket", "/a\r\nx: y", "parameter websocket must be a path such as /mqtt"},
         {"websocket", "mqtt", "parameter websocket must be a path such as /mqtt"},
         {"keepalive", "70000", "parameter keepalive must be a number from 1 to 65535"},
     };

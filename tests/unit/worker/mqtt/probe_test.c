@@ -36,8 +36,6 @@ static const char *probe_with_timeout(uint32_t timeout_ms, uint16_t port, const 
     (void)snprintf(number, sizeof number, "%u", port);
     int rc = connector_params_add(&params, TEXT("host"), TEXT("127.0.0.1"), NULL, &why);
     if (rc == 0) rc = connector_params_add(&params, TEXT("port"), text_of(number), NULL, &why);
-    /* Only the Paho client supports WebSocket. */
-    if (rc == 0) rc = connector_params_add(&params, TEXT("client"), TEXT("paho"), NULL, &why);
     if (rc == 0 && param != NULL) rc = connector_params_add(&params, text_of(param), text_of(value), NULL, &why);
     INVARIANT(rc == 0 && uv_loop_init(&loop) == 0);
     probe_result = (struct probe_result){0};
@@ -112,7 +110,6 @@ TEST(probe_fails_if_the_port_only_listens)
     INVARIANT(bind(listener, (struct sockaddr *)&address, sizeof address) == 0 && listen(listener, 16) == 0);
     INVARIANT(getsockname(listener, (struct sockaddr *)&address, &length) == 0);
     CHECK(strstr(probe_with_timeout(SHORT_TIMEOUT_MS, ntohs(address.sin_port), NULL, NULL), ": no response") != NULL);
-    /* For WebSocket, the probe checks only that the port accepts connections. */
-    CHECK_STR(run_probe(ntohs(address.sin_port), "websocket", "/mqtt"), "");
+    CHECK(strstr(probe_with_timeout(SHORT_TIMEOUT_MS, ntohs(address.sin_port), "websocket", "/mqtt"), ": no response") != NULL);
     (void)close(listener);
 }

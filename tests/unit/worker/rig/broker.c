@@ -27,6 +27,8 @@
 #define MACHINE "x86_64"
 #endif
 
+bool broker_uses_websocket;
+
 static int connect_to(uint16_t port)
 {
     struct sockaddr_in address = {.sin_family = AF_INET, .sin_port = htons(port)};
@@ -39,7 +41,7 @@ static int connect_to(uint16_t port)
     (void)close(fd);
     return -1;
 }
-static void broker_write_config(const struct broker *broker, const char *settings)
+static void broker_write_config(struct broker *broker, const char *settings)
 {
     char path[128];
     (void)snprintf(path, sizeof path, "%s/mosquitto.conf", broker->directory);
@@ -47,8 +49,12 @@ static void broker_write_config(const struct broker *broker, const char *setting
     INVARIANT(file != NULL);
     (void)fprintf(file,
                   "user %s\nlog_dest none\nmax_queued_messages 1000000\nmax_inflight_messages 1000\n"
-                  "set_tcp_nodelay true\npersistence true\npersistence_location %s/\nlistener %u 127.0.0.1\n%s",
-                  geteuid() == 0 ? "root" : "mosquitto", broker->directory, broker->port, settings);
+                  "set_tcp_nodelay true\npersistence true\npersistence_location %s/\nlistener %u 127.0.0.1\n%s%s",
+                  geteuid() == 0 ? "root" : "mosquitto", broker->directory, broker->port, broker_uses_websocket ? "protocol websockets\n" : "", settings);
+    if (broker_uses_websocket && broker->plain_port == 0) {
+        broker->plain_port = test_port();
+        (void)fprintf(file, "listener %u 127.0.0.1\n", broker->plain_port);
+    }
     (void)fclose(file);
 }
 static _Noreturn void broker_abort(const struct broker *broker, const char *awaited, int status)
@@ -317,7 +323,7 @@ bool peer_connect(struct peer *peer, const struct broker *broker, const char *cl
 {
     struct bytes_buffer body = {0};
     static const uint8_t rest[] = {4, 2, 0, 0}; /* Protocol level 4, clean session, no keepalive. */
-    *peer = (struct peer){.fd = connect_to(broker->port), .next_id = 1};
+    *peer = (struct peer){.fd = connect_to(broker->plain_port != 0 ? broker->plain_port : broker->port), .next_id = 1};
     if (peer->fd < 0) return false;
     append_text(&body, "MQTT");
     bytes_buffer_append(&body, rest, sizeof rest);

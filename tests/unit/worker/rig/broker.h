@@ -9,9 +9,10 @@
 #include "common/base/text.h"
 
 /* ---- Broker ---- */
+extern bool broker_uses_websocket; /* If set, `port` of new brokers and the connectors of rig_start() use WebSocket. */
 struct broker {
     uint16_t port;
-    uint16_t plain_port; /* Additional port without TLS. Set only for TLS brokers. */
+    uint16_t plain_port; /* Additional plain TCP port. Set only for TLS and WebSocket brokers. */
     pid_t pid; /* 0 if the broker is not running. */
     char directory[64]; /* Temporary directory for the configuration and persistent sessions. */
 };

@@ -9,7 +9,7 @@
 #include "tests/unit/loop_until.h"
 #include "tests/unit/test.h"
 
-const char *rig_client = "paho";
+const char *rig_client = "native";
 
 static void on_state(void *self, const struct run_report *report, bool needs_confirm)
 {
@@ -124,9 +124,10 @@ void rig_close(struct rig *rig)
 int rig_start(struct rig *rig, const struct rig_start *start)
 {
     char port[8], sink_port[8];
-    struct named_text params[14] = {{"host", "127.0.0.1"}, {"port", port}, {"client", rig_client}};
+    struct named_text params[15] = {{"host", "127.0.0.1"}, {"port", port}, {"client", rig_client}};
     uint32_t count = 3;
     (void)snprintf(port, sizeof port, "%u", start->broker == NULL ? 1 : start->broker->port);
+    if (broker_uses_websocket) params[count++] = (struct named_text){"websocket", "/mqtt"};
     if (start->username != NULL) params[count++] = (struct named_text){"username", start->username};
     if (start->password != NULL) params[count++] = (struct named_text){"password", start->password};
     if (start->version != NULL) params[count++] = (struct named_text){"version", start->version};
@@ -140,8 +141,9 @@ int rig_start(struct rig *rig, const struct rig_start *start)
         params[count++] = (struct named_text){"ca_file", start->ca_file};
     }
     (void)snprintf(sink_port, sizeof sink_port, "%u", start->sink == NULL ? 1 : start->sink->port);
-    struct named_text sink_params[7] = {{"host", "127.0.0.1"}, {"port", sink_port}, {"client", rig_client}};
+    struct named_text sink_params[8] = {{"host", "127.0.0.1"}, {"port", sink_port}, {"client", rig_client}};
     uint32_t sink_count = 3;
+    if (broker_uses_websocket) sink_params[sink_count++] = (struct named_text){"websocket", "/mqtt"};
     if (start->version != NULL) sink_params[sink_count++] = (struct named_text){"version", start->version};
     if (start->response_timeout_ms != NULL)
         sink_params[sink_count++] = (struct named_text){"response_timeout_ms", start->response_timeout_ms};

@@ -7,19 +7,21 @@
 #include "tests/unit/worker/rig/broker.h"
 #include "worker/host/host.h"
 
+#define TEST_VARIANT(name, label, client, is_websocket) \
+    TEST(name##_by_##label) \
+    { \
+        rig_client = client; \
+        broker_uses_websocket = is_websocket; \
+        each_##name(); \
+        rig_client = "native"; \
+        broker_uses_websocket = false; \
+    }
 /* Defines a test that runs once with the Paho client and once with the native client. */
 #define TEST_EACH_CLIENT(name) \
     static void each_##name(void); \
-    TEST(name##_by_paho) \
-    { \
-        rig_client = "paho"; \
-        each_##name(); \
-    } \
-    TEST(name##_by_native) \
-    { \
-        rig_client = "native"; \
-        each_##name(); \
-    } \
+    TEST_VARIANT(name, paho, "paho", false) \
+    TEST_VARIANT(name, native, "native", false) \
+    TEST_VARIANT(name, websocket, "native", true) \
     static void each_##name(void)
 extern const char *rig_client; /* The MQTT client that rig_start() uses, either "paho" or "native". */
 
