@@ -32,6 +32,7 @@ nav:
       - how-to/aggregate.md
       - how-to/alarms.md
       - how-to/detect-patterns.md
+      - how-to/home-assistant.md
       - how-to/test-rules.md
       - how-to/backtest.md
       - how-to/from-sql.md

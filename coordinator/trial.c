@@ -61,6 +61,7 @@ static void run_message(struct run *run, const struct program *program, const st
 {
     struct pipeline_result result = {.outcome = PIPELINE_UNROUTED, .reason = EXPLANATION_NO_SOURCE};
     bool is_delivered = false;
+    pipeline_set_metadata(run->pipeline, &message->metadata);
     for (uint32_t c = 0; c < program->connectors_count; c++) {
         if (!pipeline_is_subscribed(run->pipeline, c, message->topic)) continue;
         is_delivered = true;

@@ -1096,6 +1096,8 @@ schemas:
       topic: string
       payload: string
       truncated: boolean
+      retained: boolean
+      headers: string
       outcome: [{enum: [out, filtered, skip, buffered, rejected, failed]}, "null"]
       operator: [integer, "null"]
       rule: string

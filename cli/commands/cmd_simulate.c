@@ -417,7 +417,9 @@ static void run_event(struct simulation *s, struct arena *arena, const struct re
     if (UNLIKELY(event->offset_ms != EVENT_NO_TIME)) advance(s, s->start_ms + event->offset_ms);
     if (s->input->has_arrival_times) advance(s, event->time_ms);
     if (event->topic.length > 0) {
+        pipeline_set_metadata(s->file.pipeline, &event->metadata);
         input_on_topic(s, event->topic, event_payload(arena, event));
+        pipeline_set_metadata(s->file.pipeline, NULL);
         return;
     }
     if (event->type.length > 0)

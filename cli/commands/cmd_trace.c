@@ -204,8 +204,12 @@ static void add_input(const struct traced *traced, const struct json *input)
                  topic_at = before + OUTCOME_COLUMNS + 2;
     if (isatty(STDOUT_FILENO)) screen_size(&rows, &columns);
     text_append_format(&message, "%s%s%s", outcome_labels[outcome], *text == '\0' ? "" : ": ", text);
-    text_append_format(&rest, "%s%s%s%s", json_text_or(input, "topic", ""), payload == NULL ? "" : "  ",
-                       payload == NULL ? "" : payload, json_bool_or(input, "truncated", false) ? "..." : "");
+    text_append_cstr(&rest, json_text_or(input, "topic", ""));
+    if (json_bool_or(input, "retained", false)) text_append_cstr(&rest, " +retained");
+    if (json_get(input, "headers") != NULL)
+        text_append_format(&rest, " +headers%s", json_text_or(input, "headers", ""));
+    text_append_format(&rest, "%s%s%s", payload == NULL ? "" : "  ", payload == NULL ? "" : payload,
+                       json_bool_or(input, "truncated", false) ? "..." : "");
     screen_sanitize(&message);
     screen_sanitize(&rest);
     screen_append_coloured(out, colours[outcome], text_builder_view(&message));

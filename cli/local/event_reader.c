@@ -122,6 +122,7 @@ static int read_line(struct event_reader *reader, struct recorded_event *out)
     *out = (struct recorded_event){.topic = event.topic,
                                    .type = event.type,
                                    .payload = event.fields,
+                                   .metadata = event.metadata,
                                    .line = event.line,
                                    .offset_ms = event.has_time ? (int64_t)event.time_ms : EVENT_NO_TIME,
                                    .time_ms = EVENT_NO_TIME};

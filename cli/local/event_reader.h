@@ -15,6 +15,7 @@ struct recorded_event {
     struct text topic; /* Empty for an injected event. */
     struct text type; /* Set only by the `Type { ... }` notation. */
     struct text payload;
+    struct metadata metadata;
     uint64_t line;
     int64_t offset_ms; /* The duration after "@", or EVENT_NO_TIME. */
     int64_t time_ms; /* The value of the time column, or EVENT_NO_TIME. */

@@ -12,13 +12,15 @@
 #define RUN_BYTES (16u << 20) /* The read buffers of the merge share the same amount of memory. */
 #define READ_BYTES_MIN 4096u
 #define IO_BYTES (128u << 10)
+#define HEADERS_BYTES_MASK ((1u << 30) - 1) /* Far above the length of a line. */
 #define RADIX_BITS 11
 #define PREFETCH_RECORDS 8u
 
-struct record { /* Followed by the topic, the type and the payload. */
+struct record { /* Followed by the topic, the type, the payload and the headers. */
     int64_t key, offset_ms;
     uint64_t line;
-    uint32_t topic_bytes, type_bytes, payload_bytes, has_time;
+    uint32_t topic_bytes, type_bytes, payload_bytes;
+    uint32_t headers_bytes : 30, is_retained : 1, has_time : 1;
 };
 struct entry { /* Refers to a record by its offset, or to a run by its index. */
     int64_t key;
@@ -56,7 +58,7 @@ static int fail(void)
 static size_t read_record(const uint8_t *at, struct record *out)
 {
     memcpy(out, at, sizeof *out);
-    return sizeof *out + out->topic_bytes + out->type_bytes + out->payload_bytes;
+    return sizeof *out + out->topic_bytes + out->type_bytes + out->payload_bytes + out->headers_bytes;
 }
 
 struct event_sort *event_sort_create(void)
@@ -141,10 +143,13 @@ int event_sort_add(struct event_sort *sort, const struct event_batch *batch)
                                 .topic_bytes = (uint32_t)event->topic.length,
                                 .type_bytes = (uint32_t)event->type.length,
                                 .payload_bytes = (uint32_t)event->payload.length,
+                                .headers_bytes = event->metadata.headers.length & HEADERS_BYTES_MASK,
+                                .is_retained = event->metadata.is_retained,
                                 .has_time = event->time_ms != EVENT_NO_TIME};
-        size_t bytes = sizeof record + event->topic.length + event->type.length + event->payload.length;
+        size_t bytes = sizeof record + event->topic.length + event->type.length + event->payload.length +
+                       event->metadata.headers.length;
         uint8_t *to = mempcpy(bytes_buffer_reserve(&sort->records, bytes), &record, sizeof record);
-        put_text(put_text(put_text(to, event->topic), event->type), event->payload);
+        put_text(put_text(put_text(put_text(to, event->topic), event->type), event->payload), event->metadata.headers);
         entries[i] = (struct entry){record.key, sort->records.length};
         sort->records.length += bytes;
     }
@@ -224,6 +229,8 @@ static void take_event(struct run *run, struct recorded_event *out)
                                    .line = record.line,
                                    .offset_ms = record.offset_ms,
                                    .time_ms = record.has_time ? record.key : EVENT_NO_TIME};
+    out->metadata =
+        (struct metadata){{out->payload.data + out->payload.length, record.headers_bytes}, record.is_retained};
 }
 
 /* A batch ends when a run needs a refill, because the events point into the buffers of the runs. */

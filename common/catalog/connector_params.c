@@ -88,8 +88,7 @@ struct connector_url connector_url_inspect(struct text value, enum connector_val
     bool is_valid = (kind == CONNECTOR_URL ? url_parse(&url, text, URL_HTTP, NULL)
                                            : url_parse_with_user(&url, text, URL_MQTT | URL_WEBSOCKET, NULL)) == 0;
     bool has_path = url.target[0] != '\0' && strcmp(url.target, "/") != 0;
-    struct connector_url info = {.is_valid = is_valid && !(url.kind == URL_MQTT && has_path),
-                                 .is_tls = url.is_tls};
+    struct connector_url info = {.is_valid = is_valid && !(url.kind == URL_MQTT && has_path), .is_tls = url.is_tls};
     return info;
 }
 

@@ -94,6 +94,8 @@ void json_put_value(struct json_writer *w, const struct json *value);
 void json_append_text(struct text_builder *out, struct text value);
 /* Like json_append_text, for a string that is known to need no escaping. */
 void json_append_plain(struct text_builder *out, struct text value);
+/* Adds a string field to `object`, which must be empty or the result of earlier calls. */
+void json_object_add_text(struct text_builder *object, struct text name, struct text value);
 /* The json_field functions write a key and its value in one call. */
 void json_field_object(struct json_writer *w, const char *key); /* Close with json_end_object. */
 void json_field_array(struct json_writer *w, const char *key); /* Close with json_end_array. */

@@ -318,3 +318,15 @@ void json_put_diag(struct json_writer *w, const struct diag *diag, const char *w
     if (name != NULL) json_field_cstr(w, where, name);
     json_end_object(w);
 }
+
+void json_object_add_text(struct text_builder *object, struct text name, struct text value)
+{
+    if (object->length == 0)
+        text_append_char(object, '{');
+    else
+        object->data[object->length - 1] = ',';
+    json_append_text(object, name);
+    text_append_char(object, ':');
+    json_append_text(object, value);
+    text_append_char(object, '}');
+}

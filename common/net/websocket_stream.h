@@ -15,8 +15,8 @@ struct websocket_stream *websocket_stream_create(const char *authority, const ch
 void websocket_stream_free(struct websocket_stream *stream); /* Accepts NULL. */
 bool websocket_stream_is_open(const struct websocket_stream *stream); /* True once the handshake has succeeded. */
 /* Processes bytes from the network and sets *data to their payload, which is valid until the next call. Returns
- * ERR_CLOSED after a Close frame, and ERR_PROTOCOL after a failed handshake or an invalid frame. *data then contains the
- * payload up to that point. Call websocket_stream_write afterwards, because a response may be due. */
+ * ERR_CLOSED after a Close frame, and ERR_PROTOCOL after a failed handshake or an invalid frame. *data then contains
+ * the payload up to that point. Call websocket_stream_write afterwards, because a response may be due. */
 MUST_CHECK int websocket_stream_receive(struct websocket_stream *stream, struct bytes wire, struct bytes *data);
 /* Describes the error that websocket_stream_receive returned. The string belongs to the stream. */
 const char *websocket_stream_error(const struct websocket_stream *stream);

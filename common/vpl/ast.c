@@ -80,10 +80,24 @@ void expr_visit(struct expr *expr, bool (*visit)(void *self, struct expr *expr),
     }
 }
 
+bool expr_reads_metadata(const struct expr *expr)
+{
+    return expr->kind == EXPR_CALL && (expr->builtin == BUILTIN_HEADER || expr->builtin == BUILTIN_HEADERS ||
+                                       expr->builtin == BUILTIN_IS_RETAINED);
+}
+
 /* ---- Key names ---- */
 
-static struct text topic_name(struct front *front, const struct expr *call)
+static struct text header_name(struct front *front, const struct expr *name)
 {
+    if (name->kind != EXPR_LITERAL || name->literal.kind != CONSTANT_STRING) return TEXT("");
+    return text_of(front_format(front, "header(%.*s)", TEXT_ARGS(name->literal.string)));
+}
+
+static struct text call_name(struct front *front, const struct expr *call)
+{
+    if (call->builtin == BUILTIN_HEADER && call->operands.count == 1)
+        return header_name(front, call->operands.items[0]);
     if (call->builtin != BUILTIN_TOPIC) return TEXT("");
     if (call->operands.count == 0) return TEXT("topic()");
     const struct expr *level = call->operands.items[0];
@@ -95,7 +109,7 @@ struct text expr_key_name(struct front *front, const struct expr *expr)
 {
     while (expr->key_component != NULL) expr = expr->key_component;
     OWNED(text_builder) name = {0};
-    if (expr->kind == EXPR_CALL) return topic_name(front, expr);
+    if (expr->kind == EXPR_CALL) return call_name(front, expr);
     const struct expr *first = expr->kind == EXPR_ACCESS ? expr->operands.items[0] : expr;
     if (first->kind != EXPR_NAME || (first->resolved != RESOLVED_FIELD && first->resolved != RESOLVED_QUALIFIER))
         return TEXT("");

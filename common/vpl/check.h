@@ -117,7 +117,7 @@ struct scope {
     const struct expr *process; /* The call in .process, which is allowed to emit events, or NULL. */
     struct item_scope *items; /* The item list that contains the expression, or NULL. */
     bool allows_prev; /* True if prev() is allowed. */
-    bool is_join_condition; /* True in .on, where a bare topic() call is a join key. */
+    bool is_join_condition; /* True in .on, where a bare topic() or header() call is a join key. */
     const struct expr *key; /* In and after .aggregate, its partition key or NULL. */
     const struct result_key *result_key; /* The key of the nearest upstream .aggregate, or NULL. */
 };
@@ -344,5 +344,5 @@ bool check_key_reference(struct checker *c, const struct scope *scope, struct ex
 bool check_key_upstream(struct checker *c, const struct scope *scope, struct expr *expr);
 /* Records the key of a checked .aggregate. Call it while the scope still describes the operator's input. */
 void check_key_record(struct checker *c, struct scope *scope, const struct op *aggregate);
-/* True if the value of a topic() call can be recovered from the partition key `key`, which may be NULL. */
-bool check_key_has_topic(struct checker *c, const struct expr *key, const struct expr *call);
+/* True if the value of a topic() or header() call can be recovered from `key`, which may be NULL. */
+bool check_key_has_call(struct checker *c, const struct expr *key, const struct expr *call);

@@ -100,10 +100,14 @@ struct timer_result {
 static bool warn_of_null_topic(void *self, struct expr *expr)
 {
     const struct timer_result *result = self;
-    if (expr->kind == EXPR_CALL && expr->builtin == BUILTIN_TOPIC && !check_key_has_topic(result->c, result->key, expr))
+    if (expr->kind == EXPR_CALL && expr->builtin == BUILTIN_TOPIC && !check_key_has_call(result->c, result->key, expr))
         report(result->c->front, W035, expr->at,
                "add it to the key, as in `.partition_by(topic(1))`, or copy it into a field first",
                "this `topic()` is always null for the result of %s", result->origin);
+    if (expr_reads_metadata(expr) && !check_key_has_call(result->c, result->key, expr))
+        report(result->c->front, W035, expr->at,
+               "copy it into a field first, or add the header to the key, as in `.partition_by(header(\"site\"))`",
+               "this `%.*s()` has no message to read in the result of %s", TEXT_ARGS(expr->name), result->origin);
     /* The arguments of aggregate functions are evaluated for each input event, which has a topic. */
     return !expr->is_given;
 }
@@ -394,7 +398,9 @@ static void unknown_function(struct checker *c, const struct expr *call)
 
 static void check_reading_input(struct checker *c, struct scope *scope, const struct expr *call)
 {
-    if (call->builtin != BUILTIN_NOW && call->builtin != BUILTIN_EVENT_TIME && call->builtin != BUILTIN_TOPIC) return;
+    if (call->builtin != BUILTIN_NOW && call->builtin != BUILTIN_EVENT_TIME && call->builtin != BUILTIN_TOPIC &&
+        !expr_reads_metadata(call))
+        return;
     if (scope->kind == SCOPE_GLOBAL)
         report(c->front, E041, call->at, NULL, "a global cannot call `%.*s()`", TEXT_ARGS(call->name));
     if (scope->function != NULL && scope->function->reads == NULL)
@@ -436,9 +442,10 @@ static enum vpl_kind check_call(struct checker *c, struct scope *scope, struct e
     check_regex_call(c, call);
     check_reading_input(c, scope, call);
     if (call->builtin == BUILTIN_PREV || call->builtin == BUILTIN_LATEST) check_prev(c, scope, call);
-    if (call->builtin == BUILTIN_TOPIC && scope->kind == SCOPE_STREAM && call->operands.count == 1)
+    bool may_be_key = call->builtin == BUILTIN_TOPIC || call->builtin == BUILTIN_HEADER;
+    if (may_be_key && scope->kind == SCOPE_STREAM && call->operands.count == 1)
         (void)check_fold(c, call->operands.items[0], &(struct constant){0});
-    if (call->builtin == BUILTIN_TOPIC && scope->is_join_condition) return KIND_UNKNOWN;
+    if (may_be_key && scope->is_join_condition) return KIND_UNKNOWN;
     if (call->builtin == BUILTIN_ABS && (first == KIND_NUMBER || first == KIND_DURATION)) return first;
     return kind_of_builtin(call->builtin);
 }

@@ -78,14 +78,15 @@ void check_key_record(struct checker *c, struct scope *scope, const struct op *a
     scope->result_key = scope->key == NULL ? NULL : key;
 }
 
-bool check_key_has_topic(struct checker *c, const struct expr *key, const struct expr *call)
+bool check_key_has_call(struct checker *c, const struct expr *key, const struct expr *call)
 {
     if (key == NULL) return false;
     bool is_array = key->kind == EXPR_ARRAY;
     for (uint32_t i = 0; i < (is_array ? key->operands.count : 1); i++) {
         const struct expr *component = is_array ? key->operands.items[i] : key;
         struct text name = expr_key_name(c->front, component);
-        if (text_is(name, "topic()") || (name.length > 0 && expr_equal(component, call))) return true;
+        if (call->builtin == BUILTIN_TOPIC && text_is(name, "topic()")) return true;
+        if (name.length > 0 && expr_equal(component, call)) return true;
     }
     return false;
 }

@@ -529,8 +529,8 @@ struct program_span {
     uint32_t line, column, end_line, end_column;
 };
 
-/* The components of a key. A name has the form "ids.dev", "topic(1)" or "topic()", and is empty for a computed value.
- */
+/* The components of a key. A name has the form "ids.dev", "topic(1)", "topic()" or "header(site)", and is empty
+ * for a computed value. */
 struct program_key_names {
     const struct text *items;
     uint32_t count;
@@ -719,6 +719,7 @@ struct program {
     const struct program_metric *metrics;
     uint32_t metrics_count;
     struct state_manifest manifest;
+    bool reads_metadata; /* The program calls header(), headers() or is_retained(). */
     uint32_t statements_count; /* Number of top-level statements, reported by `perun check`. */
     struct arena arena; /* Owns all of the program's memory, including this struct. */
 };

@@ -55,7 +55,7 @@ static bool is_impure_call(const struct ast *ast, const struct expr *expr)
 {
     if (is_builtin(expr, BUILTIN_COUNT)) return expr->is_given || ast->functions.items[expr->index]->reads != NULL;
     return expr->is_given || is_builtin(expr, BUILTIN_NOW) || is_builtin(expr, BUILTIN_EVENT_TIME) ||
-           is_builtin(expr, BUILTIN_TOPIC) || is_builtin(expr, BUILTIN_PRINT);
+           is_builtin(expr, BUILTIN_TOPIC) || expr_reads_metadata(expr) || is_builtin(expr, BUILTIN_PRINT);
 }
 
 static bool find_event(void *self, struct expr *expr)

@@ -5,6 +5,7 @@
 #include <ctype.h>
 
 #include "common/base/limits.h"
+#include "common/json/scan.h"
 #include "common/json/validate.h"
 
 static int fail(const struct evt_reader *reader, struct evt_error *why, const char *message)
@@ -177,6 +178,42 @@ static int read_batch(struct evt_reader *reader, struct text line, struct evt_er
     return 0;
 }
 
+/* Consumes headers from the opening to the closing brace. */
+static int read_headers(const struct evt_reader *reader, struct arena *arena, struct text *line, struct text *out,
+                        struct evt_error *why)
+{
+    const char *usage = "expected headers with string values, as in +headers{site: \"north\"}";
+    size_t end = 0;
+    for (bool is_quoted = false; end < line->length && (is_quoted || line->data[end] != '}'); end++) {
+        is_quoted ^= line->data[end] == '"';
+        end += line->data[end] == '\\';
+    }
+    if (!text_starts_with(*line, "{") || end >= line->length ||
+        read_fields(reader, arena, text_slice(line->data + 1, end - 1), false, out, NULL) != 0)
+        return fail(reader, why, usage);
+    struct scan_value name, value;
+    for (struct scan_cursor cursor = scan_cursor_of(*out); scan_next_member(&cursor, &name, &value);)
+        if (value.kind != SCAN_STRING && value.kind != SCAN_ESCAPED) return fail(reader, why, usage);
+    *line = text_trim(skip(*line, end + 1));
+    return 0;
+}
+
+static int read_metadata(const struct evt_reader *reader, struct arena *arena, struct text *line, struct metadata *out,
+                         struct evt_error *why)
+{
+    for (;;) {
+        if (text_starts_with(*line, "+headers")) {
+            *line = text_trim(skip(*line, strlen("+headers")));
+            if (read_headers(reader, arena, line, &out->headers, why) != 0) return ERR_PARSE;
+        } else if (text_starts_with(*line, "+retained")) {
+            *line = text_trim(skip(*line, strlen("+retained")));
+            out->is_retained = true;
+        } else {
+            return 0;
+        }
+    }
+}
+
 static int read_event(struct evt_reader *reader, struct arena *arena, struct text line, struct evt_event *out,
                       struct evt_error *why)
 {
@@ -191,6 +228,7 @@ static int read_event(struct evt_reader *reader, struct arena *arena, struct tex
         struct text token = consume_token(&line);
         event.topic = skip(token, 1);
         if (event.topic.length == 0) return fail(reader, why, "expected a topic after '>'");
+        if (read_metadata(reader, arena, &line, &event.metadata, why) != 0) return ERR_PARSE;
     }
     int rc = read_payload(reader, arena, line, &event, why);
     if (rc != 0 && reader->allows_malformed) {

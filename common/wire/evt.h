@@ -2,6 +2,7 @@
  *
  *     # Lines that start with # or // are comments.
  *     @5s >in/a Temperature { sensor: "a", value: 21.5, ok: true }
+ *     >in/a +retained +headers{site: "north"} Temperature { value: 20 }
  *     Temperature("a", 21.5)
  *     {"event_type":"Temperature","value":21.5}
  *     BATCH 100
@@ -10,6 +11,7 @@
 
 #include "common/base/arena.h"
 #include "common/base/err.h"
+#include "common/base/metadata.h"
 
 struct evt_event { /* A parsed event. Its strings point into the source or the arena. */
     uint32_t line; /* 1-based line number. */
@@ -18,6 +20,7 @@ struct evt_event { /* A parsed event. Its strings point into the source or the a
     /* The fields as a JSON object. Positional values, as in Type(a, b), get the keys field_0, field_1 and so on. */
     struct text fields;
     struct text topic; /* The topic after ">", or empty if the line has none. */
+    struct metadata metadata; /* From "+retained" and "+headers{...}" after the topic. */
     bool has_time; /* The line has a time such as "@5s", or follows a BATCH line. */
     uint64_t time_ms; /* Offset from the start of the event sequence. */
 };

@@ -4,6 +4,7 @@
 #include <inttypes.h>
 
 #include "common/base/clock.h"
+#include "common/json/scan.h"
 #include "common/vpl/secrets.h"
 #include "coordinator/api/api_common.h"
 #include "coordinator/api/inject.h"
@@ -87,6 +88,8 @@ static void put_live(struct json_writer *w, const struct trial_state *t)
         json_begin_object(w);
         json_field_text(w, "topic", t->messages[i].topic);
         json_field_text(w, "payload", t->messages[i].payload);
+        if (t->messages[i].metadata.is_retained) json_field_bool(w, "retained", true);
+        if (t->messages[i].metadata.headers.length > 0) json_field_text(w, "headers", t->messages[i].metadata.headers);
         json_end_object(w);
     }
     json_end_array(w);
@@ -114,7 +117,25 @@ static bool is_duplicate(const struct trial_state *t, const char *at, struct bac
 {
     if (t->trial.messages_count == 0 || strcmp(at, t->last_at) != 0) return false;
     const struct backend_message *last = &t->messages[t->trial.messages_count - 1];
-    return text_equal(last->topic, message.topic) && text_equal(last->payload, message.payload);
+    return text_equal(last->topic, message.topic) && text_equal(last->payload, message.payload) &&
+           text_equal(last->metadata.headers, message.metadata.headers);
+}
+
+/* Copies a sample message or a traced input. Returns false if it is invalid, or if its headers were truncated. */
+static bool read_message(struct request *req, const struct json *from, struct backend_message *out)
+{
+    struct text topic, payload, headers = TEXT("");
+    struct scan_value object;
+    if (json_as_text(json_get(from, "topic"), &topic) != 0 || json_as_text(json_get(from, "payload"), &payload) != 0)
+        return false;
+    if (json_get(from, "headers") != NULL && (json_as_text(json_get(from, "headers"), &headers) != 0 ||
+                                              scan_document(headers, &object) != SCAN_OK || object.kind != SCAN_OBJECT))
+        return false;
+    *out =
+        (struct backend_message){.topic = arena_text(&req->arena, topic),
+                                 .payload = arena_text(&req->arena, payload),
+                                 .metadata = {arena_text(&req->arena, headers), json_bool_or(from, "retained", false)}};
+    return true;
 }
 
 static void add_live_input(struct request *req, const struct json *input)
@@ -122,14 +143,11 @@ static void add_live_input(struct request *req, const struct json *input)
     struct trial_state *t = req->state;
     struct backend_message message;
     const char *at = json_text_or(input, "at", "");
-    if (json_as_text(json_get(input, "topic"), &message.topic) != 0 ||
-        json_as_text(json_get(input, "payload"), &message.payload) != 0)
-        return;
-    if (json_bool_or(input, "truncated", false)) {
+    if (!json_is(json_get(input, "payload"), JSON_STRING)) return;
+    if (json_bool_or(input, "truncated", false) || !read_message(req, input, &message)) {
         t->too_long++;
     } else if (!is_duplicate(t, at, message)) {
-        t->messages[t->trial.messages_count++] =
-            (struct backend_message){arena_text(&req->arena, message.topic), arena_text(&req->arena, message.payload)};
+        t->messages[t->trial.messages_count++] = message;
         t->last_at = request_copy(req, at);
     }
 }
@@ -219,14 +237,8 @@ static bool read_messages(struct request *req, const struct json *events)
     struct trial_state *t = req->state;
     bool is_valid =
         json_is(events, JSON_ARRAY) && json_count(events) > 0 && json_count(events) <= LIMIT_TRIAL_EVENTS_MAX;
-    for (const struct json *e = is_valid ? json_first(events) : NULL; e != NULL && is_valid; e = json_next(e)) {
-        struct backend_message *message = &t->messages[t->trial.messages_count++];
-        is_valid = json_as_text(json_get(e, "topic"), &message->topic) == 0 &&
-                   json_as_text(json_get(e, "payload"), &message->payload) == 0;
-        if (is_valid)
-            *message = (struct backend_message){arena_text(&req->arena, message->topic),
-                                                arena_text(&req->arena, message->payload)};
-    }
+    for (const struct json *e = is_valid ? json_first(events) : NULL; e != NULL && is_valid; e = json_next(e))
+        is_valid = read_message(req, e, &t->messages[t->trial.messages_count++]);
     if (!is_valid)
         request_fail(
             req, 400, "invalid_request",

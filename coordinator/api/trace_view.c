@@ -60,6 +60,9 @@ static void put_input(struct trace_view *view, const struct json *input)
     append_text(view, input, &text);
     json_field_value(&w, "at", json_get(input, "at"));
     json_field_value(&w, "topic", json_get(input, "topic"));
+    if (json_bool_or(input, "retained", false)) json_field_bool(&w, "retained", true);
+    if (view->filter.has_payloads && json_get(input, "headers") != NULL)
+        json_field_value(&w, "headers", json_get(input, "headers"));
     json_field_value(&w, "payload", view->filter.has_payloads ? json_get(input, "payload") : NULL);
     json_field_bool(&w, "truncated", view->filter.has_payloads && json_bool_or(input, "truncated", false));
     put_outcome(&w, outcome, json_u64_or(input, "operator", 0));

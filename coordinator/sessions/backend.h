@@ -8,6 +8,7 @@
 #include <stdint.h>
 
 #include "common/base/forked_child.h"
+#include "common/base/metadata.h"
 #include "common/net/loop.h"
 #include "coordinator/control/command.h"
 #include "coordinator/sessions/auth.h"
@@ -18,6 +19,7 @@ struct telemetry;
 
 struct backend_message {
     struct text topic, payload;
+    struct metadata metadata;
 };
 struct backend_trial {
     struct text source; /* The program to try. */

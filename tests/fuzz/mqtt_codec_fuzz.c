@@ -11,6 +11,9 @@ static void check_publish(uint8_t first, struct bytes body, bool is_v5)
     struct mqtt_publish decoded, round_trip;
     if (mqtt_publish_read(first, body, is_v5, &decoded) != 0) return;
     INVARIANT(decoded.topic.length + decoded.payload.length <= body.length);
+    struct text name, value;
+    for (struct bytes rest = decoded.properties; mqtt_user_property_next(&rest, &name, &value);)
+        INVARIANT(name.length + value.length + rest.length < decoded.properties.length);
     struct bytes_buffer out = {0};
     struct mqtt_frame frame;
     mqtt_publish_write(&out, &decoded, is_v5);

@@ -61,14 +61,14 @@ static bool decode_chunk(struct websocket_decoder *decoder, struct bytes chunk, 
     }
 }
 
-static struct digest decode(const uint8_t *data, size_t size, bool expects_mask, size_t chunk_bytes)
+static struct digest decode(const uint8_t *data, size_t size, struct websocket_decoder decoder, size_t chunk_bytes)
 {
-    struct websocket_decoder decoder = {.expects_mask = expects_mask, .message_bytes_max = MESSAGE_BYTES_MAX};
     struct digest digest = {.hash = 1};
     for (size_t at = 0; at < size; at += chunk_bytes) {
         size_t left = size - at;
         if (!decode_chunk(&decoder, bytes_of(data + at, left < chunk_bytes ? left : chunk_bytes), &digest)) break;
     }
+    if (decoder.is_stream) digest_add(&digest, 0, decoder.message.data, decoder.message.length);
     websocket_decoder_free(&decoder);
     return digest;
 }
@@ -76,9 +76,10 @@ static struct digest decode(const uint8_t *data, size_t size, bool expects_mask,
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
 {
     if (size < 2) return 0;
-    bool expects_mask = (data[0] & 1) != 0;
-    struct digest whole = decode(data + 1, size - 1, expects_mask, size);
-    struct digest chunked = decode(data + 1, size - 1, expects_mask, 1 + data[0] / 2 % 16);
+    struct websocket_decoder decoder = {
+        .expects_mask = (data[0] & 1) != 0, .message_bytes_max = MESSAGE_BYTES_MAX, .is_stream = data[0] >= 128};
+    struct digest whole = decode(data + 1, size - 1, decoder, size);
+    struct digest chunked = decode(data + 1, size - 1, decoder, 1 + data[0] / 2 % 16);
     INVARIANT(whole.hash == chunked.hash && whole.count == chunked.count);
     return 0;
 }

@@ -50,9 +50,7 @@ def round_trips(folder, name, setting):
 def test_nagle_at_the_broker_adds_no_latency(tmp_path):
     """Compares two brokers instead of checking absolute times. Machine load affects both equally, but delayed ACKs
     affect only the default broker."""
-    with round_trips(tmp_path, "stock", "") as stock, round_trips(
-        tmp_path, "tuned", "set_tcp_nodelay true"
-    ) as tuned:
+    with round_trips(tmp_path, "stock", "") as stock, round_trips(tmp_path, "tuned", "set_tcp_nodelay true") as tuned:
         # Measure the second event, which directly follows a PUBACK.
         pairs = [[[through(), through()][1] for through in (stock, tuned)] for _ in range(PAIRS)]
     assert sum(slow - quick > DELAYED_ACK_S for slow, quick in pairs) < PAIRS * 3 // 4, pairs

@@ -1,42 +1,95 @@
-"""Tests MQTT over WebSocket, which only the Paho client supports."""
+"""Tests MQTT over WebSocket against Mosquitto. PERUN_KILLS sets the number of failovers."""
+import os
+
+import pytest
+
 from tests.harness.cluster import Cluster
-from tests.harness.load import Sink, Source, compare
+from tests.harness.load import Sink, Source
 from tests.harness.process import free_port, wait_until
+from tests.process import state_test, tls_test
 from tests.process.conftest import filter_program
+from tests.process.standby_test import standby, wait_in_sync
+
+FAILOVERS = int(os.environ.get("PERUN_KILLS", "2"))
 
 
-def test_websocket_pipeline_survives_a_migration_and_a_broker_restart():
-    cluster = Cluster(coordinators=1, workers=2)
-    port = free_port()
+@pytest.fixture(scope="module")
+def plant(tmp_path_factory):
+    """A cluster whose broker has a listener for each scheme. `connectors` has the parameters to reach them."""
+    folder, ws, wss = tmp_path_factory.mktemp("tls"), free_port(), free_port()
+    key = "-newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes -keyout ca.key".split()
+    tls_test.openssl(folder, "req", "-x509", *key, "-out", "ca.crt", "-subj", "/CN=ca")
+    tls_test.sign(folder, "broker")
+    cluster = Cluster(coordinators=1, workers=3)
     with open(cluster.broker.config, "a", encoding="utf-8") as config:
-        config.write(f"listener {port} 127.0.0.1\nprotocol websockets\n")
+        config.write(f"listener {ws} 127.0.0.1\nprotocol websockets\nlistener {wss} 127.0.0.1\nprotocol websockets\n")
+        config.write(f"certfile {folder}/broker.crt\nkeyfile {folder}/broker.key\n")
+    cluster.connectors = {
+        "ws": {"url": f"ws://127.0.0.1:{ws}"},
+        "wss": {"url": f"wss://127.0.0.1:{wss}/mqtt?token=1", "ca_file": f"{folder}/ca.crt"},
+    }
     with cluster:
-        api = cluster.api()
-        cluster.add_mqtt_connector(port=str(port), client="paho", websocket="/mqtt")
-        spec = {"name": "g", "pipelines": [{"name": "p", "source": filter_program("in/0", "out/0")}]}
-        response = api.post("pipeline-groups?wait=8", spec)
-        assert response.status == 201 and response.json["status"] == "running", response
-        sink, source = Sink(cluster.broker.port, ["out/0"], clean=False), Source(cluster.broker.port, ["in/0"])
-        source.publish(200)
-        assert sink.wait_distinct(100)
-        assert api.post(f"workers/{response.json['placements'][0]['worker_id']}/drain").json["status"] == "drained"
-        source.publish(200)
-        assert sink.wait_distinct(200)
-        cluster.broker.restart()
-        source.publish(200)  # The reconnect order does not matter, because the persistent sessions queue the messages.
-        source.wait_acked()
-        assert sink.wait_distinct(300)
-        assert compare(source, sink, {"in/0": "out/0"})["lost"] == []
-        wait_until(lambda: api.get("pipeline-groups/g").json["status"] == "running", 15, "the pipeline to run again")
-        source.close()
-        sink.close()
+        yield cluster
 
 
-def test_native_client_rejects_websocket_and_suggests_paho():
-    with Cluster(coordinators=1, workers=1) as cluster:
-        connector = {"name": "mq", "connector_type": "mqtt", "params": {"host": "b", "websocket": "/mqtt"}}
-        response = cluster.api().post("connectors", connector)
-        assert (
-            response.status == 400
-            and "params.client must be paho when connecting to the broker over WebSocket" in str(response.json)
-        )
+@pytest.fixture
+def deploy(plant):
+    def create(program, **params):
+        plant.add_mqtt_connector(**params)
+        spec = {"name": "g", "pipelines": [{"name": "p", "source": program}]}
+        response = plant.api().post("pipeline-groups?wait=9", spec)
+        assert response.json["status"] == "running", response
+
+    yield create
+    plant.api().delete("pipeline-groups/g").require_success()
+    plant.api().delete("connectors/mq").require_success()
+
+
+def fail_over(cluster, is_freeze):
+    wait_in_sync(cluster)
+    primary = cluster.worker(state_test.placement_of(cluster)[0])
+    (primary.process.freeze if is_freeze else primary.process.kill)()
+    state_test.wait_moved(cluster, primary.id)
+    (primary.process.thaw if is_freeze else primary.start)()
+
+
+@pytest.mark.parametrize("scheme", ["ws", "wss"])
+def test_results_are_exact_through_kills_freezes_and_a_fenced_standby(plant, deploy, scheme):
+    deploy(state_test.PROGRAM.replace(")\n", ", qos: 2)\n"), **plant.connectors[scheme])
+    results = state_test.Results(plant.broker.port, qos=2)
+    source = Source(plant.broker.port, ["in/0"]).start(state_test.RATE // 2)
+    for at in range(FAILOVERS):
+        results.wait_distinct(results.distinct() + 30)
+        fail_over(plant, is_freeze=at % 2 == 1)
+    victim = plant.worker(wait_in_sync(plant))
+    victim.process.kill()
+    wait_until(lambda: (standby(plant) or {}).get("worker_id") != victim.id, 30, "the standby to be replaced")
+    victim.start()
+    wait_until(lambda: source.sent > state_test.LONG, 30, "the long window to be full")
+    assert state_test.differences(results.results, state_test.finish(source, results)) == []
+    assert plant.events_of("state_lost") == []
+    assert [line for worker in plant.workers for line in worker.process.lines if " fence_refused " in line] == []
+
+
+def test_table_is_loaded_and_large_messages_span_frames(plant, deploy):
+    sink, device = Sink(plant.broker.port, ["out"]), Source(plant.broker.port, ["in"])
+    device.client.publish("rows/a", '{"offset":7}', 1, retain=True).wait_for_publish()
+    program = """stream Rows = Row.from(mq, topic: "rows/+")
+stream Out = E.from(mq, topic: "large/+").lookup(Rows, topic(1))
+    .emit(seq: len(pad) + Rows.offset, pad).to(mq, topic: "out")"""
+    deploy(program, **plant.connectors["wss"])
+    sizes = [0, 126, 16384, 65536, 900_000]
+    for size in sizes:
+        device.client.publish("large/a", '{"pad":"%s"}' % ("x" * size), 1)
+    assert sink.wait_distinct(len(sizes)) and sink.seen("out") == {size + 7 for size in sizes}
+    sink.close()
+    device.close()
+
+
+def test_paho_connects_over_websocket(plant, deploy):
+    deploy(filter_program("in/0", "out/0"), client="paho", **plant.connectors["ws"])
+    sink, source = Sink(plant.broker.port, ["out/0"]), Source(plant.broker.port, ["in/0"])
+    source.publish(20)
+    assert sink.wait_distinct(10)
+    source.close()
+    sink.close()

@@ -30,6 +30,7 @@ struct connection_message { /* Valid only during the callback. */
      * cannot store it. */
     uint32_t subscription;
     bool is_retained;
+    struct text headers; /* See struct metadata. Empty unless connection_options.needs_headers is set. */
 };
 
 /* Identifies an output of a stateful pipeline to its receivers. An output keeps its identity when it is sent again. */

@@ -170,7 +170,8 @@ static void link_broken(struct tcp_link *link, int error)
     if (link->tls != NULL && !tls_is_open(link->tls))
         link_end(link, tls_reason(link->tls, ERR_PROTOCOL));
     else if (link->was_closed && link->websocket != NULL && !websocket_stream_is_open(link->websocket))
-        link_end(link, "WebSocket: the peer closed the connection during the handshake; check the scheme, port and path");
+        link_end(link,
+                 "WebSocket: the peer closed the connection during the handshake; check the scheme, port and path");
     else
         link_end(link, error == UV_EOF ? "connection closed by peer" : uv_strerror(error));
 }

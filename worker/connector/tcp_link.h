@@ -1,5 +1,5 @@
-/* A TCP, TLS or WebSocket connection with name resolution and buffered writes, independent of the application protocol. A link may
- * be used only on the thread of its loop. */
+/* A TCP, TLS or WebSocket connection with name resolution and buffered writes, independent of the application protocol.
+ * A link may be used only on the thread of its loop. */
 #pragma once
 
 #include <stdbool.h>
@@ -21,7 +21,8 @@ struct tcp_link_target { /* Borrowed only during tcp_link_open. */
     const char *host;
     uint16_t port;
     struct tls_context *tls; /* NULL for plain TCP. The context may be closed before its links. */
-    /* If not NULL, the link upgrades to WebSocket at this path before on_open, and carries its bytes in binary frames. */
+    /* If not NULL, the link upgrades to WebSocket at this path before on_open, and carries its bytes in binary frames.
+     */
     const char *websocket_path;
     const char *websocket_protocol; /* The subprotocol to request. */
     uint32_t silence_ms; /* The link ends if packets stay unacknowledged for this long. 0 uses the kernel default. */

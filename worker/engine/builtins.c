@@ -1,4 +1,4 @@
-/* Dispatch table of the built-in functions, and the functions for types, time, topics and printing. */
+/* Dispatch table of the built-in functions, and the functions for types, time, messages and printing. */
 #include "worker/engine/builtins.h"
 
 #include "worker/engine/key_topic.h"
@@ -44,6 +44,33 @@ BUILTIN(BUILTIN_TOPIC)
     if (topic.length == 0 || !work_charge(&vm->work, topic.length / 8)) return value_null();
     if (count == 0) return key_topic_whole(topic);
     return args[0].kind == VALUE_INT ? key_topic_level(topic, args[0].integer) : value_null();
+}
+
+/* The text is validated here, because it may come from a snapshot. */
+static struct scan_value scan_headers(struct vm *vm)
+{
+    struct scan_value headers;
+    bool is_valid = vm->metadata != NULL && vm->metadata->headers.length > 0 &&
+                    work_charge(&vm->work, vm->metadata->headers.length / WORK_BYTES_PER_STEP) &&
+                    scan_document(vm->metadata->headers, &headers) == SCAN_OK && headers.kind == SCAN_OBJECT;
+    return is_valid ? headers : (struct scan_value){.kind = SCAN_OBJECT, .text = TEXT("{}")};
+}
+
+BUILTIN(BUILTIN_HEADER)
+{
+    if (args[0].kind != VALUE_STRING) return value_null();
+    struct scan_value found = scan_member(scan_headers(vm).text, value_text(args[0]));
+    return value_of_scan(&vm->work, &found);
+}
+
+BUILTIN(BUILTIN_HEADERS)
+{
+    return value_parse(&vm->work, scan_headers(vm).text);
+}
+
+BUILTIN(BUILTIN_IS_RETAINED)
+{
+    return value_bool(vm->metadata != NULL && vm->metadata->is_retained);
 }
 
 BUILTIN(BUILTIN_PRINT)

@@ -862,6 +862,11 @@ const char *pipeline_load_rows(struct pipeline *p, enum table_scope scope, uint3
     return status == CODEC_OK ? NULL : pipeline_reject_reasons[reason_of(status)];
 }
 
+void pipeline_set_metadata(struct pipeline *p, const struct metadata *metadata)
+{
+    p->vm.metadata = p->metadata = metadata;
+}
+
 void pipeline_batch_end(struct pipeline *p)
 {
     work_batch_end(&p->vm.work);

@@ -1,14 +1,20 @@
-/* Builds and reads partial topics. */
+/* Builds and reads partial topics and headers. */
 #include "worker/engine/key_topic.h"
 
 #include "common/base/mem.h"
 #include "common/base/partition.h"
+#include "common/json/value.h"
+
+#define HEADER_PREFIX "header("
 
 struct key_topic {
-    struct text_builder text;
+    struct text_builder text, headers;
+    struct metadata metadata; /* Points into `headers`. */
+    bool has_levels;
     int32_t lowest, highest; /* The range of levels to write. It includes level 0. */
     uint32_t count;
     struct {
+        struct text header; /* The name of a header. `data` is NULL for a topic level. */
         int32_t level;
         struct program_key_position position;
     } components[];
@@ -38,11 +44,17 @@ struct key_topic *key_topic_create(const struct program_stream *stream, uint32_t
     const struct program_key_names *names = program_key_names(stream, at);
     struct key_topic *topic = NULL;
     for (uint32_t i = 0; i < names->count; i++) {
-        int32_t level;
-        if (!partition_parse_topic(names->items[i], &level)) continue;
+        int32_t level = 0;
+        struct text name = names->items[i];
+        bool is_header = text_starts_with(name, HEADER_PREFIX) && text_ends_with(name, ")");
+        if (!is_header && !partition_parse_topic(name, &level)) continue;
         if (topic == NULL) topic = mem_zalloc(sizeof *topic + names->count * sizeof *topic->components);
+        if (is_header)
+            topic->components[topic->count].header =
+                text_slice(name.data + strlen(HEADER_PREFIX), name.length - strlen(HEADER_PREFIX ")"));
+        topic->has_levels |= !is_header;
         topic->components[topic->count].level = level;
-        (void)program_key_position(stream, at, names->items[i].data, &topic->components[topic->count++].position);
+        (void)program_key_position(stream, at, name.data, &topic->components[topic->count++].position);
         if (level < topic->lowest) topic->lowest = level;
         if (level > topic->highest) topic->highest = level;
     }
@@ -51,7 +63,9 @@ struct key_topic *key_topic_create(const struct program_stream *stream, uint32_t
 
 void key_topic_free(struct key_topic *topic)
 {
-    if (topic != NULL) text_builder_free(&topic->text);
+    if (topic == NULL) return;
+    text_builder_free(&topic->text);
+    text_builder_free(&topic->headers);
     free(topic);
 }
 
@@ -59,8 +73,9 @@ static struct text level_of_key(const struct key_topic *topic, struct key key, i
 {
     struct value v;
     for (uint32_t i = 0; i < topic->count; i++)
-        if (topic->components[i].level == level && key_read_at(key, topic->components[i].position, &v) &&
-            v.kind == VALUE_STRING && text_is_utf8(value_text(v)))
+        if (topic->components[i].header.data == NULL && topic->components[i].level == level &&
+            key_read_at(key, topic->components[i].position, &v) && v.kind == VALUE_STRING &&
+            text_is_utf8(value_text(v)))
             return value_text(v);
     return unknown;
 }
@@ -69,6 +84,7 @@ const struct text_builder *key_topic_build(struct key_topic *topic, struct key k
 {
     struct text_builder *out = &topic->text;
     text_builder_clear(out);
+    if (!topic->has_levels) return out;
     if (topic->highest == PARTITION_WHOLE_TOPIC) {
         text_append(out, level_of_key(topic, key, PARTITION_WHOLE_TOPIC, TEXT("")));
         return out;
@@ -83,6 +99,18 @@ const struct text_builder *key_topic_build(struct key_topic *topic, struct key k
         text_append(out, level_of_key(topic, key, level, TEXT("+")));
     }
     return out;
+}
+
+const struct metadata *key_topic_metadata(struct key_topic *topic, struct key key)
+{
+    struct value v;
+    text_builder_clear(&topic->headers);
+    for (uint32_t i = 0; i < topic->count; i++)
+        if (topic->components[i].header.data != NULL && key_read_at(key, topic->components[i].position, &v) &&
+            v.kind == VALUE_STRING)
+            json_object_add_text(&topic->headers, topic->components[i].header, value_text(v));
+    topic->metadata.headers = text_builder_view(&topic->headers);
+    return topic->headers.length == 0 ? NULL : &topic->metadata;
 }
 
 struct value key_topic_level(struct text topic, int64_t n)

@@ -106,7 +106,8 @@ static void record_origin(struct pipeline *p, const struct table *table, struct 
     if (topic.kind != VALUE_STRING || !text_equal(value_text(topic), text_builder_view(p->vm.topic)))
         origin->source_id = 0;
     if (p->load_ms != 0) origin->load_ms = p->load_ms;
-    for (uint32_t i = 0; (p->is_input_stored || p->load_ms != 0) && i < p->sources_count; i++)
+    bool is_stored = p->load_ms != 0 || (p->metadata != NULL && p->metadata->is_retained);
+    for (uint32_t i = 0; is_stored && i < p->sources_count; i++)
         if (table->has_source[i] && p->sources[i].is_matched) origin->source_id = source_id_of(p, &p->sources[i]);
 }
 
@@ -263,11 +264,6 @@ uint64_t pipeline_sweep_rows(struct pipeline *p, enum table_scope scope, uint32_
                 deleted += sweep_source(&p->tables[k].stage->store, loaded, p->sources[i].from->query.length > 0);
     }
     return deleted;
-}
-
-void pipeline_set_input_stored(struct pipeline *p, bool is_stored)
-{
-    p->is_input_stored = is_stored;
 }
 
 bool pipeline_mark_stale(struct pipeline *p, uint32_t route)

@@ -14,6 +14,7 @@
 #include "common/base/bytes.h"
 #include "common/base/output_traits.h"
 #include "common/base/diag.h"
+#include "common/base/metadata.h"
 #include "common/base/text.h"
 
 struct pipeline;
@@ -179,6 +180,9 @@ struct pipeline_result {
 void pipeline_set_replicas(struct pipeline *pipeline, uint32_t replicas);
 /* Combines two counts for pipeline_set_replicas(). The replica handles the messages that it owns under either count. */
 #define PIPELINE_EITHER_COUNT(some, others) ((some) | (others) << 8)
+/* Sets the metadata of the following inputs and loaded rows, or clears it if `metadata` is NULL. The pipeline borrows
+ * it until the next call. */
+void pipeline_set_metadata(struct pipeline *pipeline, const struct metadata *metadata);
 /* Processes a message, or its first event if it contains several. This function cannot fail, and reports the outcome in
  * *result.
  *

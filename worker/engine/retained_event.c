@@ -41,6 +41,20 @@ static struct value encode_lookups(struct pipeline *p, const struct event *event
     }
     return value_array(items, count);
 }
+/* Metadata shares the topic's value, so that it takes no memory in programs that do not read it. */
+static struct value encode_topic(struct pipeline *p)
+{
+    struct text topic = text_builder_view(p->vm.topic);
+    const struct metadata *metadata = p->vm.metadata;
+    if (!p->program->reads_metadata || metadata == NULL || metadata_is_empty(metadata)) return value_string(topic);
+    struct text_builder *out = &p->retained_topic;
+    text_builder_clear(out);
+    text_append(out, topic);
+    text_append_char(out, '\0');
+    text_append_char(out, metadata->is_retained ? '1' : '0');
+    text_append(out, metadata->headers);
+    return value_string(text_builder_view(out));
+}
 void retained_event_set(struct pipeline *p, struct stage *stage, struct retained *values, const struct event *event)
 {
     struct pool *pool = &stage->store.pool;
@@ -51,7 +65,7 @@ void retained_event_set(struct pipeline *p, struct stage *stage, struct retained
     retained_set(pool, &values[RETAINED_EVENT_TEXT], work, text_of_event(work, event));
     retained_set(pool, &values[RETAINED_EVENT_TYPE], work, value_string(event->type));
     retained_set(pool, &values[RETAINED_EVENT_TIME], work, value_int(event->time_ms));
-    retained_set(pool, &values[RETAINED_EVENT_TOPIC], work, value_string(text_builder_view(p->vm.topic)));
+    retained_set(pool, &values[RETAINED_EVENT_TOPIC], work, encode_topic(p));
     retained_set(pool, &values[RETAINED_EVENT_SOURCE], work, source_of(event));
     retained_set(pool, &values[RETAINED_EVENT_LOOKUPS], work, encode_lookups(p, event));
     work_resume(work, steps_left);
@@ -165,19 +179,30 @@ bool retained_event_is_valid(struct pipeline *p, const struct retained *values)
     return values[RETAINED_EVENT_TYPE].kind == VALUE_NULL ||
            (has_valid_types(values) && retained_event_get(p, values, &event));
 }
+static struct text decode_topic(struct text encoded, struct metadata *metadata)
+{
+    struct text topic, rest;
+    if (!text_cut(encoded, '\0', &topic, &rest) || rest.length == 0) return encoded;
+    *metadata = (struct metadata){text_slice(rest.data + 1, rest.length - 1), rest.data[0] == '1'};
+    return topic;
+}
 void retained_event_deliver(struct pipeline *p, struct stage *stage, struct key key, const struct retained *values,
                             retained_event_fn deliver)
 {
     struct event event;
     /* The memory budget is exhausted. The allocator has already counted the fault. */
     if (!retained_event_get(p, values, &event)) return;
-    struct text topic = value_text(retained_get(&values[RETAINED_EVENT_TOPIC], &p->vm.work));
+    struct metadata metadata = {0};
+    struct text topic = decode_topic(value_text(retained_get(&values[RETAINED_EVENT_TOPIC], &p->vm.work)), &metadata);
     struct text_builder event_topic = {.data = (char *)(uintptr_t)topic.data, .length = topic.length};
     const struct text_builder *topic_before = p->vm.topic;
+    const struct metadata *metadata_before = p->vm.metadata;
     struct value *cache_before = p->cache;
     p->vm.topic = &event_topic;
+    p->vm.metadata = &metadata;
     if (event.kind != EVENT_BUILT) p->cache = event.cache;
     deliver(p, stage, key, &event);
     p->cache = cache_before;
     p->vm.topic = topic_before;
+    p->vm.metadata = metadata_before;
 }

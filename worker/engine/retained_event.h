@@ -11,6 +11,7 @@ enum retained_event {
     RETAINED_EVENT_TEXT,
     RETAINED_EVENT_TYPE,
     RETAINED_EVENT_TIME,
+    /* The topic. If the message has metadata that the program reads, a NUL, the retain flag and the headers follow. */
     RETAINED_EVENT_TOPIC,
     /* Specifies how to reconstruct the event. If an operator created the event, this is a bool that is true for a join
      * or sequence result (event.has_parts). If the event came from an input message:
@@ -22,7 +23,7 @@ enum retained_event {
     RETAINED_EVENT_VALUES
 };
 
-/* Copies the event and the current topic into `values`, using the stage's pool. */
+/* Copies the event and the current topic and metadata into `values`, using the stage's pool. */
 void retained_event_set(struct pipeline *p, struct stage *stage, struct retained *values, const struct event *event);
 /* Reconstructs the event, which borrows from `values` and the work arena. Returns false if the memory budget is
  * exhausted or the data is invalid. */
@@ -30,7 +31,7 @@ MUST_CHECK bool retained_event_get(struct pipeline *p, const struct retained *va
 /* Returns true if values that were read from a snapshot are a valid event or are empty. */
 bool retained_event_is_valid(struct pipeline *p, const struct retained *values);
 typedef void (*retained_event_fn)(struct pipeline *p, struct stage *stage, struct key key, const struct event *event);
-/* Passes the stored event to `deliver`, with its original timestamp and topic. */
+/* Passes the stored event to `deliver`, with its original timestamp, topic and metadata. */
 void retained_event_deliver(struct pipeline *p, struct stage *stage, struct key key, const struct retained *values,
                             retained_event_fn deliver);
 /* Sends the stored event downstream of the stage. */

@@ -70,19 +70,22 @@ static void begin_timer_evaluation(struct pipeline *p, struct stage *stage)
     stream_begin(p, stage->stream);
     p->vm.work.mistyped = stage->owner != NULL ? &stage->owner->mistyped : &stage->mistyped;
     p->vm.topic = &timer_empty_topic;
+    p->vm.metadata = NULL;
 }
-/* Topic levels that are part of the cell's key are the exception to the empty topic of timers. */
+/* A timer can read the topic levels and headers that are part of the cell's key. */
 static inline void select_cell(struct pipeline *p, struct stage *stage, struct cell *cell)
 {
     p->vm.work.is_interrupted = false;
     stage_select(p, stage, cell);
-    if (UNLIKELY(stage->key_topic != NULL))
-        p->vm.topic = key_topic_build(stage->key_topic, cell_key(&stage->store, cell));
+    if (LIKELY(stage->key_topic == NULL)) return;
+    p->vm.topic = key_topic_build(stage->key_topic, cell_key(&stage->store, cell));
+    p->vm.metadata = key_topic_metadata(stage->key_topic, cell_key(&stage->store, cell));
 }
 static void end_timer_evaluation(struct pipeline *p)
 {
     evaluation_end(p);
     p->vm.topic = &p->matched_topic;
+    p->vm.metadata = p->metadata;
 }
 
 /* A timer is due after the clock only if a clock step closes its window early. */
@@ -113,14 +116,17 @@ void clock_fire_before_event(struct pipeline *p, struct stage *stage)
     struct key key = p->key;
     uint32_t input = p->input;
     const struct text_builder *topic = p->vm.topic;
+    const struct metadata *metadata = p->vm.metadata;
     struct work_mark mark = work_mark(&p->vm.work);
     int64_t due_ms, event_ms = p->vm.now_ms, stage_ms = stage->now_ms, window_end_ms = p->window_end_ms;
     p->vm.topic = &timer_empty_topic;
+    p->vm.metadata = NULL;
     while ((due_ms = store_due_ms(&stage->store)) <= stage_ms) {
         fire(p, stage, due_ms);
         work_reclaim(&p->vm.work, mark);
     }
     p->vm.topic = topic;
+    p->vm.metadata = metadata;
     p->key = key;
     p->input = input;
     p->vm.now_ms = event_ms;

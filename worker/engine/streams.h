@@ -193,7 +193,7 @@ struct pipeline {
     /* Unless this is TABLES_NONE, the current event only updates these tables and produces no output. */
     enum table_scope rows_only;
     int64_t load_ms; /* The time of the load during pipeline_load_rows(), otherwise 0. */
-    bool is_input_stored; /* See pipeline_set_input_stored(). */
+    const struct metadata *metadata; /* See pipeline_set_metadata(). */
     /* The program clock, up to which timers have fired. It follows the watermark or the wall clock. Operators use the
      * time of the current event or timer instead, which is vm.now_ms. */
     int64_t clock_ms;
@@ -217,6 +217,7 @@ struct pipeline {
     struct text_builder payload; /* Scratch buffer for output payloads and log lines. */
     struct text_builder topic; /* Scratch buffer for output topics. */
     struct bytes_buffer output_key; /* Scratch buffer for the ordering key of an output. */
+    struct text_builder retained_topic; /* Scratch buffer for RETAINED_EVENT_TOPIC. */
     uint32_t outputs; /* Number of outputs produced by the current input. */
     uint32_t dropped; /* Number of outputs dropped for the current input. */
     bool is_buffered; /* An operator has stored the current input and may produce a result from it later. */

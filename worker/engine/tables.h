@@ -28,8 +28,6 @@ const char *pipeline_load_rows(struct pipeline *pipeline, enum table_scope scope
  * whose stored message no longer exists, and returns their number. A topic that supplied no rows keeps all of its
  * rows, because its broker has probably restarted without persistence. */
 uint64_t pipeline_sweep_rows(struct pipeline *pipeline, enum table_scope scope, uint32_t route, uint64_t load_ms);
-/* Sets whether the source stores the following inputs for later loads, like retained MQTT messages. Initially false. */
-void pipeline_set_input_stored(struct pipeline *pipeline, bool is_stored);
 /* Records in the state that the tables of `route` must be loaded again. Returns false if this changes nothing. */
 bool pipeline_mark_stale(struct pipeline *pipeline, uint32_t route);
 /* Records in the state that the table is complete. Returns false if it is not a loadable table. */

@@ -6,6 +6,7 @@
 
 #include <stdint.h>
 
+#include "common/base/metadata.h"
 #include "common/vpl/program.h"
 #include "worker/engine/event.h"
 #include "worker/engine/value.h"
@@ -28,6 +29,7 @@ struct vm {
     const struct event *event; /* The current event. NULL while globals are evaluated. */
     const struct value *given; /* Values supplied by the current operator and read by OP_GIVEN. */
     const struct text_builder *topic; /* Borrowed topic of the current input. Empty if there is none. */
+    const struct metadata *metadata; /* Borrowed metadata of the current input, or NULL. */
     int64_t now_ms; /* The program clock. */
     void (*on_print)(void *self, const struct value *args, uint32_t args_count);
     /* Called for the statement program.emits[emit] with the values of its fields. */

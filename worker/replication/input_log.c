@@ -4,11 +4,15 @@
 #include "common/base/clock.h"
 #include "common/base/limits.h"
 
-struct head { /* Followed by the topic, the payload and a checksum of all three. */
+enum { FLAG_RETAINED = 1, FLAG_HEADERS = 2 };
+
+/* Followed by the topic, the payload and a checksum of all three. With FLAG_HEADERS, the payload starts with a 4-byte
+ * length and the headers. */
+struct head {
     uint64_t number, offset;
     uint32_t topic_bytes, payload_bytes;
     uint16_t partition, channel, subscription;
-    uint8_t kind, is_retained;
+    uint8_t kind, flags;
 };
 
 size_t input_record_begin(struct bytes_buffer *out, const struct input_record *record)
@@ -21,10 +25,19 @@ size_t input_record_begin(struct bytes_buffer *out, const struct input_record *r
                         .channel = record->channel,
                         .subscription = record->subscription,
                         .kind = (uint8_t)record->kind,
-                        .is_retained = record->is_retained};
+                        .flags = record->is_retained ? FLAG_RETAINED : 0};
+    uint32_t headers_bytes = (uint32_t)record->headers.length;
+    if (headers_bytes > 0) {
+        head.flags |= FLAG_HEADERS;
+        head.payload_bytes += (uint32_t)sizeof headers_bytes + headers_bytes;
+    }
     size_t begin = out->length;
     bytes_buffer_append(out, &head, sizeof head);
     if (record->topic.length > 0) bytes_buffer_append(out, record->topic.data, record->topic.length);
+    if (headers_bytes > 0) {
+        bytes_buffer_append(out, &headers_bytes, sizeof headers_bytes);
+        bytes_buffer_append(out, record->headers.data, headers_bytes);
+    }
     if (record->payload.length > 0) bytes_buffer_append(out, record->payload.data, record->payload.length);
     return begin;
 }
@@ -42,12 +55,14 @@ void input_record_write(struct bytes_buffer *out, const struct input_record *rec
 }
 enum input_found input_record_read(struct bytes *in, struct input_record *out)
 {
-    struct bytes rest = *in, topic, payload, crc;
+    struct bytes rest = *in, topic, payload, crc, headers = {0};
     struct head head;
     if (!bytes_take(&rest, &head, sizeof head)) return INPUT_INCOMPLETE;
     uint32_t limit = head.kind == INPUT_STATE ? LIMIT_STATE_SERIALIZED_BYTES_MAX : LIMIT_BODY_BATCH_BYTES_MAX;
-    if (head.kind > INPUT_TABLES_STALE || head.is_retained > 1 || head.topic_bytes > UINT16_MAX ||
-        head.payload_bytes > limit)
+    bool has_headers = (head.flags & FLAG_HEADERS) != 0;
+    if (has_headers) limit += LIMIT_BODY_BATCH_BYTES_MAX + (uint32_t)sizeof(uint32_t);
+    if (head.kind > INPUT_TABLES_STALE || head.flags > (FLAG_RETAINED | FLAG_HEADERS) ||
+        head.topic_bytes > UINT16_MAX || head.payload_bytes > limit)
         return INPUT_CORRUPT;
     if (!bytes_cut(&rest, head.topic_bytes, &topic) || !bytes_cut(&rest, head.payload_bytes, &payload) ||
         !bytes_cut(&rest, BYTES_CRC_BYTES, &crc))
@@ -57,11 +72,16 @@ enum input_found input_record_read(struct bytes *in, struct input_record *out)
     struct bytes whole = bytes_of(in->data, in->length - rest.length);
     if (!bytes_strip_crc(&whole) || (input_kind_has_time(head.kind) && head.number > CLOCK_MS_MAX))
         return INPUT_CORRUPT;
+    uint32_t headers_bytes;
+    if (has_headers &&
+        !(bytes_take(&payload, &headers_bytes, sizeof headers_bytes) && bytes_cut(&payload, headers_bytes, &headers)))
+        return INPUT_CORRUPT;
     *out = (struct input_record){.kind = (enum input_kind)head.kind,
                                  .channel = head.channel,
                                  .position = {head.offset, head.partition},
                                  .subscription = head.subscription,
-                                 .is_retained = head.is_retained != 0,
+                                 .is_retained = (head.flags & FLAG_RETAINED) != 0,
+                                 .headers = text_slice((const char *)headers.data, headers.length),
                                  .number = head.number,
                                  .topic = text_slice((const char *)topic.data, topic.length),
                                  .payload = payload};

@@ -57,6 +57,7 @@ struct input_record { /* A decoded record borrows from the input buffer. */
     uint64_t number; /* Time in milliseconds, unless enum input_kind specifies otherwise. */
     struct text topic;
     struct bytes payload;
+    struct text headers; /* For INPUT_MESSAGE and INPUT_ROWS. See struct metadata. */
 };
 
 void input_record_write(struct bytes_buffer *out, const struct input_record *record);

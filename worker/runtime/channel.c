@@ -482,6 +482,7 @@ static int channel_make_connection(struct channel *channel, struct text_builder 
                                          .params = &channel->params,
                                          .session_id = channel->data->session.id,
                                          .workdir = instance->workdir,
+                                         .needs_headers = instance->program->reads_metadata,
                                          .is_stateful = instance->is_stateful,
                                          .has_several_sinks = instance->has_several_sinks,
                                          .has_batching_sink =

@@ -70,7 +70,8 @@ static inline bool evaluate(struct channel *channel, const struct connection_mes
     struct pipeline *pipeline = instance->pipeline;
     struct pipeline_result result;
     if (instance->partition_replicas > 0) pipeline_set_replicas(pipeline, message->subscription);
-    if (UNLIKELY(message->is_retained)) pipeline_set_input_stored(pipeline, true);
+    struct metadata metadata = {message->headers, message->is_retained};
+    if (UNLIKELY(!metadata_is_empty(&metadata))) pipeline_set_metadata(pipeline, &metadata);
     instance->data->input = channel;
     activity_begin(&instance->data->owner);
     bool is_started = bookmark->format != 0;
@@ -91,7 +92,7 @@ static inline bool evaluate(struct channel *channel, const struct connection_mes
     if (result.has_more) *bookmark = pipeline_suspend(pipeline);
     activity_end();
     instance->data->input = NULL;
-    if (UNLIKELY(message->is_retained)) pipeline_set_input_stored(pipeline, false);
+    if (UNLIKELY(!metadata_is_empty(&metadata))) pipeline_set_metadata(pipeline, NULL);
     return is_ready && !result.has_more;
 }
 
@@ -103,9 +104,11 @@ void channel_suspend(struct channel *channel, const struct connection_message *m
     *input = (struct suspended_input){.channel = channel, .message = *message, .now_ms = now_ms, .bookmark = bookmark};
     (void)bytes_buffer_reserve(&input->copy, message->topic.length + message->payload.length + 1);
     bytes_buffer_append(&input->copy, message->topic.data, message->topic.length);
+    bytes_buffer_append(&input->copy, message->headers.data, message->headers.length);
     bytes_buffer_append(&input->copy, message->payload.data, message->payload.length);
     input->message.topic.data = (const char *)input->copy.data;
-    input->message.payload.data = input->copy.data + message->topic.length;
+    input->message.headers.data = input->message.topic.data + message->topic.length;
+    input->message.payload.data = input->copy.data + message->topic.length + message->headers.length;
 }
 
 bool channel_process(struct channel *channel, const struct connection_message *message, uint64_t now_ms)
@@ -122,6 +125,7 @@ bool channel_process(struct channel *channel, const struct connection_message *m
                                                   .number = now_ms,
                                                   .subscription = (uint16_t)message->subscription,
                                                   .is_retained = message->is_retained,
+                                                  .headers = message->headers,
                                                   .topic = message->topic,
                                                   .payload = message->payload});
     if (!evaluate(channel, message, now_ms, &bookmark)) channel_suspend(channel, message, now_ms, bookmark);

@@ -89,6 +89,7 @@ static int apply_record(void *self, const struct input_record *record, struct te
                                                            .payload = record->payload,
                                                            .position = record->position,
                                                            .is_retained = record->is_retained,
+                                                           .headers = record->headers,
                                                            .subscription = record->subscription},
                               now_ms);
         return 0;

@@ -15,7 +15,7 @@ enum section_kind {
     SECTION_FENCE, /* replication.fence_unchecked. */
     SECTION_MARKER, /* A struct barrier_outcome. */
     SECTION_RESCALED, /* rescale.completed_to. */
-    SECTION_SUSPENDED, /* A struct suspended_head, then the session id, the topic and the payload. */
+    SECTION_SUSPENDED, /* A struct suspended_head, then the session id, the topic, the headers and the payload. */
     SECTION_FENCE_SESSION, /* takeover_fence_session, if the fence is unchecked. */
     SECTION_KINDS,
 };
@@ -24,7 +24,7 @@ enum section_kind {
 static const uint32_t versions[SECTION_KINDS] = {
     [SECTION_ENGINE] = 1,   [SECTION_PENDING_OUTPUTS] = 1, [SECTION_OUTPUT_ID] = 1,
     [SECTION_CHANNEL] = 1,  [SECTION_FENCE] = 1,           [SECTION_MARKER] = 2,
-    [SECTION_RESCALED] = 1, [SECTION_SUSPENDED] = 1,       [SECTION_FENCE_SESSION] = 1,
+    [SECTION_RESCALED] = 1, [SECTION_SUSPENDED] = 2,       [SECTION_FENCE_SESSION] = 1,
 };
 
 struct section_head {
@@ -37,6 +37,7 @@ struct suspended_head {
     uint64_t now_ms;
     uint32_t subscription, is_retained;
     uint32_t session_bytes, topic_bytes;
+    uint64_t headers_bytes;
 };
 
 /* ---- Writing ---- */
@@ -89,7 +90,8 @@ static void write_suspended(struct bytes_buffer *out, const struct suspended_inp
                                   input->message.subscription,
                                   input->message.is_retained,
                                   (uint32_t)strlen(session),
-                                  (uint32_t)input->message.topic.length};
+                                  (uint32_t)input->message.topic.length,
+                                  input->message.headers.length};
     size_t body_at = begin_section(out, SECTION_SUSPENDED);
     bytes_buffer_append(out, &head, sizeof head);
     bytes_buffer_append(out, session, head.session_bytes);
@@ -158,11 +160,13 @@ static bool read_channel(struct instance *instance, struct bytes body)
 static bool read_suspended(struct instance *instance, struct bytes body)
 {
     struct suspended_head head;
-    struct bytes id, topic;
+    struct bytes id, topic, headers;
     if (!bytes_take(&body, &head, sizeof head) || !bytes_cut(&body, head.session_bytes, &id) ||
-        !bytes_cut(&body, head.topic_bytes, &topic) || head.now_ms > (uint64_t)CLOCK_MS_MAX)
+        !bytes_cut(&body, head.topic_bytes, &topic) || !bytes_cut(&body, head.headers_bytes, &headers) ||
+        head.now_ms > (uint64_t)CLOCK_MS_MAX)
         return false;
     struct connection_message message = {.topic = text_slice((const char *)topic.data, topic.length),
+                                         .headers = text_slice((const char *)headers.data, headers.length),
                                          .payload = body,
                                          .subscription = head.subscription,
                                          .is_retained = head.is_retained != 0};

@@ -30,8 +30,11 @@
 static const char *load_rows(struct instance *instance, const struct input_record *record)
 {
     activity_begin(&instance->data->owner);
+    struct metadata metadata = {record->headers, .is_retained = true};
+    pipeline_set_metadata(instance->pipeline, &metadata);
     const char *rejection = pipeline_load_rows(instance->pipeline, (enum table_scope)record->position.offset,
                                                record->channel, record->topic, record->payload, record->number);
+    pipeline_set_metadata(instance->pipeline, NULL);
     activity_end();
     return rejection;
 }
@@ -127,7 +130,6 @@ static void close_if_idle(struct instance *instance)
 
 static void on_message(void *self, const struct connection_message *message)
 {
-    struct text topic = message->topic;
     struct bytes payload = message->payload;
     const struct channel *channel = self;
     struct table_load *load = &channel->data->load;
@@ -135,7 +137,8 @@ static void on_message(void *self, const struct connection_message *message)
     if (payload.length > LIMIT_BODY_BATCH_BYTES_MAX) payload.length = LIMIT_BODY_BATCH_BYTES_MAX;
     input_record_write(&load->records, &(struct input_record){.kind = INPUT_ROWS,
                                                               .channel = (uint16_t)channel->index,
-                                                              .topic = topic,
+                                                              .topic = message->topic,
+                                                              .headers = message->headers,
                                                               .payload = payload});
     if (load->refresh_ms > 0) load->read_hash = bytes_hash(load->read_hash, payload.data, payload.length);
     if (load->records.length <= LIMIT_TABLE_LOAD_BYTES_MAX) return;

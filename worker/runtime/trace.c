@@ -25,6 +25,7 @@ struct tracer {
     struct pipeline *pipeline;
     uint64_t spent_until_ns; /* Time up to which the tracing budget has been spent. */
     struct bytes_buffer state;
+    struct metadata metadata; /* Belongs to the message that is being explained, and is otherwise empty. */
     struct explanation explanation; /* Describes the current event. */
     struct instance_report **explained; /* The reports of the current batch. Owned. */
     size_t explained_count;
@@ -148,6 +149,9 @@ static void queue_report(struct tracer *t, struct text topic, struct text payloa
     json_begin_object(&w);
     json_field_time(&w, "at", now_ms);
     json_field_text(&w, "topic", topic);
+    if (t->metadata.is_retained) json_field_bool(&w, "retained", true);
+    if (t->metadata.headers.length > 0)
+        json_field_text(&w, "headers", text_prefix(t->metadata.headers, PAYLOAD_BYTES_MAX));
     put_payload(&w, payload);
     if (result == NULL)
         put_unknown(&w);
@@ -184,10 +188,12 @@ __attribute__((noinline)) static void explain_message(struct instance *instance,
     struct tracer *t = instance->data->tracer;
     struct text payload = text_slice((const char *)message->payload.data, message->payload.length);
     uint64_t began_ns = clock_thread_ns();
+    t->metadata = (struct metadata){message->headers, message->is_retained};
     if (!copy_state(t)) {
         queue_report(t, message->topic, payload, now_ms, NULL);
     } else {
         if (instance->partition_replicas > 0) pipeline_set_replicas(t->pipeline, message->subscription);
+        pipeline_set_metadata(t->pipeline, &t->metadata);
         pipeline_input(t->pipeline, channel->index, message->topic, message->payload, now_ms, &result);
         queue_report(t, message->topic, payload, now_ms, &result);
         /* Tracing cannot yield, so it explains only the first slice of an expensive array. */
@@ -199,6 +205,7 @@ __attribute__((noinline)) static void explain_message(struct instance *instance,
         if (result.has_more) (void)pipeline_suspend(t->pipeline);
         pipeline_batch_end(t->pipeline);
     }
+    t->metadata = (struct metadata){0};
     charge_budget(t, message->received_ns, began_ns);
 }
 /* Most inputs incur only this budget check. */

@@ -804,6 +804,7 @@ static void on_timers_closed(uv_handle_t *handle)
     void *self = c->base.options.self;
     outbox_close(&c->outbox, events, self);
     bytes_buffer_free(&c->rx);
+    text_builder_free(&c->headers);
     bytes_buffer_free(&c->waiting_acks);
     bytes_buffer_free(&c->waiting_completes);
     qos2_free(&c->qos2);

@@ -148,6 +148,7 @@ struct mqtt_client {
     uint64_t added, written; /* Publications queued and written since connecting. */
     uint64_t pinged; /* Value of `written` at the last ping. */
     struct bytes_buffer rx; /* Buffers an incomplete packet, and the oldest inputs while paused. */
+    struct text_builder headers; /* The headers of the current input. */
     struct spill spill; /* The inputs that follow those in rx. The client stays paused until this queue is empty. */
     /* If nonzero, the errno that made the spill queue overflow. The client then ignores new inputs, finishes the
      * buffered ones and reconnects, so that the broker redelivers the rest. */

@@ -4,6 +4,7 @@
 
 #include "common/base/clock.h"
 #include "common/base/limits.h"
+#include "common/json/value.h"
 
 #define REASON_ID_IN_USE 0x91
 #define REASON_NOT_SHARED 0x9e
@@ -262,6 +263,13 @@ static bool client_was_fresh(struct client_eviction *eviction, const struct mqtt
     }
     return false;
 }
+static struct text client_read_headers(struct mqtt_client *c, struct bytes properties)
+{
+    struct text name, value;
+    text_builder_clear(&c->headers);
+    while (mqtt_user_property_next(&properties, &name, &value)) json_object_add_text(&c->headers, name, value);
+    return text_builder_view(&c->headers);
+}
 static void client_on_publish(struct mqtt_client *c, const struct mqtt_publish *publish)
 {
     struct connection_message message = {
@@ -275,6 +283,7 @@ static void client_on_publish(struct mqtt_client *c, const struct mqtt_publish *
         .is_durable = publish->qos > 0 && !c->mqtt.is_clean,
         .is_retained = publish->is_retained,
         .subscription = c->has_subscription_ids ? publish->subscription : c->subscription};
+    if (c->base.options.needs_headers) message.headers = client_read_headers(c, publish->properties);
     if (publish->is_duplicate && c->has_new_ids && client_was_fresh(&c->eviction, publish))
         message.is_duplicate = false;
     struct connection_stats *stats = c->base.options.stats;

@@ -1,6 +1,8 @@
 /* Encodes and decodes MQTT 3.1.1 and MQTT 5 packets. */
 #include "worker/connectors/mqtt/codec.h"
 
+#define USER_PROPERTY 0x26
+
 /* ---- Decoding ---- */
 struct reader {
     const uint8_t *at;
@@ -77,6 +79,7 @@ int mqtt_frame_read(struct bytes in, struct mqtt_frame *out)
 struct properties {
     uint32_t receive_max, packet_bytes_max, keepalive_s, qos_max, has_retain, has_subscription_ids;
     uint32_t subscription;
+    struct bytes encoded; /* The whole block. */
 };
 
 /* Returns the encoding of a property (MQTT 5, table 2-4): 1, 2 or 4 for an integer of that size, 'v' for a varint, 's'
@@ -110,7 +113,7 @@ static int property_form(uint32_t id)
     case 0x1a:
     case 0x1c:
     case 0x1f: return 's';
-    case 0x26: return 'p';
+    case USER_PROPERTY: return 'p';
     default: return 0;
     }
 }
@@ -147,6 +150,7 @@ static bool read_block(struct bytes block, struct properties *out)
 static inline void read_properties(struct reader *r, struct properties *out)
 {
     struct bytes block = read_bytes(r, read_varint(r));
+    out->encoded = block;
     if (block.length > 0 && !read_block(block, out)) r->has_failed = true;
 }
 
@@ -190,8 +194,26 @@ int mqtt_publish_read(uint8_t first, struct bytes body, bool is_v5, struct mqtt_
                                  .qos = qos,
                                  .is_duplicate = (first & 8u) != 0,
                                  .is_retained = (first & 1u) != 0,
-                                 .subscription = p.subscription};
+                                 .subscription = p.subscription,
+                                 .properties = p.encoded};
     return 0;
+}
+
+static struct text read_string(struct reader *r)
+{
+    struct bytes bytes = read_bytes(r, read_u16(r));
+    return text_slice((const char *)bytes.data, bytes.length);
+}
+bool mqtt_user_property_next(struct bytes *properties, struct text *name, struct text *value)
+{
+    struct reader r = reader_of(*properties);
+    struct properties ignored = {0};
+    while (r.left > 0 && !r.has_failed && *r.at != USER_PROPERTY) read_property(&r, &ignored);
+    (void)read_u8(&r);
+    *name = read_string(&r);
+    *value = read_string(&r);
+    *properties = bytes_of(r.at, r.left);
+    return !r.has_failed;
 }
 
 int mqtt_ack_read(struct bytes body, bool is_v5, uint16_t *id, uint8_t *code)
@@ -300,7 +322,7 @@ static size_t user_property_bytes(struct text name, struct text value)
 }
 static uint8_t *put_user_property(uint8_t *at, struct text name, struct text value)
 {
-    return value.length == 0 ? at : put_string(put_string(put_u8(at, 0x26), name), value);
+    return value.length == 0 ? at : put_string(put_string(put_u8(at, USER_PROPERTY), name), value);
 }
 static size_t publish_properties_bytes(const struct mqtt_publish *p)
 {

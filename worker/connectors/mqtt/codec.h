@@ -62,6 +62,7 @@ struct mqtt_publish {
     bool is_duplicate;
     bool is_retained;
     uint32_t subscription; /* Lowest subscription identifier of a received message, or 0. */
+    struct bytes properties; /* The encoded MQTT 5 properties of a received message. */
     struct text output_id; /* Sent as MQTT_OUTPUT_ID_PROPERTY unless empty. Never set in a received message. */
     struct text reason; /* Sent as MQTT_REASON_PROPERTY unless empty. Never set in a received message. */
 };
@@ -72,6 +73,8 @@ struct mqtt_suback {
 MUST_CHECK int mqtt_connack_read(struct bytes body, bool is_v5, struct mqtt_connack *out);
 /* The payload in `body` may be truncated, but everything before the payload must be present. */
 MUST_CHECK int mqtt_publish_read(uint8_t first, struct bytes body, bool is_v5, struct mqtt_publish *out);
+/* Consumes *properties up to and including the next user property. Returns false if there is none. */
+bool mqtt_user_property_next(struct bytes *properties, struct text *name, struct text *value);
 /* Reads the packet id and reason code of a PUBACK, PUBREC, PUBREL or PUBCOMP. A missing code is read as 0. */
 MUST_CHECK int mqtt_ack_read(struct bytes body, bool is_v5, uint16_t *id, uint8_t *code);
 MUST_CHECK int mqtt_suback_read(struct bytes body, bool is_v5, struct mqtt_suback *out);

@@ -186,6 +186,7 @@ struct loader *mqtt_load(const struct load_request *request, struct text_builder
                                          .params = &loader->params,
                                          .session_id = loader->session.id,
                                          .workdir = like->options.workdir,
+                                         .needs_headers = like->options.needs_headers,
                                          .stats = &loader->stats,
                                          .events = &events,
                                          .self = loader};

@@ -56,7 +56,8 @@ static int read_websocket(struct mqtt_options *o, const struct connector_params 
 {
     const char *path = connector_param(params, "websocket", NULL);
     if (path != NULL) mem_replace(&o->websocket_path, path);
-    if (o->websocket_path == NULL || (o->websocket_path[0] == '/' && strpbrk(o->websocket_path, " \t\r\n") == NULL)) return 0;
+    if (o->websocket_path == NULL || (o->websocket_path[0] == '/' && strpbrk(o->websocket_path, " \t\r\n") == NULL))
+        return 0;
     text_append_cstr(why, "parameter websocket must be a path such as /mqtt");
     return ERR_INVALID;
 }
@@ -132,7 +133,12 @@ void mqtt_options_free(struct mqtt_options *options)
 }
 struct tcp_link_target mqtt_link_target(const struct mqtt_options *options, struct tls_context *tls)
 {
-    return (struct tcp_link_target){.host = options->host, .port = options->port, .tls = tls, .websocket_path = options->websocket_path, .websocket_protocol = "mqtt", .silence_ms = options->silence_ms};
+    return (struct tcp_link_target){.host = options->host,
+                                    .port = options->port,
+                                    .tls = tls,
+                                    .websocket_path = options->websocket_path,
+                                    .websocket_protocol = "mqtt",
+                                    .silence_ms = options->silence_ms};
 }
 void mqtt_append_broker(struct text_builder *out, const struct mqtt_options *options)
 {

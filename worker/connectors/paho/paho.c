@@ -415,8 +415,10 @@ static void paho_deliver(struct paho *paho, struct bytes record)
     struct paho_message head;
     memcpy(&head, record.data, sizeof head);
     const char *topic = (const char *)record.data + sizeof head;
+    const char *headers = topic + head.topic_bytes + head.payload_bytes;
     struct connection_message message = {.topic = text_slice(topic, head.topic_bytes),
                                          .payload = bytes_of(topic + head.topic_bytes, head.payload_bytes),
+                                         .headers = text_slice(headers, head.headers_bytes),
                                          .received_ns = head.received_ns,
                                          .is_duplicate = head.is_duplicate,
                                          .is_retained = head.is_retained,
@@ -606,6 +608,7 @@ static int paho_open(struct connection **out, const struct connection_options *o
     atomic_init(&paho->is_awake, false);
     (void)uv_timer_init(&options->thread->loop, &paho->timer);
     paho_link_init(&paho->link, options->stats, paho->mqtt.window, on_link_wake);
+    paho->link.needs_headers = options->needs_headers;
     *out = &paho->base;
     return 0;
 }

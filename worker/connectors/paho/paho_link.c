@@ -13,9 +13,11 @@
 #include <stdio.h>
 
 #include "common/base/clock.h"
+#include "common/base/limits.h"
 #include "common/base/mem.h"
 #include "worker/connectors/mqtt/codec.h"
 #include "common/base/url.h"
+#include "common/json/value.h"
 
 #define CONNECT_TIMEOUT_S 5
 #define PING_FILTER "perun/unused-filter-for-pings"
@@ -47,25 +49,38 @@ static uint32_t subscription_of(MQTTProperties *properties)
     }
     return lowest;
 }
+static void read_headers(const MQTTProperties *properties, struct text_builder *out)
+{
+    for (int i = 0; i < properties->count; i++) {
+        if (properties->array[i].identifier != MQTTPROPERTY_CODE_USER_PROPERTY) continue;
+        MQTTLenString name = properties->array[i].value.data, value = properties->array[i].value.value;
+        json_object_add_text(out, text_slice(name.data, (size_t)name.len), text_slice(value.data, (size_t)value.len));
+    }
+}
 static int on_message(void *context, char *topic, int topic_length, MQTTAsync_message *message)
 {
     struct paho_link *link = context;
     size_t topic_bytes = topic_length > 0 ? (size_t)topic_length : strlen(topic),
            payload_bytes = (size_t)message->payloadlen;
+    OWNED(text_builder) headers = {0};
+    if (link->needs_headers && link->is_v5) read_headers(&message->properties, &headers);
     struct paho_message head = {.received_ns = clock_monotonic_ns(),
                                 .payload_bytes = (uint32_t)payload_bytes,
+                                .headers_bytes = (uint32_t)headers.length,
                                 .subscription = link->is_v5 ? subscription_of(&message->properties) : 0,
                                 .topic_bytes = (uint16_t)topic_bytes,
                                 .qos = (uint8_t)message->qos,
                                 .is_duplicate = message->dup != 0,
                                 .is_retained = message->retained != 0};
-    if (paho_queue_waiting_bytes(&link->messages) > WAITING_BYTES_MAX) {
+    if (paho_queue_waiting_bytes(&link->messages) > WAITING_BYTES_MAX || headers.length > LIMIT_BODY_BATCH_BYTES_MAX) {
         atomic_fetch_add_explicit(&link->stats->messages_dropped, 1, memory_order_relaxed);
     } else {
-        uint8_t *at = paho_queue_push_begin(&link->messages, sizeof head + topic_bytes + payload_bytes);
+        uint8_t *at =
+            paho_queue_push_begin(&link->messages, sizeof head + topic_bytes + payload_bytes + headers.length);
         memcpy(at, &head, sizeof head);
         memcpy(at + sizeof head, topic, topic_bytes);
         if (payload_bytes > 0) memcpy(at + sizeof head + topic_bytes, message->payload, payload_bytes);
+        if (headers.length > 0) memcpy(at + sizeof head + topic_bytes + payload_bytes, headers.data, headers.length);
         paho_queue_push_end(&link->messages);
     }
     atomic_fetch_add_explicit(&link->stats->messages_received, 1, memory_order_relaxed);
@@ -211,8 +226,7 @@ static void on_publish_failed5(void *context, MQTTAsync_failureData5 *data)
 void paho_link_init(struct paho_link *link, struct connection_stats *stats, uint32_t window,
                     void (*wake)(struct paho_link *link))
 {
-    *link =
-        (struct paho_link){.slots_count = window, .slot_free = SLOT_NONE, .stats = stats, .wake = wake};
+    *link = (struct paho_link){.slots_count = window, .slot_free = SLOT_NONE, .stats = stats, .wake = wake};
     paho_queue_init(&link->messages);
     paho_queue_init(&link->events);
 }
@@ -240,7 +254,8 @@ static int handle_create(struct paho_link *link, const struct paho_connect *conn
     options.restoreMessages = 0;
     OWNED(text_builder) uri = {0};
     append_uri(&uri, connect->mqtt);
-    if (idle_handle == NULL) (void)MQTTAsync_create(&idle_handle, "unused", "unused", MQTTCLIENT_PERSISTENCE_NONE, NULL);
+    if (idle_handle == NULL)
+        (void)MQTTAsync_create(&idle_handle, "unused", "unused", MQTTCLIENT_PERSISTENCE_NONE, NULL);
     int rc = MQTTAsync_createWithOptions(&link->handle, text_builder_cstr(&uri), connect->client_id,
                                          MQTTCLIENT_PERSISTENCE_NONE, NULL, &options);
     if (rc != MQTTASYNC_SUCCESS) {

@@ -34,9 +34,9 @@ struct paho_event {
     bool has_subscription_ids;
     char text[80];
 };
-struct paho_message { /* Header of a queue record. The topic and payload follow. */
+struct paho_message { /* Header of a queue record. The topic, the payload and the headers follow. */
     uint64_t received_ns;
-    uint32_t payload_bytes;
+    uint32_t payload_bytes, headers_bytes;
     uint32_t subscription; /* Subscription identifier, or 0. */
     uint16_t topic_bytes;
     uint8_t qos;
@@ -52,6 +52,7 @@ struct paho_link {
     void *handle; /* MQTTAsync, or NULL */
     uint32_t generation; /* Changes only while there is no handle. */
     bool is_v5; /* The handle uses MQTT 5. */
+    bool needs_headers;
     uint32_t subscribing_count;
     struct paho_queue messages;
     struct paho_queue events;

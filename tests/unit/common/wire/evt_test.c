@@ -73,3 +73,11 @@ TEST(invalid_line_is_reported_and_parsing_continues)
         "duplicate key\n"
         "11: expected '}' at the end\n12 BATCHED { }\n");
 }
+
+TEST(malformed_headers_are_reported)
+{
+    static const char *const lines[] = {">t +headers{a: 1} {}", ">t +headers{a: \"} {}", ">t +headers a {}",
+                                        ">t +headers", ">t +headers{\\"};
+    for (size_t i = 0; i < ARRAY_COUNT(lines); i++)
+        CHECK_EVENTS(lines[i], "1: expected headers with string values, as in +headers{site: \"north\"}\n");
+}

@@ -110,6 +110,7 @@ TEST(probe_fails_if_the_port_only_listens)
     INVARIANT(bind(listener, (struct sockaddr *)&address, sizeof address) == 0 && listen(listener, 16) == 0);
     INVARIANT(getsockname(listener, (struct sockaddr *)&address, &length) == 0);
     CHECK(strstr(probe_with_timeout(SHORT_TIMEOUT_MS, ntohs(address.sin_port), NULL, NULL), ": no response") != NULL);
-    CHECK(strstr(probe_with_timeout(SHORT_TIMEOUT_MS, ntohs(address.sin_port), "websocket", "/mqtt"), ": no response") != NULL);
+    CHECK(strstr(probe_with_timeout(SHORT_TIMEOUT_MS, ntohs(address.sin_port), "websocket", "/mqtt"),
+                 ": no response") != NULL);
     (void)close(listener);
 }

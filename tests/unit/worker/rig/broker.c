@@ -50,7 +50,8 @@ static void broker_write_config(struct broker *broker, const char *settings)
     (void)fprintf(file,
                   "user %s\nlog_dest none\nmax_queued_messages 1000000\nmax_inflight_messages 1000\n"
                   "set_tcp_nodelay true\npersistence true\npersistence_location %s/\nlistener %u 127.0.0.1\n%s%s",
-                  geteuid() == 0 ? "root" : "mosquitto", broker->directory, broker->port, broker_uses_websocket ? "protocol websockets\n" : "", settings);
+                  geteuid() == 0 ? "root" : "mosquitto", broker->directory, broker->port,
+                  broker_uses_websocket ? "protocol websockets\n" : "", settings);
     if (broker_uses_websocket && broker->plain_port == 0) {
         broker->plain_port = test_port();
         (void)fprintf(file, "listener %u 127.0.0.1\n", broker->plain_port);

@@ -1,0 +1,18 @@
+/* The attributes of a message that rules can read besides its topic and payload. */
+#pragma once
+
+#include <stdbool.h>
+
+#include "common/base/text.h"
+
+struct metadata {
+    /* A JSON object of strings, such as the user properties of MQTT 5. The last of repeated names counts. Empty if the
+     * message has no headers. Borrowed. */
+    struct text headers;
+    bool is_retained; /* The source stores the message for later subscribers and table loads. */
+};
+
+static inline bool metadata_is_empty(const struct metadata *metadata)
+{
+    return metadata->headers.length == 0 && !metadata->is_retained;
+}

@@ -1,0 +1,4 @@
+name: home-assistant
+pipelines:
+  - name: rule
+    source_file: rule.vpl
