@@ -1068,7 +1068,10 @@ schemas:
       outcomes: {additionalProperties: Count}
       inputs: {items: TracedInput}
       deliveries: {items: object}
-  Message: {properties: {topic: string, payload: string}, additionalProperties: true}
+  Message:
+    properties: {topic: string, payload: string, retained: boolean, headers: string}
+    optional: [retained, headers]
+    additionalProperties: true
   Trial:
     properties: {valid: boolean, diagnostics: {items: Diagnostic}, results: {items: TrialResult}, omitted: Count}
   TrialResult:
@@ -1091,6 +1094,7 @@ schemas:
       outputs: {items: string}
       payloads: {items: string}
   TracedInput:
+    optional: [retained, headers]
     properties:
       at: Time
       topic: string

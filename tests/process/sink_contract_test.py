@@ -3,13 +3,16 @@
 To add a sink, subclass Target and list the class in TARGETS."""
 import base64
 import contextlib
+import json
+import subprocess
 import threading
 
 import pytest
 
-from tests.harness.broker import Bridge
+from tests.harness.broker import Bridge, Broker
 from tests.harness.cluster import Cluster
-from tests.harness.process import wait_until
+from tests.harness.load import Sink, Source
+from tests.harness.process import free_port, wait_until
 from tests.harness.sink_scene import SinkScene
 from tests.harness.webhook import Webhook
 
@@ -61,7 +64,37 @@ class Http(Target):
         self.server.accepted.clear()
 
 
+class MqttOverWebSocket(Target):
+    """A Mosquitto broker whose ACL forbids the topic of a bad event."""
+
+    kind, arguments, is_exactly_once = "mqtt", ', topic: "rows/${value}", qos: 2', True
+    rejection = refusal = "not authorized"
+
+    def __init__(self, folder):
+        super().__init__()
+        self.port, self.events = free_port(), []
+        subprocess.run(["mosquitto_passwd", "-b", "-c", folder / "passwords", "perun", PASSWORD], check=True)
+        (folder / "acl").write_text("topic #\nuser perun\ntopic rows/1.5\n")
+        access = f"password_file {folder}/passwords\nacl_file {folder}/acl\n"
+        broker = Broker(folder, extra=f"{access}listener {self.port} 127.0.0.1\nprotocol websockets").start()
+        self.callback(broker.stop)
+        subscriber = self.enter_context(contextlib.closing(Sink(broker.port, ["rows/#"])))
+        subscriber.client.on_message = lambda _client, _data, message: self.events.append(json.loads(message.payload))
+        # Without TCP traffic, Debian's Mosquitto serves WebSocket clients only every 100 ms.
+        self.callback(Source(broker.port, ["traffic"], qos=0).start(100).close)
+
+    def params(self, port, password):
+        return {"url": f"ws://127.0.0.1:{port}", "username": "perun", "password": password, "response_timeout_ms": 1000}
+
+    def rows(self):
+        return [(event["seq"], event["total"]) for event in self.events]
+
+    def clear(self):
+        self.events.clear()
+
+
 TARGETS = [
+    MqttOverWebSocket,
     Http,
 ]
 

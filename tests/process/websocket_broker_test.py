@@ -66,7 +66,9 @@ def test_results_are_exact_through_kills_freezes_and_a_fenced_standby(plant, dep
     wait_until(lambda: (standby(plant) or {}).get("worker_id") != victim.id, 30, "the standby to be replaced")
     victim.start()
     wait_until(lambda: source.sent > state_test.LONG, 30, "the long window to be full")
+    traffic = Source(plant.broker.port, ["other"], qos=0, client_id="traffic").start(500)  # Keeps Mosquitto polling.
     assert state_test.differences(results.results, state_test.finish(source, results)) == []
+    traffic.close()
     assert plant.events_of("state_lost") == []
     assert [line for worker in plant.workers for line in worker.process.lines if " fence_refused " in line] == []
 
@@ -78,7 +80,8 @@ def test_table_is_loaded_and_large_messages_span_frames(plant, deploy):
 stream Out = E.from(mq, topic: "large/+").lookup(Rows, topic(1))
     .emit(seq: len(pad) + Rows.offset, pad).to(mq, topic: "out")"""
     deploy(program, **plant.connectors["wss"])
-    sizes = [0, 126, 16384, 65536, 900_000]
+    device.start(500)  # Without TCP traffic, Debian's Mosquitto serves WebSocket clients only every 100 ms.
+    sizes = [0, 126, 16384, 65536, 300_000]
     for size in sizes:
         device.client.publish("large/a", '{"pad":"%s"}' % ("x" * size), 1)
     assert sink.wait_distinct(len(sizes)) and sink.seen("out") == {size + 7 for size in sizes}

@@ -163,6 +163,8 @@ struct connection_class {
     /* Like source_ops.load, for the query in the connection's targets. Each row is a message whose topic is the
      * request's only filter. NULL unless the peer is a database. */
     struct loader *(*query)(const struct load_request *request, struct text_builder *why);
+    /* Time that the client itself can add to an attempt. It does not indicate a slow peer. */
+    uint32_t connect_delay_ms;
     /* Creates an unconnected connection. Returns ERR_INVALID with a message in *why if a parameter is invalid. Never
      * frees anything in `options`. */
     int (*open)(struct connection **out, const struct connection_options *options, struct text_builder *why);

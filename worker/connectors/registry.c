@@ -8,7 +8,11 @@
 
 /* Classes of one type are adjacent, and the first is its default. */
 static const struct connection_class *const classes[] = {
-    &mqtt_native_class, &mqtt_paho_class, &console_class, &file_class,
+    &mqtt_native_class,
+#ifdef PERUN_WITH_PAHO
+    &mqtt_paho_class,
+#endif
+    &console_class,     &file_class,
 #ifdef PERUN_WITH_HTTP
     &http_class,
 #endif

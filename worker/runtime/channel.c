@@ -76,7 +76,7 @@ static void channel_connect(struct connect_permit *permit)
         return;
     }
     channel_enter(channel, CHANNEL_CONNECTING);
-    channel->data->slow_at_ms = uv_now(&channel->instance->thread->loop) + SLOW_MS;
+    channel->data->slow_at_ms = uv_now(&channel->instance->thread->loop) + SLOW_MS + channel->class->connect_delay_ms;
     channel->class->connect(channel->data->connection);
     arm_timer(channel->instance);
 }
@@ -86,7 +86,7 @@ static void channel_check_slow(struct channel *channel, uint64_t now_ms)
     /* A session's backlog can arrive before on_subscribed. One message proves that the broker is reachable, so a later
      * pause must not make the coordinator move the pipeline. The connector's response_timeout_ms still limits the wait.
      */
-    uint64_t attempt_started_ms = channel->data->slow_at_ms - SLOW_MS;
+    uint64_t attempt_started_ms = channel->data->slow_at_ms - SLOW_MS - channel->class->connect_delay_ms;
     channel->data->slow_at_ms = 0;
     if (channel->data->phase == CHANNEL_SUBSCRIBING && channel->data->received_ns / 1000000u >= attempt_started_ms)
         return;

@@ -138,6 +138,11 @@ static int make_channel(struct build_context *build, struct text name, struct te
     for (uint32_t i = 0; i < params_count && rc == 0; i++)
         rc = connector_params_add(&resolved, params[i].name, params[i].value, build->spec->secrets_dir, build->why);
     const struct connection_class *class = connector_class_find(type, connector_param(&resolved, "client", NULL));
+    if (rc == 0 && class == NULL && connector_class_find(type, NULL) != NULL) {
+        text_append_cstr(build->why,
+                         "this build of perun does not include the selected client; remove the parameter client");
+        rc = ERR_UNSUPPORTED;
+    }
     if (rc == 0 &&
         (class == NULL || (connector_has_capability(type, NULL, CONNECTOR_LOCAL) && !build->spec->is_local))) {
         text_append_format(build->why, "type %.*s is not supported here; known types: ", TEXT_ARGS(type));

@@ -22,6 +22,8 @@
 /* Ticks without progress before a close is aborted. The limit is generous, because queued inputs are already
  * acknowledged and would be lost. */
 #define CLOSE_IDLE_TICKS (5u * CONNECTION_CLOSE_TICKS)
+/* Paho's receive thread notices a new socket only when its current poll of up to 1 s has ended. */
+#define CONNECT_DELAY_MS 2500u
 #define TLS_DIAGNOSIS_MS 1000u /* How long the TLS diagnosis waits for the broker to reject the client certificate. */
 
 enum paho_phase {
@@ -504,11 +506,14 @@ static void paho_close(struct connection *connection, enum connection_close how,
     paho->is_final_connection_due = true;
     (void)uv_timer_start(&paho->timer, on_close_tick, timeout_ms / CONNECTION_CLOSE_TICKS,
                          timeout_ms / CONNECTION_CLOSE_TICKS);
-    if (how == CONNECTION_ABANDON || (how == CONNECTION_KEEP_SESSION && !was_up)) {
+    if (!was_up) paho_link_down(paho);
+    /* Paho can acknowledge inputs before this thread has seen the connection come up. */
+    bool has_work = was_up || paho_queue_waiting_bytes(&paho->link.messages) > 0 ||
+                    (paho->phase == PHASE_CONNECTING && !outbox_is_empty(&paho->outbox));
+    if (how == CONNECTION_ABANDON || (how == CONNECTION_KEEP_SESSION && !has_work)) {
         paho_finish(paho);
         return;
     }
-    if (!was_up) paho_link_down(paho);
     paho->phase = was_up ? PHASE_DRAINING_OUTPUTS : PHASE_DRAINING_INPUTS;
     paho_send_waiting(paho);
     paho_wake(paho);
@@ -652,6 +657,7 @@ const struct connection_class mqtt_paho_class = {
     .sink = &sink_ops,
     .probe = &mqtt_probe_ops,
     .metrics = &mqtt_metrics,
+    .connect_delay_ms = CONNECT_DELAY_MS,
     .open = paho_open,
     .connect = paho_connect,
     .disconnect = paho_disconnect,

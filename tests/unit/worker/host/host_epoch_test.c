@@ -84,7 +84,7 @@ TEST_EACH_CLIENT(pipeline_reports_an_unreachable_broker_and_recovers)
 }
 
 /* The pipeline must stop even though the connection that would delete its broker session is refused. */
-TEST_EACH_CLIENT(undeploy_completes_while_the_broker_is_down)
+TEST_EACH_CLIENT_ALWAYS(undeploy_completes_while_the_broker_is_down)
 {
     struct broker broker;
     struct rig rig;
@@ -110,7 +110,7 @@ static bool has_requested_confirm(struct rig *rig, void *arg)
 {
     return rig->confirm_requests >= *(uint32_t *)arg;
 }
-TEST_EACH_CLIENT(reconnect_waits_for_coordinator_confirmation)
+TEST_EACH_CLIENT_ALWAYS(reconnect_waits_for_coordinator_confirmation)
 {
     struct broker broker;
     struct rig rig;
@@ -133,7 +133,7 @@ TEST_EACH_CLIENT(reconnect_waits_for_coordinator_confirmation)
     rig_close(&rig);
     broker_destroy(&broker);
 }
-TEST_EACH_CLIENT(old_owner_does_not_reclaim_the_session)
+TEST_EACH_CLIENT_ALWAYS(old_owner_does_not_reclaim_the_session)
 {
     struct broker broker;
     struct rig old, new;
@@ -462,7 +462,7 @@ TEST(paused_pipeline_can_be_stopped_resumed_early_or_replaced)
 /* A migration must lose no outputs. With the native client, it must also produce no duplicates. Paho cannot flush its
  * acknowledgements before disconnecting, so the broker may redeliver some inputs. */
 #define PAHO_UNACKNOWLEDGED_MAX 1000 /* The test broker's max_inflight_messages setting. */
-TEST_EACH_CLIENT(migration_under_load_loses_no_events)
+TEST_EACH_CLIENT_ALWAYS(migration_under_load_loses_no_events)
 {
     enum { COUNT = 3000 };
     static uint8_t seen[COUNT];

@@ -210,7 +210,7 @@ TEST(invalid_program_fails_with_its_first_diagnostic)
     CHECK(rig_until_state(&rig, RUN_STOPPED));
     rig_close(&rig);
 }
-TEST_EACH_CLIENT(wrong_password_is_reported_as_a_failure)
+TEST_EACH_CLIENT_ALWAYS(wrong_password_is_reported_as_a_failure)
 {
     struct broker guarded;
     struct rig rig;
@@ -234,7 +234,7 @@ TEST_EACH_CLIENT(wrong_password_is_reported_as_a_failure)
     }
     broker_destroy(&guarded);
 }
-TEST_EACH_CLIENT(refused_subscription_is_reported_as_a_failure)
+TEST_EACH_CLIENT_ALWAYS(refused_subscription_is_reported_as_a_failure)
 {
     static const char *const versions[] = {"5", "3.1.1"};
     struct broker broker;

@@ -147,7 +147,7 @@ TEST_EACH_CLIENT(backlog_does_not_reach_the_streams_of_another_broker)
     check_two_brokers(OF_MQ FROM("Y", "sink", "in/b", ""), FROM("Y", "sink", "in/#", ""), 0);
     check_two_brokers(OF_MQ, OF_MQ FROM("Y", "sink", "in/a/+", ""), 6);
 }
-TEST_EACH_CLIENT(backlog_at_the_previous_broker_address_is_drained)
+TEST_EACH_CLIENT_ALWAYS(backlog_at_the_previous_broker_address_is_drained)
 {
     const char *source =
         "stream X = Ev.from(mq, topic: \"in/a/+\").to(sink, topic: \"x\")\n" FROM("Y", "sink", "in/b", "");

@@ -107,7 +107,7 @@ static struct bytes object_of(size_t length)
     memcpy(text + length - 2, "\"}", 2);
     return bytes_of(text, length);
 }
-TEST_EACH_CLIENT(payloads_of_any_size_are_processed_or_dead_lettered_and_acknowledged)
+TEST_EACH_CLIENT_ALWAYS(payloads_of_any_size_are_processed_or_dead_lettered_and_acknowledged)
 {
     static const size_t sizes[] = {0, LIMIT_PAYLOAD_BYTES_MAX + 1, 3u << 20, 12, LIMIT_PAYLOAD_BYTES_MAX};
     struct scene scene;
@@ -161,7 +161,7 @@ TEST_EACH_CLIENT(window_of_one_delivers_every_message_once)
     CHECK_INT(duplicates(&scene), 0);
     scene_close(&scene);
 }
-TEST_EACH_CLIENT(stalled_sink_applies_backpressure_without_loss)
+TEST_EACH_CLIENT_ALWAYS(stalled_sink_applies_backpressure_without_loss)
 {
     struct scene scene;
     scene_open(&scene, "");
@@ -337,7 +337,7 @@ static bool waits_for_its_broker(struct rig *rig, void *arg)
     (void)arg;
     return rig->state == RUN_STARTING;
 }
-TEST_EACH_CLIENT(session_loss_is_counted_only_if_the_broker_lost_the_session)
+TEST_EACH_CLIENT_ALWAYS(session_loss_is_counted_only_if_the_broker_lost_the_session)
 {
     static const char lost[] =
         "perun_pipeline_mqtt_sessions_lost_total{group=\"grp\",pipeline=\"px\",connector=\"mq\"}";
@@ -432,7 +432,8 @@ static void check_too_large(const char *settings, const char *version, uint64_t 
 TEST_EACH_CLIENT(output_above_the_packet_size_limit_is_discarded_and_counted)
 {
     check_too_large("max_packet_size 2000\n", "5", 2);
-    check_too_large("max_packet_size 2000\n", "3.1.1", 2); /* The broker disconnects without a reason code. */
+    /* The broker disconnects without a reason code. It does not enforce this limit on WebSocket listeners. */
+    if (!broker_uses_websocket) check_too_large("max_packet_size 2000\n", "3.1.1", 2);
     check_too_large("message_size_limit 2000\n", "5", 2);
     /* The broker acknowledges the output and silently drops it. */
     check_too_large("message_size_limit 2000\n", "3.1.1", 0);
@@ -477,7 +478,7 @@ TEST(output_that_causes_disconnects_is_discarded_and_its_input_acknowledged)
     check_too_large_for_source("0");
 }
 /* The sink broker supports neither retained messages nor QoS 1. The outputs must still be delivered. */
-TEST_EACH_CLIENT(outputs_are_downgraded_to_the_features_of_the_broker)
+TEST_EACH_CLIENT_ALWAYS(outputs_are_downgraded_to_the_features_of_the_broker)
 {
     struct scene scene = {0};
     struct peer_message message;
@@ -526,7 +527,7 @@ TEST_EACH_CLIENT(discarding_an_output_does_not_affect_other_streams)
 }
 /* The sink broker's ACL denies the output topic. The dead letter contains the cause and is published before the input
  * is complete. */
-TEST_EACH_CLIENT(refused_output_becomes_a_dead_letter_with_its_cause)
+TEST_EACH_CLIENT_ALWAYS(refused_output_becomes_a_dead_letter_with_its_cause)
 {
     struct scene scene = {0};
     struct peer dead;
@@ -586,7 +587,7 @@ TEST_EACH_CLIENT(repeated_broker_restarts_discard_no_outputs)
     scene_close(&scene);
 }
 /* The pipeline publishes the retained message itself and also subscribes to its topic. */
-TEST_EACH_CLIENT(retained_message_is_not_redelivered_to_the_next_owner)
+TEST_EACH_CLIENT_ALWAYS(retained_message_is_not_redelivered_to_the_next_owner)
 {
     struct scene scene;
     scene_open(&scene, NULL);

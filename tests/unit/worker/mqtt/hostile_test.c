@@ -471,7 +471,7 @@ TEST(preflight_succeeds_when_the_broker_recovers)
     rig_close(&rig);
     broker_destroy(&broker);
 }
-TEST_EACH_CLIENT(client_falls_back_to_mqtt_3_1_1)
+TEST_CLIENTS(client_falls_back_to_mqtt_3_1_1, true, false) /* The scripted broker has no WebSocket listener. */
 {
     static const enum script_kind kinds[] = {SCRIPT_ONLY_311, SCRIPT_ONLY_311_DISCONNECTS};
     /* Paho falls back only after an explicit refusal. */

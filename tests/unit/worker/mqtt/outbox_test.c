@@ -11,7 +11,7 @@ static int add(struct outbox *outbox, const char *topic, const char *payload)
 {
     return mqtt_outbox_add(
         outbox,
-        &(struct connection_publication){text_of(topic), bytes_of(payload, strlen(payload)), 1, false, 0, {0}, 0}, 0,
+        &(struct connection_publication){text_of(topic), bytes_of(payload, strlen(payload)), 1, false, 0, {0}, 0, {0}}, 0,
         0);
 }
 static uint64_t send_one(struct outbox *outbox)
@@ -70,7 +70,7 @@ TEST(invalid_topics_and_oversized_payloads_are_rejected)
     (void)bytes_buffer_reserve(&large, LIMIT_PAYLOAD_BYTES_MAX + 1);
     CHECK_INT(mqtt_outbox_add(&outbox,
                               &(struct connection_publication){
-                                  TEXT("t"), bytes_of(large.data, LIMIT_PAYLOAD_BYTES_MAX + 1), 1, false, 0, {0}, 0},
+                                  TEXT("t"), bytes_of(large.data, LIMIT_PAYLOAD_BYTES_MAX + 1), 1, false, 0, {0}, 0, {0}},
                               0, 0),
               ERR_TOO_BIG);
     CHECK(outbox_is_empty(&outbox));
@@ -81,7 +81,7 @@ TEST(invalid_topics_and_oversized_payloads_are_rejected)
 static int add_for_input(struct outbox *outbox, const char *payload, uint16_t input)
 {
     return mqtt_outbox_add(
-        outbox, &(struct connection_publication){TEXT("t"), bytes_of(payload, strlen(payload)), 1, false, 0, {0}, 0},
+        outbox, &(struct connection_publication){TEXT("t"), bytes_of(payload, strlen(payload)), 1, false, 0, {0}, 0, {0}},
         input, 0);
 }
 static const char *next_payload(struct outbox *outbox)
@@ -214,7 +214,7 @@ TEST(released_qos2_publication_is_resent_only_after_session_loss)
     uint16_t id;
     for (uint16_t i = 1; i <= 3; i++)
         CHECK_INT(mqtt_outbox_add(&outbox,
-                                  &(struct connection_publication){TEXT("t"), bytes_of("x", 1), 2, false, 0, {0}, 0}, i,
+                                  &(struct connection_publication){TEXT("t"), bytes_of("x", 1), 2, false, 0, {0}, 0, {0}}, i,
                                   i),
                   0);
     for (uint16_t i = 1; i <= 2; i++) {
@@ -251,7 +251,7 @@ TEST(publication_numbers_settle_in_order)
     for (size_t i = 0; i < 4; i++) {
         CHECK_INT(
             mqtt_outbox_add(&outbox,
-                            &(struct connection_publication){TEXT("t"), bytes_of("x", 1), 1, false, numbers[i], {0}, 0},
+                            &(struct connection_publication){TEXT("t"), bytes_of("x", 1), 1, false, numbers[i], {0}, 0, {0}},
                             0, 0),
             0);
         CHECK(outbox_peek(&outbox, &items[i]));

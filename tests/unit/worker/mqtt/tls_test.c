@@ -11,7 +11,7 @@ static bool has_error(struct rig *rig, void *arg)
 {
     return strstr(rig->error, arg) != NULL;
 }
-TEST_EACH_CLIENT(tls_with_a_password_delivers_every_message_once)
+TEST_EACH_CLIENT_ALWAYS(tls_with_a_password_delivers_every_message_once)
 {
     enum { COUNT = 500 };
     struct broker broker;
@@ -43,7 +43,7 @@ TEST_EACH_CLIENT(tls_with_a_password_delivers_every_message_once)
     rig_close(&rig);
     broker_destroy(&broker);
 }
-TEST_EACH_CLIENT(untrusted_broker_certificate_is_rejected)
+TEST_EACH_CLIENT_ALWAYS(untrusted_broker_certificate_is_rejected)
 {
     struct broker broker, other;
     struct rig rig;
@@ -59,7 +59,7 @@ TEST_EACH_CLIENT(untrusted_broker_certificate_is_rejected)
     broker_destroy(&broker);
     broker_destroy(&other);
 }
-TEST_EACH_CLIENT(missing_client_certificate_is_reported_as_the_cause)
+TEST_EACH_CLIENT_ALWAYS(missing_client_certificate_is_reported_as_the_cause)
 {
     struct broker broker;
     struct rig rig;

@@ -296,6 +296,12 @@ static bool peer_read_packet(struct peer *peer, uint8_t *first, struct bytes *bo
     while (!packet_at_front(peer, body, packet_bytes)) {
         uint64_t now_ms = clock_monotonic_ms();
         struct pollfd poller = {.fd = peer->fd, .events = POLLIN};
+        /* Debian's Mosquitto serves WebSocket clients only every 100 ms, unless TCP traffic wakes it up. */
+        if (broker_uses_websocket && until_ms > now_ms && poll(&poller, 1, 1) == 0) {
+            static const uint8_t publish[] = {0x30, 6, 0, 4, '$', 'n', 'o', 'p'};
+            if (!send_all(peer->fd, publish, sizeof publish)) return false;
+            continue;
+        }
         if (poll(&poller, 1, until_ms > now_ms ? (int)(until_ms - now_ms) : 0) <= 0) return false;
         uint8_t *buffer = bytes_buffer_reserve(&peer->input, 65536);
         ssize_t got = recv(peer->fd, buffer, 65536, 0);

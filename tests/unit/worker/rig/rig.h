@@ -5,24 +5,34 @@
 
 #include "common/base/metrics.h"
 #include "tests/unit/worker/rig/broker.h"
+#include "worker/connectors/registry.h"
 #include "worker/host/host.h"
 
-#define TEST_VARIANT(name, label, client, is_websocket) \
-    TEST(name##_by_##label) \
+#define TEST_VARIANT(name, label, client, is_websocket, is_enabled) \
+    static void name##_by_##label(void) \
     { \
         rig_client = client; \
         broker_uses_websocket = is_websocket; \
         each_##name(); \
         rig_client = "native"; \
         broker_uses_websocket = false; \
+    } \
+    __attribute__((constructor)) static void register_##name##_by_##label(void) \
+    { \
+        if ((is_enabled) && connector_class_find(TEXT("mqtt"), client) != NULL) \
+            test_register(#name "_by_" #label, __FILE__, name##_by_##label); \
     }
-/* Defines a test that runs once with the Paho client and once with the native client. */
-#define TEST_EACH_CLIENT(name) \
+#define TEST_CLIENTS(name, has_paho, has_websocket) \
     static void each_##name(void); \
-    TEST_VARIANT(name, paho, "paho", false) \
-    TEST_VARIANT(name, native, "native", false) \
-    TEST_VARIANT(name, websocket, "native", true) \
+    TEST_VARIANT(name, native, "native", false, true) \
+    TEST_VARIANT(name, paho, "paho", false, has_paho) \
+    TEST_VARIANT(name, websocket, "native", true, has_websocket) \
     static void each_##name(void)
+/* Defines a test that runs with the native client over TCP and over WebSocket, and with Paho. */
+#define TEST_EACH_CLIENT_ALWAYS(name) TEST_CLIENTS(name, true, true)
+/* Like TEST_EACH_CLIENT_ALWAYS, but the last two variants run only with PERUN_ALL_CLIENTS=1, because they are slow. */
+#define TEST_EACH_CLIENT(name) \
+    TEST_CLIENTS(name, test_setting("PERUN_ALL_CLIENTS", 0), test_setting("PERUN_ALL_CLIENTS", 0))
 extern const char *rig_client; /* The MQTT client that rig_start() uses, either "paho" or "native". */
 
 struct rig {
