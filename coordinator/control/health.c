@@ -162,8 +162,10 @@ static enum condition_type placement_condition(const struct instance *instance, 
     if (instance_is_running(instance)) return has_reason ? CONDITION_UPDATE_BLOCKED : CONDITION_TYPES;
     if (instance_next(instance)->worker == NULL)
         return instance->roll == ROLL_WAITING && !instance->has_run ? CONDITION_STARTING : CONDITION_UNPLACED;
+    if (instance_awaits_target(instance)) return CONDITION_UNPLACED;
     if (has_reason) return CONDITION_CONNECTOR_DOWN;
-    bool is_overdue = instance->failures > 0 || wall_ms >= instance->since_ms + START_GRACE_MS;
+    uint64_t down_ms = instance->handover_at_ms > instance->since_ms ? instance->handover_at_ms : instance->since_ms;
+    bool is_overdue = instance->failures > 0 || wall_ms >= down_ms + START_GRACE_MS;
     return is_overdue ? CONDITION_NOT_RUNNING : CONDITION_STARTING;
 }
 

@@ -284,7 +284,7 @@ groups:
         for: 0s
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.group }}/{{ $labels.pipeline }}: the broker dropped messages while the pipeline was busy."
+          summary: "{{ $labels.group }}/{{ $labels.pipeline }}: the broker dropped messages while the pipeline was busy or paused."
           runbook: docs/operations/runbooks.md#perunbrokerdrops
       - alert: PerunSessionLost
         expr: max by (group, pipeline) (perun_cluster_condition{type="session_lost"}) > 0

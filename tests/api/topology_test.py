@@ -43,6 +43,8 @@ def test_topology_names_workers_groups_and_routes(pair):
             "epoch": 1,
             "pipeline_id": p["pipeline_id"],
             "error": None,
+            "health": "healthy",
+            "conditions": [],
             "standby": None,
         }
         for n, p in zip(("px", "py"), pair.group["placements"])

@@ -211,10 +211,7 @@ class Campaign:
         counted = [c for placement in group["placements"] for c in placement["conditions"] if c["count"]]
         resets = sum(c["count"] for c in counted if c["type"] in RESETS)
         assert resets >= pipeline.resets, f"{pipeline.name} has conditions for {resets} of {pipeline.resets} resets"
-        if pipeline in self.retired:
-            assert group["health"] != "healthy", f"{pipeline.name} is healthy after losing its state"
-        else:
-            assert all(c["type"] in RESETS for c in counted), f"false alarm: {counted}"
+        assert all(c["type"] in RESETS for c in counted), f"false alarm: {counted}"
         return None
 
     def run_undisturbed(self):
@@ -284,6 +281,7 @@ class Campaign:
         for pipeline in self.pipelines:
             assert not pipeline.oracle.error, f"{pipeline.name}: {pipeline.oracle.error}"
             yield from self.wait(lambda p=pipeline: self.revision_problem(p))
+            yield from self.wait(lambda p=pipeline: self.condition_problem(p))
             replicas = len(pipeline.group["placements"])
             assert replicas == pipeline.replicas, f"{pipeline.name} has {replicas} replicas"
 

@@ -100,7 +100,9 @@ class Rule(contextlib.ExitStack):
             meanwhile()
             placement = self.placement()
             if not check(placement):
-                raise ValueError(placement["status"], [(c["type"], c["count"], c["cause"]) for c in placement["conditions"]])
+                raise ValueError(
+                    placement["status"], [(c["type"], c["count"], c["cause"]) for c in placement["conditions"]]
+                )
             return placement
 
         return wait_until(poll, 60, what, every=0.5)
@@ -247,6 +249,17 @@ def hung_sink(rule):
 
 
 @scenario
+def unavailable_sink(rule):
+    status = 503
+    rule.web_server(lambda: status)
+    rule.deploy(FROM + ".to(web)")
+    rule.publish({})
+    rule.expect("sink_failing", "no bucket")
+    status = 200
+    rule.wait(lambda p: p["health"] == "healthy", "the recovery")
+
+
+@scenario
 def full_state(rule):
     source = FROM + ".partition_by(k).window(2).aggregate(pad: last(pad))" + TO
     rule.deploy(source, state={"budget": "1MiB"})
@@ -282,13 +295,19 @@ def refused_load(rule):
 
 
 @scenario
-def misconfigured(rule):
+def no_worker(rule):
     rule.deploy(FROM + TO, runs=False, worker_selector={"zone": "none"})
     rule.expect("unplaced", "labels")
+    rule.deploy(FROM + TO)
+    rule.expect_cleared("unplaced")
+
+
+@scenario
+def misconfigured(rule):
     rule.deploy(FROM + TO, ', password: "env:PERUN_SECRET_UNSET"', runs=False)
     rule.expect("not_running", "PERUN_SECRET_UNSET")
     rule.deploy(FROM + TO)
-    rule.expect_cleared("unplaced", "not_running")
+    rule.expect_cleared("not_running")
     rule.deploy(FROM + TO, runs=False, worker_selector={"zone": "none"})
     rule.expect("update_blocked", "labels")
     rule.deploy(FROM + TO, runs=False)
@@ -299,7 +318,7 @@ def misconfigured(rule):
 def replaced_broker(rule):
     broker = rule.own_broker("max_qos 1")
     rule.deploy(FROM.replace('in"', 'in", qos: 2') + TO)
-    rule.expect("guarantee_weakened", "granted QoS 1")
+    rule.expect("guarantee_weakened", "granted at-least-once")
     broker.process.terminate()
     rule.expect("connector_down", "refused")
     broker.config.write_text(broker.config.read_text().replace("max_qos 1", ""))

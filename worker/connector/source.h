@@ -50,7 +50,8 @@ struct source_ops {
     void (*subscribe)(struct connection *connection, const struct connection_filters *filters);
     void (*ack)(struct connection *connection, uint64_t ack); /* Acknowledges a processed input, in any order. */
     void (*resume)(struct connection *connection); /* Call when can_take is true again. */
-    /* True if inputs wait for can_take, or if the peer must wait for acknowledgements. May be NULL. */
+    /* True if inputs wait for can_take, or if the peer must wait for acknowledgements. Called once per health
+     * check. May be NULL. */
     bool (*has_backlog)(struct connection *connection);
     /* Starts a round trip to the peer. on_quiet follows if the response arrives before any input. Returns false and
      * sends nothing while an input is unacknowledged or an earlier ping is unanswered. */

@@ -454,3 +454,9 @@ void tcp_link_drop(struct tcp_link *link)
     if (link->is_resolving) (void)uv_cancel((uv_req_t *)&link->resolve);
     if (!link->is_switching_address) uv_close((uv_handle_t *)&link->tcp, on_handle_closed);
 }
+
+uint32_t tcp_link_rtt_us(const struct tcp_link *link)
+{
+    uv_os_fd_t fd;
+    return uv_fileno((const uv_handle_t *)&link->tcp, &fd) == 0 ? tcp_min_rtt_us(fd) : 0;
+}

@@ -49,3 +49,4 @@ void tcp_link_resume(struct tcp_link *link);
 void tcp_link_set_read_threshold(const struct tcp_link *link, uint32_t bytes);
 /* Closes and frees the link without further callbacks. Unsent data is lost. Accepts NULL. */
 void tcp_link_drop(struct tcp_link *link);
+uint32_t tcp_link_rtt_us(const struct tcp_link *link); /* The network's round-trip time, or 0 if it is unknown. */

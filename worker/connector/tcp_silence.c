@@ -27,3 +27,11 @@ void tcp_silence_check(struct tcp_silence *silence, int fd, uint64_t written_ms,
     }
     silence->acked_bytes = info.tcpi_bytes_acked;
 }
+
+uint32_t tcp_min_rtt_us(int fd)
+{
+    struct tcp_info info = {0};
+    socklen_t length = sizeof info;
+    (void)getsockopt(fd, IPPROTO_TCP, TCP_INFO, &info, &length);
+    return info.tcpi_min_rtt == UINT32_MAX ? 0 : info.tcpi_min_rtt;
+}

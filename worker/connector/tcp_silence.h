@@ -12,3 +12,4 @@ struct tcp_silence { /* Zero-initialize before the first check. */
 };
 /* Updates *silence from the socket. written_ms is the time of the last write, on the same clock as now_ms. */
 void tcp_silence_check(struct tcp_silence *silence, int fd, uint64_t written_ms, uint64_t now_ms);
+uint32_t tcp_min_rtt_us(int fd); /* The shortest recent round-trip time, or 0 if it is unknown. */

@@ -217,6 +217,13 @@ struct pipeline_table pipeline_table(const struct pipeline *p, uint32_t table)
                                    table_rows_count(&p->tables[table].stage->store)};
 }
 
+bool tables_have_rows_of(const struct pipeline *p, uint32_t source)
+{
+    for (uint32_t i = 0; i < p->tables_count; i++)
+        if (p->tables[i].has_source[source] && pipeline_table(p, i).rows > 0) return true;
+    return false;
+}
+
 bool pipeline_table_reads(const struct pipeline *p, uint32_t table, enum table_scope scope, uint32_t route)
 {
     for (uint32_t i = 0; i < p->sources_count; i++)

@@ -95,7 +95,7 @@ bool pipeline_next_unused_source(const struct pipeline *p, uint32_t *at, struct 
 {
     while (*at < p->sources_count) {
         const struct source *source = &p->sources[(*at)++];
-        if (source->canonical != source || source->events_out > 0) continue;
+        if (source->canonical != source || source->events_out > 0 || tables_have_rows_of(p, *at - 1)) continue;
         *out = mismatch_of(p, source);
         return true;
     }

@@ -328,6 +328,7 @@ bool tables_match_message(const struct pipeline *p); /* True if a source of the 
 /* Deletes the rows that were last written from the current message's topic. */
 void tables_delete_topic(struct pipeline *p);
 uint32_t table_rows_count(struct store *store);
+bool tables_have_rows_of(const struct pipeline *p, uint32_t source); /* True if the source feeds a non-empty table. */
 /* True if every replica stores the same state in this stage. */
 static inline bool stage_is_replicated(const struct stage *stage)
 {

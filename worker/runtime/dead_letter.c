@@ -79,8 +79,8 @@ static void count_input(struct instance *instance, struct text topic, const stru
 {
     if (result->outcome == PIPELINE_REJECTED) {
         if (condition_count(instance, CONDITION_INPUTS_REJECTED, 1))
-            condition_observe(instance, CONDITION_INPUTS_REJECTED, NULL, "%s on topic %.*s", result->reason,
-                              TEXT_ARGS(topic));
+            condition_observe(instance, CONDITION_INPUTS_REJECTED, NULL, "%s on topic %.*s",
+                              result->cause != NULL ? result->cause : result->reason, TEXT_ARGS(topic));
     } else if (condition_count(instance, CONDITION_INPUTS_LATE, 1)) {
         condition_observe(instance, CONDITION_INPUTS_LATE, NULL, "%" PRIu64 " ms late on topic %.*s",
                           pipeline_counters(instance->pipeline)->last_late_by_ms, TEXT_ARGS(topic));

@@ -126,12 +126,13 @@ static void check_source(struct channel *channel, struct flow *flow)
     bool has_backlog = source->has_backlog != NULL && source->has_backlog(data->connection);
     check_drops(channel, has_backlog);
     if (data->phase != CHANNEL_READY || data->session.filters_count == 0) return;
+    static const char *const names[] = {"at-most-once", "at-least-once", "exactly-once"};
     uint8_t granted = data->connection->delivery_max;
     for (uint32_t i = 0; i < data->session.filters_count; i++)
         if (data->session.filters[i].delivery > granted)
             condition_observe(channel->instance, CONDITION_GUARANTEE_WEAKENED, NULL,
-                              "connector %s: the subscription requested QoS %u and was granted QoS %u", channel->name,
-                              data->session.filters[i].delivery, granted);
+                              "connector %s: the subscription requested %s delivery and was granted %s", channel->name,
+                              names[data->session.filters[i].delivery], names[granted]);
     if (data->load.error != NULL) observe_channel(channel, CONDITION_TABLE_INCOMPLETE, data->load.error, NULL);
     if (channel->instance->data->is_paused) return;
     flow->has_backlog |= has_backlog;
@@ -167,8 +168,9 @@ static void observe_bottleneck(struct instance *instance, enum condition_type ty
         cause = "the pipeline's ownership is not confirmed yet";
     else if (data->slice.is_yielding && flow->wait_checks == 0)
         cause = "evaluating the rules takes too long";
-    else if (flow->slowest == NULL)
-        cause = data->deferred.count > 0 ? "outputs are waiting for the standby" : "inputs are queued";
+    else if (flow->slowest == NULL || (flow->wait_checks == 0 && !instance_has_waiting_acks(instance)))
+        cause =
+            data->deferred.count > 0 ? "outputs are waiting for the standby" : "the window of inputs in flight is full";
     if (cause != NULL)
         condition_observe(instance, type, NULL, "%s", cause);
     else
@@ -365,7 +367,8 @@ void health_stop(struct instance *instance, uv_close_cb on_closed)
     /* Other undelivered outputs are part of the state, or are produced again from redelivered inputs. */
     if (!instance->is_stateful && health->has_volatile_input)
         count_with_cause(instance, CONDITION_OUTPUTS_LOST, instance->data->outputs_undelivered,
-                         "the pipeline stopped before the sink accepted them", "publish and subscribe with QoS 1");
+                         "the pipeline stopped before the sink accepted them",
+                         "use at-least-once delivery for the inputs");
     conditions_report(instance, 0, 0);
     health->on_closed = on_closed;
     if (health->drops_watches == 0) uv_close((uv_handle_t *)&health->timer, on_closed);

@@ -869,11 +869,25 @@ static int client_open(struct connection **out, const struct connection_options 
     return 0;
 }
 
+/* By Little's law, the inputs in flight are their rate times the round-trip time. The shortest round trip
+ * underestimates that number, so 75% of the window counts as full. A broker that exceeds the window is not limited by
+ * it. */
+static bool client_is_window_limited(struct mqtt_client *c)
+{
+    uint64_t inputs = c->sampled_inputs, elapsed_us = (client_now_ms(c) - c->sampled_ms) * 1000;
+    c->sampled_inputs = 0;
+    c->sampled_ms = client_now_ms(c);
+    if (!c->is_v5 || inputs < c->mqtt.inflight || c->base.options.stats->window_exceeded > 0) return false;
+    uint64_t percent = inputs * tcp_link_rtt_us(c->link) * 100 / (elapsed_us * c->mqtt.inflight + 1);
+    return percent >= 75 && percent <= 105;
+}
+
 static bool client_has_backlog(struct connection *connection)
 {
-    const struct mqtt_client *c = container_of(connection, struct mqtt_client, base);
+    struct mqtt_client *c = container_of(connection, struct mqtt_client, base);
+    if (!client_is_up(c)) return false;
     /* MQTT 3.1.1 does not negotiate the window. Mosquitto's default is 20. */
-    return client_is_up(c) && (c->is_paused || c->unacked >= (c->is_v5 ? c->mqtt.inflight : 20));
+    return client_is_window_limited(c) || c->is_paused || c->unacked >= (c->is_v5 ? c->mqtt.inflight : 20);
 }
 
 static const struct source_ops source_ops = {

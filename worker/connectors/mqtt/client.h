@@ -124,6 +124,7 @@ struct mqtt_client {
     struct client_eviction eviction;
     uint64_t inputs; /* Number of PUBLISH packets processed. */
     struct client_confirmation confirmation;
+    uint64_t sampled_ms, sampled_inputs; /* The last call of has_backlog, and the QoS 1 and 2 inputs since then. */
     uint32_t unacked; /* Processed QoS 1 and 2 inputs that are not yet acknowledged. */
     bool has_fresh_input; /* A QoS 1 or 2 input without the DUP flag has arrived on this connection. */
     bool is_flow_controlled; /* A QoS 1 or 2 input has arrived, so the `inflight` window limits the broker. */

@@ -236,6 +236,7 @@ static int client_note_input(struct mqtt_client *c, const struct mqtt_publish *p
     if (publish->qos == 0) return 0;
     if (!c->is_flow_controlled) c->has_new_ids = publish->id == 1 || publish->id == CLIENT_SUBSCRIBE_ID;
     c->is_flow_controlled = true;
+    c->sampled_inputs++;
     client_check_order(c, publish);
     if (++c->unacked > UINT16_MAX) return ERR_PROTOCOL;
     if (c->is_v5 && c->unacked + c->acks_unsent > c->mqtt.inflight)

@@ -1,0 +1,84 @@
+/* Tests how reported conditions are stored, acknowledged and carried across epochs and snapshots. */
+#include "coordinator/control/health.h"
+#include "tests/unit/coordinator/control/world.h"
+#include "tests/unit/test.h"
+
+static int report(struct world *w, enum condition_type type, uint64_t epoch, uint64_t seq, uint64_t count)
+{
+    struct command *cmd = world_command(w, COMMAND_CONDITIONS_REPORTED);
+    struct command_condition item = {.pipeline_id = world_instance(w, "p0")->pipeline_id,
+                                     .type = type,
+                                     .epoch = epoch,
+                                     .seq = seq,
+                                     .count = count,
+                                     .is_active = true,
+                                     .cause = command_text(cmd, TEXT("cause"))};
+    cmd->conditions_reported.conditions.items = &item;
+    cmd->conditions_reported.conditions.count = 1;
+    return world_apply(w, cmd);
+}
+
+static int acknowledge(struct world *w)
+{
+    struct command *cmd = world_command(w, COMMAND_CONDITIONS_ACKNOWLEDGED);
+    cmd->conditions_acknowledged.group_id = command_text(cmd, TEXT("g"));
+    return world_apply(w, cmd);
+}
+
+static struct health_condition condition(struct world *w, enum condition_type type)
+{
+    struct instance_health health;
+    health_of_instance(w->control, world_instance(w, "p0"), w->wall_ms, &health);
+    return health.conditions[type];
+}
+
+static bool start(struct world *w)
+{
+    world_init(w);
+    bool is_deployed = world_join(w, "w1", 1) == 0 && world_deploy(w, 1) == 0 && world_join(w, "w2", 1) == 0;
+    world_settle(w);
+    return is_deployed;
+}
+
+TEST(repeated_and_delayed_reports_do_not_undo_an_acknowledgement)
+{
+    struct world w;
+    CHECK(start(&w) && report(&w, CONDITION_INPUTS_LOST, 1, 2, 7) == 0 && report(&w, CONDITION_STALLED, 1, 3, 0) == 0);
+    CHECK(acknowledge(&w) == 0 && world_survives_snapshot(&w));
+    CHECK(report(&w, CONDITION_INPUTS_LOST, 1, 1, 4) == 0 && report(&w, CONDITION_INPUTS_LOST, 1, 2, 7) == 0);
+    CHECK(!condition(&w, CONDITION_INPUTS_LOST).is_present && condition(&w, CONDITION_STALLED).is_present);
+    CHECK_INT(report(&w, CONDITION_INPUTS_LOST, 1, 4, 9), 0);
+    CHECK_INT(condition(&w, CONDITION_INPUTS_LOST).count, 2);
+    world_free(&w);
+}
+
+TEST(only_losses_outlive_their_epoch)
+{
+    struct world w;
+    CHECK(start(&w) && report(&w, CONDITION_INPUTS_LOST, 1, 1, 7) == 0 && report(&w, CONDITION_STALLED, 1, 2, 0) == 0);
+    CHECK(world_lose(&w, "w1") == 0 && world_run(&w) > 0);
+    world_settle(&w);
+    CHECK(!condition(&w, CONDITION_STALLED).is_present);
+    CHECK_INT(report(&w, CONDITION_INPUTS_LOST, 2, 1, 1), 0);
+    CHECK_INT(condition(&w, CONDITION_INPUTS_LOST).count, 8);
+    world_free(&w);
+}
+
+TEST(counts_are_committed_periodically_and_only_from_the_owner)
+{
+    struct world w;
+    CHECK(start(&w) && report(&w, CONDITION_INPUTS_LATE, 1, 1, 1) == 0);
+    const struct worker *owner = control_worker(w.control, "w1");
+    struct condition_report next = {.pipeline_id = world_instance(&w, "p0")->pipeline_id,
+                                    .type = "inputs_late",
+                                    .epoch = 1,
+                                    .seq = 2,
+                                    .count = 2,
+                                    .is_active = true};
+    CHECK(!health_report_is_due(w.control, owner, &next, w.wall_ms));
+    CHECK(health_report_is_due(w.control, owner, &next, w.wall_ms + 5000));
+    next.is_active = false;
+    CHECK(health_report_is_due(w.control, owner, &next, w.wall_ms));
+    CHECK(!health_report_is_due(w.control, control_worker(w.control, "w2"), &next, w.wall_ms));
+    world_free(&w);
+}
