@@ -33,6 +33,8 @@ nav:
       - how-to/alarms.md
       - how-to/detect-patterns.md
       - how-to/home-assistant.md
+      - how-to/sparkplug.md
+      - how-to/lorawan.md
       - how-to/test-rules.md
       - how-to/backtest.md
       - how-to/from-sql.md
@@ -58,6 +60,7 @@ nav:
           - reference/vpl/functions.md
           - reference/vpl/streams.md
           - reference/vpl/connectors.md
+          - reference/vpl/formats.md
           - reference/vpl/windows.md
           - reference/vpl/joins.md
           - reference/vpl/tables.md

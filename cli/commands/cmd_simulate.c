@@ -16,6 +16,7 @@
 #include "cli/commands/simulate.h"
 #include "common/base/clock.h"
 #include "common/base/limits.h"
+#include "common/base/payload_text.h"
 #include "common/base/rng.h"
 #include "common/base/state_budget.h"
 #include "common/json/scan.h"
@@ -104,7 +105,14 @@ static void print_output(const struct simulation *s, struct text topic, struct b
             putchar_unlocked('-');
         putchar_unlocked('\t');
     }
-    fwrite_unlocked(payload.data, 1, payload.length, stdout);
+    OWNED(text_builder) notation = {0};
+    struct text text = text_slice((const char *)payload.data, payload.length);
+    /* JSON objects skip the check for binary data, which would slow down large simulations. */
+    if (text.length > 0 && (text.data[0] != '{' || text.data[text.length - 1] != '}')) {
+        payload_text_append(&notation, text);
+        text = text_builder_view(&notation);
+    }
+    fwrite_unlocked(text.data, 1, text.length, stdout);
     putchar_unlocked('\n');
 }
 
@@ -328,7 +336,9 @@ static void write_late_event(const struct simulation *s, struct bytes event)
     json_field_u64(&w, "line", s->event->line);
     json_field_u64(&w, "late_by_ms", pipeline_counters(s->file.pipeline)->last_late_by_ms);
     json_field_text(&w, "topic", s->event->topic);
-    json_field_text(&w, "payload", text_slice((const char *)event.data, event.length));
+    OWNED(text_builder) payload = {0};
+    payload_text_append(&payload, text_slice((const char *)event.data, event.length));
+    json_field_text(&w, "payload", text_builder_view(&payload));
     json_end_object(&w);
     fprintf(s->late_file, "%s\n", text_builder_cstr(&line));
 }
@@ -347,6 +357,7 @@ static void count_discarded(const struct simulation *s, struct discarded *discar
 
 static void finish_input(struct simulation *s, const struct pipeline_result *result)
 {
+    if (UNLIKELY(result->decoded != NULL)) missing_fields_scan(&s->missing, *result->decoded);
     if (UNLIKELY(result->is_late) && s->late_file != NULL) write_late_event(s, result->rejected);
     if (UNLIKELY(result->is_late)) count_discarded(s, &s->late, result);
     if (is_compared(s)) bytes_buffer_append(&s->recorded, &result->outcome, sizeof result->outcome);

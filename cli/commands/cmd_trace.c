@@ -199,7 +199,10 @@ static void add_input(const struct traced *traced, const struct json *input)
     OWNED(text_builder) message = {0}, rest = {0};
     struct text_builder *out = &traced->trace->lines;
     enum outcome outcome = outcome_find(text_of(json_text_or(input, "outcome", "")));
-    const char *text = json_text_or(input, "text", ""), *payload = json_text_or(input, "payload", NULL);
+    const char *text = json_text_or(input, "text", ""), *decoded = json_text_or(input, "decoded", NULL);
+    const char *payload = decoded != NULL ? decoded : json_text_or(input, "payload", NULL);
+    bool is_truncated =
+        decoded != NULL ? !text_ends_with(text_of(decoded), "}") : json_bool_or(input, "truncated", false);
     size_t rows, columns = SIZE_MAX, before = begin_line(traced, json_text_or(input, "at", "")),
                  topic_at = before + OUTCOME_COLUMNS + 2;
     if (isatty(STDOUT_FILENO)) screen_size(&rows, &columns);
@@ -209,7 +212,7 @@ static void add_input(const struct traced *traced, const struct json *input)
     if (json_get(input, "headers") != NULL)
         text_append_format(&rest, " +headers%s", json_text_or(input, "headers", ""));
     text_append_format(&rest, "%s%s%s", payload == NULL ? "" : "  ", payload == NULL ? "" : payload,
-                       json_bool_or(input, "truncated", false) ? "..." : "");
+                       is_truncated ? "..." : "");
     screen_sanitize(&message);
     screen_sanitize(&rest);
     screen_append_coloured(out, colours[outcome], text_builder_view(&message));

@@ -4,6 +4,7 @@
 #include <inttypes.h>
 #include <stdio.h>
 
+#include "common/base/payload_text.h"
 #include "common/json/number_short.h"
 #include "worker/engine/time_field.h"
 
@@ -61,6 +62,17 @@ static int64_t parse_time(const struct event_columns *columns, struct text text)
     if (columns->zone != NULL && value.kind == VALUE_STRING && !has_offset(text, ms))
         ms = zone_instant(columns->zone, ms);
     return clock_is_valid(ms) ? ms : EVENT_NO_TIME;
+}
+
+/* Only a message on a topic reaches a codec, so only such a message can be binary. */
+static int decode_binary(struct event_reader *reader, struct recorded_event *event)
+{
+    const char *written = event->payload.data;
+    bool is_valid = payload_text_decode(&event->payload, &reader->arena);
+    if (is_valid && (event->topic.length > 0 || event->payload.data == written)) return 0;
+    report_line(reader, event->line,
+                is_valid ? "a binary payload needs a topic, as in >in/a hex:00ff" : PAYLOAD_TEXT_USAGE);
+    return ERR_PARSE;
 }
 
 /* ---- JSON ---- */
@@ -126,7 +138,7 @@ static int read_line(struct event_reader *reader, struct recorded_event *out)
                                    .line = event.line,
                                    .offset_ms = event.has_time ? (int64_t)event.time_ms : EVENT_NO_TIME,
                                    .time_ms = EVENT_NO_TIME};
-    if (!reader->has_columns || read_json_columns(reader, out)) return 0;
+    if (!reader->has_columns || read_json_columns(reader, out)) return decode_binary(reader, out);
     report_line(reader, event.line, "expected a JSON object with the fields of --topic-column and --payload-column");
     return ERR_PARSE;
 }
@@ -166,7 +178,7 @@ static int read_row(struct event_reader *reader, struct recorded_event *out)
     out->line = reader->csv.line;
     out->offset_ms = EVENT_NO_TIME;
     if (time == NULL && reader->time_key != NULL) out->time_ms = read_json_time(reader, out->payload);
-    if (reader->cells[COLUMN_TOPIC] == CSV_NO_COLUMN || out->topic.length > 0) return 0;
+    if (reader->cells[COLUMN_TOPIC] == CSV_NO_COLUMN || out->topic.length > 0) return decode_binary(reader, out);
     report_line(reader, out->line, "the topic is empty; fill it in, or ignore the column with --topic-column=''");
     return ERR_PARSE;
 }

@@ -10,3 +10,30 @@ function(perun_codec folder title)
     target_sources(common_codec PRIVATE ${sources})
   endif()
 endfunction()
+
+perun_codec(cbor CBOR)
+if(PERUN_WITH_CBOR)
+  pkg_check_modules(CBOR REQUIRED IMPORTED_TARGET GLOBAL libcbor)
+  target_link_libraries(common_codec PRIVATE PkgConfig::CBOR)
+endif()
+
+perun_codec(msgpack MessagePack)
+perun_codec(protobuf Protobuf)
+
+perun_codec(sparkplug "Sparkplug B")
+if(PERUN_WITH_SPARKPLUG)
+  pkg_check_modules(PROTOBUF_C REQUIRED IMPORTED_TARGET GLOBAL libprotobuf-c)
+  find_program(PROTOC_C protoc-c REQUIRED)
+  # The code is generated while configuring, so that clang-tidy finds the header without a build. The second step
+  # touches only files that have changed.
+  set_property(DIRECTORY APPEND PROPERTY CMAKE_CONFIGURE_DEPENDS sparkplug/payload.proto)
+  set(generated ${CMAKE_CURRENT_BINARY_DIR}/generated)
+  execute_process(COMMAND ${PROTOC_C} --c_out=${CMAKE_CURRENT_BINARY_DIR} payload.proto
+                  WORKING_DIRECTORY ${CMAKE_CURRENT_SOURCE_DIR}/sparkplug COMMAND_ERROR_IS_FATAL ANY)
+  foreach(file payload.pb-c.c payload.pb-c.h)
+    configure_file(${CMAKE_CURRENT_BINARY_DIR}/${file} ${generated}/${file} COPYONLY)
+  endforeach()
+  target_sources(common_codec PRIVATE ${generated}/payload.pb-c.c)
+  target_include_directories(common_codec SYSTEM PRIVATE ${generated})
+  target_link_libraries(common_codec PRIVATE PkgConfig::PROTOBUF_C)
+endif()

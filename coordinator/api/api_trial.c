@@ -4,6 +4,7 @@
 #include <inttypes.h>
 
 #include "common/base/clock.h"
+#include "common/base/payload_text.h"
 #include "common/json/scan.h"
 #include "common/vpl/secrets.h"
 #include "coordinator/api/api_common.h"
@@ -87,7 +88,9 @@ static void put_live(struct json_writer *w, const struct trial_state *t)
     for (uint32_t i = 0; i < t->trial.messages_count; i++) {
         json_begin_object(w);
         json_field_text(w, "topic", t->messages[i].topic);
-        json_field_text(w, "payload", t->messages[i].payload);
+        OWNED(text_builder) payload = {0};
+        payload_text_append(&payload, t->messages[i].payload);
+        json_field_text(w, "payload", text_builder_view(&payload));
         if (t->messages[i].metadata.is_retained) json_field_bool(w, "retained", true);
         if (t->messages[i].metadata.headers.length > 0) json_field_text(w, "headers", t->messages[i].metadata.headers);
         json_end_object(w);
@@ -135,7 +138,7 @@ static bool read_message(struct request *req, const struct json *from, struct ba
         (struct backend_message){.topic = arena_text(&req->arena, topic),
                                  .payload = arena_text(&req->arena, payload),
                                  .metadata = {arena_text(&req->arena, headers), json_bool_or(from, "retained", false)}};
-    return true;
+    return payload_text_decode(&out->payload, &req->arena);
 }
 
 static void add_live_input(struct request *req, const struct json *input)
@@ -242,7 +245,8 @@ static bool read_messages(struct request *req, const struct json *events)
     if (!is_valid)
         request_fail(
             req, 400, "invalid_request",
-            "events must be \"live\" or an array of 1 to %u objects like {\"topic\":\"..\",\"payload\":\"..\"}",
+            "events must be \"live\" or an array of 1 to %u objects like {\"topic\":\"..\",\"payload\":\"..\"}; "
+            "a payload that starts with hex: or base64: must be valid in that encoding",
             LIMIT_TRIAL_EVENTS_MAX);
     return is_valid;
 }

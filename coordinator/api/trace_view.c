@@ -64,6 +64,8 @@ static void put_input(struct trace_view *view, const struct json *input)
     if (view->filter.has_payloads && json_get(input, "headers") != NULL)
         json_field_value(&w, "headers", json_get(input, "headers"));
     json_field_value(&w, "payload", view->filter.has_payloads ? json_get(input, "payload") : NULL);
+    if (view->filter.has_payloads && json_get(input, "decoded") != NULL)
+        json_field_value(&w, "decoded", json_get(input, "decoded"));
     json_field_bool(&w, "truncated", view->filter.has_payloads && json_bool_or(input, "truncated", false));
     put_outcome(&w, outcome, json_u64_or(input, "operator", 0));
     json_field_text(&w, "text", text_builder_view(&text));

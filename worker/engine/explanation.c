@@ -81,7 +81,6 @@ static void append_rejection(const struct pipeline_result *result, struct text_b
         if (result->reason == pipeline_reject_reasons[i]) text_append_cstr(out, reject_messages[i]);
     if (result->reason == pipeline_reject_reasons[0] && result->cause == NULL)
         append_error_offset(text_slice((const char *)result->rejected.data, result->rejected.length), out);
-    if (result->cause != NULL) text_append_format(out, " (%s)", result->cause);
     if (result->dead_letter_topic.length > 0)
         text_append_format(out, "; sent to %.*s", TEXT_ARGS(result->dead_letter_topic));
 }
@@ -111,6 +110,7 @@ void explanation_append_cause(const struct pipeline_result *result, struct text_
     else
         text_append_format(out, "no stream reads event type %.*s",
                            TEXT_ARGS(text_prefix(result->unknown_type, TYPE_BYTES_MAX)));
+    if (result->cause != NULL) text_append_format(out, " (%s)", result->cause);
 }
 
 /* Appends the output topics or the reasons. The stream name is omitted if there is only one reason, unless the input

@@ -443,6 +443,7 @@ static void read_decoded(struct pipeline *p, const struct element *element, stru
     p->event_raw = element->item->raw;
     if (element->item->status == CODEC_OK) {
         bool is_wrapper = p->formats[p->event_format].from->format.type->traits & CODEC_WRAPS;
+        if (!is_wrapper) result->decoded = &element->json;
         read_original_noinline(p, json, is_wrapper ? payload : json, result);
     } else if (p->is_partitioned && !owns_partition(p, false)) {
         skip_for_other_replica(p, result);

@@ -192,8 +192,9 @@ enum inspect_progress inspect_entries(struct pipeline *p, struct inspect_query *
 static struct value output_key(struct work *scratch, const struct pipeline_output *output)
 {
     const struct output_context *context = output->event;
-    struct pipeline *p = context->p;
     *scratch = (struct work){.stream = WORK_NO_STREAM, .steps_left = UINT64_MAX};
+    if (context == NULL) return value_null();
+    struct pipeline *p = context->p;
     if (key_is_set(p->key) || p->options.partition_key == NULL) return key_value(scratch, p->key);
     uint32_t count;
     uint64_t steps_left = work_suspend(&p->vm.work);
@@ -219,5 +220,5 @@ bool inspect_output_has_key(const struct pipeline_output *output, const char *ke
 
 bool inspect_output_is_timed(const struct pipeline_output *output)
 {
-    return ((const struct output_context *)output->event)->p->timers_firing > 0;
+    return output->event != NULL && ((const struct output_context *)output->event)->p->timers_firing > 0;
 }

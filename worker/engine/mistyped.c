@@ -102,6 +102,9 @@ static const uint32_t parameter_types[BUILTIN_COUNT][3] = {
     [BUILTIN_TRIM] = {STRINGS},
     [BUILTIN_STARTS_WITH] = {STRINGS, STRINGS},
     [BUILTIN_ENDS_WITH] = {STRINGS, STRINGS},
+    [BUILTIN_FROM_HEX] = {STRINGS},
+    [BUILTIN_FROM_BASE64] = {STRINGS},
+    [BUILTIN_UNPACK] = {TYPE(VALUE_ARRAY), INTS, STRINGS},
     [BUILTIN_SPLIT] = {STRINGS, STRINGS},
     [BUILTIN_REPLACE] = {STRINGS, STRINGS, STRINGS},
     [BUILTIN_SUBSTRING] = {STRINGS, INTS, INTS},
@@ -114,6 +117,8 @@ void mistyped_count_call(struct work *work, enum builtin builtin, const struct v
         if (usable == 0 || value_is_null(args[i]) || (usable & TYPE(args[i].kind)) != 0) continue;
         if (usable == STRINGS)
             mistyped_count(work, "a function requires a string, so convert the value with to_string()");
+        else if (usable == TYPE(VALUE_ARRAY))
+            mistyped_count(work, "unpack() requires bytes, so convert the value with from_hex() or from_base64()");
         else
             mistyped_count(work, "a function requires a number, so convert the value with to_float() or to_int()");
     }

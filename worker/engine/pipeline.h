@@ -159,6 +159,7 @@ struct pipeline_result {
     /* For a rejected input, one of pipeline_reject_reasons. For a failed input, an error message that is valid until
      * the next input. */
     const char *reason;
+    const struct text *decoded; /* The JSON that a codec produced, or NULL. Valid until the next input. */
     const char *cause; /* Explains why a codec rejected the input, or is NULL. Valid until the next input. */
     /* At least one operator found the event late. Other operators may still have used it, so any outcome is possible.
      */

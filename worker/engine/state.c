@@ -215,7 +215,9 @@ static int read_section(struct pipeline *p, struct snapshot *snapshot, const str
     if (!bytes_take(&snapshot->sections, &section, sizeof section) ||
         !bytes_cut(&snapshot->sections, section.bytes, &content))
         return ERR_CORRUPT;
-    if (section.role == ROLE_DECODERS) return formats_read_state(p, content) ? 0 : ERR_CORRUPT;
+    /* Replica 0 has decoded every message, unlike a replica that was added for this rescale. */
+    if (section.role == ROLE_DECODERS)
+        return (from != NULL && from->replica > 0) || formats_read_state(p, content) ? 0 : ERR_CORRUPT;
     if (section.identity >= snapshot->manifest.count) return ERR_CORRUPT;
     const struct state_identity *old = snapshot->manifest.operators[section.identity];
     enum state_effect effect = snapshot->changes[section.identity].effect;

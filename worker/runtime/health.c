@@ -67,6 +67,20 @@ void health_on_volatile_input(struct channel *channel, struct text topic)
         condition_observe(instance, CONDITION_INPUTS_AT_MOST_ONCE, NULL, "topic %.*s", TEXT_ARGS(topic));
 }
 
+/* Sparkplug requires QoS 0, and a source with `rebirth` recovers from lost messages in the way that it prescribes. */
+static bool requests_lost_inputs(const struct channel *channel)
+{
+    const struct instance *instance = channel->instance;
+    for (uint32_t s = 0; s < instance->program->streams_count; s++) {
+        const struct program_stream *stream = &instance->program->streams[s];
+        for (uint32_t i = 0; i < stream->inputs_count; i++) {
+            const struct program_from *from = &stream->inputs[i].from;
+            if (from->may_reply && instance->channel_of_connector[from->connector] == channel->first) return true;
+        }
+    }
+    return false;
+}
+
 static void check_refusals(const struct channel *channel, uint64_t settled)
 {
     struct channel_health *health = &channel->data->health;
@@ -354,7 +368,7 @@ void health_start(struct instance *instance)
                                !instance->channels[i].class->source->acks_early;
         for (uint32_t f = 0; f < data->session.filters_count; f++)
             expects_durable &= data->session.filters[f].delivery > DELIVERY_AT_MOST_ONCE;
-        data->health.expects_durable = expects_durable;
+        data->health.expects_durable = expects_durable && !requests_lost_inputs(&instance->channels[i]);
         data->health.peer_drops = drops_total(&instance->channels[i]);
     }
     schedule(&health->timer);

@@ -2,24 +2,18 @@
 #include "worker/runtime/preview.h"
 
 #include "common/base/clock.h"
+#include "common/base/payload_text.h"
 #include "common/net/base64.h"
 #include "worker/engine/inspect.h"
 
 #define TOPIC_BYTES_MAX 1024u
-
-static bool is_text(struct text text)
-{
-    for (size_t i = 0; i < text.length; i++)
-        if ((uint8_t)text.data[i] < ' ' && memchr("\t\n\r", text.data[i], 3) == NULL) return false;
-    return text_is_utf8(text);
-}
 
 void preview_message(struct json_writer *w, struct text topic, struct bytes payload, size_t bytes_max)
 {
     OWNED(text_builder) encoded = {0};
     size_t length = payload.length < bytes_max ? payload.length : bytes_max;
     struct text shown = text_prefix(text_slice((const char *)payload.data, payload.length), bytes_max);
-    bool is_binary = !is_text(shown) || (shown.length == 0 && length > 0);
+    bool is_binary = !payload_is_text(shown) || (shown.length == 0 && length > 0);
     if (is_binary) base64_append(&encoded, bytes_of(payload.data, length));
     json_field_text(w, "topic", text_prefix(topic, TOPIC_BYTES_MAX));
     json_field_text(w, "payload", is_binary ? text_builder_view(&encoded) : shown);

@@ -3,6 +3,7 @@
 
 #include "common/base/clock.h"
 #include "common/base/mem.h"
+#include "common/base/payload_text.h"
 #include "common/json/value.h"
 #include "worker/engine/explanation.h"
 #include "worker/runtime/runtime.h"
@@ -116,7 +117,9 @@ static bool copy_state(struct tracer *t)
 static void put_payload(struct json_writer *w, struct text payload)
 {
     struct text shown = text_prefix(payload, PAYLOAD_BYTES_MAX);
-    json_field_text(w, "payload", shown);
+    OWNED(text_builder) notation = {0};
+    payload_text_append(&notation, shown);
+    json_field_text(w, "payload", text_builder_view(&notation));
     json_field_bool(w, "truncated", shown.length < payload.length);
 }
 /* Writes a placeholder for an input that was not traced because the state is too large. */
@@ -134,6 +137,7 @@ static void put_known(struct tracer *t, const struct pipeline_result *result, st
 {
     OWNED(text_builder) rule = {0};
     explanation_append_rule(result, &rule);
+    if (result->decoded != NULL) json_field_text(w, "decoded", text_prefix(*result->decoded, PAYLOAD_BYTES_MAX));
     explanation_write(&t->explanation, result, w);
     json_field_text(w, "rule", text_builder_view(&rule));
 }

@@ -1,0 +1,64 @@
+/* The state of the Sparkplug codec: the edge nodes, their devices, and the metrics that their births defined. */
+#pragma once
+
+#include "common/base/bytes.h"
+#include "common/base/map.h"
+
+struct spb_key { /* Identifies a metric within a birth, either by alias or by name. */
+    uint64_t scope; /* Identifies the enclosing template instance. The lowest bit is set for an alias. */
+    uint64_t id; /* The alias, or a hash of the name. */
+};
+struct spb_definition {
+    struct spb_key key;
+    uint32_t name_offset, name_length; /* A range of spb_birth.names. */
+    uint64_t datatype;
+};
+
+struct spb_birth { /* The metrics of one node or device. A zeroed struct has none. */
+    struct bytes_buffer definitions; /* An array of struct spb_definition. The registry stores it sorted by key. */
+    struct bytes_buffer names;
+};
+void spb_birth_free(struct spb_birth *birth);
+/* Returns NULL if `birth` is NULL, if the key is unknown, or if metrics with different names share it. */
+const struct spb_definition *spb_birth_find(const struct spb_birth *birth, struct spb_key key);
+static inline struct bytes spb_name_of(const struct spb_birth *birth, const struct spb_definition *definition)
+{
+    return bytes_of(birth->names.data + definition->name_offset, definition->name_length);
+}
+
+struct spb_session { /* Saved as raw bytes, so it has no padding and every bit pattern is valid. */
+    uint64_t birth_hash; /* Recognizes a repeated NBIRTH. */
+    uint64_t bd_seq; /* Pairs the NBIRTH with its NDEATH. */
+    uint64_t requested_ms; /* The time of the last rebirth request. */
+    uint8_t seq; /* The sequence number of the last message. */
+    uint8_t has_seq, has_bd_seq, has_requested, is_online;
+    uint8_t needs_rebirth;
+    uint8_t is_over_limit; /* A birth did not fit, so a rebirth would not help. */
+    uint8_t unused;
+};
+struct spb_node {
+    struct spb_session session;
+    struct map births; /* Maps device names to struct spb_birth. The node's own metrics have the empty name. */
+};
+
+struct spb_registry { /* A zeroed struct is empty. */
+    struct map nodes;
+    uint64_t size_bytes;
+    uint64_t newest_ms; /* The newest timestamp of any message, or 0. */
+    uint64_t swept_ms; /* The time of the last check for nodes to evict. */
+};
+void spb_registry_free(struct spb_registry *registry);
+void spb_registry_save(const struct spb_registry *registry, struct bytes_buffer *out);
+/* Fills an empty registry. Returns false if the data is malformed. */
+MUST_CHECK bool spb_registry_load(struct spb_registry *registry, struct bytes saved);
+
+/* Finds or creates a node. Returns NULL if the registry would exceed `bytes_max`. */
+struct spb_node *spb_registry_node(struct spb_registry *registry, struct text name, uint64_t bytes_max);
+void spb_registry_evict_offline(struct spb_registry *registry);
+/* Stores a copy of the birth of a device that has none. Returns false if the registry would exceed `bytes_max`. */
+MUST_CHECK bool spb_registry_add_birth(struct spb_registry *registry, struct spb_node *node, struct text device,
+                                       const struct spb_birth *birth, uint64_t bytes_max);
+void spb_registry_remove_birth(struct spb_registry *registry, struct spb_node *node, struct text device);
+void spb_registry_remove_births(struct spb_registry *registry, struct spb_node *node);
+/* Marks the node as offline and removes its metrics. The names of its devices remain. */
+void spb_registry_end_session(struct spb_registry *registry, struct spb_node *node);

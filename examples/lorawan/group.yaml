@@ -1,0 +1,4 @@
+name: lorawan
+pipelines:
+  - name: rule
+    source_file: rule.vpl

@@ -1,0 +1,4 @@
+name: sparkplug
+pipelines:
+  - name: rule
+    source_file: rule.vpl

@@ -1,0 +1,131 @@
+"""Tests Sparkplug B and Protobuf sources in a cluster with a real broker."""
+import base64
+import collections
+import gzip
+import json
+
+import pytest
+
+from tests.harness.cluster import Cluster
+from tests.harness.load import new_client
+from tests.harness.payloads import descriptor_set, protobuf, sparkplug
+from tests.harness.process import wait_until
+from tests.process.cli_test import perun
+from tests.process.payload_formats_test import INT16, birth, data, schema
+from tests.process.trace_test import Tracing
+
+NODES = [f"n{i}" for i in range(8)]
+RULE = """stream S = Metric.from(mq, topic: "spBv1.0/#", format: "sparkplug", rebirth: true, dead_letter: "out/raw")
+    .where(value != null)
+    .to(mq, topic: "out/values", qos: 2, payload: [node, name, value])
+"""
+
+
+class Plant:
+    def __init__(self, cluster):
+        self.cluster, self.received = cluster, collections.defaultdict(list)
+        self.client = new_client("plant")
+        self.client.on_message = lambda _client, _data, message: self.received[message.topic].append(message.payload)
+        self.client.connect("127.0.0.1", cluster.broker.port)
+        self.client.loop_start()
+        self.client.subscribe([("out/#", 1), ("spBv1.0/+/NCMD/+", 0)])
+
+    def publish(self, *messages):
+        for sent in [self.client.publish(topic, payload, 1) for topic, payload in messages]:
+            sent.wait_for_publish()
+
+    def take(self, topic, count):
+        wait_until(lambda: len(self.received[topic]) >= count, 60, f"{count} messages on {topic}")
+        return self.received.pop(topic)
+
+    def deploy(self, source, **fields):
+        pipeline = {"name": "p", "source": source, "partition_key": "node", **fields}
+        spec = {"name": "g", "pipelines": [pipeline], "dead_letter": {"connector": "mq", "topic": "out/dead"}}
+        self.cluster.api().put("pipeline-groups/g?wait=9", spec).require_success()
+
+    def check_aliases(self, value):
+        self.publish(*(data(f"NDATA/{node}", value) for node in NODES))
+        assert sorted(map(json.loads, self.take("out/values", len(NODES)))) == [[n, f"{n}/level", value] for n in NODES]
+
+    def wait_for_standbys(self, count):
+        def placements():
+            found = self.cluster.api().get("pipeline-groups/g").json["placements"]
+            return len(found) == count and all((p["standby"] or {}).get("in_sync") for p in found) and found
+
+        return wait_until(placements, 60, "the standbys")
+
+
+@pytest.fixture(scope="module")
+def plant():
+    with Cluster(coordinators=1, workers=2) as cluster:
+        cluster.add_mqtt_connector()
+        plant = Plant(cluster)
+        yield plant
+        plant.client.loop_stop()
+
+
+def test_apply_deploys_a_descriptor_set_and_trace_shows_the_decoded_event(plant, tmp_path):
+    (tmp_path / "plant.desc").write_bytes(descriptor_set())
+    source = f'stream S = R.from(mq, topic: "in", compression: "gzip", {schema("Reading")}).to(mq, topic: "out/json")'
+    (tmp_path / "g.json").write_text(json.dumps({"name": "proto", "pipelines": [{"name": "p", "source": source}]}))
+    result = perun(plant.cluster, "apply", "-f", tmp_path / "g.json")
+    assert (result.returncode, result.stderr) == (0, "")
+    assert perun(plant.cluster, "diff", "-f", tmp_path / "g.json").returncode == 0
+    reading = {"sensor": "a", "value": 21.5, "battery": -1, "active": False, "timestamp": 7}
+    payload = gzip.compress(protobuf("plant.Reading", **reading))
+    with Tracing(plant.cluster, "proto", "p", "--output", "json") as trace:
+        trace.events("running", 1)
+        plant.publish(("in", payload))
+        (traced,) = trace.events("input", 1)
+    assert json.loads(traced["decoded"]) == json.loads(plant.take("out/json", 1)[0]) == reading
+    assert traced["payload"] == "base64:" + base64.b64encode(payload).decode()
+    assert '"battery":-1' in perun(plant.cluster, "why", "proto", "p", "-", stdin=f">in {traced['payload']}\n").stdout
+
+
+def test_sparkplug_aliases_survive_failover_edits_restarts_and_rescaling(plant):
+    plant.deploy(RULE)
+    with Tracing(plant.cluster, "g", "p", "--output", "json") as trace:
+        trace.events("running", 1)
+        plant.publish(data("NDATA/n0"))
+        assert "alias 1" in trace.events("input", 1)[0]["text"]
+    assert b"Node Control/Rebirth" in plant.take("spBv1.0/g/NCMD/n0", 1)[0]
+    (letter,) = map(json.loads, plant.take("out/dead", 1))
+    assert letter["reason"] == "unknown_alias" and "waiting for a rebirth" in letter["cause"]
+    assert plant.take("out/raw", 1) == [base64.b64decode(letter["payload"])] == [data("")[1]]
+    plant.publish(*(birth(f"NBIRTH/{node}", f"{node}/level") for node in NODES))
+    plant.check_aliases(-1)
+
+    primary = plant.cluster.worker(plant.wait_for_standbys(1)[0]["worker_id"])
+    primary.kill()
+    plant.check_aliases(-2)
+    primary.start()
+    edited = RULE.replace("stream S", "stream Renamed").replace("mq", "broker")
+    plant.cluster.add_mqtt_connector("broker")
+    plant.deploy(edited)
+    plant.check_aliases(-3)
+
+    for worker in plant.cluster.workers:
+        worker.process.stop()
+    for worker in plant.cluster.workers:
+        worker.start()
+    plant.check_aliases(-4)
+    for replicas in (3, 2):
+        plant.deploy(edited, replicas=replicas)
+        plant.check_aliases(replicas)
+        plant.wait_for_standbys(replicas)
+    plant.publish(data("NDATA/new"))
+    plant.check_aliases(-5)
+    assert len(plant.take("spBv1.0/g/NCMD/new", 1)) == len(plant.take("out/dead", 1)) == 1
+    wait_until(lambda: "NDATA/new" in str(plant.cluster.api().get("conditions").json), 60, "the next health report")
+    assert "inputs_at_most_once" not in str(plant.cluster.api().get("conditions").json)
+
+
+def test_a_message_that_takes_several_slices_is_processed_once_in_each_format(plant):
+    source = """stream S = Metric.from(mq, topic: "big/#", format: "sparkplug").where(len(range(5000)) > value)
+    .window(600).aggregate(total: sum(value)).to(mq, topic: "out/total", payload: total)
+stream B = Raw.from(mq, topic: "big/#", format: "bytes").to(mq, topic: "out/total", payload: len(value))"""
+    spec = {"name": "big", "pipelines": [{"name": "p", "source": source}]}
+    plant.cluster.api().put("pipeline-groups/big?wait=9", spec).require_success()
+    topic, payload = sparkplug("NBIRTH/n", *({"name": str(i), "datatype": INT16, "int": i} for i in range(600)))
+    plant.publish(("big/" + topic, payload))
+    assert list(map(int, plant.take("out/total", 2))) == [sum(range(600)), len(payload)]
