@@ -35,6 +35,8 @@ nav:
       - how-to/home-assistant.md
       - how-to/sparkplug.md
       - how-to/lorawan.md
+      - how-to/webhook.md
+      - how-to/influxdb.md
       - how-to/test-rules.md
       - how-to/backtest.md
       - how-to/from-sql.md
@@ -61,6 +63,7 @@ nav:
           - reference/vpl/streams.md
           - reference/vpl/connectors.md
           - reference/vpl/formats.md
+          - reference/vpl/line-protocol.md
           - reference/vpl/windows.md
           - reference/vpl/joins.md
           - reference/vpl/tables.md
@@ -84,6 +87,7 @@ nav:
       - reference/metrics.md
       - reference/log-events.md
       - reference/dead-letters.md
+      - reference/http.md
       - reference/routes.md
       - reference/errors.md
   - Internals:

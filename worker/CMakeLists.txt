@@ -6,7 +6,7 @@ perun_library(worker_connectors connectors worker_mqtt worker_file)
 if(PERUN_WITH_HTTP)
   # Only the headers are needed here, because the connector loads the library on first use.
   pkg_check_modules(CURL REQUIRED libcurl>=7.87)
-  perun_library(worker_http connectors/http worker_connector)
+  perun_library(worker_http connectors/http worker_connector common_codec)
   target_include_directories(worker_http PRIVATE ${CURL_INCLUDE_DIRS})
   target_link_libraries(worker_connectors PUBLIC worker_http)
   target_compile_definitions(worker_connectors PRIVATE PERUN_WITH_HTTP)

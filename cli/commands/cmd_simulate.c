@@ -555,6 +555,8 @@ static void print_limits(const struct simulation *s)
     print_rejections(s->file.pipeline);
     print_limit("outputs_without_topic", c->outputs_dropped_topic,
                 "dropped because the topic was invalid or contained a null or nested value");
+    print_limit("outputs_not_encoded", c->outputs_dropped_format,
+                "dropped because the output format cannot represent them; use -v for the causes");
     print_limit("outputs_too_large", c->outputs_dropped_size, "dropped");
     print_limit("outputs_withheld", c->outputs_dropped_incomplete,
                 "dropped because only a JSON object can be marked as incomplete");

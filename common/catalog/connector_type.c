@@ -102,6 +102,12 @@ static bool has_postgres_conflict(const struct connector_param_source *params, s
            set_conflict(out, "sslmode", "require, verify-ca, verify-full or omitted when a certificate file is set");
 }
 
+static unsigned http_capabilities(const struct connector_param_source *params)
+{
+    return (has(params, "batch") || has(params, "parallel") ? CONNECTOR_BATCHES : 0u) |
+           (text_is(known_value(params, "stable_ids"), "true") ? CONNECTOR_NEEDS_IDS : 0u);
+}
+
 static unsigned mqtt_capabilities(const struct connector_param_source *params)
 {
     struct text client, clean;
@@ -166,6 +172,7 @@ static const struct connector_type types[] = {
      .topics = &http_paths,
      .to_args = PARAMS("path", "key"),
      .endpoint = PARAMS("url", "ca_file", "cert_file", "key_file", "proxy"),
+     .param_capabilities = http_capabilities,
      .has_conflict = has_http_conflict},
     {.name = "postgres",
      .capabilities = CONNECTOR_SOURCE | CONNECTOR_NEEDS_IDS | CONNECTOR_BATCHES | CONNECTOR_TABLES,

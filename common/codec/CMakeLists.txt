@@ -17,6 +17,7 @@ if(PERUN_WITH_CBOR)
   target_link_libraries(common_codec PRIVATE PkgConfig::CBOR)
 endif()
 
+perun_codec(influx "InfluxDB line protocol")
 perun_codec(msgpack MessagePack)
 perun_codec(protobuf Protobuf)
 

@@ -1,6 +1,8 @@
 /* The list of payload formats. */
 #include "common/codec/codec.h"
 
+#include "common/codec/influx/influx.h"
+
 extern const struct codec_ops codec_json, codec_value, codec_bytes;
 extern const struct codec_ops codec_cbor, codec_msgpack, codec_protobuf, codec_sparkplug;
 
@@ -12,6 +14,7 @@ const struct codec_type codec_types[] = {
     {"msgpack", PERUN_WITH_MSGPACK ? &codec_msgpack : NULL, 0},
     {"protobuf", PERUN_WITH_PROTOBUF ? &codec_protobuf : NULL, CODEC_HAS_SCHEMA | CODEC_ACCEPTS_EMPTY},
     {"sparkplug", PERUN_WITH_SPARKPLUG ? &codec_sparkplug : NULL, 0},
+    {"influx", PERUN_WITH_INFLUX ? &codec_influx : NULL, CODEC_WRITES_POINTS},
 };
 const uint32_t codec_types_count = ARRAY_COUNT(codec_types);
 
@@ -20,6 +23,12 @@ const struct codec_type *codec_type_find(struct text name)
     for (uint32_t i = 0; i < codec_types_count; i++)
         if (text_is(name, codec_types[i].name)) return &codec_types[i];
     return NULL;
+}
+
+const struct codec_ops *codec_encoder(uint32_t index)
+{
+    const struct codec_ops *ops = index < codec_types_count ? codec_types[index].ops : NULL;
+    return ops != NULL && ops->encode != NULL ? ops : NULL;
 }
 
 uint64_t codec_format_hash(const struct codec_format *format)

@@ -22,6 +22,23 @@ struct codec_input { /* Borrowed until the output has been consumed. */
     bool may_reply; /* The caller publishes the reply in the output. */
 };
 
+struct codec_layout { /* The fields that play each role in a point. Borrows its memory. */
+    struct codec_names {
+        const struct text *items;
+        uint32_t count;
+    } tags, fields, integers;
+    struct codec_names omitted; /* If `fields` is empty, all fields are written except these and the tags. */
+};
+
+struct codec_event { /* An output to encode. Borrowed during the call. */
+    struct text json; /* A valid JSON value. */
+    struct text_builder *scratch; /* An empty buffer, in which the codec may reserve space. */
+    /* The remaining members apply to CODEC_WRITES_POINTS. */
+    const struct codec_layout *layout;
+    struct text measurement;
+    int64_t time_ns;
+};
+
 struct codec_state_ops {
     /* Returns the size of the state, which is the same after `save` and `load`. 0 means that there is no state. */
     uint64_t (*size_bytes)(const void *self);
@@ -38,6 +55,9 @@ struct codec_ops {
     /* Adds events and rejections to the empty `out`. Decoding a message twice in a row must give the same items,
      * because the engine decodes a suspended message again. */
     void (*decode)(void *self, const struct codec_input *in, struct codec_output *out);
+    /* Appends the payload to `out`, or returns false and appends the cause to `why`. NULL for an input-only format. */
+    bool (*encode)(const struct codec_event *event, struct text_builder *out, struct text_builder *why);
+    const char *content_type; /* Required with `encode`. A sink may join "text/" payloads with line breaks. */
     const struct codec_state_ops *state; /* NULL for a stateless codec. */
     /* Returns NULL if a source with this topic filter can send replies, and otherwise a static hint. The member is NULL
      * if the codec never replies. */
@@ -48,6 +68,7 @@ enum codec_trait {
     CODEC_WRAPS = 1, /* The event is {"value": payload}. Forwarding it publishes the payload instead of the JSON. */
     CODEC_ACCEPTS_EMPTY = 2, /* An empty payload is an event. */
     CODEC_HAS_SCHEMA = 4, /* Requires the parameters `schema` and `message`. */
+    CODEC_WRITES_POINTS = 8, /* Encodes a measurement, tags, fields and a time instead of a document. */
 };
 
 struct codec_type {
@@ -60,6 +81,7 @@ enum { CODEC_JSON, CODEC_VALUE }; /* Indexes into codec_types. */
 extern const struct codec_type codec_types[];
 extern const uint32_t codec_types_count;
 const struct codec_type *codec_type_find(struct text name); /* Returns NULL for an unknown name. */
+const struct codec_ops *codec_encoder(uint32_t index); /* NULL unless codec_types[index] exists and can encode. */
 
 /* True for uncompressed JSON, which needs no decoder. */
 static inline bool codec_format_is_native(const struct codec_format *format)

@@ -352,7 +352,9 @@ struct sink { /* The checked arguments of .to. */
     LIST_OF(struct text) fields; /* See program_sink.fields. */
     LIST_OF(struct topic_piece) pieces;
     struct expr *payload; /* NULL if the whole event is published. */
-    struct expr *key; /* NULL if omitted. */
+    struct expr *key, *measurement, *time; /* NULL if omitted. */
+    struct codec_layout layout;
+    uint8_t format;
     bool is_keyed;
     uint8_t delivery;
     bool is_retained;

@@ -346,3 +346,8 @@ bool check_key_upstream(struct checker *c, const struct scope *scope, struct exp
 void check_key_record(struct checker *c, struct scope *scope, const struct op *aggregate);
 /* True if the value of a topic() or header() call can be recovered from `key`, which may be NULL. */
 bool check_key_has_call(struct checker *c, const struct expr *key, const struct expr *call);
+
+/* ---- check_encoding.c ---- */
+#define CHECK_POINT_PARAMS "measurement", "tags", "fields", "integers", "time"
+bool check_is_encoding_param(struct text name);
+void check_encoding(struct checker *c, struct stream_state *state, struct op *op); /* Needs op->sink.payload. */

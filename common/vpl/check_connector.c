@@ -403,7 +403,8 @@ static uint32_t check_kind(struct checker *c, const struct expr *name, uint32_t 
     *has_topics = is_sink && connector_type_find(kind)->topics != NULL && !connector_topic_syntax(kind)->is_optional;
     if (is_local && mode == VPL_DEPLOY)
         report(c->front, E035, name->at, NULL, "`%.*s` is not available in a deployed pipeline", TEXT_ARGS(kind));
-    else if (connector_has_capability(kind, NULL, CONNECTOR_SOURCE) || (is_running && is_sink && !is_source))
+    else if (connector_has_capability(kind, NULL, CONNECTOR_SOURCE) ||
+             (is_sink && !is_source && (is_running || !is_local)))
         return use;
     else if (is_running)
         report(c->front, E032, name->at, NULL, "connector type `%.*s` is not supported%s", TEXT_ARGS(kind),
@@ -691,7 +692,8 @@ void check_from(struct checker *c, struct stream_decl *stream)
 
 /* ---- .to ---- */
 
-static const char *const to_params[] = {"topic", "qos", "retain", "payload", "path", "key"};
+static const char *const to_params[] = {"topic", "qos", "retain", "payload",
+                                        "path",  "key", "format", CHECK_POINT_PARAMS};
 
 /* Validates a template with a letter in place of each placeholder. */
 static void check_to_topic(struct checker *c, struct stream_state *state, struct op *op, struct text topic,
@@ -748,9 +750,10 @@ void check_to(struct checker *c, struct stream_state *state, struct op *op)
         has_unnamed |= arg->name.text.length == 0;
         if (arg->name.text.length == 0 || is_repeated(&op->args, i))
             check_bad_args(c, op, arg->name.text.length == 0 ? arg->value->at : arg->name.at);
-        else
+        else if (!check_is_encoding_param(arg->name.text))
             check_to_param(c, state, op, arg);
     }
+    check_encoding(c, state, op);
     struct text topic;
     const struct topic_syntax *syntax = syntax_of(c, op->sink.connector, &op->args);
     /* An unnamed argument, as in `.to(Mq, "a")`, was probably meant as the topic. Do not also report a missing

@@ -293,6 +293,24 @@ static void emit_items(struct emitter *e, const struct op *op, struct program_op
     if (out->is_all) e->reads->is_all = true;
 }
 
+static struct codec_names emit_names(struct emitter *e, struct codec_names names)
+{
+    struct text *items = arena_zalloc(&e->program->arena, (names.count + 1) * sizeof *items);
+    for (uint32_t i = 0; i < names.count; i++) items[i] = emit_text(e, names.items[i]);
+    return (struct codec_names){items, names.count};
+}
+
+static void emit_encoding(struct emitter *e, const struct sink *sink, struct program_sink *out)
+{
+    out->format = sink->format;
+    out->layout.tags = emit_names(e, sink->layout.tags);
+    out->layout.fields = emit_names(e, sink->layout.fields);
+    out->layout.integers = emit_names(e, sink->layout.integers);
+    out->layout.omitted = emit_names(e, sink->layout.omitted);
+    if (sink->measurement != NULL) out->measurement = emit_argument(e, sink->measurement);
+    if (sink->time != NULL) out->time = emit_argument(e, sink->time);
+}
+
 static void emit_sink(struct emitter *e, const struct sink *sink, struct program_sink *out)
 {
     struct program_piece *pieces = arena_zalloc(&e->program->arena, (sink->pieces.count + 1) * sizeof *pieces);
@@ -312,6 +330,7 @@ static void emit_sink(struct emitter *e, const struct sink *sink, struct program
                                  .delivery = sink->delivery,
                                  .is_keyed = sink->is_keyed,
                                  .is_retained = sink->is_retained};
+    if (sink->format != CODEC_JSON) emit_encoding(e, sink, out);
     if (sink->key != NULL) out->key = emit_argument(e, sink->key);
     if (sink->payload != NULL) out->payload = emit_argument(e, sink->payload);
 }

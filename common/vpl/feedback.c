@@ -130,7 +130,8 @@ static void add_types_before(struct type_walk *walk, const struct program_stream
 static struct types types_of_sink(struct graph *graph, const struct node *node, uint32_t at)
 {
     struct type_walk walk = {.graph = graph, .program = graph->programs[node->program]};
-    if (node->stream->operators[at].sink.payload.code.count > 0)
+    const struct program_sink *sink = &node->stream->operators[at].sink;
+    if (sink->payload.code.count > 0 || (codec_types[sink->format].traits & CODEC_WRITES_POINTS))
         add_type(&walk.types, TEXT(""));
     else
         add_types_before(&walk, node->stream, at, false);

@@ -224,6 +224,9 @@ struct program_sink { /* The settings of a .to, with the connector's defaults ap
     uint32_t pieces_count; /* 0 if the connector type has no topics. */
     struct program_argument payload; /* If the code is empty, the whole event is published. */
     struct program_argument key; /* The ordering key. The code is empty if it was omitted. */
+    struct program_argument measurement, time; /* For a format that writes points. Both are optional. */
+    struct codec_layout layout;
+    uint8_t format; /* An index into codec_types. */
     bool is_keyed; /* The connector type uses ordering keys. */
     uint8_t delivery; /* The `qos` argument. */
     bool is_retained;

@@ -189,11 +189,12 @@ def identities(request):
 
 
 def test_batched_outputs_keep_their_identities_when_a_successor_regroups_them(scene):
-    server = start(scene, COUNTER + ".where(seq % 5 < 4).to(hook, key: seq % 3)", lambda _: 503, batch=7, parallel=2)
+    operators = '.to(hook, key: seq % 3).where(seq % 5 == 0).to(mq, topic: "leaves/gaps")'
+    server = start(scene, operators, lambda _: 503, batch=7, parallel=2, stable_ids="true")
     scene.wait_in_sync()
     scene.publish(numbered(2))
     scene.wait_error("503")
-    scene.publish(numbered(50)[2:]).wait_for_publish()
+    scene.publish(numbered(40)[2:]).wait_for_publish()
     scene.kill_primary()
     server.respond = lambda request: 200
     wait_events(server, 40)

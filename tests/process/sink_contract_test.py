@@ -11,6 +11,7 @@ import pytest
 
 from tests.harness.broker import Bridge, Broker
 from tests.harness.cluster import Cluster
+from tests.harness.influxdb import InfluxDB
 from tests.harness.load import Sink, Source
 from tests.harness.process import free_port, wait_until
 from tests.harness.sink_scene import SinkScene
@@ -93,9 +94,30 @@ class MqttOverWebSocket(Target):
         self.events.clear()
 
 
+class Influx(Target):
+    kind, is_exactly_once, rejection, refusal = "http", True, "field type conflict", "authorization failed"
+
+    def __init__(self, folder):
+        super().__init__()
+        self.server = self.enter_context(InfluxDB(folder, PASSWORD))
+        self.port, self.number = self.server.port, 0
+
+    def params(self, port, password):
+        url = f"http://127.0.0.1:{port}/write?db=plant"
+        return {"url": url, "username": "perun", "password": password, "timeout_ms": 1000, "batch": 5000}
+
+    def rows(self):
+        return [(int(row["seq"]), row["total"]) for row in self.server.query(f"SELECT * FROM m{self.number}")]
+
+    def clear(self):
+        self.number += 1
+        self.arguments = f', format: "influx", measurement: "m{self.number}", tags: [seq], time: event_time()'
+
+
 TARGETS = [
     MqttOverWebSocket,
     Http,
+    Influx,
 ]
 
 

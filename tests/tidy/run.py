@@ -61,7 +61,14 @@ LAYERS = {
         "common/json",
         "common/base",
     ],
-    "worker/connectors/http": ["worker/connector", "common/catalog", "common/net", "common/json", "common/base"],
+    "worker/connectors/http": [
+        "worker/connector",
+        "common/codec",
+        "common/catalog",
+        "common/net",
+        "common/json",
+        "common/base",
+    ],
     "worker/connectors/postgres": ["worker/connector", "common/json", "common/base"],
     "worker/connectors/file": ["worker/connector", "common/catalog", "common/net", "common/json", "common/base"],
     "worker/connectors": [

@@ -223,6 +223,7 @@ void pipeline_free(struct pipeline *p)
     text_builder_free(&p->topic);
     bytes_buffer_free(&p->output_key);
     text_builder_free(&p->retained_topic);
+    encoding_free(&p->encoding);
     text_builder_free(&p->failure);
     free(p);
 }

@@ -74,7 +74,10 @@ struct pipeline_options {
     /* May be NULL. Setting this callback slows down processing. Reasons quote the condition only if the program was
      * compiled with vpl_options.has_clauses. */
     pipeline_reason_fn on_reason;
-    void *self; /* Passed to both callbacks. */
+    /* May be NULL. Receives an output whose topic or format could not be written. Its payload is the event's JSON. */
+    void (*on_invalid_output)(void *self, uint32_t connector, struct text topic, struct bytes payload,
+                              const char *cause);
+    void *self; /* Passed to the callbacks. */
     struct time_problems *time_problems; /* Borrowed, or NULL. Collects invalid and implausible event times. */
     uint32_t log_lines_per_s_max; /* 0 selects LIMIT_LOG_LINES_PER_S. */
     /* With a partition key, every replica receives all messages and filters out those that belong to another replica
@@ -342,6 +345,7 @@ struct pipeline_counters {
     uint64_t rejected_by_reason[PIPELINE_REJECT_REASONS]; /* Indexed like pipeline_reject_reasons. */
     uint64_t outputs_published;
     uint64_t outputs_terminal;
+    uint64_t outputs_dropped_format; /* Outputs that their `format` cannot represent. */
     uint64_t outputs_dropped_topic; /* Outputs with an invalid topic, or with a null, array or map in `${...}`. */
     uint64_t outputs_dropped_size; /* Outputs that exceeded LIMIT_PAYLOAD_BYTES_MAX or the output budget. */
     uint64_t outputs_dropped_incomplete; /* Incomplete results whose payload cannot be marked as such. */

@@ -90,15 +90,16 @@ __attribute__((noinline)) static void append_nulls(struct pipeline *p, const str
     }
 }
 
-/* Evaluates `payload:`. A string is written raw, any other value as JSON. Returns false if the result is too large. */
-static bool write_value(struct pipeline *p, const struct event *event, const struct program_argument *expression,
+/* Evaluates `payload:`. The value is written as JSON, except for a string that needs no encoding. Returns false if the
+ * result is too large. */
+static bool write_value(struct pipeline *p, const struct event *event, const struct program_sink *sink,
                         struct bytes *payload)
 {
     /* Evaluate before clearing p->payload, because print() in the expression uses the same buffer. */
-    struct value v = stage_read(p, event, &expression->code, expression->path);
+    struct value v = stage_read(p, event, &sink->payload.code, sink->payload.path);
     struct value_text_limits limits = {.depth = VALUE_DEPTH_MAX, .length = LIMIT_PAYLOAD_BYTES_MAX};
     text_builder_clear(&p->payload);
-    if (v.kind == VALUE_STRING)
+    if (v.kind == VALUE_STRING && sink->format == CODEC_JSON)
         text_append(&p->payload, value_text(v));
     else if (!value_append_json(&p->payload, v, limits))
         return false;
@@ -196,6 +197,54 @@ __attribute__((noinline)) static struct output_traits keyed_traits(struct pipeli
     return traits;
 }
 
+/* Passes on the event whose output drop_output() has just dropped, so that it can become a dead letter. */
+__attribute__((noinline)) static void report_invalid_output(struct pipeline *p, const struct event *event,
+                                                            const struct pipeline_output *output)
+{
+    struct bytes payload = {0};
+    if (p->options.on_invalid_output == NULL) return;
+    if (!write_payload(p, event, &payload) ||
+        !work_charge_output(&p->vm.work, p->program->streams_count, payload.length))
+        payload = bytes_of("", 0);
+    p->options.on_invalid_output(p->options.self, output->connector, output->topic, payload,
+                                 reason_format_failure(p, false));
+}
+
+static struct value read_optional(struct pipeline *p, const struct event *event,
+                                  const struct program_argument *argument, struct value fallback)
+{
+    return argument->code.count == 0 ? fallback : stage_read(p, event, &argument->code, argument->path);
+}
+
+/* Writes the JSON that a codec receives. A point has its own places for the event's type and time. */
+static bool write_codec_input(struct pipeline *p, const struct event *event, const struct program_sink *sink,
+                              struct bytes *json)
+{
+    if (sink->payload.code.count > 0) return write_value(p, event, sink, json);
+    if (!(codec_types[sink->format].traits & CODEC_WRITES_POINTS)) return write_payload(p, event, json);
+    text_builder_clear(&p->payload);
+    bool is_written = event_append_fields(&p->vm.work, event, &p->payload);
+    *json = bytes_of(p->payload.data, p->payload.length);
+    return is_written;
+}
+
+__attribute__((noinline)) static void publish_encoded(struct pipeline *p, const struct event *event,
+                                                      const struct program_sink *sink, struct pipeline_output *output)
+{
+    struct value measurement = read_optional(p, event, &sink->measurement, value_string(event->type));
+    struct value time = read_optional(p, event, &sink->time, value_timestamp(event->time_ms));
+    if (!finish_payload(p, write_codec_input(p, event, sink, &output->payload), &output->payload)) return;
+    if (!encoding_run(&p->encoding, sink, measurement, time, &output->payload)) {
+        p->counters.outputs_dropped_format++;
+        (void)drop_output(p, text_builder_cstr(&p->encoding.error), PROGRAM_NONE);
+        report_invalid_output(p, event, output);
+        return;
+    }
+    output->traits.format = sink->format;
+    p->counters.outputs_published++;
+    deliver_output(p, output, event);
+}
+
 __attribute__((noinline)) static void run_to(struct pipeline *p, const struct event *event,
                                              const struct program_sink *sink)
 {
@@ -206,11 +255,16 @@ __attribute__((noinline)) static void run_to(struct pipeline *p, const struct ev
     output.retain = sink->is_retained;
     if (!write_topic(p, event, sink, &output.topic)) {
         p->counters.outputs_dropped_topic++;
+        report_invalid_output(p, event, &output);
         return;
     }
     if (UNLIKELY(sink->is_keyed)) output.traits = keyed_traits(p, event, sink, output.topic);
+    if (UNLIKELY(sink->format != CODEC_JSON)) {
+        publish_encoded(p, event, sink, &output);
+        return;
+    }
     bool is_written = LIKELY(sink->payload.code.count == 0) ? write_payload(p, event, &output.payload)
-                                                            : write_value(p, event, &sink->payload, &output.payload);
+                                                            : write_value(p, event, sink, &output.payload);
     if (UNLIKELY(sink->fields_count > 0) && is_written) append_nulls(p, event, sink, &output.payload);
     if (!finish_payload(p, is_written, &output.payload)) return;
     p->counters.outputs_published++;

@@ -6,6 +6,7 @@
 
 #include "worker/engine/budget.h"
 #include "worker/engine/build.h"
+#include "worker/engine/encoding.h"
 #include "worker/engine/conversion.h"
 #include "worker/engine/feed_index.h"
 #include "worker/engine/key_topic.h"
@@ -216,6 +217,7 @@ struct pipeline {
     /* Output processing. */
     struct text_builder payload; /* Scratch buffer for output payloads and log lines. */
     struct text_builder topic; /* Scratch buffer for output topics. */
+    struct encoding encoding;
     struct bytes_buffer output_key; /* Scratch buffer for the ordering key of an output. */
     struct text_builder retained_topic; /* Scratch buffer for RETAINED_EVENT_TOPIC. */
     uint32_t outputs; /* Number of outputs produced by the current input. */

@@ -17,29 +17,29 @@ _Static_assert((int)HOST_DEAD_LETTERS == PIPELINE_REJECT_REASONS,
 static void counts_collect(const struct instance *instance, struct host_counts *out)
 {
     const struct pipeline_counters *c = pipeline_counters(instance->pipeline);
-    *out = (struct host_counts){
-        .events_in = c->events_in,
-        .events_matched = c->events_passed,
-        .events_filtered = c->events_filtered + c->events_unrouted,
-        .events_late = c->events_late,
-        .events_unrouted = c->events_unrouted,
-        .events_buffered = c->events_buffered,
-        .events_of_others = c->events_for_other_replicas,
-        .events_dead_lettered = c->events_rejected,
-        .events_failed = c->events_failed,
-        .events_out = c->outputs_published + c->outputs_terminal,
-        .outputs_refused = instance->data->outputs_refused,
-        .tables_incomplete = instance->data->loads.incomplete,
-        .lost = instance->data->refused_lost + instance->data->outputs_undelivered + c->outputs_dropped_topic +
-                c->outputs_dropped_size + c->outputs_dropped_incomplete,
-        .state_rejected = instance->data->rejected,
-        .watermark_forced = c->watermark_forced,
-        .timer_periods_skipped = c->timer_periods_skipped,
-        .clock_steps = instance->data->time.steps,
-        .listening_pauses = instance->data->time.pauses,
-        .errors_eval = c->errors_eval,
-        .errors_publish = instance->data->errors_publish + c->outputs_dropped_topic + c->outputs_dropped_size,
-        .last_event_wall_ms = c->last_event_ms};
+    *out = (struct host_counts){.events_in = c->events_in,
+                                .events_matched = c->events_passed,
+                                .events_filtered = c->events_filtered + c->events_unrouted,
+                                .events_late = c->events_late,
+                                .events_unrouted = c->events_unrouted,
+                                .events_buffered = c->events_buffered,
+                                .events_of_others = c->events_for_other_replicas,
+                                .events_dead_lettered = c->events_rejected,
+                                .events_failed = c->events_failed,
+                                .events_out = c->outputs_published + c->outputs_terminal,
+                                .outputs_refused = instance->data->outputs_refused,
+                                .tables_incomplete = instance->data->loads.incomplete,
+                                .lost = instance->data->refused_lost + instance->data->outputs_undelivered +
+                                        c->outputs_dropped_size + c->outputs_dropped_incomplete,
+                                .state_rejected = instance->data->rejected,
+                                .watermark_forced = c->watermark_forced,
+                                .timer_periods_skipped = c->timer_periods_skipped,
+                                .clock_steps = instance->data->time.steps,
+                                .listening_pauses = instance->data->time.pauses,
+                                .errors_eval = c->errors_eval,
+                                .errors_publish = instance->data->errors_publish + c->outputs_dropped_format +
+                                                  c->outputs_dropped_topic + c->outputs_dropped_size,
+                                .last_event_wall_ms = c->last_event_ms};
     for (uint32_t i = 0; i < HOST_DEAD_LETTERS; i++) out->dead_letters[i] = c->rejected_by_reason[i];
     for (uint32_t i = 0; i < TIME_PROBLEM_KINDS; i++) out->invalid_times += instance->data->time_problems.of[i].count;
     for (uint32_t i = 0; i < instance->channels_count; i++) {

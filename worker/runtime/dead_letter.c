@@ -140,39 +140,70 @@ static void count_output(const struct channel *channel, enum condition_type type
     if (condition_count(channel->instance, type, 1))
         condition_observe(channel->instance, type, NULL, "connector %s: %s", channel->name, reason);
 }
+
+static void report_refusal(struct channel *channel, const struct connection_publication *output, const char *cause,
+                           bool is_lost)
+{
+    struct instance *instance = channel->instance;
+    instance_log_refused(instance, text_of(channel->name), output->topic, cause);
+    if (tail_is_active(instance->tail)) tail_on_refused(channel, output, cause);
+    instance->data->refused_lost += is_lost;
+    count_output(channel, CONDITION_OUTPUTS_REJECTED, cause);
+    if (is_lost) count_output(channel, CONDITION_OUTPUTS_LOST, cause);
+}
+
+/* The dead letter replaces the output, so it takes over its identity. The result borrows `buffer`. */
+static struct connection_publication letter_of(const struct channel *channel,
+                                               const struct connection_publication *output, const char *cause,
+                                               struct text_builder *buffer)
+{
+    dead_letter_append(buffer, &(struct dead_letter){.reason = "output_refused",
+                                                     .cause = cause,
+                                                     .connector = channel->name,
+                                                     .topic = output->topic,
+                                                     .pipeline = channel->instance->label,
+                                                     .worker = channel->instance->worker_id,
+                                                     .at_wall_ms = clock_wall_ms(),
+                                                     .payload = output->payload});
+    return (struct connection_publication){.topic = text_of(channel->outputs_dead_letter->topic),
+                                           .payload = bytes_of(buffer->data, buffer->length),
+                                           .delivery = DELIVERY_AT_LEAST_ONCE,
+                                           .reason = dead_letter_reason_code("output_refused"),
+                                           .id = output->id};
+}
+
 void channel_on_refused(void *self, const struct connection_publication *publication, const char *reason)
 {
     struct channel *channel = self;
     struct instance *instance = channel->instance;
-    const struct dead_letter_target *target = channel->outputs_dead_letter;
-    bool was_dead_letter = publication->reason != 0, is_lost = target == NULL || was_dead_letter;
-    instance_log_refused(channel->instance, text_of(channel->name), publication->topic, reason);
-    if (tail_is_active(instance->tail)) tail_on_refused(channel, publication, reason);
+    bool was_dead_letter = publication->reason != 0, is_lost = channel->outputs_dead_letter == NULL || was_dead_letter;
+    report_refusal(channel, publication, reason, is_lost);
     if (instance->data->deliveries != NULL) trace_delivery_on_refused(channel, publication, reason);
     instance->data->outputs_refused += !was_dead_letter;
-    instance->data->refused_lost += is_lost;
     channel->data->health.refused++;
-    count_output(channel, CONDITION_OUTPUTS_REJECTED, reason);
-    if (is_lost) count_output(channel, CONDITION_OUTPUTS_LOST, reason);
     if (is_lost) return; /* A refused dead letter never produces another dead letter. */
-    OWNED(text_builder) letter = {0};
-    dead_letter_append(&letter, &(struct dead_letter){.reason = "output_refused",
-                                                      .cause = reason,
-                                                      .connector = channel->name,
-                                                      .topic = publication->topic,
-                                                      .pipeline = instance->label,
-                                                      .worker = instance->worker_id,
-                                                      .at_wall_ms = clock_wall_ms(),
-                                                      .payload = publication->payload});
-    /* The dead letter replaces the output, so it takes over its identity. */
-    pending_output_write(&channel->data->dead_letters, "",
-                         &(struct connection_publication){.topic = text_of(target->topic),
-                                                          .payload = bytes_of(letter.data, letter.length),
-                                                          .delivery = DELIVERY_AT_LEAST_ONCE,
-                                                          .reason = dead_letter_reason_code("output_refused"),
-                                                          .id = publication->id});
+    OWNED(text_builder) buffer = {0};
+    struct connection_publication letter = letter_of(channel, publication, reason, &buffer);
+    pending_output_write(&channel->data->dead_letters, "", &letter);
     instance->data->has_dead_letters = true;
 }
+
+/* A standby finds the same invalid outputs, so their dead letters are numbered like ordinary outputs. */
+void instance_on_invalid_output(void *self, uint32_t connector, struct text topic, struct bytes payload,
+                                const char *cause)
+{
+    struct instance *instance = self;
+    struct channel *channel = &instance->channels[instance->channel_of_connector[connector]];
+    struct connection_publication output = {
+        .topic = topic.length == 0 ? TEXT("") : text_prefix(topic, SHOWN_TOPIC_BYTES), .payload = payload};
+    bool is_lost = channel->outputs_dead_letter == NULL;
+    if (instance->replication->standby == NULL) report_refusal(channel, &output, cause, is_lost);
+    if (is_lost) return;
+    OWNED(text_builder) buffer = {0};
+    struct connection_publication letter = letter_of(channel, &output, cause, &buffer);
+    instance_publish(instance, channel->outputs_dead_letter->channel, &letter);
+}
+
 /* Publishes the channel's queued dead letters. channel_on_refused cannot do this, because it may run inside a publish
  * call. Inputs that were waiting for a refused output now also wait for its dead letter. */
 static void channel_send_dead_letters(struct channel *channel)

@@ -302,8 +302,6 @@ static void count_losses(struct instance *instance, const struct pipeline_counte
     const struct pipeline_counters *last = &health->counters;
     (void)condition_count(instance, CONDITION_STATE_OVERFLOW,
                           growth(&health->rejected, instance->data->rejected + now->watermark_forced));
-    count_with_cause(instance, CONDITION_OUTPUTS_LOST, now->outputs_dropped_topic - last->outputs_dropped_topic,
-                     "the topic is invalid", "make sure that every field in the topic has a value");
     count_with_cause(instance, CONDITION_OUTPUTS_LOST, now->outputs_dropped_size - last->outputs_dropped_size,
                      "the payload is too large", "emit fewer or smaller fields");
     count_with_cause(instance, CONDITION_OUTPUTS_LOST,

@@ -67,6 +67,7 @@ static int make_program(struct build_context *build)
                                   .was_accepted = !build->spec->is_local,
                                   .has_clauses = true};
     struct pipeline_options pipeline_options = {.on_output = instance_on_output,
+                                                .on_invalid_output = instance_on_invalid_output,
                                                 .self = build->instance,
                                                 .time_problems = &build->instance->data->time_problems,
                                                 .partition_key = build->instance->partition_key,
@@ -141,6 +142,11 @@ static int make_channel(struct build_context *build, struct text name, struct te
     if (rc == 0 && class == NULL && connector_class_find(type, NULL) != NULL) {
         text_append_cstr(build->why,
                          "this build of perun does not include the selected client; remove the parameter client");
+        rc = ERR_UNSUPPORTED;
+    }
+    if (rc == 0 && connector_type_find(type) != NULL && connector_class_find(type, NULL) == NULL) {
+        text_append_format(build->why, "this worker was built without the type %.*s; turn on its PERUN_WITH_* option",
+                           TEXT_ARGS(type));
         rc = ERR_UNSUPPORTED;
     }
     if (rc == 0 &&

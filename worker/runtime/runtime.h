@@ -350,6 +350,8 @@ void channel_on_downgraded(void *self, struct text topic, const char *feature);
 /* Logs a refused output, with a rate limit. */
 void instance_log_refused(struct instance *instance, struct text connector, struct text topic, const char *reason);
 /* Publishes the dead letters that channel_on_refused queued. */
+void instance_on_invalid_output(void *self, uint32_t connector, struct text topic, struct bytes payload,
+                                const char *cause);
 void instance_send_dead_letters(struct instance *instance);
 /* Returns the output number up to which a successor has nothing to send. A refused output counts only after its dead
  * letter is settled, because the standby and the journal do not have that dead letter. */

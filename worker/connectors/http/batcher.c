@@ -2,6 +2,7 @@
 #include "worker/connectors/http/batcher.h"
 
 #include "common/base/mem.h"
+#include "common/codec/codec.h"
 
 #define BATCH_BYTES_MAX 1000000u /* Below the default request limit of nginx. A larger output is sent alone. */
 #define ID_GAPS_MAX 200u /* Keeps the perun-id header below the 8 KB that servers commonly allow. */
@@ -18,6 +19,8 @@ static void batch_append(struct batch *batch, struct batch_member member)
 
 static enum payload_kind kind_of(const struct outbox_item *item)
 {
+    const struct codec_ops *codec = codec_encoder(item->traits.format);
+    if (codec != NULL) return text_starts_with(text_of(codec->content_type), "text/") ? PAYLOAD_TEXT : PAYLOAD_BINARY;
     if (connector_payload_is_json(item->payload)) return PAYLOAD_JSON;
     struct text payload = text_slice((const char *)item->payload.data, item->payload.length);
     return text_is_utf8_without_nul(payload) ? PAYLOAD_TEXT : PAYLOAD_BINARY;
@@ -56,7 +59,7 @@ static bool fits(const struct filling *filling, struct batch_member candidate, c
     return candidate.kind != PAYLOAD_BINARY && candidate.kind == filling->batch->members[0].kind &&
            filling->bytes + item->payload.length <= BATCH_BYTES_MAX && filling->id_gaps < ID_GAPS_MAX &&
            item->output_id.series == last->output_id.series && (item->reason == 0) == (last->reason == 0) &&
-           strcmp(item->topic, last->topic) == 0;
+           item->traits.format == last->traits.format && strcmp(item->topic, last->topic) == 0;
 }
 
 static bool try_add(const struct batcher *batcher, struct filling *filling, struct batch_member candidate)

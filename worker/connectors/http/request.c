@@ -5,6 +5,7 @@
 
 #include "common/base/limits.h"
 #include "common/catalog/http_syntax.h"
+#include "common/codec/codec.h"
 #include "common/json/scan.h"
 #include "common/net/http_head.h"
 
@@ -49,6 +50,8 @@ static const char *write_body(struct sink_request *request, const struct request
         if (is_list && !is_array) text_append_char(&request->body, '\n');
     }
     if (is_array) text_append_char(&request->body, ']');
+    const struct codec_ops *codec = codec_encoder(member_at(request, context, batch->from).traits.format);
+    if (codec != NULL) return codec->content_type;
     if (kind == PAYLOAD_JSON) return is_list && !is_array ? "application/x-ndjson" : "application/json";
     return kind == PAYLOAD_TEXT ? "text/plain; charset=utf-8" : "application/octet-stream";
 }

@@ -63,7 +63,7 @@ TEST(supported_connector_types_depend_on_the_mode)
     CHECK_STR(codes_of_text(kafka, VPL_RUN), "E032 2:19|E032 2:37");
     CHECK_STR(codes_of_text(kafka, VPL_DEPLOY), "E032 2:19|E032 2:37");
     struct text http = TEXT("connector K = http(url: \"http://h/\")\nstream S = A.from(K, topic: \"t\").to(K)");
-    CHECK_STR(codes_of_text(http, VPL_CHECK), "W032 2:19|W032 2:37");
+    CHECK_STR(codes_of_text(http, VPL_CHECK), "W032 2:19");
     CHECK_STR(codes_of_text(http, VPL_RUN), "E032 2:19");
     CHECK_STR(codes_of_text(http, VPL_DEPLOY), "E032 2:19");
     struct text console = TEXT("connector K = console()\nstream S = A.to(K)");

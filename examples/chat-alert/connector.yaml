@@ -1,0 +1,5 @@
+connectors:
+  - name: chat
+    connector_type: http
+    params:
+      url: env:PERUN_SECRET_CHAT_URL

@@ -1,0 +1,4 @@
+name: chat-alert
+pipelines:
+  - name: rule
+    source_file: rule.vpl

@@ -1,0 +1,4 @@
+name: influxdb
+pipelines:
+  - name: rule
+    source_file: rule.vpl

@@ -1,0 +1,117 @@
+"""Tests the line protocol against a real InfluxDB, and runs the examples that use an HTTP connector."""
+import base64
+import json
+
+import pytest
+import yaml
+
+from tests.harness.cluster import Cluster
+from tests.harness.influxdb import InfluxDB
+from tests.harness.process import ROOT, wait_until
+from tests.harness.sink_scene import SinkScene
+from tests.harness.webhook import Webhook
+from tests.process.cli_test import perun
+
+NS = 1_700_000_000_000_000_000
+PASSWORD = "influx-password"
+
+
+@pytest.fixture(scope="module")
+def influx(tmp_path_factory):
+    with InfluxDB(tmp_path_factory.mktemp("influx"), PASSWORD) as server:
+        yield server
+
+
+@pytest.fixture(scope="module")
+def chat():
+    with Webhook() as server:
+        yield server
+
+
+@pytest.fixture(scope="module")
+def shared(chat):
+    secrets = {"PERUN_SECRET_INFLUX": PASSWORD, "PERUN_SECRET_CHAT_URL": chat.url + "/services/T0/B0/secret"}
+    with Cluster(coordinators=1, workers=1, env=secrets) as cluster:
+        cluster.add_mqtt_connector()
+        cluster.add_mqtt_connector("plant")
+        yield cluster
+
+
+@pytest.fixture
+def scene(shared, influx):
+    """Has the connectors of both examples, which their guides must show."""
+    with SinkScene(shared) as opened:
+        for example, guide in (("influxdb", "influxdb"), ("chat-alert", "webhook")):
+            text = (ROOT / "examples" / example / "connector.yaml").read_text()
+            assert text in (ROOT / f"docs/how-to/{guide}.md").read_text()
+            (spec,) = yaml.safe_load(text.replace(":8086", f":{influx.port}"))["connectors"]
+            opened.put_connector(spec["name"], spec["connector_type"], spec["params"])
+        yield opened
+
+
+def run_example(scene, name):
+    result = perun(scene.cluster, "apply", "-f", str(ROOT / "examples" / name / "group.yaml"))
+    assert (result.stdout, result.stderr) == (f"group {name}: created, running\n", "")
+    scene.callback(scene.api.delete, f"pipeline-groups/{name}")
+    for line in (ROOT / "examples" / name / "rule.evt").read_text().splitlines():
+        topic, payload = line.split(">", 1)[1].split(" ", 1)
+        scene.publish(payload, topic)
+
+
+def wait_rows(influx, measurement, count):
+    return wait_until(
+        lambda: len(rows := influx.query(f'SELECT * FROM "{measurement}"')) >= count and rows, 30, f"{count} rows", 0.05
+    )
+
+
+def test_influxdb_guide(scene, influx):
+    run_example(scene, "influxdb")
+    assert wait_rows(influx, "oven", 3) == [
+        {"time": NS, "id": "1", "hall": "north wing", "celsius": 180, "batches": 4},
+        {"time": NS + 10**10, "id": "1", "hall": "north wing", "celsius": 180.5, "batches": 5},
+        {"time": NS + 2 * 10**10, "id": "2", "hall": "south", "celsius": 72.25},
+    ]
+    types = {row["fieldKey"]: row["fieldType"] for row in influx.query("SHOW FIELD KEYS FROM oven")}
+    assert types == {"celsius": "float", "batches": "integer"}
+
+
+def test_webhook_guide(scene, chat):
+    run_example(scene, "chat-alert")
+    wait_until(lambda: len(chat.requests) >= 2, 30, "two messages")
+    assert chat.events() == [{"text": "Oven 1 is at 262 °C"}, {"text": "Oven 2 is at 255.5 °C"}]
+    assert {(r.path, r.headers["content-type"]) for r in chat.requests} == {
+        ("/services/T0/B0/secret", "application/json")
+    }
+
+
+def test_event_data_is_stored_unchanged_or_becomes_a_dead_letter(scene, influx):
+    good = ["a b", "a,b=c", 'say "hi', "C:\\dir", "a\\\\b", "é☃", "#", " x=1 5", "'"]
+    bad = ["x\ninjected v=1", "end\\", "a\\,b=c", ["list"]]
+    events = [{"ts": NS + n, "tag": tag, "text": f"{tag}\\", f"k{tag}": 1e21} for n, tag in enumerate(bad + good)]
+    scene.deploy('.to(influx, format: "influx", measurement: "odd, name", tags: [tag], time: ts)')
+    scene.publish(events)
+    letters = scene.wait_letters(len(bad))
+    assert [json.loads(base64.b64decode(letter["payload"])) for letter in letters] == events[: len(bad)]
+    assert all("the tag `tag`" in letter["cause"] for letter in letters)
+    assert wait_rows(influx, "odd, name", len(good)) == [{"time": e.pop("ts"), **e} for e in events[len(bad) :]]
+
+
+def test_decoder_agrees_with_influxdb(scene, influx):
+    good = [
+        f'lines,t\\ k=a\\,b\\=c,p=C:\\d f\\=1=1,i=-9223372036854775808i,b=T,s="q\\"\\\\ ,=" {NS}',
+        f'lines b=False,f=.5,g=-1.E+3,h=007,s="two\nlines"  {NS + 1}',
+        f'  lines s="" {NS + 2}',
+    ]
+    bad = ["lines", "lines,t f=1", "lines f=", "lines f=1.5i", "lines f=NaN", "lines f=1 x", 'lines s="open']
+    for line in bad:
+        with pytest.raises(OSError, match="400"):
+            influx.post("write", line)
+    influx.post("write", "\n".join(good))
+    hook = scene.enter_context(Webhook())
+    scene.put_connector("hook", "http", {"url": hook.url})
+    scene.deploy_program('stream Out = Point.from(mq, topic: "lines", format: "influx").to(hook)')
+    scene.publish("\n".join(["# comment", good[0] + "\r", "", good[1], *bad, good[2]]), "lines")
+    assert [base64.b64decode(letter["payload"]).decode() for letter in scene.wait_letters(len(bad))] == bad
+    wait_until(lambda: len(hook.events()) >= len(good), 30, "the events")
+    rows = wait_rows(influx, "lines", len(good))
+    assert hook.events() == [{"_measurement": "lines", "_time": row.pop("time"), **row} for row in rows]
