@@ -5,6 +5,8 @@
 
 #include "common/base/text.h"
 
+#define METADATA_KEY ":key" /* The header that carries the key of a log record. */
+
 struct metadata {
     /* A JSON object of strings, such as the user properties of MQTT 5. The last of repeated names counts. Empty if the
      * message has no headers. Borrowed. */

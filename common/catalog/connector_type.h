@@ -30,6 +30,9 @@ enum connector_capability {
     CONNECTOR_BATCHES = 1 << 5, /* Sends many outputs at once, so the sources need a wide in-flight window. */
     /* A database. It stores each output exactly once as a row, and its queries can fill lookup tables. */
     CONNECTOR_TABLES = 1 << 6,
+    CONNECTOR_LOG = 1 << 10, /* A replayable log. A source seeks to the positions in its state. */
+    CONNECTOR_PARTITIONS = 1 << 11, /* The topics of this log have numbered partitions, and its records have keys. */
+    CONNECTOR_DEDUPLICATES = 1 << 12, /* The peer discards an output whose identity it has recently stored. */
 };
 
 struct connector_type {

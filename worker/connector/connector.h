@@ -90,6 +90,9 @@ struct connection_events {
     /* Stateful pipelines only. The broker has read the acknowledgements of all inputs except the newest
      * `unconfirmed_count`, so the older inputs will not be redelivered. */
     void (*on_acks_confirmed)(void *self, uint64_t unconfirmed_count);
+    /* Replaces the progress with `saved`, in the format of progress_ops.save. A stateful pipeline requires can_take
+     * before and on_batch_end afterwards. */
+    void (*on_progress)(void *self, struct bytes saved);
     /* Publications were acknowledged or discarded. See connection.settled. */
     void (*on_settled)(void *self, uint32_t failed);
     /* Called for each publication that on_settled will count as failed. on_refused and on_downgraded may run inside
@@ -117,9 +120,12 @@ struct connection_stats { /* Written by the connection. Any thread may read. */
     _Atomic uint64_t window_exceeded; /* Inputs that the broker sent in excess of the client's Receive Maximum. */
     /* Redeliveries to a stateful pipeline that arrived after newer inputs. */
     _Atomic uint64_t late_redeliveries;
+    _Atomic uint64_t lag_records; /* Records of a log that the pipeline has not processed yet. */
 };
 struct connection_options { /* All pointers must stay valid until on_closed. */
+    const struct connection_class *class;
     struct data_thread *thread;
+    const struct progress *progress; /* The inputs that the state contains. NULL if the channel has no inputs. */
     const struct connector_params *params;
     const char *name; /* The name of the connector. */
     const struct targets *targets;
@@ -159,6 +165,7 @@ struct connection_class {
     const struct source_ops *source; /* NULL if the connector delivers no inputs. */
     const struct fence_ops *fence; /* If NULL, a primary that loses its standby waits for the coordinators. */
     const struct probe_ops *probe; /* NULL if there is no remote peer. */
+    const struct log_driver *log; /* NULL unless the peer is a partitioned log. */
     const struct connection_metrics *metrics; /* May be NULL. */
     /* Like source_ops.load, for the query in the connection's targets. Each row is a message whose topic is the
      * request's only filter. NULL unless the peer is a database. */

@@ -27,6 +27,7 @@ struct outbox_item { /* Valid until the next call on the outbox. */
     uint64_t position; /* Identifies the publication for outbox_done. */
     const char *topic; /* NUL-terminated. */
     struct bytes payload;
+    struct text headers;
     uint8_t delivery, reason;
     bool retain;
     bool was_sent; /* Already sent on an earlier connection, so it may arrive twice. */
@@ -50,6 +51,7 @@ static inline struct connection_publication outbox_publication(const struct outb
 {
     return (struct connection_publication){.topic = text_of(item->topic),
                                            .payload = item->payload,
+                                           .headers = item->headers,
                                            .delivery = item->delivery,
                                            .retain = item->retain,
                                            .reason = item->reason,

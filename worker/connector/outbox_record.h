@@ -7,7 +7,7 @@ struct outbox_record {
     uint64_t number;
     struct output_id output_id;
     uint32_t length; /* Total size in bytes, rounded up to a multiple of 8. */
-    uint32_t payload_bytes;
+    uint32_t payload_bytes, headers_bytes;
     uint32_t tag;
     struct output_traits traits;
     uint16_t topic_bytes;

@@ -8,15 +8,19 @@
 
 #include "common/base/text.h"
 
+struct connection_class;
 struct connector_params;
 struct targets;
 
 struct probe { /* The first member of each implementation's struct. */
     void (*drop)(struct probe *probe);
+    uint32_t partitions; /* The number of partitions of probe_request.topic, or 0. Valid in on_result. */
 };
 
 struct probe_request {
+    const struct connection_class *class;
     uv_loop_t *loop;
+    const char *topic; /* A log verifies that this topic exists. Borrowed for the call, and may be NULL. */
     const struct connector_params *params; /* Borrowed until probe_drop. */
     const struct targets *targets; /* The probe verifies these. Borrowed for the call, and may be NULL. */
     const char *session_id;

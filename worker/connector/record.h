@@ -59,4 +59,5 @@ struct connection_publication { /* Valid only during the call. */
     struct output_id id;
     uint8_t reason; /* Why the publication is a dead letter, or 0. See dead_letter_reason_code. */
     struct output_traits traits;
+    struct text headers; /* See struct metadata. Only outputs to a log have headers. */
 };

@@ -3,6 +3,7 @@
 
 #include "worker/connector/record.h"
 
+struct connection_class;
 struct connector_params;
 
 struct connection_filter {
@@ -10,9 +11,13 @@ struct connection_filter {
     uint32_t topic_at; /* Offset of the program's topic filter within `filter`. */
     uint8_t delivery; /* An enum delivery. */
     bool skips_stored; /* A loader reads the stored messages, so the subscription does not need them. */
+    /* Logs only. If `shards` is not 0, the source reads the partitions whose number modulo `shards` is `shard`. */
+    uint32_t shard, shards;
+    int64_t start_ms; /* Logs only. See program_from.start_ms. */
 };
 
 struct source_session { /* Owns its strings. A zeroed struct is empty. */
+    const struct connection_class *class; /* Set before any of the session_ops is called. */
     char *id; /* Stays the same across workers and versions of the pipeline. */
     uint32_t tag; /* Distinguishes the source sessions of a pipeline. Its first session has the tag 0. */
     /* Hashes of the address, and of the address plus user name. 0 if the channel is not a source. */
