@@ -31,6 +31,7 @@ nav:
       - how-to/transform-and-route.md
       - how-to/aggregate.md
       - how-to/alarms.md
+      - how-to/postgresql-grafana.md
       - how-to/detect-patterns.md
       - how-to/home-assistant.md
       - how-to/sparkplug.md
@@ -86,6 +87,7 @@ nav:
       - reference/options.md
       - reference/metrics.md
       - reference/log-events.md
+      - reference/postgresql.md
       - reference/dead-letters.md
       - reference/http.md
       - reference/routes.md

@@ -5,6 +5,7 @@
 # - broker: mosquitto with the recommended settings.
 # - driver: the environment for the container test suites.
 # - monitoring: Prometheus with perun's alerting rules.
+# - database: PostgreSQL with the schema of the Grafana guide.
 #
 # Usage: docker build -f docker/Dockerfile --target runtime -t perun:local .
 ARG BASE_IMAGE=debian:bookworm-slim
@@ -71,3 +72,16 @@ WORKDIR /prometheus
 VOLUME /prometheus
 EXPOSE 9090
 ENTRYPOINT ["prometheus", "--config.file=/etc/prometheus/prometheus.yml", "--storage.tsdb.path=/prometheus"]
+
+FROM ${BASE_IMAGE} AS database
+RUN apt-get update && DEBIAN_FRONTEND=noninteractive apt-get install -y --no-install-recommends postgresql \
+    && rm -rf /etc/postgresql/* /var/lib/postgresql/* /var/lib/apt/lists/*
+COPY docker/postgres/start docker/postgres/schema.sql /opt/postgres/
+ENV PGDATA=/var/lib/postgresql/data PGHOST=/tmp
+USER postgres
+VOLUME /var/lib/postgresql
+EXPOSE 5432
+# On SIGTERM, the server would wait for its clients to disconnect.
+STOPSIGNAL SIGINT
+HEALTHCHECK --interval=5s --timeout=3s --start-period=60s --retries=4 CMD ["pg_isready"]
+ENTRYPOINT ["/opt/postgres/start"]

@@ -4,7 +4,7 @@
 # API: http://localhost:9100, :9110, :9120    MQTT: localhost:1883
 #
 # --profile monitoring adds Prometheus (port 9090) and Grafana (port 3000). --profile load adds a load generator. Pass
-# the same profiles to `down`.
+# the same profiles to `down`. --profile postgres adds PostgreSQL (port 5432) and Grafana.
 # To enable API keys, add -f docker/docker-compose.secrets.yml.
 # If the Debian image cannot be pulled, run docker/base-image.sh first.
 x-hardened: &hardened
@@ -92,13 +92,22 @@ services:
     volumes: [ "prometheus-data:/prometheus" ]
   grafana:
     image: ${GRAFANA_IMAGE:-grafana/grafana-oss:11.2.0}
-    profiles: [ monitoring ]
+    profiles: [ monitoring, postgres ]
     ports: [ "127.0.0.1:${GRAFANA_PORT:-3000}:3000" ]
     environment: { GF_AUTH_ANONYMOUS_ENABLED: "true", GF_AUTH_ANONYMOUS_ORG_ROLE: Viewer, GF_ANALYTICS_REPORTING_ENABLED: "false" }
     volumes:
       - ./monitoring/grafana/provisioning:/etc/grafana/provisioning:ro
       - ./monitoring/grafana/dashboards:/var/lib/grafana/dashboards:ro
-    depends_on: [ prometheus ]
+  postgres:
+    image: perun-postgres:${PERUN_IMAGE_TAG:-local}
+    build: { context: .., dockerfile: docker/Dockerfile, target: database, args: [ "BASE_IMAGE=${BASE_IMAGE:-debian:bookworm-slim}" ] }
+    profiles: [ postgres ]
+    restart: unless-stopped
+    read_only: true
+    cap_drop: [ ALL ]
+    tmpfs: [ "/tmp" ]
+    ports: [ "127.0.0.1:${POSTGRES_PORT:-5432}:5432" ]
+    volumes: [ "postgres-data:/var/lib/postgresql" ]
 
 volumes:
   mosquitto-data: {}
@@ -111,3 +120,4 @@ volumes:
   worker-3-data: {}
   worker-4-data: {}
   prometheus-data: {}
+  postgres-data: {}

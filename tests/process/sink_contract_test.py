@@ -13,6 +13,7 @@ from tests.harness.broker import Bridge, Broker
 from tests.harness.cluster import Cluster
 from tests.harness.influxdb import InfluxDB
 from tests.harness.load import Sink, Source
+from tests.harness.postgres import Postgres
 from tests.harness.process import free_port, wait_until
 from tests.harness.sink_scene import SinkScene
 from tests.harness.webhook import Webhook
@@ -114,8 +115,29 @@ class Influx(Target):
         self.arguments = f', format: "influx", measurement: "m{self.number}", tags: [seq], time: event_time()'
 
 
+class PostgreSQL(Target):
+    kind, arguments, is_exactly_once = "postgres", ', table: "totals"', True
+    rejection, refusal = "invalid input syntax", "password authentication failed"
+
+    def __init__(self, _folder):
+        super().__init__()
+        self.server = self.enter_context(Postgres())
+        self.port = self.server.port
+        self.server.sql("CREATE TABLE totals (seq int, total bigint, value float8)")
+
+    def params(self, port, password):
+        return self.server.params(port=port, password=password, timeout_ms=1000)
+
+    def rows(self):
+        return self.server.sql("SELECT seq, total FROM totals")
+
+    def clear(self):
+        self.server.sql("DELETE FROM totals")
+
+
 TARGETS = [
     MqttOverWebSocket,
+    PostgreSQL,
     Http,
     Influx,
 ]

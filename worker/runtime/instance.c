@@ -11,6 +11,15 @@
 #define SETTLE_UNREACHABLE_MS 1000u /* Replaces SETTLE_TIMEOUT_MS if a connection is down and unlikely to respond. */
 
 /* ---- Draining ---- */
+/* Inherited outputs and the results of timers have no unacknowledged input that would delay the drain. */
+static bool has_busy_sink(const struct instance *instance)
+{
+    for (uint32_t i = 0; i < instance->channels_count; i++) {
+        const struct channel *channel = &instance->channels[i];
+        if (channel->class->source == NULL && channel->data->settled < channel->data->published) return true;
+    }
+    return false;
+}
 static void instance_check_drained(struct instance *instance)
 {
     if (instance->data->phase != INSTANCE_DRAINING) return;
@@ -22,7 +31,7 @@ static void instance_check_drained(struct instance *instance)
     instance_finish_input(instance);
     pipeline_drain_reorder_buffer(instance->pipeline);
     instance_batch_end(instance);
-    instance_report_kind(instance, REPORT_DRAINED);
+    if (!has_busy_sink(instance)) instance_report_kind(instance, REPORT_DRAINED);
 }
 static void on_drained(void *self)
 {
@@ -209,6 +218,7 @@ static void on_settled(void *self, uint32_t failed)
 {
     struct channel *channel = self;
     channel_on_settled(channel, failed);
+    if (channel->class->source == NULL) instance_check_drained(channel->instance);
     instance_check_settled(channel->instance);
 }
 

@@ -17,7 +17,7 @@ ABOUT = {"local_only": m01.ABOUT["local_only"], "quick": 0}
 def faults(*names, **gates):
     """Return a drill that repeats these D-M01 faults. It uses the default timeouts if recovery times are enforced."""
     return lambda drill: m01.run(
-        drill, names, gates=gates, ping_flags=m01.PATIENCE if drill.is_quick or not gates else []
+        drill, names, gates=gates, ping_flags=m01.RELAXED_PINGS if drill.is_quick or not gates else []
     )
 
 
@@ -84,6 +84,12 @@ DRILLS = [
             "The broker restarts or is killed",
             10,
             tests("tests/process/state_faults_test.py::test_windows_survive_a_broker_restart"),
+        ),
+        (
+            "S-15",
+            "A primary that writes to PostgreSQL is killed or frozen",
+            100,
+            tests("tests/process/postgres_test.py", "-k", "campaign or stall", times="POSTGRES_KILLS"),
         ),
     )
 ]

@@ -1,0 +1,4 @@
+name: postgres-grafana
+pipelines:
+  - name: rule
+    source_file: rule.vpl

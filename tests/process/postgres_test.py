@@ -1,0 +1,490 @@
+"""Tests the PostgreSQL connector with a real server and cluster. See also sink_contract_test.py."""
+import base64
+import json
+import os
+import random
+import subprocess
+import threading
+import time
+
+import pytest
+
+from tests.drills.scenarios.m01_state_survives import RELAXED_PINGS
+from tests.harness.broker import Bridge
+from tests.harness.cluster import Cluster
+from tests.harness.load import Source
+from tests.harness.postgres import PASSWORD, Postgres
+from tests.harness.process import ROOT, wait_until
+from tests.harness.sink_scene import SinkScene
+from tests.process.cli_test import perun
+
+KEY = "postgres-test-key-0123456789"
+SYNC = b"S\0\0\0\4"
+INSERTED = b"INSERT 0"
+KILLS = int(os.environ.get("POSTGRES_KILLS", "2"))
+TOTALS = '.emit(seq, total: (prev(total) ?? 0) + seq).to(db, table: "t")'
+
+
+class Scene(SinkScene):
+    """The connector `db` leads through `bridge` to a database without tables."""
+
+    def __init__(self, cluster, db):
+        super().__init__(cluster)
+        self.db, self.bridge = db, Bridge(db.port).open()
+        self.callback(lambda: self.bridge.cut())
+        self.callback(self.api.delete, f"pipeline-groups/{self.name}")
+        db.admin("DROP OWNED BY perun CASCADE; GRANT CREATE ON SCHEMA public TO perun")
+        self.connect()
+
+    def connect(self, **changes):
+        self.put_connector(
+            "db", "postgres", self.db.params(**{"port": self.bridge.port, "sslmode": "disable", **changes})
+        )
+
+    def put(self, operators, wait=9, dead_letter=None, **settings):
+        """Creates or updates the pipeline. More streams may follow the operators."""
+        source = f'stream Out = Reading.from(mq, topic: "{self.name}", type: null){operators}'
+        pipelines = [{"name": "p", "source": source, **settings}]
+        spec = {"name": self.name, "pipelines": pipelines, "dead_letter": dead_letter or {"connector": "letters"}}
+        self.api.put(f"pipeline-groups/{self.name}?wait={wait}", spec).require_success()
+        if wait:
+            self.wait_running()
+
+    def wait_running(self):
+        wait_until(lambda: self.api.get(f"pipeline-groups/{self.name}").json["status"] == "running", 60, "the group")
+
+    def send(self, numbers):
+        self.publish([{"seq": seq} for seq in numbers]).wait_for_publish()
+
+    def check(self, count):
+        assert self.db.wait_rows("SELECT seq FROM t ORDER BY seq", count) == [(seq,) for seq in range(count)]
+
+    def lose_next_commit(self):
+        """Discards the response to the next commit, and returns an event that is set at that moment."""
+        is_lost = threading.Event()
+        self.bridge.from_target = (
+            lambda data: data if is_lost.is_set() or INSERTED not in data else is_lost.set() or b""
+        )
+        return is_lost
+
+    def wait_condition(self, kind):
+        return wait_until(lambda: [c for c in self.placement()["conditions"] if c["type"] == kind], 30, kind)[0]
+
+
+@pytest.fixture(scope="module")
+def db():
+    with Postgres() as server:
+        yield server
+
+
+@pytest.fixture(scope="module")
+def secrets(tmp_path_factory):
+    return tmp_path_factory.mktemp("secrets")
+
+
+@pytest.fixture(scope="module")
+def shared(secrets):
+    flags = ["--secrets-dir", secrets]
+    with Cluster(coordinators=1, workers=2, key=KEY, worker_flags=flags, env={"PGPASSWORD": PASSWORD}) as cluster:
+        cluster.add_mqtt_connector()
+        yield cluster
+
+
+@pytest.fixture
+def scene(shared, db):
+    with Scene(shared, db) as started:
+        yield started
+
+
+# ---- Rows ----
+
+
+def test_fields_fill_columns_and_omitted_columns_get_defaults(scene, db):
+    db.sql(
+        """CREATE TABLE t (id int GENERATED ALWAYS AS IDENTITY, deviceid text, "Odd ""name" text, n int, ms bigint,
+           unit text NOT NULL DEFAULT 'C', note text DEFAULT 'none', time timestamptz, plain timestamp, day date,
+           took interval, tags text[], extra jsonb, ok bool, exact numeric)"""
+    )
+    attack = "'); DROP TABLE t; -- \\ \" $1 \n é😀"
+    cases = [
+        ({"deviceId": attack, "id": 99, attack: 1}, {"deviceid": attack}),
+        ({'Odd "name': "x", "n": 20.0}, {'Odd "name': "x", "n": 20}),
+        ({"unit": None, "note": None, "ok": False}, {"note": None, "ok": False}),
+        ({"timestamp": 1500, "day": 86400000}, {"time": "1970-01-01T00:00:01.5+00:00", "day": "1970-01-02"}),
+        ({"timestamp": 0, "time": "2026-03-01 10:00"}, {"time": "2026-03-01T10:00:00+00:00"}),
+        ({"plain": "2026-03-01T10:00:00.123456+02:00"}, {"plain": "2026-03-01T08:00:00.123456"}),
+        ({"took": 90000, "ms": "1970-01-01T00:00:02.000Z"}, {"took": "00:01:30", "ms": 2000}),
+        ({"tags": ["a", "b,"], "extra": {"a": [1]}, "exact": 2**70},) * 2,
+        ({"event_type": "Reading", "data": {"n": 7}}, {"n": 7}),
+    ]
+    scene.put('.to(db, table: "public.t")')
+    scene.publish([event for event, _ in cases])
+    rows = db.wait_rows("SELECT to_json(t) FROM t ORDER BY id", len(cases))
+    for number, ((row,), (_, expected)) in enumerate(zip(rows, cases, strict=True), 1):
+        assert row == {**dict.fromkeys(row), "id": number, "unit": "C", "note": "none", **expected}
+
+
+def test_upsert_keeps_the_last_value_of_10000_keys_beside_a_second_table(scene, db):
+    db.sql(
+        """CREATE TABLE latest (site int, dev int, v int, note text, PRIMARY KEY (site, dev));
+           CREATE TABLE t (seq int, site int, dev int, FOREIGN KEY (site, dev) REFERENCES latest);
+           INSERT INTO latest VALUES (0, 0, 5, 'kept')"""
+    )
+    scene.put(
+        '\nstream Latest = Out.emit(site, dev, v).to(db, table: "latest", upsert: ["site", "dev"])'
+        '\nstream All = Out.emit(seq, site, dev).to(db, table: "t")'
+    )
+    keys = [*range(10000), *[1, 2, 1] * 100, 0]
+    events = [{"seq": seq, "site": key % 2, "dev": key // 2, "v": seq if key else None} for seq, key in enumerate(keys)]
+    scene.publish(events[:6000])
+    scene.publish(events[6000:])
+    scene.check(len(events))
+    stored = {(site, dev): v for site, dev, v in db.sql("SELECT site, dev, v FROM latest")}
+    assert stored == {(event["site"], event["dev"]): event["v"] for event in events}
+    assert db.sql("SELECT note FROM latest WHERE note IS NOT NULL") == [("kept",)]
+
+
+def test_each_bad_row_becomes_one_row_of_the_dead_letter_table(scene, db):
+    db.sql(
+        """CREATE TABLE t (seq int NOT NULL CHECK (seq >= 0) UNIQUE DEFERRABLE INITIALLY DEFERRED, s varchar(2),
+           at timestamptz); CREATE TABLE dead (perun_id text UNIQUE, at timestamptz, reason text, cause text, payload text)"""
+    )
+    bad = [
+        ({"seq": -1}, "check constraint"),
+        ({"seq": 0}, "duplicate key"),
+        ({"s": "a"}, "not-null"),
+        ({"seq": 90.5}, "invalid input syntax"),
+        ({"seq": 91, "s": "abc"}, "too long"),
+        ({"seq": 92, "s": "\0"}, "Unicode"),
+        ({"seq": 93, "s": "\ud800"}, "json"),
+        ({"seq": 94, "at": 1e18}, "timestamp"),
+        ({"seq": 95, "_incomplete": True}, "incomplete"),
+        ({"other": 1}, "no field"),
+    ]
+    scene.put('.to(db, table: "t")', dead_letter={"connector": "db", "topic": "dead"})
+    scene.publish("{")
+    scene.publish([event for seq, (row, _) in enumerate(bad) for event in ({"seq": seq}, row)])
+    first, *letters = db.wait_rows("SELECT reason, cause, payload FROM dead ORDER BY ctid", len(bad) + 1)
+    assert first[0] == "malformed_json"
+    for (reason, cause, payload), (row, expected) in zip(letters, bad, strict=True):
+        assert (reason, json.loads(base64.b64decode(payload))) == ("output_refused", row) and expected in cause
+    scene.check(len(bad))
+
+
+# ---- Deployment ----
+
+
+def test_wrong_targets_are_reported_and_the_running_version_continues(scene, db):
+    db.sql("CREATE TABLE t (seq int NOT NULL, kwh real)")
+    db.admin("CREATE TABLE IF NOT EXISTS private (seq int)")
+    good = '.emit(seq).to(db, table: "t")'
+    scene.put('.emit(seq).to(db, table: "typo")', wait=0)
+    scene.wait_error('connector "db": table "typo" does not exist')
+    scene.send([0])
+    scene.put(good)
+    scene.check(1)
+    mistakes = {
+        '.emit(seq, kwhh).to(db, table: "t")': 'no writable column "kwhh"; did you mean "kwh"?',
+        '.emit(kwh).to(db, table: "t")': 'column "seq" of table "t" needs a value',
+        '.to(db, table: "t", upsert: "seq")': "CREATE UNIQUE INDEX ON t(seq)",
+        '.to(db, table: "private")': "grant INSERT",
+        f'.lookup(A, seq){good}\nstream A = Row.from(db, query: "SELECT nope FROM t")': '"nope" does not exist',
+    }
+    for seq, (operators, message) in enumerate(mistakes.items(), 1):
+        scene.put(operators, wait=0)
+        scene.wait_error(message)
+        scene.send([seq])
+        scene.check(seq + 1)
+        scene.put(good)
+
+
+def test_rows_wait_for_a_table_that_disappears(scene, db):
+    db.sql("CREATE TABLE t (seq int, total bigint)")
+    scene.put(TOTALS)
+    db.sql("ALTER TABLE t RENAME total TO renamed")
+    scene.send(range(10))
+    scene.wait_error('no writable column "total"')
+    db.sql("ALTER TABLE t RENAME renamed TO total")
+    scene.check(10)
+
+
+def test_tls_verifies_the_server_and_presents_a_client_certificate(scene, db, secrets):
+    for name in ("localhost", "certified"):
+        command = (
+            f"req -x509 -newkey ec -pkeyopt group:P-256 -nodes -subj /CN={name} -keyout {name}.key -out {name}.crt"
+        )
+        subprocess.run(["openssl", *command.split()], cwd=secrets, check=True, capture_output=True)
+    for name, source in {"server.crt": "localhost.crt", "server.key": "localhost.key", "ca": "certified.crt"}.items():
+        db.write_private(name, (secrets / source).read_bytes())
+
+    def error_with(**changes):
+        scene.put_connector("probe", "postgres", {name: value for name, value in db.params(**changes).items() if value})
+        return scene.api.post("connectors/test", {"name": "probe"}).json["error"]
+
+    assert "does not support SSL" in error_with(ca_file="file:localhost.crt")
+    assert "no password supplied" in error_with(password=None), "PGPASSWORD must not reach a server"
+    db.write_private("postgresql.auto.conf", b"ssl=on\nssl_ca_file=ca\n")
+    db.admin("CREATE USER certified IN ROLE perun; ALTER USER certified SET role = perun; SELECT pg_reload_conf()")
+    wait_until(lambda: error_with(sslmode="require") is None, 30, "TLS")
+    assert "does not match host name" in error_with(ca_file="file:localhost.crt")
+    assert "certificate verify failed" in error_with(host="localhost", ca_file="file:certified.crt")
+    files = {"ca_file": "file:localhost.crt", "cert_file": "file:certified.crt", "key_file": "file:certified.key"}
+    db.sql("CREATE TABLE t (seq int, total bigint)")
+    scene.connect(host="localhost", sslmode="verify-full", username="certified", **files)
+    scene.put(TOTALS)
+    scene.send(range(5000))
+    scene.check(5000)
+
+
+# ---- Operations and faults ----
+
+
+def test_rows_stay_exact_through_edits_rescales_resets_and_redeployment(scene, db):
+    db.sql("CREATE TABLE t (seq int, n int)")
+    counts = '.partition_by(seq).aggregate(seq, n: count()).to(db, table: "t")'
+
+    def restore():
+        placement = scene.placement()
+        worker, name = scene.cluster.worker(placement["worker_id"]), placement["pipeline_id"]
+        saved = worker.api.post(f"{name}/checkpoint").json
+        worker.api.post(f"{name}/restore", {"checkpoint": saved["checkpoint"]}).require_success()
+
+    operations = [
+        lambda: scene.put('.emit(seq, n: 2).to(db, table: "t")', partition_key="seq"),
+        lambda: scene.put('.emit(seq, n: 2).to(db, table: "t")', partition_key="seq", replicas=2),
+        lambda: scene.put(counts, partition_key="seq", replicas=2),
+        lambda: scene.put(counts, partition_key="seq"),
+        restore,
+        lambda: scene.api.post(f"pipeline-groups/{scene.name}/reset-state?wait=9").require_success(),
+    ]
+    scene.put('.emit(seq).to(db, table: "t")', partition_key="seq")
+    scene.bridge.from_target = lambda data: time.sleep(0.02 * (INSERTED in data)) or data
+    source = Source(scene.cluster.broker.port, [scene.name]).start(300)
+    scene.callback(source.stop)
+    for operation in operations:
+        operation()
+        db.wait_rows(f"SELECT FROM t WHERE seq > {source.sent}", 1)
+    source.stop()
+    source.close()
+    scene.check(source.sent)
+    scene.api.delete(f"pipeline-groups/{scene.name}").require_success()
+    scene.put(counts)
+    scene.send([source.sent])
+    scene.check(source.sent + 1)
+
+
+@pytest.mark.parametrize("operation", ["edit", "reset"])
+def test_operation_during_an_outage_keeps_the_waiting_rows(scene, db, operation):
+    db.sql("CREATE TABLE t (seq int, n int)")
+    counts = '.partition_by(seq).aggregate(seq, n: count()).to(db, table: "t")'
+    scene.put(counts)
+    is_lost = scene.lose_next_commit()
+    scene.send(range(20))
+    assert is_lost.wait(30)
+    scene.bridge.cut()
+    scene.send(range(20, 40))
+    scene.wait_error("refused")
+    epoch = scene.placement()["epoch"]
+    if operation == "reset":
+        scene.api.post(f"pipeline-groups/{scene.name}/reset-state?wait=0").require_success()
+    else:
+        scene.put(counts + ".where(n > 0)", wait=0)
+    wait_until(lambda: (now := scene.placement())["epoch"] > epoch and now["error"], 30, "the operation")
+    scene.bridge.open()
+    scene.wait_running()
+    scene.send(range(40, 60))
+    scene.check(60)
+
+
+@pytest.mark.skipif("POSTGRES_KILLS" not in os.environ, reason="waits for timeouts, so only drill S-15 runs it")
+def test_rows_of_a_removed_replica_survive_a_stall_at_the_rescale_barrier(scene, db):
+    db.sql(
+        """CREATE TABLE t (seq int, n int CHECK (pg_advisory_xact_lock_shared(1) IS NOT NULL));
+           SELECT pg_advisory_lock(1)"""
+    )
+    scene.callback(db.sql, "SELECT pg_advisory_unlock_all()")
+    counts = '.partition_by(seq).aggregate(seq, n: count()).to(db, table: "t")'
+    scene.put(counts, partition_key="seq", replicas=2)
+    logins = []
+
+    def send_when_both_replicas_prepare(data):
+        if b"-to-db\0" in data and b"application_name\0" in data:
+            logins.append(data)
+            if len(logins) == 2:
+                scene.send(range(40))
+        return data
+
+    scene.bridge.to_target = send_when_both_replicas_prepare
+    scene.put(counts, wait=0, partition_key="seq")
+    wait_until(lambda: len(logins) > 2, 60, "the remaining replica")
+    scene.bridge.cut()
+    db.admin("SELECT pg_terminate_backend(pid, 30000) FROM pg_stat_activity WHERE usename = 'perun'")
+    scene.bridge.open()
+    db.sql("SELECT pg_advisory_unlock_all()")
+    scene.wait_running()
+    scene.send([40])
+    db.wait_rows("SELECT FROM t WHERE seq = 40", 1)
+    assert db.sql("SELECT seq FROM t ORDER BY seq") == [(seq,) for seq in range(41)]
+
+
+def test_successor_publishes_the_dead_letter_of_a_row_that_its_predecessor_rejected(scene, db):
+    db.sql("CREATE TABLE t (seq int CHECK (seq >= 0))")
+    scene.put('.to(db, table: "t")')
+    scene.wait_in_sync()
+    scene.bridge.from_target = lambda data: b"" if data.count(INSERTED) == 2 else data
+    scene.send([-1, 0, 1])
+    db.wait_rows("SELECT FROM perun_rejected", 1)
+    db.sql("ALTER TABLE t DROP CONSTRAINT t_seq_check")
+    scene.kill_primary()
+    scene.bridge.from_target = bytes
+    scene.bridge.cut()
+    scene.bridge.open()
+    scene.check(2)
+    assert ["t_seq_check" in letter["cause"] for letter in scene.wait_letters(1)] == [True]
+
+
+def test_successor_ends_a_backend_that_waits_for_the_rest_of_a_batch(scene, db):
+    db.sql("CREATE TABLE t (seq int, total bigint)")
+    scene.put(TOTALS)
+    scene.wait_in_sync()
+    has_ended = threading.Event()
+    scene.callback(has_ended.set)
+
+    def withhold_sync(data):
+        if b"INSERT INTO perun_progress" in data:
+            scene.bridge.to_target = bytes
+            scene.bridge.pairs[-1][1].sendall(data.removesuffix(SYNC))
+            has_ended.wait()
+        return data
+
+    scene.bridge.to_target = withhold_sync
+    scene.send(range(10))
+    db.wait_rows("SELECT FROM pg_locks WHERE relation = 't'::regclass AND mode = 'RowExclusiveLock'", 1)
+    scene.kill_primary()
+    scene.check(10)
+
+
+def test_database_that_went_back_is_reported_and_old_progress_is_deleted(scene, db):
+    db.sql("CREATE TABLE t (seq int, total bigint)")
+    scene.put(TOTALS)
+    for count in (10, 20):
+        scene.send(range(count - 10, count))
+        scene.check(count)
+    db.sql(
+        """UPDATE perun_progress SET count = count - 3, stored_rows = stored_rows - 3;
+           INSERT INTO perun_progress SELECT 'old', connector, 1, 1, writer, '2000-01-01' FROM perun_progress"""
+    )
+    db.stop()
+    db.start()
+    scene.send(range(20, 30))
+    scene.check(30)
+    assert db.sql("SELECT stored_rows FROM perun_progress") == [(27,)]
+    assert scene.wait_condition("outputs_lost")["count"] == 3
+
+
+def run_campaign(scene, faults):
+    """Injects one fault at a time under load. Returns the stored rows and the expected rows."""
+    db, rng = scene.db, random.Random(len(faults))
+    source = Source(scene.cluster.broker.port, [scene.name]).start(500)
+    scene.callback(source.stop)
+    for number, fault in enumerate(faults):
+        scene.wait_in_sync()
+        db.wait_rows(f"SELECT FROM t WHERE seq > {source.sent + rng.randrange(20)}", 1)
+        if number % 2 == 0:  # The other faults strike at a random point.
+            assert scene.lose_next_commit().wait(30)
+        if fault == "kill":
+            scene.kill_primary()
+            continue
+        worker = scene.cluster.worker(scene.placement()["worker_id"])
+        worker.process.freeze()
+        db.wait_rows(f"SELECT FROM t WHERE seq > {source.sent}", 1)
+        worker.process.thaw()
+    source.stop()
+    source.publish(1)
+    source.close()
+    db.wait_rows(f"SELECT FROM t WHERE seq = {source.sent - 1}", 1)
+    print(f"{faults.count('kill')} kills, {faults.count('freeze')} freezes, {source.sent} rows")
+    return db.sql("SELECT seq, total FROM t ORDER BY seq"), [(n, n * (n + 1) // 2) for n in range(source.sent)]
+
+
+def test_campaign_of_kills_and_freezes_stores_exact_rows(db):
+    faults = ["kill"] * KILLS + ["freeze"] * max(1, KILLS * 3 // 10)
+    random.Random(1).shuffle(faults)
+    with Cluster(
+        coordinators=1, workers=3, coordinator_flags=RELAXED_PINGS, worker_flags=RELAXED_PINGS, relaxed_timeouts=False
+    ) as cluster:
+        cluster.add_mqtt_connector()
+        with Scene(cluster, db) as scene:
+            db.sql("CREATE TABLE t (seq int, total bigint); CREATE INDEX ON t (seq)")
+            scene.put(TOTALS)
+            stored, expected = run_campaign(scene, faults)
+    assert stored == expected
+
+
+def test_campaign_finds_duplicates_if_the_database_discards_the_progress(scene, db):
+    db.sql("CREATE TABLE t (seq int, total bigint)")
+    scene.put(TOTALS)
+    db.sql(
+        """CREATE FUNCTION discard() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RETURN NULL; END';
+           CREATE TRIGGER discard BEFORE INSERT ON perun_progress FOR EACH ROW EXECUTE FUNCTION discard()"""
+    )
+    stored, expected = run_campaign(scene, ["kill"])
+    assert len(stored) > len(expected) and set(stored) == set(expected)
+
+
+# ---- Lookup tables ----
+
+
+def test_query_table_is_refreshed_and_survives_a_takeover_without_the_database(scene, db):
+    db.sql("CREATE TABLE assets AS SELECT id, 'a' || id AS name, 'Reading' AS type FROM generate_series(1, 10000) id")
+    scene.put(
+        ".lookup(Assets, id).emit(id, token, name: Assets.name).to(letters)\n"
+        'stream Assets = Asset.from(db, query: "SELECT * FROM assets;", refresh: 1s)'
+    )
+
+    def names(*ids):
+        token = random.random()
+        scene.publish([{"id": key, "token": token} for key in ids])
+        found = lambda: {e["id"]: e.get("name") for e in scene.letters.events() if e["token"] == token}
+        wait_until(lambda: len(found()) == len(ids), 30, "the lookups")
+        return [found()[key] for key in ids]
+
+    assert names(1, 10000, 10001) == ["a1", "a10000", None]
+    assert db.sql("SELECT to_regclass('perun_progress')") == [(None,)]
+    scene.wait_in_sync()
+    db.sql("DELETE FROM assets WHERE id > 2; UPDATE assets SET name = 'new' WHERE id = 1")
+    wait_until(lambda: names(1, 2, 3) != ["a1", "a2", "a3"], 30, "the refresh", every=0.1)
+    scene.bridge.cut()
+    scene.cluster.worker(scene.placement()["worker_id"]).process.wait_line("table_refresh_failed")
+    assert names(1, 2, 3) == ["new", "a2", None]
+    scene.kill_primary()
+    assert names(1, 2, 3) == ["new", "a2", None]
+    db.sql("DELETE FROM assets")
+    scene.bridge.open()
+    wait_until(lambda: names(1, 2) == [None, None], 30, "the empty result", every=0.1)
+
+
+# ---- The guide ----
+
+
+def test_grafana_guide_stores_rows_that_its_dashboard_can_read(scene, db, tmp_path):
+    guide = (ROOT / "docs/how-to/postgresql-grafana.md").read_text()
+    schema, connectors = ((ROOT / "docker/postgres" / name).read_text() for name in ("schema.sql", "connectors.yaml"))
+    dashboard = json.loads((ROOT / "docker/monitoring/grafana/dashboards/ovens.json").read_text())
+    query = dashboard["panels"][0]["targets"][0]["rawSql"]
+    assert schema in guide and connectors in guide and query in guide
+    db.admin(schema)
+    scene.callback(db.admin, "DROP OWNED BY rules")
+    scene.callback(scene.api.delete, "pipeline-groups/postgres-grafana")
+    for host, port in {"mosquitto": scene.cluster.broker.port, "postgres": db.port}.items():
+        connectors = connectors.replace(f"host: {host}", f'host: localhost, port: "{port}"')
+    (tmp_path / "connectors.yaml").write_text(connectors)
+    for path in (ROOT / "examples/postgres-grafana").iterdir():
+        (tmp_path / path.name).write_text(path.read_text().replace("window(1m)", "window(100ms)"))
+    result = perun(scene.cluster, "apply", "-f", tmp_path, "--api-key", KEY)
+    assert (result.returncode, result.stderr) == (0, "")
+    scene.publish([{"oven": 1, "celsius": 70}, {"oven": 1, "celsius": 75}], "ovens/1")
+    query = "SET LOCAL ROLE grafana; " + query.replace(
+        "$__timeFilter(time)", "time BETWEEN now() - '1h'::interval AND now()"
+    )
+    assert [row[1:] for row in db.wait_rows(query, 1)] == [("1", 72.5)]
