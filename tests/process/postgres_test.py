@@ -455,7 +455,7 @@ def test_query_table_is_refreshed_and_survives_a_takeover_without_the_database(s
     db.sql("DELETE FROM assets WHERE id > 2; UPDATE assets SET name = 'new' WHERE id = 1")
     wait_until(lambda: names(1, 2, 3) != ["a1", "a2", "a3"], 30, "the refresh", every=0.1)
     scene.bridge.cut()
-    scene.cluster.worker(scene.placement()["worker_id"]).process.wait_line("table_refresh_failed")
+    assert "database" in scene.wait_condition("table_incomplete")["fix"]
     assert names(1, 2, 3) == ["new", "a2", None]
     scene.kill_primary()
     assert names(1, 2, 3) == ["new", "a2", None]

@@ -164,6 +164,9 @@ static struct flow check_channels(struct instance *instance)
             if (p->cause != NULL) observe_channel(channel, p->type, p->cause, p->fix);
         check_sink(channel, &flow);
         if (channel->has_inputs) check_source(channel, &flow);
+        if (channel->targets.query != NULL && channel->data->load.error != NULL)
+            observe_channel(channel, CONDITION_TABLE_INCOMPLETE, channel->data->load.error,
+                            "check the database and the query");
     }
     return flow;
 }
