@@ -45,7 +45,8 @@ bool pending_output_read(struct bytes *in, struct text *connector, struct connec
                                            head.number,
                                            head.id,
                                            head.reason,
-                                           head.traits};
+                                           head.traits,
+                                           TEXT("")};
     return true;
 }
 
