@@ -58,7 +58,7 @@ static bool decompress(struct inflater *inflater, struct codec_output *out)
 void decoder_run(struct decoder *decoder, struct codec_input in, struct codec_output *out)
 {
     struct bytes received = in.payload.length > 0 ? in.payload : bytes_of("", 0);
-    out->json.length = out->reply_topic.length = out->reply.length = out->count = 0;
+    out->json.length = out->reply_topic.length = out->reply.length = out->count = out->extreme_floats = 0;
     out->payload = received;
     if (received.length > LIMIT_PAYLOAD_BYTES_MAX) {
         codec_reject(out, CODEC_TOO_LARGE, "the payload exceeds %u MiB", LIMIT_PAYLOAD_BYTES_MAX >> 20);
@@ -67,7 +67,10 @@ void decoder_run(struct decoder *decoder, struct codec_input in, struct codec_ou
     if (decoder->inflater != NULL && !decompress(decoder->inflater, out)) return;
     in.payload = out->payload;
     decoder->ops->decode(decoder->codec, &in, out);
-    if (codec_is_full(out))
+    if (out->extreme_floats > CODEC_EXTREME_FLOATS_MAX)
+        codec_reject(out, CODEC_TOO_LARGE, "the message has more than %u floats below 1e-11 or above 1e16",
+                     CODEC_EXTREME_FLOATS_MAX);
+    else if (codec_is_full(out))
         codec_reject(out, CODEC_TOO_LARGE, "the message has more than %u events or needs more than %u MiB as JSON",
                      LIMIT_PAYLOAD_EVENTS_MAX, CODEC_OUTPUT_BYTES_MAX >> 20);
     /* The dead letter of a whole message stays compressed, so that it can be published again. */

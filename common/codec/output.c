@@ -7,7 +7,7 @@
 #include "common/base/mem.h"
 #include "common/json/number.h"
 #include "common/json/scan.h"
-#include "common/json/value.h"
+#include "common/json/validate.h"
 
 #define WRAPPER TEXT("{\"value\":")
 
@@ -90,7 +90,7 @@ bool codec_reject(struct codec_output *out, enum codec_status status, const char
 {
     va_list args;
     va_start(args, format);
-    out->json.length = out->count = 0;
+    out->json.length = out->count = out->extreme_floats = 0;
     add_rejection(out, status, out->payload, format, args);
     va_end(args);
     return false;
@@ -112,23 +112,44 @@ void codec_put_u64(struct codec_output *out, uint64_t value)
 
 void codec_put_f64(struct codec_output *out, double value)
 {
-    if (isfinite(value))
-        out->json.length += number_format_f64(value, text_builder_reserve(&out->json, NUMBER_TEXT_BYTES));
-    else
+    bool is_extreme = value != 0 && (fabs(value) < 1e-11 || fabs(value) > 1e16);
+    if (!isfinite(value) || (is_extreme && ++out->extreme_floats > CODEC_EXTREME_FLOATS_MAX))
         codec_put(out, TEXT("null"));
+    else if (is_extreme && !isnormal(value)) /* The search for the shortest decimal would take ten times as long. */
+        text_append_format(&out->json, "%.16e", value);
+    else
+        out->json.length += number_format_f64(value, text_builder_reserve(&out->json, NUMBER_TEXT_BYTES));
 }
 
-/* Most strings are short and need no escaping, so they are checked while they are copied. */
+/* Copies up to 16 bytes with two overlapping loads. Returns false if they need escaping. */
+static inline bool copy_short(char *to, const char *from, size_t length)
+{
+    char word[8];
+    if (length >= 8) {
+        memcpy(to, from, 8);
+        memcpy(to + length - 8, from + length - 8, 8);
+        return json_are_plain(from) && json_are_plain(from + length - 8);
+    }
+    if (length >= 4) {
+        uint32_t head, tail;
+        memcpy(&head, from, 4);
+        memcpy(&tail, from + length - 4, 4);
+        memcpy(to, &head, 4);
+        memcpy(to + length - 4, &tail, 4);
+        memcpy(word, &(uint64_t){(uint64_t)head << 32 | tail}, 8);
+        return json_are_plain(word);
+    }
+    for (size_t i = 0; i < length; i++)
+        if ((signed char)(to[i] = from[i]) < ' ' || from[i] == '"' || from[i] == '\\') return false;
+    return true;
+}
+
 void codec_put_string(struct codec_output *out, struct bytes value)
 {
     char *to = text_builder_reserve(&out->json, value.length + 2);
-    for (size_t i = 0; i < value.length; i++) {
-        uint8_t byte = value.data[i];
-        if (UNLIKELY(byte < 0x20 || byte >= 0x80 || byte == '"' || byte == '\\')) {
-            json_append_text(&out->json, text_slice((const char *)value.data, value.length));
-            return;
-        }
-        to[i + 1] = (char)byte;
+    if (value.length > 16 || !copy_short(to + 1, (const char *)value.data, value.length)) {
+        json_append_text(&out->json, text_slice((const char *)value.data, value.length));
+        return;
     }
     to[0] = to[value.length + 1] = '"';
     out->json.length += value.length + 2;

@@ -5,6 +5,8 @@
 #include "common/codec/codec.h"
 
 #define CODEC_OUTPUT_BYTES_MAX (8u << 20) /* The JSON of all events of one message. */
+/* Floats below 1e-11 or above 1e16 take microseconds to format, so their number per message is limited. */
+#define CODEC_EXTREME_FLOATS_MAX 10000u
 
 enum codec_status { /* The first values equal those of enum scan_status. */
                     CODEC_OK,
@@ -28,6 +30,7 @@ struct codec_output { /* Owns its buffers, which are reused for the next message
     struct text_builder json;
     struct codec_item *items;
     uint32_t count, capacity;
+    uint32_t extreme_floats;
     struct bytes payload; /* The message after decompression. */
     struct text_builder reply_topic; /* Empty unless the codec has a request for the sender. */
     struct bytes_buffer reply;
@@ -59,7 +62,8 @@ static inline bool codec_check_depth(struct codec_output *out, uint32_t depth)
 /* A codec must stop once this is true. The decoder then rejects the message. */
 static inline bool codec_is_full(const struct codec_output *out)
 {
-    return out->json.length > CODEC_OUTPUT_BYTES_MAX || out->count > LIMIT_PAYLOAD_EVENTS_MAX;
+    return out->json.length > CODEC_OUTPUT_BYTES_MAX || out->count > LIMIT_PAYLOAD_EVENTS_MAX ||
+           out->extreme_floats > CODEC_EXTREME_FLOATS_MAX;
 }
 
 /* ---- JSON values ---- */

@@ -162,7 +162,8 @@ static void digits_increment(char *text)
 __attribute__((noinline)) static struct decimal shortest_by_search(double value)
 {
     char text[40];
-    for (int precision = 0; precision <= 16; precision++) {
+    /* If a normal double has a decimal of up to 15 digits, rounding to 15 digits only appends zeros to it. */
+    for (int precision = isnormal(value) ? 14 : 0; precision <= 16; precision++) {
         snprintf(text, sizeof text, "%.*e", precision, value);
         if (strtod(text, NULL) == value) break;
         digits_increment(text);

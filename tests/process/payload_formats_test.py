@@ -67,7 +67,7 @@ class Run:
 def random_value(rng, depth=0):
     match rng.randrange(6 if depth < 3 else 4):
         case 0:
-            return rng.choice([None, True, False, -(2**63), 2**64 - 1])
+            return rng.choice([None, True, False, -(2**63), 2**64 - 1, 5e-324, 1e300])
         case 1:
             return rng.choice([1, -1]) * rng.getrandbits(rng.randrange(1, 64))
         case 2:
@@ -191,6 +191,7 @@ HOSTILE = {
             b"\xa0\0": "extra data at offset 1",
             b"\xa1\x80\0": "map key",
             b"\xff": "break",
+            cbor2.dumps([1e-300] * 10001): "more than 10000 floats",
             cbor2.dumps([{}] * 10001): "more than 10000 events",
         },
     ),

@@ -67,7 +67,7 @@ void health_on_volatile_input(struct channel *channel, struct text topic)
         condition_observe(instance, CONDITION_INPUTS_AT_MOST_ONCE, NULL, "topic %.*s", TEXT_ARGS(topic));
 }
 
-/* Sparkplug requires QoS 0, and a source with `rebirth` recovers from lost messages in the way that it prescribes. */
+/* Sparkplug nodes must publish at most once. A source with `rebirth` detects losses and requests current values. */
 static bool requests_lost_inputs(const struct channel *channel)
 {
     const struct instance *instance = channel->instance;

@@ -161,7 +161,7 @@ static bool put_strings(struct codec_output *out, struct bytes data)
 
 static bool put_numbers(struct codec_output *out, const struct datatype *type, struct bytes data)
 {
-    for (struct bytes item; bytes_cut(&data, type->size_bytes, &item);) {
+    for (struct bytes item; !codec_is_full(out) && bytes_cut(&data, type->size_bytes, &item);) {
         if (type->kind == BINARY_FLOAT)
             codec_put_f64(out, binary_float(binary_little_endian(item), item.length));
         else
