@@ -1,9 +1,9 @@
 /* Writes messages as JSON for display. See preview.h. */
 #include "worker/runtime/preview.h"
 
+#include "common/base/base64.h"
 #include "common/base/clock.h"
 #include "common/base/payload_text.h"
-#include "common/net/base64.h"
 #include "worker/engine/inspect.h"
 
 #define TOPIC_BYTES_MAX 1024u

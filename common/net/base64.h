@@ -1,4 +1,0 @@
-/* Forwards to the new location of this header. */
-#pragma once
-
-#include "common/base/base64.h"
