@@ -21,6 +21,7 @@ nav:
   - Home: README.md
   - Getting started:
       - getting-started/quickstart.md
+      - getting-started/dashboard.md
       - getting-started/first-rule.md
       - getting-started/installation.md
   - Concepts:

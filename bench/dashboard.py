@@ -11,7 +11,7 @@ from tests.harness.process import wait_until
 from tests.process.conftest import filter_program
 
 QUICK = 1000, 3, 1  # Numbers of pipelines, page loads and killed workers.
-SCREENS = ["pipelines", "events", "connectors", "cluster", "g/g", "p/g/p0", "deploy", ""]
+SCREENS = ["pipelines", "events", "connectors", "cluster", "g/g", "p/g/p0", "p/g/p0/inputs", "graph", "deploy", ""]
 PAINTED = "performance.getEntriesByName('painted')[0]?.startTime"
 LOSS_SHOWN = """new Promise(done => new MutationObserver(() => document.querySelector('.verdict').textContent.includes('%s was lost')
   && requestAnimationFrame(() => done(Date.now()))).observe(document.body, { subtree: true, childList: true, characterData: true }))"""

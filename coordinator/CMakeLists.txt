@@ -6,4 +6,4 @@ perun_embed_openapi()
 
 add_dependencies(coordinator_api web_assets)
 set_source_files_properties(api/api_dashboard.c PROPERTIES OBJECT_DEPENDS "${PERUN_WEB_ASSETS}" COMPILE_DEFINITIONS
-  "PERUN_WEB_SOURCE_DIR=\"${CMAKE_SOURCE_DIR}/web\";PERUN_WEB_PACKED_DIR=\"${CMAKE_BINARY_DIR}/web\"")
+  "PERUN_WEB_DIR=\"${CMAKE_BINARY_DIR}/web\"")

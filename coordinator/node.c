@@ -186,6 +186,7 @@ static void on_tick(void *arg)
         node->sampled_ms = now;
         telemetry_prune(&node->telemetry, node->control);
         telemetry_sample(&node->telemetry, now);
+        telemetry_record_rates(&node->telemetry, node->control, now);
         api_check_storage(node->api);
         api_scaling_tick(node->api, now);
         log_missing_leader(node);

@@ -6,11 +6,13 @@
 #include "worker/engine/explanation.h"
 
 #define PAYLOAD_BYTES_SHOWN 2000u /* Approximate limit on the output payloads shown for one event. */
+#define TIMER_OUTPUTS_SHOWN 100u
+#define FINAL_TIMERS_MAX 1000u /* Timers fired after the last message. A periodic timer would never end. */
 
 struct trial {
     const struct control *control;
     const struct backend_trial *request;
-    uint64_t now_ms; /* Arrival time of every message, so that both programs see the same clock. */
+    uint64_t now_ms; /* Start of the trial, so that both programs see the same clock. */
 };
 
 struct run { /* The run of one program. */
@@ -20,21 +22,43 @@ struct run { /* The run of one program. */
     struct text_builder payloads;
     size_t start_bytes; /* Length of the response before this program's results. */
     uint32_t results, omitted;
+    bool is_in_timer; /* Outputs are caused by the clock and not by a message. */
+    struct json_writer timer_outputs;
+    uint32_t timer_outputs_count;
 };
+
+static struct text shown_payload(const struct pipeline_output *output)
+{
+    return text_prefix(text_slice((const char *)output->payload.data, output->payload.length), PAYLOAD_BYTES_SHOWN);
+}
+
+static void put_timer_output(struct run *run, const struct pipeline_output *output)
+{
+    if (output->kind == PIPELINE_OUTPUT_LINE || run->timer_outputs_count++ >= TIMER_OUTPUTS_SHOWN) return;
+    json_begin_object(&run->timer_outputs);
+    json_field_text(&run->timer_outputs, "stream", output->stream);
+    json_field_text(&run->timer_outputs, "topic", text_prefix(output->topic, PAYLOAD_BYTES_SHOWN));
+    json_field_text(&run->timer_outputs, "payload", shown_payload(output));
+    json_end_object(&run->timer_outputs);
+}
 
 static void on_output(void *self, const struct pipeline_output *output)
 {
     struct run *run = self;
+    if (run->is_in_timer) {
+        put_timer_output(run, output);
+        return;
+    }
     explanation_add_output(&run->explanation, output);
     if (output->kind == PIPELINE_OUTPUT_LINE || run->payloads.length > PAYLOAD_BYTES_SHOWN) return;
     if (run->payloads.length > 0) text_append_char(&run->payloads, ',');
-    json_append_text(&run->payloads, text_prefix(text_slice((const char *)output->payload.data, output->payload.length),
-                                                 PAYLOAD_BYTES_SHOWN));
+    json_append_text(&run->payloads, shown_payload(output));
 }
 
 static void on_reason(void *self, const struct pipeline_reason *reason)
 {
-    explanation_add_reason(&((struct run *)self)->explanation, reason);
+    struct run *run = self;
+    if (!run->is_in_timer) explanation_add_reason(&run->explanation, reason);
 }
 
 static void put_result(struct run *run, uint32_t message, const struct pipeline_result *result)
@@ -76,11 +100,34 @@ static void run_message(struct run *run, const struct program *program, const st
     if (!is_delivered) put_result(run, number, &result);
 }
 
+/* Delivers each message at its arrival time, and then lets the open windows and timeouts expire. */
+static void run_messages(struct run *run, const struct program *program, const struct trial *trial)
+{
+    uint64_t now_ms = trial->now_ms;
+    for (uint32_t i = 0; i < trial->request->messages_count; i++) {
+        const struct backend_message *message = &trial->request->messages[i];
+        if (trial->now_ms + message->after_ms > now_ms) {
+            now_ms = trial->now_ms + message->after_ms;
+            run->is_in_timer = true;
+            pipeline_advance(run->pipeline, now_ms);
+            pipeline_batch_end(run->pipeline);
+            run->is_in_timer = false;
+        }
+        run_message(run, program, message, i, now_ms);
+    }
+    run->is_in_timer = true;
+    for (uint32_t i = 0; i < FINAL_TIMERS_MAX && run->timer_outputs_count < TIMER_OUTPUTS_SHOWN; i++) {
+        if (!pipeline_fire_next_timer(run->pipeline)) break;
+        pipeline_batch_end(run->pipeline);
+    }
+}
+
 static void run_program(const struct trial *trial, struct text source, struct file_bundle files, struct json_writer *w)
 {
     OWNED(diag_list) why = {0};
     OWNED(arena) arena = {0};
-    struct run run = {.w = w, .start_bytes = w->out->length};
+    OWNED(text_builder) timer_outputs = {0};
+    struct run run = {.w = w, .timer_outputs = json_writer_of(&timer_outputs), .start_bytes = w->out->length};
     struct vpl_options vpl = compile_options(trial->control, &arena);
     struct pipeline_options options = {.on_output = on_output, .on_reason = on_reason, .self = &run, .is_replay = true};
     struct program *program = NULL;
@@ -94,9 +141,11 @@ static void run_program(const struct trial *trial, struct text source, struct fi
     for (uint32_t i = 0; i < why.count; i++) json_put_diag(w, &why.items[i], "pipeline", NULL);
     json_end_array(w);
     json_field_array(w, "results");
-    for (uint32_t i = 0; is_valid && i < trial->request->messages_count; i++)
-        run_message(&run, program, &trial->request->messages[i], i, trial->now_ms);
+    json_begin_array(&run.timer_outputs);
+    if (is_valid) run_messages(&run, program, trial);
+    json_end_array(&run.timer_outputs);
     json_end_array(w);
+    json_field_raw(w, "timer_outputs", text_builder_view(&timer_outputs));
     json_field_u64(w, "omitted", run.omitted);
     json_end_object(w);
 }

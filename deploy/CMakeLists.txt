@@ -5,6 +5,7 @@ install(FILES systemd/perun-coordinator.service systemd/perun-worker.service DES
 install(FILES systemd/coordinator.yaml systemd/worker.yaml DESTINATION /etc/perun)
 
 install(FILES ../README.md ../LICENSE ../CHANGELOG.md DESTINATION ${CMAKE_INSTALL_DOCDIR})
+install(FILES ${PERUN_DYGRAPHS_LICENSE} DESTINATION ${CMAKE_INSTALL_DOCDIR} RENAME LICENSE.dygraphs)
 # `perun doctor` refers to the runbooks in docs/.
 install(DIRECTORY ../docs DESTINATION ${CMAKE_INSTALL_DOCDIR} FILES_MATCHING PATTERN "*.md")
 install(FILES ../docker/mosquitto.conf DESTINATION ${CMAKE_INSTALL_DOCDIR}/docker)

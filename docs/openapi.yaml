@@ -172,6 +172,7 @@ coordinator:
   raft_metrics: {summary: Get the Raft role and log position, responses: {200: RaftMetrics}}
   metrics_text: {summary: Get Prometheus metrics, responses: {200: text/plain}}
   prometheus: {summary: Get Prometheus metrics (alias of /metrics), responses: {200: text/plain}}
+  root: {summary: Redirect from the root path to the dashboard, responses: {308: text/plain}}
   dashboard_moved: {summary: Redirect to the dashboard, responses: {308: text/plain}}
   dashboard: {summary: Get the dashboard page, responses: {200: text/html, 304: text/html}}
   dashboard_file: {summary: Get a dashboard file, responses: {200: "*/*", 304: "*/*"}, errors: [not_found]}
@@ -438,6 +439,17 @@ coordinator:
           last_index: integer
           truncated: boolean
   events_stream: {summary: Stream history events, headers: [last-event-id], responses: {200: text/event-stream}}
+  rates: {summary: Get the event rates of the last 15 minutes, responses: {200: Rates}}
+  pipeline_rates:
+    summary: Get a pipeline's event rates of the last 15 minutes
+    responses: {200: Rates}
+    errors: [group_not_found, pipeline_not_found]
+  graph:
+    summary: List the sources and sinks of all pipelines
+    responses: {200: {properties: {pipelines: {items: GraphPipeline}}}}
+  connector_types:
+    summary: List the connector types and their parameters
+    responses: {200: {properties: {types: {items: CatalogType}}}}
   scaling_policy_get: {summary: Get the scaling policy, responses: {200: ScalingPolicy}}
   scaling_policy_put:
     summary: Set the scaling policy
@@ -832,6 +844,7 @@ schemas:
             group_id: string
             group_name: string
             health: PipelineHealth
+            paused: boolean
             routes: {items: Route}
             pipelines: {items: TopologyPipeline}
   TopologyPipeline:
@@ -1069,11 +1082,28 @@ schemas:
       inputs: {items: TracedInput}
       deliveries: {items: object}
   Message:
-    properties: {topic: string, payload: string, retained: boolean, headers: string}
-    optional: [retained, headers]
+    properties: {topic: string, payload: string, retained: boolean, headers: string, after_ms: Count}
+    optional: [retained, headers, after_ms]
     additionalProperties: true
+  Rates:
+    properties: {step_ms: Count, age_ms: Count, in: {items: number}, out: {items: number}, errors: {items: number}}
+  GraphEndpoint:
+    properties: {connector: string, inline: boolean, topic: string}
+  GraphPipeline:
+    properties: {group: string, pipeline: string, complete: boolean, sources: {items: GraphEndpoint}, sinks: {items: GraphEndpoint}}
+  CatalogType:
+    properties:
+      name: string
+      source: boolean
+      requires_one_of: {items: string}
+      params: {items: {properties: {name: string, kind: {enum: [text, number, choice, user, secret]}, expected: string}}}
   Trial:
-    properties: {valid: boolean, diagnostics: {items: Diagnostic}, results: {items: TrialResult}, omitted: Count}
+    properties:
+      valid: boolean
+      diagnostics: {items: Diagnostic}
+      results: {items: TrialResult}
+      timer_outputs: {items: {properties: {stream: string, topic: string, payload: string}}}
+      omitted: Count
   TrialResult:
     properties:
       message: Count

@@ -45,8 +45,8 @@ async function request(path, options = {}) {
   throw lastError;
 }
 
-export async function get(path) {
-  const response = await request(path.startsWith('/health') ? path : PREFIX + path);
+export async function get(path, timeoutMs) {
+  const response = await request(path.startsWith('/health') ? path : PREFIX + path, { wait: timeoutMs });
   const body = await response.json();
   if (!response.ok) throw new ApiError(response.status, body);
   return body;
@@ -67,8 +67,8 @@ export async function send(method, path, body, headers) {
 }
 
 // Reads server-sent events and yields [name, data, hasId]. It uses fetch because EventSource cannot send the x-api-key
-// header. After `silenceMs` without data, the stream is aborted and later requests go to the next coordinator.
-export async function* stream(path, signal, idleTimeoutMs) {
+// header. After `idleTimeoutMs` without data, the stream is aborted and later requests go to the next coordinator.
+async function* stream(path, signal, idleTimeoutMs) {
   const controller = new AbortController(),
     end = () => controller.abort();
   let timer = 0;
@@ -103,6 +103,43 @@ export async function* stream(path, signal, idleTimeoutMs) {
     signal.removeEventListener('abort', end);
     end();
   }
+}
+
+const FOLLOW_TIMEOUT_MS = 10000,
+  FOLLOW_RETRY_MS = 1000;
+
+// Follows a trace or tail while the page is visible. `on` maps event names to handlers, and `on.error` receives error
+// messages. `onChange` runs after each handler. Returns a function that stops following.
+export function follow(path, on, onChange) {
+  let controller = null;
+  const read = async signal => {
+    while (!signal.aborted) {
+      try {
+        for await (const [name, data] of stream(path, signal, FOLLOW_TIMEOUT_MS)) {
+          if (signal.aborted) return;
+          on[name]?.(data);
+          onChange();
+        }
+      } catch (e) {
+        if (signal.aborted) return;
+        on.error?.(e.status ? e.message : 'No response from the coordinator');
+        onChange();
+        if (e.status === 403) return;
+      }
+      await new Promise(done => setTimeout(done, FOLLOW_RETRY_MS));
+    }
+  };
+  const listen = () => {
+    controller?.abort();
+    controller = new AbortController();
+    if (!document.hidden) read(controller.signal);
+  };
+  document.addEventListener('visibilitychange', listen);
+  listen();
+  return () => {
+    document.removeEventListener('visibilitychange', listen);
+    controller.abort();
+  };
 }
 
 const IDLE_TIMEOUT_MS = 4000; // A healthy stream delivers counters every second.

@@ -1,23 +1,18 @@
 // Deploy screen. A program editor that shows diagnostics, a diff, test results and the planned placement before
 // deploying.
-import { html, icon, render, plural, $ } from './dom.js';
+import { html, icon, render, plural, link, $ } from './dom.js';
 import { get, send } from './api.js';
-import { workersInGroup, state } from './store.js';
+import { baseOf, refresh, workersInGroup, state } from './store.js';
 import { changes, details, describeEffect, describeLosses, placementsOf, describeUnaffected, describeChange } from './changes.js';
-import { captureInputs, rows, summarize, testEvents } from './trial.js';
+import { captureInputs, formatEvents, rows, summarize, testEvents, NO_RESULTS } from './trial.js';
 import { highlight, completions } from './vpl.js';
+import { confirm, notify } from './actions.js';
+import { adapt, loadExamples, sourcesOf, starterProgram } from './examples.js';
+import { sample, toEvents } from './samples.js';
 
-// The example program for a new pipeline. It uses an existing connector so that it can be deployed unchanged.
-const exampleProgram = broker => `# Forward readings above 50 degrees.
-stream Hot = SensorReading.from(${broker}, topic: "sensors/+/reading")
-    .where(temperature > 50.0)
-    .to(${broker}, topic: "alerts/hot")
-`;
-const broker = () =>
-  get('/connectors?limit=1000').then(
-    a => a.connectors.find(c => c.connector_type === 'mqtt')?.name || 'plant',
-    () => 'plant',
-  );
+const SAMPLE_S = 3,
+  SAMPLED_MAX = 30, // Messages per source.
+  SAMPLED_SOURCES_MAX = 3;
 const CHECK_AFTER_MS = 180,
   RETRY_MS = 1000;
 // In groups with more pipelines than this, the dry run covers only the edited pipeline. Otherwise every edit would
@@ -25,6 +20,31 @@ const CHECK_AFTER_MS = 180,
 const PLANNED_MAX = 50;
 
 export const title = ([group, name]) => (group ? `Edit ${group}/${name}` : 'Deploy');
+
+// Returns the samples that the topics screen has passed on, or else only a connector. See examples.js.
+function takeOrigin() {
+  const stored = sessionStorage.getItem('perun samples');
+  sessionStorage.removeItem('perun samples');
+  return JSON.parse(stored) || { connector: state.connectors.find(c => c.connector_type === 'mqtt')?.name || 'plant' };
+}
+
+// Returns a default group name that cannot replace a deployed rule.
+function unusedGroup(name, n = 1) {
+  const candidate = n > 1 ? `${name}-${n}` : name;
+  return state.pipelines.some(p => p.group === candidate) ? unusedGroup(name, n + 1) : candidate;
+}
+
+// Samples the topics of a program that is not deployed yet.
+async function sampleSources(program) {
+  const distinct = new Map(sourcesOf(program).map(s => [`${s.connector} ${s.topic}`, s])),
+    sources = [...distinct.values()].slice(0, SAMPLED_SOURCES_MAX);
+  if (!sources.length) throw new Error('The program has no .from(CONNECTOR, topic: "…") to sample.');
+  const responses = await Promise.all(sources.map(s => sample(s.connector, s.topic, SAMPLE_S, SAMPLED_MAX))),
+    messages = responses.flatMap(r => r.messages).sort((a, b) => new Date(a.at) - new Date(b.at));
+  if (!messages.length) throw new Error(`No message arrived within ${SAMPLE_S} s. Try again, or paste an event.`);
+  if (messages.every(m => m.truncated)) throw new Error('The messages are too large to capture. Paste an event instead.');
+  return toEvents(messages);
+}
 
 // ---- Panels next to the editor ----
 const step = (mark, name, end, rest) =>
@@ -85,21 +105,18 @@ function changeStep(plan, edited, currentWorkers, warnings) {
   );
 }
 
-function testStep({ list, problem: why, isCapturing }, isRunning) {
+function testStep({ results, problem: why, isCapturing }) {
+  const { list } = results;
   return step(
     list.length ? 'run' : 'skip',
     'Test',
-    why ? '' : summarize(list),
-    html`<textarea id="events" rows="3" spellcheck="false" aria-label="Test events, one per line: topic, space, payload"
+    why ? '' : summarize(results),
+    html`<textarea id="events" rows="4" spellcheck="false" aria-label="Test events, one per line: topic, space, payload"
       placeholder="${'sensors/7/reading {"event_type":"SensorReading","temperature":71.5}'}"></textarea>
-    ${
-      isRunning
-        ? html`<button type="button" class="chip" id="take" ${isCapturing ? html`disabled` : ''}>${
-            isCapturing ? 'Waiting for inputs …' : 'Capture live inputs'
-          }</button>`
-        : ''
-    }
-    ${why ? html`<p class="bad" role="alert">${icon('fail')} ${why}</p>` : ''}${list.length ? rows(list) : ''}`,
+    <button type="button" class="chip" id="take" ${isCapturing ? html`disabled` : ''}>${
+      isCapturing ? 'Waiting for inputs …' : 'Capture live inputs'
+    }</button>
+    ${why ? html`<p class="bad" role="alert">${icon('fail')} ${why}</p>` : ''}${list.length ? rows(results) : ''}`,
   );
 }
 
@@ -136,13 +153,17 @@ export function mount(root, [group = '', name = '']) {
     checks = 0,
     loads = 0,
     timer = 0;
-  const trial = { list: [], problem: '', isCapturing: false };
+  const trial = { results: NO_RESULTS, problem: '', isCapturing: false };
   const draft = `draft ${group}/${name}`;
+  const origin = takeOrigin();
+  let examples = [],
+    files = JSON.parse(sessionStorage.getItem(`${draft} files`)) ?? undefined; // The data files of a guide rule.
   const names = group
     ? html`<h2>Program</h2><input id="group" type="hidden" value="${group}"><input id="name" type="hidden"
       value="${name}">`
-    : html`<div class="fields"><label>Group<input id="group" value="alerts"></label><label>Pipeline<input id="name"
-      value="hot"></label></div>`;
+    : html`<div class="fields"><label>Group<input id="group" value="${unusedGroup('alerts')}"></label>
+      <label>Pipeline<input id="name" value="hot"></label>
+      <label class="grow">Start from a guide rule<select id="example"></select></label></div>`;
   render(
     root,
     html`<p class="crumb"><a href="#/pipelines">Pipelines</a> / ${
@@ -155,7 +176,7 @@ export function mount(root, [group = '', name = '']) {
           aria-label="Program" aria-describedby="check"></textarea></div>
       <div class="chips offers" id="offers" role="group"
       aria-label="Completions. Press Tab to accept the first one."></div></section>
-      <div class="steps" id="steps"></div></div><dialog id="reset" class="ask" aria-labelledby="question"></dialog>`,
+      <div class="steps" id="steps"></div></div>`,
   );
   const source = $('#source'),
     value = id => $(id).value.trim(),
@@ -185,7 +206,7 @@ export function mount(root, [group = '', name = '']) {
     if (loadError) return html`<span class="bad">${icon('fail')} Could not load the group: ${loadError}</span>`;
     if (result)
       return html`<span class="${result.bad ? 'bad' : 'why'}">${icon(result.bad ? 'fail' : 'run')}
-        ${result.text}</span>`;
+        ${result.text}</span>${result.href ? html`<a class="button" href="${result.href}">View results</a>` : ''}`;
     if (!checked?.valid || isSame) return '';
     if (running !== null)
       return html`<span class="why">The new version subscribes before the old version stops.</span>`;
@@ -205,10 +226,8 @@ export function mount(root, [group = '', name = '']) {
       $('#steps'),
       loadError
         ? html``
-        : html`${checkStep(checked)}${changeStep(plan, edited, currentWorkers, warnings)}${testStep(
-            trial,
-            !isNew && currentWorkers(value('#name')),
-          )}${placementStep(plan, checked?.valid, isNew, currentWorkers(value('#name')), chosen)}`,
+        : html`${checkStep(checked)}${changeStep(plan, edited, currentWorkers, warnings)}${testStep(trial)}
+          ${placementStep(plan, checked?.valid, isNew, currentWorkers(value('#name')), chosen)}`,
     );
     render(
       $('#go'),
@@ -223,6 +242,7 @@ export function mount(root, [group = '', name = '']) {
   const edited = () => ({
     ...(spec?.pipelines.find(p => p.name === value('#name')) || { name: value('#name') }),
     source: source.value,
+    ...(files && { files }),
   });
   const desiredSpec = () => {
     const list = spec?.pipelines || [],
@@ -236,11 +256,12 @@ export function mount(root, [group = '', name = '']) {
       spec?.pipelines.length > PLANNED_MAX ? { ...desiredSpec(), routes: [], pipelines: [edited()] } : desiredSpec(),
     );
   const against = () => (running === null ? undefined : `${value('#group')}/${value('#name')}`);
+  const program = () => ({ source: source.value, files, against: against() });
   const runTest = async () => {
     const requestId = checks;
     try {
-      const list = checked?.valid ? await testEvents(source.value, against(), $('#events').value) : trial.list;
-      if (requestId === checks) Object.assign(trial, { list, problem: '' });
+      const results = checked?.valid ? await testEvents(program(), $('#events').value) : trial.results;
+      if (requestId === checks) Object.assign(trial, { results, problem: '' });
     } catch (e) {
       trial.problem = e.message;
     }
@@ -250,10 +271,10 @@ export function mount(root, [group = '', name = '']) {
     trial.isCapturing = true;
     steps();
     try {
-      const lines = await captureInputs(source.value, against());
+      const events = await (running === null ? sampleSources(source.value) : captureInputs(program()));
       if (!isMounted()) return;
       trial.problem = '';
-      $('#events').value = lines;
+      $('#events').value = formatEvents(events);
     } catch (e) {
       trial.problem = e.message;
     }
@@ -265,7 +286,7 @@ export function mount(root, [group = '', name = '']) {
     if (!isMounted()) return;
     const requestId = ++checks;
     try {
-      const response = await send('POST', '/validate', { source: source.value, against: against() });
+      const response = await send('POST', '/validate', program());
       if (requestId !== checks || !isMounted()) return;
       checked = response;
       plan = null;
@@ -305,7 +326,7 @@ export function mount(root, [group = '', name = '']) {
         }, RETRY_MS);
       }
     }
-    if (!source.value && !loadError) source.value = sessionStorage[draft] || running || exampleProgram(await broker());
+    if (!source.value && !loadError) source.value = sessionStorage[draft] || running || starterProgram(origin);
     paint();
     if (source.value) check();
     else steps();
@@ -316,23 +337,11 @@ export function mount(root, [group = '', name = '']) {
     const pipeline = value('#name'),
       losses = describeLosses((await explain()).pipelines.filter(c => c.name === pipeline));
     if (!losses || !isMounted()) return isMounted();
-    const dialog = $('#reset');
-    render(
-      dialog,
-      html`<h2 id="question">Reset state of ${pipeline}?</h2>${losses}
-      <p class="fields"><button type="button" class="button main" id="sure">Reset state and deploy</button><button
-      type="button" class="button" id="stay" autofocus>Cancel</button></p>`,
-    );
-    dialog.returnValue = '';
-    dialog.onclick = e => {
-      if (e.target.matches('button')) dialog.close(e.target.id);
-    };
-    dialog.showModal();
-    await new Promise(resolve => dialog.addEventListener('close', resolve, { once: true }));
-    return dialog.returnValue === 'sure';
+    return confirm(`Reset state of ${pipeline}?`, losses, 'Reset state and deploy');
   };
   const deploy = async () => {
-    const desired = desiredSpec();
+    const desired = desiredSpec(),
+      pipeline = value('#name');
     busy = true;
     steps();
     try {
@@ -348,7 +357,11 @@ export function mount(root, [group = '', name = '']) {
               text: `${g.status.replace('_', ' ')}: ${g.placements.find(p => p.error)?.error || ''}`,
               bad: g.status === 'failed',
             };
+      const placement = g.placements.find(p => baseOf(p.pipeline_name) === pipeline);
+      if (placement) result.href = link('p', desired.name, placement.pipeline_name);
       sessionStorage.removeItem(draft);
+      sessionStorage.removeItem(`${draft} files`);
+      await refresh();
       busy = false;
       await load();
     } catch (e) {
@@ -387,6 +400,27 @@ export function mount(root, [group = '', name = '']) {
     source.focus();
     document.execCommand('insertText', false, text);
   };
+  // Replaces the program in a way that the user can undo.
+  const replaceProgram = text => {
+    source.select();
+    insert(text);
+  };
+  const useExample = example => {
+    const adapted = adapt(example.source, origin);
+    files = Object.keys(example.files).length ? example.files : undefined;
+    sessionStorage[`${draft} files`] = JSON.stringify(files ?? null);
+    if ($('#events')) $('#events').value = adapted.usesSamples ? formatEvents(origin.events) : example.events;
+    // A default value does not replace a name that the user has typed.
+    $('#group').defaultValue = unusedGroup(example.name);
+    $('#name').defaultValue = 'rule';
+    replaceProgram(adapted.source);
+    debounce(load, 0);
+  };
+  const offerExamples = list => {
+    examples = list;
+    const choices = list.map(e => html`<option value="${e.name}">${e.title}</option>`);
+    if (isMounted()) render($('#example'), html`<option value="" hidden>Choose …</option>${choices}`);
+  };
   const debounce = (work, ms) => {
     clearTimeout(timer);
     timer = setTimeout(work, ms);
@@ -414,6 +448,7 @@ export function mount(root, [group = '', name = '']) {
       result = null;
       debounce(load, 300);
     } else if (e.target.id === 'events') debounce(runTest, 300);
+    else if (e.target.id === 'example') useExample(examples.find(example => example.name === e.target.value));
   };
   root.onclick = e => {
     const mark = e.target.closest('[data-line]');
@@ -424,6 +459,12 @@ export function mount(root, [group = '', name = '']) {
   };
   load();
   steps();
+  if (!group) loadExamples().then(offerExamples, () => notify('fail', 'The guide rules could not be loaded.'));
+  if (!group && origin.topic) {
+    $('#events').value = formatEvents(origin.events);
+    source.value = sessionStorage[draft] || '';
+    replaceProgram(starterProgram(origin));
+  }
   return () => {
     clearTimeout(timer);
     checks++;

@@ -1,7 +1,9 @@
 // Group screen. Shows the version history of a pipeline group, compares versions and offers rollback.
 import { html, icon, render, ago, $ } from './dom.js';
-import { workersInGroup, state, watch, STATE_LABELS } from './store.js';
+import { workersInGroup, state, watch, worstFirst, STATE_LABELS } from './store.js';
 import { get, send } from './api.js';
+import { confirm, groupButtons } from './actions.js';
+import { conditionList } from './conditions.js';
 import { changes, details, describeEffect, describeLosses, isAffected, describeUnaffected, describeChange } from './changes.js';
 
 const RETRY_MS = 1000,
@@ -26,11 +28,9 @@ export function mount(root, [group]) {
     root,
     html`<p class="crumb"><a href="#/pipelines">Pipelines</a></p><div id="head"></div>
     <div class="two versions"><section class="panel" id="versions"></section>
-    <section class="panel" id="difference"></section></div>
-    <dialog id="confirm" class="ask" aria-labelledby="question"></dialog>`,
+    <section class="panel" id="difference"></section></div>`,
   );
-  const dialog = $('#confirm'),
-    names = () => history?.versions.map(v => v.version) || [];
+  const names = () => history?.versions.map(v => v.version) || [];
 
   // ---- Rendering ----
   const version = v => html`<li data-key="${v.version}"><button type="button" data-version="${v.version}"
@@ -59,24 +59,25 @@ export function mount(root, [group]) {
   };
   const updateHead = () => {
     // Called on every store update, about once per second.
-    const pipelines = state.pipelines.filter(p => p.group === group),
-      notRunning = pipelines.filter(p => p.state !== 'run').length;
+    const pipelines = worstFirst(state.pipelines.filter(p => p.group === group)),
+      worst = pipelines[0]?.state ?? 'wait';
     render(
       $('#head'),
       html`<div class="titled"><h1>${group}</h1><span class="state">${
         history
-          ? html`${icon(notRunning ? 'wait' : 'run')}
-      version ${history.current}, ${pipelines.length - notRunning} of ${pipelines.length} running`
+          ? html`${icon(worst)}
+      version ${history.current}, ${pipelines.filter(p => p.state === worst).length} of ${pipelines.length}
+      ${STATE_LABELS[worst]}`
           : ''
-      }</span></div>
+      }</span><span class="end">${groupButtons(group)}</span></div>
       <p class="facts">${truncatedList(
-        pipelines.sort((a, b) => (a.state === 'run') - (b.state === 'run')),
+        pipelines,
         p =>
           html`<a href="#/p/${encodeURIComponent(group)}/${encodeURIComponent(p.name)}">${icon(
             p.state,
             STATE_LABELS[p.state],
           )} ${p.name}</a>`,
-      )}</p>
+      )}</p>${conditionList({ group })}
       ${
         outcome
           ? html`<p class="${outcome.bad ? 'reason' : 'why'}" role="status">${icon(outcome.bad ? 'fail' : 'run')}
@@ -157,29 +158,22 @@ export function mount(root, [group]) {
     } catch (e) {
       why = e.message;
     }
-    if (isUnmounted || target !== to || dialog.open) return;
+    if (isUnmounted || target !== to) return;
     const groupChanges = changes(specs.get(history.current), specs.get(to)).filter(c => !c.name || !plan);
     const list = [
       ...(plan?.pipelines || []).filter(isAffected).map(c => describeEffect(c, plan, workersInGroup(group))),
       ...groupChanges.map(describeChange),
     ];
-    render(
-      dialog,
-      html`<h2 id="question">Roll back to version ${to} of ${group}?</h2>
-      <ul>${list.map(text => html`<li>${text}</li>`)}${list.length ? '' : html`<li>No pipelines will change.</li>`}</ul>
+    const effects = html`<ul>${list.map(text => html`<li>${text}</li>`)}${list.length ? '' : html`<li>No pipelines will change.</li>`}</ul>
       ${describeLosses(plan?.pipelines || [])}
       <p class="why">${
         plan ? describeUnaffected(plan) : `Could not determine which pipelines will restart or lose state: ${why}.`
       } The rollback creates a new version, so you can undo it.
-        If a pipeline fails to start, the rollback is reverted automatically.</p>
-      <p class="fields"><button type="button" class="button main" id="sure">Roll back to version ${to}</button><button
-      type="button" class="button" id="stay">Cancel</button></p>`,
-    );
-    dialog.showModal();
+        If a pipeline fails to start, the rollback is reverted automatically.</p>`;
+    const action = `Roll back to version ${to}`;
+    if (await confirm(`${action} of ${group}?`, effects, action)) rollBack(target);
   };
-  const rollBack = async () => {
-    const target = to;
-    dialog.close();
+  const rollBack = async target => {
     busy = true;
     outcome = { text: `Rolling back to version ${target} …` };
     update();
@@ -218,8 +212,6 @@ export function mount(root, [group]) {
     const button = e.target.closest('button');
     if (button?.dataset.version) show(before(Number(button.dataset.version)), Number(button.dataset.version));
     else if (button?.id === 'back' && !busy) confirmRollback();
-    else if (button?.id === 'sure') rollBack();
-    else if (button?.id === 'stay') dialog.close();
   };
   root.onchange = () => show(Number($('#from').value), Number($('#to').value));
   let seen = state.events.length;

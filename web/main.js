@@ -2,6 +2,8 @@
 import { $, html, icon, render, ago } from './dom.js';
 import { refresh, start, state, watch, STATE_LABELS } from './store.js';
 import { currentCoordinator } from './api.js';
+import { dismiss, operate } from './actions.js';
+import { acknowledge } from './conditions.js';
 import * as overview from './overview.js';
 import * as pipelines from './pipelines.js';
 
@@ -9,13 +11,18 @@ import * as pipelines from './pipelines.js';
 const SCREENS = [
   ['', 'Overview', async () => overview],
   ['pipelines', 'Pipelines', async () => pipelines],
+  ['graph', 'Graph', () => import('./graph.js')],
+  ['topics', 'Topics', () => import('./topics.js')],
   ['deploy', 'Deploy', () => import('./deploy.js')],
   ['connectors', 'Connectors', () => import('./connectors.js')],
   ['events', 'Events', () => import('./events.js')],
   ['cluster', 'Cluster', () => import('./cluster.js')],
   ['p', '', () => import('./pipeline.js')],
   ['g', '', () => import('./group.js')],
+  ['c', '', () => import('./connector.js')],
 ];
+// The navigation entry that is highlighted for screens without their own.
+const PARENTS = { p: 'pipelines', g: 'pipelines', c: 'connectors' };
 const main = $('#main'),
   RETRY_MS = 1000,
   RETRY_MS_MAX = 60000;
@@ -67,6 +74,8 @@ async function route() {
   if (navigation !== latestNavigation) return;
   if (mount !== showLoadError) sessionStorage.removeItem('perun reloads');
   unmount();
+  $('#confirm').close();
+  dismiss();
   main.replaceChildren();
   main.className = `screen-${screen[0] || 'overview'}`;
   document.title = `${title?.(rest) || screen[1]} - perun`;
@@ -77,15 +86,15 @@ async function route() {
   if (!main.contains(document.activeElement)) main.focus({ preventScroll: true });
 }
 function nav(name) {
-  const waiting = state.pipelines.filter(p => p.state !== 'run' && p.state !== 'move').length,
-    current = name === 'p' || name === 'g' ? 'pipelines' : name;
-  const badge = html`<span class="badge" title="${waiting} not running">${waiting}</span>`;
+  const unhealthy = state.pipelines.filter(p => p.health !== 'healthy').length,
+    current = PARENTS[name] || name;
+  const badge = html`<span class="badge" title="${unhealthy} degraded or failing">${unhealthy}</span>`;
   render(
     $('#nav'),
     html`${SCREENS.filter(s => s[1]).map(
       ([path, label], i) => html`<a href="#/${path}" data-key="${path}"
     ${path === current ? html`aria-current="page"` : ''} aria-keyshortcuts="${i + 1}">${label}${
-      path === 'pipelines' && waiting ? badge : ''
+      path === 'pipelines' && unhealthy ? badge : ''
     }</a>`,
     )}`,
   );
@@ -220,10 +229,11 @@ $('#theme').addEventListener('click', () => {
   const chosen = document.documentElement.dataset.theme,
     dark = chosen ? chosen === 'dark' : matchMedia('(prefers-color-scheme: dark)').matches;
   localStorage.theme = document.documentElement.dataset.theme = dark ? 'light' : 'dark';
+  dispatchEvent(new Event('themechange'));
 });
 if (localStorage.theme) document.documentElement.dataset.theme = localStorage.theme;
 addEventListener('keydown', e => {
-  if (palette.open || (e.target.matches('input, textarea, select') && e.key !== 'Escape')) return;
+  if ($('dialog[open]') || (e.target.matches('input, textarea, select') && e.key !== 'Escape')) return;
   if (e.key === '/' || (e.key === 'k' && (e.ctrlKey || e.metaKey))) {
     e.preventDefault();
     openSearch();
@@ -234,6 +244,11 @@ addEventListener('keydown', e => {
   if (screen) location.hash = `#/${screen[0]}`;
 });
 
+matchMedia('(prefers-color-scheme: dark)').onchange = () => dispatchEvent(new Event('themechange'));
+main.addEventListener('click', ({ target }) => {
+  if (target.dataset.operation) operate(target);
+  else if (target.dataset.acknowledge) acknowledge(target);
+});
 addEventListener('hashchange', route);
 watch(renderHeader);
 for (await refresh(); !state.ready; await refresh()) {

@@ -1,13 +1,14 @@
-// Overview screen. Shows cluster health, data loss, worker load and recent activity.
+// Overview screen. Shows cluster health, throughput, worker load and recent activity.
 import { html, icon, render, count, rate, clock, ago, plural, $ } from './dom.js';
-import { state, watch, STATE_LABELS } from './store.js';
+import { state, watch } from './store.js';
 import { describeFailover, activities, describeActivity } from './activity.js';
 import { board } from './board.js';
+import { conditionList } from './conditions.js';
+import { mountRates } from './rates.js';
 
 const RECENT_FAILOVER_MS = 120000; // How long the summary mentions a lost worker.
-const LOSS_MS = 3600000; // How long the summary mentions a lost broker session or a state reset.
 const TILES_AT_ONCE = 400; // Above this number of pipelines, text and tiles are drawn in separate frames.
-const isDown = p => p.state !== 'run' && p.state !== 'move';
+const countState = (s, name) => s.pipelines.filter(p => p.state === name).length;
 
 // ---- Health summary: [tone, headline, explanation] ----
 export const faultTolerance = s =>
@@ -35,43 +36,15 @@ export function versions(s) {
     : '';
 }
 
-// Returns [headline, explanation] for each type of data loss that occurred, with confirmed losses first.
-function dataLosses(s) {
-  // Ignore state resets caused by a program update, because the user expects them.
-  const recent = s.losses.filter(e => Date.now() - new Date(e.at) < LOSS_MS && !/^the update /.test(e.why));
-  const of = kind => new Set(recent.filter(e => e.kind === kind).map(e => e.subject.id)).size,
-    sessionsLost = of('session_lost'),
-    stateResets = of('state_lost');
-  return [
-    s.lost && [
-      `${plural(s.lost, 'input')} lost`,
-      'A source has gaps in its sequence numbers, or inputs have no recorded outcome.',
-    ],
-    s.undelivered && [
-      `${plural(s.undelivered, 'event')} lost`,
-      'Events were dropped or could not be delivered, and were not saved as dead letters.',
-    ],
-    sessionsLost && [
-      'Inputs may be lost',
-      `The broker lost the sessions of ${plural(sessionsLost, 'pipeline')}. ` +
-        'Messages published before they resubscribed were not received.',
-    ],
-    stateResets && [
-      `State reset in ${plural(stateResets, 'pipeline')}`,
-      'Operator state, such as windows, counts and sequences, was lost.',
-    ],
-  ].filter(Boolean);
-}
-
 function healthSummary(s) {
-  const notRunning = s.pipelines.filter(isDown).length,
+  const healthy = countState(s, 'run'),
     unreachable = s.members.filter(m => m.status === 'UNREACHABLE').length,
     all = plural(s.pipelines.length, 'pipeline');
   if (s.staleSince)
     return [
       'warn',
       `No leader for ${ago(s.staleSince)}: pipeline status is unknown`,
-      `Last known status: ${count(s.pipelines.length - notRunning)} of ${all} running. ` +
+      `Last known status: ${count(healthy)} of ${all} healthy. ` +
         'Pipelines cannot fail over until a leader is elected.',
     ];
   if (!s.workers.length)
@@ -90,41 +63,18 @@ function healthSummary(s) {
     x => x.kind === 'loss' && x.moves.length && Date.now() - new Date(x.at) < RECENT_FAILOVER_MS,
   );
   const failoverNote = loss ? `${loss.worker} was lost ${ago(loss.at)} ago. ${describeFailover(loss)}. ` : '',
-    rest = nodeSummary(s, unreachable);
-  const losses = dataLosses(s),
-    last = s.losses
-      .map(e => e.at)
-      .sort()
-      .at(-1);
-  const explanation = losses.map(([head, why], i) => (i ? `${head}: ${why}` : why)).join(' ');
-  if (losses.length)
-    return [
-      'bad',
-      losses[0][0],
-      `${explanation} ${
-        notRunning ? `${count(s.pipelines.length - notRunning)} of ${all} running. ` : ''
-      }${failoverNote}${rest}`,
-    ];
-  if (notRunning === s.pipelines.length) return ['warn', 'No pipelines running', failoverNote + rest];
-  if (notRunning) return ['warn', `${count(s.pipelines.length - notRunning)} of ${all} running`, failoverNote + rest];
-  const run = s.pipelines.length === 1 ? '1 pipeline running' : `All ${all} running`;
-  if (unreachable) return ['warn', `${run}, ${plural(unreachable, 'coordinator')} unreachable`, failoverNote + rest];
-  return ['ok', run, `${failoverNote}${last ? `The last data loss was ${ago(last)} ago.` : 'No input lost.'} ${rest}`];
+    explanation = failoverNote + nodeSummary(s, unreachable);
+  const [failing, degraded, paused] = ['failing', 'degraded', 'held'].map(name => countState(s, name)),
+    also = (n, label) => (n ? `, ${count(n)} ${label}` : '');
+  if (failing) return ['bad', `${count(failing)} of ${all} failing${also(degraded, 'degraded')}`, explanation];
+  if (degraded) return ['warn', `${count(degraded)} of ${all} degraded`, explanation];
+  const share = healthy < s.pipelines.length ? `${count(healthy)} of ` : healthy > 1 ? 'All ' : '',
+    headline = `${share}${all} healthy${also(paused, 'paused')}`;
+  if (unreachable) return ['warn', `${headline}, ${plural(unreachable, 'coordinator')} unreachable`, explanation];
+  return [healthy + paused === s.pipelines.length ? 'ok' : 'plain', headline, explanation];
 }
 
-// ---- Problem list, with one row per cause ----
-function pipelineProblem([cause, list]) {
-  const [first] = list,
-    isOne = list.length === 1;
-  const href = isOne
-    ? `#/p/${encodeURIComponent(first.group)}/${encodeURIComponent(first.name)}`
-    : `#/pipelines/${encodeURIComponent(cause)}`;
-  return html`<li data-key="${cause}"><a href="${href}">${icon(first.state)}<b>${
-    isOne ? first.path : plural(list.length, 'pipeline')
-  }</b>
-    <span>${STATE_LABELS[first.state]}: ${cause}</span><em>${isOne ? 'Details' : 'Show all'}</em></a></li>`;
-}
-
+// ---- Problems ----
 function coordinatorProblem(m, tolerated) {
   const what = m.status === 'UNREACHABLE' ? 'is unreachable' : `is catching up (${count(m.lag)} log entries behind)`;
   return html`<li data-key="m${m.node_id}"><a href="#/cluster">${icon('fail')}<b>Coordinator ${m.node_id}</b>
@@ -134,36 +84,30 @@ function coordinatorProblem(m, tolerated) {
 }
 
 function problemList(s) {
-  const causes = new Map();
-  for (const p of s.pipelines.filter(isDown)) {
-    const cause = p.error || 'no reason reported yet';
-    if (causes.has(cause)) causes.get(cause).push(p);
-    else causes.set(cause, [p]);
-  }
-  const rows = [
-    ...[...causes].map(pipelineProblem),
-    ...s.members.filter(m => m.status !== 'HEALTHY').map(m => coordinatorProblem(m, s.tolerated)),
-  ];
-  return rows.length ? html`<ul class="attention" aria-label="Needs attention">${rows.slice(0, 5)}</ul>` : '';
+  const rows = s.members.filter(m => m.status !== 'HEALTHY').map(m => coordinatorProblem(m, s.tolerated));
+  return html`${conditionList()}
+    ${rows.length ? html`<ul class="attention" aria-label="Needs attention">${rows}</ul>` : ''}`;
 }
 
-// ---- Throughput and loss counters ----
-function spark(values, i) {
-  const top = Math.max(1, ...values.map(v => v[0])),
-    width = Math.max(20, values.length - 1);
-  const at = (v, n) => `${width - values.length + n + 1},${(23 - (21 * v[i]) / top).toFixed(1)}`;
-  return html`<svg class="spark" viewBox="0 0 ${width} 24" preserveAspectRatio="none" aria-hidden="true">
-    <path d="M${values.map(at).join('L') || '0,23'}" vector-effect="non-scaling-stroke"/></svg>`;
+// ---- First steps in an empty cluster ----
+const FIRST_STEPS = [
+  ['Connect a broker', 'Enter the address of your MQTT broker and test the connection.', '#/c', 'New connector'],
+  ['Look at your data', 'See which topics your devices publish, and what they send.', '#/topics', 'Browse topics'],
+  ['Deploy a rule', 'Start from a guide rule, and try it on your own messages.', '#/deploy', 'Create a pipeline'],
+];
+function firstSteps(s) {
+  const next = s.connectors.length ? 1 : 0;
+  const step = ([heading, text, href, action], i) => html`<li class="panel"><h2>${i + 1}. ${heading}</h2>
+    <p class="why">${text}</p><a class="button ${i === next ? 'main' : ''}" href="${href}">${action}</a></li>`;
+  return html`<ol class="begin">${FIRST_STEPS.map(step)}</ol>`;
 }
 
-const figures = s => html`<dl class="figures">
-  <div><dt>In</dt><dd>${rate(s.in)}<small>/s</small></dd>${spark(s.history, 0)}</div>
-  <div><dt>Out</dt><dd>${rate(s.out)}<small>/s</small></dd>${spark(s.history, 1)}</div>
-  <div class="${dataLosses(s).length ? 'bad' : ''}"><dt>Lost</dt>
-  <dd>${count(s.lost + s.undelivered)}${s.losses.length ? '+' : ''}</dd>
-    <p>${s.losses.length ? 'the actual number may be higher' : 'missing or undelivered events'}</p></div>
+// ---- Counters ----
+const figures = s => html`
+  <div><dt>In</dt><dd>${rate(s.inRate)}<small>/s</small></dd><p>events received</p></div>
+  <div><dt>Out</dt><dd>${rate(s.outRate)}<small>/s</small></dd><p>results produced</p></div>
   <div><dt>Duplicates</dt><dd>${count(s.duplicates)}</dd><p>redelivered inputs (upper bound)</p></div>
-  <div><dt>Rejected</dt><dd>${count(s.rejected)}</dd><p>inputs that failed to decode</p></div></dl>`;
+  <div><dt>Rejected</dt><dd>${count(s.rejected)}</dd><p>inputs that failed to decode</p></div>`;
 
 // ---- Failover timeline, with at most four phases for any number of pipelines ----
 function phases(n, chosen, done) {
@@ -279,21 +223,18 @@ function top(s) {
   const [tone, head, sub] = healthSummary(s),
     first = s.members[0]?.address || location.origin;
   return html`<section class="verdict ${tone}">
-    <h1>${icon({ ok: 'run', warn: 'wait', bad: 'fail', plain: 'skip' }[tone])}${head}</h1><p>${sub}</p></section>
+    <h1>${icon({ ok: 'run', warn: 'degraded', bad: 'failing', plain: 'skip' }[tone])}${head}</h1><p>${sub}</p></section>
     ${problemList(s)}
     ${s.workers.length ? '' : html`<pre class="hint">perun worker --worker-id w1 --coordinator ${first}</pre>`}
-    ${
-      s.workers.length && !s.pipelines.length
-        ? html`<p class="begin"><a class="button main" href="#/deploy">Create a pipeline</a></p>`
-        : ''
-    }
-    ${s.pipelines.length ? figures(s) : ''}`;
+    ${s.workers.length && !s.pipelines.length ? firstSteps(s) : ''}`;
 }
 
 export function mount(root) {
   render(
     root,
-    html`<div id="top"></div><div class="cols">
+    html`<div id="top"></div>
+    <div class="cols" id="traffic"><section class="panel" id="rates"></section><dl class="figures"></dl></div>
+    <div class="cols">
     <div><section id="workers" aria-labelledby="hw"><h2 id="hw">Workers <span class="legend" id="legend"></span></h2>
     <div id="board" data-own></div></section>
       <section id="now"></section></div><aside id="side"></aside></div>`,
@@ -302,6 +243,8 @@ export function mount(root) {
   const write = () => {
     const list = activities(state.events);
     render($('#top'), top(state));
+    render($('.figures'), figures(state));
+    $('#traffic').hidden = !state.pipelines.length;
     $('#workers').hidden = !state.workers.length;
     render($('#side'), sidebar(state, list));
     render(
@@ -318,7 +261,7 @@ export function mount(root) {
     mustDraw = drawBoard(state);
     const { classList } = $('#board');
     $('#legend').textContent = classList.contains('many')
-      ? 'Running pipelines are hidden.'
+      ? 'Healthy pipelines are hidden.'
       : classList.contains('dense')
         ? 'Each square is a pipeline. A stronger color means a higher input rate.'
         : '';
@@ -348,8 +291,10 @@ export function mount(root) {
   if (state.pipelines.length > TILES_AT_ONCE) mustDraw = true;
   else draw();
   next();
-  const stop = watch(update);
+  const stop = watch(update),
+    stopRates = mountRates($('#rates'), '/rates', () => state);
   return () => {
+    stopRates();
     stop();
     cancelAnimationFrame(frameId);
   };

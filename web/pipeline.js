@@ -1,12 +1,17 @@
-// Pipeline screen. Shows one pipeline's status, program, operator counters, live inputs and history.
-import { html, icon, render, rate, count, clock, $ } from './dom.js';
+// Pipeline screen. Shows one pipeline's health, with tabs for its results, its program and inputs, and its state.
+import { html, icon, render, rate, count, clock, link, $ } from './dom.js';
 import { baseOf, replicas, state, total, watch, watchOperators, STATE_LABELS } from './store.js';
 import { get, send } from './api.js';
 import { highlight } from './vpl.js';
 import { describeEvent, activities, describeActivity } from './activity.js';
 import { mount as trace, stoppedButton } from './trace.js';
+import { groupButtons } from './actions.js';
+import { conditionList } from './conditions.js';
+import { mountResults } from './results.js';
+import { mountState } from './state.js';
 
 const RETRY_MS = 1000;
+const TABS = { results: 'Results', inputs: 'Program and inputs', state: 'State' };
 
 export const title = ([group, name]) => `${group}/${name}`;
 
@@ -22,25 +27,15 @@ function describeForPipeline(activity, path) {
   return [`Moved to ${move.to}`, why];
 }
 
-function cause(p) {
-  const others = activities(state.events).find(s => s.kind === 'unreachable' && s.path === p.path);
-  const [connector] = [...(state.health || [])].find(([, health]) => health.waiting.includes(p.path)) || [];
-  const next =
-    p.state === 'wait'
-      ? `${p.worker_id || 'The cluster'} keeps retrying, and the pipeline starts automatically ` +
-        'once the problem is fixed. Messages in its broker session stay queued.'
-      : 'The pipeline is retried with exponential backoff, from 1 s up to 30 s.';
-  return html`<div class="reason"><b>Why this pipeline is not running</b><ul>
-    <li>${p.error || 'The pipeline was just assigned to a worker.'}${
-      connector ? html`. <a href="#/connectors/${encodeURIComponent(connector)}">Connector ${connector}</a>` : ''
-    }</li>
-    ${others ? html`<li>Other workers cannot reach the connector either (${describeActivity(others)[1]}).</li>` : ''}
-    <li>${next}</li></ul></div>`;
-}
+// Links to the connectors that the pipeline cannot reach.
+const connectorLinks = p =>
+  [...(state.connections || [])]
+    .filter(([name, { waiting }]) => waiting.includes(p.path) && state.connectors.some(c => c.name === name))
+    .map(([name]) => html`<span><a href="${link('c', name)}">Connector ${name}</a> is not connected</span>`);
 
 function siblings(p) {
   const all = replicas(p.group, p.base);
-  const link = r => html`<a href="#/p/${encodeURIComponent(r.group)}/${encodeURIComponent(r.name)}" ${
+  const replicaLink = r => html`<a href="#/p/${encodeURIComponent(r.group)}/${encodeURIComponent(r.name)}" ${
     r === p ? html`aria-current="page"` : ''
   }>
     ${icon(r.state, STATE_LABELS[r.state])} ${r.name} on ${r.worker_id || 'no worker'}, ${rate(r.inRate)}/s</a>`;
@@ -48,7 +43,7 @@ function siblings(p) {
     ? ''
     : html`<p class="facts" id="replicas"><span>All <b>${all.length}</b> replicas: <b>${count(total(all, 'in'))}</b>
       in (counted once per receiving replica),
-    <b>${count(total(all, 'out'))}</b> out</span>${all.map(link)}</p>`;
+    <b>${count(total(all, 'out'))}</b> out</span>${all.map(replicaLink)}</p>`;
 }
 
 function head(p, { base, version, refused }) {
@@ -56,14 +51,14 @@ function head(p, { base, version, refused }) {
   return html`<p class="crumb"><a href="#/pipelines">Pipelines</a> / <a href="#/g/${encodeURIComponent(p.group)}"
     title="Version history and rollback">${p.group}</a></p>
     <div class="titled"><h1>${p.name}</h1>
-    <span class="state">${icon(p.state)}${STATE_LABELS[p.state]}${
+    <span class="state">${icon(p.state)}${STATE_LABELS[p.state]}${p.isPaused && p.state !== 'held' ? ' and paused' : ''}${
       p.worker_id ? ` on ${p.worker_id}` : ', unassigned'
     }</span>
       <span class="end">
         <select class="button" id="target" aria-label="Move to another worker">
         <option value="">Move to …</option>${others.map(w => html`<option>${w.id}</option>`)}</select>
         <a class="button"
-        href="#/deploy/${encodeURIComponent(p.group)}/${encodeURIComponent(base)}">Edit</a></span></div>
+        href="${link('deploy', p.group, base)}">Edit</a>${groupButtons(p.group)}</span></div>
     <p class="facts"><span><b>${rate(p.inRate)}</b>/s in</span><span><b>${rate(p.outRate)}</b>/s out</span>
       <span><b>${count(p.in || 0)}</b> in, <b>${count(p.out || 0)}</b> out since starting on this worker</span>
       ${
@@ -72,11 +67,12 @@ function head(p, { base, version, refused }) {
             class="${p.errors ? 'bad' : ''}"><b>${count(p.errors)}</b> errors</span>
         <span><b>${count(p.rejected)}</b> rejected</span><span><b>${count(p.duplicates)}</b> possibly duplicated</span>`
           : ''
-      }<span><a href="#/g/${encodeURIComponent(p.group)}">version ${version}</a>, epoch ${p.epoch}</span></p>
+      }<span><a href="#/g/${encodeURIComponent(p.group)}">version ${version}</a>, epoch ${p.epoch}</span>
+      ${connectorLinks(p)}</p>
     ${siblings(p)}${
       refused ? html`<p class="reason" role="alert">${icon('fail')} Could not move the pipeline: ${refused}</p>` : ''
     }
-    ${p.state === 'run' || p.state === 'move' ? '' : cause(p)}`;
+    ${conditionList({ group: p.group, pipeline: p.name })}`;
 }
 
 // Splits a program into display rows of the form { line, isFirst, text, operators }. A source line with several
@@ -146,8 +142,9 @@ const program = (rows, counts, problem) =>
     rows ? code(rows, counts) : html`<p class="empty pad">${problem || 'Loading …'}</p>`
   }`;
 
-export function mount(root, [group, name]) {
-  const path = `${group}/${name}`,
+export function mount(root, [group, name, requestedTab]) {
+  const tab = Object.hasOwn(TABS, requestedTab) ? requestedTab : 'results',
+    path = `${group}/${name}`,
     shown = { base: baseOf(name), version: 0, refused: '' };
   let rows = null,
     isDeleted = false,
@@ -157,11 +154,12 @@ export function mount(root, [group, name]) {
     loads = 0,
     loaded = null;
   const counts = { ended: new Map(), flowing: new Map() };
+  const tabLink = ([id, label]) =>
+    html`<a href="${link('p', group, name, id)}" ${id === tab ? html`aria-current="page"` : ''}>${label}</a>`;
   render(
     root,
-    html`<div id="head"></div><div class="two"><section class="panel" id="program"></section>
-    <section class="panel" id="live"></section><section><h2>History</h2><ol class="brief" id="past"></ol></section>
-    </div>`,
+    html`<div id="head"></div><div id="body"><p class="tabs">${Object.entries(TABS).map(tabLink)}</p>
+    <div id="tab"></div></div>`,
   );
 
   // Finds this group's event in an activity, which may cover several groups.
@@ -190,7 +188,8 @@ export function mount(root, [group, name]) {
         : html`<p class="crumb"><a href="#/pipelines">Pipelines</a></p><h1>${path}</h1>
           <p class="empty">${problem || 'Loading …'}</p>`,
     );
-    $('.two', root).hidden = isDeleted;
+    $('#body').hidden = isDeleted;
+    if (tab !== 'inputs') return;
     render($('#program'), program(rows, counts, problem));
     render(
       $('#past'),
@@ -233,25 +232,36 @@ export function mount(root, [group, name]) {
     e.target.value = '';
     update();
   };
-  const [stopTrace, showLine] = trace($('#live'), [group, name], rules => {
-    counts.ended = new Map();
-    for (const { line, n } of rules) counts.ended.set(line, (counts.ended.get(line) || 0) + n);
-    render($('#program'), program(rows, counts, problem));
-  });
-  $('#program').onclick = e => {
-    if (e.target.dataset.line) showLine(Number(e.target.dataset.line));
+  const mountInputs = panel => {
+    render(
+      panel,
+      html`<div class="two"><section class="panel" id="program"></section><section class="panel" id="live"></section>
+      <section><h2>History</h2><ol class="brief" id="past"></ol></section></div>`,
+    );
+    const [stopTrace, showLine] = trace($('#live'), [group, name], rules => {
+      counts.ended = new Map();
+      for (const { line, n } of rules) counts.ended.set(line, (counts.ended.get(line) || 0) + n);
+      render($('#program'), program(rows, counts, problem));
+    });
+    $('#program').onclick = e => {
+      if (e.target.dataset.line) showLine(Number(e.target.dataset.line));
+    };
+    const stopCounters = watchOperators(path, operators => {
+      counts.flowing = new Map(operators.map(o => [`${o.stream} ${o.position}`, o]));
+      render($('#program'), program(rows, counts, problem));
+    });
+    return () => {
+      stopTrace();
+      stopCounters();
+    };
   };
-  const stopCounters = watchOperators(path, operators => {
-    counts.flowing = new Map(operators.map(o => [`${o.stream} ${o.position}`, o]));
-    render($('#program'), program(rows, counts, problem));
-  });
+  const unmountTab = { results: mountResults, inputs: mountInputs, state: mountState }[tab]($('#tab'), group, name);
   reloadIfChanged();
   const stop = watch(reloadIfChanged);
   return () => {
     isUnmounted = true;
     stop();
-    stopTrace();
-    stopCounters();
+    unmountTab();
     clearTimeout(retryTimer);
     root.onchange = null;
   };

@@ -1,6 +1,7 @@
 // The dashboard's copy of the cluster state. When the event stream signals a change, the store refetches the lists of
 // pipelines and workers and notifies the screens.
 import { get, followEvents, addCoordinators } from './api.js';
+import { compareNames } from './dom.js';
 
 export const state = {
   ready: false,
@@ -15,16 +16,14 @@ export const state = {
   byId: new Map(),
   connectors: [],
   events: [],
-  losses: [],
-  lost: null,
-  undelivered: 0,
+  conditions: [],
+  connections: null, // Maps connector names to their connection status. Null until the first counters arrive.
   rejected: 0,
   duplicates: 0,
-  in: null,
-  out: null,
-  history: [],
+  inRate: null,
+  outRate: null,
+  errorRate: null,
 };
-const order = new Intl.Collator('en', { numeric: true });
 const listeners = new Set();
 export const watch = f => {
   listeners.add(f);
@@ -77,12 +76,16 @@ function latestOnly(request, apply) {
     apply(response);
   };
 }
-const loadConnectors = latestOnly(
+export const loadConnectors = latestOnly(
   () => get('/connectors?limit=1000'),
   response => {
     state.connectors = response.connectors;
   },
 );
+
+// Returns a one-line description of a pipeline's worst problem, or null. The coordinator sorts the conditions.
+const problemOf = ({ error, health, conditions: [worst] }) =>
+  error || (health === 'healthy' ? null : [worst.problem, worst.cause].filter(Boolean).join(': '));
 
 // Loads pipelines, workers and coordinators. The first call also loads the connectors, which are later reloaded on
 // connector events.
@@ -93,27 +96,36 @@ const loadLists = latestOnly(
     state.pipelines = topology.groups.flatMap(g =>
       g.pipelines.map(p => {
         const path = `${g.group_name}/${p.name}`;
-        return { ...p, group: g.group_name, path, base: baseOf(p.name), ...counters.get(path), state: displayState(p) };
+        return {
+          ...p,
+          ...counters.get(path),
+          group: g.group_name,
+          path,
+          base: baseOf(p.name),
+          isPaused: g.paused,
+          error: problemOf(p),
+          state: displayState(p, g.paused),
+        };
       }),
     );
-    state.pipelines.sort((a, b) => order.compare(a.path, b.path));
+    state.pipelines.sort((a, b) => compareNames(a.path, b.path));
     state.byId = new Map(state.pipelines.map(p => [p.path, p]));
+    state.conditions = state.pipelines.flatMap(p => p.conditions);
   },
 );
 export const refresh = () => guarded(loadLists);
 
-// Maps API statuses to display states. A migration blocked by an error, such as an unreachable connector, is shown as
-// waiting.
+// The display states of pipelines that have no health problem.
 const STATES = {
   Running: 'run',
   Migrating: 'move',
   Deploying: 'wait',
-  Failed: 'fail',
-  Quarantined: 'stop',
-  WaitingForState: 'wait',
   Stopped: 'no',
 };
-const displayState = p => (p.status === 'Migrating' && p.error ? 'wait' : STATES[p.status] || 'wait');
+function displayState(p, isPaused) {
+  if (p.health !== 'healthy') return p.health;
+  return isPaused ? 'held' : STATES[p.status] || 'wait';
+}
 export const baseOf = name => name.replace(/#\d+$/, ''); // Strips the replica suffix, so "px#1" becomes "px".
 export const replicas = (group, base) => state.pipelines.filter(p => p.group === group && p.base === base);
 export const total = (list, key) => list.reduce((sum, p) => sum + (p[key] || 0), 0);
@@ -122,22 +134,27 @@ export const workersInGroup = group => name => {
   const ids = replicas(group, name).map(p => p.worker_id || 'no worker');
   return [...new Set(ids)].join(', ');
 };
+// The display states, worst first. Each key is also the name of an icon.
 export const STATE_LABELS = {
-  run: 'running',
-  move: 'migrating',
+  failing: 'failing',
+  degraded: 'degraded',
   wait: 'waiting',
-  fail: 'failed',
-  stop: 'quarantined',
+  move: 'migrating',
   no: 'stopped',
+  held: 'paused',
+  run: 'healthy',
 };
+const rank = p => Object.keys(STATE_LABELS).indexOf(p.state);
+export const worstFirst = list => list.toSorted((a, b) => rank(a) - rank(b));
+export const worstOf = list => worstFirst(list)[0];
 
 const rows = new Map(); // Maps "group/pipeline" to the latest metrics reported by its worker.
 
 // Merges the changed counters, which arrive every second, and recomputes rates, totals and connector health.
 function updateCounters({ pipelines }) {
   const now = performance.now(),
-    sum = { in: 0, out: 0, lost: 0, undelivered: 0, rejected: 0, duplicates: 0 },
-    health = new Map();
+    sum = { inRate: 0, outRate: 0, errorRate: 0, rejected: 0, duplicates: 0 },
+    connections = new Map();
   for (const m of pipelines) rows.set(`${m.group}/${m.pipeline_name}`, { ...m, at: now });
   for (const p of state.pipelines) {
     const m = rows.get(p.path),
@@ -146,41 +163,35 @@ function updateCounters({ pipelines }) {
     // Rates are averaged over the last 5 s. A new instance counts from 0, so the earlier samples are discarded.
     const isSame = old && m.events_in >= old.in && m.worker_id === old.worker,
       seen = isSame ? old.seen : [];
-    seen.push([now, m.events_in, m.events_out]);
+    seen.push([now, m.events_in, m.events_out, m.errors + m.rejected]);
     if (seen.length > 6) seen.shift();
     const span = (now - seen[0][0]) / 1000,
       per = (i, before) => (span ? Math.max(0, seen.at(-1)[i] - seen[0][i]) / span : before);
-    // Carry over the loss and duplicate counts of earlier instances.
-    const past = isSame
-      ? old.past
-      : old
-        ? [old.past[0] + old.lost, old.past[1] + old.undelivered, old.past[2] + old.duplicates]
-        : [0, 0, 0];
+    // Carry over the duplicate counts of earlier instances.
+    const pastDuplicates = old ? old.pastDuplicates + (isSame ? 0 : old.duplicates) : 0;
     const c = {
       in: m.events_in,
       out: m.events_out,
       inRate: per(1, old?.inRate),
       outRate: per(2, old?.outRate),
+      errorRate: per(3, old?.errorRate),
       worker: m.worker_id,
       seen,
       filtered: m.events_filtered,
       errors: m.errors,
       rejected: m.rejected,
-      past,
-      lost: m.missing + m.unaccounted,
-      undelivered: m.lost,
+      pastDuplicates,
       duplicates: m.repeated || 0,
     };
     counters.set(p.path, c);
     Object.assign(p, c);
-    sum.in += c.inRate || 0;
-    sum.out += c.outRate || 0;
-    sum.lost += past[0] + c.lost;
-    sum.undelivered += past[1] + c.undelivered;
+    sum.inRate += c.inRate || 0;
+    sum.outRate += c.outRate || 0;
+    sum.errorRate += c.errorRate || 0;
     sum.rejected += m.rejected;
-    sum.duplicates += past[2] + c.duplicates;
+    sum.duplicates += pastDuplicates + c.duplicates;
     for (const h of m.connector_health) {
-      const all = health.get(h.connector_name) || { up: 0, of: 0, last: Infinity, waiting: [] };
+      const all = connections.get(h.connector_name) || { up: 0, of: 0, last: Infinity, waiting: [] };
       all.of++;
       if (h.connected) {
         all.up++;
@@ -189,19 +200,13 @@ function updateCounters({ pipelines }) {
         all.error = h.last_error;
         all.waiting.push(p.path);
       }
-      health.set(h.connector_name, all);
+      connections.set(h.connector_name, all);
     }
   }
-  if (!state.health)
-    sum.in = sum.out = null; // A rate needs two samples.
-  else state.history.push([sum.in, sum.out]);
-  Object.assign(state, { ...sum, health });
-  if (state.history.length > 90) state.history.shift();
+  if (!state.connections) sum.inRate = sum.outRate = sum.errorRate = null; // A rate needs two samples.
+  Object.assign(state, { ...sum, connections });
   changed();
 }
-
-// Data losses of unknown size. They have no counter and are visible only while they remain in the event history.
-const LOSSES = ['session_lost', 'state_lost'];
 
 // Wraps `work` so that all calls within 30 ms result in a single run.
 const coalesce = work => {
@@ -266,13 +271,10 @@ export function watchOperators(path, show) {
 
 export async function start() {
   const cursor = { since: 0, received: 0 };
-  let applied = 0;
+  let revision = '';
   await guarded(async () => {
     [state.events, cursor.since] = await loadHistory();
     state.events.unshift(...(await loadDeployments(state.events)));
-    state.losses = (await Promise.all(LOSSES.map(kind => get(`/events?last=100&kind=${kind}`)))).flatMap(
-      response => response.events,
-    );
     // Reload the connectors, because the stream will not report changes made before the history was fetched.
     await loadConnectors();
   });
@@ -280,16 +282,16 @@ export async function start() {
   let stream = null;
   const onEvent = event => {
     state.events.push(event);
-    if (LOSSES.includes(event.kind)) state.losses.push(event);
     if (state.events.length > 10000) state.events.splice(0, 1000); // Keep as many events as the cluster does.
     if (/^connector_/.test(event.kind)) scheduleConnectorReload();
     scheduleRefresh();
   };
-  // Refresh when the applied index changes. This catches changes that have no event, and a switch to another
-  // coordinator.
+  // Refresh when the applied index or the conditions change. This catches changes that have no event, and a switch to
+  // another coordinator.
   const onCounters = update => {
-    if (update.applied_index !== applied) scheduleRefresh();
-    applied = update.applied_index;
+    const latest = `${update.applied_index} ${update.conditions_hash}`;
+    if (latest !== revision) scheduleRefresh();
+    revision = latest;
     updateCounters(update);
   };
   const on = {

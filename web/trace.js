@@ -1,10 +1,8 @@
 // Live trace panel. Shows the outcome of each input and the conditions that filter inputs out.
 import { html, icon, render, count, clock, plural, $ } from './dom.js';
-import { stream } from './api.js';
+import { follow } from './api.js';
 
-const IDLE_TIMEOUT_MS = 10000,
-  RETRY_MS = 1000,
-  BUFFERED_MAX = 400,
+const BUFFERED_MAX = 400,
   SHOWN_MAX = 60,
   RULES_MAX = 100;
 export const ICONS = { out: 'out', filtered: 'no', skip: 'skip', buffered: 'held', rejected: 'fail', failed: 'fail' };
@@ -12,6 +10,9 @@ export const ICONS = { out: 'out', filtered: 'no', skip: 'skip', buffered: 'held
 // Outcome labels, matching the output of `perun trace`.
 const outcomeLabel = outcome => (outcome === 'skip' ? 'unmatched' : outcome || 'unknown');
 export const describeOutcome = t => `${outcomeLabel(t.outcome)}${t.text ? `: ${t.text}` : ''}`;
+const describeDelivery = d =>
+  `Result of ${d.stream}${d.topic ? ` for ${d.topic}` : ''}: ${d.status.replace('_', ' ')}` +
+  (d.response ? ` (${d.response})` : '');
 const moved = m =>
   m.why === 'restarted'
     ? `Restarted on ${m.worker_id}, version ${m.version}`
@@ -27,7 +28,7 @@ const row = t =>
       class="outcome-${t.outcome}"><time>${clock(t.at)}</time>${icon(
         ICONS[t.outcome] || 'skip',
       )}<b>${describeOutcome(t)}</b>
-  <code title="${t.payload}">${t.topic}  ${t.payload}${t.truncated ? '…' : ''}</code></li>`;
+  <code title="${t.payload}">${t.topic}  ${t.decoded ?? t.payload}${t.truncated ? '…' : ''}</code></li>`;
 
 // Merges identical filter reasons into one entry. The entry tracks the range of the first field's values, which shows
 // how close the inputs came to matching.
@@ -59,7 +60,6 @@ export function mount(root, [group, name], onReasons) {
     lineFilter = 0,
     isPaused = false,
     problem = 'Connecting to the worker …',
-    controller = null,
     frameId = 0;
   render(
     root,
@@ -142,28 +142,14 @@ export function mount(root, [group, name], onReasons) {
     waiting: ({ text }) => {
       problem = `${group}/${name}: ${text}`;
     },
-  };
-  const readTrace = async signal => {
-    while (!signal.aborted) {
-      try {
-        for await (const [kind, data] of stream(path, signal, IDLE_TIMEOUT_MS)) {
-          on[kind]?.(data);
-          scheduleUpdate();
-        }
-      } catch (e) {
-        if (!signal.aborted) {
-          problem = e.status ? e.message : 'No response from the coordinator';
-          scheduleUpdate();
-        }
-      }
-      await new Promise(done => setTimeout(done, RETRY_MS));
-    }
-  };
-  const listen = () => {
-    // Trace only while the page is visible, to save server work and a browser connection.
-    controller?.abort();
-    controller = document.hidden ? null : new AbortController();
-    if (controller) readTrace(controller.signal);
+    delivery: d => {
+      // An input's own entry already shows the outputs that were delivered without a problem.
+      if (d.cause === 'timer' || d.status === 'refused')
+        put({ at: d.at, icon: d.status === 'refused' ? 'fail' : 'out', note: describeDelivery(d) });
+    },
+    error: text => {
+      problem = text;
+    },
   };
   root.onclick = e => {
     const button = e.target.closest('button');
@@ -174,12 +160,10 @@ export function mount(root, [group, name], onReasons) {
     update();
   };
   rows.onpointerleave = scheduleUpdate;
-  document.addEventListener('visibilitychange', listen);
-  listen();
+  const stopFollowing = follow(path, on, scheduleUpdate);
   scheduleUpdate();
   const stop = () => {
-    document.removeEventListener('visibilitychange', listen);
-    controller?.abort();
+    stopFollowing();
     cancelAnimationFrame(frameId);
   };
   return [

@@ -1,32 +1,55 @@
 // Tests events against the edited program and compares the results with the deployed program. A coordinator runs both
 // programs in isolation, so nothing is published.
-import { html, icon, plural } from './dom.js';
+import { html, icon, plural, display } from './dom.js';
 import { send } from './api.js';
 import { ICONS, describeOutcome } from './trace.js';
 
 // Each line contains a topic, a space and a payload. Either part may be written as a backslash followed by a JSON
-// string, as in \"hall 2/oven".
+// string, as in \"hall 2/oven". As in an event file, a line may start with a time such as @5m, and the topic with ">".
+// The topic may be followed by +retained and by +headers with a JSON object.
+const PREFIX = /^(?:@(\d+(?:\.\d+)?)(ms|[smhd])\s+)?>?/,
+  UNIT_MS = { ms: 1, s: 1000, m: 60000, h: 3600000, d: 86400000 },
+  METADATA = /^\s*(\+retained\b)?\s*(?:\+headers(\{(?:"(?:[^"\\]|\\.)*"|[^"}])*\}))?/;
 const QUOTED = /^\\("(?:[^"\\\0-\x1f]|\\["\\/bfnrt]|\\u[0-9a-fA-F]{4})*")/;
 const quoted = text => `\\${JSON.stringify(text)}`;
+
+function parseLine(text) {
+  const [prefix, amount, unit] = PREFIX.exec(text),
+    message = text.slice(prefix.length),
+    [head, topic] = QUOTED.exec(message) || message.split(/\s/, 1),
+    [metadata, retained, headers] = METADATA.exec(message.slice(head.length)),
+    rest = message.slice(head.length + metadata.length).trim(),
+    [whole, payload] = QUOTED.exec(rest) || [];
+  return {
+    topic: topic ? JSON.parse(topic) : head,
+    payload: whole === rest ? JSON.parse(payload) : rest,
+    retained: Boolean(retained),
+    headers,
+    ...(unit && { after_ms: Math.round(amount * UNIT_MS[unit]) }),
+  };
+}
 const parse = lines =>
   lines
     .split('\n')
     .map(l => l.trim())
-    .filter(Boolean)
-    .map(l => {
-      const [head, topic] = QUOTED.exec(l) || l.split(/\s/, 1),
-        rest = l.slice(head.length).trim(),
-        [whole, payload] = QUOTED.exec(rest) || [];
-      return { topic: topic ? JSON.parse(topic) : head, payload: whole === rest ? JSON.parse(payload) : rest };
-    });
-const line = ({ topic, payload }) =>
-  `${/\s|^\\/.test(topic) ? quoted(topic) : topic} ${/[\r\n]|^[\s\\]|\s$/.test(payload) ? quoted(payload) : payload}`;
+    .filter(l => l && !l.startsWith('#'))
+    .map(parseLine);
 
-// Runs a test. `events` is a list of events, or "live" to capture real inputs. Returns [{ topic, payload, now, before
-// }], where `now` and `before` are the results of the edited and the deployed program. `before` is undefined if there
-// is no program to compare with.
-async function run(source, against, events) {
-  const { after, before, live } = await send('POST', '/trial', { source, against, events });
+function formatLine({ topic, payload, retained, headers, after_ms: afterMs }) {
+  const time = afterMs === undefined ? '' : `@${(afterMs / 1000).toFixed(3)}s `,
+    metadata = `${retained ? '+retained ' : ''}${headers ? `+headers${display(headers)} ` : ''}`,
+    text = /[\r\n]|^[\s\\+]|\s$/.test(payload) ? quoted(payload) : payload;
+  return `${time}${/\s|^[\\@>]/.test(topic) ? quoted(topic) : topic} ${metadata}${text}`;
+}
+export const formatEvents = events => events.map(formatLine).join('\n');
+
+export const NO_RESULTS = { list: [], timerOutputs: [], haveTimersChanged: false };
+
+// Runs `program`, which is { source, files, against }. `events` is a list of events, or "live" to capture real inputs.
+// Returns an object like NO_RESULTS. Its `list` contains { topic, payload, now, before }, where `now` and `before` are
+// the results of the edited and the deployed program. `before` is undefined if there is no program to compare with.
+async function run(program, events) {
+  const { after, before, live } = await send('POST', '/trial', { ...program, events });
   if (live && !live.events.length) {
     throw new Error(
       live.too_long
@@ -35,11 +58,15 @@ async function run(source, against, events) {
     );
   }
   const of = (program, i) => (program?.valid ? program.results.filter(r => r.message === i) : undefined);
-  return (live?.events || events).map((event, i) => ({ ...event, now: of(after, i) || [], before: of(before, i) }));
+  return {
+    list: (live?.events || events).map((event, i) => ({ ...event, now: of(after, i) || [], before: of(before, i) })),
+    timerOutputs: after.timer_outputs,
+    haveTimersChanged: before?.valid && JSON.stringify(before.timer_outputs) !== JSON.stringify(after.timer_outputs),
+  };
 }
-export const testEvents = async (source, against, lines) => (lines.trim() ? run(source, against, parse(lines)) : []);
-// Captures the next inputs of the running pipeline and returns them as "topic payload" lines.
-export const captureInputs = async (source, against) => (await run(source, against, 'live')).map(line).join('\n');
+export const testEvents = async (program, lines) => (parse(lines).length ? run(program, parse(lines)) : NO_RESULTS);
+// Captures the next inputs of the running pipeline.
+export const captureInputs = async program => (await run(program, 'live')).list;
 
 // Describes one result. An output payload is shown only if it differs from the input.
 const describeResult = (r, payload) =>
@@ -48,19 +75,21 @@ const describeResults = (list, payload) => list.map(r => describeResult(r, paylo
 const resultKey = list => JSON.stringify(list.map(r => [r.outcome, r.outputs, r.payloads]));
 const isDifferent = t => t.before !== undefined && resultKey(t.before) !== resultKey(t.now);
 
-export function summarize(list) {
-  const different = list.filter(isDifferent).length;
-  return !list.length
-    ? 'enter sample events'
-    : !list.some(t => t.before)
-      ? plural(list.length, 'event')
-      : different
-        ? `${different} of ${plural(list.length, 'event')} ${different === 1 ? 'has' : 'have'} a different outcome`
-        : `${plural(list.length, 'event')}, outcomes unchanged`;
+export function summarize({ list, timerOutputs, haveTimersChanged }) {
+  if (!list.length) return 'enter sample events';
+  const events = plural(list.length, 'event'),
+    different = list.filter(isDifferent).length,
+    outputs = list.flatMap(t => t.now.flatMap(r => r.payloads)).length + timerOutputs.length;
+  if (!list.some(t => t.before)) return `${events}, ${plural(outputs, 'output')}`;
+  if (different) return `${different} of ${events} ${different === 1 ? 'has' : 'have'} a different outcome`;
+  return `${events}, ${haveTimersChanged ? 'different window or timer results' : 'outcomes unchanged'}`;
 }
 
-export const rows = list =>
-  html`<ol class="trace tried" tabindex="0" aria-label="Test results">${list
+const timerRow = o => html`<li class="outcome-out timer">${icon('out')}
+  <b>window or timer result: ${o.topic || o.stream}</b><code>${o.payload}</code></li>`;
+
+export const rows = ({ list, timerOutputs }) =>
+  html`<ol class="trace tried" tabindex="0" aria-label="Test results">${timerOutputs.map(timerRow)}${list
     .toSorted((a, b) => isDifferent(b) - isDifferent(a))
     .map(
       t => html`

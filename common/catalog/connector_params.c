@@ -17,6 +17,11 @@ const struct connector_rule *connector_rule_find(struct text type, struct text n
     return NULL;
 }
 
+const struct connector_rule *connector_rule_at(size_t index)
+{
+    return index < ARRAY_COUNT(rules) ? &rules[index] : NULL;
+}
+
 struct text connector_param_canonical(struct text type, struct text name)
 {
     return text_is(type, "http") && text_is(name, "base_url") ? TEXT("url") : name;

@@ -34,6 +34,7 @@ struct connector_rule {
 
 /* Returns the rule for a parameter, or NULL if the connector type has no such parameter. */
 const struct connector_rule *connector_rule_find(struct text type, struct text name);
+const struct connector_rule *connector_rule_at(size_t index); /* Returns NULL after the last rule. */
 /* Resolves an alias that VPL source may use for a parameter. Returns any other name unchanged. */
 struct text connector_param_canonical(struct text type, struct text name);
 bool connector_param_is_file(struct text name); /* True if this parameter holds a file name in any connector type. */

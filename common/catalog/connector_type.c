@@ -191,6 +191,11 @@ const struct connector_type *connector_type_find(struct text name)
     return NULL;
 }
 
+const struct connector_type *connector_type_at(size_t index)
+{
+    return index < ARRAY_COUNT(types) ? &types[index] : NULL;
+}
+
 const struct topic_syntax *connector_topic_syntax(struct text type)
 {
     const struct connector_type *found = connector_type_find(type);

@@ -49,6 +49,7 @@ struct connector_type {
 };
 
 const struct connector_type *connector_type_find(struct text name); /* Returns NULL for an unknown type. */
+const struct connector_type *connector_type_at(size_t index); /* Returns NULL after the last type. */
 /* True if the argument of .from (`is_source`) or .to applies only to other types. False for an unknown type. */
 bool connector_ignores_argument(struct text type, bool is_source, struct text name);
 /* Returns the syntax of the first type whose topic argument has this name, or NULL. */

@@ -3,6 +3,8 @@
 
 #include "common/base/clock.h"
 #include "common/base/mem.h"
+#include "common/catalog/connector_params.h"
+#include "common/catalog/connector_type.h"
 #include "coordinator/api/api_common.h"
 #include "coordinator/api/inspect.h"
 
@@ -47,6 +49,50 @@ void api_connector_get(struct request *req)
 {
     const struct connector *connector = connector_of_path(req);
     if (connector != NULL) respond_connector(req, 200, &connector->spec);
+}
+
+/* ---- The catalog of connector types ---- */
+static const char *param_kind(enum connector_value value)
+{
+    if (value == CONNECTOR_SECRET) return "secret";
+    if (value == CONNECTOR_USER) return "user";
+    if (value == CONNECTOR_NUMBER) return "number";
+    return value == CONNECTOR_CHOICE ? "choice" : "text";
+}
+
+static void put_type(struct json_writer *w, const struct connector_type *type)
+{
+    const struct connector_rule *rule;
+    json_begin_object(w);
+    json_field_cstr(w, "name", type->name);
+    json_field_bool(w, "source", (type->capabilities & CONNECTOR_SOURCE) != 0);
+    json_field_array(w, "requires_one_of");
+    for (const char *const *name = type->required; name != NULL && *name != NULL; name++) json_put_cstr(w, *name);
+    json_end_array(w);
+    json_field_array(w, "params");
+    for (size_t i = 0; (rule = connector_rule_at(i)) != NULL; i++) {
+        if (strcmp(rule->type, type->name) != 0) continue;
+        json_begin_object(w);
+        json_field_cstr(w, "name", rule->name);
+        json_field_cstr(w, "kind", param_kind(rule->value));
+        json_field_cstr(w, "expected", rule->expected);
+        json_end_object(w);
+    }
+    json_end_array(w);
+    json_end_object(w);
+}
+
+void api_connector_types(struct request *req)
+{
+    const struct connector_type *type;
+    struct json_writer *w = request_json(req);
+    json_begin_object(w);
+    json_field_array(w, "types");
+    for (size_t i = 0; (type = connector_type_at(i)) != NULL; i++)
+        if ((type->capabilities & CONNECTOR_LOCAL) == 0) put_type(w, type);
+    json_end_array(w);
+    json_end_object(w);
+    request_respond_json(req, 200);
 }
 
 /* ---- Creating a connector ---- */

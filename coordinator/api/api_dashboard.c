@@ -7,8 +7,8 @@
 #include "coordinator/api/api_common.h"
 
 #define X(symbol, name, type) \
-    EMBED(symbol, PERUN_WEB_SOURCE_DIR "/" name); \
-    EMBED(symbol##_gz, PERUN_WEB_PACKED_DIR "/" name ".gz");
+    EMBED(symbol, PERUN_WEB_DIR "/" name ".plain"); \
+    EMBED(symbol##_gz, PERUN_WEB_DIR "/" name ".gz");
 #include "coordinator/api/dashboard.def"
 #undef X
 
@@ -85,4 +85,9 @@ void api_dashboard_moved(struct request *req)
 {
     request_header(req, "location", "ui/");
     request_respond_as(req, 308, "text/plain", (struct text){0});
+}
+
+void api_root(struct request *req)
+{
+    api_dashboard_moved(req);
 }

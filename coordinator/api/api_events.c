@@ -261,6 +261,20 @@ static void put_memory(struct json_writer *w, const struct backend *backend, uin
     json_end_array(w);
 }
 
+/* Some conditions appear or clear as time passes, without a new log entry. The hash lets clients detect that. */
+static uint32_t conditions_hash(const struct control *control)
+{
+    uint64_t hash = BYTES_HASH_SEED, wall_ms = clock_wall_ms();
+    MAP_EACH (entry, &control->instances) {
+        struct instance_health health;
+        bool is_present[CONDITION_TYPES];
+        health_of_instance(control, entry->value, wall_ms, &health);
+        for (int type = 0; type < CONDITION_TYPES; type++) is_present[type] = health.conditions[type].is_present;
+        hash = bytes_hash(hash, is_present, sizeof is_present);
+    }
+    return (uint32_t)hash;
+}
+
 /* Sends a "counters" event. It has no id because it is not part of the history. */
 static void on_counters(void *arg)
 {
@@ -271,6 +285,7 @@ static void on_counters(void *arg)
     text_append_cstr(&chunk, "event: counters\ndata: ");
     json_begin_object(&w);
     json_field_u64(&w, "applied_index", backend_status(backend).applied_index);
+    json_field_u64(&w, "conditions_hash", conditions_hash(backend_control(backend)));
     api_put_metrics(&w, backend, stream->sent_revision);
     put_memory(&w, backend, stream->sent_revision);
     json_end_object(&w);

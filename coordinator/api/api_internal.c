@@ -169,6 +169,6 @@ void api_internal_gossip(struct request *req)
 
 void api_internal_telemetry(struct request *req)
 {
-    telemetry_import(req->backend->telemetry, req->body);
+    telemetry_import(req->backend->telemetry, req->body, clock_monotonic_ms());
     request_respond(req, 200, TEXT("{}"));
 }

@@ -10,6 +10,7 @@
 #include "coordinator/api/api_common.h"
 #include "coordinator/api/inject.h"
 
+#define AFTER_MS_MAX (366ull * 24 * 3600 * 1000) /* Latest arrival time of a sample message. */
 #define POLL_INTERVAL_MS 100u /* Interval between polls for live inputs. */
 #define LAST_RESPONSE_GRACE_MS 200u /* Extra time for the last response after the sampling period ends. */
 
@@ -138,7 +139,9 @@ static bool read_message(struct request *req, const struct json *from, struct ba
         (struct backend_message){.topic = arena_text(&req->arena, topic),
                                  .payload = arena_text(&req->arena, payload),
                                  .metadata = {arena_text(&req->arena, headers), json_bool_or(from, "retained", false)}};
-    return payload_text_decode(&out->payload, &req->arena);
+    if (!payload_text_decode(&out->payload, &req->arena)) return false;
+    const struct json *after = json_get(from, "after_ms");
+    return after == NULL || (api_is_u64(after, &out->after_ms) && out->after_ms <= AFTER_MS_MAX);
 }
 
 static void add_live_input(struct request *req, const struct json *input)
@@ -246,7 +249,8 @@ static bool read_messages(struct request *req, const struct json *events)
         request_fail(
             req, 400, "invalid_request",
             "events must be \"live\" or an array of 1 to %u objects like {\"topic\":\"..\",\"payload\":\"..\"}; "
-            "a payload that starts with hex: or base64: must be valid in that encoding",
+            "a payload that starts with hex: or base64: must be valid in that encoding; "
+            "after_ms must be at most 366 days",
             LIMIT_TRIAL_EVENTS_MAX);
     return is_valid;
 }

@@ -32,7 +32,7 @@ static bool uses_one_of(const struct program_set *set, const struct text_list *c
     return false;
 }
 
-static struct text_list active_outlines(const struct group *group)
+struct text_list compile_active_outlines(const struct group *group)
 {
     for (uint32_t i = 0; i < group->versions.count; i++)
         if (group->versions.items[i].version == group->version) return group->versions.items[i].outlines;
@@ -41,7 +41,7 @@ static struct text_list active_outlines(const struct group *group)
 
 static void add_group(struct program_set *set, const struct group *group, const struct vpl_options *options)
 {
-    struct text_list outlines = active_outlines(group);
+    struct text_list outlines = compile_active_outlines(group);
     for (uint32_t i = 0; i < group->spec->pipelines.count && i < outlines.count; i++) {
         if (set->count == set->own_count + LIMIT_FEEDBACK_PROGRAMS_MAX) return;
         if (!uses_one_of(set, &group->connectors[i])) continue;

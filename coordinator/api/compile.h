@@ -37,3 +37,5 @@ struct vpl_options compile_options(const struct control *control, struct arena *
 /* Compiles one program against the cluster's connectors and appends {"valid":..,"diagnostics":[..]} to `out`. */
 void compile_validate(struct text_builder *out, const struct control *control, struct text source,
                       struct file_bundle files);
+/* Returns the outlines (outline.h) of the group's current version, borrowed from the group. The list may be empty. */
+struct text_list compile_active_outlines(const struct group *group);

@@ -68,13 +68,14 @@ static void put_input(struct writer *w, const struct program_input *input)
     put_number(w, input->from.typing != PROGRAM_TYPING_DEFAULT);
 }
 
-/* Writes one output for each event type of each sink that has a topic. Returns their number. */
+/* Writes one output for each event type of each sink. A sink without a topic has an empty filter. Returns their number.
+ */
 static uint32_t put_outputs(struct writer *w, const struct program_stream *stream)
 {
     uint32_t total = 0;
     for (uint32_t at = 0; at < stream->operators_count && !is_full(w); at++) {
         const struct program_sink *sink = &stream->operators[at].sink;
-        if (stream->operators[at].kind != OPERATOR_TO || sink->pieces_count == 0) continue;
+        if (stream->operators[at].kind != OPERATOR_TO) continue;
         OWNED(text_builder) filter = {0};
         uint32_t count;
         struct text *types = feedback_sink_types(w->program, stream, at, &count);
@@ -217,9 +218,10 @@ static void take_stream(struct reader *r, struct program_stream *out)
     for (uint32_t i = 0; i < out->operators_count; i += 2) {
         struct program_piece *topic = arena_zalloc(r->arena, sizeof *topic);
         operators[i] = (struct program_operator){.kind = OPERATOR_EMIT, .type = take_text(r)};
-        operators[i + 1] = (struct program_operator){.kind = OPERATOR_TO, .sink = {.pieces = topic, .pieces_count = 1}};
+        operators[i + 1] = (struct program_operator){.kind = OPERATOR_TO, .sink = {.pieces = topic}};
         operators[i + 1].sink.connector = take_below(r, r->program->connectors_count);
         topic->literal = take_text(r);
+        operators[i + 1].sink.pieces_count = topic->literal.length > 0;
     }
     out->inputs = inputs;
     out->operators = operators;

@@ -7,6 +7,7 @@
 
 /* Returns the outline, allocated in `arena`, or "" if it would exceed bytes_max. */
 const char *outline_write(struct arena *arena, const struct program *program, size_t bytes_max);
-/* Builds a program in `arena` that is valid only for feedback.h. The parameters of cluster connectors are borrowed from
- * `options`. Returns NULL if the outline is empty or malformed. */
+/* Builds a program in `arena` that is valid only for feedback.h and for listing sources and sinks. The first piece of a
+ * sink holds its topic filter. The parameters of cluster connectors are borrowed from `options`. Returns NULL if the
+ * outline is empty or malformed. */
 const struct program *outline_read(struct arena *arena, struct text outline, const struct vpl_options *options);

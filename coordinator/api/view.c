@@ -349,6 +349,7 @@ static void put_topology_group(struct json_writer *w, const struct control *cont
     json_begin_object(w);
     json_field_cstr(w, "group_id", group->id);
     json_field_cstr(w, "group_name", group->name);
+    json_field_bool(w, "paused", group->paused_at_ms != 0);
     put_group_health(w, control, group);
     json_field_array(w, "routes");
     for (uint32_t i = 0; i < group->spec->routes.count; i++) spec_write_route(w, &group->spec->routes.items[i]);

@@ -20,6 +20,7 @@ struct telemetry;
 struct backend_message {
     struct text topic, payload;
     struct metadata metadata;
+    uint64_t after_ms; /* Arrival time, relative to the start of the trial. */
 };
 struct backend_trial {
     struct text source; /* The program to try. */

@@ -42,11 +42,12 @@ static bool is_same_row(const char *a, const char *b)
 }
 
 static void row_put(struct telemetry *telemetry, struct telemetry_worker *worker, const char *group,
-                    const char *pipeline, struct text json)
+                    const char *pipeline, struct text json, struct rate_reading reading)
 {
     OWNED(text_builder) key = {0};
     struct telemetry_row *row = mem_zalloc(sizeof *row);
     row->json = mem_strndup(json.data, json.length);
+    row->reading = reading;
     row_key(&key, group, pipeline);
     struct telemetry_row *previous = map_put_cstr(&worker->rows, text_builder_cstr(&key), row);
     row->revision =
@@ -113,10 +114,12 @@ void telemetry_heartbeat(struct telemetry *telemetry, const char *worker_id, uin
     telemetry_memory(telemetry, worker_id, heartbeat->memory_used_bytes, heartbeat->memory_limit_bytes);
     for (uint32_t i = 0; i < heartbeat->pipelines_count; i++) {
         const struct wire_pipeline_metrics *pipeline = &heartbeat->pipelines[i];
+        struct rate_reading reading = {
+            now_ms, {pipeline->events_in, pipeline->events_out, pipeline->errors + pipeline->rejected}};
         text_builder_clear(&row);
         row_write(&row, worker_id, pipeline);
         row_put(telemetry, worker_of(telemetry, worker_id), pipeline->group, pipeline->pipeline_name,
-                text_builder_view(&row));
+                text_builder_view(&row), reading);
     }
 }
 
@@ -171,15 +174,18 @@ void telemetry_export(const struct telemetry *telemetry, uint32_t node, void (*s
     }
 }
 
-void telemetry_import(struct telemetry *telemetry, const struct json *message)
+void telemetry_import(struct telemetry *telemetry, const struct json *message, uint64_t now_ms)
 {
     OWNED(text_builder) text = {0};
     for (const struct json *row = json_first(json_get(message, "rows")); row != NULL; row = json_next(row)) {
+        uint64_t errors = json_u64_or(row, "errors", 0) + json_u64_or(row, "rejected", 0);
+        struct rate_reading reading = {now_ms,
+                                       {json_u64_or(row, "events_in", 0), json_u64_or(row, "events_out", 0), errors}};
         struct json_writer w = json_writer_of(&text);
         text_builder_clear(&text);
         json_put_value(&w, row);
         row_put(telemetry, worker_of(telemetry, json_text_or(row, "worker_id", "")), json_text_or(row, "group", NULL),
-                json_text_or(row, "pipeline_name", ""), text_builder_view(&text));
+                json_text_or(row, "pipeline_name", ""), text_builder_view(&text), reading);
     }
 }
 
@@ -255,9 +261,22 @@ void telemetry_sample(struct telemetry *telemetry, uint64_t now_ms)
     telemetry->sampled_at_ms = now_ms;
 }
 
+void telemetry_record_rates(struct telemetry *telemetry, const struct control *control, uint64_t now_ms)
+{
+    MAP_EACH (entry, &control->instances) {
+        const struct instance *instance = entry->value;
+        const struct telemetry_row *row = row_of(telemetry, instance);
+        if (row == NULL) continue;
+        rate_history_record(&telemetry->rates, instance->group->name, instance->name, instance->current.worker->id,
+                            &row->reading);
+    }
+    rate_history_advance(&telemetry->rates, now_ms);
+}
+
 void telemetry_free(struct telemetry *telemetry)
 {
     MAP_EACH (entry, &telemetry->workers) worker_free(entry->value);
     map_free(&telemetry->workers);
+    rate_history_free(&telemetry->rates);
     *telemetry = (struct telemetry){0};
 }

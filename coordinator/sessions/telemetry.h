@@ -6,11 +6,13 @@
 #include "common/json/value.h"
 #include "common/wire/heartbeat.h"
 #include "coordinator/control/state.h"
+#include "coordinator/sessions/rate_history.h"
 
 struct telemetry_row {
     char *json; /* The pipeline's JSON object, as returned by GET /api/v1/cluster/metrics. */
     /* Telemetry revision of the row's last change. Changes to seconds_since_last_message do not count. */
     uint64_t revision;
+    struct rate_reading reading;
     bool is_present; /* Temporary mark used by telemetry_prune. */
 };
 
@@ -31,6 +33,7 @@ struct telemetry { /* A zeroed struct is empty. */
     uint64_t sampled_total;
     uint64_t sampled_at_ms;
     double events_per_second;
+    struct rate_history rates;
 };
 
 void telemetry_heartbeat(struct telemetry *telemetry, const char *worker_id, uint32_t node,
@@ -47,7 +50,7 @@ void telemetry_put_sums(struct json_writer *w, const struct telemetry *telemetry
  * Calls `send` with borrowed messages of about LIMIT_TELEMETRY_BYTES. */
 void telemetry_export(const struct telemetry *telemetry, uint32_t node, void (*send)(void *arg, struct text message),
                       void *arg);
-void telemetry_import(struct telemetry *telemetry, const struct json *message);
+void telemetry_import(struct telemetry *telemetry, const struct json *message, uint64_t now_ms);
 /* Returns the counters from the instance's current worker, or NULL if that worker has not reported any yet. */
 const struct telemetry_row *telemetry_row(const struct telemetry *telemetry, const struct instance *instance);
 /* Returns NULL for an unknown worker. */
@@ -56,5 +59,8 @@ const struct telemetry_worker *telemetry_worker(const struct telemetry *telemetr
 void telemetry_prune(struct telemetry *telemetry, const struct control *control);
 /* Updates events_per_second from the total of all workers. Call it about once per second. */
 void telemetry_sample(struct telemetry *telemetry, uint64_t now_ms);
+/* Updates the rate history from each instance's current worker, ignoring the counters of standbys. Call it about once
+ * per second. */
+void telemetry_record_rates(struct telemetry *telemetry, const struct control *control, uint64_t now_ms);
 uint64_t telemetry_total_events(const struct telemetry *telemetry);
 void telemetry_free(struct telemetry *telemetry);

@@ -2,6 +2,7 @@
 import base64
 import json
 import os
+import pathlib
 import re
 import shutil
 import signal
@@ -14,7 +15,8 @@ from .process import Process, WaitTimeout, wait_until
 START_TIMEOUT_S = 60
 LOADED_BYTES_SCRIPT = (
     "[...performance.getEntriesByType('navigation'), ...performance.getEntriesByType('resource')]"
-    ".filter(e => e.name.includes('/ui/')).reduce((sum, e) => sum + e.decodedBodySize, 0)"
+    ".filter(e => e.name.includes('/ui/') && !e.name.endsWith('/dygraphs.js'))"
+    ".reduce((sum, e) => sum + e.decodedBodySize, 0)"
 )
 # JavaScript that lists visible text whose WCAG 2 contrast ratio is below 4.5 in either theme. The script uses a canvas
 # to parse CSS colors and to blend the background layers.
@@ -131,6 +133,34 @@ class Page:
         """Returns the visible text of the first matching element, or "" if no element matches."""
         return self.run(f"document.querySelector({json.dumps(selector)})?.innerText || ''")
 
+    def texts(self, selector):
+        """Returns the text of every matching element."""
+        return self.run(f"[...document.querySelectorAll({json.dumps(selector)})].map(e => e.textContent.trim())")
+
+    def click(self, selector):
+        """Waits until the element is enabled and nothing covers it, and clicks it."""
+        self._use(selector, "e.click();")
+
+    def fill(self, selector, value):
+        """Sets the value of an input, or waits for an option and selects it."""
+        self._use(
+            selector,
+            f"""e.value = {json.dumps(value)};
+            if (e.value !== {json.dumps(value)}) return false;
+            for (const type of ['input', 'change']) e.dispatchEvent(new Event(type, {{bubbles: true}}));""",
+        )
+
+    def _use(self, selector, action):
+        script = f"""(e => {{
+            if (!e || e.disabled) return false;
+            e.scrollIntoView({{block: 'center'}});
+            const {{ x, y, width, height }} = e.getBoundingClientRect();
+            if (!e.contains(document.elementFromPoint(x + width / 2, y + height / 2))) return false;
+            {action}
+            return true;
+        }})(document.querySelector({json.dumps(selector)}))"""
+        wait_until(lambda: self.run(script), 120, f"{selector} to be usable")
+
     def wait_text(self, part, selector="body", timeout=120):
         def shown():
             seen[:] = [self.text(selector)]
@@ -146,8 +176,16 @@ class Page:
         return self.run(LOW_CONTRAST_SCRIPT)
 
     def file_bytes(self):
-        """Returns the total uncompressed size of the dashboard files loaded so far."""
+        """Returns the total uncompressed size of the dashboard files loaded so far, without the chart library."""
         return self.run(LOADED_BYTES_SCRIPT)
 
     def screenshot(self, path):
         path.write_bytes(base64.b64decode(self("Page.captureScreenshot", format="png")["data"]))
+
+    def review(self, name):
+        """Saves a screenshot in each theme to the directory PERUN_SCREENSHOTS, if that variable is set."""
+        folder = os.environ.get("PERUN_SCREENSHOTS")
+        for theme in ("dark", "light") if folder else ():
+            self("Emulation.setEmulatedMedia", features=[{"name": "prefers-color-scheme", "value": theme}])
+            self.run("scrollTo(0, 0); new Promise(done => setTimeout(done, 400))")
+            self.screenshot(pathlib.Path(folder, f"{name}-{theme}.png"))

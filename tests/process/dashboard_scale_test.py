@@ -16,7 +16,8 @@ SOURCE = '# Warn above 80 bar.\nstream High = Press.from(plant, topic: "press/+"
 SCREENS = {
     "": "Duplicates",
     "pipelines": "hall-0/press-3",
-    "p/hall-0/press-3": "pressure > 80",
+    "graph": "Showing 40 of",
+    "p/hall-0/press-3/inputs": "pressure > 80",
     "g/hall-0": "Pipeline press-0: added",
     "deploy/hall-0/press-3": "no problems",
     "connectors": "plant",
@@ -116,7 +117,7 @@ def test_keyboard_navigation(page):
     ]
     press(page, "Tab")
     assert focus("textContent") == "edge-1"  # All tiles of a worker share one tab stop.
-    for digit, screen in enumerate(("pipelines", "deploy", "connectors", "events", "cluster"), 2):
+    for digit, screen in enumerate(("pipelines", "graph", "topics", "deploy", "connectors", "events", "cluster"), 2):
         press(page, str(digit))
         wait_until(lambda s=screen: page.run("document.querySelector('main').className") == f"screen-{s}", 60, screen)
     press(page, "/", *"press-77", "ArrowDown", "Enter")

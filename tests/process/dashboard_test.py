@@ -35,7 +35,7 @@ def test_overview_shows_a_worker_failover(cluster, page):
     source.start(200)
     try:
         page.open(f"{cluster.coordinators[0].url}/ui")
-        page.wait_text("All 4 pipelines running", "h1")
+        page.wait_text("All 4 pipelines healthy", "h1")
         assert page.run("location.pathname") == "/ui/"
         assert page.run("document.querySelectorAll('.tile').length") == 4
         victim = next(w for w in cluster.workers if w.id == cluster.placements()["filters/p0"][0])
@@ -45,9 +45,7 @@ def test_overview_shows_a_worker_failover(cluster, page):
         wait_until(
             lambda: not any(is_gone for _, is_gone in page.run(TILES)), 30, "all tiles to move to surviving workers"
         )
-        wait_until(
-            lambda: page.text(".figures div:nth-child(3)").split()[:2] == ["Lost", "0"], 60, "the counters to load"
-        )
+        page.wait_text("All 4 pipelines healthy", "h1")
         page.wait_text("after its last message", "#side")
         cluster.wait_leader().kill()  # If the leader served the page, the page must switch to another coordinator.
         page.wait_text("1 coordinator unreachable", "h1")
@@ -89,7 +87,7 @@ def test_page_opened_after_a_large_failover_shows_all_of_it(page):
 def test_page_reports_missing_failover_capacity_and_a_lost_majority(cluster, page):
     deploy_filters(cluster, 1)
     page.open(f"{cluster.coordinators[0].url}/ui")
-    page.wait_text("1 pipeline running", "h1")
+    page.wait_text("1 pipeline healthy", "h1")
     holder = cluster.placements()["filters/p0"][0]
     for worker in sorted(cluster.workers, key=lambda w: w.id == holder):  # Kill the pipeline's worker last.
         worker.kill()
@@ -103,15 +101,26 @@ def test_page_reports_missing_failover_capacity_and_a_lost_majority(cluster, pag
     page.wait_text("pipeline status is unknown", "h1")
 
 
-def test_lost_broker_session_is_shown_as_possible_input_loss(single, page):
+def test_lost_broker_session_is_shown_everywhere_until_it_is_acknowledged(single, page):
     deploy_filters(single, 2)
     page.open(f"{single.coordinators[0].url}/ui")
-    page.wait_text("No input lost", ".verdict")
+    page.wait_text("healthy", "h1")
     single.broker.restart_empty()
-    page.wait_text("Inputs may be lost", "h1")
-    page.wait_text("of 2 pipelines", ".verdict")
-    assert "No input lost" not in page.text(".verdict")
+    for name in "filters/p0", "filters/p1":
+        page.wait_text(name, "[data-key=session_lost]")
+    page.wait_text("2 of 2 pipelines degraded", "h1")
     page.wait_text("may have lost inputs", "#now")
+    page.review("conditions")
+    (condition, _) = (c for c in single.api().get("conditions").json["conditions"] if c["type"] == "session_lost")
+    for screen in "pipelines", "graph", "g/filters", "p/filters/p0":
+        page.run(f"location.hash = '#/{screen}'")
+        assert "degraded" in page.wait_text(condition["problem"][1:], f"main.screen-{screen.split('/')[0]}")
+    page.click("[data-acknowledge=session_lost]")
+    page.wait_text("healthy", ".state")
+    page.click(".brand")
+    page.wait_text("1 of 2 pipelines degraded", "h1")
+    page.click("[data-acknowledge=session_lost]")
+    page.wait_text("All 2 pipelines healthy", "h1")
 
 
 def test_repeated_inputs_are_counted_as_duplicates(single, page):
@@ -186,9 +195,9 @@ def test_state_resets_and_dropped_outputs_are_shown_as_losses(page):
             == "running"
         )
         page.open(f"{cluster.coordinators[0].url}/ui")
-        page.wait_text("No input lost", ".verdict")
+        page.wait_text("healthy", "h1")
         source = Source(cluster.broker.port, ["in/n"]).publish(3)
-        page.wait_text("3 events lost", "h1")
+        page.wait_text("3 outputs", "[data-key=outputs_lost]")
         source.close()
         Source(cluster.broker.port, ["in/w"]).publish(3).close()
         survivor = next(w for w in cluster.workers if w.id != cluster.placements()["g/w"][0])
@@ -200,17 +209,17 @@ def test_state_resets_and_dropped_outputs_are_shown_as_losses(page):
         for worker in cluster.workers:  # Kill both workers, or the standby would take over with the state intact.
             worker.kill()
         survivor.start()
-        page.wait_text("State reset in 1 pipeline", ".verdict")
-        page.wait_text("3 events lost", "h1")  # The count must survive the loss of the worker that reported it.
-        assert "No input lost" not in page.text(".verdict")
-        assert page.wait_text("g/w lost its state", "main").count("may have the state did not return") == 1
+        page.wait_text("g/w", "[data-key=state_lost]")
+        page.wait_text("3 outputs", "[data-key=outputs_lost]")  # The count must survive the loss of its worker.
+        assert "healthy" not in page.text("h1")
+        assert page.wait_text("g/w lost its state", "#now").count("may have the state did not return") == 1
 
 
 @pytest.mark.parametrize(
     "screen, expected_text",
     [
         ("pipelines", "filters/p3"),
-        ("p/filters/p0", "where(temperature > 50.0)"),
+        ("p/filters/p0/inputs", "where(temperature > 50.0)"),
         ("deploy/filters/p0", "no changes"),
         ("connectors", "mq"),
         ("events", "Group filters was created"),
@@ -354,7 +363,7 @@ def test_captured_inputs_are_tested_unchanged(single, page):
 
 def test_trace_shows_inputs_and_the_condition_that_filtered_them(single, page):
     deploy_filters(single, 1)
-    page.open(f"{single.coordinators[0].url}/ui/#/p/filters/p0")
+    page.open(f"{single.coordinators[0].url}/ui/#/p/filters/p0/inputs")
     page.wait_text("Waiting for the first input", "#trace")
     source = Source(single.broker.port, [])
     for payload in [
@@ -390,7 +399,7 @@ def test_trace_shows_inputs_and_the_condition_that_filtered_them(single, page):
 def test_operator_counters_update_without_polling(single, page):
     deploy_filters(single, 2)
     page.open(f"{single.coordinators[0].url}/ui/")
-    page.wait_text("No input lost", "main")
+    page.wait_text("healthy", "h1")
     source, sent = Source(single.broker.port, []), [0, 0]
 
     def is_quiet(n):
@@ -404,7 +413,7 @@ def test_operator_counters_update_without_polling(single, page):
         return len(page.requests) == before
 
     for n in 0, 1:  # The event stream must follow the user from one pipeline's screen to the next.
-        page.run(f"location.hash = '#/p/filters/p{n}'")
+        page.run(f"location.hash = '#/p/filters/p{n}/inputs'")
         page.wait_text(f"p{n}", "h1")
         page.wait_text("0 in, 0 out", "#program")
         wait_until(lambda n=n: is_quiet(n), 60, "two changes without a request")
@@ -416,13 +425,13 @@ def test_operator_counters_update_without_polling(single, page):
 def test_trace_follows_a_failover_and_pauses_on_hover(page):
     with Cluster(coordinators=1, workers=2) as cluster:
         deploy_filters(cluster, 1)
-        page.open(f"{cluster.coordinators[0].url}/ui/#/p/filters/p0")
+        page.open(f"{cluster.coordinators[0].url}/ui/#/p/filters/p0/inputs")
         page.wait_text("Waiting for the first input", "#trace")
         victim, survivor = sorted(cluster.workers, key=lambda w: w.id != cluster.placements()["filters/p0"][0])
         victim.kill()
         page.wait_text(f"{victim.id} was lost. Resumed on {survivor.id}", "#trace")
         # Wait for the final layout. The header is taller until the pipeline is running.
-        page.wait_text(f"running on {survivor.id}", "#head")
+        page.wait_text(f"healthy on {survivor.id}", "#head")
         box = page.run("document.querySelector('#trace').getBoundingClientRect().toJSON()")
         page(
             "Input.dispatchMouseEvent", type="mouseMoved", x=box["x"] + box["width"] / 2, y=box["y"] + box["height"] / 2
@@ -486,6 +495,7 @@ def test_replicas_share_one_row_and_the_screen_follows_an_update(deployed, page)
     assert page.run("[...document.querySelectorAll('#rows a')].map(a => a.textContent)") == ["shared/many"]
     page.run("document.querySelector('#rows a').click()")
     page.wait_text("many#2 on w1", "#replicas")
+    page.click(".tabs [href$=inputs]")
     page.wait_text("51.0", "#program")
     put("52.0")
     page.wait_text("52.0", "#program")
@@ -554,9 +564,9 @@ def test_stale_response_does_not_replace_a_newer_list(single, page, part, shown)
 
     add("mq")
     page.open(f"{single.coordinators[0].url}/ui")
-    page.wait_text("1 pipeline running", "h1")
+    page.wait_text("1 pipeline healthy", "h1")
     page.run("import('./store.js').then(store => { window.known = store.state; window.realFetch = fetch; })")
-    wait_until(lambda: page.run("Boolean(known.health)"), 60, "the event stream to open")
+    wait_until(lambda: page.run("Boolean(known.connections)"), 60, "the event stream to open")
     page.run(f"{HOLD}; hold('{part}')")
     add("second")
     wait_until(lambda: page.run("held.length"), 60, "the response with two entries")
@@ -573,6 +583,10 @@ LATE = [
     ("deploy/filters/p0", "/explain", None),
     ("p/filters/p0", "/operators", None),
     ("g/filters", "/history", None),
+    ("p/filters/p0/state", "/state", None),
+    ("graph", "/graph", None),
+    ("topics", "/connector-types", None),
+    ("c/mq", "/connector-types", None),
     ("pipelines/worker:w1", "drain", "[data-act]"),
 ]
 
@@ -630,7 +644,7 @@ def test_event_data_and_names_are_html_escaped(deployed, page):
     assert api.put(
         "pipeline-groups/odd", {"name": "odd", "pipelines": [{"name": "any", "source": program}]}
     ).require_success()
-    page.run("location.hash = '#/p/odd/any'")
+    page.run("location.hash = '#/p/odd/any/inputs'")
     page.wait_text("Waiting for the first input", "#trace")
     source, markup = Source(deployed.broker.port, []), "<script>alert(1)</script>"
     source.client.publish(
@@ -645,7 +659,7 @@ def test_event_data_and_names_are_html_escaped(deployed, page):
 @pytest.mark.parametrize("file", ["deploy.js", "vpl.js"])  # The screen's module, and a module that it imports.
 def test_screen_that_fails_to_load_shows_an_error_and_retries(deployed, page, file):
     page.open(f"{deployed.coordinators[0].url}/ui/")
-    page.wait_text("No input lost", "main")
+    page.wait_text("Throughput", "main")
     page("Network.setBlockedURLs", urls=[f"*/{file}"])
     page.run("location.hash = '#/deploy'")
     page.wait_text("This screen cannot be loaded", "main h1")
@@ -656,13 +670,13 @@ def test_screen_that_fails_to_load_shows_an_error_and_retries(deployed, page, fi
 def test_page_does_not_reload_while_the_server_is_unavailable(deployed, page):
     url = f"{deployed.coordinators[0].url}/ui/"
     page.open(url)
-    page.wait_text("No input lost", "main")
+    page.wait_text("Throughput", "main")
     page("Network.setBlockedURLs", urls=[url + "*"])
     page.run("window.isFirst = true; location.hash = '#/deploy'")
     wait_until(lambda: page.run("1") and page.requests.count(url) >= 3, 120, "two more requests for the page")
     assert page.run("window.isFirst") is True
     page.run("location.hash = '#/'")
-    page.wait_text("No input lost", "main")
+    page.wait_text("Throughput", "main")
 
 
 @pytest.mark.parametrize("screen", ["p", "g", "deploy", "pipelines"])
@@ -705,7 +719,7 @@ def test_viewer_sees_outcomes_without_payloads_and_a_revoked_key_is_reported(pag
     path.write_text(json.dumps({"keys": keys}))
     with Cluster(coordinators=1, workers=1, key="boss", coordinator_flags=["--api-keys", str(path)]) as guarded:
         deploy_filters(guarded, 1)
-        page.open(f"{guarded.coordinators[0].url}/ui/#/p/filters/p0")
+        page.open(f"{guarded.coordinators[0].url}/ui/#/p/filters/p0/inputs")
         for key in "wrong", "look":
             page.wait_text("This cluster requires an API key")
             page.run(
@@ -715,6 +729,11 @@ def test_viewer_sees_outcomes_without_payloads_and_a_revoked_key_is_reported(pag
         Source(guarded.broker.port, ["in/0"]).publish(1).close()
         page.wait_text("in/0", "#trace")
         assert "SensorReading" not in page.text("#trace")
+        for tab, selector in ("results", "#results"), ("state", "#state"):
+            page.click(f".tabs [href$={tab}]")
+            page.wait_text("operator", selector)
+        page.click("[data-operation=pause]")
+        page.wait_text("Could not pause filters", "#toast")
         page.run("location.hash = '#/deploy/filters/p0'")
         page.wait_text("stays on w1", "#placement")
         page.run("document.querySelector('#take').click()")
@@ -753,6 +772,10 @@ PLANT = {
             "alerts/ovens",
         ),
         "cold": rule("Ovens that cool down.", "Oven", "ovens/+/state", "celsius < 60", "alerts/ovens"),
+        "average": """stream Average = Oven.from(plant, topic: "ovens/+/state").partition_by(topic(1)).window(1s)
+            .aggregate(oven: topic(1), celsius: round(avg(celsius), 1)).to(plant, topic: "average/${oven}")""",
+        "hourly": """stream Hourly = Average.from(plant, topic: "average/+").partition_by(oven).window(1h)
+            .aggregate(oven, low: min(celsius), high: max(celsius), readings: count()).to(plant, topic: "hourly")""",
     },
     "press": {
         "pressure": rule(
@@ -780,7 +803,7 @@ def publish_readings(client, stop_event):
         for topic, event in (
             (
                 f"ovens/{n}/state",
-                {"event_type": "Oven", "celsius": round(rng.gauss(73, 6), 1), "door": rng.random() < 0.1},
+                {"event_type": "Oven", "celsius": round(rng.gauss(55 + 4 * n, 1), 1), "door": rng.random() < 0.1},
             ),
             (
                 f"press/{n}/state",
@@ -846,10 +869,15 @@ PICTURES = os.environ.get("PERUN_PICTURES")
 # Each entry has a screen's route, text that appears once the screen has loaded, and an optional screenshot name and
 # size.
 SCREENS = [
-    ("", "failed over in", ("overview", 1400, 760)),
-    ("pipelines", "running\n6", None),
-    ("p/ovens/hot", "celsius was", ("inputs", 1400, 640)),
-    ("p/audit/doors", "Connector gatehouse", None),
+    ("", "failed over in", ("overview", 1400, 900)),
+    ("pipelines", "healthy\n8", None),
+    ("p/ovens/hot/inputs", "celsius was", ("inputs", 1400, 700)),
+    ("p/audit/doors/inputs", "Connector gatehouse", None),
+    ("p/ovens/average", "Plot", ("results", 1400, 900)),
+    ("p/ovens/hourly/state", "window, line", None),
+    ("graph", "alerts/packing", ("graph", 1400, 800)),
+    ("topics/plant/ovens%2F%23", "Create a rule", ("topics", 1400, 640)),
+    ("c/plant", "Test connection", None),
     ("g/ovens", "Pipeline hot: added", None),
     ("deploy/ovens/hot", "a different outcome", ("change", 1200, 640)),
     ("deploy", "no problems", None),
@@ -861,7 +889,9 @@ SCREENS = [
 
 def test_every_screen_is_accessible_during_an_incident(plant, page):
     page.open(f"{plant.coordinators[0].url}/ui/")
-    page.wait_text("6 of 7 pipelines running", "h1")
+    page.wait_text("1 of 9 pipelines failing", "h1")
+    if PICTURES:
+        page.run("new Promise(done => setTimeout(done, 50000))")  # Let the rate history fill up.
     plant.worker(plant.placements()["ovens/hot"][0]).kill()
     for screen, expected_text, picture in SCREENS:
         page.run(f"location.hash = '#/{screen}'")
@@ -896,13 +926,13 @@ def test_every_screen_is_accessible_during_an_incident(plant, page):
         ], screen
         if screen in ("", "pipelines"):
             assert any(role == "link" and name.startswith("ovens/cold") for role, name, _ in parts), screen
-        if screen == "p/audit/doors":
+        if screen == "p/audit/doors/inputs":
             page.wait_text("Group audit was created", "#past")
-        if screen == "p/ovens/hot":
+        if screen == "p/ovens/hot/inputs":
             # The third line contains the condition.
             page.wait_text(" out", "#program .code > :nth-child(3) span.count")
         if screen == "pipelines":
-            expected = {("button", "all 7", "true"), ("button", "running 6", "false"), ("columnheader", "Worker", None)}
+            expected = {("button", "all 9", "true"), ("button", "healthy 8", "false"), ("columnheader", "Worker", None)}
             wait_until(
                 lambda w=expected: w <= set(accessibility_tree(page, "pipelines")),
                 60,
@@ -925,6 +955,8 @@ def test_every_screen_is_accessible_during_an_incident(plant, page):
             )
             page.run("new Promise(done => setTimeout(done, 9000))")  # Let the charts and the input list fill up.
             page.screenshot(ROOT / f"docs/pictures/{picture[0]}.png")
+            page("Emulation.clearDeviceMetricsOverride")
+        page.review(re.sub(r"%\w\w", "", screen).replace("/", "-") or "overview")
     page.run("document.querySelector('#find').click()")
     page.wait_text("select", "#palette")
     assert "combobox" in {role for role, _, _ in accessibility_tree(page, "find")}

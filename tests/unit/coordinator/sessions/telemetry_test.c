@@ -103,7 +103,7 @@ static void on_message(void *arg, struct text message)
     receiver->messages++;
     if (message.length > receiver->bytes_max) receiver->bytes_max = message.length;
     CHECK_INT(json_parse(&root, message, NULL), 0);
-    telemetry_import(&receiver->telemetry, root);
+    telemetry_import(&receiver->telemetry, root, 0);
     json_free(root);
 }
 

@@ -1,0 +1,260 @@
+"""Builds and operates rules with the dashboard alone, in headless Chromium against a real cluster and broker."""
+import contextlib
+import json
+import re
+
+import pytest
+
+from tests.harness.browser import Page
+from tests.harness.cluster import Cluster
+from tests.harness.load import Source
+from tests.harness.process import ROOT, wait_until
+
+MARKUP = "\"'><img src=x onerror=alert(1)>"
+# JavaScript that counts the series whose legend color appears on the canvas of the results chart.
+DRAWN_SERIES = """(() => {
+  const colors = new Set();
+  for (const canvas of document.querySelectorAll('#plot canvas')) {
+    const { data } = canvas.getContext('2d').getImageData(0, 0, canvas.width, canvas.height);
+    for (let i = 0; i < data.length; i += 4) if (data[i + 3] === 255) colors.add(`rgb(${data.slice(i, i + 3).join(', ')})`);
+  }
+  return [...document.querySelectorAll('#plot .series i')].filter(e => colors.has(getComputedStyle(e).backgroundColor)).length;
+})()"""
+
+
+@pytest.fixture(scope="module")
+def site():
+    with Cluster(coordinators=1, workers=2) as cluster:
+        yield cluster
+
+
+@pytest.fixture(scope="module")
+def browser(tmp_path_factory):
+    with Page(tmp_path_factory.mktemp("page")) as opened:
+        yield opened
+
+
+@pytest.fixture
+def page(site, browser):
+    """The dashboard of a cluster without groups or connectors."""
+    browser.problems.clear()
+    browser.open(site.coordinators[0].url)
+    browser.wait_text("Ready for the first pipeline", "h1")
+    yield browser
+    browser.run("sessionStorage.clear()")  # Discard drafts.
+    for group in site.api().get("topology").json["groups"]:
+        site.api().delete(f"pipeline-groups/{group['group_name']}")
+    for connector in site.api().get("connectors").json["connectors"]:
+        site.api().delete(f"connectors/{connector['name']}")
+    assert [url for url in browser.requests if not url.startswith(site.coordinators[0].url + "/")] == []
+    assert [url for url in browser.requests if url.endswith("/x")] == []  # The image in MARKUP.
+    # The browser logs every 4xx response as a network error.
+    assert [p for p in browser.problems if p.get("entry", {}).get("source") != "network"] == []
+
+
+@pytest.fixture
+def publish(site):
+    with contextlib.closing(Source(site.broker.port, [])) as source:
+
+        def send(topic, payload, retain=False):
+            data = payload if isinstance(payload, bytes) else json.dumps(payload)
+            source.client.publish(topic, data, qos=1, retain=retain).wait_for_publish(10)
+
+        yield send
+
+
+def deploy(site, **sources):
+    site.add_mqtt_connector()
+    pipelines = [{"name": name, "source": source} for name, source in sources.items()]
+    assert site.api().put("pipeline-groups/g?wait=9", {"pipelines": pipelines}).json["status"] == "running"
+
+
+def test_first_rule_from_an_empty_cluster_to_its_deletion(site, page, publish):
+    readings = {"kilns/a": 72, "kilns/b": 81.5, "kilns/c": 90}
+    for topic, celsius in readings.items():
+        publish(topic, {"kiln": topic[-1], "celsius": celsius}, retain=True)
+    page.review("welcome")
+    page.click(".begin .main")
+    page.fill("#name", "hall")
+    page.fill("[data-param=host]", "127.0.0.1")
+    for port, outcome in (99999, "a port from 1 to 65535"), (9, "refused"), (site.broker.port, "Connected to"):
+        page.fill("[data-param=port]", str(port))
+        page.click("#test")
+        page.wait_text(outcome, "#outcome")
+    assert site.api().get("connectors").json["connectors"] == []
+    page.review("new-connector")
+    page.click("#save")
+
+    page.click("[data-topic='kilns/b']")
+    page.wait_text("celsius\tnumber\t81.5", "#topic")
+    assert page.text("#create") == "Create a rule for kilns/+"
+    page.click("#create")
+    page.wait_text("3 events, 3 outputs", "#test")
+    page.fill("#example", "first-rule")
+    page.wait_text("filtered: celsius > 80 is false (celsius = 72)", "#test")
+    assert "3 events, 2 outputs" in page.text("#test")
+    page.review("first-rule")
+    publish("kilns/a", {"kiln": "a", "celsius": 95}, retain=True)
+    page.click("#take")
+    page.wait_text("3 events, 3 outputs", "#test")
+    for topic in readings:
+        publish(topic, b"", retain=True)
+    page.click("#deploy")
+    page.click("#go a")
+    guide = (ROOT / "examples/first-rule/rule.vpl").read_text()
+    deployed = site.api().get("pipeline-groups/first-rule").json["sources"]
+    assert deployed == {"rule": guide.replace("plant", "hall").replace("ovens/", "kilns/")}
+
+    page.wait_text("Waiting for the next output", "#results")
+    for kiln, celsius in ("a", 85.5), ("a", 20), ("b", 99.25), ("a", 86.5):
+        publish(f"kilns/{kiln}", {"kiln": kiln, "celsius": celsius})
+    page.wait_text("3 outputs", "#seen")
+    page.fill("[name=split]", "kiln")
+    assert page.text("#plot .series").split() == ["a", "86.5", "b", "99.25"]
+    wait_until(lambda: page.run(DRAWN_SERIES) == 2, 60, "both series to be drawn")
+
+    page.click("[data-operation=pause]")
+    page.wait_text("paused", ".state")
+    page.wait_text("queue", "#toast")
+    page.review("paused")
+    publish("kilns/b", {"kiln": "b", "celsius": 123.5})
+    assert site.api().get("pipeline-groups/first-rule").json["status"] == "paused"
+    page.click("[data-operation=resume]")
+    page.wait_text("123.5", "#outputs")
+    assert [json.loads(text)["celsius"] for text in page.texts("#outputs code")] == [123.5, 86.5, 99.25, 85.5]
+
+    page.click("[data-operation=delete]")
+    page.review("delete")
+    page.click("#stay")
+    assert site.api().get("pipeline-groups/first-rule").status == 200
+    page.click("[data-operation=delete]")
+    page.click("#sure")
+    page.wait_text("No pipelines yet", "main")
+    assert site.api().get("pipeline-groups/first-rule").status == 404
+
+
+def test_device_data_is_never_interpreted_as_markup(site, page, publish):
+    deploy(
+        site,
+        p="""stream Raw = R.from(mq, topic: "in/#").partition_by(id).to(mq, topic: "out/${id}")
+        stream Last = Raw.partition_by(id).window(1000).aggregate(latest: last(id))""",
+    )
+    page.run("location.hash = '#/p/g/p'")
+    page.wait_text("Waiting for the next output", "#results")
+    publish(f"in/{MARKUP}", {"id": MARKUP, MARKUP: 1.5, "__proto__": {"toString": 1}}, retain=True)
+    publish("binary", b"\xff\x00<", retain=True)
+    for selector in "#plot .series", "#choices", "#outputs":
+        page.wait_text("<img src=x", selector)
+    wait_until(
+        lambda: publish(f"in/{MARKUP}", MARKUP.encode()) or MARKUP in page.text("#errors"), 60, "an error", every=0.2
+    )
+    page.wait_text("rejected inputs", ".conditions")
+    page.review("errors")
+    for screen, selector in ("p/g/p", "#errors"), ("p/g/p/state", "#state"), ("topics", "#topics"):
+        page.run(f"location.hash = '#/{screen}'")
+        page.wait_text(MARKUP, selector)
+        assert page.texts("img") == []
+    page.wait_text("3 bytes: ff 00 3c", "#topic")
+    page.click("[data-topic^=in]")
+    page.click("#create")
+    page.wait_text("1 event, 1 output", "#test")
+    assert page.texts("img") == []
+
+
+def test_state_is_paged_filtered_and_reset(site, page, publish):
+    deploy(site, p='stream S = R.from(mq, topic: "m").partition_by(id).window(1000).aggregate(total: sum(n))')
+    for n in range(60):
+        publish("m", {"id": f"k{n}", "n": 7000 + n})
+    wait_until(lambda: site.api().get("pipelines/g/p/state").json["operators"][0]["keys"] == 60, 60, "all keys")
+    page.run("location.hash = '#/p/g/p/state'")
+    page.wait_text("60 keys", "#state")
+    keys = page.texts("#state tbody th")
+    page.click("#next")
+    page.wait_text("Page 2", ".pager")
+    assert sorted(keys + page.texts("#state tbody th")) == sorted(f"k{n}" for n in range(60))
+    page.fill("#key", "k42")
+    wait_until(lambda: page.texts("#state tbody th") == ["k42"], 60, "one key")
+    assert "7042" in page.text("#state tbody")
+    page.click("#reset")
+    page.click("#sure")
+    page.wait_text("No matching state", "#state")
+
+
+def test_graph_chains_pipelines_and_rates_are_shown_from_before_the_page_opened(site, page, publish):
+    hook = {"name": "hook", "connector_type": "http", "params": {"url": "http://127.0.0.1:9"}}
+    assert site.api().post("connectors", hook).status == 201
+    site.add_mqtt_connector()
+    pipelines = [
+        {
+            "name": "first",
+            "source": 'stream A = R.from(mq, topic: "raw/+").limit(9).where(id > 1).to(mq, topic: "hot/${id}")',
+        },
+        {"name": "second", "source": 'stream B = R.from(mq, topic: "hot/+").to(hook)'},
+    ]
+    site.api().put("pipeline-groups/g?wait=0", {"pipelines": pipelines}).require_success()
+    page.run("location.hash = '#/graph'")
+    page.wait_text("g/second", "#graph")
+    boxes = page.run("[...document.querySelectorAll('.node')].map(n => [n.offsetLeft, n.firstChild.innerText.trim()])")
+    assert [name for _, name in sorted(boxes)] == ["raw/+", "g/first", "hot/+", "g/second", "hook"]
+    assert len(page.texts("#graph path")) == 4
+
+    # The standby also reports counters, which must not disturb the history.
+    wait_until(lambda: site.api().get("pipelines/g/first").json["standby"], 60, "a standby")
+
+    def has_history():
+        publish("raw/1", {"id": 1})
+        return any(site.api().get("pipelines/g/first/rates").json["in"])
+
+    wait_until(has_history, 60, "a step with inputs", every=0.2)
+    assert not any(site.api().get("pipelines/g/second/rates").json["in"])
+    page("Network.setBlockedURLs", urls=["*/events/stream*"])  # Without live counters, only the history has rates.
+    try:
+        page.open(f"{site.coordinators[0].url}/ui/?reload#/p/g/first")
+        page.wait_text("Out\n0\nErrors\n0", "#rates .series")
+        assert float(page.text("#rates .series b")) in site.api().get("pipelines/g/first/rates").json["in"]
+    finally:
+        page("Network.setBlockedURLs", urls=[])
+
+
+def test_guide_rules_come_from_the_examples_and_run_on_their_events(site, page):
+    site.add_mqtt_connector("plant")
+    page.run("location.hash = '#/deploy'")
+    page.wait_text("no problems", "#check")
+    offered = page.run("import('./examples.js').then(examples => examples.loadExamples())")
+    assert {e["name"]: e["source"] for e in offered} == {
+        path.parent.name: path.read_text() for path in ROOT.glob("examples/*/rule.vpl")
+    }
+    page.fill("#example", "offline-device")
+    page.wait_text("4 events, 2 outputs", "#test")
+    assert [json.loads(text)["device"] for text in page.texts(".timer code")] == ["gate", "door"]
+    page.fill("#example", "home-assistant")
+    page.wait_text("filtered: not is_retained() is false", "#test")
+    page.fill("#example", "csv-limits")
+    page.wait_text("3 events, 1 output", "#test")
+    page.click("#deploy")
+    page.wait_text("Deployed in", "#go")
+    page.fill("#example", "csv-limits")  # A second rule must not replace the first.
+    page.wait_text("This creates a new group", "#go")
+
+
+def test_connector_form_follows_the_catalog_and_keeps_secrets(site, page):
+    catalog = re.findall(r'^X\("(\w+)", "(\w+)"', (ROOT / "common/catalog/connector_params.def").read_text(), re.M)
+    page.run("location.hash = '#/c'")
+    for kind in {kind for kind, _ in catalog} - {"file"}:
+        page.fill("#type", kind)
+        shown = page.run("[...document.querySelectorAll('[data-param]')].map(e => e.dataset.param)")
+        assert sorted(shown) == sorted(name for owner, name in catalog if owner == kind)
+    params = {"host": "127.0.0.1", "port": str(site.broker.port), "username": "ann", "password": "s3cret"}
+    connector = {"name": "mq", "connector_type": "mqtt", "params": params}
+    assert site.api().post("connectors", connector).status == 201
+    page.run("location.hash = '#/c/mq'")
+    page.wait_text("Delete", ".settings")
+    page.fill("#description", "Hall 2")
+    page.click("#test")
+    page.wait_text("Connected to", "#outcome")
+    page.click("#save")
+    page.wait_text("Hall 2", ".conns")
+    assert site.api().post("connectors", {**connector, "description": "Hall 2"}).status == 200  # Identical settings.
+    for selector in ".conns .button", "#delete", "#sure":
+        page.click(selector)
+    page.wait_text("No connectors yet", "main")

@@ -1,0 +1,78 @@
+// Confirmation dialogs, result messages, and the operations on a group that several screens offer.
+import { html, icon, render, plural, segments, capitalized, $ } from './dom.js';
+import { send } from './api.js';
+import { refresh, state } from './store.js';
+
+// Shows a modal dialog. Resolves to true if the user chooses `action`. Leaving the screen cancels the dialog.
+export function confirm(question, body, action) {
+  const dialog = $('#confirm');
+  if (dialog.open) return Promise.resolve(false);
+  render(
+    dialog,
+    html`<h2 id="question">${question}</h2>${body}<p class="fields">
+    <button type="button" class="button danger" id="sure">${action}</button>
+    <button type="button" class="button" id="stay" autofocus>Cancel</button></p>`,
+  );
+  dialog.returnValue = '';
+  dialog.onclick = e => {
+    if (e.target.matches('button')) dialog.close(e.target.id);
+  };
+  dialog.showModal();
+  return new Promise(resolve => (dialog.onclose = () => resolve(dialog.returnValue === 'sure')));
+}
+
+// Shows a message until the user dismisses it, starts another operation or leaves the screen.
+export function notify(mark, text) {
+  render(
+    $('#toast'),
+    html`<p>${icon(mark)}<span>${text}</span><button type="button" class="chip">Dismiss</button></p>`,
+  );
+  $('#toast button').onclick = dismiss;
+}
+export const dismiss = () => $('#toast').replaceChildren();
+
+// Runs `work` and reports a failure. `description` completes the sentence "Could not ...".
+export async function attempt(description, work) {
+  dismiss();
+  try {
+    await work();
+  } catch (e) {
+    notify('fail', `Could not ${description}: ${e.message}${e.body?.used_by ? ` by ${e.body.used_by.join(', ')}` : ''}`);
+  }
+}
+
+const pipelinesOf = group => state.pipelines.filter(p => p.group === group);
+const countPipelines = group => new Set(pipelinesOf(group).map(p => p.base)).size;
+
+const OPERATIONS = {
+  async pause(path, group) {
+    const { status, notes = [] } = await send('POST', `${path}/pause`);
+    const outcome = status === 'paused' ? `Paused ${group}` : `Pausing ${group}. Its workers have not confirmed yet`;
+    notify('held', [outcome, ...notes].map(note => capitalized(note).replace(/\.?$/, '.')).join(' '));
+  },
+  resume: path => send('POST', `${path}/resume`),
+  async delete(path, group) {
+    const effect = html`<p class="why">This stops ${plural(countPipelines(group), 'pipeline')}, and discards the state
+      and version history. It cannot be undone.</p>`;
+    if (!(await confirm(`Delete ${group}?`, effect, 'Delete'))) return;
+    const screen = location.hash;
+    await send('DELETE', path);
+    if (location.hash === screen) location.hash = '#/pipelines';
+  },
+};
+
+export function groupButtons(group) {
+  const [first] = pipelinesOf(group),
+    suffix = countPipelines(group) > 1 ? ' group' : '';
+  const button = operation => html`<button type="button" class="button" data-operation="${operation}"
+    data-group="${group}">${capitalized(operation)}${suffix}</button>`;
+  return first ? [first.isPaused ? 'resume' : 'pause', 'delete'].map(button) : '';
+}
+
+// Handles a click on a button from groupButtons().
+export function operate({ dataset: { operation, group } }) {
+  attempt(`${operation} ${group}`, async () => {
+    await OPERATIONS[operation](`/pipeline-groups/${segments(group)}`, group);
+    await refresh();
+  });
+}

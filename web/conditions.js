@@ -1,0 +1,63 @@
+// Renders health conditions. The coordinator decides which conditions apply, and provides their texts.
+import { html, icon, ago, plural, capitalized, link, segments } from './dom.js';
+import { send } from './api.js';
+import { attempt } from './actions.js';
+import { refresh, state } from './store.js';
+
+const SEVERITIES = ['failing', 'degraded', 'info'],
+  NAMES_MAX = 3;
+
+// Texts mark commands with backticks.
+const withCode = text => text.split('`').map((part, i) => (i % 2 ? html`<code>${part}</code>` : part));
+
+function subjects(list) {
+  const name = c => html`<a href="${link('p', c.group, c.pipeline)}">${c.group}/${c.pipeline}</a>`,
+    more = list.length - NAMES_MAX;
+  return html`${list.slice(0, NAMES_MAX).map(name)}${
+    more > 0 ? html`<a href="${link('pipelines', list[0].type)}">and ${more} more</a>` : ''
+  }`;
+}
+
+// Renders conditions of one type as one row, with the cause and fix of the first.
+function row(list, { group, pipeline }) {
+  const [c] = list,
+    total = list.reduce((sum, each) => sum + each.count, 0),
+    [since] = list.map(each => each.since).sort();
+  const detail = (label, text) => (text ? html`<dt>${label}</dt><dd>${withCode(text)}</dd>` : '');
+  const cause = list.some(each => each.cause !== c.cause) && c.cause ? `${c.group}/${c.pipeline}: ${c.cause}` : c.cause;
+  return html`<li data-key="${c.type}" class="${c.severity}">${icon(c.severity, c.severity)}<div>
+    <p><b>${capitalized(c.problem)}</b>${pipeline ? '' : subjects(list)}
+      <span class="why">${total && c.unit ? `${plural(total, c.unit)}, ` : ''}began ${ago(since)} ago</span></p>
+    <dl>${detail('Cause', cause)}${detail('Impact', pipeline && c.impact)}${detail('Fix', c.fix)}</dl></div>${
+      c.acknowledgeable
+        ? html`<button type="button" class="button" data-acknowledge="${c.type}" data-group="${group}"
+          data-pipeline="${pipeline}">Acknowledge</button>`
+        : ''
+    }</li>`;
+}
+
+const inScope = ({ group, pipeline }) =>
+  state.conditions.filter(
+    c => (!group || c.group === group) && (pipeline ? c.pipeline === pipeline : c.severity !== 'info'),
+  );
+
+// Lists the conditions of the cluster, a group or a pipeline, worst first. Only a pipeline's list includes information.
+export function conditionList(scope = {}) {
+  const rank = ([c]) => SEVERITIES.indexOf(c.severity),
+    byType = [...Map.groupBy(inScope(scope), c => c.type).values()].sort((a, b) => rank(a) - rank(b));
+  return html`<ul class="conditions" data-key="conditions" aria-label="Health conditions">${byType.map(list =>
+    row(list, scope),
+  )}</ul>`;
+}
+
+// Handles a click on a button from conditionList().
+export function acknowledge(button) {
+  const { acknowledge: type, pipeline } = button.dataset,
+    query = new URLSearchParams({ type, ...(pipeline && { pipeline }) }),
+    shown = inScope(button.dataset).filter(c => c.type === type);
+  attempt('acknowledge the condition', async () => {
+    for (const group of new Set(shown.map(c => c.group)))
+      await send('POST', `/pipeline-groups/${segments(group)}/acknowledge?${query}`);
+    await refresh();
+  });
+}

@@ -1,0 +1,61 @@
+// Throughput panel. Loads the last 15 minutes of rates from the coordinator, and extends them from the live counters.
+import { html, render, $ } from './dom.js';
+import { get } from './api.js';
+import { state, watch } from './store.js';
+import { chart } from './chart.js';
+
+const SPAN_MS = 15 * 60000,
+  SPAN_MS_MIN = 60000, // A coordinator that has just started has less history, so the time axis is shorter.
+  STEP_MS = 5000;
+const SERIES = [
+  { name: 'In', color: 0 },
+  { name: 'Out', color: 2 },
+  { name: 'Errors', color: 3 },
+];
+
+// `path` is the API route of the history. `current` returns { inRate, outRate, errorRate }. Returns a function that
+// unmounts the panel.
+export function mountRates(root, path, current) {
+  render(root, html`<header><h2>Throughput</h2><span class="end n"></span></header><div class="chart low"></div>`);
+  const plot = chart($('.chart', root), 'Events per second', { includeZero: true, fillGraph: true, fillAlpha: 0.08 });
+  let rows = [],
+    updatedMs = 0,
+    problem = '';
+
+  const draw = () => {
+    const now = Date.now();
+    rows = rows.filter(([at]) => at >= now - SPAN_MS);
+    $('.end', root).textContent = problem || 'events per second, last 15 minutes';
+    plot.draw({ series: SERIES, rows, range: [Math.min(rows[0]?.[0] ?? now, now - SPAN_MS_MIN), now] });
+  };
+  const load = async () => {
+    try {
+      const history = await get(path),
+        timeOf = i => new Date(Date.now() - history.age_ms - (history.in.length - 1 - i) * history.step_ms);
+      rows = history.in.map((value, i) => [timeOf(i), value, history.out[i], history.errors[i]]);
+      problem = '';
+    } catch (e) {
+      problem = e.message;
+    }
+    draw();
+  };
+  const update = () => {
+    const elapsedMs = Date.now() - updatedMs;
+    if (elapsedMs < STEP_MS || state.downSince) return;
+    updatedMs = Date.now();
+    // Reload after a gap, for example while the page was hidden.
+    if (problem || elapsedMs > 3 * STEP_MS) {
+      load();
+      return;
+    }
+    const { inRate = null, outRate = null, errorRate = null } = current() || {};
+    rows.push([new Date(), ...[inRate, outRate, errorRate].map(value => value && Number(value.toFixed(2)))]);
+    draw();
+  };
+  update();
+  const stop = watch(update);
+  return () => {
+    stop();
+    plot.close();
+  };
+}

@@ -1,0 +1,62 @@
+// Samples messages from a broker, and inspects their topics and payloads.
+import { plural, segments } from './dom.js';
+import { send } from './api.js';
+
+const DEPTH_MAX = 4,
+  FIELDS_MAX = 100,
+  HEX_BYTES_MAX = 64;
+
+// Subscribes to `topic` for some seconds, and returns the response of POST /connectors/{name}/sample.
+export async function sample(connector, topic, seconds, limit) {
+  const response = await send('POST', `/connectors/${segments(connector)}/sample`, { topic, seconds, limit });
+  if (!response.ok) throw new Error(response.error);
+  return response;
+}
+
+// Converts sampled messages, oldest first, to the events of a trial. Truncated messages are left out.
+export const toEvents = messages =>
+  messages
+    .filter(m => !m.truncated)
+    .map(({ topic, payload, encoding, retained, headers, at }) => ({
+      topic,
+      payload: encoding === 'base64' ? `base64:${payload}` : payload,
+      retained,
+      headers,
+      after_ms: Math.max(0, new Date(at) - new Date(messages[0].at)),
+    }));
+
+// Formats a message's payload. Binary payloads are shown in hexadecimal.
+export function payloadText({ payload, encoding, bytes, truncated }) {
+  if (encoding !== 'base64') return (payload ?? '') + (truncated ? '…' : '');
+  const hex = [...atob(payload).slice(0, HEX_BYTES_MAX)].map(c => c.charCodeAt(0).toString(16).padStart(2, '0'));
+  return `${plural(bytes, 'byte')}: ${hex.join(' ')}${bytes > hex.length ? ' …' : ''}`;
+}
+
+// Returns a Map from paths such as "motor.rpm" to the scalar fields of a JSON object.
+export function flatten(object, path = [], fields = new Map()) {
+  if (typeof object !== 'object' || Array.isArray(object) || path.length === DEPTH_MAX) return fields;
+  for (const [name, value] of Object.entries(object ?? {})) {
+    if (typeof value === 'object') flatten(value, [...path, name], fields);
+    else if (fields.size < FIELDS_MAX) fields.set([...path, name].join('.'), value);
+  }
+  return fields;
+}
+
+// Returns the fields of a message. The Map is empty unless the payload is a JSON object.
+export function fieldsOf({ payload }) {
+  try {
+    return flatten(JSON.parse(payload));
+  } catch {
+    return new Map();
+  }
+}
+
+// True if a topic exists that matches both MQTT topic filters.
+export function overlaps(a, b) {
+  const [x, y] = [a.split('/'), b.split('/')];
+  for (let i = 0; i < Math.max(x.length, y.length); i++) {
+    if (x[i] === '#' || y[i] === '#') return true;
+    if (i >= x.length || i >= y.length || (x[i] !== y[i] && x[i] !== '+' && y[i] !== '+')) return false;
+  }
+  return true;
+}
