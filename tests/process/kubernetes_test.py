@@ -3,17 +3,21 @@
 The manifests are rendered with the real tools. Each container then runs as a local process with the arguments, ports,
 volumes and secrets from its manifest."""
 import base64
+import fnmatch
 import io
+import json
 import os
 import pathlib
 import random
 import re
 import shutil
 import socket
+import ssl
 import subprocess
 import sys
 import tarfile
 import tempfile
+import urllib.request
 import zipfile
 
 import pytest
@@ -199,11 +203,11 @@ class Pod:
         """Replaces the mount paths and service addresses in `text` with their local equivalents."""
         for mount in self.container["volumeMounts"]:
             text = re.sub(
-                rf"(?<==){mount['mountPath']}(?=/|$)", str(self.cluster.folder / self.name / mount["name"]), text
+                rf"(?:^|(?<==)){mount['mountPath']}(?=/|$)", str(self.cluster.folder / self.name / mount["name"]), text
             )
         text = re.sub(
-            r"http://([\w.-]+):(\d+)",
-            lambda url: "http://{}:{}".format(*self.cluster.resolve(self, url[1], int(url[2]))),
+            r"://([\w.-]+):(\d+)",
+            lambda url: "://{}:{}".format(*self.cluster.resolve(self, url[1], int(url[2]))),
             text,
         )
         return text.replace("=0.0.0.0", f"={self.address}")
@@ -273,14 +277,18 @@ class Cluster:
     def resolve(self, source, host, port):
         """Resolves the name of a Service, or of a pod in a headless Service, to (address, port). Asserts that the pod
         `source` may connect to it."""
+        for certificate in self.of("Certificate"):
+            assert any(fnmatch.fnmatch(host, name) for name in certificate["spec"]["dnsNames"]), host
+        host = host.removesuffix(".default.svc")
         service = self.objects["Service", host.split(".")[-1]]["spec"]
         pods = [
             pod
             for pod in self.pods
             if matches(service["selector"], pod) and ("." not in host or host == f"{pod.name}.{pod.owner}")
         ]
-        name = next(p["targetPort"] for p in service["ports"] if p["port"] == port)
         assert pods, f"no pod matches {host}"
+        ports = pods[0].ports if "." in host else {p["targetPort"]: p["port"] for p in service["ports"]}
+        name = next(name for name, number in ports.items() if number == port)
         assert self.allows(
             source, pods[0], name
         ), f"no NetworkPolicy lets {source.name} connect to {name} of {pods[0].name}"
@@ -366,6 +374,54 @@ def test_chart_produces_a_working_cluster(chart, make, workers_kind):
     assert not cluster.allows(workers[0], coordinators[0], "raft")
     for pod in reversed(cluster.pods):
         assert pod.process.terminate() == 0, pod.process.lines[-5:]
+
+
+def add_certificate(cluster, name):
+    """Creates a self-signed certificate for the pods' local addresses, and returns its path."""
+    cert, key = cluster.folder / "tls.crt", cluster.folder / "tls.key"
+    addresses = ",".join(f"IP:{pod.address}" for pod in cluster.pods)
+    request = "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes -subj /CN=perun -addext"
+    run("openssl", *request.split(), f"subjectAltName={addresses}", "-keyout", key, "-out", cert)
+    for pod in cluster.pods:
+        pod.disks[name] = {"tls.crt": cert.read_bytes(), "tls.key": key.read_bytes(), "ca.crt": cert.read_bytes()}
+    return cert
+
+
+def test_readme_values_give_a_working_cluster_with_tls(chart, make, tmp_path):
+    (tmp_path / "values.yaml").write_text(
+        re.search(r"```yaml\n(tls:.*?)```", (KUSTOMIZE / "README.md").read_text(), re.S)[1]
+    )
+    secrets = {("Secret", name): {"data": {}} for name in ("perun-tls", "broker-ca")}
+    cluster = make(chart("-f", tmp_path / "values.yaml", "--set", RELAXED_PINGS) | secrets)
+    context = ssl.create_default_context(cafile=add_certificate(cluster, "tls"))
+
+    def call(pod, target, body=None):
+        url = f"{target['scheme'].lower()}://{pod.address}:{pod.ports[target['port']]}{target['path']}"
+        headers = {"x-api-key": cluster.api().key, "content-type": "application/json"}
+        request = urllib.request.Request(url, body and json.dumps(body).encode(), headers)
+        return urllib.request.urlopen(request, context=context, timeout=60).read()
+
+    def api(path, body=None):
+        return json.loads(
+            call(cluster.pods[1], {"scheme": "https", "port": "http", "path": f"/api/v1/cluster/{path}"}, body)
+        )
+
+    for pod in cluster.pods:
+        pod.start()
+    for pod in cluster.pods:
+        wait_until(
+            lambda pod=pod: call(pod, pod.container["readinessProbe"]["httpGet"]), what=f"{pod.name} to be ready"
+        )
+        assert ("broker-ca" in pod.disks) == (pod.owner == "perun-worker")
+        monitor = cluster.objects["ServiceMonitor", pod.owner]["spec"]
+        wanted = monitor["selector"]["matchLabels"].items()
+        (service,) = [s["spec"] for s in cluster.of("Service") if wanted <= s["metadata"]["labels"].items()]
+        assert matches(service["selector"], pod) and b"perun_" in call(pod, monitor["endpoints"][0])
+    api("pipeline-groups", {"name": "g", "pipelines": [{"name": "p", "source": "stream N = E.aggregate(n: count())"}]})
+    wait_until(lambda: (api("pipelines/g/p")["standby"] or {}).get("in_sync"), what="replication over TLS")
+    assert api("pipeline-groups/g/inject", {"event_type": "E"})["worker_response"]["output_events"]
+    backend = cluster.objects["Ingress", "perun"]["spec"]["rules"][0]["http"]["paths"][0]["backend"]["service"]
+    assert backend["port"]["name"] == cluster.objects["Service", backend["name"]]["spec"]["ports"][0]["name"]
 
 
 def test_replaced_deployment_pods_hand_over_state_and_are_removed(chart, make):

@@ -1,6 +1,8 @@
 # All settings and their defaults. values.schema.json rejects unknown settings and invalid values.
-image: perun:local  # Build the image with `docker/build.sh runtime` and push it to your registry.
-pullPolicy: IfNotPresent
+image:  # Build the image with `docker/build.sh runtime` and push it to your registry.
+  repository: perun
+  tag: local
+  pullPolicy: IfNotPresent
 
 # Name of a Secret that contains api-keys.json, cluster-secret and worker-key (see deploy/k8s/README.md). If empty, the
 # chart generates random keys and keeps them across upgrades. Set this if you render the chart without cluster access
@@ -20,6 +22,8 @@ coordinators:
     requests: { cpu: 100m, memory: 64Mi }
     limits: { memory: 256Mi }
   pod: {}  # Additional pod spec fields, such as nodeSelector, tolerations or imagePullSecrets.
+  extraVolumes: []  # Additional volumes of the pod.
+  extraVolumeMounts: []  # Additional mounts of the container.
 
 workers:
   # StatefulSet gives each worker a persistent volume. With Deployment, workers have no persistent volume, and only
@@ -38,7 +42,28 @@ workers:
     requests: { cpu: 500m, memory: 128Mi }
     limits: { memory: 1Gi }
   pod: {}
+  extraVolumes: []  # For example, a ConfigMap with a broker's CA certificate.
+  extraVolumeMounts: []
 
 # NetworkPolicy peers that may reach the API and the dashboard, such as `- namespaceSelector: {}`. An empty list allows
 # all sources. Clients need an API key in either case.
 clients: []
+
+tls:
+  # Name of a Secret with tls.crt, tls.key and ca.crt. Setting it enables TLS. deploy/k8s/README.md lists the names that
+  # the certificate must cover.
+  secretName: ""
+  issuerRef: {}  # A cert-manager issuer that creates and renews the Secret, such as `{ name: plant-ca, kind: Issuer }`.
+  workers: true  # Also use TLS on the workers' own ports. This requires a StatefulSet, whose pods have DNS names.
+
+ingress:  # Exposes the API and the dashboard.
+  enabled: false
+  host: ""
+  className: ""
+  annotations: {}
+  tlsSecretName: ""  # The certificate that the ingress controller presents.
+
+serviceMonitor:  # Requires the Prometheus Operator.
+  enabled: false
+  interval: 15s
+  labels: {}  # Labels that your Prometheus selects, such as `release: kube-prometheus-stack`.

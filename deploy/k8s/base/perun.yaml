@@ -65,7 +65,6 @@ spec:
       app.kubernetes.io/name: perun
       app.kubernetes.io/instance: perun
       app.kubernetes.io/component: coordinator
-
 ---
 # Source: perun/templates/workers.yaml
 # Evict one worker at a time, so that a primary and its standby never stop together.
@@ -83,7 +82,6 @@ spec:
       app.kubernetes.io/name: perun
       app.kubernetes.io/instance: perun
       app.kubernetes.io/component: worker
-
 ---
 # Source: perun/templates/coordinators.yaml
 # Routes API and dashboard requests to any ready coordinator.
@@ -100,8 +98,7 @@ spec:
     app.kubernetes.io/instance: perun
     app.kubernetes.io/component: coordinator
   ports:
-    - { name: http, port: 9100, targetPort: http }
-
+    - { name: http, port: 9100, targetPort: http, appProtocol: http }
 ---
 # Source: perun/templates/coordinators.yaml
 # Headless service that lets coordinators resolve each other's names before they are ready.
@@ -112,6 +109,7 @@ metadata:
   labels:
     app.kubernetes.io/name: perun
     app.kubernetes.io/instance: perun
+    app.kubernetes.io/component: coordinator
 spec:
   clusterIP: None
   publishNotReadyAddresses: true
@@ -122,7 +120,6 @@ spec:
   ports:
     - { name: http, port: 9100, targetPort: http }
     - { name: raft, port: 9101, targetPort: raft }
-
 ---
 # Source: perun/templates/workers.yaml
 apiVersion: v1
@@ -132,15 +129,16 @@ metadata:
   labels:
     app.kubernetes.io/name: perun
     app.kubernetes.io/instance: perun
+    app.kubernetes.io/component: worker
 spec:
   clusterIP: None
+  publishNotReadyAddresses: true  # A worker that is shutting down must stay reachable until it has handed over its state.
   selector:
     app.kubernetes.io/name: perun
     app.kubernetes.io/instance: perun
     app.kubernetes.io/component: worker
   ports:
     - { name: metrics, port: 9090, targetPort: metrics }
-
 ---
 # Source: perun/templates/coordinators.yaml
 apiVersion: apps/v1
@@ -166,7 +164,7 @@ spec:
         app.kubernetes.io/name: perun
         app.kubernetes.io/instance: perun
         app.kubernetes.io/component: coordinator
-      annotations: { prometheus.io/scrape: "true", prometheus.io/port: "9100" }
+      annotations: { prometheus.io/scrape: "true", prometheus.io/port: "9100", prometheus.io/scheme: http }
     spec:
       enableServiceLinks: false
       automountServiceAccountToken: false
@@ -209,10 +207,10 @@ spec:
               cpu: 100m
               memory: 64Mi
           livenessProbe:
-            httpGet: { path: /livez, port: http }
+            httpGet: { path: /livez, port: http, scheme: HTTP }
             timeoutSeconds: 5
           readinessProbe:
-            httpGet: { path: /readyz, port: http }
+            httpGet: { path: /readyz, port: http, scheme: HTTP }
             periodSeconds: 2
             timeoutSeconds: 2
           args:
@@ -248,7 +246,6 @@ spec:
         resources:
           requests:
             storage: 1Gi
-
 ---
 # Source: perun/templates/workers.yaml
 # A restarted worker keeps its id and volume, so it can restore pipeline state. No preStop hook is needed, because a
@@ -275,7 +272,7 @@ spec:
         app.kubernetes.io/name: perun
         app.kubernetes.io/instance: perun
         app.kubernetes.io/component: worker
-      annotations: { prometheus.io/scrape: "true", prometheus.io/port: "9090" }
+      annotations: { prometheus.io/scrape: "true", prometheus.io/port: "9090", prometheus.io/scheme: http }
     spec:
       enableServiceLinks: false
       automountServiceAccountToken: false
@@ -318,10 +315,10 @@ spec:
               cpu: 500m
               memory: 128Mi
           livenessProbe:
-            httpGet: { path: /livez, port: http }
+            httpGet: { path: /livez, port: http, scheme: HTTP }
             timeoutSeconds: 5
           readinessProbe:
-            httpGet: { path: /readyz, port: http }
+            httpGet: { path: /readyz, port: http, scheme: HTTP }
             periodSeconds: 2
             timeoutSeconds: 2
           args:

@@ -9,6 +9,32 @@ app.kubernetes.io/instance: {{ .Release.Name }}
 {{ .Values.existingSecret | default .Release.Name }}
 {{- end }}
 
+{{/* The URL scheme of a component's ports. Takes a list of the root context and the component's name. */}}
+{{- define "perun.scheme" -}}
+{{- $tls := (index . 0).Values.tls -}}
+{{ if and $tls.secretName (or $tls.workers (eq (index . 1) "coordinator")) }}https{{ else }}http{{ end }}
+{{- end }}
+
+{{/* Each worker's DNS name is its pod name in this domain. A wildcard certificate cannot cover a shorter domain. */}}
+{{- define "perun.workerDomain" -}}
+{{ .Release.Name }}-worker.{{ .Release.Namespace }}.svc
+{{- end }}
+
+{{/* The optional volumes and their mounts. Each takes a list of the root context and the component's values. */}}
+{{- define "perun.volumes" -}}
+{{- with (index . 0).Values.tls.secretName }}
+        - { name: tls, secret: { secretName: {{ . | quote }} } }
+{{- end }}
+{{- with (index . 1).extraVolumes }}{{ toYaml . | nindent 8 }}{{ end }}
+{{- end }}
+
+{{- define "perun.mounts" -}}
+{{- if (index . 0).Values.tls.secretName }}
+            - { name: tls, mountPath: /tls, readOnly: true }
+{{- end }}
+{{- with (index . 1).extraVolumeMounts }}{{ toYaml . | nindent 12 }}{{ end }}
+{{- end }}
+
 {{/* Common pod spec fields. Takes a list of the root context, the component's values and the component's name. */}}
 {{- define "perun.pod" -}}
 {{- $root := index . 0 }}{{ $role := index . 1 }}{{ $component := index . 2 -}}
@@ -39,11 +65,11 @@ topologySpreadConstraints:
 {{- end }}
 {{- end }}
 
-{{/* Common container fields. Takes a list of the root context and the component's values. */}}
+{{/* Common container fields. Takes a list of the root context, the component's values and its URL scheme. */}}
 {{- define "perun.container" -}}
-{{- $root := index . 0 }}{{ $role := index . 1 -}}
-image: {{ $root.Values.image }}
-imagePullPolicy: {{ $root.Values.pullPolicy }}
+{{- $root := index . 0 }}{{ $role := index . 1 }}{{ $scheme := index . 2 | upper -}}
+image: {{ $root.Values.image.repository }}:{{ $root.Values.image.tag }}
+imagePullPolicy: {{ $root.Values.image.pullPolicy }}
 securityContext:
   allowPrivilegeEscalation: false
   readOnlyRootFilesystem: true
@@ -51,10 +77,10 @@ securityContext:
 resources:
   {{- toYaml $role.resources | nindent 2 }}
 livenessProbe:
-  httpGet: { path: /livez, port: http }
+  httpGet: { path: /livez, port: http, scheme: {{ $scheme }} }
   timeoutSeconds: 5
 readinessProbe:
-  httpGet: { path: /readyz, port: http }
+  httpGet: { path: /readyz, port: http, scheme: {{ $scheme }} }
   periodSeconds: 2
   timeoutSeconds: 2
 {{- end }}

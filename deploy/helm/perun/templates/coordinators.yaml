@@ -1,7 +1,8 @@
 {{- $name := printf "%s-coordinator" .Release.Name }}
+{{- $scheme := include "perun.scheme" (list . "coordinator") }}
 {{- $peers := list }}
 {{- range $n := untilStep 1 (int .Values.coordinators.replicas | add1 | int) 1 }}
-{{- $peers = append $peers (printf "http://%s-%d.%s:9100" $name $n $name) }}
+{{- $peers = append $peers (printf "%s://%s-%d.%s:9100" $scheme $name $n $name) }}
 {{- end -}}
 # Routes API and dashboard requests to any ready coordinator.
 apiVersion: v1
@@ -15,7 +16,7 @@ spec:
     {{- include "perun.selector" . | nindent 4 }}
     app.kubernetes.io/component: coordinator
   ports:
-    - { name: http, port: 9100, targetPort: http }
+    - { name: http, port: 9100, targetPort: http, appProtocol: {{ $scheme }} }
 ---
 # Headless service that lets coordinators resolve each other's names before they are ready.
 apiVersion: v1
@@ -24,6 +25,7 @@ metadata:
   name: {{ $name }}
   labels:
     {{- include "perun.selector" . | nindent 4 }}
+    app.kubernetes.io/component: coordinator
 spec:
   clusterIP: None
   publishNotReadyAddresses: true
@@ -54,12 +56,12 @@ spec:
       labels:
         {{- include "perun.selector" . | nindent 8 }}
         app.kubernetes.io/component: coordinator
-      annotations: { prometheus.io/scrape: "true", prometheus.io/port: "9100" }
+      annotations: { prometheus.io/scrape: "true", prometheus.io/port: "9100", prometheus.io/scheme: {{ $scheme }} }
     spec:
       {{- include "perun.pod" (list . .Values.coordinators "coordinator") | nindent 6 }}
       containers:
         - name: perun
-          {{- include "perun.container" (list . .Values.coordinators) | nindent 10 }}
+          {{- include "perun.container" (list . .Values.coordinators $scheme) | nindent 10 }}
           args:
             - coordinator
             - --bind=0.0.0.0
@@ -68,6 +70,10 @@ spec:
             - --cluster-secret-file=/secret/cluster-secret
             {{- if .Values.coordinators.watchPods }}
             - --kubernetes-account=/var/run/secrets/kubernetes.io/serviceaccount
+            {{- end }}
+            {{- if eq $scheme "https" }}
+            - --tls-cert=/tls/tls.crt
+            - --tls-key=/tls/tls.key
             {{- end }}
             {{- with .Values.coordinators.settings }}
             {{- include "perun.settings" . | trim | nindent 12 }}
@@ -80,13 +86,19 @@ spec:
               value: {{ join "," $peers }}
             - name: PERUN_RAFT_NODE_ID
               valueFrom: { fieldRef: { fieldPath: "metadata.labels['apps.kubernetes.io/pod-index']" } }
+            {{- if .Values.tls.secretName }}
+            # Trust the CA without --tls-ca-cert, which would require client certificates from probes and browsers.
+            - { name: SSL_CERT_FILE, value: /tls/ca.crt }
+            {{- end }}
           ports:
             - { name: http, containerPort: 9100 }
             - { name: raft, containerPort: 9101 }
           volumeMounts:
             - { name: data, mountPath: /data }
             - { name: secret, mountPath: /secret, readOnly: true }
+            {{- include "perun.mounts" (list . .Values.coordinators) }}
       volumes:
+        {{- include "perun.volumes" (list . .Values.coordinators) }}
         - name: secret
           secret:
             secretName: {{ include "perun.secret" . }}

@@ -1,13 +1,19 @@
 {{- $name := printf "%s-worker" .Release.Name -}}
+{{- $scheme := include "perun.scheme" (list . "worker") }}
 {{- $hasDisk := eq .Values.workers.kind "StatefulSet" -}}
+{{- if and (eq $scheme "https") (not $hasDisk) }}
+{{- fail "the pods of a Deployment have no DNS names for a certificate; use a StatefulSet, or set tls.workers=false" }}
+{{- end -}}
 apiVersion: v1
 kind: Service
 metadata:
   name: {{ $name }}
   labels:
     {{- include "perun.selector" . | nindent 4 }}
+    app.kubernetes.io/component: worker
 spec:
   clusterIP: None
+  publishNotReadyAddresses: true  # A worker that is shutting down must stay reachable until it has handed over its state.
   selector:
     {{- include "perun.selector" . | nindent 4 }}
     app.kubernetes.io/component: worker
@@ -51,16 +57,16 @@ spec:
       labels:
         {{- include "perun.selector" . | nindent 8 }}
         app.kubernetes.io/component: worker
-      annotations: { prometheus.io/scrape: "true", prometheus.io/port: "9090" }
+      annotations: { prometheus.io/scrape: "true", prometheus.io/port: "9090", prometheus.io/scheme: {{ $scheme }} }
     spec:
       {{- include "perun.pod" (list . .Values.workers "worker") | nindent 6 }}
       containers:
         - name: perun
-          {{- include "perun.container" (list . .Values.workers) | nindent 10 }}
+          {{- include "perun.container" (list . .Values.workers $scheme) | nindent 10 }}
           args:
             - worker
             - --bind=0.0.0.0
-            - --coordinator=http://{{ .Release.Name }}:9100
+            - --coordinator={{ include "perun.scheme" (list . "coordinator") }}://{{ .Release.Name }}:9100
             - --worker-id=$(NAME)
             - --label=zone=$(ZONE)
             - --workdir=/data
@@ -71,6 +77,14 @@ spec:
             {{- end }}
             - --secrets-dir=/secret
             - --metrics
+            {{- if eq $scheme "https" }}
+            - --tls-cert=/tls/tls.crt
+            - --tls-key=/tls/tls.key
+            - --advertise-address=https://$(NAME).{{ include "perun.workerDomain" . }}:9000
+            {{- end }}
+            {{- if .Values.tls.secretName }}
+            - --tls-ca-cert=/tls/ca.crt
+            {{- end }}
             {{- with .Values.workers.settings }}
             {{- include "perun.settings" . | trim | nindent 12 }}
             {{- end }}
@@ -87,7 +101,9 @@ spec:
           volumeMounts:
             - { name: data, mountPath: /data }
             - { name: secret, mountPath: /secret, readOnly: true }
+            {{- include "perun.mounts" (list . .Values.workers) }}
       volumes:
+        {{- include "perun.volumes" (list . .Values.workers) }}
         - name: secret  # Secrets that connectors refer to, as in "password": "file:plant-password".
           secret: { secretName: {{ .Release.Name }}-connectors, optional: true }
   {{- if $hasDisk }}

@@ -1,0 +1,20 @@
+{{- if .Values.tls.issuerRef -}}
+apiVersion: cert-manager.io/v1
+kind: Certificate
+metadata:
+  name: {{ .Release.Name }}
+  labels:
+    {{- include "perun.selector" . | nindent 4 }}
+spec:
+  secretName: {{ required "tls.issuerRef requires tls.secretName" .Values.tls.secretName | quote }}
+  issuerRef:
+    {{- toYaml .Values.tls.issuerRef | nindent 4 }}
+  dnsNames:
+    - localhost  # For kubectl port-forward.
+    - {{ .Release.Name }}
+    - {{ .Release.Name }}.{{ .Release.Namespace }}.svc
+    - "*.{{ include "perun.workerDomain" . }}"
+    {{- range until (int .Values.coordinators.replicas) }}
+    - {{ $.Release.Name }}-coordinator-{{ add1 . }}.{{ $.Release.Name }}-coordinator
+    {{- end }}
+{{- end }}
