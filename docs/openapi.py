@@ -233,6 +233,8 @@ def operation(route, definition, is_coordinator, shared):
             "required": is_required,
             "content": {"application/json": {"schema": body if is_required else nullable(body)}},
         }
+    if "ROUTE_PROGRAM" in found:
+        result["requestBody"]["content"]["text/x-vpl"] = {"schema": {"type": "string"}}
     codes = {code for trait in found for code in DEFINITIONS["errors"].get(trait, [])} | set(
         definition.get("errors", [])
     )

@@ -360,6 +360,31 @@ int client_wait_for_group(struct client *client, const char *name, struct client
     return exit_code;
 }
 
+int client_get_object(struct client *client, const char *collection, const char *name, const char *suffix,
+                      struct client_response *response)
+{
+    OWNED(text_builder) path = {0};
+    text_append_cstr(&path, collection);
+    client_append_segment(&path, name);
+    text_append_cstr(&path, suffix);
+    int exit_code = client_call(client, HTTP_GET, text_builder_cstr(&path), NULL, response);
+    if (exit_code != EXIT_OK || response->status == 404) return exit_code;
+    if (client_exit_code(response) == EXIT_OK) return EXIT_OK;
+    client_print_error(client, response, NULL);
+    return client_exit_code(response);
+}
+
+int client_get_group(struct client *client, const char *name, struct client_response *group,
+                     struct client_response *version)
+{
+    char suffix[64];
+    int exit_code = client_get_object(client, "/pipeline-groups/", name, "", group);
+    if (exit_code != EXIT_OK || group->status == 404) return exit_code;
+    (void)snprintf(suffix, sizeof suffix, "/history?version=%llu",
+                   (unsigned long long)json_u64_or(group->json, "version", 0));
+    return client_get_object(client, "/pipeline-groups/", name, suffix, version);
+}
+
 int client_group_exit_code(const char *name, const struct client_response *response)
 {
     const char *status = json_text_or(response->json, "status", "");

@@ -61,6 +61,12 @@ int client_call(struct client *client, enum http_method method, const char *path
 /* Like client_call(), but also treats a status other than 2xx as an error. On error, *out does not need to be freed. */
 int client_call_checked(struct client *client, enum http_method method, const char *path, const char *body,
                         struct client_response *out);
+/* Gets `collection` + `name` + `suffix`. Status 404 is not an error. The caller frees *response. */
+int client_get_object(struct client *client, const char *collection, const char *name, const char *suffix,
+                      struct client_response *response);
+/* Gets a group and its current version, which includes the spec. *version is unchanged if the group does not exist. */
+int client_get_group(struct client *client, const char *name, struct client_response *group,
+                     struct client_response *version);
 /* Maps a response to an exit code without printing anything. Returns EXIT_OK for 2xx, EXIT_TIMEOUT if there was no
  * leader or the leader failed during the request, and EXIT_FAILED otherwise. */
 int client_exit_code(const struct client_response *response);

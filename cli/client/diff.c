@@ -41,21 +41,6 @@ static bool diff_value(const struct json *before, const struct json *after, cons
     return true;
 }
 
-/* ---- Connectors ---- */
-static int fetch_object(struct client *client, const char *collection, const char *name, const char *suffix,
-                        struct client_response *response)
-{
-    OWNED(text_builder) path = {0};
-    text_append_cstr(&path, collection);
-    client_append_segment(&path, name);
-    text_append_cstr(&path, suffix);
-    int exit_code = client_call(client, HTTP_GET, text_builder_cstr(&path), NULL, response);
-    if (exit_code != EXIT_OK || response->status == 404) return exit_code;
-    if (client_exit_code(response) == EXIT_OK) return EXIT_OK;
-    client_print_error(client, response, NULL);
-    return client_exit_code(response);
-}
-
 /* Appends a parameter in the form that the API returns, as a string with passwords masked as "***". */
 static void append_masked(struct text_builder *out, const char *type, const struct json *param)
 {
@@ -129,7 +114,7 @@ static int diff_connector(struct client *client, const struct spec_item *item, c
 {
     OWNED(client_response) current = {0}, plan = {0};
     OWNED(text_builder) out = {0};
-    int exit_code = fetch_object(client, "/connectors/", item->name, "", &current);
+    int exit_code = client_get_object(client, "/connectors/", item->name, "", &current);
     bool is_new = current.status == 404;
     if (exit_code == EXIT_OK) exit_code = dry_run_connector(client, item, is_new, &plan);
     if (exit_code != EXIT_OK) return exit_code;
@@ -327,18 +312,6 @@ static void diff_specs(struct group_diff *diff)
                                     "dead_letter", "  ", &diff->out);
 }
 
-/* Fetches the full spec of the group's current version from its history. The group resource itself has the programs but
- * not their settings. */
-static int get_version(struct client *client, const char *name, const struct client_response *group,
-                       struct client_response *version)
-{
-    char suffix[64];
-    if (group->status == 404) return EXIT_OK;
-    (void)snprintf(suffix, sizeof suffix, "/history?version=%llu",
-                   (unsigned long long)json_u64_or(group->json, "version", 0));
-    return fetch_object(client, "/pipeline-groups/", name, suffix, version);
-}
-
 bool diff_only_connectors_missing(const struct json *diagnostics)
 {
     bool has_missing = false;
@@ -364,8 +337,7 @@ static int diff_group(struct client *client, const struct spec_item *item, const
         spec_item_print_error(client, item, &plan);
         return client_exit_code(&plan);
     }
-    if (exit_code == EXIT_OK) exit_code = fetch_object(client, "/pipeline-groups/", item->name, "", &group);
-    if (exit_code == EXIT_OK) exit_code = get_version(client, item->name, &group, &version);
+    if (exit_code == EXIT_OK) exit_code = client_get_group(client, item->name, &group, &version);
     if (exit_code != EXIT_OK) return exit_code;
     struct group_diff diff = {.before = json_get(version.json, "spec"),
                               .after = wanted,

@@ -10,6 +10,7 @@
 #include "cli/core/input.h"
 #include "cli/core/yaml.h"
 #include "common/base/mem.h"
+#include "common/wire/program_spec.h"
 
 static struct spec_item *add_item(struct spec_items *items, bool is_connector, const struct json *object, char *body,
                                   const char *path)
@@ -29,21 +30,18 @@ static struct spec_item *add_item(struct spec_items *items, bool is_connector, c
     return &items->items[at];
 }
 
-static void add_sources(struct spec_item *item, const struct json *pipelines)
+static struct source_map *add_source(struct spec_item *item, const char *pipeline)
 {
-    item->sources.items = mem_zalloc_array(json_count(pipelines) + 1, sizeof *item->sources.items);
-    for (const struct json *p = json_first(pipelines); p != NULL; p = json_next(p)) {
-        const char *file = json_text_or(p, "source_file", NULL);
-        if (file == NULL) continue;
-        item->sources.items[item->sources.count++] = (struct spec_source){
-            .pipeline = mem_strdup(json_text_or(p, "name", "")), .path = input_resolve_path(item->path, file)};
-    }
+    item->sources.items = mem_realloc_array(item->sources.items, item->sources.count + 1, sizeof *item->sources.items);
+    item->sources.items[item->sources.count] = (struct spec_source){.pipeline = mem_strdup(pipeline)};
+    return &item->sources.items[item->sources.count++].map;
 }
 
 /* Writes a pipeline spec, replacing `source_file` with a `source` field that holds the file's contents. The file name
  * is relative to the spec file. */
-static int put_pipeline(struct json_writer *w, const struct json *pipeline, const char *path)
+static int put_pipeline(struct json_writer *w, const struct json *pipeline, struct spec_item *item)
 {
+    const char *path = item->path;
     const char *file = json_text_or(pipeline, "source_file", NULL);
     json_begin_object(w);
     for (const struct json *field = json_first(pipeline); field != NULL; field = json_next(field))
@@ -53,8 +51,8 @@ static int put_pipeline(struct json_writer *w, const struct json *pipeline, cons
     if (file != NULL) {
         char *resolved = input_resolve_path(path, file);
         OWNED(text_builder) source = {0};
-        rc = input_read(resolved, INPUT_BYTES_MAX, &source);
-        if (rc != 0)
+        rc = imports_read(resolved, &source, add_source(item, json_text_or(pipeline, "name", "")));
+        if (rc != 0 && strcmp(resolved, path) != 0)
             fprintf(stderr, "perun: %s: cannot read the source_file of pipeline %s\n", path,
                     json_text_or(pipeline, "name", "?"));
         if (rc == 0) json_field_text(w, "source", text_builder_view(&source));
@@ -71,6 +69,7 @@ static int add_group(struct spec_items *items, const struct json *group, const c
 {
     OWNED(text_builder) body = {0};
     struct json_writer w = json_writer_of(&body);
+    struct spec_item *item = add_item(items, false, group, NULL, path);
     int rc = 0;
     json_begin_object(&w);
     for (const struct json *field = json_first(group); field != NULL && rc == 0; field = json_next(field)) {
@@ -81,15 +80,14 @@ static int add_group(struct spec_items *items, const struct json *group, const c
         json_field_array(&w, "pipelines");
         for (const struct json *p = json_first(field); p != NULL && rc == 0; p = json_next(p)) {
             if (json_is(p, JSON_OBJECT))
-                rc = put_pipeline(&w, p, path);
+                rc = put_pipeline(&w, p, item);
             else
                 json_put_value(&w, p);
         }
         json_end_array(&w);
     }
     json_end_object(&w);
-    if (rc == 0)
-        add_sources(add_item(items, false, group, text_builder_take(&body), path), json_get(group, "pipelines"));
+    item->body = text_builder_take(&body);
     return rc;
 }
 
@@ -151,6 +149,52 @@ static int read_file(struct spec_items *items, const char *path)
     return rc;
 }
 
+static int read_program(struct spec_items *items, const char *path)
+{
+    OWNED(text_builder) spec = {0};
+    struct json_writer w = json_writer_of(&spec);
+    const char *slash = strrchr(path, '/'), *file = slash == NULL ? path : slash + 1;
+    struct text name = text_slice(file, strlen(file) - strlen(".vpl"));
+    json_begin_object(&w);
+    json_field_text(&w, "name", name);
+    json_field_array(&w, "pipelines");
+    json_begin_object(&w);
+    json_field_text(&w, "name", name);
+    json_field_cstr(&w, "source_file", file);
+    json_end_object(&w);
+    json_end_array(&w);
+    json_end_object(&w);
+    int rc =
+        documents_each(text_builder_view(&spec), add_document, &(struct file){items, path}, &(struct json_error){0});
+    if (rc == 0) items->items[items->count - 1].is_program = true;
+    return rc;
+}
+
+int spec_item_keep_settings(struct spec_item *item, struct client *client)
+{
+    OWNED(client_response) group = {0}, version = {0};
+    OWNED(text_builder) body = {0};
+    struct json *wanted = NULL;
+    int exit_code = client_get_group(client, item->name, &group, &version);
+    if (exit_code != EXIT_OK || version.status != 200) return exit_code;
+    if (json_parse(&wanted, text_of(item->body), &(struct json_error){0}) != 0)
+        return EXIT_OK; /* The API rejects it. */
+    const struct json *pipeline = json_first(json_get(wanted, "pipelines")), *stored = json_get(version.json, "spec");
+    int rc = program_spec_write(&body, &(struct program_spec){.name = item->name,
+                                                              .source = text_of(json_text_or(pipeline, "source", "")),
+                                                              .stored = stored,
+                                                              .replaces_files = true,
+                                                              .files = json_get(pipeline, "files")});
+    json_free(wanted);
+    if (rc != 0) {
+        fprintf(stderr, "perun: %s: group %s " PROGRAM_SPEC_AMBIGUOUS "\n", item->path, item->name);
+        return EXIT_FAILED;
+    }
+    mem_replace(&item->body, text_builder_cstr(&body));
+    mem_replace(&item->sources.items[0].pipeline, json_text_or(json_first(json_get(stored, "pipelines")), "name", ""));
+    return EXIT_OK;
+}
+
 static bool is_spec(const char *path)
 {
     const char *end = strrchr(path, '.');
@@ -189,17 +233,14 @@ int spec_file_read(struct spec_items *items, const char *path)
 {
     struct stat info;
     size_t files = 0;
-    if (text_ends_with(text_of(path), ".vpl")) {
-        fprintf(stderr,
-                "perun: %s is a program, but -f expects a group spec, such as "
-                "{\"name\":\"g\",\"pipelines\":[{\"name\":\"p\",\"source_file\":\"%s\"}]}\n",
-                path, path);
-        return ERR_TYPE;
-    }
+    if (text_ends_with(text_of(path), ".vpl")) return read_program(items, path);
     if (stat(path, &info) != 0 || !S_ISDIR(info.st_mode)) return read_file(items, path);
     int rc = read_directory(items, path, &files);
     if (rc == 0 && files == 0)
-        fprintf(stderr, "perun: %s: the directory contains no .json, .yaml or .yml files\n", path);
+        fprintf(
+            stderr,
+            "perun: %s: the directory contains no .json, .yaml or .yml files; pass each .vpl file with its own -f\n",
+            path);
     return rc == 0 && files == 0 ? ERR_NOT_FOUND : rc;
 }
 
@@ -221,10 +262,11 @@ bool spec_items_are_unique(const struct spec_items *items)
     return is_unique;
 }
 
-static const char *source_path(const struct spec_item *item, const char *pipeline)
+static const char *source_path(const struct spec_item *item, const char *pipeline, unsigned *line)
 {
     for (size_t i = 0; pipeline != NULL && i < item->sources.count; i++)
-        if (strcmp(item->sources.items[i].pipeline, pipeline) == 0) return item->sources.items[i].path;
+        if (strcmp(item->sources.items[i].pipeline, pipeline) == 0)
+            return source_map_locate(&item->sources.items[i].map, line);
     return NULL;
 }
 
@@ -239,8 +281,9 @@ const struct json *spec_find_pipeline(const struct json *spec, struct text name)
 void spec_item_print_diagnostics(const struct spec_item *item, const struct json *diagnostics, const char *pipeline)
 {
     for (const struct json *d = json_first(diagnostics); d != NULL; d = json_next(d)) {
-        const char *pipeline_name = json_text_or(d, "pipeline", pipeline), *path = source_path(item, pipeline_name);
+        const char *pipeline_name = json_text_or(d, "pipeline", pipeline);
         unsigned line = (unsigned)json_u64_or(d, "line", 0), column = (unsigned)json_u64_or(d, "column", 0);
+        const char *path = source_path(item, pipeline_name, &line);
         if (path != NULL)
             fprintf(stderr, "%s:%u:%u: ", path, line, column);
         else if (pipeline_name != NULL)
@@ -281,7 +324,7 @@ void spec_items_free(struct spec_items *items)
         free(items->items[i].path);
         for (size_t k = 0; k < items->items[i].sources.count; k++) {
             free(items->items[i].sources.items[k].pipeline);
-            free(items->items[i].sources.items[k].path);
+            source_map_free(&items->items[i].sources.items[k].map);
         }
         free(items->items[i].sources.items);
     }

@@ -1,16 +1,19 @@
 /* Reads the JSON or YAML spec files for apply, deploy, diff and explain. A document is either one group or
- * {"connectors":[...],"groups":[...]}. A pipeline may use `source_file` instead of `source`. */
+ * {"connectors":[...],"groups":[...]}. A pipeline may use `source_file` instead of `source`. A .vpl file
+ * is a group with one pipeline, and both are named after the file. */
 #pragma once
 
 #include "cli/client/client.h"
+#include "cli/client/imports.h"
 
 struct spec_source { /* A pipeline whose program is in a separate file. */
     char *pipeline;
-    char *path;
+    struct source_map map;
 };
 
 struct spec_item {
     bool is_connector;
+    bool is_program; /* The item is a .vpl file. See spec_item_keep_settings. */
     char *name; /* Owned. Empty if the spec has no name. */
     char *body; /* JSON request body. Owned. */
     char *path; /* The spec file that defines the item. Owned. */
@@ -28,6 +31,8 @@ struct spec_items { /* Ordered so that connectors come before groups. */
 /* Adds the connectors and groups in a file to `items`. If `path` is a directory, reads its .json, .yaml and .yml files
  * recursively. On failure, prints a message and returns an error code. */
 MUST_CHECK int spec_file_read(struct spec_items *items, const char *path);
+/* Gives a .vpl item the settings of the group that it replaces, if there is one. Returns an exit code. */
+int spec_item_keep_settings(struct spec_item *item, struct client *client);
 /* Prints an error and returns false if two connectors or two groups have the same name, because one would overwrite the
  * other. */
 bool spec_items_are_unique(const struct spec_items *items);

@@ -11,7 +11,7 @@
 
 #define NO_FILES "specify the spec files with -f FILE"
 #define FILES_HELP \
-    "JSON or YAML file of groups and connectors, a directory of such files, or - for standard input (repeatable)"
+    "a .vpl program, a JSON or YAML spec file, a directory of spec files, or - for standard input (repeatable)"
 
 enum action { ACTION_APPLY, ACTION_DEPLOY, ACTION_EXPLAIN, ACTION_DRY_RUN, ACTION_DIFF };
 
@@ -273,6 +273,8 @@ static int execute(struct client *client, char *const *arguments)
     for (size_t i = 0; i < options->files.count && exit_code == EXIT_OK; i++)
         if (spec_file_read(&items, options->files.items[i]) != 0) exit_code = EXIT_FAILED;
     if (exit_code == EXIT_OK && !spec_items_are_unique(&items)) exit_code = EXIT_FAILED;
+    for (size_t i = 0; i < items.count && exit_code == EXIT_OK; i++)
+        if (items.items[i].is_program) exit_code = spec_item_keep_settings(&items.items[i], client);
     if (exit_code == EXIT_OK) exit_code = apply_items(client, &items, action);
     spec_items_free(&items);
     return exit_code;

@@ -3,6 +3,7 @@
 
 #include <fcntl.h>
 #include <stdio.h>
+#include <sys/stat.h>
 #include <unistd.h>
 
 int input_read(const char *path, size_t bytes_max, struct text_builder *out)
@@ -21,4 +22,11 @@ char *input_resolve_path(const char *sibling, const char *name)
     if (name[0] != '/' && slash != NULL) text_append(&path, text_slice(sibling, (size_t)(slash - sibling) + 1));
     text_append_cstr(&path, name);
     return text_builder_take(&path);
+}
+
+bool input_is_same_file(const char *a, const char *b)
+{
+    struct stat first, second;
+    return strcmp(a, b) == 0 || (stat(a, &first) == 0 && stat(b, &second) == 0 && first.st_dev == second.st_dev &&
+                                 first.st_ino == second.st_ino);
 }

@@ -11,3 +11,5 @@ MUST_CHECK int input_read(const char *path, size_t bytes_max, struct text_builde
 /* Resolves `name` relative to the directory that contains `sibling`. An absolute name is copied unchanged. The caller
  * frees the result. */
 char *input_resolve_path(const char *sibling, const char *name);
+/* Also compares device and inode, because different paths can refer to the same file. */
+bool input_is_same_file(const char *a, const char *b);

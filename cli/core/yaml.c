@@ -1,6 +1,7 @@
-/* Converts YAML to JSON with libyaml. */
+/* Converts between YAML and JSON with libyaml. */
 #include "cli/core/yaml.h"
 
+#include <ctype.h>
 #include <yaml.h>
 
 #include "common/base/limits.h"
@@ -133,4 +134,67 @@ int documents_each(struct text source, int (*visit)(void *arg, const struct json
     struct text text = text_trim(source);
     bool is_json = text.length == 0 || *text.data == '{' || *text.data == '[';
     return is_json ? visit_json(source, visit, arg, why) : visit_yaml(source, visit, arg, why);
+}
+
+/* ---- Writing ---- */
+
+/* Quotes every string that a YAML 1.1 or 1.2 parser could read as another type. */
+static yaml_scalar_style_t style_of(struct text text)
+{
+    static const char *const reserved[] = {"true", "false", "null", "yes", "no", "on", "off", "y", "n"};
+    /* A parser would convert U+0085 in a literal block to a line feed. */
+    if (strstr(text.data, "\xc2\x85") != NULL) return YAML_DOUBLE_QUOTED_SCALAR_STYLE;
+    if (strchr(text.data, '\n') != NULL) return YAML_LITERAL_SCALAR_STYLE;
+    bool is_plain = isalpha((unsigned char)text.data[0]) != 0;
+    for (size_t i = 0; i < ARRAY_COUNT(reserved); i++) is_plain &= !text_equal_ignore_case(text, text_of(reserved[i]));
+    return is_plain ? YAML_PLAIN_SCALAR_STYLE : YAML_DOUBLE_QUOTED_SCALAR_STYLE;
+}
+
+static int add_scalar(yaml_document_t *document, struct text text, yaml_scalar_style_t style)
+{
+    return yaml_document_add_scalar(document, NULL, (const yaml_char_t *)text.data, (int)text.length, style);
+}
+
+/* Returns the id of the new node. */
+static int add_node(yaml_document_t *document, const struct json *value)
+{
+    struct text text;
+    bool is_object = json_is(value, JSON_OBJECT);
+    if (json_as_text(value, &text) == 0) return add_scalar(document, text, style_of(text));
+    if (!is_object && !json_is(value, JSON_ARRAY)) {
+        OWNED(text_builder) literal = {0};
+        json_put_value(&(struct json_writer){.out = &literal}, value);
+        return add_scalar(document, text_builder_view(&literal), YAML_PLAIN_SCALAR_STYLE);
+    }
+    int node = is_object ? yaml_document_add_mapping(document, NULL, YAML_BLOCK_MAPPING_STYLE)
+                         : yaml_document_add_sequence(document, NULL, YAML_BLOCK_SEQUENCE_STYLE);
+    for (const struct json *item = json_first(value); item != NULL; item = json_next(item)) {
+        struct text key = text_of(json_key(item));
+        int child = add_node(document, item);
+        int is_added = is_object ? yaml_document_append_mapping_pair(document, node,
+                                                                     add_scalar(document, key, style_of(key)), child)
+                                 : yaml_document_append_sequence_item(document, node, child);
+        INVARIANT(is_added);
+    }
+    return node;
+}
+
+static int on_output(void *out, unsigned char *data, size_t length)
+{
+    text_append(out, text_slice((const char *)data, length));
+    return 1;
+}
+
+void document_append_yaml(struct text_builder *out, const struct json *value)
+{
+    yaml_emitter_t emitter;
+    yaml_document_t document;
+    bool ok = yaml_emitter_initialize(&emitter) && yaml_document_initialize(&document, NULL, NULL, NULL, 0, 1);
+    INVARIANT(ok);
+    yaml_emitter_set_output(&emitter, on_output, out);
+    yaml_emitter_set_unicode(&emitter, 1);
+    yaml_emitter_set_width(&emitter, -1);
+    ok = add_node(&document, value) && yaml_emitter_dump(&emitter, &document);
+    INVARIANT(ok);
+    yaml_emitter_delete(&emitter);
 }

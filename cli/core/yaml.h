@@ -9,3 +9,5 @@
  * syntax error, returns ERR_INVALID and sets the location and message in *why. */
 MUST_CHECK int documents_each(struct text source, int (*visit)(void *arg, const struct json *document), void *arg,
                               struct json_error *why);
+/* Appends `value` as a YAML document that documents_each reads back unchanged. */
+void document_append_yaml(struct text_builder *out, const struct json *value);

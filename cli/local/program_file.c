@@ -3,7 +3,6 @@
 
 #include <fcntl.h>
 #include <stdio.h>
-#include <sys/stat.h>
 
 #include "cli/core/input.h"
 #include "common/base/base64.h"
@@ -20,21 +19,14 @@ static void add_file(struct program_file *file, const char *name, struct text_bu
         (struct vpl_file){.name = mem_strdup(name), .source = text_slice(text_builder_take(source), length)};
 }
 
-/* Also compares device and inode, because different paths can refer to the same file. */
-static bool is_same_file(const char *a, const char *b)
-{
-    struct stat first, second;
-    return strcmp(a, b) == 0 || (stat(a, &first) == 0 && stat(b, &second) == 0 && first.st_dev == second.st_dev &&
-                                 first.st_ino == second.st_ino);
-}
-
 static const struct vpl_file *open_import(void *self, uint32_t from, struct text path, uint32_t *number,
                                           const char **why)
 {
     struct program_file *file = self;
     OWNED(text_builder) source = {0};
     char *name = mem_strndup(path.data, path.length), *resolved = input_resolve_path(file->files[from].name, name);
-    for (*number = 0; *number < file->files_count && !is_same_file(file->files[*number].name, resolved);) ++*number;
+    for (*number = 0; *number < file->files_count && !input_is_same_file(file->files[*number].name, resolved);)
+        ++*number;
     text_builder_clear(&file->import_error);
     *why = "standard input cannot be imported";
     bool is_loaded = *number < file->files_count, is_stdin = strcmp(resolved, "-") == 0;

@@ -30,3 +30,5 @@ static inline struct file_bundle file_bundle_copy(struct file_bundle bundle, str
     bundle.items = items;
     return bundle;
 }
+
+#define PROGRAM_ZONE_FILE_PREFIX "zoneinfo:" /* Precedes the name of a time zone whose rules are in a bundle. */

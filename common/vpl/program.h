@@ -754,8 +754,6 @@ struct vpl_files { /* A callback through which the compiler reads imported files
     void (*mark_binary)(void *self, struct text path, uint32_t number);
 };
 
-#define PROGRAM_ZONE_FILE_PREFIX "zoneinfo:" /* Precedes the name of a time zone whose rules are in a bundle. */
-
 struct vpl_options {
     enum vpl_mode mode; /* Determines which connector types and features are available. */
     /* A connector declared in the program shadows one here with the same name. */

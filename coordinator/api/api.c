@@ -132,14 +132,26 @@ static bool is_query_ok(struct request *req)
     return rc == 0;
 }
 
+static bool is_program_content(const struct http_request *request)
+{
+    struct text value, type, parameters;
+    if (!http_request_header(request, "content-type", &value)) return false;
+    (void)text_cut(value, ';', &type, &parameters);
+    return text_equal_ignore_case(text_trim(type), TEXT(API_VPL)) ||
+           text_equal_ignore_case(text_trim(type), TEXT("text/plain"));
+}
+
 bool api_read_body(struct request *req)
 {
     unsigned flags = req->handler->flags;
     if ((flags & (ROUTE_BODY | ROUTE_BODY_OPTIONAL)) == 0) return true;
     struct text body = http_request_body(req->received);
     struct json_error why = {0};
+    req->has_program = (flags & ROUTE_PROGRAM) != 0 && is_program_content(req->received);
+    if (req->has_program) return true;
     if (!api_is_json_content(req->received)) {
-        request_fail(req, 415, "unsupported_media_type", "The body must be application/json");
+        request_fail(req, 415, "unsupported_media_type", "The body must be application/json%s",
+                     (flags & ROUTE_PROGRAM) != 0 ? ", or " API_VPL " for a program" : "");
         return false;
     }
     if (body.length == 0 && (flags & ROUTE_BODY) == 0) return true;

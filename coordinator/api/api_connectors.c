@@ -164,8 +164,9 @@ void api_connector_create(struct request *req)
         on_created(req, 0, 0);
         return;
     }
-    if (!read_connector(req, NULL, &spec)) return;
-    const struct connector *stored = control_connector(backend_control(req->backend), spec.name);
+    const struct connector *stored =
+        control_connector(backend_control(req->backend), json_text_or(req->body, "name", ""));
+    if (!read_connector(req, stored, &spec)) return;
     if (stored != NULL && connector_spec_equal(&stored->spec, &spec)) {
         respond_connector(req, 200, &stored->spec);
     } else if (stored != NULL) {

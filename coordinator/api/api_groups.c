@@ -5,6 +5,7 @@
 #include "common/base/mem.h"
 #include "common/catalog/connector_params.h"
 #include "common/vpl/secrets.h"
+#include "common/wire/program_spec.h"
 #include "coordinator/api/api_common.h"
 #include "coordinator/api/cluster_metrics.h"
 #include "coordinator/api/zone_rules.h"
@@ -273,9 +274,36 @@ void api_group_create(struct request *req)
     spec_free(spec);
 }
 
+/* Builds req->body from the program that the client sent. On error, responds with 422 and returns false. */
+static bool wrap_program(struct request *req, const struct group *group)
+{
+    OWNED(text_builder) body = {0};
+    struct json *stored = NULL;
+    struct text source = http_request_body(req->received);
+    if (group != NULL) {
+        spec_write(&body, group->spec);
+        int rc = json_parse_trusted(&stored, text_builder_view(&body));
+        INVARIANT(rc == 0);
+        text_builder_clear(&body);
+    }
+    struct program_spec spec = {.name = group == NULL ? req->args[0] : group->name, .source = source, .stored = stored};
+    int rc = program_spec_write(&body, &spec);
+    json_free(stored);
+    json_free(req->body);
+    req->body = NULL;
+    if (rc != 0)
+        request_fail(req, 422, "invalid_spec", "Group '%s' " PROGRAM_SPEC_AMBIGUOUS, spec.name);
+    else if (!text_is_utf8(source) || json_parse(&req->body, text_builder_view(&body), &(struct json_error){0}) != 0)
+        request_fail(req, 422, "invalid_spec", "The program must be UTF-8 text");
+    else
+        return true;
+    return false;
+}
+
 static void create_or_update(struct request *req)
 {
     const struct group *group = control_group(backend_control(req->backend), req->args[0]);
+    if (req->has_program && !wrap_program(req, group)) return;
     struct spec *spec = api_read_spec(req, group == NULL ? req->args[0] : group->name);
     if (spec != NULL && api_check_if_match(req, group)) {
         struct put put = {.spec = spec,

@@ -588,7 +588,9 @@ static void forward_request(struct request *req, const struct replog_status *sta
                              .url = text_builder_cstr(&url),
                              .headers = headers,
                              .headers_count = count,
-                             .content_type = body.length > 0 ? API_JSON : NULL,
+                             .content_type = req->has_program  ? API_VPL
+                                             : body.length > 0 ? API_JSON
+                                                               : NULL,
                              .timeout_ms = (uint32_t)budget_ms + 100,
                              .body = body,
                              .seal_keys = &req->backend->peer_keys,

@@ -22,6 +22,8 @@
 #include "common/net/loop.h"
 #include "coordinator/sessions/backend.h"
 
+#define API_VPL "text/x-vpl"
+
 enum route_flag {
     ROUTE_WRITE = 1, /* Changes the replicated state, so it runs on the leader. */
     ROUTE_BODY = 2, /* The body must be a JSON object. */
@@ -33,6 +35,7 @@ enum route_flag {
     ROUTE_PEER = 128, /* Only other coordinators may call the route. */
     ROUTE_STRONG = 256, /* A read that always behaves as with ?consistency=strong. */
     ROUTE_COMPILES = 512, /* The whole handler runs as a job (job.h). */
+    ROUTE_PROGRAM = 1024, /* The body may also be a VPL program. */
 };
 
 struct api;
@@ -91,6 +94,7 @@ struct request {
     uint64_t started_us; /* Monotonic time at which the last byte of the request arrived. */
     uint64_t deadline_ms; /* Monotonic time. */
     bool is_stream; /* The request occupies a stream slot. */
+    bool has_program; /* The body is a VPL program, so the handler must build `body`. */
     bool is_forwarded; /* Another coordinator forwarded the request, so it must not be forwarded again. */
     bool is_dry_run; /* A write with ?dry_run=true, which is handled locally like a read. */
     /* This node is executing the write, but a quorum has not yet confirmed that it is still the leader. */

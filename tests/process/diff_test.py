@@ -304,7 +304,7 @@ def test_directory_of_yaml_and_json_files_is_applied(single, tmp_path):
     assert (
         "the directory contains no .json, .yaml or .yml files" in perun(single, "apply", "-f", "/proc/self/fd").stderr
     )
-    assert "rule.vpl is a program, but -f expects a group spec" in perun(single, "apply", "-f", "rule.vpl").stderr
+    assert "rule.vpl: No such file" in perun(single, "apply", "-f", "rule.vpl").stderr
 
 
 @pytest.mark.parametrize(

@@ -131,7 +131,10 @@ TESTED_BY = {
     "docs/getting-started/first-rule.md": {"Simulate the rule": "tests/process/cli_test.py"},
     "docs/how-to/test-rules.md": {"Record the expected output": "tests/process/cli_test.py"},
     "docs/how-to/backtest.md": {"Run a rule on a CSV file": "tests/process/backtest_test.py"},
-    "docs/how-to/deploy-rules.md": {"Deploy to a cluster": "tests/process/cli_test.py"},
+    "docs/how-to/deploy-rules.md": {
+        "Deploy to a cluster": "tests/process/cli_test.py",
+        "Deploy a rule without a spec file": "tests/process/export_test.py",
+    },
     "docs/getting-started/quickstart.md": dict.fromkeys(
         ["Start a cluster", "Deploy a rule", "Publish events", "Trigger a failover", "Check a rule for errors"],
         THIS_FILE,

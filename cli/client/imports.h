@@ -1,0 +1,22 @@
+/* Replaces a program's imports with the imported text, because a deployed program must be self-contained. The secrets
+ * in imported files are then masked like any others. */
+#pragma once
+
+#include "common/base/err.h"
+#include "common/base/text.h"
+
+struct source_map { /* Maps the lines of the combined program to their files. */
+    struct source_part {
+        uint32_t first_line; /* In the combined program. */
+        uint32_t file_line;
+        char *path; /* Owned. */
+    } * parts;
+    size_t count;
+};
+
+/* Appends the program in `path` to the empty builder *out. Only imports that start in column 1 are replaced. Prints an
+ * error and fails if a file cannot be read. The caller frees *map in either case. */
+MUST_CHECK int imports_read(const char *path, struct text_builder *out, struct source_map *map);
+/* Returns the file that contains *line of the combined program, and converts *line. The map must not be empty. */
+const char *source_map_locate(const struct source_map *map, unsigned *line);
+void source_map_free(struct source_map *map);
