@@ -85,18 +85,37 @@ def test_a_pause_survives_a_crash_a_drain_a_restart_and_an_edit(rig):
     assert results.results["out/long"][10:] == [{"seq": n, "sum": 0} for n in range(10, source.sent)]
 
 
-@pytest.mark.parametrize("absence", ["In.debounce(2s).emit(seq)", "In as a -> not In .within(2s).emit(seq: a.seq)"])
-def test_a_pause_does_not_count_as_silence(rig, absence):
+def test_an_update_cannot_abandon_the_queue_of_a_paused_group(rig):
     cluster, source, results = rig
-    assert deploy(cluster, p=f'{SUMS}stream Silent = {absence}.to(mq, topic: "out/long")') == "running"
+    program = f'connector mq = mqtt(host: "127.0.0.1", port: {cluster.broker.port}, client_id: "old")\n{SUMS}'
+    assert deploy(cluster, p=program) == "running"
+    source.publish(10)
+    assert results.wait_distinct(10)
+    run(cluster, "pause", "g")
+    source.publish(10)
+    assert deploy(cluster, p=program.replace("old", "new")) == "paused"
+    assert "resume the group first" in cluster.api().get("pipeline-groups/g").json["rollout"]["error"]
+    wait_in_sync(cluster)
+    restart(cluster, [cluster.worker(placement_of(cluster)[0])], lambda process: process.kill())
+    run(cluster, "resume", "g")
+    assert results.wait_distinct(20)
+    assert results.results["out/fives"] == sums(0, 20)
+
+
+def test_a_pause_does_not_count_as_silence(rig):
+    cluster, source, results = rig
+    absences = """
+stream Idle = In.debounce(2s).emit(seq).to(mq, topic: "out/long")
+stream Missing = In as a -> not In .within(2s).emit(seq: a.seq).to(mq, topic: "out/long")"""
+    assert deploy(cluster, p=SUMS + absences) == "running"
     source.start(50)
     assert results.wait_distinct(3)
     run(cluster, "pause", "g")
     time.sleep(2.2)
     source.stop()
     run(cluster, "resume", "g")
-    assert results.wait_distinct(source.sent + 1)
-    assert results.results["out/long"] == [{"seq": source.sent - 1}]
+    wait_until(lambda: len(results.results["out/long"]) >= 2, what="the alarms after the last input")
+    assert results.results["out/long"] == [{"seq": source.sent - 1}] * 2
 
 
 def test_a_pause_stops_timers_and_names_the_sources_that_can_lose_messages(rig):

@@ -35,9 +35,12 @@ static bool must_yield(const struct instance *instance)
 
 bool channel_can_take(void *self)
 {
-    struct instance *instance = ((const struct channel *)self)->instance;
+    const struct channel *channel = self;
+    struct instance *instance = channel->instance;
+    /* An update that precedes a pause finishes draining its retired sessions. */
+    bool is_paused = instance->data->is_paused && !channel->is_retired;
     /* A closing source delivers only inputs that it has already acknowledged, which would otherwise be lost. */
-    if ((instance->data->is_paused || must_yield(instance)) && !instance_is_closing(instance)) return false;
+    if ((is_paused || must_yield(instance)) && !instance_is_closing(instance)) return false;
     if (pipeline_is_behind(instance->pipeline) || !instance_has_capacity(instance)) return false;
     /* The input may precede the subscription's acknowledgement, so the claim cannot wait for the running state. */
     if (instance->handoff.input_gate == GATE_CLOSED) {
@@ -130,13 +133,20 @@ void instance_inject(struct instance *instance, struct injection *injection)
     if (instance_is_closing(instance)) instance_finish_injection(instance);
 }
 
+static bool has_retired_connection(const struct instance *instance)
+{
+    for (uint32_t i = 0; i < instance->channels_count; i++)
+        if (instance->channels[i].is_retired && instance->channels[i].data->connection != NULL) return true;
+    return false;
+}
+
 static void on_due(uv_timer_t *timer)
 {
     struct instance *instance = timer->data;
     instance->data->due_ms = UINT64_MAX;
     if (instance_is_closing(instance)) return;
-    if (instance->data->is_paused && instance->data->pending_injection == NULL) return;
     bool was_yielding = instance->data->slice.is_yielding, is_injecting = instance->data->pending_injection != NULL;
+    if (instance->data->is_paused && !is_injecting && !(was_yielding && has_retired_connection(instance))) return;
     /* Stay at most two slices ahead of the standby, which applies each batch of records without yielding. */
     if (was_yielding && primary_is_ahead(instance->replication, instance->data->slice.previous_records)) {
         instance_set_due(instance, 0);

@@ -573,10 +573,28 @@ static void inherit_previous(struct instance *next, struct instance_spec from, c
     }
 }
 
+/* Only this instance would know of a retired session, and it gets no standby until that session is drained. A pause
+ * would extend this moment indefinitely, with all its queued inputs at stake. */
+static int refuse_retired_sessions(struct instance **instance, struct text_builder *why)
+{
+    for (uint32_t i = 0; i < (*instance)->channels_count; i++) {
+        const struct channel *channel = &(*instance)->channels[i];
+        if (!channel->is_retired || !channel->data->has_session) continue;
+        text_append_format(why,
+                           "connector %s: the update closes a broker session that queues messages for the paused "
+                           "group; resume the group first",
+                           channel->name);
+        instance_free(*instance);
+        *instance = NULL;
+        return ERR_BUSY;
+    }
+    return 0;
+}
+
 int instance_create_inheriting(struct instance **out, const struct instance_spec *from, struct text_builder *why)
 {
     int rc = instance_create(out, from, why);
     for (uint32_t i = 0; rc == 0 && i < from->spec->previous_count; i++)
         inherit_previous(*out, *from, &from->spec->previous[i]);
-    return rc;
+    return rc == 0 && from->spec->is_group_paused ? refuse_retired_sessions(out, why) : rc;
 }
