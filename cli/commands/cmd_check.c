@@ -1,11 +1,13 @@
-/* Implements `perun check`, which compiles a program and prints its diagnostics. */
+/* Implements `perun check`, which compiles a program and prints its diagnostics and delivery guarantees. */
 #include <stdio.h>
+#include <stdlib.h>
 
 #include "cli/core/commands.h"
 #include "cli/local/known_connectors.h"
 #include "cli/local/program_file.h"
 #include "common/base/limits.h"
 #include "common/json/value.h"
+#include "common/vpl/guarantee.h"
 
 struct check_options {
     char *output;
@@ -41,7 +43,56 @@ static bool parse_mode(const char *use, enum vpl_mode *out)
     return false;
 }
 
-static void print_json(const struct program_file *file)
+/* Describes each end of a path by its connector and topic. */
+static void describe_ends(const struct program *program, const struct guarantee_path *path, struct text_builder *source,
+                          struct text_builder *sink)
+{
+    if (path->source == NULL)
+        text_append_cstr(source, "timer");
+    else
+        text_append_format(source, "%.*s:%.*s", TEXT_ARGS(program->connectors[path->source->connector].name),
+                           TEXT_ARGS(path->source->topic));
+    text_append(sink, program->connectors[path->sink->connector].name);
+    for (uint32_t i = 0; i < path->sink->pieces_count; i++) {
+        const struct program_piece *piece = &path->sink->pieces[i];
+        if (i == 0) text_append_cstr(sink, ":");
+        text_append(sink, piece->code.count > 0 ? TEXT("${...}") : piece->literal);
+    }
+}
+
+static void put_paths(struct json_writer *w, const struct program *program, const struct guarantee_paths *paths)
+{
+    json_field_array(w, "paths");
+    for (const struct guarantee_path *path = paths->items; path < paths->items + paths->count; path++) {
+        OWNED(text_builder) source = {0}, sink = {0};
+        describe_ends(program, path, &source, &sink);
+        json_begin_object(w);
+        json_field_text(w, "source", text_builder_view(&source));
+        json_field_text(w, "stream", path->stream->name);
+        json_field_text(w, "sink", text_builder_view(&sink));
+        json_field_cstr(w, "guarantee", guarantee_name(path->guarantee.level));
+        json_field_cstr(w, "reason", path->guarantee.reason);
+        json_end_object(w);
+    }
+    json_end_array(w);
+    json_field_bool(w, "paths_truncated", paths->is_truncated);
+}
+
+static void print_paths(const struct program *program, const struct guarantee_paths *paths)
+{
+    if (paths->count > 0) puts("Delivery through a worker crash, if devices publish with QoS 1 or 2:");
+    for (const struct guarantee_path *path = paths->items; path < paths->items + paths->count; path++) {
+        OWNED(text_builder) source = {0}, sink = {0};
+        describe_ends(program, path, &source, &sink);
+        printf("  %s -> %.*s -> %s: %s", text_builder_cstr(&source), TEXT_ARGS(path->stream->name),
+               text_builder_cstr(&sink), guarantee_name(path->guarantee.level));
+        if (path->guarantee.reason != NULL) printf(" (%s)", path->guarantee.reason);
+        putchar('\n');
+    }
+    if (paths->is_truncated) puts("  The program is too large to list all its paths.");
+}
+
+static void print_json(const struct program_file *file, const struct guarantee_paths *paths)
 {
     OWNED(text_builder) out = {0};
     struct json_writer w = json_writer_of(&out);
@@ -57,16 +108,18 @@ static void print_json(const struct program_file *file)
     }
     json_end_array(&w);
     json_field_u64(&w, "more", file->diagnostics.dropped);
+    if (paths != NULL) put_paths(&w, file->program, paths);
     json_end_object(&w);
     puts(text_builder_cstr(&out));
 }
 
-static void print_text(const struct program_file *file)
+static void print_text(const struct program_file *file, const struct guarantee_paths *paths)
 {
     program_file_print(file);
-    if (file->pipeline == NULL) return;
+    if (paths == NULL) return;
     printf("ok: %u streams\nSyntax OK\nStatements: %u\n", file->program->streams_count,
            file->program->statements_count);
+    print_paths(file->program, paths);
 }
 
 static int check(const char *path, const struct vpl_options *vpl, bool is_json)
@@ -74,10 +127,16 @@ static int check(const char *path, const struct vpl_options *vpl, bool is_json)
     OWNED(program_file) file = {0};
     struct pipeline_options options = {0};
     if (!program_file_load(&file, path, vpl, &options)) return EXIT_FAILED;
+    struct guarantee_paths *paths = NULL;
+    if (file.pipeline != NULL)
+        paths = guarantee_find_paths(file.program,
+                                     (struct guarantee_context){.is_stateful = pipeline_is_stateful(file.pipeline),
+                                                                .is_local = vpl->mode == VPL_RUN});
     if (is_json)
-        print_json(&file);
+        print_json(&file, paths);
     else
-        print_text(&file);
+        print_text(&file, paths);
+    free(paths);
     return file.pipeline != NULL ? EXIT_OK : EXIT_FAILED;
 }
 

@@ -159,7 +159,7 @@ static const struct topic_syntax table_names = {
 
 static const struct connector_type types[] = {
     {.name = "mqtt",
-     .capabilities = CONNECTOR_SOURCE,
+     .capabilities = CONNECTOR_SOURCE | CONNECTOR_QOS,
      .topics = &mqtt_topics,
      .from_args = PARAMS("topic", "qos", "share"),
      .to_args = PARAMS("topic", "qos", "retain"),

@@ -24,16 +24,20 @@ enum connector_capability {
     CONNECTOR_SOURCE = 1 << 0, /* Allowed in .from. Every type is allowed in .to. */
     CONNECTOR_LOCAL = 1 << 1, /* Not available in a deployed pipeline. */
     CONNECTOR_ACKS_EARLY = 1 << 2, /* Acknowledges inputs on receipt, so a crash can lose them. */
-    CONNECTOR_CLEAN_SESSION = 1 << 8, /* The peer discards queued and unacknowledged inputs on a reconnect. */
     CONNECTOR_RESCALE = 1 << 3, /* Can stop at a rescale barrier. */
     CONNECTOR_NEEDS_IDS = 1 << 4, /* Its outputs need identities, so a .to makes the pipeline stateful. */
     CONNECTOR_BATCHES = 1 << 5, /* Sends many outputs at once, so the sources need a wide in-flight window. */
     /* A database. It stores each output exactly once as a row, and its queries can fill lookup tables. */
     CONNECTOR_TABLES = 1 << 6,
+    CONNECTOR_QOS = 1 << 7, /* The `qos` argument of a .to selects its guarantee. */
+    CONNECTOR_CLEAN_SESSION = 1 << 8, /* The peer discards queued and unacknowledged inputs on a reconnect. */
     CONNECTOR_LOG = 1 << 10, /* A replayable log. A source seeks to the positions in its state. */
     CONNECTOR_PARTITIONS = 1 << 11, /* The topics of this log have numbered partitions, and its records have keys. */
     CONNECTOR_DEDUPLICATES = 1 << 12, /* The peer discards an output whose identity it has recently stored. */
 };
+
+/* The number of `qos: 2` outputs per input that a stateless pipeline can deliver exactly once. */
+#define CONNECTOR_EXACT_OUTPUTS_MAX 8u
 
 struct connector_type {
     const char *name;

@@ -187,6 +187,38 @@ static bool get_connector_param(const void *self, const char *name, struct text 
     return false;
 }
 
+struct text program_connector_param(const struct program_connector *connector, struct text name)
+{
+    for (uint32_t i = 0; i < connector->params_count; i++)
+        if (text_equal(connector->params[i].name, name)) return connector->params[i].value;
+    return TEXT("");
+}
+
+bool program_connector_has(const struct program_connector *connector, enum connector_capability capability)
+{
+    struct connector_param_source params = {connector, get_connector_param};
+    return connector_has_capability(connector->kind, &params, capability);
+}
+
+/* Returns true if `a` has the same type as `b` and all of b's connection parameters. */
+static bool includes_connection(const struct program_connector *a, const struct program_connector *b)
+{
+    static const char *const topic_params[] = {PROGRAM_TOPIC_PARAMS};
+    for (uint32_t i = 0; i < b->params_count; i++) {
+        bool is_topic_param = false;
+        for (size_t k = 0; k < ARRAY_COUNT(topic_params); k++)
+            is_topic_param |= text_is(b->params[i].name, topic_params[k]);
+        if (!is_topic_param && !text_equal(program_connector_param(a, b->params[i].name), b->params[i].value))
+            return false;
+    }
+    return text_equal(a->kind, b->kind);
+}
+
+bool program_shares_connection(const struct program_connector *a, const struct program_connector *b)
+{
+    return includes_connection(a, b) && includes_connection(b, a);
+}
+
 bool program_has_sink_with(const struct program *program, enum connector_capability capability)
 {
     for (uint32_t s = 0; s < program->streams_count; s++)
@@ -194,8 +226,7 @@ bool program_has_sink_with(const struct program *program, enum connector_capabil
             const struct program_operator *op = &program->streams[s].operators[i];
             if (op->kind != OPERATOR_TO) continue;
             const struct program_connector *connector = &program->connectors[op->sink.connector];
-            struct connector_param_source params = {connector, get_connector_param};
-            if (connector_has_capability(connector->kind, &params, capability)) return true;
+            if (program_connector_has(connector, capability)) return true;
         }
     return false;
 }

@@ -789,6 +789,11 @@ const struct program_stream *program_stream_find(const struct program *program, 
 bool program_stream_is_stateful(const struct program_stream *stream); /* True if the stream has a stateful operator. */
 /* True if a .to uses a connector that has this capability. */
 bool program_has_sink_with(const struct program *program, enum connector_capability capability);
+bool program_connector_has(const struct program_connector *connector, enum connector_capability capability);
+/* Returns the parameter's value, or an empty string if it is not set. */
+struct text program_connector_param(const struct program_connector *connector, struct text name);
+/* True if the connectors differ at most in PROGRAM_TOPIC_PARAMS. */
+bool program_shares_connection(const struct program_connector *a, const struct program_connector *b);
 
 struct program_subscription { /* A broker subscription. Its strings are borrowed from the program. */
     uint32_t connector;

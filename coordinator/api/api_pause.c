@@ -20,10 +20,10 @@ static void put_subscription_notes(struct json_writer *w, const char *pipeline, 
         OWNED(text_builder) note = {0};
         const struct program_connector *connector = &program->connectors[all[i].connector];
         struct guarantee guarantee = guarantee_of_source(connector, all[i].delivery);
-        if (all[i].filter.length == 0) continue;
+        if (all[i].query != NULL) continue;
         text_append_format(&note, "pipeline %s, connector %.*s, topic %.*s: ", pipeline, TEXT_ARGS(connector->name),
                            TEXT_ARGS(all[i].filter));
-        if (guarantee.level == GUARANTEE_AT_MOST_ONCE)
+        if (guarantee.level == GUARANTEE_BEST_EFFORT)
             text_append_format(&note, "messages can be lost during the pause because %s", guarantee.reason);
         else
             text_append_cstr(&note, "the broker queues the messages that are published with QoS 1 or 2");

@@ -161,33 +161,6 @@ static bool has_same_partitioning(const struct spec_pipeline *a, const struct sp
     return a->replicas == b->replicas && strcmp(a->partition_key, b->partition_key) == 0;
 }
 
-/* Returns the parameter's value, or an empty string if it is not set. */
-static struct text param_of(const struct program_connector *connector, struct text name)
-{
-    for (uint32_t i = 0; i < connector->params_count; i++)
-        if (text_equal(connector->params[i].name, name)) return connector->params[i].value;
-    return TEXT("");
-}
-
-static bool get_param(const void *connector, const char *name, struct text *value)
-{
-    *value = param_of(connector, text_of(name));
-    return value->length > 0;
-}
-
-/* Returns true if `a` has the same type as `b` and all of b's connection parameters. */
-static bool includes_connection(const struct program_connector *a, const struct program_connector *b)
-{
-    static const char *const topic_params[] = {PROGRAM_TOPIC_PARAMS};
-    for (uint32_t i = 0; i < b->params_count; i++) {
-        bool is_topic_param = false;
-        for (size_t k = 0; k < ARRAY_COUNT(topic_params); k++)
-            is_topic_param |= text_is(b->params[i].name, topic_params[k]);
-        if (!is_topic_param && !text_equal(param_of(a, b->params[i].name), b->params[i].value)) return false;
-    }
-    return text_equal(a->kind, b->kind);
-}
-
 /* Returns true if all subscriptions share one broker connection. Overlapping topic filters need separate
  * connections. */
 static bool is_one_connection(const struct program *program, const struct program_subscription *all, uint32_t count)
@@ -195,7 +168,7 @@ static bool is_one_connection(const struct program *program, const struct progra
     for (uint32_t i = 0; i < count; i++) {
         const struct program_connector *own = &program->connectors[all[i].connector],
                                        *first = &program->connectors[all[0].connector];
-        if (!includes_connection(own, first) || !includes_connection(first, own)) return false;
+        if (!program_shares_connection(own, first)) return false;
         for (uint32_t k = 0; k < i; k++)
             if (all[i].topics->overlaps(all[k].filter, all[i].filter)) return false;
     }
@@ -215,8 +188,7 @@ static struct session session_of(const struct program *program)
     count = program_count_subscribed(all, count);
     if (is_one_connection(program, all, count)) {
         session.connector = &program->connectors[all[0].connector];
-        struct connector_param_source params = {session.connector, get_param};
-        session.is_ordered = connector_has_capability(session.connector->kind, &params, CONNECTOR_RESCALE);
+        session.is_ordered = program_connector_has(session.connector, CONNECTOR_RESCALE);
         for (uint32_t i = 0; i < count; i++) session.is_ordered &= all[i].delivery > 0 && all[i].share.length == 0;
     }
     free(all);
@@ -230,7 +202,8 @@ static bool can_stop_at_barrier(const struct program *old, const struct program 
 {
     struct session before = session_of(old), next = session_of(program);
     if (before.connector == NULL || !next.is_ordered) return false;
-    return text_equal(param_of(before.connector, TEXT("client_id")), param_of(next.connector, TEXT("client_id")));
+    return text_equal(program_connector_param(before.connector, TEXT("client_id")),
+                      program_connector_param(next.connector, TEXT("client_id")));
 }
 
 /* Returns true if state that is keyed by the partition key can be redistributed over the new number of replicas. */

@@ -36,12 +36,14 @@
 #include <stddef.h>
 #include <stdint.h>
 
+#include "common/catalog/connector_type.h"
+
 /* Packet ids form rows of this length, with one column per input. Row 0 is for outputs without an input, and row n is
  * for the nth output of each input. */
 #define QOS2_SLOTS 32u
 /* Limit on unacknowledged inputs. One slot is reserved for unreleased outputs of the preceding input. */
 #define QOS2_INPUTS_MAX (QOS2_SLOTS - 1)
-#define QOS2_ROWS_MAX 8u /* Maximum number of exactly-once outputs per input. */
+#define QOS2_ROWS_MAX CONNECTOR_EXACT_OUTPUTS_MAX /* Maximum number of exactly-once outputs per input. */
 #define QOS2_FIRST_ID 1024u /* QoS 1 publications use lower ids. */
 /* In-flight limit for MQTT 3.1.1, which has no Receive Maximum. Matches the Mosquitto default. */
 #define QOS2_QUOTA_V3 20u

@@ -1,0 +1,72 @@
+"""Compares the delivery guarantees that `perun check` prints with docs/concepts/guarantees.md."""
+import json
+
+import pytest
+
+from tests.process.cli_test import perun
+
+CONNECTORS = """
+connector mq = mqtt(host: "a")
+connector same = mqtt(host: "a", qos: 2)
+connector other = mqtt(host: "b", qos: 2)
+connector paho = mqtt(host: "a", client: "paho")
+connector clean = mqtt(host: "a", clean: true)
+connector named = mqtt(host: "a", client_id: "c")
+connector hook = http(url: "http://a/")
+connector db = postgres(host: "a")
+connector disk = file(path: "out")
+"""
+IN, COUNT, EXACT = 'R.from(mq, topic: "in")', ".aggregate(n: count())", '.to(mq, topic: "out", qos: 2)'
+ROWS = '.to(db, table: "t")'
+
+
+def check(source, *flags):
+    result = perun(None, "check", *flags, "-", stdin=CONNECTORS + source)
+    assert result.returncode == 0, result
+    return result.stdout
+
+
+@pytest.mark.parametrize(
+    "stream, guarantee, reason",
+    [
+        (IN + EXACT, "exactly once", "one event"),
+        (IN + '.to(same, topic: "out")', "exactly once", "one event"),
+        (IN + '.to(mq, topic: "out")', "at least once", "sink uses qos: 1"),
+        (IN + '.to(mq, topic: "out", qos: 0)', "best effort", "sink uses qos: 0"),
+        ('R.from(mq, topic: "in", qos: 0)' + ROWS, "best effort", "source uses qos: 0"),
+        (IN.replace("mq", "paho") + ROWS, "best effort", "before they are processed"),
+        (IN.replace("mq", "clean") + EXACT, "best effort", "source uses clean"),
+        (IN + COUNT + EXACT.replace("mq", "paho"), "at least once", "sink's client"),
+        (IN + COUNT + EXACT.replace("mq", "clean"), "best effort", "sink uses clean"),
+        (IN + '.to(other, topic: "out")', "at least once", "another connection"),
+        (IN + COUNT + '.to(other, topic: "out")', "exactly once", None),
+        (IN + EXACT + ".to(hook)", "at least once", "another connection"),
+        (IN + EXACT + ROWS, "exactly once", None),
+        (IN + ".unnest(items)" + EXACT, "at least once", "several times"),
+        (f"{IN}\nstream B = S.where(x > 1)\nstream C = merge(S, B){EXACT}", "at least once", "several times"),
+        (IN + EXACT * 9, "at least once", "too many sinks"),
+        (IN + COUNT + ".to(hook)", "at least once", "unconfirmed"),
+        (IN + ROWS, "exactly once", None),
+        (IN + ".to(disk)", "best effort", "client_id"),
+        (IN.replace("mq", "named") + ".to(disk)", "at least once", "unconfirmed"),
+        (IN.replace("mq", "named") + COUNT + ".to(disk)", "best effort", "keeps no state"),
+        (IN + '.to(elsewhere, topic: "out")', "unknown", "--connectors"),
+    ],
+)
+def test_guarantee_of_the_first_path(stream, guarantee, reason):
+    path = json.loads(check(f"stream S = {stream}", "-o", "json"))["paths"][0]
+    assert path["guarantee"] == guarantee and (reason in path["reason"] if reason else not path["reason"]), path
+
+
+def test_each_source_has_its_own_path():
+    source = """
+stream A = R.from(mq, topic: "a/+")
+stream B = Q.from(mq, topic: "b", qos: 0)
+stream Rows = Row.from(mq, topic: "rows")
+stream All = merge(A, Q).lookup(Rows, id).to(same, topic: "out/${id}")
+stream Tick = timer(1s).to(hook)"""
+    assert sorted(check(source).splitlines()[4:]) == [
+        "  mq:a/+ -> All -> same:out/${...}: exactly once",
+        "  mq:b -> All -> same:out/${...}: best effort (the source uses qos: 0)",
+        "  timer -> Tick -> hook: at least once (the sink repeats unconfirmed outputs)",
+    ]
