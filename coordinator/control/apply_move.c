@@ -294,7 +294,8 @@ static void report_apply(struct change *change, const struct command_report *rep
     standby_primary_reported(change, instance, worker, report);
     session_reported(change, instance, report);
     layout_reported(instance, worker, report);
-    if (report->state == RUN_RUNNING && instance_seq(instance, worker, report->epoch) != NULL)
+    if ((report->state == RUN_RUNNING || report->state == RUN_STARTING) &&
+        instance_seq(instance, worker, report->epoch) != NULL)
         instance->is_paused = report->is_paused;
     state_reported(change, instance, worker, report);
     struct report_view view = {.epoch = report->epoch,

@@ -143,16 +143,28 @@ bool worker_has_capacity(const struct worker *worker)
 
 /* ---- Groups and instances ---- */
 
+/* An instance that waits for a connector can confirm a pause too, because an outage is a common reason to pause. */
+static bool is_pause_confirmed(const struct group *group)
+{
+    for (uint32_t i = 0; i < group->instances.count; i++) {
+        const struct instance *instance = group->instances.items[i];
+        bool is_waiting = instance->status == INSTANCE_DEPLOYING && instance->current.waiting.error != NULL &&
+                          instance->roll == ROLL_NONE;
+        if (!instance->is_paused || !(instance->status == INSTANCE_RUNNING || is_waiting)) return false;
+    }
+    return true;
+}
+
 enum group_status group_status(const struct group *group)
 {
     const uint32_t *counts = group->status_counts;
+    if (group->paused_at_ms != 0 && is_pause_confirmed(group)) return GROUP_PAUSED;
     if (counts[INSTANCE_DEPLOYING] + counts[INSTANCE_MIGRATING] > 0) return GROUP_DEPLOYING;
     if (counts[INSTANCE_RUNNING] < group->instances.count)
         return counts[INSTANCE_RUNNING] > 0 ? GROUP_PARTIALLY_RUNNING : GROUP_FAILED;
-    bool is_paused = group->paused_at_ms != 0;
     for (uint32_t i = 0; i < group->instances.count; i++)
-        if (group->instances.items[i]->is_paused != is_paused) return GROUP_DEPLOYING;
-    return is_paused ? GROUP_PAUSED : GROUP_RUNNING;
+        if (group->instances.items[i]->is_paused) return GROUP_DEPLOYING;
+    return group->paused_at_ms != 0 ? GROUP_DEPLOYING : GROUP_RUNNING;
 }
 
 struct program_view instance_program(const struct instance *instance)

@@ -37,7 +37,7 @@ def check(source, *flags):
         (IN.replace("mq", "paho") + ROWS, "best effort", "before they are processed"),
         (IN.replace("mq", "clean") + EXACT, "best effort", "source uses clean"),
         (IN + COUNT + EXACT.replace("mq", "paho"), "at least once", "sink's client"),
-        (IN + COUNT + EXACT.replace("mq", "clean"), "best effort", "sink uses clean"),
+        (IN + COUNT + EXACT.replace("mq", "clean"), "at least once", "sink uses clean"),
         (IN + '.to(other, topic: "out")', "at least once", "another connection"),
         (IN + COUNT + '.to(other, topic: "out")', "exactly once", None),
         (IN + EXACT + ".to(hook)", "at least once", "another connection"),

@@ -5,7 +5,7 @@ import pytest
 
 from tests.harness.cluster import Cluster
 from tests.harness.load import Sink, Source
-from tests.harness.process import wait_until
+from tests.harness.process import free_port, wait_until
 from tests.process.cli_test import perun
 from tests.process.standby_test import wait_in_sync, with_state_dirs
 from tests.process.state_test import Results, placement_of
@@ -131,6 +131,14 @@ def test_a_pause_stops_timers_and_names_the_sources_that_can_lose_messages(rig):
     run(cluster, "resume", "g")
     assert ticks.wait_distinct(count + 1)
     ticks.close()
+
+
+def test_a_group_with_an_unreachable_sink_can_be_paused(rig):
+    cluster, _, _ = rig
+    program = f'connector down = mqtt(host: "127.0.0.1", port: {free_port()})\n' + SUMS.replace("to(mq", "to(down")
+    cluster.api().put("pipeline-groups/g?wait=0", {"pipelines": [{"name": "p", "source": program}]}).require_success()
+    wait_until(lambda: cluster.api().get("pipelines/g/p").json["error"], what="the sink's error")
+    assert run(cluster, "pause", "g").startswith("group g: paused\n")
 
 
 def test_a_reset_clears_one_pipeline_once_and_loses_no_input(rig):
