@@ -25,6 +25,8 @@ static void put_subscription_notes(struct json_writer *w, const char *pipeline, 
                            TEXT_ARGS(all[i].filter));
         if (guarantee.level == GUARANTEE_BEST_EFFORT)
             text_append_format(&note, "messages can be lost during the pause because %s", guarantee.reason);
+        else if (program_connector_has(connector, CONNECTOR_LOG))
+            text_append_cstr(&note, "the log keeps the messages up to its retention limit");
         else
             text_append_cstr(&note, "the broker queues the messages that are published with QoS 1 or 2");
         json_put_text(w, text_builder_view(&note));

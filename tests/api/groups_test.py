@@ -48,6 +48,8 @@ def test_create_shows_every_field(cluster):
         "diagnostics",
         "created_at",
         "updated_at",
+        "health",
+        "paused",
     }
     for key in ("grp", group["id"]):
         shown = api.get(f"pipeline-groups/{key}")

@@ -605,7 +605,7 @@ def test_the_manual_page_has_every_flag_of_every_command():
     ).stdout
     parts = dict(part.split("\n", 1) for part in page.replace("\\-", "-").split("\n.SS perun ")[1:])
     assert [name for name in parts if " " not in name] == re.findall(
-        r"^  ([a-z]+) ", perun(None, "--help").stdout, re.M
+        r"^  ([a-z-]+) ", perun(None, "--help").stdout, re.M
     )
     assert "--with-secrets" in parts["backup save"] and "--spare" in parts["members add"]
     for command, part in parts.items():
@@ -681,6 +681,7 @@ def test_every_client_command_explains_connection_and_authorization_errors(tmp_p
             "get pipelines",
             "describe pipeline filters/p0",
             "history filters",
+            "export",
             "members",
             "trace filters --for 0.1",
             "validate p.vpl",
@@ -691,6 +692,9 @@ def test_every_client_command_explains_connection_and_authorization_errors(tmp_p
             "apply -f g.json",
             "deploy -f g.json",
             "rollback filters",
+            "pause filters",
+            "resume filters",
+            "reset-state filters --yes",
             "delete group filters",
             "drain w1",
             "migrate filters p0 --to w2",

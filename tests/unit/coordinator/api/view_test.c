@@ -84,7 +84,7 @@ TEST(group_view_shows_running_and_failed_pipelines)
         "id\":null,"
         "\"error\":null" STATELESS "}],"
         "\"sources\":{\"px\":\"stream A = B\",\"py\":\"stream C = D\"},\"rollout\":null,\"diagnostics\":[],"
-        "\"created_at\":\"2026-03-01T10:00:03.000Z\",\"updated_at\":\"2026-03-01T10:00:03.000Z\"}",
+        "\"created_at\":\"2026-03-01T10:00:03.000Z\",\"updated_at\":\"2026-03-01T10:00:03.000Z\",\"paused\":false}",
         group->id, group->instances.items[0]->pipeline_id, group->instances.items[1]->pipeline_id,
         group->instances.items[2]->pipeline_id);
     CHECK_STR(text_builder_cstr(&out), text_builder_cstr(&expected));
