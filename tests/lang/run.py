@@ -231,7 +231,8 @@ def check_diagnostics(perun, script):
 # Maps each reference page to a pattern for the headings that count as rules.
 RULE_HEADINGS = {
     **dict.fromkeys(
-        ["syntax", "expressions", "streams", "connectors", "windows", "joins", "tables", "sequences"], r"^## (.*)$"
+        ["syntax", "expressions", "streams", "connectors", "formats", "windows", "joins", "tables", "sequences"],
+        r"^## (.*)$",
     ),
     **dict.fromkeys(["functions", "diagnostics", "limits"], r"\A# (.*)$"),
     "README": r"^## (Command line)$",
