@@ -197,6 +197,9 @@ struct connection { /* The first member of each implementation's struct. */
     /* An opaque value that shortens the recovery of uncommitted outputs, or 0 if unknown. The class maintains it.
      * Before the first connect, the owner may set it to the value from the previous owner's connection. */
     uint64_t recovery_hint;
+    /* An opaque value that the class needs after a takeover. The owner stores it in the pipeline's state whenever
+     * outputs settle, before it commits them. A new owner restores it before its first commit. */
+    uint64_t sink_state;
     uint64_t not_before_ms; /* Set by the class. The owner starts no connection attempt before this loop time. */
     /* Set by the owner. Buffered messages may be passed to on_lookahead this many messages early. 0 disables
      * lookahead. */

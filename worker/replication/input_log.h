@@ -26,7 +26,8 @@ enum input_kind {
     INPUT_EVENT, /* An injected event. `topic` is its type and `payload` contains its fields. */
     INPUT_ROWS, /* A stored message for lookup tables. `position.offset` is the engine's enum table_scope. */
     INPUT_TABLE_LOADED, /* `position.offset` is the index of a lookup table that is now complete. */
-    /* The channel's outputs up to `number` are delivered. `payload` is connection.recovery_hint or empty. */
+    /* The channel's outputs up to `number` are delivered. `payload` is connection.recovery_hint or empty, and
+     * `position.offset` is connection.sink_state. */
     INPUT_SETTLED,
     INPUT_ACKS_CONFIRMED, /* Only the channel's newest `number` messages can still be redelivered. */
     INPUT_HASH, /* `number` is the hash of all outputs since the first snapshot. Sent only to standbys. */

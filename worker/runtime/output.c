@@ -159,6 +159,7 @@ static struct input_record channel_settled(const struct channel *channel)
 {
     const uint64_t *from = &channel->data->connection->recovery_hint;
     return (struct input_record){.kind = INPUT_SETTLED,
+                                 .position.offset = channel->data->sink_state,
                                  .channel = (uint16_t)channel->index,
                                  .number = channel_safe_number(channel),
                                  .payload = bytes_of(from, *from == 0 ? 0 : sizeof *from)};
@@ -181,6 +182,7 @@ static void channel_settle_outputs(const struct channel *channel)
     struct instance *instance = channel->instance;
     const struct outbox *outbox = channel->data->connection->outbox;
     if (outbox == NULL || !instance->is_stateful) return;
+    channel->data->sink_state = channel->data->connection->sink_state;
     struct input_record settled = channel_settled(channel);
     replication_append(instance->replication, &settled);
     bool is_deferred = primary_is_deferring(instance->replication);

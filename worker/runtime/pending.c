@@ -110,6 +110,7 @@ void channel_trim_buffered(const struct channel *channel, const struct input_rec
 {
     struct output_buffer *buffer = &channel->data->standby_outputs;
     struct bytes rest = channel_buffered_outputs(channel), payload = settled->payload;
+    channel->data->sink_state = settled->position.offset;
     if (!bytes_take(&payload, &buffer->recovery_hint, sizeof buffer->recovery_hint)) buffer->recovery_hint = 0;
     struct text connector;
     struct connection_publication publication;

@@ -197,6 +197,7 @@ struct channel_data {
     struct output_buffer standby_outputs;
     struct table_load load;
     uint64_t last_output_number; /* Number of the channel's last output. It continues across instances. */
+    uint64_t sink_state; /* The stored value of connection.sink_state. */
     struct bytes_buffer waiting_acks; /* Inputs with unsettled outputs on other channels. See acks.c. */
 };
 

@@ -23,7 +23,7 @@ enum section_kind {
 /* Increment a section's version when its layout changes. */
 static const uint32_t versions[SECTION_KINDS] = {
     [SECTION_ENGINE] = 1,   [SECTION_PENDING_OUTPUTS] = 1, [SECTION_OUTPUT_ID] = 1,
-    [SECTION_CHANNEL] = 1,  [SECTION_FENCE] = 1,           [SECTION_MARKER] = 2,
+    [SECTION_CHANNEL] = 2,  [SECTION_FENCE] = 1,           [SECTION_MARKER] = 2,
     [SECTION_RESCALED] = 1, [SECTION_SUSPENDED] = 2,       [SECTION_FENCE_SESSION] = 1,
 };
 
@@ -78,6 +78,7 @@ static void write_channel(struct bytes_buffer *out, const struct channel *channe
     bytes_buffer_append(out, data->session.id, length);
     bytes_buffer_append(out, &data->session.address, sizeof data->session.address);
     bytes_buffer_append(out, &data->last_output_number, sizeof data->last_output_number);
+    bytes_buffer_append(out, &data->sink_state, sizeof data->sink_state);
     if (data->progress != NULL) channel->class->source->progress->save(data->progress, out);
     end_section(out, body_at);
 }
@@ -138,10 +139,11 @@ static bool load_progress(const struct channel *channel, struct bytes saved)
 static bool read_channel(struct instance *instance, struct bytes body)
 {
     uint32_t length, address;
-    uint64_t number;
+    uint64_t number, sink_state;
     struct bytes id;
     if (!bytes_take(&body, &length, sizeof length) || !bytes_cut(&body, length, &id) ||
-        !bytes_take(&body, &address, sizeof address) || !bytes_take(&body, &number, sizeof number))
+        !bytes_take(&body, &address, sizeof address) || !bytes_take(&body, &number, sizeof number) ||
+        !bytes_take(&body, &sink_state, sizeof sink_state))
         return false;
     struct text session_id = text_slice((const char *)id.data, length);
     const struct channel *owner = instance_find_session(instance, session_id, address);
@@ -152,6 +154,7 @@ static bool read_channel(struct instance *instance, struct bytes body)
                             channel_has_session_id(channel, session_id);
         if (channel != owner && !may_continue) continue;
         channel->data->last_output_number = number;
+        channel->data->sink_state = sink_state;
         if (!load_progress(channel, body)) return false;
     }
     return true;

@@ -198,7 +198,8 @@ static void republish(void *arg, const struct connection_publication *publicatio
 /* Commits the outputs that the previous instance delivered, which precede the first queued one. */
 static void commit_delivered(const struct channel *channel)
 {
-    const struct connection *connection = channel->data->connection;
+    struct connection *connection = channel->data->connection;
+    if (connection != NULL) connection->sink_state = channel->data->sink_state;
     uint64_t first = connection == NULL || connection->outbox == NULL ? 0 : outbox_first_number(connection->outbox);
     channel_commit(channel, first > 0 ? first - 1 : channel->data->last_output_number);
 }

@@ -80,9 +80,37 @@ static void client_write_item(struct mqtt_client *c, const struct outbox_item *i
     outbox_done(&c->outbox, position);
     c->settled++;
 }
+/* Call when the narrow QoS 2 window stalls the output `number`. A previous owner may have sent one more window. */
+static void client_widen(struct mqtt_client *c, uint64_t number)
+{
+    if (c->qos2.wide_from != 0 || c->qos2.quota <= QOS2_SLOTS || c->qos2.in_flight == 0) return;
+    qos2_clear_wide_ids(&c->qos2, client_release, c);
+    c->widening_number = number;
+    c->base.sink_state = number + 2 * QOS2_SLOTS;
+    qos2_widen(&c->qos2, c->base.sink_state);
+}
+/* Returns false if a successor could not recover the numbered QoS 2 outputs after this output was sent. */
+static bool client_admit_numbered(struct mqtt_client *c, const struct outbox_item *item)
+{
+    if (c->qos2.outputs == NULL || c->qos2.rows > 0 || item->number == 0 || c->mqtt.is_clean) return true;
+    if (c->qos2.is_recovering || (c->widening_number != 0 && item->number >= c->qos2.wide_from)) return false;
+    bool awaits_commit = c->outbox.sent > 0 || c->outbox.settled_number > c->released;
+    bool is_ahead =
+        item->delivery == 2 && awaits_commit && item->number > c->released + qos2_window(&c->qos2, item->number);
+    if (!is_ahead && qos2_is_in_window(&c->qos2, item->number)) return true;
+    client_widen(c, item->number);
+    return false;
+}
+/* The id of a numbered output can change while it is queued, because the window can widen. */
+static uint16_t client_qos2_id(struct mqtt_client *c, const struct outbox_item *item)
+{
+    uint16_t id = mqtt_tag_id(item->tag);
+    return id != 0 && qos2_is_numbered(&c->qos2, id) ? qos2_claim_number(&c->qos2, item->number) : id;
+}
 /* Writes or discards an output. Returns false if the output must wait. */
 static bool client_write_publication(struct mqtt_client *c, struct outbox_item *item)
 {
+    if (!client_admit_numbered(c, item)) return false;
     const char *unsupported = publish_limits_downgrade(&c->publish_limits, item);
     char id[OUTPUT_ID_BYTES_MAX];
     struct mqtt_publish publish = {.topic = text_of(item->topic),
@@ -94,7 +122,7 @@ static bool client_write_publication(struct mqtt_client *c, struct outbox_item *
                                    .is_retained = item->retain};
     size_t bytes = mqtt_publish_bytes(&publish, c->is_v5);
     if (unsupported != NULL) c->base.options.events->on_downgraded(c->base.options.self, publish.topic, unsupported);
-    if (publish.qos == 2 && (publish.id = qos2_sendable(&c->qos2, mqtt_tag_id(item->tag))) == 0) return false;
+    if (publish.qos == 2 && (publish.id = qos2_sendable(&c->qos2, client_qos2_id(c, item))) == 0) return false;
     enum publish_limits_verdict verdict =
         publish_limits_check(&c->publish_limits, item, bytes, client_awaited_outputs(c), client_now_ms(c));
     if (verdict == PUBLISH_LIMITS_WAIT) return false;
@@ -260,11 +288,17 @@ static void client_recover(struct mqtt_client *c)
     }
     uint64_t next_number = outbox_first_number(&c->outbox),
              settled = c->outbox.settled_number > c->released ? c->outbox.settled_number : c->released;
+    if (next_number == 0) next_number = settled + 1;
+    bool may_have_lost_state = c->qos2.rows == 0 && next_number == 1 && c->base.recovery_hint == 0 && !c->has_recovered;
+    if (may_have_lost_state && c->qos2.wide_from == 0 && c->qos2.quota > QOS2_SLOTS &&
+        c->publish_limits.broker.qos_max == 2)
+        qos2_clear_wide_ids(&c->qos2, client_release, c);
+    c->has_recovered = true;
     /* Without QoS 2 there is nothing to release, and RabbitMQ never responds to PUBREL. */
     if (c->publish_limits.broker.qos_max < 2)
         (void)qos2_on_up(&c->qos2, false, c->qos2.quota);
     else
-        qos2_recover(&c->qos2, next_number > 0 ? next_number : settled + 1, c->base.recovery_hint, client_release, c);
+        qos2_recover(&c->qos2, next_number, c->base.recovery_hint, client_release, c);
     qos2_release(&c->qos2, c->released, client_release, c);
     /* Complete these inputs before sending any output, because their packet ids will be reused. */
     client_release_completes(c);
@@ -273,9 +307,12 @@ static void client_release_numbers(struct connection *connection, uint64_t numbe
 {
     struct mqtt_client *c = client_of(connection);
     c->released = number;
+    if (number >= c->widening_number) c->widening_number = 0;
+    if (c->qos2.rows == 0 && c->qos2.wide_from != c->base.sink_state) qos2_widen(&c->qos2, c->base.sink_state);
     if (!client_is_up(c) || c->qos2.is_recovering || c->qos2.outputs == NULL) return;
     qos2_release(&c->qos2, number, client_release, c);
     tcp_link_flush(c->link);
+    if (c->outbox.waiting > 0) client_wake(c);
 }
 /* True if a response from the broker is outstanding, not counting `ignored_pings` pings. */
 static bool client_awaits_response(const struct mqtt_client *c, uint32_t ignored_pings)

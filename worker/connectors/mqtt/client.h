@@ -139,6 +139,8 @@ struct mqtt_client {
     bool is_input_redelivered, is_input_done;
     uint32_t generation; /* Incremented on disconnect to invalidate old acknowledgement tokens. */
     uint64_t released; /* Outputs up to this number may be released with PUBREL. */
+    uint64_t widening_number; /* If nonzero, the wide QoS 2 window is not replicated until this output is released. */
+    bool has_recovered; /* The session contains no QoS 2 outputs of a previous owner. */
     bool has_unnumbered; /* A QoS 2 publication without an output number has been queued. */
     uint32_t window;
     uint32_t send_quota; /* Maximum number of unacknowledged publications on this connection. */

@@ -42,6 +42,7 @@ static void client_on_connack(struct mqtt_client *c, const struct mqtt_connack *
     c->has_subscription_ids = connack->has_subscription_ids;
     c->base.delivery_max = connack->qos_max;
     client_reset_ids(c, connack->receive_max);
+    c->has_recovered |= !connack->has_session;
     if (!connack->has_session) mqtt_outbox_requeue_released(&c->outbox);
     if (connack->has_session && !c->base.options.is_stateful)
         mqtt_outbox_withhold(&c->outbox);

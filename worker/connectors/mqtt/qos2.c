@@ -5,6 +5,8 @@
 
 #include "common/base/mem.h"
 
+#define WIDE_ROW 3u /* Row 0 and two rows for the narrow window precede the ids of the wide window. */
+
 /* Returns the packet id for a row and slot. Row 0 is for outputs without an input. */
 static uint16_t id_at(uint32_t row, uint32_t slot)
 {
@@ -13,8 +15,22 @@ static uint16_t id_at(uint32_t row, uint32_t slot)
 static void make_ids(struct qos2 *qos2, uint32_t rows)
 {
     qos2->rows = rows;
-    qos2->ids = (rows > 0 ? rows + 1 : 3) * QOS2_SLOTS;
+    qos2->received_from = UINT64_MAX;
+    qos2->ids = (rows > 0 ? rows + 1 : WIDE_ROW) * QOS2_SLOTS;
     qos2->outputs = mem_zalloc_array(qos2->ids, sizeof *qos2->outputs);
+}
+static void make_wide_ids(struct qos2 *qos2)
+{
+    uint32_t ids = WIDE_ROW * QOS2_SLOTS + 2 * QOS2_WIDE_SLOTS;
+    if (qos2->outputs == NULL) make_ids(qos2, 0);
+    qos2->outputs = mem_realloc_array(qos2->outputs, ids, sizeof *qos2->outputs);
+    memset(qos2->outputs + qos2->ids, 0, (ids - qos2->ids) * sizeof *qos2->outputs);
+    qos2->ids = ids;
+}
+/* Returns the id of a number within the given window. A number below 0 wraps around to the matching id. */
+static uint16_t id_of_number(const struct qos2 *qos2, uint32_t window, uint64_t number)
+{
+    return id_at(window == QOS2_SLOTS ? qos2->rows + 1 : WIDE_ROW, (uint32_t)(number & (2 * window - 1)));
 }
 void qos2_open(struct qos2 *qos2, uint32_t outputs)
 {
@@ -65,15 +81,24 @@ static void recover_id(const struct qos2 *qos2, uint16_t id, void (*release)(voi
     else if (output->phase != QOS2_RECEIVED)
         release(self, id);
 }
+/* Recovers the ids of one window before the number `end`. The other half of the ids belongs to the next outputs, which
+ * may have been sent already and must stay unreleased. */
+static void recover_window(const struct qos2 *qos2, uint32_t window, uint64_t end, uint64_t unreleased_from,
+                           void (*release)(void *self, uint16_t id), void *self)
+{
+    for (uint32_t age = window; age > 0; age--)
+        if (unreleased_from == 0 || end >= unreleased_from + age)
+            recover_id(qos2, id_of_number(qos2, window, end - age), release, self);
+}
 void qos2_recover(struct qos2 *qos2, uint64_t next_number, uint64_t unreleased_from,
                   void (*release)(void *self, uint16_t id), void *self)
 {
     for (uint16_t id = QOS2_FIRST_ID; unreleased_from == 0 && !qos2_is_numbered(qos2, id); id++)
         recover_id(qos2, id, release, self);
-    /* Skip the ids of the next QOS2_SLOTS outputs, which may have been sent already and must stay unreleased. */
-    for (uint64_t at = next_number + QOS2_SLOTS; qos2->rows == 0 && at < next_number + 2 * QOS2_SLOTS; at++)
-        if (unreleased_from == 0 || at >= unreleased_from + 2 * QOS2_SLOTS)
-            recover_id(qos2, qos2_claim_number(qos2, at), release, self);
+    bool is_wide = qos2_window(qos2, next_number) == QOS2_WIDE_SLOTS;
+    if (qos2->rows == 0)
+        recover_window(qos2, QOS2_SLOTS, is_wide ? qos2->wide_from : next_number, unreleased_from, release, self);
+    if (is_wide) recover_window(qos2, QOS2_WIDE_SLOTS, next_number, unreleased_from, release, self);
     qos2->is_recovering = false;
 }
 
@@ -125,36 +150,60 @@ uint16_t qos2_claim(struct qos2 *qos2, uint16_t id, bool is_redelivered)
 uint16_t qos2_claim_number(struct qos2 *qos2, uint64_t number)
 {
     if (qos2->outputs == NULL) make_ids(qos2, 0);
-    return id_at(qos2->rows + 1, (uint32_t)(number % (2 * QOS2_SLOTS)));
+    return id_of_number(qos2, qos2_window(qos2, number), number);
+}
+bool qos2_is_in_window(const struct qos2 *qos2, uint64_t number)
+{
+    uint32_t window = qos2_window(qos2, number);
+    return qos2_output(qos2, id_of_number(qos2, window, number - window))->phase == QOS2_FREE;
+}
+void qos2_widen(struct qos2 *qos2, uint64_t from)
+{
+    make_wide_ids(qos2);
+    qos2->wide_from = from;
+}
+void qos2_clear_wide_ids(struct qos2 *qos2, void (*release)(void *self, uint16_t id), void *self)
+{
+    make_wide_ids(qos2);
+    for (uint32_t slot = 0; slot < 2 * QOS2_WIDE_SLOTS; slot++)
+        if (qos2_output(qos2, id_at(WIDE_ROW, slot))->phase == QOS2_FREE) release(self, id_at(WIDE_ROW, slot));
 }
 void qos2_on_received_number(struct qos2 *qos2, uint16_t id, uint64_t number)
 {
     struct qos2_output *output = qos2_output(qos2, id);
     output->phase = QOS2_RECEIVED;
     output->position = number;
+    if (number < qos2->received_from) qos2->received_from = number;
 }
-void qos2_release(struct qos2 *qos2, uint64_t number, void (*release)(void *self, uint16_t id), void *self)
+/* Releases the received outputs from `first` to `last`, visiting each id once even if the numbers have jumped. The
+ * oldest goes first, because the broker forwards outputs in PUBREL order. */
+static void release_range(struct qos2 *qos2, uint64_t first, uint64_t last, void (*release)(void *self, uint16_t id),
+                          void *self)
 {
-    /* Release the oldest output first, because the broker forwards outputs in PUBREL order. */
-    for (uint64_t at = number + 1; at <= number + 2 * QOS2_SLOTS && qos2->outputs != NULL && qos2->rows == 0; at++) {
-        uint16_t id = qos2_claim_number(qos2, at);
+    uint32_t window = qos2_window(qos2, last);
+    if (last - first >= 2 * window) first = last - 2 * window + 1;
+    for (uint64_t at = first; at <= last; at++) {
+        uint16_t id = id_of_number(qos2, window, at);
         struct qos2_output *output = qos2_output(qos2, id);
-        if (output->phase != QOS2_RECEIVED || output->position > number) continue;
+        if (output->phase != QOS2_RECEIVED || output->position > last) continue;
         /* The output stops counting against the quota when the broker reads the PUBREL. */
         *output = (struct qos2_output){0};
         qos2->in_flight--;
         release(self, id);
     }
 }
-/* Returns the id of the output QOS2_SLOTS numbers earlier, which must complete before `id` can be used. */
-static uint16_t id_before(const struct qos2 *qos2, uint16_t id)
+void qos2_release(struct qos2 *qos2, uint64_t number, void (*release)(void *self, uint16_t id), void *self)
 {
-    return id_at(qos2->rows + 1, ((uint32_t)id - id_at(qos2->rows + 1, 0) + QOS2_SLOTS) % (2 * QOS2_SLOTS));
+    while (qos2->outputs != NULL && qos2->rows == 0 && qos2->received_from <= number) {
+        uint64_t first = qos2->received_from;
+        uint64_t last = first < qos2->wide_from && qos2->wide_from <= number ? qos2->wide_from - 1 : number;
+        release_range(qos2, first, last, release, self);
+        qos2->received_from = last + 1;
+    }
 }
 uint16_t qos2_sendable(const struct qos2 *qos2, uint16_t id)
 {
     if (qos2->is_recovering || qos2->in_flight >= qos2->quota) return 0;
-    if (id != 0 && qos2_is_numbered(qos2, id) && qos2_output(qos2, id_before(qos2, id))->phase != QOS2_FREE) return 0;
     if (id != 0) return qos2_output(qos2, id)->phase == QOS2_FREE ? id : 0;
     for (uint32_t slot = 0; slot < QOS2_SLOTS; slot++)
         if (qos2_output(qos2, id_at(0, slot))->phase == QOS2_FREE) return id_at(0, slot);

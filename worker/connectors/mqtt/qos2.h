@@ -26,6 +26,10 @@
  * consecutive outputs are in flight and there are twice as many ids, so unreleased outputs never share an id with new
  * ones. After a takeover, the new owner releases all old ids, unless connection.recovery_hint narrows the range.
  *
+ * If that window stalls a connection whose broker allows more, outputs from the number `wide_from` on use a separate
+ * range of ids with a window of QOS2_WIDE_SLOTS. That number is part of the pipeline's state (connection.sink_state),
+ * and is replicated before it takes effect. Other pipelines keep the narrow window, which is much cheaper to recover.
+ *
  * The following unnumbered outputs are delivered at least once and are released as soon as the broker has them:
  * - Outputs without an input, such as those of timers and injected events.
  * - Outputs of an input that has more outputs than the program has `.to` operators.
@@ -44,6 +48,7 @@
 /* Limit on unacknowledged inputs. One slot is reserved for unreleased outputs of the preceding input. */
 #define QOS2_INPUTS_MAX (QOS2_SLOTS - 1)
 #define QOS2_ROWS_MAX CONNECTOR_EXACT_OUTPUTS_MAX /* Maximum number of exactly-once outputs per input. */
+#define QOS2_WIDE_SLOTS 1024u
 #define QOS2_FIRST_ID 1024u /* QoS 1 publications use lower ids. */
 /* In-flight limit for MQTT 3.1.1, which has no Receive Maximum. Matches the Mosquitto default. */
 #define QOS2_QUOTA_V3 20u
@@ -72,7 +77,9 @@ struct qos2_input { /* An unfinished input that has QoS 2 outputs. */
 struct qos2 { /* Per-connection state. Stays zeroed if there are no QoS 2 outputs. */
     struct qos2_output *outputs; /* Indexed by packet id - QOS2_FIRST_ID. Owned. */
     uint32_t rows; /* Number of rows for outputs that derive their id from an input. */
-    uint32_t ids; /* Length of `outputs`. Covers row 0 and either the input rows or two rows for numbered outputs. */
+    uint32_t ids; /* Length of `outputs`. Covers row 0 and either the input rows or the ids of numbered outputs. */
+    uint64_t wide_from; /* The first output number that uses the wide window, or 0 if there is none. */
+    uint64_t received_from; /* No output with a lower number is in QOS2_RECEIVED. */
     struct qos2_input inputs[QOS2_SLOTS];
     uint32_t quota; /* Maximum number of QoS 2 publications in flight. */
     uint32_t in_flight;
@@ -116,6 +123,18 @@ static inline bool qos2_is_numbered(const struct qos2 *qos2, uint16_t id)
 {
     return (uint32_t)id - QOS2_FIRST_ID >= (qos2->rows + 1) * QOS2_SLOTS;
 }
+/* Returns the number of consecutive outputs, ending with this one, that may be in flight. */
+static inline uint32_t qos2_window(const struct qos2 *qos2, uint64_t number)
+{
+    return qos2->wide_from != 0 && number >= qos2->wide_from ? QOS2_WIDE_SLOTS : QOS2_SLOTS;
+}
+/* True if the output that precedes the window of `number` is complete. Outputs of any QoS must wait for this, because
+ * they advance the range that qos2_recover releases. */
+bool qos2_is_in_window(const struct qos2 *qos2, uint64_t number);
+/* Sets `wide_from`. No output from that number on may have been sent with the narrow window. */
+void qos2_widen(struct qos2 *qos2, uint64_t from);
+/* Releases all ids of the wide window, which a pipeline may have used before it lost its state. */
+void qos2_clear_wide_ids(struct qos2 *qos2, void (*release)(void *self, uint16_t id), void *self);
 /* Returns the packet id to send with, or 0 if the output must wait. If `id` is 0, a free id is chosen. */
 uint16_t qos2_sendable(const struct qos2 *qos2, uint16_t id);
 /* Records a sent output. Returns true if it may have been sent before. */

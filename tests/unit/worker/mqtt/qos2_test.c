@@ -5,7 +5,7 @@
 #include "tests/unit/test.h"
 
 struct released {
-    uint16_t ids[QOS2_SLOTS * (QOS2_ROWS_MAX + 1)];
+    uint16_t ids[2 * QOS2_WIDE_SLOTS];
     uint32_t count;
     struct qos2 *qos2;
 };
@@ -138,6 +138,7 @@ TEST(unconfirmed_pubrel_is_resent_after_a_reconnect)
 /* Sends a numbered output, as a stateful pipeline does. Returns its packet id, or 0 if the output must wait. */
 static uint16_t send_number(struct qos2 *qos2, uint64_t number)
 {
+    if (!qos2_is_in_window(qos2, number)) return 0;
     uint16_t id = qos2_sendable(qos2, qos2_claim_number(qos2, number));
     if (id != 0) (void)qos2_on_sent(qos2, id, 0, number);
     return id;
@@ -196,4 +197,26 @@ TEST(recovery_releases_only_the_known_unreleased_range)
         CHECK(qos2_has_completed(&next));
         qos2_free(&next);
     }
+}
+
+TEST(wide_window_is_released_and_recovered_in_order_after_the_narrow_one)
+{
+    enum { WIDE_FROM = 20, END = WIDE_FROM + QOS2_WIDE_SLOTS, NEXT = 500 };
+    struct qos2 first = open_connected(0, false, 5000), next = open_connected(0, true, 5000);
+    struct released released = {.qos2 = &first}, recovered = {.qos2 = &next};
+    uint16_t ids[END];
+    qos2_widen(&first, WIDE_FROM);
+    for (uint64_t number = 1; number < END; number++) {
+        CHECK((ids[number] = send_number(&first, number)) != 0);
+        qos2_on_received_number(&first, ids[number], number);
+    }
+    CHECK_INT(send_number(&first, END), 0);
+    qos2_release(&first, NEXT - 1, on_release, &released);
+    CHECK(released.count == NEXT - 1 && memcmp(released.ids, ids + 1, released.count * sizeof *ids) == 0);
+    qos2_widen(&next, WIDE_FROM);
+    qos2_recover(&next, NEXT, 0, on_release, &recovered);
+    for (uint64_t number = 1; number < END; number++)
+        CHECK_INT(qos2_output(&next, ids[number])->phase, number < NEXT ? QOS2_RELEASED : QOS2_FREE);
+    qos2_free(&first);
+    qos2_free(&next);
 }

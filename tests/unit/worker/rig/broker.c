@@ -298,8 +298,8 @@ static bool peer_read_packet(struct peer *peer, uint8_t *first, struct bytes *bo
         struct pollfd poller = {.fd = peer->fd, .events = POLLIN};
         /* Debian's Mosquitto serves WebSocket clients only every 100 ms, unless TCP traffic wakes it up. */
         if (broker_uses_websocket && until_ms > now_ms && poll(&poller, 1, 1) == 0) {
-            static const uint8_t publish[] = {0x30, 6, 0, 4, '$', 'n', 'o', 'p'};
-            if (!send_all(peer->fd, publish, sizeof publish)) return false;
+            static const uint8_t ignored_puback[] = {0x40, 2, 0xff, 0xff};
+            if (!send_all(peer->fd, ignored_puback, sizeof ignored_puback)) return false;
             continue;
         }
         if (poll(&poller, 1, until_ms > now_ms ? (int)(until_ms - now_ms) : 0) <= 0) return false;
