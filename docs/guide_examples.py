@@ -11,13 +11,22 @@ MARKER = re.compile(r"(?<=This rule is in `examples/)([\w-]+)")
 FILES = {"vpl": "rule.vpl", "csv": "*.csv", "events": "rule.evt", "output": "rule.out"}
 
 
+def wrap_output(text):
+    """Breaks long lines between JSON fields. tests/lang/run.py joins them again."""
+    count = 1
+    while count:
+        text, count = re.subn(r'^(?=.{121})(.{1,110},)"', r'\1\n    "', text, flags=re.M)
+    return text
+
+
 def with_files(text, name):
     for kind, pattern in FILES.items():
         for path in (ROOT / "examples" / name).glob(pattern):
             block = re.search(rf"^```{kind}\n(.*?)^```$", text, re.M | re.S)
             if block is None:
                 sys.exit(f"examples/{name}/{path.name}:1: the guide has no `{kind}` block for this file")
-            text = text[: block.start(1)] + path.read_text() + text[block.end(1) :]
+            content = wrap_output(path.read_text()) if kind == "output" else path.read_text()
+            text = text[: block.start(1)] + content + text[block.end(1) :]
     return text
 
 

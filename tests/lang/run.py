@@ -392,6 +392,7 @@ def check_document(perun, directory, name, ignored):
         if [kind for kind, _ in blocks[:3]] != ["vpl", "events", "output"]:
             return 0, ["%s: example %d must consist of a vpl, an events and an output block" % (name, count)]
         program, events, expected = (text for _, text in blocks[:3])
+        expected = expected.replace(',\n    "', ',"')  # The guides wrap long outputs.
         failures += [
             failure
             for mode in MODES.values()
