@@ -86,6 +86,7 @@ nav:
           - reference/api/worker-api.md
       - reference/cli.md
       - reference/options.md
+      - reference/conditions.md
       - reference/metrics.md
       - reference/log-events.md
       - reference/postgresql.md

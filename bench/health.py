@@ -13,34 +13,34 @@ PIPELINES, RATE = 100, 1000  # Each pipeline gets only 10 events per second, whi
 
 
 def cpu_s(worker):
-    """Returns the CPU time of the control loop and that of all other threads."""
+    """Returns the CPU time of each thread."""
     tasks = pathlib.Path(f"/proc/{worker.process.pid}/task").iterdir()
-    times = {int(task.name): int((task / "schedstat").read_text().split()[0]) / 1e9 for task in tasks}
-    return times.pop(worker.process.pid), sum(times.values())
+    return {int(task.name): int((task / "schedstat").read_text().split()[0]) / 1e9 for task in tasks}
 
 
 def cpu_during(worker, seconds):
     before = cpu_s(worker)
     time.sleep(seconds)
-    return [end - start for start, end in zip(before, cpu_s(worker))]
+    return {thread: end - before.get(thread, 0) for thread, end in cpu_s(worker).items()}
 
 
 def cost(seconds):
-    """A check costs the same at any event rate, so the CPU time of idle data threads is an upper bound."""
-    with Cluster(coordinators=1, workers=1) as cluster:
-        cluster.add_mqtt_connector()
+    """A check costs the same at any event rate, so the CPU time of the idle data thread is an upper bound."""
+    with Cluster(coordinators=1, workers=1, worker_flags=["--threads", "1"]) as cluster:
+        cluster.add_mqtt_connector(keepalive="600", response_timeout_ms="120000")  # No pings while idle.
         pipelines = [{"name": f"p{n}", "source": program(f"in/{n}", "out")} for n in range(PIPELINES)]
         assert cluster.api().put("pipeline-groups/g?wait=9", {"pipelines": pipelines}).json["status"] == "running"
         source = Source(cluster.broker.port, [f"in/{n}" for n in range(PIPELINES)])
         source.start(RATE)
-        loaded = sum(cpu_during(cluster.workers[0], seconds))
+        loaded = cpu_during(cluster.workers[0], seconds)
+        data_thread = max(loaded, key=loaded.get)
         source.stop()
         source.close()
         time.sleep(2)
-        _, checks = cpu_during(cluster.workers[0], seconds)
+        checks = cpu_during(cluster.workers[0], seconds)[data_thread]
     return [
         row("check_us_per_pipeline_second", checks / seconds / PIPELINES * 1e6, "us", PIPELINES),
-        row("share_of_worker_cpu", 100 * checks / loaded, "%", RATE * seconds, gate=2),
+        row("share_of_worker_cpu", 100 * checks / sum(loaded.values()), "%", RATE * seconds, gate=2),
     ]
 
 

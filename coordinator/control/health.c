@@ -175,7 +175,7 @@ static void add_standby(struct instance_health *health, const struct control *c,
     const struct standby *standby = &instance->standby;
     if (!instance_is_stateful(instance) || !instance_is_processing(instance) || standby->is_in_sync) return;
     uint64_t since_ms = standby->since_ms > instance->since_ms ? standby->since_ms : instance->since_ms;
-    if (standby->worker == NULL && wall_ms >= since_ms + STANDBY_GRACE_MS)
+    if (standby->worker == NULL && (c->workers.count < 2 || wall_ms >= since_ms + STANDBY_GRACE_MS))
         add(health, CONDITION_STANDBY_MISSING, since_ms, instance_standby_obstacle(c, instance));
     else if (standby->failures > 2)
         add(health, CONDITION_STANDBY_MISSING, since_ms, standby->error);

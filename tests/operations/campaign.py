@@ -198,7 +198,7 @@ class Campaign:
             if now - pipeline.explained_at_s < 3:
                 continue
             group = self.get(f"{pipeline.path}?consistency=strong")
-            if not group or group["health"] != "healthy":
+            if not group or group["paused"] or group["health"] != "healthy":
                 pipeline.explained_at_s = self.cluster.now()
             assert now - pipeline.explained_at_s <= DETECTION_S, f"stall without a condition: {group['placements']}"
         self.stalls_checked_at_s = self.cluster.now()

@@ -52,7 +52,7 @@ def test_apply_get_describe_migrate_drain_delete(cluster, tmp_path):
     result = perun(cluster, "get", "pipelines")
     header, row = result.stdout.split("\n")[:2]
     assert header.split() == ["GROUP", "PIPELINE", "WORKER", "STATUS", "EPOCH", "STANDBY", "HEALTH", "REASON"]
-    assert row.split()[:2] == ["plant", "hot"] and row.split()[3:] == ["Running", "1", "-", "-"]
+    assert row.split()[:2] == ["plant", "hot"] and row.split()[3:7] == ["Running", "1", "-", "healthy"]
     source = row.split()[2]
     target = next(w.id for w in cluster.workers if w.id != source)
     result = perun(cluster, "migrate", "plant", "hot", "--to", target)
@@ -246,7 +246,7 @@ def test_apply_reports_the_result_of_an_update(single):
         "Deploying",
         "0",
         "-",
-        "no ready worker has free capacity and the required labels",
+        "failing  unplaced: no ready worker has free capacity and the required labels",
     ], row
 
 
@@ -469,7 +469,7 @@ def test_apply_reports_a_state_reset_and_drain_reports_remaining_pipelines(singl
         "the pipeline to report state",
     )
     row = next(line for line in perun(single, "get", "pipelines").stdout.split("\n") if line.startswith("g "))
-    assert row.split(maxsplit=5)[5] == "none: only one worker  -", row
+    assert row.split(maxsplit=5)[5] == "none: only one worker  degraded  standby_missing: only one worker", row
     result = apply(60)
     assert (result.returncode, result.stdout) == (
         0,
@@ -699,6 +699,7 @@ def test_every_client_command_explains_connection_and_authorization_errors(tmp_p
             "drain w1",
             "migrate filters p0 --to w2",
             "release filters p0",
+            "acknowledge filters",
             "members remove 1",
             "leader transfer",
             "backup save copy",

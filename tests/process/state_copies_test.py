@@ -209,6 +209,7 @@ def restart_with_full_disk(worker, disk):
     worker.prefix = [*on_small_disk(disk), "sh", "-c", fill, "sh"]
     worker.flags = [*worker.flags, "--state-dir", disk / "state"]
     worker.start()
+    wait_until(lambda: worker.api.get("/readyz").status == 200, what="the worker to rejoin")
 
 
 def wait_for_doctor(cluster, text):

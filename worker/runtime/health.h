@@ -32,6 +32,7 @@ struct health {
     uint32_t drops_watches;
     uv_close_cb on_closed; /* Set while the timer waits for the watches before it is closed. */
     struct condition conditions[CONDITION_TYPES];
+    uint64_t seen_types; /* One bit for each condition that was ever observed. */
     struct pipeline_counters counters; /* These members are as of the last check. */
     uint64_t mistyped, rejected, steps;
     struct pipeline_time_progress time;

@@ -57,7 +57,19 @@ TEST(connector_secrets_are_masked)
     fixture_free(&f);
 }
 
-#define STATELESS ",\"has_state\":false,\"states_lost\":0,\"standby\":null"
+#define STATELESS(health, conditions) \
+    ",\"has_state\":false,\"states_lost\":0,\"health\":\"" health "\",\"conditions\":[" conditions "],\"standby\":" \
+    "null"
+#define NOT_RUNNING(pipeline, second, cause) \
+    "{\"type\":\"not_running\",\"group\":\"grp\",\"pipeline\":\"" pipeline "\",\"severity\":\"failing\"," \
+    "\"since\":\"2026-03-01T10:00:" second ".000Z\",\"count\":0,\"unit\":null," \
+    "\"problem\":\"pipeline has failed or does not start\",\"cause\":" cause "," \
+    "\"impact\":\"the pipeline produces no output; its events queue at the broker\"," \
+    "\"fix\":\"correct the program or connector and run 'perun apply -f FILE', or undo the last update with: " \
+    "perun rollback grp\",\"acknowledgeable\":false,\"alert\":\"PerunPipelineNotRunning\"}"
+#define HEALTHY STATELESS("healthy", "")
+#define FAILED STATELESS("failing", NOT_RUNNING("py#0", "05", "\"no \\\"broker\\\"\""))
+#define OVERDUE STATELESS("failing", NOT_RUNNING("py#1", "03", "null"))
 TEST(group_view_shows_running_and_failed_pipelines)
 {
     struct fixture f;
@@ -68,21 +80,22 @@ TEST(group_view_shows_running_and_failed_pipelines)
     view_group(&w, f.control, group);
     text_append_format(
         &expected,
-        "{\"id\":\"%s\",\"name\":\"grp\",\"status\":\"deploying\",\"version\":1,\"pipeline_count\":2,\"placements\":["
+        "{\"id\":\"%s\",\"name\":\"grp\",\"status\":\"deploying\",\"version\":1,\"health\":\"failing\","
+        "\"pipeline_count\":2,\"placements\":["
         "{\"pipeline_name\":\"px\",\"worker_id\":\"w-7\",\"worker_address\":\"http://"
         "10.0.0.7:9000\",\"pipeline_id\":\"%s\","
         "\"status\":\"Running\",\"epoch\":1,\"version\":1,\"since\":\"2026-03-01T10:00:04.000Z\",\"target_worker_id\":"
         "null,"
-        "\"error\":null" STATELESS "},"
+        "\"error\":null" HEALTHY "},"
         "{\"pipeline_name\":\"py#0\",\"worker_id\":\"w-7\",\"worker_address\":\"http://"
         "10.0.0.7:9000\",\"pipeline_id\":\"%s\","
         "\"status\":\"Failed\",\"epoch\":1,\"version\":1,\"since\":\"2026-03-01T10:00:05.000Z\","
-        "\"target_worker_id\":null,\"error\":\"no \\\"broker\\\"\"" STATELESS "},"
+        "\"target_worker_id\":null,\"error\":\"no \\\"broker\\\"\"" FAILED "},"
         "{\"pipeline_name\":\"py#1\",\"worker_id\":\"w-7\",\"worker_address\":\"http://"
         "10.0.0.7:9000\",\"pipeline_id\":\"%s\","
         "\"status\":\"Deploying\",\"epoch\":1,\"version\":1,\"since\":\"2026-03-01T10:00:03.000Z\",\"target_worker_"
         "id\":null,"
-        "\"error\":null" STATELESS "}],"
+        "\"error\":null" OVERDUE "}],"
         "\"sources\":{\"px\":\"stream A = B\",\"py\":\"stream C = D\"},\"rollout\":null,\"diagnostics\":[],"
         "\"created_at\":\"2026-03-01T10:00:03.000Z\",\"updated_at\":\"2026-03-01T10:00:03.000Z\",\"paused\":false}",
         group->id, group->instances.items[0]->pipeline_id, group->instances.items[1]->pipeline_id,
