@@ -216,6 +216,7 @@ void check_period_zone(struct checker *c, const struct expr *zone, struct period
 void check_regex_call(struct checker *c, struct expr *call); /* Ignores calls of other built-in functions. */
 
 /* ---- Connectors (check_connector.c) ---- */
+const struct arg *check_find_arg(const struct arg_list *args, const char *name); /* NULL if there is none. */
 void check_connectors(struct checker *c);
 void check_unknown_connectors(struct checker *c); /* Reports one W033 that lists the undeclared connectors. */
 

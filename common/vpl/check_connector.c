@@ -262,16 +262,16 @@ struct declared {
     struct checker *checker;
     const struct connector_decl *connector;
 };
-static const struct arg *find_param(const struct connector_decl *connector, const char *name)
+const struct arg *check_find_arg(const struct arg_list *args, const char *name)
 {
-    for (uint32_t i = 0; i < connector->params.count; i++)
-        if (text_is(connector->params.items[i].name.text, name)) return &connector->params.items[i];
+    for (uint32_t i = 0; i < args->count; i++)
+        if (text_is(args->items[i].name.text, name)) return &args->items[i];
     return NULL;
 }
 static bool get_param(const void *self, const char *name, struct text *value)
 {
     const struct declared *declared = self;
-    const struct arg *arg = find_param(declared->connector, name);
+    const struct arg *arg = check_find_arg(&declared->connector->params, name);
     if (arg != NULL) *value = value_text(declared->checker, arg->value);
     return arg != NULL;
 }
@@ -288,7 +288,7 @@ static void check_param_combination(struct checker *c, const struct connector_de
         report(c->front, E022, connector->kind.at, hint, "`%.*s` connector is missing the required parameter `%s`",
                TEXT_ARGS(kind), missing);
     } else if (connector_rules_conflict(kind, &given, &clash)) {
-        const struct arg *arg = find_param(connector, clash.name);
+        const struct arg *arg = check_find_arg(&connector->params, clash.name);
         report(c->front, E034, arg == NULL ? connector->kind.at : arg->value->at,
                front_format(c->front, "must be %s", clash.expected), "invalid value for parameter `%s`", clash.name);
     }
@@ -582,9 +582,7 @@ static void check_from_param(struct checker *c, struct stream_decl *stream, cons
 
 static bool has_arg(const struct arg_list *args, const char *name)
 {
-    for (uint32_t i = 0; i < args->count; i++)
-        if (text_is(args->items[i].name.text, name)) return true;
-    return false;
+    return check_find_arg(args, name) != NULL;
 }
 
 static void warn_ignored_without_time(struct checker *c, const char *name, struct position at)

@@ -3,13 +3,6 @@
 
 static const char *const point_params[] = {CHECK_POINT_PARAMS};
 
-static const struct arg *find_param(const struct op *op, const char *name)
-{
-    for (uint32_t i = 1; i < op->args.count; i++)
-        if (text_is(op->args.items[i].name.text, name)) return &op->args.items[i];
-    return NULL;
-}
-
 bool check_is_encoding_param(struct text name)
 {
     for (size_t i = 0; i < ARRAY_COUNT(point_params); i++)
@@ -51,7 +44,7 @@ static struct text read_name(struct checker *c, struct scope *scope, const struc
 
 static struct codec_names read_names(struct checker *c, struct scope *scope, const struct op *op, const char *param)
 {
-    const struct arg *arg = find_param(op, param);
+    const struct arg *arg = check_find_arg(&op->args, param);
     if (arg == NULL) return (struct codec_names){0};
     uint32_t count = arg->value->kind == EXPR_ARRAY ? arg->value->operands.count : 0;
     struct text *items = arena_zalloc(&c->front->arena, (count + 1) * sizeof *items);
@@ -86,8 +79,8 @@ static void check_point(struct checker *c, struct stream_state *state, struct op
 {
     struct sink *sink = &op->sink;
     struct text *omitted = arena_zalloc(&c->front->arena, 2 * sizeof *omitted);
-    sink->measurement = read_point_value(c, &state->scope, find_param(op, "measurement"), &omitted[0]);
-    sink->time = read_point_value(c, &state->scope, find_param(op, "time"), &omitted[1]);
+    sink->measurement = read_point_value(c, &state->scope, check_find_arg(&op->args, "measurement"), &omitted[0]);
+    sink->time = read_point_value(c, &state->scope, check_find_arg(&op->args, "time"), &omitted[1]);
     sink->layout.omitted = (struct codec_names){omitted, sink->payload == NULL ? 2 : 0};
     sink->layout.tags = read_names(c, &state->scope, op, "tags");
     sink->layout.fields = read_names(c, &state->scope, op, "fields");
@@ -101,14 +94,14 @@ static void check_point(struct checker *c, struct stream_state *state, struct op
 
 void check_encoding(struct checker *c, struct stream_state *state, struct op *op)
 {
-    const struct arg *format = find_param(op, "format");
+    const struct arg *format = check_find_arg(&op->args, "format");
     if (format != NULL && !check_encoder(c, format, &op->sink.format)) return;
     if (codec_types[op->sink.format].traits & CODEC_WRITES_POINTS) {
         check_point(c, state, op);
         return;
     }
     for (size_t i = 0; i < ARRAY_COUNT(point_params); i++) {
-        const struct arg *arg = find_param(op, point_params[i]);
+        const struct arg *arg = check_find_arg(&op->args, point_params[i]);
         if (arg != NULL)
             report(c->front, E022, arg->name.at, "remove the parameter, or add `format: \"influx\"`",
                    "parameter `%s` does not apply to the format `%s`", point_params[i],

@@ -5,13 +5,6 @@
 
 #define SCHEMA_FIX "create the file with `protoc --include_imports --descriptor_set_out=FILE`"
 
-static const struct arg *find_arg(const struct stream_decl *stream, const char *name)
-{
-    for (uint32_t i = 0; i < stream->args.count; i++)
-        if (text_is(stream->args.items[i].name.text, name)) return &stream->args.items[i];
-    return NULL;
-}
-
 bool check_is_format_param(struct text name)
 {
     static const char *const names[] = {CHECK_FORMAT_PARAMS};
@@ -72,7 +65,8 @@ static const char *read_schema(const struct front *front, struct text path, stru
 
 static void check_schema(struct checker *c, struct stream_decl *stream)
 {
-    const struct arg *schema = find_arg(stream, "schema"), *message = find_arg(stream, "message");
+    const struct arg *schema = check_find_arg(&stream->args, "schema"),
+                     *message = check_find_arg(&stream->args, "message");
     struct codec_format *format = &stream->from.format;
     struct text path = {0};
     if (schema == NULL || message == NULL) {
@@ -106,7 +100,7 @@ static void check_rebirth(struct checker *c, const struct arg *arg, struct progr
 
 static void refuse_param(struct checker *c, const struct stream_decl *stream, const char *name)
 {
-    const struct arg *arg = find_arg(stream, name);
+    const struct arg *arg = check_find_arg(&stream->args, name);
     if (arg != NULL)
         report(c->front, E022, arg->name.at, "remove the parameter or change `format`",
                "parameter `%s` does not apply to the format `%s`", name, stream->from.format.type->name);
@@ -129,9 +123,9 @@ static void check_distribution(struct checker *c, const struct stream_decl *stre
 void check_source_format(struct checker *c, struct stream_decl *stream)
 {
     struct codec_format *format = &stream->from.format;
-    const struct arg *name = find_arg(stream, "format");
+    const struct arg *name = check_find_arg(&stream->args, "format");
     format->type = &codec_types[CODEC_JSON];
-    check_compression(c, find_arg(stream, "compression"), format);
+    check_compression(c, check_find_arg(&stream->args, "compression"), format);
     if (name != NULL && !check_format_name(c, name, format)) return;
     if (format->type->traits & CODEC_HAS_SCHEMA) {
         check_schema(c, stream);
@@ -140,7 +134,7 @@ void check_source_format(struct checker *c, struct stream_decl *stream)
         refuse_param(c, stream, "message");
     }
     if (format->type->ops->reply_problem != NULL)
-        check_rebirth(c, find_arg(stream, "rebirth"), &stream->from);
+        check_rebirth(c, check_find_arg(&stream->args, "rebirth"), &stream->from);
     else
         refuse_param(c, stream, "rebirth");
     if (format->type->ops->state != NULL) check_distribution(c, stream);
