@@ -709,7 +709,7 @@ def test_every_client_command_explains_connection_and_authorization_errors(tmp_p
             "rebalance",
         ]
         listed = re.findall(
-            r"^  ([a-z]+) ", perun(None, "--help").stdout.split("client commands:")[1].split("\n\n")[0], re.M
+            r"^  ([a-z-]+) ", perun(None, "--help").stdout.split("client commands:")[1].split("\n\n")[0], re.M
         )
         # The restore command does not contact a server.
         assert {line.split()[0] for line in read_only + others} == set(listed) - {"restore"}

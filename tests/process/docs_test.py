@@ -177,7 +177,7 @@ def test_diagnostic_example_matches_output(tmp_path):
 def test_cli_reference_lists_every_command():
     contract = (ROOT / "docs/reference/cli.md").read_text()
     listed = re.findall(
-        r"^  ([a-z]+) ",
+        r"^  ([a-z-]+) ",
         subprocess.run([binary(), "--help"], capture_output=True, text=True, timeout=60, check=True).stdout,
         re.M,
     )
