@@ -94,7 +94,7 @@ def test_expired_inputs_are_reported_as_a_sequence_gap():
         '.to(mq, topic: "out/fives", qos: 2)\n'
     )
     with Cluster(coordinators=1, workers=1) as cluster:
-        deploy(cluster, program)
+        deploy(cluster, program, params={"inflight": "20"})
         results, source, worker = (
             Results(cluster.broker.port),
             Source(cluster.broker.port, ["in/0"]),

@@ -57,8 +57,8 @@ def finish(source, results):
     return wanted
 
 
-def deploy(cluster, source=PROGRAM, **fields):
-    cluster.add_mqtt_connector()
+def deploy(cluster, source=PROGRAM, params=None, **fields):
+    cluster.add_mqtt_connector(**params or {})
     response = cluster.api().post(
         "pipeline-groups?wait=9", {"name": "g", "pipelines": [{"name": "p", "source": source, **fields}]}
     )
