@@ -20,6 +20,7 @@ class Pipeline:
         self.name, self.qos, self.path = name, qos, f"pipeline-groups/{name}"
         self.oracle = Oracle(qos)
         self.revision, self.generation, self.replicas, self.last_key = 0, 0, 1, 0
+        self.deployed_replicas = 1  # Set by the last request that succeeded, because two steps can race.
         self.is_idle = False  # True while the pipeline receives no load.
         self.expected_resets = 0
         self.resets = 0  # All reported resets.
@@ -178,6 +179,7 @@ class Campaign:
         source = program(pipeline.name, pipeline.qos, pipeline.revision, pipeline.generation)
         spec = {"name": "p", "source": source, "replicas": pipeline.replicas, "partition_key": "k"}
         yield from self.call("PUT", f"{pipeline.path}?wait=0", {"pipelines": [spec]})
+        pipeline.deployed_replicas = spec["replicas"]
 
     def create_pipeline(self, qos):
         pipeline = Pipeline(f"qos{qos}-{len(self.pipelines)}", qos)
@@ -283,7 +285,8 @@ class Campaign:
             yield from self.wait(lambda p=pipeline: self.revision_problem(p))
             yield from self.wait(lambda p=pipeline: self.condition_problem(p))
             replicas = len(pipeline.group["placements"])
-            assert replicas == pipeline.replicas, f"{pipeline.name} has {replicas} replicas"
+            assert replicas == pipeline.deployed_replicas, f"{pipeline.name} has {replicas} replicas"
+            pipeline.replicas = replicas
 
     @staticmethod
     def revision_problem(pipeline):

@@ -82,12 +82,13 @@ def edit(test, random):
 def rollback(test, random):
     """Deploys an edit and reverts it, possibly before its rollout has finished."""
     pipeline = random.choice(test.pipelines)
-    version = pipeline.group["version"]
+    version, replicas = pipeline.group["version"], len(pipeline.group["placements"])
     pipeline.revision += 1
     yield from test.deploy(pipeline)
     yield random.uniform(0, random.choice([0.1, 3]))
     test.note(f"roll {pipeline.name} back to version {version}")
     yield from test.call("POST", f"{pipeline.path}/rollback?wait=0", {"version": version})
+    pipeline.replicas = pipeline.deployed_replicas = replicas
 
 
 def await_reset(test, pipeline):
