@@ -33,6 +33,7 @@ nav:
       - how-to/aggregate.md
       - how-to/alarms.md
       - how-to/postgresql-grafana.md
+      - how-to/jetstream.md
       - how-to/detect-patterns.md
       - how-to/home-assistant.md
       - how-to/sparkplug.md
@@ -90,6 +91,8 @@ nav:
       - reference/metrics.md
       - reference/log-events.md
       - reference/postgresql.md
+      - reference/logs.md
+      - reference/nats.md
       - reference/dead-letters.md
       - reference/http.md
       - reference/routes.md

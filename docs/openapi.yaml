@@ -923,7 +923,7 @@ schemas:
   ConnectorSpec:
     properties: &connector_spec
       name: {pattern: "^[A-Za-z_][A-Za-z0-9_]{0,63}$"}
-      connector_type: {enum: [mqtt, http, postgres, file, console]}
+      connector_type: {enum: [mqtt, http, postgres, nats, file, console]}
       params: [{additionalProperties: [string, number, boolean, "null"]}, "null"]
       description: [string, "null"]
     optional: [params, description]
@@ -1041,6 +1041,7 @@ schemas:
       reason: string
       avg_pipelines_per_worker: number
       total_pipelines: integer
+      lagging_pipelines: integer
       timestamp: Time
 
   # Worker API

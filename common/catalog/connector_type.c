@@ -4,6 +4,7 @@
 #include "common/base/topic.h"
 #include "common/catalog/connector_params.h"
 #include "common/catalog/http_syntax.h"
+#include "common/catalog/nats_syntax.h"
 
 /* ---- Combinations of parameters ---- */
 
@@ -91,6 +92,27 @@ static bool has_http_conflict(const struct connector_param_source *params, struc
     return has_http_syntax_error(params, out);
 }
 
+static bool has_nats_conflict(const struct connector_param_source *params, struct connector_conflict *out)
+{
+    static const char *const names[] = {"stream", "domain"};
+    struct text value;
+    bool has_tls = false;
+    if (params->get(params->self, "servers", &value) && !nats_servers_are_valid(value, &has_tls))
+        return set_conflict(out, "servers",
+                            "up to 16 comma-separated addresses such as nats://host:4222, without credentials");
+    for (size_t i = 0; i < ARRAY_COUNT(names); i++)
+        if (params->get(params->self, names[i], &value) &&
+            (!nats_subjects.is_valid(value) || !subject_covers(TEXT("*"), value)))
+            return set_conflict(out, names[i], "a name without spaces, dots or wildcards");
+    if (has(params, "username") + has(params, "token") + has(params, "credentials_file") > 1)
+        return set_conflict(out, has(params, "token") ? "token" : "username", "omitted when other credentials are set");
+    if (has(params, "password") && !has(params, "username"))
+        return set_conflict(out, "password", "omitted unless username is set");
+    if (has(params, "cert_file") != has(params, "key_file"))
+        return set_conflict(out, "key_file", "set together with cert_file");
+    return has_tls_conflict(params, has_tls, out);
+}
+
 static bool has_postgres_conflict(const struct connector_param_source *params, struct connector_conflict *out)
 {
     struct text mode;
@@ -115,6 +137,11 @@ static unsigned mqtt_capabilities(const struct connector_param_source *params)
     bool is_clean = params->get(params->self, "clean", &clean) &&
                     (text_is(clean, "true") || text_is(clean, "1") || text_is(clean, "yes"));
     return is_clean ? CONNECTOR_CLEAN_SESSION : CONNECTOR_RESCALE;
+}
+
+static unsigned log_capabilities(const struct connector_param_source *params)
+{
+    return text_is(known_value(params, "stable_ids"), "true") ? CONNECTOR_NEEDS_IDS : 0;
 }
 
 /* ---- Topics ---- */
@@ -180,6 +207,15 @@ static const struct connector_type types[] = {
      .required = PARAMS("host"),
      .endpoint = PARAMS("host", "port", "sslmode", "ca_file", "cert_file", "key_file"),
      .has_conflict = has_postgres_conflict},
+    {.name = "nats",
+     .capabilities = CONNECTOR_SOURCE | CONNECTOR_LOG | CONNECTOR_BATCHES | CONNECTOR_DEDUPLICATES,
+     .topics = &nats_subjects,
+     .from_args = PARAMS("topic", "start"),
+     .to_args = PARAMS("topic", "headers"),
+     .required = PARAMS("servers"),
+     .endpoint = PARAMS("servers", "tls", "ca_file", "cert_file", "key_file", "server_name"),
+     .param_capabilities = log_capabilities,
+     .has_conflict = has_nats_conflict},
     {.name = "file", .capabilities = CONNECTOR_LOCAL, .required = PARAMS("path")},
     {.name = "console", .capabilities = CONNECTOR_LOCAL},
 };

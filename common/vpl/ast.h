@@ -352,10 +352,10 @@ struct sink { /* The checked arguments of .to. */
     LIST_OF(struct text) fields; /* See program_sink.fields. */
     LIST_OF(struct topic_piece) pieces;
     struct expr *payload; /* NULL if the whole event is published. */
-    struct expr *key, *measurement, *time; /* NULL if omitted. */
+    struct expr *key, *headers, *measurement, *time; /* NULL if omitted. */
     struct codec_layout layout;
     uint8_t format;
-    bool is_keyed;
+    bool is_keyed, has_headers;
     uint8_t delivery;
     bool is_retained;
 };

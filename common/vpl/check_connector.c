@@ -1,5 +1,6 @@
 /* Checks connector declarations and the parameters of .from, .to and .log, including topics and topic filters. */
 #include "common/catalog/connector_params.h"
+#include "common/base/clock.h"
 #include "common/base/topic.h"
 #include "common/catalog/connector_type.h"
 #include "common/vpl/check.h"
@@ -474,9 +475,9 @@ static void warn_if_ignored(struct checker *c, uint32_t use, bool is_source, con
 
 /* ---- .from ---- */
 
-static const char *const from_params[] = {"topic",     "qos",  "share",     "dead_letter",
-                                          "sequence",  "time", "time_unit", "allowed_lateness",
-                                          "max_ahead", "idle", "type",      CHECK_FORMAT_PARAMS};
+static const char *const from_params[] = {
+    "topic",     "qos",  "share", "dead_letter", "sequence",         "time", "time_unit", "allowed_lateness",
+    "max_ahead", "idle", "start", "type",        CHECK_FORMAT_PARAMS};
 
 static void check_filter(struct checker *c, const struct topic_syntax *syntax, struct text filter, struct position at)
 {
@@ -545,6 +546,19 @@ static void check_allowed_lateness(struct checker *c, const struct expr *expr, s
         check_duration(c, expr, &from->lateness_ms);
 }
 
+static void check_start(struct checker *c, const struct arg *arg, int64_t *start_ms)
+{
+    struct constant value;
+    if (!check_constant(c, arg->value, &value)) value.kind = CONSTANT_NULL;
+    struct text word = value.kind == CONSTANT_STRING ? value.string : TEXT("");
+    int64_t ms = value.kind == CONSTANT_TIMESTAMP ? value.integer : 0;
+    if (value.kind == CONSTANT_TIMESTAMP || text_is(word, "earliest") || clock_parse_time(word, 0, &ms) == 0)
+        *start_ms = ms > 0 ? ms : -1;
+    else if (!text_is(word, "latest"))
+        (void)report_invalid_value(c, arg,
+                                   "expected \"earliest\", \"latest\" or a time such as \"2026-01-31T08:00:00Z\"");
+}
+
 static void check_from_param(struct checker *c, struct stream_decl *stream, const struct arg *arg)
 {
     struct program_from *from = &stream->from;
@@ -571,6 +585,8 @@ static void check_from_param(struct checker *c, struct stream_decl *stream, cons
         check_time_unit(c, arg, from);
     } else if (text_is(arg->name.text, "allowed_lateness")) {
         check_allowed_lateness(c, arg->value, from);
+    } else if (text_is(arg->name.text, "start")) {
+        check_start(c, arg, &from->start_ms);
     } else if (text_is(arg->name.text, "idle")) {
         check_duration(c, arg->value, &from->idle_ms);
     } else if (text_is(arg->name.text, "max_ahead")) {
@@ -690,8 +706,8 @@ void check_from(struct checker *c, struct stream_decl *stream)
 
 /* ---- .to ---- */
 
-static const char *const to_params[] = {"topic", "qos", "retain", "payload",
-                                        "path",  "key", "format", CHECK_POINT_PARAMS};
+static const char *const to_params[] = {"topic", "qos",     "retain", "payload",         "path",
+                                        "key",   "headers", "format", CHECK_POINT_PARAMS};
 
 /* Validates a template with a letter in place of each placeholder. */
 static void check_to_topic(struct checker *c, struct stream_state *state, struct op *op, struct text topic,
@@ -718,6 +734,11 @@ static void check_to_param(struct checker *c, struct stream_state *state, struct
     } else if (text_is(arg->name.text, "payload")) {
         op->sink.payload = arg->value;
         check_expr(c, &state->scope, arg->value);
+    } else if (text_is(arg->name.text, "headers")) {
+        op->sink.headers = arg->value;
+        check_expr(c, &state->scope, arg->value);
+        if (arg->value->kind == EXPR_LITERAL || arg->value->kind == EXPR_ARRAY)
+            (void)report_invalid_value(c, arg, "expected a map such as `{site: site}`");
     } else if (text_is(arg->name.text, "key")) {
         op->sink.key = arg->value;
         check_expr(c, &state->scope, arg->value);
@@ -737,6 +758,7 @@ void check_to(struct checker *c, struct stream_state *state, struct op *op)
     op->sink.connector = check_connector_use(c, op->args.items[0].value, false, &has_topics);
     bool is_found = op->sink.connector != PROGRAM_NONE;
     op->sink.delivery = is_found ? check_default_qos(c, op->sink.connector) : 1;
+    op->sink.has_headers = connector_has_capability(kind_of(c, op->sink.connector), NULL, CONNECTOR_LOG);
     op->sink.is_keyed = !connector_ignores_argument(kind_of(c, op->sink.connector), false, TEXT("key"));
     if (is_database(c, op->sink.connector, &op->args, "table")) {
         check_database_to(c, state->scope.shape, op);

@@ -329,8 +329,10 @@ static void emit_sink(struct emitter *e, const struct sink *sink, struct program
                                  .pieces_count = sink->pieces.count,
                                  .delivery = sink->delivery,
                                  .is_keyed = sink->is_keyed,
+                                 .has_headers = sink->has_headers,
                                  .is_retained = sink->is_retained};
     if (sink->format != CODEC_JSON) emit_encoding(e, sink, out);
+    if (sink->headers != NULL) out->headers = emit_argument(e, sink->headers);
     if (sink->key != NULL) out->key = emit_argument(e, sink->key);
     if (sink->payload != NULL) out->payload = emit_argument(e, sink->payload);
 }
@@ -494,6 +496,9 @@ static struct program_input emit_from(struct emitter *e, const struct stream_dec
     input.from.type_field = emit_text(e, stream->from.type_field);
     input.from.type_path = input.from.type_field.length == 0 ? PROGRAM_NONE : emit_path(e, &input.from.type_field, 1);
     if (stream->time != NULL) input.from.row_time = emit_time(e, stream->time);
+    char separator = connector_topic_syntax(e->ast->uses.items[input.from.connector].kind)->separator;
+    e->program->has_dotted_topics |= separator == '.';
+    e->program->has_slashed_topics |= separator == '/';
     if (!input.from.is_table_only) input.from.time = input.from.row_time;
     e->types.items[input.type].has_from = true;
     return input;

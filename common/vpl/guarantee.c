@@ -93,6 +93,7 @@ struct guarantee guarantee_of_source(const struct program_connector *connector, 
     if (connector_type_find(connector->kind) == NULL) return unknown;
     if (!program_connector_has(connector, CONNECTOR_SOURCE))
         return (struct guarantee){GUARANTEE_UNKNOWN, "the connector cannot be a source"};
+    if (program_connector_has(connector, CONNECTOR_LOG)) return exact;
     if (delivery == 0) return BEST_EFFORT("the source uses qos: 0");
     if (program_connector_has(connector, CONNECTOR_ACKS_EARLY))
         return BEST_EFFORT("the source's client acknowledges inputs before they are processed");
@@ -104,6 +105,8 @@ static struct guarantee guarantee_of_sink(const struct program_connector *connec
 {
     if (connector_type_find(connector->kind) == NULL) return unknown;
     if (program_connector_has(connector, CONNECTOR_TABLES)) return exact;
+    if (program_connector_has(connector, CONNECTOR_DEDUPLICATES))
+        return (struct guarantee){GUARANTEE_EXACTLY_ONCE, "within the duplicate window of the stream"};
     if (!program_connector_has(connector, CONNECTOR_QOS)) return AT_LEAST_ONCE("the sink repeats unconfirmed outputs");
     if (delivery == 0) return BEST_EFFORT("the sink uses qos: 0");
     if (delivery == 1) return AT_LEAST_ONCE("the sink uses qos: 1");
@@ -129,6 +132,9 @@ static struct guarantee guarantee_of_program(const struct search *s, const struc
 {
     if (s->context.is_stateful || source == NULL)
         return s->context.is_local ? BEST_EFFORT("perun run keeps no state across a restart") : exact;
+    if (program_connector_has(source, CONNECTOR_LOG))
+        return s->context.is_local ? BEST_EFFORT("perun run keeps no position across a restart")
+                                   : AT_LEAST_ONCE("the program is stateless and resumes at its last commit");
     if (s->context.is_local && program_connector_param(source, TEXT("client_id")).length == 0)
         return BEST_EFFORT("perun run resumes the source's session only if it has a client_id");
     return guarantee_of_stateless(s, source);

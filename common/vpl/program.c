@@ -240,6 +240,7 @@ static struct program_subscription subscription_of(const struct program_from *fr
                                          .share = from->share,
                                          .query = from->query.length > 0 ? from : NULL,
                                          .delivery = from->delivery,
+                                         .start_ms = from->start_ms,
                                          .is_table_only = from->is_table_only};
 }
 
@@ -261,6 +262,8 @@ bool program_subscription_covers(const struct program_subscription *subscription
 static void merge_subscription(struct program_subscription *wide, const struct program_subscription *covered)
 {
     if (wide->delivery < covered->delivery) wide->delivery = covered->delivery;
+    if (wide->start_ms == 0 || (covered->start_ms != 0 && covered->start_ms < wide->start_ms))
+        wide->start_ms = covered->start_ms;
     wide->is_table_only &= covered->is_table_only;
 }
 

@@ -224,10 +224,12 @@ struct program_sink { /* The settings of a .to, with the connector's defaults ap
     uint32_t pieces_count; /* 0 if the connector type has no topics. */
     struct program_argument payload; /* If the code is empty, the whole event is published. */
     struct program_argument key; /* The ordering key. The code is empty if it was omitted. */
+    struct program_argument headers; /* A map. The code is empty if it was omitted. */
     struct program_argument measurement, time; /* For a format that writes points. Both are optional. */
     struct codec_layout layout;
     uint8_t format; /* An index into codec_types. */
     bool is_keyed; /* The connector type uses ordering keys. */
+    bool has_headers; /* The connector type sends headers, and the key if it has one. */
     uint8_t delivery; /* The `qos` argument. */
     bool is_retained;
     const struct text *fields; /* For a database, the fields that the events are known to have. */
@@ -615,6 +617,7 @@ struct program_from { /* The settings of a .from, with the connector's defaults 
     struct program_argument row_time; /* The `time:` of table rows. `time` is empty if is_table_only is set. */
     int64_t lateness_ms;
     int64_t idle_ms; /* The `idle` parameter, or 0. */
+    int64_t start_ms; /* The time at which a log is first read. 0 is the latest record, and -1 the earliest. */
     int64_t ahead_ms_max; /* How far an event's time may be ahead of its arrival time. */
 };
 
@@ -722,6 +725,7 @@ struct program {
     const struct program_metric *metrics;
     uint32_t metrics_count;
     struct state_manifest manifest;
+    bool has_dotted_topics, has_slashed_topics; /* The separators of the sources' topic levels. */
     bool reads_metadata; /* The program calls header(), headers() or is_retained(). */
     uint32_t statements_count; /* Number of top-level statements, reported by `perun check`. */
     struct arena arena; /* Owns all of the program's memory, including this struct. */
@@ -803,6 +807,7 @@ struct program_subscription { /* A broker subscription. Its strings are borrowed
     struct text share;
     const struct program_from *query; /* Set if this stands for a database query, which needs no broker. */
     uint8_t delivery; /* The highest QoS of the sources that the subscription covers. */
+    int64_t start_ms; /* The earliest program_from.start_ms of those sources. */
     bool is_table_only; /* True if that applies to all the sources that the subscription covers. */
 };
 /* Returns the subscriptions that the program needs. Filters covered by a wider one are omitted, because a broker may

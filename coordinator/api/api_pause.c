@@ -23,7 +23,9 @@ static void put_subscription_notes(struct json_writer *w, const char *pipeline, 
         if (all[i].query != NULL) continue;
         text_append_format(&note, "pipeline %s, connector %.*s, topic %.*s: ", pipeline, TEXT_ARGS(connector->name),
                            TEXT_ARGS(all[i].filter));
-        if (guarantee.level == GUARANTEE_BEST_EFFORT)
+        if (program_connector_has(connector, CONNECTOR_LOG))
+            text_append_cstr(&note, "the log keeps the records until its retention removes them");
+        else if (guarantee.level == GUARANTEE_BEST_EFFORT)
             text_append_format(&note, "messages can be lost during the pause because %s", guarantee.reason);
         else if (program_connector_has(connector, CONNECTOR_LOG))
             text_append_cstr(&note, "the log keeps the messages up to its retention limit");

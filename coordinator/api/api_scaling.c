@@ -150,6 +150,7 @@ static void write_advice(struct text_builder *out, const struct control *control
     json_field_cstr(&w, "reason", advice.reason);
     json_field_f64(&w, "avg_pipelines_per_worker", advice.pipelines_per_worker);
     json_field_u64(&w, "total_pipelines", advice.pipelines);
+    json_field_u64(&w, "lagging_pipelines", advice.lagging);
     json_field_time(&w, "timestamp", clock_wall_ms());
     json_end_object(&w);
 }

@@ -1,5 +1,7 @@
-/* Compares the average number of pipelines per ready worker with the scaling thresholds. */
+/* Compares the average number of pipelines per ready worker with the scaling thresholds, and considers consumer lag. */
 #include "coordinator/control/scaling.h"
+
+#include "coordinator/control/health.h"
 
 static uint32_t clamp(uint32_t value, uint32_t min, uint32_t max)
 {
@@ -22,6 +24,17 @@ static void advise(struct scaling_advice *out, enum scaling_action action, uint3
     out->reason = reason;
 }
 
+static uint32_t count_lagging(const struct control *c)
+{
+    uint32_t count = 0;
+    MAP_EACH (entry, &c->instances) {
+        struct instance_health health;
+        health_of_instance(c, entry->value, 0, &health);
+        count += health.conditions[CONDITION_CONSUMER_LAG].is_present;
+    }
+    return count;
+}
+
 void scaling_advise(const struct control *c, struct scaling_advice *out)
 {
     const struct scaling_policy *policy = &c->scaling;
@@ -30,6 +43,7 @@ void scaling_advise(const struct control *c, struct scaling_advice *out)
     uint32_t ready = counts.workers[WORKER_READY], pipelines = (uint32_t)c->instances.count;
     *out = (struct scaling_advice){.current_workers = ready,
                                    .pipelines = pipelines,
+                                   .lagging = count_lagging(c),
                                    .pipelines_per_worker = ready == 0 ? 0 : (double)pipelines / ready};
     if (policy->min_workers == 0) {
         advise(out, SCALING_STABLE, ready, "No scaling policy configured");
@@ -42,6 +56,11 @@ void scaling_advise(const struct control *c, struct scaling_advice *out)
         advise(out, SCALING_DOWN, policy->max_workers, "more workers than the maximum");
     else if (out->pipelines_per_worker > policy->up_threshold && wanted > ready)
         advise(out, SCALING_UP, wanted, "more pipelines per worker than the threshold");
+    else if (out->lagging > 0 && ready < pipelines && ready < policy->max_workers)
+        advise(out, SCALING_UP, ready + 1, "pipelines are behind the end of their log");
+    else if (out->lagging > 0)
+        advise(out, SCALING_STABLE, ready,
+               "pipelines are behind the end of their log; add shards or raise the maximum");
     else if (out->pipelines_per_worker < policy->down_threshold && ready > policy->min_workers)
         advise(out, SCALING_DOWN, ready - 1, "fewer pipelines per worker than the threshold");
     else

@@ -10,5 +10,6 @@ struct scaling_advice {
     const char *reason; /* Static string. */
     double pipelines_per_worker;
     uint32_t pipelines; /* Number of instances, counting each replica. */
+    uint32_t lagging; /* Number of instances with CONDITION_CONSUMER_LAG. */
 };
 void scaling_advise(const struct control *c, struct scaling_advice *out);

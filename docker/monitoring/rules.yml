@@ -111,6 +111,13 @@ groups:
         annotations:
           summary: "{{ $labels.group }}/{{ $labels.pipeline }}: pipeline cannot connect to a broker or server."
           runbook: docs/operations/runbooks.md#perunbrokerunreachable
+      - alert: PerunPositionLost
+        expr: max by (group, pipeline) (perun_cluster_condition{type="position_lost"}) > 0
+        for: 10s
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.group }}/{{ $labels.pipeline }}: a log no longer contains the pipeline's position."
+          runbook: docs/operations/runbooks.md#perunpositionlost
       - alert: PerunSinkFailing
         expr: max by (group, pipeline) (perun_cluster_condition{type="sink_failing"}) > 0
         for: 10s
@@ -139,6 +146,13 @@ groups:
         annotations:
           summary: "{{ $labels.group }}/{{ $labels.pipeline }}: pipeline does not keep up with its inputs."
           runbook: docs/operations/runbooks.md#perunfallingbehind
+      - alert: PerunConsumerLag
+        expr: max by (group, pipeline) (perun_cluster_condition{type="consumer_lag"}) > 0
+        for: 60s
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.group }}/{{ $labels.pipeline }}: pipeline is behind the end of its log."
+          runbook: docs/operations/runbooks.md#perunconsumerlag
       - alert: PerunWatermarkStalled
         expr: max by (group, pipeline) (perun_cluster_condition{type="watermark_stalled"}) > 0
         for: 60s
@@ -279,6 +293,13 @@ groups:
         annotations:
           summary: "{{ $labels.group }}/{{ $labels.pipeline }}: inputs were lost before the pipeline processed them."
           runbook: docs/operations/runbooks.md#peruninputgaps
+      - alert: PerunPartitionsChanged
+        expr: max by (group, pipeline) (perun_cluster_condition{type="partitions_changed"}) > 0
+        for: 0s
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.group }}/{{ $labels.pipeline }}: the number of partitions of a source changed."
+          runbook: docs/operations/runbooks.md#perunpartitionschanged
       - alert: PerunBrokerDrops
         expr: max by (group, pipeline) (perun_cluster_condition{type="broker_drops"}) > 0
         for: 0s

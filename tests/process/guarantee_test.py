@@ -14,6 +14,8 @@ connector clean = mqtt(host: "a", clean: true)
 connector named = mqtt(host: "a", client_id: "c")
 connector hook = http(url: "http://a/")
 connector db = postgres(host: "a")
+connector log = nats(servers: "a")
+connector stable = nats(servers: "a", stable_ids: true)
 connector disk = file(path: "out")
 """
 IN, COUNT, EXACT = 'R.from(mq, topic: "in")', ".aggregate(n: count())", '.to(mq, topic: "out", qos: 2)'
@@ -47,6 +49,10 @@ def check(source, *flags):
         (IN + EXACT * 9, "at least once", "too many sinks"),
         (IN + COUNT + ".to(hook)", "at least once", "unconfirmed"),
         (IN + ROWS, "exactly once", None),
+        (IN.replace("mq", "log") + ROWS, "exactly once", None),
+        (IN.replace("mq", "log") + '.to(log, topic: "out")', "at least once", "last commit"),
+        (IN + '.to(log, topic: "out")', "at least once", "stateless"),
+        (IN + '.to(stable, topic: "out")', "exactly once", "duplicate window"),
         (IN + ".to(disk)", "best effort", "client_id"),
         (IN.replace("mq", "named") + ".to(disk)", "at least once", "unconfirmed"),
         (IN.replace("mq", "named") + COUNT + ".to(disk)", "best effort", "keeps no state"),

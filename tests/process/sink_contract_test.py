@@ -13,6 +13,7 @@ from tests.harness.broker import Bridge, Broker
 from tests.harness.cluster import Cluster
 from tests.harness.influxdb import InfluxDB
 from tests.harness.load import Sink, Source
+from tests.harness.nats import JetStream
 from tests.harness.postgres import Postgres
 from tests.harness.process import free_port, wait_until
 from tests.harness.sink_scene import SinkScene
@@ -135,7 +136,32 @@ class PostgreSQL(Target):
         self.server.sql("DELETE FROM totals")
 
 
+class Nats(Target):
+    """A stream whose size limit a header of the bad event exceeds."""
+
+    kind, is_exactly_once, rejection, refusal = "nats", True, "exceeds maximum", "Authorization Violation"
+
+    def __init__(self, folder):
+        super().__init__()
+        self.log = self.enter_context(JetStream(folder))
+        self.port, self.number = self.log.server.port, 0
+
+    def params(self, port, password):
+        return {"servers": f"127.0.0.1:{port}", "username": "perun", "password": password, "timeout_ms": 1000}
+
+    def rows(self):
+        events = [json.loads(record.value) for record in self.log.consume(f"s{self.number}")]
+        return [(event["seq"], event["total"]) for event in events]
+
+    def clear(self):
+        self.number += 1
+        self.log.create(f"s{self.number}", max_msg_size=500)
+        padding = f'if value == "bad" then "{"x" * 500}" else null'
+        self.arguments = f', topic: "s{self.number}.rows", headers: {{padding: {padding}}}'
+
+
 TARGETS = [
+    Nats,
     MqttOverWebSocket,
     PostgreSQL,
     Http,

@@ -9,6 +9,7 @@
 #include "worker/connector/connector.h"
 
 #define LOG_NO_OFFSET UINT64_MAX
+#define LOG_SEEK_MS 2000u /* Allows for the round trips before a source is ready. */
 
 enum log_role { LOG_READER, LOG_WRITER };
 
@@ -107,8 +108,9 @@ struct log_driver {
 #define LOG_CONNECTION_CLASS(type_name, driver, append_address) \
     { \
         .type = (type_name), .client = "", .log = (driver), .sink = &log_sink_ops, .source = &log_source_ops, \
-        .probe = &(const struct probe_ops){append_address, log_probe}, .open = log_connection_open, \
-        .connect = log_connection_connect, .disconnect = log_connection_disconnect, .close = log_connection_close \
+        .probe = &(const struct probe_ops){append_address, log_probe}, .connect_delay_ms = LOG_SEEK_MS, \
+        .open = log_connection_open, .connect = log_connection_connect, .disconnect = log_connection_disconnect, \
+        .close = log_connection_close \
     }
 
 extern const struct sink_ops log_sink_ops;

@@ -27,11 +27,14 @@ void outbox_reserve(struct outbox *outbox, size_t needed)
 void outbox_append_tagged(struct outbox *outbox, const struct connection_publication *publication, uint32_t tag)
 {
     size_t topic_length = publication->topic.length, payload_length = publication->payload.length;
-    size_t length = (sizeof(struct outbox_record) + topic_length + 1 + payload_length + 7u) & ~(size_t)7u;
+    struct text headers = publication->headers;
+    size_t length =
+        (sizeof(struct outbox_record) + topic_length + 1 + payload_length + headers.length + 7u) & ~(size_t)7u;
     outbox_reserve(outbox, length);
     struct outbox_record *record = record_at(outbox, outbox->end);
     *record = (struct outbox_record){.length = (uint32_t)length,
                                      .payload_bytes = (uint32_t)payload_length,
+                                     .headers_bytes = (uint32_t)headers.length,
                                      .topic_bytes = (uint16_t)topic_length,
                                      .delivery = publication->delivery,
                                      .retain = publication->retain,
@@ -44,6 +47,7 @@ void outbox_append_tagged(struct outbox *outbox, const struct connection_publica
     memcpy(topic, publication->topic.data, topic_length);
     topic[topic_length] = '\0';
     if (payload_length > 0) memcpy(topic + topic_length + 1, publication->payload.data, payload_length);
+    if (headers.length > 0) memcpy(topic + topic_length + 1 + payload_length, headers.data, headers.length);
     outbox->end += length;
     outbox->waiting++;
     outbox->waiting_bytes += length;
@@ -52,17 +56,19 @@ void outbox_get(const struct outbox *outbox, uint64_t position, struct outbox_it
 {
     const struct outbox_record *record = record_at(outbox, (size_t)(position - outbox->base));
     const char *topic = (const char *)(record + 1);
-    *out = (struct outbox_item){.position = position,
-                                .topic = topic,
-                                .payload = bytes_of(topic + record->topic_bytes + 1, record->payload_bytes),
-                                .delivery = record->delivery,
-                                .retain = record->retain,
-                                .reason = record->reason,
-                                .traits = record->traits,
-                                .was_sent = record->was_sent,
-                                .number = record->number,
-                                .output_id = record->output_id,
-                                .tag = record->tag};
+    *out = (struct outbox_item){
+        .position = position,
+        .topic = topic,
+        .payload = bytes_of(topic + record->topic_bytes + 1, record->payload_bytes),
+        .headers = text_slice(topic + record->topic_bytes + 1 + record->payload_bytes, record->headers_bytes),
+        .delivery = record->delivery,
+        .retain = record->retain,
+        .reason = record->reason,
+        .traits = record->traits,
+        .was_sent = record->was_sent,
+        .number = record->number,
+        .output_id = record->output_id,
+        .tag = record->tag};
 }
 bool outbox_peek(const struct outbox *outbox, struct outbox_item *out)
 {

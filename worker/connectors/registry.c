@@ -4,6 +4,7 @@
 #include "worker/connectors/file/file_sink.h"
 #include "worker/connectors/http/http_sink.h"
 #include "worker/connectors/mqtt/options.h"
+#include "worker/connectors/nats/nats.h"
 #include "worker/connectors/postgres/postgres.h"
 
 /* Classes of one type are adjacent, and the first is its default. */
@@ -15,6 +16,9 @@ static const struct connection_class *const classes[] = {
     &console_class,     &file_class,
 #ifdef PERUN_WITH_HTTP
     &http_class,
+#endif
+#ifdef PERUN_WITH_NATS
+    &nats_class,
 #endif
 #ifdef PERUN_WITH_POSTGRES
     &postgres_class,

@@ -43,7 +43,7 @@ BUILTIN(BUILTIN_TOPIC)
     struct text topic = vm->topic == NULL ? text_slice(NULL, 0) : text_builder_view(vm->topic);
     if (topic.length == 0 || !work_charge(&vm->work, topic.length / 8)) return value_null();
     if (count == 0) return key_topic_whole(topic);
-    return args[0].kind == VALUE_INT ? key_topic_level(topic, args[0].integer) : value_null();
+    return args[0].kind == VALUE_INT ? key_topic_level(vm->program, topic, args[0].integer) : value_null();
 }
 
 /* The text is validated here, because it may come from a snapshot. */

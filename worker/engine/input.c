@@ -70,7 +70,7 @@ static struct value read_partition_key(struct pipeline *p)
     struct text topic = text_builder_view(&p->matched_topic), name;
     if (p->partition_field == PROGRAM_NONE)
         return p->partition_level == PARTITION_WHOLE_TOPIC ? key_topic_whole(topic)
-                                                           : key_topic_level(topic, p->partition_level);
+                                                           : key_topic_level(p->program, topic, p->partition_level);
     struct scan_value value = p->values[p->partition_field];
     for (struct text path = p->partition_path; path.length > 0;) {
         if (value.kind != SCAN_OBJECT) return value_null();

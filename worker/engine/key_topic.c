@@ -11,6 +11,7 @@ struct key_topic {
     struct text_builder text, headers;
     struct metadata metadata; /* Points into `headers`. */
     bool has_levels;
+    char separator;
     int32_t lowest, highest; /* The range of levels to write. It includes level 0. */
     uint32_t count;
     struct {
@@ -37,7 +38,14 @@ bool key_read_at(struct key key, struct program_key_position position, struct va
     return true;
 }
 
-struct key_topic *key_topic_create(const struct program_stream *stream, uint32_t at)
+/* If the sources use both separators, a topic with a slash is taken for an MQTT topic. */
+static char separator_of(const struct program *program, struct text topic)
+{
+    if (!program->has_dotted_topics || topic.length == 0) return '/';
+    return program->has_slashed_topics && memchr(topic.data, '/', topic.length) != NULL ? '/' : '.';
+}
+
+struct key_topic *key_topic_create(const struct program *program, const struct program_stream *stream, uint32_t at)
 {
     enum operator_kind kind = stream->operators[at].kind;
     if (kind != OPERATOR_WINDOW && kind != OPERATOR_MATCH && kind != OPERATOR_JOIN) return NULL;
@@ -52,6 +60,7 @@ struct key_topic *key_topic_create(const struct program_stream *stream, uint32_t
         if (is_header)
             topic->components[topic->count].header =
                 text_slice(name.data + strlen(HEADER_PREFIX), name.length - strlen(HEADER_PREFIX ")"));
+        topic->separator = separator_of(program, TEXT("/"));
         topic->has_levels |= !is_header;
         topic->components[topic->count].level = level;
         (void)program_key_position(stream, at, name.data, &topic->components[topic->count++].position);
@@ -91,11 +100,11 @@ const struct text_builder *key_topic_build(struct key_topic *topic, struct key k
     }
     for (int32_t level = 0; level <= topic->highest; level++) {
         text_append(out, level_of_key(topic, key, level, TEXT("+")));
-        text_append_char(out, '/');
+        text_append_char(out, topic->separator);
     }
     text_append_char(out, '#');
     for (int32_t level = topic->lowest; level < 0; level++) {
-        text_append_char(out, '/');
+        text_append_char(out, topic->separator);
         text_append(out, level_of_key(topic, key, level, TEXT("+")));
     }
     return out;
@@ -113,18 +122,20 @@ const struct metadata *key_topic_metadata(struct key_topic *topic, struct key ke
     return topic->headers.length == 0 ? NULL : &topic->metadata;
 }
 
-struct value key_topic_level(struct text topic, int64_t n)
+struct value key_topic_level(const struct program *program, struct text topic, int64_t n)
 {
     bool is_from_end = n < 0;
+    char separator = separator_of(program, topic);
     for (bool has_more = topic.length > 0; has_more; n += is_from_end ? 1 : -1) {
         struct text level;
         if (is_from_end) {
-            const char *slash = memrchr(topic.data, '/', topic.length), *start = slash == NULL ? topic.data : slash + 1;
+            const char *slash = memrchr(topic.data, separator, topic.length),
+                       *start = slash == NULL ? topic.data : slash + 1;
             has_more = slash != NULL;
             level = text_slice(start, topic.length - (size_t)(start - topic.data));
             topic.length -= level.length + has_more;
         } else {
-            has_more = text_cut(topic, '/', &level, &topic);
+            has_more = text_cut(topic, separator, &level, &topic);
         }
         char symbol = level.length == 1 ? level.data[0] : '\0';
         if (symbol == '#') break;

@@ -13,7 +13,7 @@
 struct key_topic;
 
 /* Returns NULL unless the operator builds results from timers and its key contains the topic, a level or a header. */
-struct key_topic *key_topic_create(const struct program_stream *stream, uint32_t at);
+struct key_topic *key_topic_create(const struct program *program, const struct program_stream *stream, uint32_t at);
 void key_topic_free(struct key_topic *topic); /* Accepts NULL. */
 /* Returns the topic for a cell's key. The result is valid until the next call. */
 const struct text_builder *key_topic_build(struct key_topic *topic, struct key key);
@@ -21,7 +21,7 @@ const struct text_builder *key_topic_build(struct key_topic *topic, struct key k
 const struct metadata *key_topic_metadata(struct key_topic *topic, struct key key);
 
 /* Returns level n of a real or partial topic, or null if it is absent or unknown. A negative n counts from the end. */
-struct value key_topic_level(struct text topic, int64_t n);
+struct value key_topic_level(const struct program *program, struct text topic, int64_t n);
 struct value key_topic_whole(struct text topic); /* Returns null for an empty or partial topic. */
 
 /* Decodes one component of a state key. Returns false if the key is malformed. */

@@ -205,7 +205,7 @@ bool mistyped_is_possible(const struct program *program, const struct program_op
     for (uint32_t i = 0; i < op->sink.pieces_count; i++)
         if (can_count(program, op->sink.pieces[i].code)) return true;
     return can_count(program, op->code) || can_count(program, op->sink.payload.code) ||
-           can_count(program, op->sink.key.code) || can_count(program, op->sink.measurement.code) ||
-           can_count(program, op->sink.time.code) || can_count(program, op->log.message) ||
-           can_count(program, op->log.data);
+           can_count(program, op->sink.key.code) || can_count(program, op->sink.headers.code) ||
+           can_count(program, op->sink.measurement.code) || can_count(program, op->sink.time.code) ||
+           can_count(program, op->log.message) || can_count(program, op->log.data);
 }

@@ -50,7 +50,8 @@ static const struct operator_class *class_of(const struct program_operator *op)
 
 static void add_stateful_stage(struct pipeline *p, struct stage *stage)
 {
-    if (stage->owner == NULL) stage->key_topic = key_topic_create(&p->program->streams[stage->stream], stage->index);
+    if (stage->owner == NULL)
+        stage->key_topic = key_topic_create(p->program, &p->program->streams[stage->stream], stage->index);
     struct store_layout layout = {.budget = &p->budget};
     stage->paused_ms = STORE_NEVER;
     if (stage->class->open != NULL) stage->class->open(stage, &layout);
@@ -221,6 +222,7 @@ void pipeline_free(struct pipeline *p)
     bytes_buffer_free(&p->elements);
     text_builder_free(&p->payload);
     text_builder_free(&p->topic);
+    text_builder_free(&p->output_headers);
     bytes_buffer_free(&p->output_key);
     text_builder_free(&p->retained_topic);
     encoding_free(&p->encoding);

@@ -16,7 +16,7 @@ static inline void begin_output(struct pipeline_output *output, enum pipeline_ou
     output->kind = kind;
     output->level = PIPELINE_DEBUG;
     output->connector = connector;
-    output->topic = text_slice(NULL, 0);
+    output->topic = output->headers = text_slice(NULL, 0);
     output->traits = (struct output_traits){0};
     output->delivery = 0;
     output->retain = false;
@@ -216,6 +216,39 @@ static struct value read_optional(struct pipeline *p, const struct event *event,
     return argument->code.count == 0 ? fallback : stage_read(p, event, &argument->code, argument->path);
 }
 
+/* A null value adds no header. */
+static bool add_header(struct pipeline *p, struct text name, struct value v)
+{
+    struct text_builder *text = &p->vm.work.text;
+    if (v.kind == VALUE_NULL) return true;
+    text_builder_clear(text);
+    if (!value_append_text(text, v, UINT16_MAX)) return false;
+    json_object_add_text(&p->output_headers, name, text_builder_view(text));
+    return p->output_headers.length <= UINT16_MAX;
+}
+
+/* The key of a record is the `key` argument, else the partition key. */
+__attribute__((noinline)) static bool write_headers(struct pipeline *p, const struct event *event,
+                                                    const struct program_sink *sink, struct text *headers)
+{
+    struct work *work = &p->vm.work;
+    struct value map = read_optional(p, event, &sink->headers, value_null());
+    if (map.kind != VALUE_NULL && map.kind != VALUE_MAP)
+        return drop_output(p, "the headers of the output are not a map", sink->headers.path);
+    text_builder_clear(&p->output_headers);
+    bool fits = true;
+    uint32_t count = 0;
+    const struct value_member *members = map.kind == VALUE_MAP ? value_members(work, map, &count) : NULL;
+    for (uint32_t i = 0; fits && i < count; i++) fits = add_header(p, members[i].key, members[i].value);
+    if (fits && sink->is_keyed)
+        fits = add_header(
+            p, TEXT(METADATA_KEY),
+            read_optional(p, event, &sink->key, key_is_set(p->key) ? key_value(work, p->key) : value_null()));
+    *headers = text_builder_view(&p->output_headers);
+    return (fits && work_charge_output(work, p->program->streams_count, headers->length)) ||
+           drop_output(p, "the key and headers of the output are too large", PROGRAM_NONE);
+}
+
 /* Writes the JSON that a codec receives. A point has its own places for the event's type and time. */
 static bool write_codec_input(struct pipeline *p, const struct event *event, const struct program_sink *sink,
                               struct bytes *json)
@@ -253,7 +286,8 @@ __attribute__((noinline)) static void run_to(struct pipeline *p, const struct ev
     begin_output(&output, PIPELINE_OUTPUT_PUBLISH, sink->connector);
     output.delivery = sink->delivery;
     output.retain = sink->is_retained;
-    if (!write_topic(p, event, sink, &output.topic)) {
+    if (!write_topic(p, event, sink, &output.topic) ||
+        (UNLIKELY(sink->has_headers) && !write_headers(p, event, sink, &output.headers))) {
         p->counters.outputs_dropped_topic++;
         report_invalid_output(p, event, &output);
         return;

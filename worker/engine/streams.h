@@ -218,6 +218,7 @@ struct pipeline {
     struct text_builder payload; /* Scratch buffer for output payloads and log lines. */
     struct text_builder topic; /* Scratch buffer for output topics. */
     struct encoding encoding;
+    struct text_builder output_headers;
     struct bytes_buffer output_key; /* Scratch buffer for the ordering key of an output. */
     struct text_builder retained_topic; /* Scratch buffer for RETAINED_EVENT_TOPIC. */
     uint32_t outputs; /* Number of outputs produced by the current input. */

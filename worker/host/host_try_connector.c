@@ -164,6 +164,7 @@ static void start_sample(struct attempt *attempt)
 {
     struct sample *sample = &attempt->sample;
     struct text filter = text_of(sample->filter);
+    const char *hint = NULL;
     struct connection like = {
         .class = attempt->class,
         .options = {.thread = attempt->thread, .params = &attempt->params, .session_id = attempt->session_id}};
@@ -177,9 +178,12 @@ static void start_sample(struct attempt *attempt)
     if (attempt->class->source == NULL || attempt->class->source->load == NULL ||
         connector_has_capability(text_of(attempt->class->type), NULL, CONNECTOR_TABLES))
         text_append_format(&attempt->error, "%s connectors have no messages to sample", attempt->class->type);
+    else if (attempt->class->log != NULL &&
+             connector_topic_syntax(text_of(attempt->class->type))->filter_problem(filter, &hint) != NULL)
+        text_append_format(&attempt->error, "topic is missing or invalid; %s", hint);
     else if (!topic_is_filter(filter))
         text_append_cstr(&attempt->error, "topic is not a valid topic filter, such as plant/+/temperature or plant/#");
-    else if (text_starts_with(filter, "$") && !text_starts_with(filter, "$SYS/"))
+    else if (attempt->class->log == NULL && text_starts_with(filter, "$") && !text_starts_with(filter, "$SYS/"))
         text_append_cstr(&attempt->error,
                          "only $SYS/ topics may start with $, because a shared subscription would take "
                          "messages from pipelines; remove the prefix");
@@ -191,7 +195,8 @@ static void start_sample(struct attempt *attempt)
 
 static void start_probe(struct attempt *attempt)
 {
-    attempt->probe = attempt->class->probe->open(&(struct probe_request){.loop = &attempt->thread->loop,
+    attempt->probe = attempt->class->probe->open(&(struct probe_request){.class = attempt->class,
+                                                                         .loop = &attempt->thread->loop,
                                                                          .params = &attempt->params,
                                                                          .session_id = attempt->session_id,
                                                                          .timeout_ms = PROBE_TIMEOUT_MS,

@@ -188,6 +188,7 @@ static void pipeline_series(struct series *s, struct slot_metrics *m)
                                  "Timer periods that did not fire because too many were due at once");
     m->backpressure =
         gauge(s, "perun_pipeline_backpressure_ratio", "Share of the last 9 s in which inputs had to wait");
+    m->lag = gauge(s, "perun_pipeline_lag_records", "Records in log sources that the pipeline has not processed");
     m->output_age = gauge(s, "perun_pipeline_output_age_seconds", "Estimated age of the oldest unacknowledged output");
     m->last_event = gauge(s, "perun_pipeline_last_event_timestamp_seconds", "Time of the last input");
     for (size_t i = 0; i < ARRAY_COUNT(error_reasons); i++)
@@ -407,6 +408,7 @@ void host_collect_metrics(struct host *host)
         instance_counts(slot->instance, &counts);
         export_counts(m, &counts);
         metric_set(m->backpressure, (double)stat_read(&slot->instance->shared.backpressure_percent) / 100);
+        metric_set(m->lag, (double)stat_read(&slot->instance->shared.lag_records));
         metric_set(m->output_age, (double)stat_read(&slot->instance->shared.output_age_ms) / 1e3);
         if (m->in_sync != NULL) export_state(slot);
         for (uint32_t i = 0; i < m->channels_count; i++) {

@@ -415,6 +415,7 @@ static void on_probe_result(void *self, const char *error)
 }
 struct probe *channel_open_probe(const struct channel *channel, struct probe_request request)
 {
+    request.class = channel->class;
     request.targets = &channel->targets;
     request.params = &channel->params;
     request.session_id = channel->data->session.id;
@@ -478,7 +479,9 @@ void channel_on_subscribed(struct channel *channel, int result, const char *reas
 static int channel_make_connection(struct channel *channel, struct text_builder *why)
 {
     struct instance *instance = channel->instance;
-    struct connection_options options = {.thread = instance->thread,
+    struct connection_options options = {.class = channel->class,
+                                         .thread = instance->thread,
+                                         .progress = channel->has_inputs ? channel->data->progress : NULL,
                                          .params = &channel->params,
                                          .session_id = channel->data->session.id,
                                          .workdir = instance->workdir,

@@ -52,6 +52,8 @@ void defer_output(const struct channel *channel, const struct connection_publica
           (struct deferred){.kind = DEFERRED_OUTPUT, .channel = channel->index, .output = *publication});
     bytes_buffer_append(actions, publication->topic.data, publication->topic.length);
     bytes_buffer_append(actions, publication->payload.data, publication->payload.length);
+    if (publication->headers.length > 0)
+        bytes_buffer_append(actions, publication->headers.data, publication->headers.length);
 }
 
 void defer_commit(const struct channel *channel, uint64_t number)
@@ -102,6 +104,8 @@ static bool next_action(const struct deferred_queue *queue, size_t *at, struct d
     *at += action->output.topic.length;
     action->output.payload.data = queue->actions.data + *at;
     *at += action->output.payload.length;
+    action->output.headers.data = (const char *)queue->actions.data + *at;
+    *at += action->output.headers.length;
     return true;
 }
 

@@ -15,6 +15,8 @@
 #define BUSY_MS 30000u /* Covers the interval at which a broker publishes its statistics. */
 
 struct flow { /* The sum over the channels in one check. */
+    uint64_t lag_records;
+    bool has_full_sink;
     uint64_t settled; /* Outputs since the last check. */
     const struct channel *slowest; /* The channel whose outputs wait longest, or NULL if none waits. */
     uint32_t wait_checks;
@@ -139,6 +141,7 @@ static void check_source(struct channel *channel, struct flow *flow)
     const struct source_ops *source = channel->class->source;
     bool has_backlog = source->has_backlog != NULL && source->has_backlog(data->connection);
     check_drops(channel, has_backlog);
+    flow->lag_records += channel->shared.stats.lag_records;
     if (data->phase != CHANNEL_READY || data->session.filters_count == 0) return;
     static const char *const names[] = {"at-most-once", "at-least-once", "exactly-once"};
     uint8_t granted = data->connection->delivery_max;
@@ -163,6 +166,7 @@ static struct flow check_channels(struct instance *instance)
         for (const struct channel_problem *p = channel->data->health.problems; p != NULL; p = p->next)
             if (p->cause != NULL) observe_channel(channel, p->type, p->cause, p->fix);
         check_sink(channel, &flow);
+        flow.has_full_sink |= channel->class->sink->is_full(channel->data->connection);
         if (channel->has_inputs) check_source(channel, &flow);
         if (channel->targets.query != NULL && channel->data->load.error != NULL)
             observe_channel(channel, CONDITION_TABLE_INCOMPLETE, channel->data->load.error,
@@ -205,11 +209,15 @@ static void check_progress(struct instance *instance, const struct flow *flow, u
     health->backlog_samples = (health->backlog_samples << 1 | flow->has_backlog) & ((1u << SUSTAINED_CHECKS) - 1);
     uint32_t samples = (uint32_t)__builtin_popcount(health->backlog_samples);
     instance->shared.backpressure_percent = 100 * samples / SUSTAINED_CHECKS;
+    instance->shared.lag_records = flow->lag_records;
     instance->shared.output_age_ms = (uint64_t)flow->wait_checks * CHECK_MS;
     bool is_behind = health->conditions[CONDITION_FALLING_BEHIND].is_active
                          ? samples > CAUGHT_UP_SAMPLES
                          : samples >= BEHIND_SAMPLES && flow->has_backlog && has_progress;
-    if ((is_behind || flow->wait_checks >= SUSTAINED_CHECKS) && !health->conditions[CONDITION_STALLED].is_active)
+    if (is_behind && flow->lag_records > 0 && !flow->has_full_sink && flow->wait_checks == 0 &&
+        !health->conditions[CONDITION_STALLED].is_active)
+        condition_observe(instance, CONDITION_CONSUMER_LAG, NULL, "%" PRIu64 " records are unread", flow->lag_records);
+    else if ((is_behind || flow->wait_checks >= SUSTAINED_CHECKS) && !health->conditions[CONDITION_STALLED].is_active)
         observe_bottleneck(instance, CONDITION_FALLING_BEHIND, flow);
 }
 

@@ -46,3 +46,13 @@ void channel_on_acks_confirmed(void *self, uint64_t unconfirmed_count)
                                                                               .number = unconfirmed_count});
     replication_flush(channel->instance->replication);
 }
+
+void channel_on_progress(void *self, struct bytes saved)
+{
+    const struct channel *channel = self;
+    bool is_valid = channel->class->source->progress->load(channel->data->progress, saved);
+    INVARIANT(is_valid);
+    replication_append(
+        channel->instance->replication,
+        &(struct input_record){.kind = INPUT_PROGRESS, .channel = (uint16_t)channel->index, .payload = saved});
+}

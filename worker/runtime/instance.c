@@ -249,6 +249,7 @@ static const struct connection_events channel_events = {
     .on_lookahead = channel_on_lookahead,
     .on_batch_end = channel_on_batch_end,
     .on_acks_confirmed = channel_on_acks_confirmed,
+    .on_progress = channel_on_progress,
     .on_settled = on_settled,
     .on_refused = on_refused,
     .on_downgraded = channel_on_downgraded,

@@ -114,6 +114,7 @@ struct channel *channel_add(struct instance *instance, const struct connection_c
                                 .params = params,
                                 .name = copy,
                                 .data = mem_zalloc(sizeof *channel->data)};
+    channel->data->session.class = class;
     if (class->source != NULL) channel->data->progress = class->source->progress->create();
     instance->channels_count++;
     return channel;
@@ -258,7 +259,9 @@ static int make_session_filters(struct build_context *build, const struct layout
         append_group(&group, instance->is_load_balanced, build->spec->spec, all[i].share);
         channel->class->source->sessions->add_filter(&channel->data->session, all[i].filter, text_builder_view(&group),
                                                      (enum delivery)all[i].delivery);
-        channel->data->session.filters[channel->data->session.filters_count - 1].skips_stored = all[i].is_table_only;
+        struct connection_filter *filter = &channel->data->session.filters[channel->data->session.filters_count - 1];
+        filter->skips_stored = all[i].is_table_only;
+        filter->start_ms = all[i].start_ms;
     }
     return 0;
 }
@@ -272,7 +275,7 @@ static int describe_subscription(const struct build_context *build, const struct
         return ERR_UNSUPPORTED;
     }
     const struct session_ops *ops = channel->class->source->sessions;
-    struct source_session peer = {0};
+    struct source_session peer = {.class = channel->class};
     ops->locate(&peer, &channel->params);
     *out = (struct layout_subscription){.connection = channel->index,
                                         .broker = peer.broker,

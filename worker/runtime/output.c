@@ -124,6 +124,7 @@ void instance_on_output(void *self, const struct pipeline_output *output)
                                                           .payload = output->payload,
                                                           .delivery = output->delivery,
                                                           .traits = output->traits,
+                                                          .headers = output->headers,
                                                           .retain = output->retain});
     else if (instance->terminal_channel != PROGRAM_NONE)
         instance_publish(instance, instance->terminal_channel,

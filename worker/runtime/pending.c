@@ -8,7 +8,8 @@ struct pending_output {
     struct output_id id;
     uint32_t connector_bytes, topic_bytes, payload_bytes;
     struct output_traits traits;
-    uint8_t delivery, retain, reason, padding[5];
+    uint8_t delivery, retain, reason, padding;
+    uint32_t headers_bytes;
 };
 
 void pending_output_write(struct bytes_buffer *out, const char *connector,
@@ -17,6 +18,7 @@ void pending_output_write(struct bytes_buffer *out, const char *connector,
     struct pending_output head = {.connector_bytes = (uint32_t)strlen(connector),
                                   .topic_bytes = (uint32_t)publication->topic.length,
                                   .payload_bytes = (uint32_t)publication->payload.length,
+                                  .headers_bytes = (uint32_t)publication->headers.length,
                                   .delivery = publication->delivery,
                                   .retain = publication->retain,
                                   .reason = publication->reason,
@@ -27,15 +29,16 @@ void pending_output_write(struct bytes_buffer *out, const char *connector,
     bytes_buffer_append(out, connector, head.connector_bytes);
     bytes_buffer_append(out, publication->topic.data, head.topic_bytes);
     bytes_buffer_append(out, publication->payload.data, head.payload_bytes);
+    bytes_buffer_append(out, publication->headers.data, head.headers_bytes);
 }
 
 bool pending_output_read(struct bytes *in, struct text *connector, struct connection_publication *out)
 {
     struct pending_output head;
-    struct bytes name, topic, payload;
+    struct bytes name, topic, payload, headers;
     if (!bytes_take(in, &head, sizeof head) || head.delivery > DELIVERY_EXACTLY_ONCE || head.retain > 1) return false;
     if (!bytes_cut(in, head.connector_bytes, &name) || !bytes_cut(in, head.topic_bytes, &topic) ||
-        !bytes_cut(in, head.payload_bytes, &payload))
+        !bytes_cut(in, head.payload_bytes, &payload) || !bytes_cut(in, head.headers_bytes, &headers))
         return false;
     *connector = text_slice((const char *)name.data, name.length);
     *out = (struct connection_publication){text_slice((const char *)topic.data, topic.length),
@@ -46,7 +49,7 @@ bool pending_output_read(struct bytes *in, struct text *connector, struct connec
                                            head.id,
                                            head.reason,
                                            head.traits,
-                                           TEXT("")};
+                                           text_slice((const char *)headers.data, headers.length)};
     return true;
 }
 

@@ -49,7 +49,8 @@ static int apply_record(void *self, const struct input_record *record, struct te
     struct instance *instance = self;
     struct pipeline_result result;
     uint64_t now_ms = record->number;
-    bool has_source = record->kind == INPUT_MESSAGE || record->kind == INPUT_ACKS_CONFIRMED;
+    bool has_source =
+        record->kind == INPUT_MESSAGE || record->kind == INPUT_ACKS_CONFIRMED || record->kind == INPUT_PROGRESS;
     bool has_channel = has_source || record->kind == INPUT_PENDING || record->kind == INPUT_SETTLED;
     if (has_channel && record->channel >= instance->channels_count) return ERR_PROTOCOL;
     struct channel *channel = has_channel ? &instance->channels[record->channel] : NULL;
@@ -59,6 +60,8 @@ static int apply_record(void *self, const struct input_record *record, struct te
     case INPUT_ACKS_CONFIRMED:
         channel->class->source->progress->trim(channel->data->progress, record->number);
         return 0;
+    case INPUT_PROGRESS:
+        return channel->class->source->progress->load(channel->data->progress, record->payload) ? 0 : ERR_PROTOCOL;
     case INPUT_VERSION:
     case INPUT_HASH:
     case INPUT_PING: return 0;

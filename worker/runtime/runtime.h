@@ -420,6 +420,7 @@ void channel_close_retired(struct channel *channel, enum connection_close how);
 
 void channel_on_message(void *self, const struct connection_message *message);
 void channel_on_lookahead(void *self, struct bytes payload);
+void channel_on_progress(void *self, struct bytes saved);
 void channel_on_acks_confirmed(void *self, uint64_t unconfirmed_count);
 void instance_check_settled(struct instance *instance); /* Continues a close if nothing is outstanding. */
 

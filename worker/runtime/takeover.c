@@ -31,6 +31,7 @@ static struct channel *fence_channel(const struct instance *instance)
     for (uint32_t i = 0; i < instance->channels_count; i++) {
         struct channel *channel = &instance->channels[i];
         if (channel->is_retired || channel->class->source == NULL) continue;
+        if (channel->class->log != NULL && !channel->has_inputs) continue;
         if (channel->class->fence == NULL) return NULL;
         if (first == NULL && channel->data->session.is_persistent) first = channel;
     }
@@ -70,11 +71,19 @@ static void report_standby(struct instance *instance, enum report_kind kind)
 
 /* ---- 1. The standby catches up ---- */
 
+/* A log cannot store a fence, so its pipeline always waits for the coordinators. */
+static bool reads_log(const struct instance *instance)
+{
+    for (uint32_t i = 0; i < instance->channels_count; i++)
+        if (instance->channels[i].class->log != NULL && instance->channels[i].has_inputs) return true;
+    return false;
+}
+
 void instance_set_standby(struct instance *instance, const struct standby_config *config)
 {
     struct fence *fence = &instance->data->fence;
     if (instance_is_closing(instance) || primary_standby_epoch(instance->replication) == config->standby.epoch) return;
-    fence->is_allowed = config->standby.may_fence;
+    fence->is_allowed = config->standby.may_fence && !reads_log(instance);
     fence->announced_at = fence->target_epoch = 0;
     primary_configure(instance->replication, config);
 }

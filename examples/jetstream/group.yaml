@@ -1,0 +1,4 @@
+name: jetstream
+pipelines:
+  - name: rule
+    source_file: rule.vpl

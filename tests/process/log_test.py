@@ -1,0 +1,185 @@
+"""The contract of every partitioned log, tested with a real cluster. To add a log, list its class in LOGS."""
+import datetime
+import json
+import time
+
+import pytest
+
+from tests.harness.cluster import Cluster
+from tests.harness.logs import PARTITIONS, LogScene, Record
+from tests.harness.nats import JetStream
+from tests.harness.process import wait_until
+
+LOGS = [
+    JetStream,
+]
+RELAY = ".to(web)"
+COUNTER = ".emit(seq, n: (prev(n) ?? 0) + 1).to(web)"
+BOTH = pytest.mark.parametrize("rule", [RELAY, COUNTER], ids=["stateless", "stateful"])
+
+
+@pytest.fixture(scope="module")
+def cluster():
+    with Cluster(coordinators=1, workers=2) as started:
+        yield started
+
+
+@pytest.fixture(scope="module", params=LOGS)
+def log(request, tmp_path_factory):
+    with request.param(tmp_path_factory.mktemp("log")) as started:
+        yield started
+
+
+@pytest.fixture
+def scene(cluster, log):
+    with LogScene(cluster, log) as started:
+        yield started
+
+
+@pytest.mark.parametrize("start, first", [(None, 20), ("earliest", 0), ("time", 10)])
+def test_start_position(scene, start, first):
+    scene.send(10)
+    time.sleep(0.01)
+    if start == "time":
+        start = datetime.datetime.now(datetime.UTC).isoformat(timespec="milliseconds")
+    scene.send(10)
+    scene.deploy_program(scene.source(f', start: "{start}"' if start else "") + RELAY)
+    scene.send(10)
+    scene.expect(range(first, 30))
+
+
+def test_failover_keeps_counts_keys_and_headers(scene, log):
+    out = f"{scene.name}-out"
+    log.create(out)
+    scene.deploy_program(
+        f"{scene.source()}.partition_by({log.key}).emit(seq, device: {log.key}, n: (prev(n) ?? 0) + 1)"
+        f".to(log, {log.destination(out, 'device')}, headers: {{n: n, absent: null}})"
+    )
+    for _ in range(2):
+        scene.wait_in_sync()
+        scene.send(1500)
+        scene.kill_primary()
+    scene.send(30)
+    wait_until(lambda: len({r.headers[log.id_header] for r in log.consume(out)}) >= 3030, 60, "all outputs", every=0.3)
+    records = log.consume(out)
+    if not log.is_exactly_once:
+        records = {r.headers[log.id_header]: r for r in records}.values()
+    assert sorted((json.loads(r.value)["seq"], r.key, r.headers["n"], len(r.headers)) for r in records) == [
+        (seq, f"k{seq % PARTITIONS}", str(seq // PARTITIONS + 1), 2) for seq in range(3030)
+    ]
+
+
+def test_stateless_successor_rereads_inputs_whose_outputs_were_not_delivered(scene):
+    scene.deploy_program(scene.source() + RELAY)
+    respond, scene.web.respond = scene.web.respond, lambda _: 503
+    scene.send(50)
+    scene.wait_error("503")
+    time.sleep(1.2)  # Includes a commit.
+    scene.kill_primary()
+    scene.web.respond = respond
+    scene.expect(range(50))
+
+
+@BOTH
+def test_update_neither_repeats_nor_skips(scene, rule):
+    scene.deploy_program(scene.source(', start: "earliest"') + rule)
+    scene.send(2000)
+    scene.update(scene.source(', start: "earliest"') + ".where(seq >= 0)" + rule)
+    scene.send(10)
+    scene.expect(range(2010))
+
+
+def test_outage_is_reported_and_loses_nothing(scene, log):
+    scene.deploy_program(scene.source() + COUNTER)
+    scene.send(100)
+    with log.outage():
+        scene.wait_error()
+    scene.send(100)
+    scene.expect(range(200))
+    assert max(event["n"] for event in scene.web.events()) == 200
+
+
+def test_replay_of_uneven_partitions_makes_no_event_late(scene, log):
+    """Partition 0 needs several fetches, while the others fit into one."""
+    for minute in range(12):
+        value = json.dumps({"at": 1_700_000_040_000 + minute * 60_000, "padding": "x" * 300}).encode()
+        log.produce(scene.name, [Record(value, partition) for partition in [0] * 900 + [1, 2]])
+        time.sleep(0.003)
+    sources = [
+        f'stream S{n} = Reading.from(log, topic: "{topic}", start: "earliest", time: at, allowed_lateness: 1s)\n'
+        for n, topic in enumerate(log.partition_filters(scene.name))
+    ]
+    merged = "S0" if len(sources) == 1 else "merge(S0, S1, S2)"
+    scene.deploy_program("".join(sources) + f"stream Out = {merged}.window(1m).aggregate(n: count()).to(web)")
+    assert [event["n"] for event in scene.wait_events(10)] == [902] * 10
+
+
+def test_lag_counts_unprocessed_records(scene):
+    scene.deploy_program(scene.source() + ".where(seq % 1000 == 0)" + RELAY)
+    scene.act("pause")
+    scene.send(10000)
+    scene.wait_lag(10000)
+    scene.act("resume")
+    scene.expect(range(0, 10000, 1000))
+    scene.wait_lag(0)
+
+
+def test_table_is_loaded_from_the_oldest_record_and_follows_updates(scene, log):
+    table = f"{scene.name}-table"
+    log.create(table)
+
+    def put(numbers, label):
+        rows = [Record(json.dumps({"seq": n, "label": label}).encode(), n % PARTITIONS, f"r{n}") for n in numbers]
+        log.produce(table, rows)
+
+    put(range(5000), "old")
+    put([1], "replaced")
+    scene.deploy_program(
+        f'stream Labels = Label.from(log, topic: "{log.filter(table)}")\n'
+        f"{scene.source()}.lookup(Labels, seq).emit(seq, label: Labels.label).to(web)"
+    )
+    scene.send(2)
+    assert {event["seq"]: event["label"] for event in scene.wait_events(2)} == {0: "old", 1: "replaced"}
+    put(range(2, 500), "live")
+    wait_until(lambda: scene.send(1) or scene.wait_events(scene.sent)[-1]["label"] == "live", 30, every=0.1)
+
+
+def test_headers_are_read_and_bad_records_become_dead_letters(scene, log):
+    scene.deploy_program(scene.source() + '.emit(seq, site: header("site")).to(web)')
+    oversized = json.dumps({"seq": 0, "padding": "x" * 1_100_000}).encode()
+    log.produce(scene.name, [Record(oversized), Record(b"{"), Record(b'{"seq": 1}', headers={"site": "Köln"})])
+    assert [(event["seq"], event["site"]) for event in scene.wait_events(1)] == [(1, "Köln")]
+    assert sorted(letter["reason"] for letter in scene.wait_letters(2)) == ["malformed", "too_large"]
+    assert scene.wait_condition("inputs_rejected")["fix"]
+
+
+@pytest.mark.parametrize(
+    "damage, cause, rule",
+    [("expire", "retention", RELAY), ("recreate", "recreated", COUNTER)],
+    ids=["expire", "recreate"],
+)
+def test_lost_position_stops_the_source_until_the_loss_is_accepted(scene, log, damage, cause, rule):
+    scene.deploy_program(scene.source() + ".where(seq >= 0)" + rule)
+    scene.send(30)
+    scene.expect(range(30))
+    scene.act("pause")
+    scene.send(30)
+    getattr(log, damage)(scene.name)
+    scene.send(6)
+    scene.update(scene.source() + ".where(seq > -1)" + rule)  # Discards the prefetched records.
+    scene.act("resume")
+    condition = scene.wait_condition("position_lost")
+    assert cause in condition["cause"] and "on_data_loss" in condition["fix"]
+    scene.expect(range(30))
+    scene.configure(on_data_loss="continue")
+    scene.expect([*range(30), *range(60, 66)])
+    assert cause in scene.wait_condition("inputs_lost")["cause"]
+    wait_until(lambda: "position_lost" not in scene.conditions(), 30, "the condition to end")
+
+
+def test_connector_can_be_tested_and_sampled(scene, log):
+    scene.send(5)
+    assert scene.api.post("connectors/test", {"name": "log"}).json["ok"]
+    sample = scene.api.post("connectors/log/sample", {"topic": log.filter(scene.name), "seconds": 1}).json
+    assert sorted(json.loads(message["payload"])["seq"] for message in sample["messages"]) == list(range(5)), sample
+    assert "topic is missing or invalid" in scene.api.post("connectors/log/sample", {}).json["error"]

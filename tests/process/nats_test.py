@@ -1,0 +1,127 @@
+"""The behavior that only JetStream has. log_test.py and sink_contract_test.py cover the rest."""
+import subprocess
+
+import pytest
+
+from tests.harness.cluster import Cluster
+from tests.harness.logs import LogScene, Record
+from tests.harness.nats import PASSWORD, JetStream, Server
+from tests.harness.process import wait_until
+
+COUNTER = ".emit(seq, n: (prev(n) ?? 0) + 1).to(web)"
+USERS = f"""authorization {{ users: [
+    {{user: perun, password: "{PASSWORD}"}},
+    {{user: limited, password: "{PASSWORD}", permissions: {{publish: "$JS.API.>"}}}}] }}"""
+
+
+@pytest.fixture(scope="module")
+def folder(tmp_path_factory):
+    return tmp_path_factory.mktemp("nats")
+
+
+@pytest.fixture(scope="module")
+def shared(folder):
+    with Cluster(coordinators=1, workers=1, key="k" * 32, worker_flags=["--secrets-dir", folder]) as cluster:
+        with JetStream(folder, USERS) as log:
+            yield cluster, log
+
+
+@pytest.fixture
+def scene(shared):
+    with LogScene(*shared) as started:
+        yield started
+
+
+def test_tls_verifies_both_sides(scene, folder):
+    for name in "own", "other":
+        command = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=test"
+        command += f" -addext subjectAltName=DNS:localhost -keyout {name}.key -out {name}.pem"
+        subprocess.run(command.split(), cwd=folder, check=True, capture_output=True)
+    settings = "tls { cert_file: own.pem, key_file: own.key, ca_file: own.pem, verify: true, timeout: 30 }"
+    server = Server(folder, "secure", settings + "\nauthorization { token: secret }").start()
+    scene.callback(server.stop)
+    valid = {"servers": f"tls://localhost:{server.port}", "token": "secret", "ca_file": "file:own.pem"}
+    valid |= {"cert_file": "file:own.pem", "key_file": "file:own.key"}
+
+    def error(**changes):
+        params = {name: value for name, value in (valid | changes).items() if value}
+        return scene.api.post("connectors/test", {"name": "t", "connector_type": "nats", "params": params}).json[
+            "error"
+        ]
+
+    assert error() is None
+    assert error(servers=f"127.0.0.1:{server.port}", server_name="localhost") is None
+    assert "server_name" in error(servers=f"127.0.0.1:{server.port}")
+    assert "ca_file" in error(ca_file="file:other.pem")
+    assert "ca_file" in error(ca_file=None)
+    assert "token" in error(token="wrong")
+    assert error(cert_file=None, key_file=None)
+    assert "tls" in error(servers=f"localhost:{scene.log.server.port}")
+
+
+@pytest.mark.parametrize(
+    "params, config, message",
+    [
+        ({"password": "wrong"}, {}, "check username and password"),
+        ({"username": "limited", "timeout_ms": 500}, {}, "$KV.perun_positions"),
+        ({}, None, "nats stream add"),
+        ({}, {"retention": "workqueue"}, 'use retention "limits"'),
+    ],
+    ids=["password", "permission", "no stream", "work queue"],
+)
+def test_misconfiguration_is_a_condition_with_its_fix(scene, params, config, message):
+    scene.log.api(f"STREAM.DELETE.{scene.name}")
+    if config is not None:
+        scene.log.create(scene.name, **config)
+    scene.configure(**params)
+    pipelines = [{"name": "p", "source": scene.source() + ".to(web)"}]
+    scene.api.post("pipeline-groups?wait=0", {"name": scene.name, "pipelines": pipelines}).require_success()
+    scene.callback(scene.api.delete, f"pipeline-groups/{scene.name}")
+    wait_until(lambda: any(message in (c["cause"] or "") for c in scene.conditions().values()), 30, message)
+
+
+def test_wider_filter_continues_where_the_narrow_ones_stopped(scene):
+    narrow = [f'stream S{n} = Reading.from(log, topic: "{scene.name}.{n}.*")\n' for n in range(3)]
+    scene.deploy_program("".join(narrow) + "stream Out = merge(S0, S1, S2)" + COUNTER)
+    scene.send(30)
+    scene.expect(range(30))
+    scene.act("pause")
+    scene.send(30)
+    scene.update(scene.source() + COUNTER)
+    scene.act("resume")
+    scene.expect(range(60))
+
+
+def test_retention_of_other_subjects_is_not_a_loss(scene):
+    scene.deploy_program(f'stream Out = Reading.from(log, topic: "{scene.name}.0.*")' + COUNTER)
+    scene.log.produce(scene.name, [Record(b"{}", partition=1)] * 20)
+    commit = f'{{"filter":"{scene.name}.0.*","next_sequence":21,'.encode()
+    wait_until(lambda: any(commit in r.value for r in scene.log.consume("KV_perun_positions")), 30, every=0.1)
+    scene.log.expire(scene.name)
+    with scene.log.outage():
+        pass
+    scene.send(1)
+    scene.expect([0])
+
+
+def test_retention_that_overtakes_a_connected_reader_is_detected(scene):
+    scene.deploy_program(scene.source() + COUNTER)
+    worker = scene.cluster.workers[0].process
+    worker.freeze()
+    scene.send(5000)  # Exceeds one pull request.
+    scene.log.expire(scene.name)
+    scene.send(1)
+    worker.thaw()
+    scene.wait_condition("position_lost")
+    assert all(event["n"] == event["seq"] + 1 for event in scene.web.events())
+
+
+def test_edited_stream_is_not_taken_for_a_recreated_one(scene):
+    scene.deploy_program(scene.source() + COUNTER)
+    for limit in 1000, 2000:
+        scene.send(1)
+        scene.log.api(f"STREAM.UPDATE.{scene.name}", name=scene.name, subjects=[f"{scene.name}.>"], max_msgs=limit)
+        with scene.log.outage():
+            pass
+    scene.send(1)
+    scene.expect(range(3))

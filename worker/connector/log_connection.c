@@ -1,0 +1,385 @@
+/* The connection class of every log. It schedules the jobs of a reader and a writer. Calls from the owner only record
+ * a request, and `advance` acts on it.
+ *
+ * A log has no session that another worker could take over, so every failure counts as a failed attempt and is retried
+ * without consulting the coordinators. */
+#include "common/base/mem.h"
+#include "worker/connector/log_inputs.h"
+#include "worker/connector/log_writer.h"
+#include "worker/connector/problem.h"
+
+struct log {
+    struct sink_queue queue;
+    enum { PHASE_DOWN, PHASE_CONNECTING, PHASE_UP, PHASE_CLOSING, PHASE_CLOSED } phase;
+    uv_timer_t timer;
+    uint32_t close_ticks;
+
+    struct log_writer *writer;
+    bool is_writer_resting; /* A batch failed and is retried at the next tick. */
+
+    struct log_reader *reader; /* NULL while disconnected, and if the channel has no inputs. */
+    struct log_inputs inputs;
+    enum { SOURCE_IDLE, SOURCE_SEEKING, SOURCE_LOST, SOURCE_READING, SOURCE_STOPPING, SOURCE_DRAINING } source;
+    enum { PING_NONE, PING_REQUESTED, PING_SENT } ping;
+    bool is_tick_due; /* The reader's next job commits and checks. */
+    uint64_t reader_lag;
+};
+
+static struct log *log_of(struct connection *connection)
+{
+    return container_of(connection, struct log, queue.base);
+}
+
+static void drop_reader(struct log *log)
+{
+    if (log->reader != NULL) job_thread_close(&log->reader->job.thread);
+    log->reader = NULL;
+    log->source = SOURCE_IDLE;
+    log->ping = PING_NONE;
+    log_inputs_reset(&log->inputs);
+}
+
+static void fail(struct log *log, enum connection_end end, const char *error)
+{
+    OWNED(text_builder) reason = {0};
+    text_append_format(&reason, "connector \"%s\": %s", log->queue.base.options.name, error);
+    drop_reader(log);
+    if (log->phase == PHASE_CLOSING || log->phase == PHASE_DOWN) return;
+    log->phase = PHASE_DOWN;
+    log->queue.base.was_reached = end != CONNECTION_UNREACHABLE;
+    sink_queue_fail(&log->queue, end, reason.data);
+}
+
+static void on_connected(struct log *log)
+{
+    const struct connection_options *owner = &log->queue.base.options;
+    log->phase = PHASE_UP;
+    owner->events->on_connected(owner->self, true);
+}
+
+/* ---- Writing ---- */
+
+static bool has_inputs(const struct log *log)
+{
+    return log->queue.base.options.progress != NULL;
+}
+
+static void run_writer(struct log *log)
+{
+    if (log->writer->job.thread.is_busy || log->is_writer_resting || log->queue.base.is_muted ||
+        log->queue.outbox.waiting == 0)
+        return;
+    log_writer_fill(log->writer, &log->queue.outbox);
+    job_thread_run(&log->writer->job.thread);
+}
+
+/* A failed batch does not end a connection with inputs, because a stateless pipeline would process them again. */
+static void on_written(void *self, const char *error)
+{
+    struct log *log = self;
+    enum connection_end end = log->writer->job.client.end;
+    bool is_attempt = log->phase == PHASE_CONNECTING && !has_inputs(log);
+    log_writer_settle(log->writer, &log->queue);
+    sink_queue_wake(&log->queue);
+    sink_queue_notify(&log->queue);
+    if (log->phase == PHASE_CLOSED) return;
+    if (is_attempt && error == NULL) {
+        if (log->phase == PHASE_CONNECTING) on_connected(log);
+    } else if (error != NULL && log->phase != PHASE_CLOSING &&
+               (is_attempt || (end == CONNECTION_UNREACHABLE && !has_inputs(log)))) {
+        fail(log, end, error);
+    } else {
+        log->is_writer_resting = error != NULL;
+        connection_report(&log->queue.base,
+                          (struct connection_problem){.type = CONDITION_SINK_FAILING, .cause = error});
+    }
+}
+
+static int publish(struct connection *connection, const struct connection_publication *publication)
+{
+    sink_queue_append(&log_of(connection)->queue, publication);
+    return 0;
+}
+
+static void flush(struct connection *connection)
+{
+    struct log *log = log_of(connection);
+    if (log->phase == PHASE_UP) run_writer(log);
+}
+
+const struct sink_ops log_sink_ops = {.publish = publish, .is_full = sink_queue_is_full, .flush = flush};
+
+/* ---- Reading ---- */
+
+/* Passes the acknowledged prefix to the idle reader. Returns false if it is already committed. */
+static bool prepare_commit(const struct log *log)
+{
+    struct log_partitions partitions = log->reader->seek.partitions;
+    bool has_changed = false;
+    for (uint32_t i = 0; log->reader->is_started && i < partitions.count; i++) {
+        has_changed |= partitions.items[i].committed != log->inputs.acked.items[i].mark.next;
+        partitions.items[i].committed = log->inputs.acked.items[i].mark.next;
+    }
+    return has_changed;
+}
+
+/* The reader fetches one batch ahead. Under backpressure it still commits and measures the lag. */
+static void run_reader(struct log *log)
+{
+    struct log_reader *reader = log->reader;
+    if (reader->job.thread.is_busy) return;
+    reader->should_fetch = log->source == SOURCE_READING && log_inputs_refill(&log->inputs, reader);
+    log->reader_lag = reader->lag_records + reader->batch.count;
+    if (!reader->should_fetch && !log->is_tick_due) return;
+    if (log->ping == PING_REQUESTED) log->ping = PING_SENT;
+    reader->should_check = log->ping == PING_SENT || !reader->should_fetch;
+    reader->should_commit = log->is_tick_due && prepare_commit(log);
+    log->is_tick_due = false;
+    job_thread_run(&reader->job.thread);
+}
+
+static void report_seek(const struct connection *connection, const struct log_reader *reader)
+{
+    const struct log_seek *seek = &reader->seek;
+    connection_report(connection, (struct connection_problem){.type = CONDITION_POSITION_LOST,
+                                                              .cause = reader->is_started ? NULL : seek->loss.data});
+    if (reader->is_started && seek->loss.length > 0)
+        connection_report(connection, (struct connection_problem){CONDITION_INPUTS_LOST, seek->lost_records,
+                                                                  seek->loss.data, "raise the retention of the log"});
+    if (reader->is_started && seek->change.length > 0)
+        connection_report(
+            connection, (struct connection_problem){.type = CONDITION_PARTITIONS_CHANGED, .cause = seek->change.data});
+}
+
+/* A source with a lost position counts as subscribed, because a failover would not help. It seeks again at each tick.
+ */
+static void on_sought(struct log *log)
+{
+    const struct connection_options *owner = &log->queue.base.options;
+    bool is_first = log->source == SOURCE_SEEKING;
+    log->source = log->reader->is_started ? SOURCE_READING : SOURCE_LOST;
+    report_seek(&log->queue.base, log->reader);
+    if (log->reader->is_started) log_inputs_start(&log->inputs, &log->reader->seek.positions);
+    if (is_first && log->phase == PHASE_UP) owner->events->on_subscribed(owner->self, 0, "");
+}
+
+static bool is_idle(const struct log *log)
+{
+    return log->inputs.batch.count == 0 && log_inputs_in_flight(&log->inputs) == 0;
+}
+
+static void advance(struct sink_queue *queue);
+
+static void on_read(void *self, const char *error)
+{
+    struct log *log = self;
+    const struct connection_options *owner = &log->queue.base.options;
+    if (error != NULL) {
+        fail(log, log->reader->job.client.end, error);
+    } else if (log->phase == PHASE_CONNECTING) {
+        on_connected(log);
+    } else if (log->source == SOURCE_SEEKING || log->source == SOURCE_LOST) {
+        on_sought(log);
+    } else if (log->ping == PING_SENT && log->phase == PHASE_UP) {
+        log->ping = PING_NONE;
+        if (log->reader->lag_records + log->reader->batch.count == 0 && is_idle(log))
+            owner->events->on_quiet(owner->self);
+    }
+    advance(&log->queue);
+}
+
+static void advance_source(struct log *log)
+{
+    const struct connection_options *owner = &log->queue.base.options;
+    switch (log->source) {
+    case SOURCE_IDLE:
+    case SOURCE_SEEKING: return;
+    case SOURCE_LOST:
+    case SOURCE_READING:
+        run_reader(log);
+        if (!log->queue.base.is_muted && log_inputs_deliver(&log->inputs, owner) && log->reader != NULL &&
+            !log->reader->job.thread.is_busy)
+            sink_queue_wake(&log->queue);
+        owner->stats->lag_records = log->reader_lag + log->inputs.batch.count;
+        owner->stats->inflight_messages = log_inputs_in_flight(&log->inputs);
+        return;
+    case SOURCE_STOPPING:
+        log->source = SOURCE_IDLE;
+        owner->events->on_subscribed(owner->self, 0, "");
+        return;
+    case SOURCE_DRAINING:
+        if (log_inputs_in_flight(&log->inputs) > 0) return;
+        log->source = SOURCE_IDLE;
+        owner->events->on_drained(owner->self);
+        return;
+    }
+}
+
+/* The records of a removed filter stay in the log, so there is no backlog to drain. */
+static void subscribe(struct connection *connection, const struct connection_filters *filters)
+{
+    struct log *log = log_of(connection);
+    if (filters->count == 0) {
+        if (log->source != SOURCE_READING) drop_reader(log);
+        log->source = SOURCE_STOPPING;
+        sink_queue_wake(&log->queue);
+        return;
+    }
+    struct log_seek_request *request = &log->reader->request;
+    for (size_t i = 0; i < filters->count; i++) {
+        struct connection_filter filter = filters->items[i];
+        filter.filter = mem_strdup(filter.filter);
+        source_session_add_filter(&request->session, filter);
+    }
+    for (size_t i = 0; i < filters->previous_count; i++)
+        source_session_add_previous_filter(&request->session, filters->previous[i]);
+    const struct connection_options *owner = &connection->options;
+    log_positions_assign(&request->saved, owner->is_stateful ? log_positions_of(owner->progress) : &log->inputs.acked);
+    log->inputs.subscription = filters->subscription;
+    log->source = SOURCE_SEEKING;
+    job_thread_run(&log->reader->job.thread);
+}
+
+static void ack(struct connection *connection, uint64_t token)
+{
+    struct log *log = log_of(connection);
+    if (log_inputs_in_flight(&log->inputs) >= LOG_INFLIGHT_MAX || log->source == SOURCE_DRAINING)
+        sink_queue_wake(&log->queue);
+    log_inputs_ack(&log->inputs, token);
+}
+
+static void resume(struct connection *connection)
+{
+    sink_queue_wake(&log_of(connection)->queue);
+}
+
+static bool has_backlog(struct connection *connection)
+{
+    const struct log *log = log_of(connection);
+    return log->source == SOURCE_READING && (log->inputs.batch.count > 0 || log->reader_lag >= LOG_INFLIGHT_MAX);
+}
+
+static bool ping(struct connection *connection)
+{
+    struct log *log = log_of(connection);
+    if (log->source != SOURCE_READING || log->ping != PING_NONE || !is_idle(log)) return false;
+    log->ping = PING_REQUESTED;
+    return true;
+}
+
+static void drain(struct connection *connection)
+{
+    log_of(connection)->source = SOURCE_DRAINING;
+    resume(connection);
+}
+
+const struct source_ops log_source_ops = {.subscribe = subscribe,
+                                          .ack = ack,
+                                          .resume = resume,
+                                          .has_backlog = has_backlog,
+                                          .ping = ping,
+                                          .drain = drain,
+                                          .load = log_load,
+                                          .sessions = &log_session_ops,
+                                          .progress = &log_progress_ops};
+
+/* ---- Lifecycle ---- */
+
+static void finish_close(struct log *log)
+{
+    log->phase = PHASE_CLOSED;
+    (void)uv_timer_stop(&log->timer);
+    drop_reader(log);
+    job_thread_close(&log->writer->job.thread);
+    sink_queue_close(&log->queue);
+}
+
+/* Sends the remaining outputs and commits their inputs. */
+static void advance_close(struct log *log)
+{
+    struct log_reader *reader = log->reader;
+    run_writer(log);
+    if (reader != NULL && reader->job.thread.is_busy) return;
+    if (reader != NULL && prepare_commit(log)) {
+        reader->should_commit = true;
+        reader->should_fetch = reader->should_check = false;
+        job_thread_run(&reader->job.thread);
+    } else if (!log->writer->job.thread.is_busy) {
+        finish_close(log);
+    }
+}
+
+static void advance(struct sink_queue *queue)
+{
+    struct log *log = log_of(&queue->base);
+    if (log->phase == PHASE_CLOSING) advance_close(log);
+    if (log->phase != PHASE_UP) return;
+    run_writer(log);
+    advance_source(log);
+}
+
+static void on_tick(uv_timer_t *timer)
+{
+    struct log *log = timer->data;
+    log->is_tick_due = true;
+    log->is_writer_resting = false;
+    if (log->phase == PHASE_CLOSING && ++log->close_ticks == CONNECTION_CLOSE_TICKS) finish_close(log);
+    advance(&log->queue);
+}
+
+void log_connection_connect(struct connection *connection)
+{
+    struct log *log = log_of(connection);
+    log->phase = PHASE_CONNECTING;
+    if (has_inputs(log)) log->reader = log_reader_open(connection, on_read, log);
+    struct job_thread *thread = has_inputs(log) ? &log->reader->job.thread : &log->writer->job.thread;
+    if (!thread->is_busy) job_thread_run(thread);
+}
+
+void log_connection_disconnect(struct connection *connection)
+{
+    log_of(connection)->phase = PHASE_DOWN;
+    drop_reader(log_of(connection));
+}
+
+void log_connection_close(struct connection *connection, enum connection_close how, uint32_t timeout_ms)
+{
+    struct log *log = log_of(connection);
+    uint64_t tick_ms = timeout_ms / CONNECTION_CLOSE_TICKS + 1;
+    if (how == CONNECTION_ABANDON || log->phase != PHASE_UP) {
+        finish_close(log);
+        return;
+    }
+    log->phase = PHASE_CLOSING;
+    (void)uv_timer_start(&log->timer, on_tick, tick_ms, tick_ms);
+    sink_queue_wake(&log->queue);
+}
+
+static void on_timer_closed(uv_handle_t *handle)
+{
+    struct log *log = handle->data;
+    log_inputs_free(&log->inputs);
+    sink_queue_free(&log->queue, log);
+}
+
+static void on_queue_close(struct sink_queue *queue)
+{
+    uv_close((uv_handle_t *)&log_of(&queue->base)->timer, on_timer_closed);
+}
+
+int log_connection_open(struct connection **out, const struct connection_options *options, struct text_builder *why)
+{
+    static const struct sink_queue_ops ops = {
+        .waiting_max = LOG_BATCH_OUTPUTS_MAX, .on_wake = advance, .on_close = on_queue_close};
+    int rc = connector_params_check_conflicts(options->params, options->class->type, why);
+    if (rc != 0) return rc;
+    struct log *log = mem_zalloc(sizeof *log);
+    sink_queue_init(&log->queue, options->class, options, &ops);
+    log->queue.base.delivery_max = DELIVERY_EXACTLY_ONCE;
+    log->writer = log_writer_open(&log->queue.base, on_written, log);
+    (void)uv_timer_init(&options->thread->loop, &log->timer);
+    log->timer.data = log;
+    (void)uv_timer_start(&log->timer, on_tick, LOG_CHECK_MS, LOG_CHECK_MS);
+    *out = &log->queue.base;
+    return 0;
+}

@@ -1,0 +1,195 @@
+/* Resolves the start of each partition, and detects positions that the log no longer contains. */
+#include "worker/connector/log_seek.h"
+
+#include <inttypes.h>
+
+#include "common/base/mem.h"
+#include "common/catalog/nats_syntax.h"
+
+#define SAMPLE_OFFSETS 100u
+
+struct topic { /* The partitions of one filter. */
+    struct log_seek *seek;
+    struct log_client *client;
+    const struct log_seek_request *request;
+    const struct connection_filter *filter;
+    struct log_partitions partitions;
+    uint32_t total;
+    bool was_read; /* Some partition has a position, so those without one are new. */
+};
+
+static struct log_partition new_partition(const char *filter, uint32_t number)
+{
+    return (struct log_partition){
+        .filter = filter, .number = number, .unread = LOG_NO_OFFSET, .committed = LOG_NO_OFFSET};
+}
+
+static bool add_partitions(struct topic *topic)
+{
+    const struct connection_filter *filter = topic->filter;
+    struct log_partitions *all = &topic->seek->partitions;
+    if (!topic->client->driver->count_partitions(topic->client, filter->filter, &topic->total)) return false;
+    if (filter->shard >= topic->total)
+        return log_fail(topic->client, CONNECTION_REFUSED,
+                        "topic \"%s\" has %u partitions for %u shards; reduce the number of shards", filter->filter,
+                        topic->total, filter->shards);
+    if (topic->total > UINT16_MAX - all->count)
+        return log_fail(topic->client, CONNECTION_REFUSED, "a connector can read at most %u partitions", UINT16_MAX);
+    all->items = mem_realloc_array(all->items, all->count + topic->total, sizeof *all->items);
+    topic->partitions.items = all->items + all->count;
+    for (uint32_t number = filter->shard; number < topic->total; number += filter->shards == 0 ? 1 : filter->shards)
+        topic->partitions.items[topic->partitions.count++] = new_partition(filter->filter, number);
+    all->count += topic->partitions.count;
+    return true;
+}
+
+/* ---- Earlier positions. These functions store their result in the partition's commit. ---- */
+
+static void report_change(const struct topic *topic)
+{
+    if (topic->seek->change.length == 0)
+        text_append_format(&topic->seek->change, "topic \"%s\" now has %u partitions", topic->filter->filter,
+                           topic->total);
+}
+
+static bool shares_records(const struct log_position *position, const struct log_partition *partition)
+{
+    return position->mark.number == partition->number && position->mark.identity == partition->identity &&
+           subjects_overlap(text_of(position->filter), text_of(partition->filter));
+}
+
+/* An edited filter continues at the lowest position of the filters that it replaces. */
+static bool find_saved(const struct topic *topic, struct log_partition *partition)
+{
+    struct log_mark found = {.next = LOG_NO_OFFSET};
+    for (uint32_t i = 0; i < topic->request->saved.count; i++) {
+        const struct log_position *saved = &topic->request->saved.items[i];
+        bool is_own = saved->mark.number == partition->number && strcmp(saved->filter, partition->filter) == 0;
+        if (is_own || (shares_records(saved, partition) && saved->mark.next < found.next)) found = saved->mark;
+        if (is_own) break;
+    }
+    if (found.next == LOG_NO_OFFSET) return false;
+    if (found.total != topic->total) report_change(topic);
+    partition->committed = found.next;
+    partition->committed_identity = found.identity;
+    return true;
+}
+
+static bool inherit_commit(const struct topic *topic, struct log_partition *partition)
+{
+    const struct source_session *session = &topic->request->session;
+    uint64_t lowest = LOG_NO_OFFSET;
+    for (uint32_t i = 0; i < session->previous_filters_count; i++) {
+        struct log_partition old = new_partition(session->previous_filters[i], partition->number);
+        if (!subjects_overlap(text_of(old.filter), text_of(partition->filter))) continue;
+        if (!topic->client->driver->read_commits(topic->client, (struct log_partitions){&old, 1})) return false;
+        if (old.committed_identity == partition->identity && old.committed < lowest) lowest = old.committed;
+    }
+    if (lowest != LOG_NO_OFFSET && (partition->committed == LOG_NO_OFFSET || partition->committed < lowest)) {
+        partition->committed = lowest;
+        partition->committed_identity = partition->identity;
+    }
+    return true;
+}
+
+static bool find_earlier(struct topic *topic)
+{
+    if (!topic->client->driver->read_commits(topic->client, topic->partitions)) return false;
+    for (uint32_t i = 0; i < topic->partitions.count; i++) {
+        struct log_partition *partition = &topic->partitions.items[i];
+        if (!find_saved(topic, partition) && !inherit_commit(topic, partition)) return false;
+        topic->was_read |= partition->committed != LOG_NO_OFFSET;
+    }
+    return true;
+}
+
+/* ---- Starting ---- */
+
+static void resume(const struct topic *topic, struct log_partition *partition)
+{
+    struct text_builder *loss = &topic->seek->loss;
+    bool is_same_log = partition->committed_identity == partition->identity && partition->committed <= partition->end;
+    bool is_retained = is_same_log && partition->committed >= partition->first;
+    partition->next = is_retained ? partition->committed : partition->first;
+    if (is_retained || log_seek_allows_gaps(topic->request, partition)) return;
+    if (is_same_log) topic->seek->lost_records += partition->first - partition->committed;
+    if (loss->length > 0) return;
+    if (topic->total > 1) text_append_format(loss, "partition %u of ", partition->number);
+    text_append_format(loss, "topic \"%s\" was read up to offset %" PRIu64, partition->filter, partition->committed);
+    if (is_same_log)
+        text_append_format(loss, ", but retention or a purge has removed all records before %" PRIu64,
+                           partition->first);
+    else
+        text_append_cstr(loss, ", but its log was recreated or truncated");
+}
+
+static bool place(const struct topic *topic, struct log_partition *partition)
+{
+    int64_t start_ms = topic->filter->skips_stored ? 0 : topic->filter->start_ms;
+    partition->next = partition->first;
+    if (topic->request->purpose == LOG_SAMPLE && partition->end > partition->first + SAMPLE_OFFSETS)
+        partition->next = partition->end - SAMPLE_OFFSETS;
+    if (topic->request->purpose != LOG_CONSUME) return true;
+    if (partition->committed != LOG_NO_OFFSET)
+        resume(topic, partition);
+    else if (topic->was_read)
+        report_change(topic);
+    else if (start_ms == 0)
+        partition->next = partition->end;
+    else if (start_ms > 0)
+        return topic->client->driver->find_time(topic->client, partition, start_ms);
+    return true;
+}
+
+static bool seek_topic(struct topic *topic)
+{
+    if (!add_partitions(topic) || !topic->client->driver->describe(topic->client, topic->partitions)) return false;
+    if (topic->request->purpose == LOG_CONSUME && !find_earlier(topic)) return false;
+    for (uint32_t i = 0; i < topic->partitions.count; i++) {
+        struct log_partition *partition = &topic->partitions.items[i];
+        if (!place(topic, partition)) return false;
+        log_positions_add(&topic->seek->positions, text_of(partition->filter),
+                          (struct log_mark){partition->next, partition->identity, partition->number, topic->total});
+    }
+    return true;
+}
+
+static void keep_if_ahead(struct log_seek *seek, const struct log_position *saved)
+{
+    for (uint32_t i = 0; i < seek->partitions.count; i++) {
+        const struct log_partition *partition = &seek->partitions.items[i];
+        if (shares_records(saved, partition) && saved->mark.next > partition->next &&
+            strcmp(saved->filter, partition->filter) != 0) {
+            log_positions_add(&seek->positions, text_of(saved->filter), saved->mark);
+            return;
+        }
+    }
+}
+
+bool log_seek_run(struct log_seek *seek, struct log_client *client, const struct log_seek_request *request)
+{
+    log_seek_free(seek);
+    for (uint32_t i = 0; i < request->session.filters_count; i++) {
+        struct topic topic = {
+            .seek = seek, .client = client, .request = request, .filter = &request->session.filters[i]};
+        if (!seek_topic(&topic)) return false;
+    }
+    for (uint32_t i = 0; i < request->saved.count; i++) keep_if_ahead(seek, &request->saved.items[i]);
+    return true;
+}
+
+bool log_seek_allows_gaps(const struct log_seek_request *request, const struct log_partition *partition)
+{
+    const struct connection_filter *filter = request->session.filters;
+    while (filter->filter != partition->filter) filter++;
+    return request->purpose != LOG_CONSUME || filter->skips_stored;
+}
+
+void log_seek_free(struct log_seek *seek)
+{
+    free(seek->partitions.items);
+    log_positions_free(&seek->positions);
+    text_builder_free(&seek->loss);
+    text_builder_free(&seek->change);
+    *seek = (struct log_seek){0};
+}

@@ -1,0 +1,6 @@
+/* NATS JetStream as a source and a sink. */
+#pragma once
+
+#include "worker/connector/connector.h"
+
+extern const struct connection_class nats_class;

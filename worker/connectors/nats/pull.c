@@ -1,0 +1,281 @@
+/* Each consumer has at most one pull request outstanding. A consumer that misses a delivery or stops responding is
+ * replaced by a new one at the same position. The server removes abandoned consumers. */
+#include "worker/connectors/nats/pull.h"
+
+#include <inttypes.h>
+#include <stdio.h>
+
+#include "common/base/clock.h"
+#include "common/base/mem.h"
+#include "worker/connectors/nats/client.h"
+
+#define PULL_RECORDS 4096u
+#define PULL_BYTES (1u << 20) /* In addition to the size of the largest possible message. */
+#define PULL_MS 1000u
+#define OVERDUE_MS 3000u
+#define INACTIVE_MS 10000u
+#define NS_PER_MS UINT64_C(1000000)
+#define NAME_PREFIX "perun-"
+
+struct jetstream_pull {
+    const char *stream;
+    char consumer[48]; /* NAME_PREFIX, the partition's index and a random suffix. Empty if there is no consumer. */
+    uint64_t received; /* The consumer sequence of the latest record. */
+    uint64_t serial; /* Of the latest request. */
+    uint32_t outstanding; /* Records that the request may still deliver. */
+    uint64_t heard_ms;
+};
+
+/* ---- Consumers ---- */
+
+/* Starts at the time if it is positive, and otherwise at partition->next. */
+static bool create_consumer(struct jetstream *js, const struct jetstream_pull *pull,
+                            const struct log_partition *partition, int64_t time_ms)
+{
+    struct json_writer w = jetstream_begin_body(js);
+    json_field_cstr(&w, "stream_name", pull->stream);
+    json_field_object(&w, "config");
+    json_field_cstr(&w, "name", pull->consumer);
+    json_field_cstr(&w, "description", js->client->consumer);
+    json_field_cstr(&w, "filter_subject", partition->filter);
+    json_field_cstr(&w, "deliver_policy", time_ms > 0 ? "by_start_time" : "by_start_sequence");
+    if (time_ms > 0)
+        json_field_time(&w, "opt_start_time", (uint64_t)time_ms);
+    else
+        json_field_u64(&w, "opt_start_seq", partition->next);
+    json_field_cstr(&w, "ack_policy", "none");
+    json_field_u64(&w, "inactive_threshold", INACTIVE_MS * NS_PER_MS);
+    json_field_u64(&w, "num_replicas", 1);
+    json_field_bool(&w, "mem_storage", true);
+    json_end_object(&w);
+    json_end_object(&w);
+    return jetstream_request(js, 0, "%s.CONSUMER.CREATE.%s.%s", js->api.data, pull->stream, pull->consumer);
+}
+
+static struct jetstream_pull new_pull(struct jetstream *js, const char *filter, uint32_t index)
+{
+    struct jetstream_pull pull = {.stream = jetstream_stream_of(js, filter)};
+    (void)snprintf(pull.consumer, sizeof pull.consumer, NAME_PREFIX "%u-%016" PRIx64, index, rng_seed_from_system());
+    return pull;
+}
+
+static bool describe_stream(struct jetstream *js, struct log_partition *partition)
+{
+    const char *stream = jetstream_stream_of(js, partition->filter);
+    if (stream == NULL || !jetstream_request(js, 0, "%s.STREAM.INFO.%s", js->api.data, stream)) return false;
+    const struct json *config = json_get(js->response, "config"), *state = json_get(js->response, "state"),
+                      *cluster = json_get(js->response, "cluster");
+    if (strcmp(json_text_or(config, "retention", ""), "limits") != 0)
+        return log_fail(js->client, CONNECTION_REFUSED,
+                        "stream %s deletes consumed messages, so it cannot be replayed; use retention \"limits\"",
+                        stream);
+    js->replicas = json_u64_or(config, "num_replicas", 1);
+    if (js->replicas > 1 && json_get(cluster, "leader") == NULL)
+        return log_fail(js->client, CONNECTION_BUSY, "stream %s has no leader; check the NATS servers", stream);
+    partition->identity = text_hash(BYTES_HASH_SEED, text_of(json_text_or(js->response, "created", "")));
+    partition->end = json_u64_or(state, "last_seq", 0) + 1;
+    partition->first = json_u64_or(state, "messages", 0) == 0 ? partition->end : json_u64_or(state, "first_seq", 1);
+    return true;
+}
+
+/* The stream is verified afterwards, because a consumer also disappears when its stream is recreated. */
+static bool replace_consumer(struct jetstream *js, struct log_partition *partition, uint32_t index)
+{
+    struct log_partition now = *partition;
+    js->pulls[index] = new_pull(js, partition->filter, index);
+    if (js->pulls[index].stream == NULL || !create_consumer(js, &js->pulls[index], partition, 0)) return false;
+    partition->unread = json_u64_or(js->response, "num_pending", 0);
+    return describe_stream(js, &now) &&
+           (now.identity == partition->identity ||
+            log_fail(js->client, CONNECTION_BUSY, "stream %s was recreated", js->pulls[index].stream));
+}
+
+bool jetstream_start(struct log_client *client, struct log_partitions partitions)
+{
+    struct jetstream *js = client->handle;
+    js->pulls = mem_zalloc_array(partitions.count, sizeof *js->pulls);
+    for (; js->pulls_count < partitions.count; js->pulls_count++)
+        if (!replace_consumer(js, &partitions.items[js->pulls_count], js->pulls_count)) return false;
+    return true;
+}
+
+/* ---- Positions ---- */
+
+bool jetstream_count_partitions(struct log_client *client, const char *filter, uint32_t *count)
+{
+    *count = 1;
+    return jetstream_stream_of(client->handle, filter) != NULL;
+}
+
+bool jetstream_find_time(struct log_client *client, struct log_partition *partition, int64_t time_ms)
+{
+    struct jetstream *js = client->handle;
+    struct jetstream_pull pull = new_pull(js, partition->filter, 0);
+    if (pull.stream == NULL || !create_consumer(js, &pull, partition, time_ms)) return false;
+    uint64_t next = json_u64_or(json_get(js->response, "delivered"), "stream_seq", 0) + 1;
+    partition->next = next < partition->first ? partition->first : next;
+    return true;
+}
+
+/* Advances past the records of other subjects. Only the stream's leader can confirm that none matches, because the
+ * consumer may run on a replica that lags. */
+static bool skip_other_subjects(struct jetstream *js, const char *stream, struct log_partition *partition)
+{
+    if (partition->unread > 0 || partition->next >= partition->end || partition->next < partition->first) return true;
+    struct json_writer w = jetstream_begin_body(js);
+    json_field_u64(&w, "seq", partition->next);
+    json_field_cstr(&w, "next_by_subj", partition->filter);
+    json_end_object(&w);
+    if (!jetstream_request(js, JETSTREAM_NO_MESSAGE, "%s.STREAM.MSG.GET.%s", js->api.data, stream)) return false;
+    if (js->response == NULL)
+        partition->next = partition->end;
+    else
+        partition->unread = 1;
+    return true;
+}
+
+/* Records carry the number of pending ones, so this is needed only under backpressure. */
+static bool count_unread(struct jetstream *js, struct log_partition *partition, uint32_t index)
+{
+    const struct jetstream_pull *pull = &js->pulls[index];
+    if (partition->next >= partition->end || pull->consumer[0] == '\0' || js->has_fetched) return true;
+    if (!jetstream_request(js, JETSTREAM_NO_CONSUMER, "%s.CONSUMER.INFO.%s.%s", js->api.data, pull->stream,
+                           pull->consumer))
+        return false;
+    uint64_t sent = json_u64_or(json_get(js->response, "delivered"), "consumer_seq", 0);
+    if (js->response == NULL || sent < pull->received) return replace_consumer(js, partition, index);
+    partition->unread = json_u64_or(js->response, "num_pending", 0) + sent - pull->received;
+    return true;
+}
+
+bool jetstream_describe(struct log_client *client, struct log_partitions partitions)
+{
+    struct jetstream *js = client->handle;
+    for (uint32_t i = 0; i < partitions.count; i++) {
+        struct log_partition *partition = &partitions.items[i];
+        if (!describe_stream(js, partition)) return false;
+        if (i >= js->pulls_count) continue;
+        if (!count_unread(js, partition, i) || !skip_other_subjects(js, js->pulls[i].stream, partition)) return false;
+    }
+    js->has_fetched = false;
+    return true;
+}
+
+/* ---- Fetching ---- */
+
+static uint64_t take_number(struct text *rest, char separator)
+{
+    struct text token;
+    uint64_t number;
+    (void)text_cut(*rest, separator, &token, rest);
+    return text_parse_u64(token, UINT64_MAX, &number) == 0 ? number : UINT64_MAX;
+}
+
+static void add_record(const struct jetstream *js, struct log_partition *partition, natsMsg *message,
+                       struct log_record record)
+{
+    const char **names = NULL, *value;
+    struct log_header *headers = NULL;
+    int count = 0;
+    if (js->client->needs_headers && libnats.natsMsgHeader_Keys(message, &names, &count) == NATS_OK)
+        headers = mem_zalloc_array((size_t)count + 1, sizeof *headers);
+    for (int i = 0; headers != NULL && i < count; i++)
+        if (libnats.natsMsgHeader_Get(message, names[i], &value) == NATS_OK)
+            headers[record.headers_count++] = (struct log_header){text_of(names[i]), text_of(value)};
+    struct text payload = jetstream_payload(message);
+    record.topic = text_of(libnats.natsMsg_GetSubject(message));
+    record.payload = bytes_of(payload.data, payload.length);
+    record.headers = headers;
+    log_partition_add(partition, &record);
+    free(headers);
+    free(names);
+}
+
+/* The reply subject ends with <consumer>.<deliveries>.<stream sequence>.<consumer sequence>.<time>.<pending>. */
+static void on_record(const struct jetstream *js, struct log_partitions partitions, natsMsg *message, uint64_t now_ms)
+{
+    const char *name = NULL;
+    for (const char *at = libnats.natsMsg_GetReply(message); (at = strstr(at, "." NAME_PREFIX)) != NULL;) name = ++at;
+    if (name == NULL) return;
+    struct text consumer, rest = text_of(name + strlen(NAME_PREFIX));
+    uint64_t index = take_number(&rest, '-');
+    (void)text_cut(text_of(name), '.', &consumer, &rest);
+    if (index >= partitions.count || !text_is(consumer, js->pulls[index].consumer)) return;
+    struct jetstream_pull *pull = &js->pulls[index];
+    (void)take_number(&rest, '.');
+    struct log_record record = {.offset = take_number(&rest, '.')};
+    if (take_number(&rest, '.') != ++pull->received) {
+        pull->consumer[0] = '\0';
+        return;
+    }
+    record.time_ms = (int64_t)(take_number(&rest, '.') / NS_PER_MS);
+    partitions.items[index].unread = take_number(&rest, '.');
+    pull->outstanding -= pull->outstanding > 0;
+    pull->heard_ms = now_ms;
+    add_record(js, &partitions.items[index], message, record);
+}
+
+/* A status ends the request whose index and serial are in its subject. */
+static void on_status(const struct jetstream *js, struct log_partitions partitions, natsMsg *message)
+{
+    struct text rest = text_of(libnats.natsMsg_GetSubject(message));
+    const char *description = "";
+    if (!text_starts_with(rest, js->inbox)) return;
+    rest = text_of(rest.data + strlen(js->inbox));
+    uint64_t index = text_consume(&rest, '.') ? take_number(&rest, '.') : UINT64_MAX;
+    if (index >= partitions.count || take_number(&rest, '.') != js->pulls[index].serial) return;
+    (void)libnats.natsMsgHeader_Get(message, "Description", &description);
+    if (strcmp(description, "Request Timeout") == 0)
+        partitions.items[index].unread = 0;
+    else if (strcmp(description, "Message Size Exceeds MaxBytes") != 0 && strcmp(description, "Batch Completed") != 0)
+        return; /* The consumer is replaced once the request is overdue. */
+    js->pulls[index].outstanding = 0;
+}
+
+static bool request_records(struct jetstream *js, uint32_t index)
+{
+    OWNED(text_builder) subject = {0}, reply = {0}, body = {0};
+    struct jetstream_pull *pull = &js->pulls[index];
+    pull->serial = ++js->serial;
+    pull->outstanding = PULL_RECORDS;
+    pull->heard_ms = clock_monotonic_ms();
+    text_append_format(&subject, "%s.CONSUMER.MSG.NEXT.%s.%s", js->api.data, pull->stream, pull->consumer);
+    text_append_format(&reply, "%s.%u.%" PRIu64, js->inbox, index, pull->serial);
+    text_append_format(&body, "{\"batch\":%u,\"max_bytes\":%" PRId64 ",\"expires\":%" PRIu64 "}", PULL_RECORDS,
+                       libnats.natsConnection_GetMaxPayload(js->connection) + PULL_BYTES, PULL_MS * NS_PER_MS);
+    return jetstream_check(
+        js, libnats.natsConnection_PublishRequestString(js->connection, subject.data, reply.data, body.data));
+}
+
+static bool receive(const struct jetstream *js, struct log_partitions partitions, uint32_t wait_ms)
+{
+    natsMsg *message;
+    natsStatus status = libnats.natsSubscription_NextMsg(&message, js->replies, wait_ms);
+    for (uint64_t now_ms = clock_monotonic_ms(); status == NATS_OK;) {
+        if (libnats.natsMsg_GetReply(message) != NULL)
+            on_record(js, partitions, message, now_ms);
+        else
+            on_status(js, partitions, message);
+        libnats.natsMsg_Destroy(message);
+        status = libnats.natsSubscription_NextMsg(&message, js->replies, 0);
+    }
+    return status == NATS_TIMEOUT || status == NATS_NO_RESPONDERS || jetstream_check(js, status);
+}
+
+bool jetstream_fetch(struct log_client *client, struct log_partitions partitions, uint32_t wait_ms)
+{
+    struct jetstream *js = client->handle;
+    for (uint32_t i = 0; i < partitions.count; i++)
+        if (js->pulls[i].outstanding == 0 && !partitions.items[i].is_full && !request_records(js, i)) return false;
+    if (!receive(js, partitions, wait_ms)) return false;
+    js->has_fetched = true;
+    uint64_t now_ms = clock_monotonic_ms();
+    for (uint32_t i = 0; i < partitions.count; i++) {
+        const struct jetstream_pull *pull = &js->pulls[i];
+        bool is_overdue = pull->outstanding > 0 && now_ms > pull->heard_ms + OVERDUE_MS;
+        if (is_overdue && !jetstream_check_permissions(js)) return false;
+        if ((is_overdue || pull->consumer[0] == '\0') && !replace_consumer(js, &partitions.items[i], i)) return false;
+        if (!skip_other_subjects(js, pull->stream, &partitions.items[i])) return false;
+    }
+    return true;
+}
