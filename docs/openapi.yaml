@@ -923,7 +923,7 @@ schemas:
   ConnectorSpec:
     properties: &connector_spec
       name: {pattern: "^[A-Za-z_][A-Za-z0-9_]{0,63}$"}
-      connector_type: {enum: [mqtt, http, postgres, nats, file, console]}
+      connector_type: {enum: [mqtt, http, postgres, nats, kafka, file, console]}
       params: [{additionalProperties: [string, number, boolean, "null"]}, "null"]
       description: [string, "null"]
     optional: [params, description]

@@ -121,6 +121,7 @@ bool connector_rule_allows(const struct connector_rule *rule, struct text value)
     if (connector_param_is_reference(value)) return true;
     switch (rule->value) {
     case CONNECTOR_TEXT:
+    case CONNECTOR_LIST:
     case CONNECTOR_SECRET:
     case CONNECTOR_USER:
     case CONNECTOR_FILE: return true;

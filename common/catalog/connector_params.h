@@ -11,6 +11,7 @@
 
 enum connector_value {
     CONNECTOR_TEXT,
+    CONNECTOR_LIST, /* Comma-separated. VPL also accepts an array of strings. */
     CONNECTOR_SECRET,
     CONNECTOR_USER,
     CONNECTOR_FILE,

@@ -4,6 +4,7 @@
 #include "common/base/topic.h"
 #include "common/catalog/connector_params.h"
 #include "common/catalog/http_syntax.h"
+#include "common/catalog/kafka_syntax.h"
 #include "common/catalog/nats_syntax.h"
 
 /* ---- Combinations of parameters ---- */
@@ -113,6 +114,31 @@ static bool has_nats_conflict(const struct connector_param_source *params, struc
     return has_tls_conflict(params, has_tls, out);
 }
 
+static bool has_protocol_conflict(const struct connector_param_source *params, struct connector_conflict *out)
+{
+    struct text protocol;
+    if (!params->get(params->self, "security_protocol", &protocol)) return has_tls_conflict(params, false, out);
+    if (has(params, "tls")) return set_conflict(out, "tls", "omitted when security_protocol is set");
+    if (text_starts_with(protocol, "SASL") != has(params, "username"))
+        return set_conflict(out, "security_protocol", "SASL_SSL or SASL_PLAINTEXT if and only if username is set");
+    return !text_ends_with(protocol, "SSL") && (has(params, "ca_file") || has(params, "cert_file")) &&
+           set_conflict(out, "security_protocol", "SSL, SASL_SSL or omitted when a certificate file is set");
+}
+
+static bool has_kafka_conflict(const struct connector_param_source *params, struct connector_conflict *out)
+{
+    struct text brokers;
+    if (params->get(params->self, "brokers", &brokers) && !kafka_brokers_are_valid(brokers))
+        return set_conflict(out, "brokers", "comma-separated addresses such as host:9092, without a scheme");
+    if (has(params, "username") != has(params, "password"))
+        return set_conflict(out, "password", "set together with username");
+    if (has(params, "sasl_mechanism") && !has(params, "username"))
+        return set_conflict(out, "sasl_mechanism", "omitted unless username is set");
+    if (has(params, "cert_file") != has(params, "key_file"))
+        return set_conflict(out, "key_file", "set together with cert_file");
+    return has_protocol_conflict(params, out);
+}
+
 static bool has_postgres_conflict(const struct connector_param_source *params, struct connector_conflict *out)
 {
     struct text mode;
@@ -216,6 +242,15 @@ static const struct connector_type types[] = {
      .endpoint = PARAMS("servers", "tls", "ca_file", "cert_file", "key_file", "server_name"),
      .param_capabilities = log_capabilities,
      .has_conflict = has_nats_conflict},
+    {.name = "kafka",
+     .capabilities = CONNECTOR_SOURCE | CONNECTOR_LOG | CONNECTOR_PARTITIONS | CONNECTOR_BATCHES,
+     .topics = &kafka_topics,
+     .from_args = PARAMS("topic", "start"),
+     .to_args = PARAMS("topic", "key", "headers"),
+     .required = PARAMS("brokers"),
+     .endpoint = PARAMS("brokers", "tls", "security_protocol", "sasl_mechanism", "ca_file", "cert_file", "key_file"),
+     .param_capabilities = log_capabilities,
+     .has_conflict = has_kafka_conflict},
     {.name = "file", .capabilities = CONNECTOR_LOCAL, .required = PARAMS("path")},
     {.name = "console", .capabilities = CONNECTOR_LOCAL},
 };

@@ -83,7 +83,7 @@ void expr_visit(struct expr *expr, bool (*visit)(void *self, struct expr *expr),
 bool expr_reads_metadata(const struct expr *expr)
 {
     return expr->kind == EXPR_CALL && (expr->builtin == BUILTIN_HEADER || expr->builtin == BUILTIN_HEADERS ||
-                                       expr->builtin == BUILTIN_IS_RETAINED);
+                                       expr->builtin == BUILTIN_MESSAGE_KEY || expr->builtin == BUILTIN_IS_RETAINED);
 }
 
 /* ---- Key names ---- */
@@ -98,6 +98,7 @@ static struct text call_name(struct front *front, const struct expr *call)
 {
     if (call->builtin == BUILTIN_HEADER && call->operands.count == 1)
         return header_name(front, call->operands.items[0]);
+    if (call->builtin == BUILTIN_MESSAGE_KEY) return TEXT("message_key()");
     if (call->builtin != BUILTIN_TOPIC) return TEXT("");
     if (call->operands.count == 0) return TEXT("topic()");
     const struct expr *level = call->operands.items[0];

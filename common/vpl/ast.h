@@ -135,7 +135,8 @@ struct expr {
 
 /* Returns the name of a checked expression as a key component. See struct program_key_names. */
 struct text expr_key_name(struct front *front, const struct expr *expr);
-bool expr_reads_metadata(const struct expr *expr); /* True for a call of header(), headers() or is_retained(). */
+bool expr_reads_metadata(
+    const struct expr *expr); /* True for a call that reads a header, the key or the retain flag. */
 /* Compares two expressions structurally, ignoring positions. */
 bool expr_equal(const struct expr *a, const struct expr *b);
 /* Visits `expr` and its subexpressions in pre-order. The children of a node are skipped if `visit` returns false.

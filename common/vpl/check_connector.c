@@ -238,10 +238,24 @@ static bool satisfies_rule(struct checker *c, const struct arg *arg, const struc
     return connector_rule_allows(rule, value_text(c, arg->value));
 }
 
+/* Replaces an array of constant strings with one comma-separated string. */
+static void join_list(struct checker *c, struct expr *list)
+{
+    OWNED(text_builder) joined = {0};
+    for (uint32_t i = 0; i < list->operands.count; i++) {
+        struct constant item;
+        if (!check_constant(c, list->operands.items[i], &item) || item.kind != CONSTANT_STRING) return;
+        text_append_format(&joined, "%s%.*s", i == 0 ? "" : ",", TEXT_ARGS(item.string));
+    }
+    struct text text = arena_text(&c->front->arena, text_builder_view(&joined));
+    *list = (struct expr){.kind = EXPR_LITERAL, .at = list->at, .literal = {.kind = CONSTANT_STRING, .string = text}};
+}
+
 static void check_param(struct checker *c, const struct connector_decl *connector, const struct arg *arg)
 {
     struct text kind = connector->kind.text, name = arg->name.text;
     const struct connector_rule *rule = connector_rule_find(kind, name);
+    if (rule != NULL && rule->value == CONNECTOR_LIST && arg->value->kind == EXPR_ARRAY) join_list(c, arg->value);
     bool connects = c->front->options->mode != VPL_SIMULATE && !c->front->options->has_masks;
     bool should_validate = rule != NULL && !c->front->options->was_accepted;
     const char *problem = should_validate ? connector_reference_problem(rule, value_text(c, arg->value)) : NULL;

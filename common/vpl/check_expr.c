@@ -105,9 +105,12 @@ static bool warn_of_null_topic(void *self, struct expr *expr)
                "add it to the key, as in `.partition_by(topic(1))`, or copy it into a field first",
                "this `topic()` is always null for the result of %s", result->origin);
     if (expr_reads_metadata(expr) && !check_key_has_call(result->c, result->key, expr))
-        report(result->c->front, W035, expr->at,
-               "copy it into a field first, or add the header to the key, as in `.partition_by(header(\"site\"))`",
-               "this `%.*s()` has no message to read in the result of %s", TEXT_ARGS(expr->name), result->origin);
+        report(
+            result->c->front, W035, expr->at,
+            expr->builtin == BUILTIN_MESSAGE_KEY
+                ? "copy it into a field first, or use `.partition_by(message_key())`"
+                : "copy it into a field first, or add the header to the key, as in `.partition_by(header(\"site\"))`",
+            "this `%.*s()` has no message to read in the result of %s", TEXT_ARGS(expr->name), result->origin);
     /* The arguments of aggregate functions are evaluated for each input event, which has a topic. */
     return !expr->is_given;
 }
@@ -442,7 +445,8 @@ static enum vpl_kind check_call(struct checker *c, struct scope *scope, struct e
     check_regex_call(c, call);
     check_reading_input(c, scope, call);
     if (call->builtin == BUILTIN_PREV || call->builtin == BUILTIN_LATEST) check_prev(c, scope, call);
-    bool may_be_key = call->builtin == BUILTIN_TOPIC || call->builtin == BUILTIN_HEADER;
+    bool may_be_key =
+        call->builtin == BUILTIN_TOPIC || call->builtin == BUILTIN_HEADER || call->builtin == BUILTIN_MESSAGE_KEY;
     if (may_be_key && scope->kind == SCOPE_STREAM && call->operands.count == 1)
         (void)check_fold(c, call->operands.items[0], &(struct constant){0});
     if (may_be_key && scope->is_join_condition) return KIND_UNKNOWN;

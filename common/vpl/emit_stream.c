@@ -1,5 +1,6 @@
 /* Emits the inputs and operators of each stream, and links streams to their consumers. */
 #include "common/base/bytes.h"
+#include "common/catalog/connector_type.h"
 #include "common/vpl/emit.h"
 
 /* ==== windows =======================================================================================================
@@ -483,6 +484,9 @@ static struct program_input emit_from(struct emitter *e, const struct stream_dec
     struct program_input input = input_of(e, &stream->step);
     input.kind = PROGRAM_INPUT_FROM;
     input.from = stream->from;
+    input.from.has_keys =
+        connector_has_capability(e->ast->uses.items[input.from.connector].kind, NULL, CONNECTOR_PARTITIONS);
+    e->program->reads_metadata |= input.from.has_keys && input.from.feeds_table;
     input.from.topic = emit_text(e, stream->from.topic);
     input.from.query = emit_text(e, stream->from.query);
     struct bytes schema = stream->from.format.schema;

@@ -609,6 +609,7 @@ struct program_from { /* The settings of a .from, with the connector's defaults 
     struct codec_format format;
     uint64_t format_id; /* The codec_format_hash() of `format`. */
     bool may_reply; /* The `rebirth` parameter. The codec may publish requests on the source's connector. */
+    bool has_keys; /* An empty payload deletes the table rows of its record key, instead of its whole topic. */
     bool feeds_table; /* The events can reach a PROGRAM_TABLE_LOADED. */
     bool is_table_only; /* The events have no other effect, so they need no event time. */
     enum program_time_unit time_unit;
@@ -726,7 +727,7 @@ struct program {
     uint32_t metrics_count;
     struct state_manifest manifest;
     bool has_dotted_topics, has_slashed_topics; /* The separators of the sources' topic levels. */
-    bool reads_metadata; /* The program calls header(), headers() or is_retained(). */
+    bool reads_metadata; /* The program needs the headers, keys or retain flags of its inputs. */
     uint32_t statements_count; /* Number of top-level statements, reported by `perun check`. */
     struct arena arena; /* Owns all of the program's memory, including this struct. */
 };

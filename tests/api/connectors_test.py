@@ -41,7 +41,7 @@ def test_create_get_repeat_conflict_delete(api):
         ({"name": "x" * 65}, "connector_validation"),
         ({"name": "1a"}, "connector_validation"),
         ({"connector_type": None}, "invalid_request"),
-        ({"connector_type": "kafka"}, "connector_validation"),
+        ({"connector_type": "redis"}, "connector_validation"),
         ({"params": {}}, "connector_validation"),
         ({"params": []}, "invalid_request"),
         ({"params": {"host": "h", "x": {}}}, "invalid_request"),
@@ -75,7 +75,7 @@ def test_invalid_connector_is_not_stored(api, change, code):
 
 
 def test_unknown_type_error_lists_the_supported_types(api):
-    text = assert_error(api.post("connectors", {"name": "k", "connector_type": "kafka"}), 400, "connector_validation")[
+    text = assert_error(api.post("connectors", {"name": "k", "connector_type": "redis"}), 400, "connector_validation")[
         "error"
     ]
     assert all(known in text for known in ("mqtt", "http", "file", "console"))

@@ -283,7 +283,7 @@ def test_apply_reports_validation_errors_of_a_new_connector(single):
         "apply",
         "-f",
         "-",
-        stdin=json.dumps({"connectors": [{"name": "k", "connector_type": "kafka", "params": {}}], "groups": []}),
+        stdin=json.dumps({"connectors": [{"name": "k", "connector_type": "redis", "params": {}}], "groups": []}),
     )
     assert (
         result.returncode == 1 and "400 connector_validation" in result.stderr and "not_found" not in result.stderr

@@ -182,7 +182,7 @@ def test_check_reads_stdin_and_counts_omitted_diagnostics():
 )
 def test_check_severity_depends_on_the_intended_use(tmp_path, use, codes):
     path = tmp_path / "p.vpl"
-    path.write_text('connector Old = kafka(x: 1)\nstream A = E.from(Old, topic: "x")\n')
+    path.write_text('connector Old = redis(x: 1)\nstream A = E.from(Old, topic: "x")\n')
     result = perun("check", "--for", use, "-o", "json", path)
     assert [d["code"] for d in json.loads(result.stdout)["diagnostics"]] == codes, result
     assert result.returncode == (0 if codes == ["W032"] else 1), result
@@ -988,7 +988,7 @@ def test_run_logs_output_write_errors(tmp_path, broker):
 def test_run_rejects_invalid_programs_and_options(tmp_path):
     for text, code in [
         ("stream = (", "E013"),
-        ('connector C = kafka()\nstream A = E.from(C, topic: "x")\n', "E032"),
+        ('connector C = redis()\nstream A = E.from(C, topic: "x")\n', "E032"),
         ("let a = sqrt(0 - 1)\n", "E042"),
     ]:
         result = perun("run", "-c", text)

@@ -65,7 +65,16 @@ BUILTIN(BUILTIN_HEADER)
 
 BUILTIN(BUILTIN_HEADERS)
 {
-    return value_parse(&vm->work, scan_headers(vm).text);
+    struct value all = value_parse(&vm->work, scan_headers(vm).text);
+    uint32_t total = 0;
+    const struct value_member *members = all.kind == VALUE_MAP ? value_members(&vm->work, all, &total) : NULL;
+    return total > 0 && text_is(members[total - 1].key, METADATA_KEY) ? value_map(members, total - 1) : all;
+}
+
+BUILTIN(BUILTIN_MESSAGE_KEY)
+{
+    struct scan_value found = scan_member(scan_headers(vm).text, TEXT(METADATA_KEY));
+    return value_of_scan(&vm->work, &found);
 }
 
 BUILTIN(BUILTIN_IS_RETAINED)

@@ -853,7 +853,11 @@ const char *pipeline_load_rows(struct pipeline *p, enum table_scope scope, uint3
 {
     struct text source = text_slice((const char *)payload.data, payload.length);
     enum codec_status status = CODEC_OK;
-    if (source.length == 0 || !input_match(p, route, topic)) return NULL;
+    if (!input_match(p, route, topic)) return NULL;
+    if (source.length == 0) {
+        tables_load_deletion(p, scope);
+        return NULL;
+    }
     p->load_ms = (int64_t)now_ms;
     for (p->event_format = 0; p->event_format < p->formats_count; p->event_format++)
         if (feeds_table_in(p, p->event_format)) status = load_objects(p, scope, source, now_ms);

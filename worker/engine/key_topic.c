@@ -54,6 +54,7 @@ struct key_topic *key_topic_create(const struct program *program, const struct p
     for (uint32_t i = 0; i < names->count; i++) {
         int32_t level = 0;
         struct text name = names->items[i];
+        if (text_is(name, "message_key()")) name = TEXT(HEADER_PREFIX METADATA_KEY ")");
         bool is_header = text_starts_with(name, HEADER_PREFIX) && text_ends_with(name, ")");
         if (!is_header && !partition_parse_topic(name, &level)) continue;
         if (topic == NULL) topic = mem_zalloc(sizeof *topic + names->count * sizeof *topic->components);
@@ -63,7 +64,7 @@ struct key_topic *key_topic_create(const struct program *program, const struct p
         topic->separator = separator_of(program, TEXT("/"));
         topic->has_levels |= !is_header;
         topic->components[topic->count].level = level;
-        (void)program_key_position(stream, at, name.data, &topic->components[topic->count++].position);
+        (void)program_key_position(stream, at, names->items[i].data, &topic->components[topic->count++].position);
         if (level < topic->lowest) topic->lowest = level;
         if (level > topic->highest) topic->highest = level;
     }

@@ -98,13 +98,34 @@ static uint64_t source_id_of(const struct pipeline *p, const struct source *sour
     return text_hash(text_hash(BYTES_HASH_SEED, connector), source->from->topic) | 1;
 }
 
+/* Returns the name under which a row can be deleted: its topic, followed by the record's key if the source has keys.
+ * A record without a key then gets an empty name. Overwrites the stage's key buffer. */
+static struct text row_address(const struct pipeline *p, const struct table *table, struct text topic)
+{
+    bool has_keys = false;
+    for (uint32_t i = 0; i < p->sources_count; i++)
+        has_keys |=
+            table->has_source[i] && p->sources[i].from->has_keys && text_equal(p->sources[i].from->topic, topic);
+    if (!has_keys) return topic;
+    struct scan_value headers, key = {.kind = SCAN_MISSING};
+    if (p->vm.metadata != NULL && p->vm.metadata->headers.length > 0 &&
+        scan_document(p->vm.metadata->headers, &headers) == SCAN_OK && headers.kind == SCAN_OBJECT)
+        key = scan_member(headers.text, TEXT(METADATA_KEY));
+    if (key.kind == SCAN_MISSING) return TEXT("");
+    struct bytes_buffer *out = &table->stage->key;
+    out->length = 0;
+    bytes_buffer_append(out, topic.data, topic.length);
+    bytes_buffer_append(out, "#", 1);
+    bytes_buffer_append(out, key.text.data, key.text.length);
+    return text_slice((const char *)out->data, out->length);
+}
+
 /* Call before overwriting the row's topic. A message that is not stored leaves its topic's stored message in place. */
-static void record_origin(struct pipeline *p, const struct table *table, struct cell *cell)
+static void record_origin(struct pipeline *p, const struct table *table, struct cell *cell, struct text address)
 {
     struct row_origin *origin = cell_bytes(&table->stage->store, cell);
     struct value topic = retained_get(&cell->head[ROW_TOPIC], &p->vm.work);
-    if (topic.kind != VALUE_STRING || !text_equal(value_text(topic), text_builder_view(p->vm.topic)))
-        origin->source_id = 0;
+    if (topic.kind != VALUE_STRING || !text_equal(value_text(topic), address)) origin->source_id = 0;
     if (p->load_ms != 0) origin->load_ms = p->load_ms;
     bool is_stored = p->load_ms != 0 || (p->metadata != NULL && p->metadata->is_retained);
     for (uint32_t i = 0; is_stored && i < p->sources_count; i++)
@@ -136,8 +157,9 @@ static bool table_on_row(struct pipeline *p, struct stage *stage, const struct e
     /* Storing an event is free, so that it cannot affect the program's results. */
     uint64_t steps_left = work_suspend(work);
     bool has_parts = event->kind == EVENT_BUILT && event->has_parts;
-    if (table->lookup->kind == PROGRAM_TABLE_LOADED) record_origin(p, table, cell);
-    retained_set(&stage->store.pool, &cell->head[ROW_TOPIC], work, value_string(text_builder_view(p->vm.topic)));
+    struct text address = row_address(p, table, text_builder_view(p->vm.topic));
+    if (table->lookup->kind == PROGRAM_TABLE_LOADED) record_origin(p, table, cell, address);
+    retained_set(&stage->store.pool, &cell->head[ROW_TOPIC], work, value_string(address));
     retained_set(&stage->store.pool, &cell->head[ROW_FIELDS], work, event_as_part(work, &row));
     retained_set(&stage->store.pool, &cell->head[ROW_HAS_PARTS], work, has_parts ? value_bool(true) : value_null());
     topic_index_update(&table->topics, &stage->store, work, cell);
@@ -179,11 +201,16 @@ bool tables_match_message(const struct pipeline *p)
     return false;
 }
 
+static void delete_rows(struct pipeline *p, struct table *table)
+{
+    if (!matches_message(p, table)) return;
+    struct text address = row_address(p, table, text_builder_view(&p->matched_topic));
+    topic_index_delete(&table->topics, &table->stage->store, &p->vm.work, address);
+}
+
 void tables_delete_topic(struct pipeline *p)
 {
-    for (struct table *table = p->tables; table < p->tables + p->tables_count; table++)
-        if (matches_message(p, table))
-            topic_index_delete(&table->topics, &table->stage->store, &p->vm.work, text_builder_view(&p->matched_topic));
+    for (uint32_t i = 0; i < p->tables_count; i++) delete_rows(p, &p->tables[i]);
 }
 
 /* ---- Loading ---- */
@@ -192,6 +219,12 @@ static bool is_in_scope(const struct table *table, enum table_scope scope)
 {
     if (scope == TABLES_NONE || table->lookup->kind != PROGRAM_TABLE_LOADED) return false;
     return scope == TABLES_LOADABLE || store_find(&table->stage->store, LOADED_KEY) == NULL;
+}
+
+void tables_load_deletion(struct pipeline *p, enum table_scope scope)
+{
+    for (uint32_t i = 0; i < p->tables_count; i++)
+        if (is_in_scope(&p->tables[i], scope)) delete_rows(p, &p->tables[i]);
 }
 
 bool tables_need_input(const struct pipeline *p, uint32_t stream, uint32_t input)

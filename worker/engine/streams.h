@@ -330,6 +330,7 @@ bool tables_need_input(const struct pipeline *p, uint32_t stream, uint32_t input
 bool tables_match_message(const struct pipeline *p); /* True if a source of the current message feeds a table. */
 /* Deletes the rows that were last written from the current message's topic. */
 void tables_delete_topic(struct pipeline *p);
+void tables_load_deletion(struct pipeline *p, enum table_scope scope); /* Applies a tombstone that a load has read. */
 uint32_t table_rows_count(struct store *store);
 bool tables_have_rows_of(const struct pipeline *p, uint32_t source); /* True if the source feeds a non-empty table. */
 /* True if every replica stores the same state in this stage. */

@@ -52,16 +52,16 @@ TEST(connector_parameters_are_checked)
     CHECK_CODES("connector M = mqtt(hots: \"h\", host: \"x\")", "E037 1:20");
     CHECK_CODES("let h = \"h\"\nconnector M = mqtt(host: h)", "");
     CHECK_CODES("connector M = mqtt(host: \"a\" + \"b\")", "E013 1:30");
-    CHECK_CODES("connector K = kafka(brokers: [\"a\", 5, -1.5, null], x: a.b,)", "");
+    CHECK_CODES("connector K = redis(brokers: [\"a\", 5, -1.5, null], x: a.b,)", "");
 }
 
 TEST(supported_connector_types_depend_on_the_mode)
 {
-    struct text kafka = TEXT("connector K = kafka()\nstream S = A.from(K, topic: \"t\").to(K)");
-    CHECK_STR(codes_of_text(kafka, VPL_CHECK), "W032 2:19|W032 2:37");
-    CHECK_STR(codes_of_text(kafka, VPL_SIMULATE), "W032 2:19|W032 2:37");
-    CHECK_STR(codes_of_text(kafka, VPL_RUN), "E032 2:19|E032 2:37");
-    CHECK_STR(codes_of_text(kafka, VPL_DEPLOY), "E032 2:19|E032 2:37");
+    struct text redis = TEXT("connector K = redis()\nstream S = A.from(K, topic: \"t\").to(K)");
+    CHECK_STR(codes_of_text(redis, VPL_CHECK), "W032 2:19|W032 2:37");
+    CHECK_STR(codes_of_text(redis, VPL_SIMULATE), "W032 2:19|W032 2:37");
+    CHECK_STR(codes_of_text(redis, VPL_RUN), "E032 2:19|E032 2:37");
+    CHECK_STR(codes_of_text(redis, VPL_DEPLOY), "E032 2:19|E032 2:37");
     struct text http = TEXT("connector K = http(url: \"http://h/\")\nstream S = A.from(K, topic: \"t\").to(K)");
     CHECK_STR(codes_of_text(http, VPL_CHECK), "W032 2:19");
     CHECK_STR(codes_of_text(http, VPL_RUN), "E032 2:19");
