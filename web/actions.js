@@ -13,12 +13,16 @@ export function confirm(question, body, action) {
     <button type="button" class="button danger" id="sure">${action}</button>
     <button type="button" class="button" id="stay" autofocus>Cancel</button></p>`,
   );
-  dialog.returnValue = '';
-  dialog.onclick = e => {
-    if (e.target.matches('button')) dialog.close(e.target.id);
-  };
   dialog.showModal();
-  return new Promise(resolve => (dialog.onclose = () => resolve(dialog.returnValue === 'sure')));
+  return new Promise(resolve => {
+    // The close event of the previous question can arrive after this one has opened.
+    dialog.onclose = () => dialog.open || resolve(false);
+    dialog.onclick = ({ target }) => {
+      if (!target.matches('button')) return;
+      resolve(target.id === 'sure');
+      dialog.close();
+    };
+  });
 }
 
 // Shows a message until the user dismisses it, starts another operation or leaves the screen.

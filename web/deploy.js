@@ -25,7 +25,9 @@ export const title = ([group, name]) => (group ? `Edit ${group}/${name}` : 'Depl
 function takeOrigin() {
   const stored = sessionStorage.getItem('perun samples');
   sessionStorage.removeItem('perun samples');
-  return JSON.parse(stored) || { connector: state.connectors.find(c => c.connector_type === 'mqtt')?.name || 'plant' };
+  const brokers = state.connectors.filter(c => c.connector_type === 'mqtt').map(c => c.name),
+    connector = brokers.find(name => state.connections?.get(name)?.up) || brokers[0] || 'plant';
+  return JSON.parse(stored) || { connector };
 }
 
 // Returns a default group name that cannot replace a deployed rule.

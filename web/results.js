@@ -51,8 +51,10 @@ function tabulate(points, field, split) {
   };
 }
 
+// Lets a long JSON payload wrap between its fields.
+const withBreaks = text => text.split(/(?<=,)(?=")/).map(part => html`${part}<wbr>`);
 const entry = e => html`<li data-key="${e.serial}" class="outcome-out"><time>${clock(e.at)}</time>${icon(e.mark)}
-  <b>${e.title}</b><code>${e.text}</code></li>`;
+  <b>${e.title}</b><code>${withBreaks(e.text)}</code></li>`;
 
 // Renders a list, unless the pointer is over it because the user is reading it.
 function renderList(root, list, empty) {

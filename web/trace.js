@@ -82,7 +82,7 @@ export function mount(root, [group, name], onReasons) {
     render(
       $('#holding', root),
       html`${missed ? `${missed} new` : ''}<button type="button" class="chip" id="hold" aria-pressed="${isPaused}">${
-        isPaused ? 'Resume' : 'Pause'
+        isPaused ? 'Unfreeze' : 'Freeze'
       }</button>`,
     );
     render(
