@@ -224,12 +224,11 @@ export function mount(root, [group = '', name = '']) {
     const warnings = (plan?.diagnostics || []).filter(
       d => d.pipeline === value('#name') && !checked.diagnostics.some(c => c.message === d.message),
     );
+    $('#steps').hidden = Boolean(loadError); // Removing the panels would discard the test events.
     render(
       $('#steps'),
-      loadError
-        ? html``
-        : html`${checkStep(checked)}${changeStep(plan, edited, currentWorkers, warnings)}${testStep(trial)}
-          ${placementStep(plan, checked?.valid, isNew, currentWorkers(value('#name')), chosen)}`,
+      html`${checkStep(checked)}${changeStep(plan, edited, currentWorkers, warnings)}${testStep(trial)}
+      ${placementStep(plan, checked?.valid, isNew, currentWorkers(value('#name')), chosen)}`,
     );
     render(
       $('#go'),
@@ -411,7 +410,7 @@ export function mount(root, [group = '', name = '']) {
     const adapted = adapt(example.source, origin);
     files = Object.keys(example.files).length ? example.files : undefined;
     sessionStorage[`${draft} files`] = JSON.stringify(files ?? null);
-    if ($('#events')) $('#events').value = adapted.usesSamples ? formatEvents(origin.events) : example.events;
+    $('#events').value = adapted.usesSamples ? formatEvents(origin.events) : example.events;
     // A default value does not replace a name that the user has typed.
     $('#group').defaultValue = unusedGroup(example.name);
     $('#name').defaultValue = 'rule';

@@ -324,6 +324,7 @@ def test_stream_sends_only_changed_counters(fresh_cluster, add_worker):
     count(px=1, py=1)
     connection, response = open_stream(coordinator.api, "?counters=true")
     _, kind, first = read_events(response, 1)[0]
+    assert isinstance(first.pop("conditions_hash"), int)
     assert kind == "counters" and first == {
         "applied_index": coordinator.api.get("/raft/metrics").json["last_applied"]["index"],
         "pipelines": coordinator.api.get("metrics").json["pipelines"],

@@ -156,7 +156,10 @@ def test_device_data_is_never_interpreted_as_markup(site, page, publish):
         assert page.texts("img") == []
     page.wait_text("3 bytes: ff 00 3c", "#topic")
     page.click("[data-topic^=in]")
+    page("Network.setBlockedURLs", urls=["*/history"])  # The samples must survive a failed request.
     page.click("#create")
+    page.wait_text("Could not load the group", "#go")
+    page("Network.setBlockedURLs", urls=[])
     page.wait_text("1 event, 1 output", "#test")
     assert page.texts("img") == []
 
