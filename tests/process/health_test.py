@@ -382,7 +382,8 @@ def slow_log_reader(rule):
         params = {**log.params(), "on_data_loss": on_data_loss, "timeout_ms": 60000}
         arguments = ", ".join(f'{name}: "{value}"' for name, value in params.items())
         rule.declarations = f"connector log = nats({arguments})\n"
-        rule.deploy(f'stream S = E.from(log, topic: "s.>").where(sum(range(k, {steps})) < 0){TO}')
+        rule.declarations += f"fn spin(k):\n    var n = k\n    while n < {steps}:\n        n := n + 1\n    return n\n"
+        rule.deploy(f'stream S = E.from(log, topic: "s.>").where(spin(k) < 0){TO}')
 
     def throttle(should_stop):
         while not should_stop.wait(0.03):
@@ -391,7 +392,7 @@ def slow_log_reader(rule):
             cluster.workers[0].process.thaw()
 
     log.create("s")
-    deploy(50000)
+    deploy(20000)
     cluster.api().put("pipeline-groups/other", {"pipelines": [{"name": "p", "source": "stream S = E"}]})
     policy = {"min_workers": 1, "max_workers": 4, "up_threshold": 50, "down_threshold": 1, "cooldown_secs": 60}
     cluster.api().put("scaling-policy", policy).require_success()

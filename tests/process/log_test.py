@@ -149,7 +149,7 @@ def test_headers_are_read_and_bad_records_become_dead_letters(scene, log):
     oversized = json.dumps({"seq": 0, "padding": "x" * 1_100_000}).encode()
     log.produce(scene.name, [Record(oversized), Record(b"{"), Record(b'{"seq": 1}', headers={"site": "Köln"})])
     assert [(event["seq"], event["site"]) for event in scene.wait_events(1)] == [(1, "Köln")]
-    assert sorted(letter["reason"] for letter in scene.wait_letters(2)) == ["malformed", "too_large"]
+    assert sorted(letter["reason"] for letter in scene.wait_letters(2)) == ["malformed_json", "too_large"]
     assert scene.wait_condition("inputs_rejected")["fix"]
 
 

@@ -45,9 +45,8 @@ def test_tls_verifies_both_sides(scene, folder):
 
     def error(**changes):
         params = {name: value for name, value in (valid | changes).items() if value}
-        return scene.api.post("connectors/test", {"name": "t", "connector_type": "nats", "params": params}).json[
-            "error"
-        ]
+        scene.put_connector("secure", "nats", params)
+        return scene.api.post("connectors/test", {"name": "secure"}).json["error"]
 
     assert error() is None
     assert error(servers=f"127.0.0.1:{server.port}", server_name="localhost") is None
@@ -117,11 +116,18 @@ def test_retention_that_overtakes_a_connected_reader_is_detected(scene):
 
 
 def test_edited_stream_is_not_taken_for_a_recreated_one(scene):
-    scene.deploy_program(scene.source() + COUNTER)
+    scene.send(2)
+    scene.deploy_program(scene.source(', start: "earliest"') + COUNTER)
     for limit in 1000, 2000:
-        scene.send(1)
         scene.log.api(f"STREAM.UPDATE.{scene.name}", name=scene.name, subjects=[f"{scene.name}.>"], max_msgs=limit)
         with scene.log.outage():
             pass
     scene.send(1)
+    scene.expect(range(3))
+
+
+def test_record_that_resembles_a_server_status_does_not_block_the_stream(scene):
+    scene.deploy_program(scene.source() + COUNTER)
+    scene.log.produce(scene.name, [Record(b"", headers={"Status": "503"})] * 2)
+    scene.send(3)
     scene.expect(range(3))

@@ -59,7 +59,7 @@ static bool shares_records(const struct log_position *position, const struct log
 }
 
 /* An edited filter continues at the lowest position of the filters that it replaces. */
-static bool find_saved(const struct topic *topic, struct log_partition *partition)
+static void find_saved(const struct topic *topic, struct log_partition *partition)
 {
     struct log_mark found = {.next = LOG_NO_OFFSET};
     for (uint32_t i = 0; i < topic->request->saved.count; i++) {
@@ -68,38 +68,36 @@ static bool find_saved(const struct topic *topic, struct log_partition *partitio
         if (is_own || (shares_records(saved, partition) && saved->mark.next < found.next)) found = saved->mark;
         if (is_own) break;
     }
-    if (found.next == LOG_NO_OFFSET) return false;
+    if (found.next == LOG_NO_OFFSET) return;
     if (found.total != topic->total) report_change(topic);
     partition->committed = found.next;
     partition->committed_identity = found.identity;
-    return true;
 }
 
 static bool inherit_commit(const struct topic *topic, struct log_partition *partition)
 {
     const struct source_session *session = &topic->request->session;
-    uint64_t lowest = LOG_NO_OFFSET;
+    struct log_partition lowest = {.committed = LOG_NO_OFFSET};
     for (uint32_t i = 0; i < session->previous_filters_count; i++) {
         struct log_partition old = new_partition(session->previous_filters[i], partition->number);
         if (!subjects_overlap(text_of(old.filter), text_of(partition->filter))) continue;
         if (!topic->client->driver->read_commits(topic->client, (struct log_partitions){&old, 1})) return false;
-        if (old.committed_identity == partition->identity && old.committed < lowest) lowest = old.committed;
+        if (old.committed < lowest.committed) lowest = old;
     }
-    if (lowest != LOG_NO_OFFSET && (partition->committed == LOG_NO_OFFSET || partition->committed < lowest)) {
-        partition->committed = lowest;
-        partition->committed_identity = partition->identity;
+    bool is_newer =
+        lowest.committed_identity == partition->committed_identity && lowest.committed > partition->committed;
+    if (lowest.committed != LOG_NO_OFFSET && (partition->committed == LOG_NO_OFFSET || is_newer)) {
+        partition->committed = lowest.committed;
+        partition->committed_identity = lowest.committed_identity;
     }
     return true;
 }
 
-static bool find_earlier(struct topic *topic)
+static bool find_commits(const struct topic *topic)
 {
     if (!topic->client->driver->read_commits(topic->client, topic->partitions)) return false;
-    for (uint32_t i = 0; i < topic->partitions.count; i++) {
-        struct log_partition *partition = &topic->partitions.items[i];
-        if (!find_saved(topic, partition) && !inherit_commit(topic, partition)) return false;
-        topic->was_read |= partition->committed != LOG_NO_OFFSET;
-    }
+    for (uint32_t i = 0; i < topic->partitions.count; i++)
+        if (!inherit_commit(topic, &topic->partitions.items[i])) return false;
     return true;
 }
 
@@ -141,10 +139,16 @@ static bool place(const struct topic *topic, struct log_partition *partition)
     return true;
 }
 
+/* The log is described last, so that a commit of a deposed owner cannot lie beyond its end. */
 static bool seek_topic(struct topic *topic)
 {
-    if (!add_partitions(topic) || !topic->client->driver->describe(topic->client, topic->partitions)) return false;
-    if (topic->request->purpose == LOG_CONSUME && !find_earlier(topic)) return false;
+    if (!add_partitions(topic) || (topic->request->purpose == LOG_CONSUME && !find_commits(topic)) ||
+        !topic->client->driver->describe(topic->client, topic->partitions))
+        return false;
+    for (uint32_t i = 0; i < topic->partitions.count; i++) {
+        find_saved(topic, &topic->partitions.items[i]);
+        topic->was_read |= topic->partitions.items[i].committed != LOG_NO_OFFSET;
+    }
     for (uint32_t i = 0; i < topic->partitions.count; i++) {
         struct log_partition *partition = &topic->partitions.items[i];
         if (!place(topic, partition)) return false;

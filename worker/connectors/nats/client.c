@@ -141,6 +141,8 @@ void jetstream_disconnect(struct log_client *client)
     libnats.nats_ReleaseThreadMemory();
     MAP_EACH (entry, &js->streams) free(entry->value);
     map_free(&js->streams);
+    MAP_EACH (entry, &js->histories) free(entry->value);
+    map_free(&js->histories);
     text_builder_free(&js->api);
     text_builder_free(&js->body);
     json_free(js->response);

@@ -40,6 +40,12 @@ enum jetstream_error { /* The `err_code` of a response. */
                        JETSTREAM_NO_STREAM = 10059,
 };
 
+struct jetstream_history { /* What the latest description of a stream showed. Times are from the server's clock. */
+    uint64_t identity; /* The creation time that the stream reported when it was first read. */
+    uint64_t created_ms;
+    uint64_t oldest_ms, newest_ms; /* The range of the creation time and the times of the messages. */
+};
+
 struct jetstream { /* The handle of a log_client. */
     struct log_client *client;
     natsConnection *connection;
@@ -50,6 +56,7 @@ struct jetstream { /* The handle of a log_client. */
     struct text_builder body; /* Of the next request. */
     struct json *response; /* To the latest request. NULL if that returned its tolerated error. */
     struct map streams; /* The stream name of each filter. */
+    struct map histories; /* The struct jetstream_history of each stream name. */
     uint64_t replicas; /* Of the stream that was described last. */
     bool has_bucket;
     struct jetstream_pull *pulls; /* One per partition once reading has started. */

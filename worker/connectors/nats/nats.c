@@ -35,6 +35,20 @@ static void append_key(struct text_builder *out, const struct log_client *client
                        text_hash(BYTES_HASH_SEED, text_of(filter)));
 }
 
+static struct jetstream_history *history_of(struct jetstream *js, const struct log_partition *described)
+{
+    return map_get(&js->histories, text_of(jetstream_stream_of(js, described->filter)));
+}
+
+/* nats-server 2.9 moves the creation time of a stream forward if the stream is edited between two restarts. A stream
+ * that was really recreated cannot overlap with the lifetime of the committed one. */
+static void recognize_stream(struct jetstream_history *history, const struct json *commit)
+{
+    if (history->created_ms >= json_u64_or(commit, "created_ms", 0) &&
+        history->oldest_ms <= json_u64_or(commit, "newest_ms", 0))
+        history->identity = json_u64_or(commit, "stream_id", 0);
+}
+
 static bool read_commit(struct jetstream *js, struct log_partition *partition)
 {
     OWNED(text_builder) key = {0};
@@ -53,12 +67,14 @@ static bool read_commit(struct jetstream *js, struct log_partition *partition)
         return log_fail(js->client, CONNECTION_REFUSED, "the position in %s is malformed; delete that key", key.data);
     partition->committed = json_u64_or(commit, "next_sequence", LOG_NO_OFFSET);
     partition->committed_identity = json_u64_or(commit, "stream_id", 0);
+    recognize_stream(history_of(js, partition), commit);
     json_free(commit);
     return true;
 }
 
 static bool read_commits(struct log_client *client, struct log_partitions partitions)
 {
+    if (!jetstream_describe(client, partitions)) return false;
     for (uint32_t i = 0; i < partitions.count; i++)
         if (!ensure_bucket(client->handle) || !read_commit(client->handle, &partitions.items[i])) return false;
     return true;
@@ -75,6 +91,8 @@ static bool commit(struct log_client *client, struct log_partitions partitions)
         json_field_cstr(&w, "filter", p->filter);
         json_field_u64(&w, "next_sequence", p->committed);
         json_field_u64(&w, "stream_id", p->committed_identity);
+        json_field_u64(&w, "created_ms", history_of(js, p)->created_ms);
+        json_field_u64(&w, "newest_ms", history_of(js, p)->newest_ms);
         json_end_object(&w);
         if (!jetstream_request(js, 0, "%s", key.data)) return false;
     }

@@ -7,11 +7,13 @@
 
 #include "common/base/clock.h"
 #include "common/base/mem.h"
+#include "common/catalog/nats_syntax.h"
 #include "worker/connectors/nats/client.h"
 
 #define PULL_RECORDS 4096u
 #define PULL_BYTES (1u << 20) /* In addition to the size of the largest possible message. */
 #define PULL_MS 1000u
+#define EXPIRED_MS 1200u /* nats-server 2.9 sends no status if a request expires during a delivery. */
 #define OVERDUE_MS 3000u
 #define INACTIVE_MS 10000u
 #define NS_PER_MS UINT64_C(1000000)
@@ -23,7 +25,8 @@ struct jetstream_pull {
     uint64_t received; /* The consumer sequence of the latest record. */
     uint64_t serial; /* Of the latest request. */
     uint32_t outstanding; /* Records that the request may still deliver. */
-    uint64_t heard_ms;
+    uint64_t requested_ms, heard_ms;
+    bool is_unfiltered; /* The filter covers the stream. nats-server 2.9 is much faster without it. */
 };
 
 /* ---- Consumers ---- */
@@ -37,7 +40,7 @@ static bool create_consumer(struct jetstream *js, const struct jetstream_pull *p
     json_field_object(&w, "config");
     json_field_cstr(&w, "name", pull->consumer);
     json_field_cstr(&w, "description", js->client->consumer);
-    json_field_cstr(&w, "filter_subject", partition->filter);
+    if (!pull->is_unfiltered) json_field_cstr(&w, "filter_subject", partition->filter);
     json_field_cstr(&w, "deliver_policy", time_ms > 0 ? "by_start_time" : "by_start_sequence");
     if (time_ms > 0)
         json_field_time(&w, "opt_start_time", (uint64_t)time_ms);
@@ -59,6 +62,26 @@ static struct jetstream_pull new_pull(struct jetstream *js, const char *filter, 
     return pull;
 }
 
+static uint64_t time_or(const struct json *object, const char *key, uint64_t fallback_ms)
+{
+    int64_t ms;
+    return clock_parse_time(text_of(json_text_or(object, key, "")), 0, &ms) == 0 && ms > 0 ? (uint64_t)ms : fallback_ms;
+}
+
+/* Returns the identity of the stream in js->response. */
+static uint64_t update_history(struct jetstream *js, const char *stream)
+{
+    struct jetstream_history *history = map_get(&js->histories, text_of(stream));
+    if (history == NULL) (void)map_put(&js->histories, text_of(stream), history = mem_zalloc(sizeof *history));
+    const struct json *state = json_get(js->response, "state");
+    uint64_t created_ms = time_or(js->response, "created", 0), last_ms = time_or(state, "last_ts", created_ms),
+             first_ms = time_or(state, "first_ts", last_ms);
+    if (created_ms != history->created_ms) history->identity = history->created_ms = created_ms;
+    history->oldest_ms = first_ms < created_ms ? first_ms : created_ms;
+    history->newest_ms = last_ms > created_ms ? last_ms : created_ms;
+    return history->identity;
+}
+
 static bool describe_stream(struct jetstream *js, struct log_partition *partition)
 {
     const char *stream = jetstream_stream_of(js, partition->filter);
@@ -72,22 +95,39 @@ static bool describe_stream(struct jetstream *js, struct log_partition *partitio
     js->replicas = json_u64_or(config, "num_replicas", 1);
     if (js->replicas > 1 && json_get(cluster, "leader") == NULL)
         return log_fail(js->client, CONNECTION_BUSY, "stream %s has no leader; check the NATS servers", stream);
-    partition->identity = text_hash(BYTES_HASH_SEED, text_of(json_text_or(js->response, "created", "")));
+    partition->identity = update_history(js, stream);
     partition->end = json_u64_or(state, "last_seq", 0) + 1;
     partition->first = json_u64_or(state, "messages", 0) == 0 ? partition->end : json_u64_or(state, "first_seq", 1);
     return true;
 }
 
-/* The stream is verified afterwards, because a consumer also disappears when its stream is recreated. */
-static bool replace_consumer(struct jetstream *js, struct log_partition *partition, uint32_t index)
+static bool covers_stream(const char *filter, const struct json *description)
+{
+    const struct json *subjects = json_get(json_get(description, "config"), "subjects");
+    struct text subject;
+    for (const struct json *item = json_first(subjects); item != NULL; item = json_next(item))
+        if (json_as_text(item, &subject) != 0 || !subject_covers(text_of(filter), subject)) return false;
+    return json_count(subjects) > 0;
+}
+
+/* A consumer also disappears when its stream is recreated. */
+static bool verify_stream(struct jetstream *js, const struct log_partition *partition)
 {
     struct log_partition now = *partition;
-    js->pulls[index] = new_pull(js, partition->filter, index);
-    if (js->pulls[index].stream == NULL || !create_consumer(js, &js->pulls[index], partition, 0)) return false;
-    partition->unread = json_u64_or(js->response, "num_pending", 0);
     return describe_stream(js, &now) &&
            (now.identity == partition->identity ||
-            log_fail(js->client, CONNECTION_BUSY, "stream %s was recreated", js->pulls[index].stream));
+            log_fail(js->client, CONNECTION_BUSY, "the stream of subject \"%s\" was recreated", partition->filter));
+}
+
+static bool replace_consumer(struct jetstream *js, struct log_partition *partition, uint32_t index)
+{
+    struct jetstream_pull *pull = &js->pulls[index];
+    if (!verify_stream(js, partition)) return false;
+    *pull = new_pull(js, partition->filter, index);
+    pull->is_unfiltered = covers_stream(partition->filter, js->response);
+    if (!create_consumer(js, pull, partition, 0)) return false;
+    partition->unread = json_u64_or(js->response, "num_pending", 0);
+    return true;
 }
 
 bool jetstream_start(struct log_client *client, struct log_partitions partitions)
@@ -117,16 +157,21 @@ bool jetstream_find_time(struct log_client *client, struct log_partition *partit
     return true;
 }
 
+static bool query_next(struct jetstream *js, const char *stream, const struct log_partition *partition)
+{
+    struct json_writer w = jetstream_begin_body(js);
+    json_field_u64(&w, "seq", partition->next);
+    json_field_cstr(&w, "next_by_subj", partition->filter);
+    json_end_object(&w);
+    return jetstream_request(js, JETSTREAM_NO_MESSAGE, "%s.STREAM.MSG.GET.%s", js->api.data, stream);
+}
+
 /* Advances past the records of other subjects. Only the stream's leader can confirm that none matches, because the
  * consumer may run on a replica that lags. */
 static bool skip_other_subjects(struct jetstream *js, const char *stream, struct log_partition *partition)
 {
     if (partition->unread > 0 || partition->next >= partition->end || partition->next < partition->first) return true;
-    struct json_writer w = jetstream_begin_body(js);
-    json_field_u64(&w, "seq", partition->next);
-    json_field_cstr(&w, "next_by_subj", partition->filter);
-    json_end_object(&w);
-    if (!jetstream_request(js, JETSTREAM_NO_MESSAGE, "%s.STREAM.MSG.GET.%s", js->api.data, stream)) return false;
+    if (!query_next(js, stream, partition)) return false;
     if (js->response == NULL)
         partition->next = partition->end;
     else
@@ -183,7 +228,6 @@ static void add_record(const struct jetstream *js, struct log_partition *partiti
         if (libnats.natsMsgHeader_Get(message, names[i], &value) == NATS_OK)
             headers[record.headers_count++] = (struct log_header){text_of(names[i]), text_of(value)};
     struct text payload = jetstream_payload(message);
-    record.topic = text_of(libnats.natsMsg_GetSubject(message));
     record.payload = bytes_of(payload.data, payload.length);
     record.headers = headers;
     log_partition_add(partition, &record);
@@ -212,6 +256,8 @@ static void on_record(const struct jetstream *js, struct log_partitions partitio
     partitions.items[index].unread = take_number(&rest, '.');
     pull->outstanding -= pull->outstanding > 0;
     pull->heard_ms = now_ms;
+    record.topic = text_of(libnats.natsMsg_GetSubject(message));
+    if (pull->is_unfiltered && !subject_covers(text_of(partitions.items[index].filter), record.topic)) return;
     add_record(js, &partitions.items[index], message, record);
 }
 
@@ -232,13 +278,15 @@ static void on_status(const struct jetstream *js, struct log_partitions partitio
     js->pulls[index].outstanding = 0;
 }
 
-static bool request_records(struct jetstream *js, uint32_t index)
+static bool request_if_due(struct jetstream *js, uint32_t index, uint64_t now_ms)
 {
     OWNED(text_builder) subject = {0}, reply = {0}, body = {0};
     struct jetstream_pull *pull = &js->pulls[index];
+    if (pull->outstanding > 0 && now_ms < pull->requested_ms + EXPIRED_MS) return true;
+    if (pull->outstanding == 0) pull->heard_ms = now_ms;
     pull->serial = ++js->serial;
     pull->outstanding = PULL_RECORDS;
-    pull->heard_ms = clock_monotonic_ms();
+    pull->requested_ms = now_ms;
     text_append_format(&subject, "%s.CONSUMER.MSG.NEXT.%s.%s", js->api.data, pull->stream, pull->consumer);
     text_append_format(&reply, "%s.%u.%" PRIu64, js->inbox, index, pull->serial);
     text_append_format(&body, "{\"batch\":%u,\"max_bytes\":%" PRId64 ",\"expires\":%" PRIu64 "}", PULL_RECORDS,
@@ -247,7 +295,23 @@ static bool request_records(struct jetstream *js, uint32_t index)
         js, libnats.natsConnection_PublishRequestString(js->connection, subject.data, reply.data, body.data));
 }
 
-static bool receive(const struct jetstream *js, struct log_partitions partitions, uint32_t wait_ms)
+/* libnats discards an empty record with the header "Status: 503", which would block its partition forever. */
+static bool recover_discarded(struct jetstream *js, struct log_partitions partitions)
+{
+    for (uint32_t i = 0; i < partitions.count; i++) {
+        if (!verify_stream(js, &partitions.items[i]) || !query_next(js, js->pulls[i].stream, &partitions.items[i]))
+            return false;
+        const struct json *message = json_get(js->response, "message");
+        if (message == NULL || json_get(message, "data") != NULL) continue;
+        log_partition_add(&partitions.items[i],
+                          &(struct log_record){.topic = text_of(json_text_or(message, "subject", "")),
+                                               .offset = json_u64_or(message, "seq", 0),
+                                               .time_ms = (int64_t)time_or(message, "time", 0)});
+    }
+    return true;
+}
+
+static bool receive(struct jetstream *js, struct log_partitions partitions, uint32_t wait_ms)
 {
     natsMsg *message;
     natsStatus status = libnats.natsSubscription_NextMsg(&message, js->replies, wait_ms);
@@ -259,20 +323,21 @@ static bool receive(const struct jetstream *js, struct log_partitions partitions
         libnats.natsMsg_Destroy(message);
         status = libnats.natsSubscription_NextMsg(&message, js->replies, 0);
     }
-    return status == NATS_TIMEOUT || status == NATS_NO_RESPONDERS || jetstream_check(js, status);
+    if (status == NATS_NO_RESPONDERS) return recover_discarded(js, partitions);
+    return status == NATS_TIMEOUT || jetstream_check(js, status);
 }
 
 bool jetstream_fetch(struct log_client *client, struct log_partitions partitions, uint32_t wait_ms)
 {
     struct jetstream *js = client->handle;
     for (uint32_t i = 0; i < partitions.count; i++)
-        if (js->pulls[i].outstanding == 0 && !partitions.items[i].is_full && !request_records(js, i)) return false;
+        if (!partitions.items[i].is_full && !request_if_due(js, i, clock_monotonic_ms())) return false;
     if (!receive(js, partitions, wait_ms)) return false;
     js->has_fetched = true;
     uint64_t now_ms = clock_monotonic_ms();
     for (uint32_t i = 0; i < partitions.count; i++) {
         const struct jetstream_pull *pull = &js->pulls[i];
-        bool is_overdue = pull->outstanding > 0 && now_ms > pull->heard_ms + OVERDUE_MS;
+        bool is_overdue = pull->outstanding > 0 && !partitions.items[i].is_full && now_ms > pull->heard_ms + OVERDUE_MS;
         if (is_overdue && !jetstream_check_permissions(js)) return false;
         if ((is_overdue || pull->consumer[0] == '\0') && !replace_consumer(js, &partitions.items[i], i)) return false;
         if (!skip_other_subjects(js, pull->stream, &partitions.items[i])) return false;

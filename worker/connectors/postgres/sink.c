@@ -58,7 +58,7 @@ static void fill_batch(struct sink *sink)
 static void on_wake(struct sink_queue *queue)
 {
     struct sink *sink = sink_of(&queue->base);
-    if (sink->phase == SINK_DOWN || sink->phase == SINK_CLOSED || sink->job->thread.is_busy) return;
+    if (sink->phase == SINK_DOWN || sink->phase == SINK_CLOSED || sink->job->thread.jobs.is_busy) return;
     const struct pg_writer *writer = &sink->job->writer;
     if (writer->settled == writer->count) fill_batch(sink);
     if (writer->count > 0 || sink->phase == SINK_CONNECTING)
@@ -140,7 +140,7 @@ static bool sink_is_full(const struct connection *connection)
 static void sink_flush(struct connection *connection)
 {
     struct sink *sink = sink_of(connection);
-    if (sink->phase == SINK_UP && sink->queue.outbox.waiting > 0 && !sink->job->thread.is_busy)
+    if (sink->phase == SINK_UP && sink->queue.outbox.waiting > 0 && !sink->job->thread.jobs.is_busy)
         sink_queue_wake(&sink->queue);
 }
 

@@ -1,9 +1,10 @@
 /* Runs the jobs of one database session on a thread of its own. Even in non-blocking mode, libpq blocks to resolve
  * names and to read certificates. Converting a batch of rows also takes too long for an event loop.
  *
- * The thread owns the session and the job's data while `is_busy` is set. Otherwise the loop owns them. */
+ * The thread owns the session and the job's data while `jobs.is_busy` is set. Otherwise the loop owns them. */
 #pragma once
 
+#include "worker/connector/job_thread.h"
 #include "worker/connectors/postgres/session.h"
 
 struct pg_thread;
@@ -16,14 +17,8 @@ struct pg_thread_ops {
 
 struct pg_thread {
     struct pg_session session; /* The owner initializes it before pg_thread_open. */
-    bool is_busy;
-    /* The remaining fields are private. */
+    struct job_thread jobs;
     const struct pg_thread_ops *ops;
-    uv_thread_t id;
-    uv_sem_t request;
-    uv_async_t response;
-    bool is_started, has_succeeded;
-    _Atomic bool is_done, is_closing, has_exited;
 };
 
 void pg_thread_open(struct pg_thread *thread, uv_loop_t *loop, const struct pg_thread_ops *ops);
