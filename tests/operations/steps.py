@@ -168,7 +168,9 @@ def interrupted_rescale(test, random):
         yield 0.005
     test.publish(pipeline, random.choice([0, 200]))
     yield random.uniform(0, random.choice([0.002, 0.02, 0.1]))
-    yield from random.choice([kill, kill, pause, isolate, restart, restart_broker, drain, edit, pause_group])(test, random)
+    yield from random.choice([kill, kill, pause, isolate, restart, restart_broker, drain, edit, pause_group])(
+        test, random
+    )
 
 
 def pause_group(test, random):

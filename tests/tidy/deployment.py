@@ -46,8 +46,8 @@ def check_dockerfile(root, find):
 def check_packages(root, find):
     """Compares the build dependencies. Test images reuse host binaries, so no test would notice a missing package."""
     wanted = set(re.search(r'^build="([^"]+)"', (root / ".ci/install").read_text(), re.M)[1].split()) - NOT_IN_IMAGES
-    installed = re.search(r"AS build\nRUN apt-get.*\n\s+(.+) \\\n", (root / DOCKERFILE).read_text())[1].split()
-    for name in sorted(wanted ^ set(installed)):
+    installed = re.search(r"AS build\nRUN apt-get.*\n([^&]+)", (root / DOCKERFILE).read_text())[1].split()
+    for name in sorted(wanted ^ (set(installed) - {"\\"})):
         find(DOCKERFILE, 1, f"the package {name} must be listed both here and in .ci/install")
 
 
