@@ -41,6 +41,7 @@ enum input_kind {
     INPUT_BARRIER, /* `number` and `position.offset` are the fields of the runtime's struct barrier_outcome. */
     INPUT_ROWS_END, /* Follows the INPUT_ROWS records of a complete load, with the same time and scope. */
     INPUT_TABLES_STALE, /* The channel's lookup tables may have missed updates. */
+    INPUT_LETTER, /* `payload` is the dead letter of a refused output. It becomes the channel's next output. */
     INPUT_PROGRESS, /* `payload` replaces the progress of the channel's source. */
 };
 static inline bool input_kind_has_time(enum input_kind kind) /* True for the records that run the engine. */

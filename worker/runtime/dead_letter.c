@@ -152,7 +152,7 @@ static void report_refusal(struct channel *channel, const struct connection_publ
     if (is_lost) count_output(channel, CONDITION_OUTPUTS_LOST, cause);
 }
 
-/* The dead letter replaces the output, so it takes over its identity. The result borrows `buffer`. */
+/* The result borrows `buffer`. */
 static struct connection_publication letter_of(const struct channel *channel,
                                                const struct connection_publication *output, const char *cause,
                                                struct text_builder *buffer)
@@ -168,8 +168,7 @@ static struct connection_publication letter_of(const struct channel *channel,
     return (struct connection_publication){.topic = text_of(channel->outputs_dead_letter->topic),
                                            .payload = bytes_of(buffer->data, buffer->length),
                                            .delivery = DELIVERY_AT_LEAST_ONCE,
-                                           .reason = dead_letter_reason_code("output_refused"),
-                                           .id = output->id};
+                                           .reason = dead_letter_reason_code("output_refused")};
 }
 
 void channel_on_refused(void *self, const struct connection_publication *publication, const char *reason)
@@ -188,7 +187,7 @@ void channel_on_refused(void *self, const struct connection_publication *publica
     instance->data->has_dead_letters = true;
 }
 
-/* A standby finds the same invalid outputs, so their dead letters are numbered like ordinary outputs. */
+/* A standby finds the same invalid outputs, so their dead letters need no INPUT_LETTER record. */
 void instance_on_invalid_output(void *self, uint32_t connector, struct text topic, struct bytes payload,
                                 const char *cause)
 {
@@ -205,38 +204,27 @@ void instance_on_invalid_output(void *self, uint32_t connector, struct text topi
 }
 
 /* Publishes the channel's queued dead letters. channel_on_refused cannot do this, because it may run inside a publish
- * call. Inputs that were waiting for a refused output now also wait for its dead letter. */
+ * call. Only the primary sees a refusal, so a stateful pipeline logs the dead letters before it settles the refused
+ * outputs. A stateless pipeline relies on delaying the acknowledgements of the inputs. */
 static void channel_send_dead_letters(struct channel *channel)
 {
     struct instance *instance = channel->instance;
-    const struct dead_letter_target *target = channel->outputs_dead_letter;
-    OWNED(bytes_buffer) dead_letters = channel->data->dead_letters;
+    const struct channel *to = &instance->channels[channel->outputs_dead_letter->channel];
+    OWNED(bytes_buffer) letters = channel->data->dead_letters;
     channel->data->dead_letters = (struct bytes_buffer){0};
-    struct channel *to = &instance->channels[target->channel];
     struct text connector;
     struct connection_publication letter;
-    for (struct bytes left = bytes_buffer_view(&dead_letters); pending_output_read(&left, &connector, &letter);)
-        channel_publish(to, &letter);
+    struct bytes left = bytes_buffer_view(&letters);
+    for (struct bytes written = left; pending_output_read(&left, &connector, &letter); written = left) {
+        written.length -= left.length;
+        replication_append(
+            instance->replication,
+            &(struct input_record){.kind = INPUT_LETTER, .channel = (uint16_t)to->index, .payload = written});
+        instance_publish(instance, to->index, &letter);
+    }
+    replication_flush(instance->replication);
     if (to->data->connection != NULL) to->class->sink->flush(to->data->connection);
     channel_acks_wait_for(channel, to);
-    channel->data->refusals.latest_letter = to->data->published;
-}
-
-uint64_t channel_safe_number(const struct channel *channel)
-{
-    struct refusal_progress *progress = &channel->data->refusals;
-    uint64_t settled_number = channel->data->connection->outbox->settled_number;
-    /* A dead letter could queue behind outputs that wait for their commit, so a commit cannot wait for it. */
-    bool may_wait = progress->latest_letter > 0 && channel->class->sink->commit == NULL;
-    uint64_t letters = may_wait ? channel->instance->channels[channel->outputs_dead_letter->channel].data->settled : 0;
-    if (!may_wait || letters >= progress->latest_letter) {
-        *progress = (struct refusal_progress){.safe_number = settled_number, .next_number = settled_number};
-    } else if (letters >= progress->next_letter) {
-        progress->safe_number = progress->next_number;
-        progress->next_number = settled_number;
-        progress->next_letter = progress->latest_letter;
-    }
-    return progress->safe_number;
 }
 
 void instance_send_dead_letters(struct instance *instance)

@@ -162,7 +162,7 @@ static struct input_record channel_settled(const struct channel *channel)
     return (struct input_record){.kind = INPUT_SETTLED,
                                  .position.offset = channel->data->sink_state,
                                  .channel = (uint16_t)channel->index,
-                                 .number = channel_safe_number(channel),
+                                 .number = channel->data->connection->outbox->settled_number,
                                  .payload = bytes_of(from, *from == 0 ? 0 : sizeof *from)};
 }
 
@@ -192,24 +192,12 @@ static void channel_settle_outputs(const struct channel *channel)
     if (!is_deferred) channel_commit(channel, outbox->settled_number);
 }
 
-/* Settles the refused outputs whose dead letters `target` has delivered. */
-static void settle_refused_outputs(const struct channel *target)
-{
-    for (uint32_t i = 0; i < target->instance->channels_count; i++) {
-        const struct channel *channel = &target->instance->channels[i];
-        if (channel->data->refusals.latest_letter > 0 && channel->data->connection != NULL &&
-            channel->outputs_dead_letter->channel == target->index)
-            channel_settle_outputs(channel);
-    }
-}
-
 void channel_on_settled(struct channel *channel, uint32_t failed)
 {
     if (channel->instance->data->has_dead_letters) instance_send_dead_letters(channel->instance);
     channel->data->settled = channel->data->connection->settled;
     if (UNLIKELY(channel->instance->data->deliveries != NULL)) trace_delivery_on_settled(channel);
     channel_settle_outputs(channel);
-    settle_refused_outputs(channel);
     instance_release_acks(channel->instance);
     if (failed > 0) {
         channel->instance->data->errors_publish += failed;

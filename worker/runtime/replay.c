@@ -27,12 +27,16 @@ static int apply_state(struct instance *instance, const struct input_record *rec
     return rc;
 }
 
-static int apply_pending(const struct channel *channel, struct bytes output)
+static int apply_output(const struct channel *channel, const struct input_record *record)
 {
+    struct bytes output = record->payload;
     struct text connector;
     struct connection_publication publication;
     if (!pending_output_read(&output, &connector, &publication)) return ERR_PROTOCOL;
-    channel_buffer_output(channel, &publication);
+    if (record->kind == INPUT_LETTER)
+        instance_publish(channel->instance, channel->index, &publication);
+    else
+        channel_buffer_output(channel, &publication);
     return 0;
 }
 
@@ -51,7 +55,8 @@ static int apply_record(void *self, const struct input_record *record, struct te
     uint64_t now_ms = record->number;
     bool has_source =
         record->kind == INPUT_MESSAGE || record->kind == INPUT_ACKS_CONFIRMED || record->kind == INPUT_PROGRESS;
-    bool has_channel = has_source || record->kind == INPUT_PENDING || record->kind == INPUT_SETTLED;
+    bool has_channel =
+        has_source || record->kind == INPUT_PENDING || record->kind == INPUT_SETTLED || record->kind == INPUT_LETTER;
     if (has_channel && record->channel >= instance->channels_count) return ERR_PROTOCOL;
     struct channel *channel = has_channel ? &instance->channels[record->channel] : NULL;
     if (has_source && channel->class->source == NULL) return ERR_PROTOCOL;
@@ -67,7 +72,8 @@ static int apply_record(void *self, const struct input_record *record, struct te
     case INPUT_PING: return 0;
     case INPUT_FENCE: return replication_restore_fence(instance->replication, record->number) ? 0 : ERR_PROTOCOL;
     case INPUT_STATE: return apply_state(instance, record, why);
-    case INPUT_PENDING: return apply_pending(channel, record->payload);
+    case INPUT_PENDING:
+    case INPUT_LETTER: return apply_output(channel, record);
     case INPUT_SERIES: instance->data->last_output_id = (struct output_id){.series = record->number}; return 0;
     case INPUT_BARRIER:
         rescale_restore(instance, (struct barrier_outcome){record->number, record->position.offset});

@@ -183,11 +183,6 @@ struct channel_data {
     uint64_t published_for; /* Value of instance_data.cause at the last publication. */
     /* Dead letters for refused outputs, in the format of pending_output_write. */
     struct bytes_buffer dead_letters;
-    struct refusal_progress { /* See channel_safe_number. Letters are values of `published` on the target channel. */
-        uint64_t latest_letter; /* 0 if no dead letter is known to be unsettled. */
-        uint64_t safe_number;
-        uint64_t next_number, next_letter; /* next_number becomes safe when next_letter is settled. */
-    } refusals;
     struct gap_watch sequence; /* Tracks sequence numbers per topic. */
     uint64_t received_ns; /* Monotonic time of the last message. */
     uint64_t received_wall_ms; /* Wall-clock time of the last message. */
@@ -354,9 +349,6 @@ void instance_log_refused(struct instance *instance, struct text connector, stru
 void instance_on_invalid_output(void *self, uint32_t connector, struct text topic, struct bytes payload,
                                 const char *cause);
 void instance_send_dead_letters(struct instance *instance);
-/* Returns the output number up to which a successor has nothing to send. A refused output counts only after its dead
- * letter is settled, because the standby and the journal do not have that dead letter. */
-uint64_t channel_safe_number(const struct channel *channel);
 
 /* ---- evaluate.c ---- */
 

@@ -52,14 +52,13 @@ void pg_writer_add(struct pg_writer *writer, const struct outbox_item *item)
         writer->capacity = writer->capacity == 0 ? 16 : 2 * writer->capacity;
         writer->outputs = mem_realloc_array(writer->outputs, writer->capacity, sizeof *writer->outputs);
     }
-    writer->outputs[writer->count++] =
-        (struct pg_output){.position = item->position,
-                           .id = item->output_id,
-                           .topic_at = writer->data.length,
-                           .payload_at = writer->data.length + topic_bytes,
-                           .payload_bytes = item->payload.length,
-                           .is_tracked = item->output_id.count > 0 && (item->reason == 0 || item->number > 0),
-                           .is_dead_letter = item->reason != 0};
+    writer->outputs[writer->count++] = (struct pg_output){.position = item->position,
+                                                          .id = item->output_id,
+                                                          .topic_at = writer->data.length,
+                                                          .payload_at = writer->data.length + topic_bytes,
+                                                          .payload_bytes = item->payload.length,
+                                                          .is_tracked = item->output_id.count > 0,
+                                                          .is_dead_letter = item->reason != 0};
     bytes_buffer_append(&writer->data, item->topic, topic_bytes);
     bytes_buffer_append(&writer->data, item->payload.data, item->payload.length);
 }

@@ -11,7 +11,7 @@ struct pg_output {
     uint64_t position; /* In the outbox. */
     struct output_id id;
     size_t topic_at, payload_at, payload_bytes; /* In pg_writer.data. */
-    bool is_tracked; /* The identity is in sequence. The dead letter of a refused output reuses an earlier one. */
+    bool is_tracked; /* The output has an identity. */
     bool is_dead_letter;
     char *rejection; /* Why a settled output is not stored, or NULL. */
 };
