@@ -3,6 +3,7 @@
 
 #include <inttypes.h>
 
+#include "common/base/clock.h"
 #include "common/base/limits.h"
 #include "common/catalog/http_syntax.h"
 #include "common/codec/codec.h"
@@ -12,6 +13,7 @@
 #define RESPONSE_BYTES_MAX (1u << 20) /* A longer body is not read. The connection is closed instead. */
 #define QUOTED_BYTES_MAX 256u /* The part of an error response that is reported. */
 #define RETRY_AFTER_S_MAX 3600
+#define IN_PROGRESS_MS 30000u /* How long a server may still be processing a request that timed out. */
 #define REJECT_STATUS_DEFAULT "400, 409, 413, 414, 415, 422"
 
 static struct outbox_item member_at(const struct sink_request *request, const struct request_context *context,
@@ -100,8 +102,6 @@ static void append_key_header(struct sink_request *request, const struct request
     }
     append_id(&request->headers, "idempotency-key: ", id_at(request, context, batch->from));
     if (batch->to - batch->from > 1) text_append_format(&request->headers, "-%016" PRIx64, hash);
-    /* A dead letter has the identity of the rejected output, whose response the server may have cached. */
-    if (member_at(request, context, batch->from).reason != 0) text_append_cstr(&request->headers, "-dead");
     text_append_char(&request->headers, '\0');
 }
 
@@ -200,6 +200,9 @@ static enum request_outcome outcome_of(const struct sink_request *request, const
 {
     if (status < 300) return REQUEST_DELIVERED;
     if (has_retry_after) return REQUEST_THROTTLED;
+    /* A server responds with 409 while it is processing another request with the same idempotency key. */
+    if (status == 409 && request->is_retry && clock_monotonic_ms() < request->in_progress_until_ms)
+        return REQUEST_THROTTLED;
     if (is_rejection(request, context, status)) return REQUEST_REJECTED;
     if (status == 408 || status == 425 || status == 429) return REQUEST_THROTTLED;
     return status >= 500 ? REQUEST_FAILED : REQUEST_REFUSED;
@@ -211,6 +214,8 @@ struct request_result sink_request_result(struct sink_request *request, const st
     long status = 0;
     curl_off_t pause_s = 0;
     libcurl.curl_easy_getinfo(request->transfer.handle, CURLINFO_RESPONSE_CODE, &status);
+    if (code == CURLE_OPERATION_TIMEDOUT || status == 504)
+        request->in_progress_until_ms = clock_monotonic_ms() + IN_PROGRESS_MS;
     if (status < 200) {
         text_append_cstr(reason, transfer_error(&request->transfer, code));
         return (struct request_result){.outcome =

@@ -13,6 +13,7 @@ struct request_context { /* Shared by the requests of a sink. */
 struct sink_request { /* A zeroed struct is idle. The buffers are reused. */
     struct transfer transfer;
     struct batch batch;
+    uint64_t in_progress_until_ms; /* Until this monotonic time, the server may be processing an earlier attempt. */
     bool is_retry; /* The current part has failed before. */
     struct text_builder url, headers, body, response;
     struct bytes_buffer header_list; /* The struct curl_slist nodes for `headers`. */

@@ -3,6 +3,7 @@
 
 #include <stdlib.h>
 
+#include "common/base/base64.h"
 #include "common/base/url.h"
 #include "common/catalog/http_syntax.h"
 
@@ -132,6 +133,17 @@ static void mask(struct text_builder *response, struct text secret)
             memset(response->data + at, '*', secret.length);
 }
 
+/* Masks a password, and also its form in a Basic authorization header. */
+static void mask_login(struct text_builder *response, const char *username, const char *password)
+{
+    OWNED(text_builder) login = {0};
+    OWNED(text_builder) encoded = {0};
+    text_append_format(&login, "%s:%s", username, password);
+    base64_append(&encoded, bytes_of(login.data, login.length));
+    mask(response, text_builder_view(&encoded));
+    mask(response, text_of(password));
+}
+
 void http_settings_mask(const struct http_settings *settings, struct text_builder *response)
 {
     struct text url = text_of(connector_param(&settings->params, "url", "")), name, value,
@@ -144,7 +156,10 @@ void http_settings_mask(const struct http_settings *settings, struct text_builde
         mask(response, value);
     }
     mask(response, text_of(connector_param(&settings->params, "token", "")));
-    mask(response, text_of(connector_param(&settings->params, "password", "")));
+    mask_login(response, connector_param(&settings->params, "username", ""),
+               connector_param(&settings->params, "password", ""));
+    mask_login(response, connector_param(&settings->params, "proxy_username", ""),
+               connector_param(&settings->params, "proxy_password", ""));
 }
 
 void http_settings_free(struct http_settings *settings)
