@@ -3,6 +3,7 @@
 
 #include "common/base/clock.h"
 #include "coordinator/api/compile.h"
+#include "common/base/payload_text.h"
 #include "worker/engine/explanation.h"
 
 #define PAYLOAD_BYTES_SHOWN 2000u /* Approximate limit on the output payloads shown for one event. */
@@ -27,9 +28,12 @@ struct run { /* The run of one program. */
     uint32_t timer_outputs_count;
 };
 
-static struct text shown_payload(const struct pipeline_output *output)
+/* The result borrows `buffer`. */
+static struct text shown_payload(const struct pipeline_output *output, struct text_builder *buffer)
 {
-    return text_prefix(text_slice((const char *)output->payload.data, output->payload.length), PAYLOAD_BYTES_SHOWN);
+    struct text payload = text_slice((const char *)output->payload.data, output->payload.length);
+    payload_text_append(buffer, text_prefix(payload, PAYLOAD_BYTES_SHOWN));
+    return text_builder_view(buffer);
 }
 
 static void put_timer_output(struct run *run, const struct pipeline_output *output)
@@ -38,7 +42,8 @@ static void put_timer_output(struct run *run, const struct pipeline_output *outp
     json_begin_object(&run->timer_outputs);
     json_field_text(&run->timer_outputs, "stream", output->stream);
     json_field_text(&run->timer_outputs, "topic", text_prefix(output->topic, PAYLOAD_BYTES_SHOWN));
-    json_field_text(&run->timer_outputs, "payload", shown_payload(output));
+    OWNED(text_builder) buffer = {0};
+    json_field_text(&run->timer_outputs, "payload", shown_payload(output, &buffer));
     json_end_object(&run->timer_outputs);
 }
 
@@ -52,7 +57,8 @@ static void on_output(void *self, const struct pipeline_output *output)
     explanation_add_output(&run->explanation, output);
     if (output->kind == PIPELINE_OUTPUT_LINE || run->payloads.length > PAYLOAD_BYTES_SHOWN) return;
     if (run->payloads.length > 0) text_append_char(&run->payloads, ',');
-    json_append_text(&run->payloads, shown_payload(output));
+    OWNED(text_builder) buffer = {0};
+    json_append_text(&run->payloads, shown_payload(output, &buffer));
 }
 
 static void on_reason(void *self, const struct pipeline_reason *reason)

@@ -82,6 +82,13 @@ def test_apply_deploys_a_descriptor_set_and_trace_shows_the_decoded_event(plant,
     assert '"battery":-1' in perun(plant.cluster, "why", "proto", "p", "-", stdin=f">in {traced['payload']}\n").stdout
 
 
+def test_trial_reads_headers_and_shows_binary_outputs(plant):
+    source = 'stream S = F.from(mq, topic: "in", format: "bytes").where(header("a") == "1").to(mq, topic: "out")'
+    events = [{"topic": "in", "payload": "hex:00ff", "headers": json.dumps({"a": a})} for a in "12"]
+    results = plant.cluster.api().post("trial", {"source": source, "events": events}).json["after"]["results"]
+    assert [result["payloads"] for result in results] == [["base64:AP8="], []]
+
+
 def test_sparkplug_aliases_survive_failover_edits_restarts_and_rescaling(plant):
     plant.deploy(RULE)
     with Tracing(plant.cluster, "g", "p", "--output", "json") as trace:

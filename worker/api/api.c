@@ -35,6 +35,8 @@ void call_count(const struct call *call, unsigned status)
     if (call->api->metrics == NULL) return;
     api_count_response(call->api->metrics, call->method, route, status, call->started_us);
     bool is_write = call->method != HTTP_GET && call->method != HTTP_HEAD && call->method != HTTP_OPTIONS;
+    /* A tail polls with POST several times per second. */
+    if (call->route != NULL && handlers[call->route - routes].handle == worker_api_pipeline_tail) is_write = false;
     log_event(is_write ? EVENT_HTTP_WRITE : EVENT_HTTP_READ, "method=%s route=%s status=%u request_id=%s",
               http_method_name(call->method), route, status, call->request_id);
 }
