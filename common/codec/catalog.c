@@ -13,7 +13,7 @@ const struct codec_type codec_types[] = {
     {"cbor", PERUN_WITH_CBOR ? &codec_cbor : NULL, 0},
     {"msgpack", PERUN_WITH_MSGPACK ? &codec_msgpack : NULL, 0},
     {"protobuf", PERUN_WITH_PROTOBUF ? &codec_protobuf : NULL, CODEC_HAS_SCHEMA | CODEC_ACCEPTS_EMPTY},
-    {"sparkplug", PERUN_WITH_SPARKPLUG ? &codec_sparkplug : NULL, 0},
+    {"sparkplug", PERUN_WITH_SPARKPLUG ? &codec_sparkplug : NULL, CODEC_SENT_AT_MOST_ONCE},
     {"influx", PERUN_WITH_INFLUX ? &codec_influx : NULL, CODEC_WRITES_POINTS},
 };
 const uint32_t codec_types_count = ARRAY_COUNT(codec_types);

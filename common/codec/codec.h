@@ -28,6 +28,7 @@ struct codec_layout { /* The fields that play each role in a point. Borrows its 
         uint32_t count;
     } tags, fields, integers;
     struct codec_names omitted; /* If `fields` is empty, all fields are written except these and the tags. */
+    bool has_window_time; /* The points are the results of time windows, so their times are not arrival times. */
 };
 
 struct codec_event { /* An output to encode. Borrowed during the call. */
@@ -69,6 +70,7 @@ enum codec_trait {
     CODEC_ACCEPTS_EMPTY = 2, /* An empty payload is an event. */
     CODEC_HAS_SCHEMA = 4, /* Requires the parameters `schema` and `message`. */
     CODEC_WRITES_POINTS = 8, /* Encodes a measurement, tags, fields and a time instead of a document. */
+    CODEC_SENT_AT_MOST_ONCE = 16, /* The format's specification requires devices to publish with QoS 0. */
 };
 
 struct codec_type {

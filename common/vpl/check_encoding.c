@@ -85,11 +85,8 @@ static void check_point(struct checker *c, struct stream_state *state, struct op
     sink->layout.tags = read_names(c, &state->scope, op, "tags");
     sink->layout.fields = read_names(c, &state->scope, op, "fields");
     sink->layout.integers = read_names(c, &state->scope, op, "integers");
-    bool has_arrival_time =
-        state->stream->source == SOURCE_FROM && state->stream->time == NULL && state->window == NULL;
-    if (sink->time == NULL && has_arrival_time)
-        report(c->front, W046, op->name.at, NULL,
-               "points with the same tags overwrite each other if they arrive in the same millisecond");
+    sink->layout.has_window_time =
+        state->window != NULL && state->window->window.kind == PROGRAM_WINDOW_TIME && state->aggregates > 0;
 }
 
 void check_encoding(struct checker *c, struct stream_state *state, struct op *op)

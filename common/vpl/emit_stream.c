@@ -307,6 +307,7 @@ static void emit_encoding(struct emitter *e, const struct sink *sink, struct pro
     out->layout.tags = emit_names(e, sink->layout.tags);
     out->layout.fields = emit_names(e, sink->layout.fields);
     out->layout.integers = emit_names(e, sink->layout.integers);
+    out->layout.has_window_time = sink->layout.has_window_time;
     out->layout.omitted = emit_names(e, sink->layout.omitted);
     if (sink->measurement != NULL) out->measurement = emit_argument(e, sink->measurement);
     if (sink->time != NULL) out->time = emit_argument(e, sink->time);

@@ -101,6 +101,13 @@ struct guarantee guarantee_of_source(const struct program_connector *connector, 
                                                                      : exact;
 }
 
+static struct guarantee guarantee_of_from(const struct program_connector *connector, const struct program_from *from)
+{
+    if (program_connector_has(connector, CONNECTOR_QOS) && (from->format.type->traits & CODEC_SENT_AT_MOST_ONCE))
+        return BEST_EFFORT("devices publish this format with QoS 0, so messages can be lost during a failover");
+    return guarantee_of_source(connector, from->delivery);
+}
+
 static struct guarantee guarantee_of_sink(const struct program_connector *connector, uint8_t delivery)
 {
     if (connector_type_find(connector->kind) == NULL) return unknown;
@@ -144,7 +151,7 @@ static struct guarantee guarantee_of_path(const struct search *s, const struct g
 {
     const struct program_connector *all = s->program->connectors,
                                    *source = path->source == NULL ? NULL : &all[path->source->connector];
-    const struct guarantee limits[] = {source == NULL ? exact : guarantee_of_source(source, path->source->delivery),
+    const struct guarantee limits[] = {source == NULL ? exact : guarantee_of_from(source, path->source),
                                        guarantee_of_sink(&all[path->sink->connector], path->sink->delivery),
                                        guarantee_of_program(s, source)};
     struct guarantee weakest = exact;

@@ -36,6 +36,7 @@ def check(source, *flags):
         (IN + '.to(mq, topic: "out")', "at least once", "sink uses qos: 1"),
         (IN + '.to(mq, topic: "out", qos: 0)', "best effort", "sink uses qos: 0"),
         ('R.from(mq, topic: "in", qos: 0)' + ROWS, "best effort", "source uses qos: 0"),
+        ('R.from(mq, topic: "spBv1.0/#", format: "sparkplug")' + ROWS, "best effort", "with QoS 0"),
         (IN.replace("mq", "paho") + ROWS, "best effort", "before they are processed"),
         (IN.replace("mq", "clean") + EXACT, "best effort", "source uses clean"),
         (IN + COUNT + EXACT.replace("mq", "paho"), "at least once", "sink's client"),

@@ -96,6 +96,14 @@ def test_event_data_is_stored_unchanged_or_becomes_a_dead_letter(scene, influx):
     assert wait_rows(influx, "odd, name", len(good)) == [{"time": e.pop("ts"), **e} for e in events[len(bad) :]]
 
 
+@pytest.mark.parametrize("operators", ["", ".window(300)"])
+def test_points_that_arrive_together_are_all_stored(scene, influx, operators):
+    scene.deploy(f'{operators}.to(influx, format: "influx", measurement: "{scene.name}")')
+    for first in range(0, 900, 100):
+        scene.publish([{"n": n} for n in range(first, first + 100)])
+    assert [row["n"] for row in wait_rows(influx, scene.name, 900)] == list(range(900))
+
+
 def test_decoder_agrees_with_influxdb(scene, influx):
     good = [
         f'lines,t\\ k=a\\,b\\=c,p=C:\\d f\\=1=1,i=-9223372036854775808i,b=T,s="q\\"\\\\ ,=" {NS}',

@@ -113,7 +113,7 @@ class Influx(Target):
 
     def clear(self):
         self.number += 1
-        self.arguments = f', format: "influx", measurement: "m{self.number}", tags: [seq], time: event_time()'
+        self.arguments = f', format: "influx", measurement: "m{self.number}"'
 
 
 class PostgreSQL(Target):
@@ -260,6 +260,18 @@ def test_bad_record_becomes_one_dead_letter_and_its_batch_is_delivered(scene):
     for letter in letters:
         assert (letter["reason"], letter["connector"]) == ("output_refused", "sink")
         assert scene.target.rejection in letter["cause"] and b'"bad"' in base64.b64decode(letter["payload"])
+
+
+def test_undelivered_dead_letters_survive_two_failovers(scene):
+    """The second standby joins after the refusals, so it receives the dead letters in a snapshot."""
+    scene.letters.respond = lambda request: 503
+    scene.send(bad={50, 71})
+    scene.check()
+    for _ in range(2):
+        scene.wait_in_sync()
+        scene.kill_primary()
+    scene.letters.respond = lambda request: 200
+    wait_until(lambda: len({letter["payload"] for letter in scene.letters.events()}) == 2, 30, "both dead letters")
 
 
 def test_wrong_credentials_are_reported_and_lose_nothing(scene):

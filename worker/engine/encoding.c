@@ -1,17 +1,51 @@
 /* Passes an output and the arguments of its .to to a codec. */
 #include "worker/engine/encoding.h"
 
+#include "common/json/scan.h"
 #include "worker/engine/time_field.h"
 
-/* An integer keeps its precision, because points that differ only below a millisecond would overwrite each other. */
-static bool read_time_ns(struct value time, int64_t *ns)
+#define HALF_MS_NS 500000u
+
+/* Returns the nanoseconds to add to an arrival time. Delayed points, such as those that a window releases, use the
+ * second half of their millisecond. Each replica starts at its own offset. */
+static int64_t next_offset_ns(struct point_clock *clock, int64_t time_ms, uint32_t replica)
 {
-    static const int64_t ns_per_unit[PROGRAM_TIME_UNITS] = {
-        [PROGRAM_TIME_S] = 1000000000, [PROGRAM_TIME_MS] = 1000000, [PROGRAM_TIME_US] = 1000, [PROGRAM_TIME_NS] = 1};
-    enum program_time_unit unit = time_field_guess_unit(time, PROGRAM_TIME_MS);
-    int64_t ms;
-    if (time.kind == VALUE_INT) return !__builtin_mul_overflow(time.integer, ns_per_unit[unit], ns);
-    return time_field_convert(time, unit, &ms) && !__builtin_mul_overflow(ms, ns_per_unit[PROGRAM_TIME_MS], ns);
+    uint32_t first = replica * (HALF_MS_NS / LIMIT_REPLICAS_MAX);
+    if (time_ms < clock->newest_ms) return HALF_MS_NS + (first + clock->delayed_count++) % HALF_MS_NS;
+    if (time_ms > clock->newest_ms) clock->count = 0;
+    clock->newest_ms = time_ms;
+    return first + clock->count++;
+}
+
+static struct scan_value member_of(const struct codec_event *event, struct text name)
+{
+    return text_starts_with(event->json, "{") ? scan_member(event->json, name)
+                                              : (struct scan_value){.kind = SCAN_MISSING};
+}
+
+/* Without the argument, a point that was read as line protocol keeps its time. This requires `tags`, because the
+ * points of different series would otherwise overwrite each other. */
+static bool read_time(struct encoding *encoding, const struct program_sink *sink, const struct point_source *point,
+                      struct codec_event *event)
+{
+    if (sink->time.code.count > 0) return time_field_convert_ns(point->time, &event->time_ns);
+    struct scan_value own = member_of(event, TEXT("_time"));
+    if (own.kind == SCAN_NUMBER && sink->layout.tags.count > 0)
+        return time_field_convert_ns(value_of_parsed(number_parse(own.text)), &event->time_ns);
+    if (!time_field_convert_ns(point->time, &event->time_ns)) return false;
+    return !point->has_arrival_time || sink->layout.has_window_time ||
+           !__builtin_add_overflow(
+               event->time_ns, next_offset_ns(&encoding->clock, point->time.integer, point->replica), &event->time_ns);
+}
+
+static struct text read_measurement(struct encoding *encoding, const struct program_sink *sink,
+                                    const struct point_source *point, const struct codec_event *event)
+{
+    if (sink->measurement.code.count > 0) return value_text(point->measurement);
+    struct scan_value own = member_of(event, TEXT("_measurement"));
+    if (own.kind != SCAN_STRING && own.kind != SCAN_ESCAPED) return value_text(point->measurement);
+    char *buffer = text_builder_reserve(&encoding->measurement, own.text.length);
+    return text_slice(buffer, scan_unescape(own.text, buffer));
 }
 
 static bool fail(struct encoding *encoding, const char *cause)
@@ -21,18 +55,18 @@ static bool fail(struct encoding *encoding, const char *cause)
     return false;
 }
 
-bool encoding_run(struct encoding *encoding, const struct program_sink *sink, struct value measurement,
-                  struct value time, struct bytes *payload)
+bool encoding_run(struct encoding *encoding, const struct program_sink *sink, const struct point_source *point,
+                  struct bytes *payload)
 {
     OWNED(text_builder) why = {0};
     struct codec_event event = {.json = text_slice((const char *)payload->data, payload->length),
                                 .scratch = &encoding->scratch,
                                 .layout = &sink->layout};
     if (codec_types[sink->format].traits & CODEC_WRITES_POINTS) {
-        if (measurement.kind != VALUE_STRING) return fail(encoding, "`measurement` is missing or not a string");
-        if (!read_time_ns(time, &event.time_ns))
+        if (point->measurement.kind != VALUE_STRING) return fail(encoding, "`measurement` is missing or not a string");
+        if (!read_time(encoding, sink, point, &event))
             return fail(encoding, "`time` is missing or not a time from the years 1678 to 2261");
-        event.measurement = value_text(measurement);
+        event.measurement = read_measurement(encoding, sink, point, &event);
     }
     text_builder_clear(&encoding->payload);
     if (!codec_encoder(sink->format)->encode(&event, &encoding->payload, &why))
@@ -46,5 +80,6 @@ void encoding_free(struct encoding *encoding)
 {
     text_builder_free(&encoding->payload);
     text_builder_free(&encoding->scratch);
+    text_builder_free(&encoding->measurement);
     text_builder_free(&encoding->error);
 }

@@ -1,7 +1,7 @@
 /* Writes operator state to snapshots, and validates and restores them.
  *
  * A snapshot consists of the clocks, the partitioning id, the program's state manifest and one section per store.
- * The state of the decoders is a further section. */
+ * The decoders and the point clock have further sections. */
 
 #include "common/base/condition.h"
 #include "common/base/mem.h"
@@ -19,8 +19,8 @@ static uint64_t partitioning_id_of(const struct pipeline *p, uint32_t replicas)
                       strlen(p->options.partition_key));
 }
 
-/* Distinguishes an operator's stage from its helper stages. ROLE_DECODERS belongs to no operator. */
-enum role { ROLE_OPERATOR, ROLE_KEY_CLOCKS, ROLE_REORDER_BUFFER, ROLE_DECODERS };
+/* Distinguishes an operator's stage from its helper stages. The last two roles belong to no operator. */
+enum role { ROLE_OPERATOR, ROLE_KEY_CLOCKS, ROLE_REORDER_BUFFER, ROLE_DECODERS, ROLE_POINT_CLOCK };
 
 static enum role role_of(const struct stage *stage)
 {
@@ -75,6 +75,13 @@ static void write_decoders(const struct pipeline *p, struct bytes_buffer *out)
     bytes_buffer_append(out, content.data, content.length);
 }
 
+static void write_point_clock(const struct point_clock *clock, struct bytes_buffer *out)
+{
+    bytes_buffer_append(out, &(struct section){.bytes = sizeof *clock, .role = ROLE_POINT_CLOCK},
+                        sizeof(struct section));
+    bytes_buffer_append(out, clock, sizeof *clock);
+}
+
 void pipeline_write_state(const struct pipeline *p, struct bytes_buffer *out)
 {
     size_t begin = out->length;
@@ -85,6 +92,7 @@ void pipeline_write_state(const struct pipeline *p, struct bytes_buffer *out)
     for (uint32_t i = 0; i < p->stateful_count; i++)
         if (!store_is_empty(&p->stateful_stages[i]->store)) write_section(p->stateful_stages[i], out);
     if (formats_are_stateful(p)) write_decoders(p, out);
+    if (p->encoding.clock.count > 0) write_point_clock(&p->encoding.clock, out);
     bytes_buffer_append_crc(out, begin);
 }
 
@@ -150,6 +158,7 @@ static int import_stage_share(struct pipeline *p, struct stage *stage, int64_t p
 
 struct snapshot { /* A snapshot that is being restored. */
     struct saved_clocks clocks;
+    struct point_clock point_clock;
     uint64_t partitioning_id;
     struct state_manifest manifest;
     struct bytes sections;
@@ -218,6 +227,8 @@ static int read_section(struct pipeline *p, struct snapshot *snapshot, const str
     /* Replica 0 has decoded every message, unlike a replica that was added for this rescale. */
     if (section.role == ROLE_DECODERS)
         return (from != NULL && from->replica > 0) || formats_read_state(p, content) ? 0 : ERR_CORRUPT;
+    if (section.role == ROLE_POINT_CLOCK)
+        return bytes_take(&content, &snapshot->point_clock, sizeof snapshot->point_clock) ? 0 : ERR_CORRUPT;
     if (section.identity >= snapshot->manifest.count) return ERR_CORRUPT;
     const struct state_identity *old = snapshot->manifest.operators[section.identity];
     enum state_effect effect = snapshot->changes[section.identity].effect;
@@ -265,6 +276,7 @@ static int restore(struct pipeline *p, struct bytes state, struct snapshot *snap
 {
     if (!open_snapshot(p, state, snapshot)) return ERR_CORRUPT;
     int rc = read_sections(p, snapshot, NULL, reset_reason);
+    p->encoding.clock = snapshot->point_clock;
     if (rc == 0 && snapshot->keeps_clock) wall_clock_restore(p, &snapshot->clocks);
     wall_clock_update_pauses(p);
     return rc;
@@ -293,6 +305,7 @@ int pipeline_replace_state(struct pipeline *p, struct bytes state)
     } *before = mem_zalloc_array(p->stateful_count + 1, sizeof *before);
     OWNED(bytes_buffer) written_clocks = {0};
     OWNED(bytes_buffer) decoders = {0};
+    struct point_clock point_clock = p->encoding.clock;
     wall_clock_write(p, &written_clocks);
     formats_write_state(p, &decoders);
     for (uint32_t i = 0; i < p->stateful_count; i++) {
@@ -308,6 +321,7 @@ int pipeline_replace_state(struct pipeline *p, struct bytes state)
         p->stateful_stages[i]->paused_ms = before[i].paused_ms;
     }
     free(before);
+    if (rc != 0) p->encoding.clock = point_clock;
     if (rc != 0) formats_read_state(p, bytes_buffer_view(&decoders));
     struct bytes in = bytes_buffer_view(&written_clocks);
     struct saved_clocks clocks;

@@ -264,10 +264,11 @@ static bool write_codec_input(struct pipeline *p, const struct event *event, con
 __attribute__((noinline)) static void publish_encoded(struct pipeline *p, const struct event *event,
                                                       const struct program_sink *sink, struct pipeline_output *output)
 {
-    struct value measurement = read_optional(p, event, &sink->measurement, value_string(event->type));
-    struct value time = read_optional(p, event, &sink->time, value_timestamp(event->time_ms));
+    struct point_source point = {.has_arrival_time = p->event_time == NULL, .replica = p->options.replica};
+    point.measurement = read_optional(p, event, &sink->measurement, value_string(event->type));
+    point.time = read_optional(p, event, &sink->time, value_timestamp(event->time_ms));
     if (!finish_payload(p, write_codec_input(p, event, sink, &output->payload), &output->payload)) return;
-    if (!encoding_run(&p->encoding, sink, measurement, time, &output->payload)) {
+    if (!encoding_run(&p->encoding, sink, &point, &output->payload)) {
         p->counters.outputs_dropped_format++;
         (void)drop_output(p, text_builder_cstr(&p->encoding.error), PROGRAM_NONE);
         report_invalid_output(p, event, output);

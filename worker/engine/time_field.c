@@ -1,6 +1,7 @@
 /* Reads event times in every unit and notation that sources accept. */
 #include "worker/engine/time_field.h"
 
+#include <ctype.h>
 #include <inttypes.h>
 #include <math.h>
 #include <stdio.h>
@@ -67,6 +68,30 @@ enum program_time_unit time_field_guess_unit(struct value field, enum program_ti
         if (field.integer >= min_s * units_per_second[unit] && field.integer < end_s * units_per_second[unit])
             return unit;
     return fallback;
+}
+
+/* Returns the fourth to ninth decimal places of the seconds in a timestamp. */
+static int64_t nanoseconds_below_ms(struct text timestamp)
+{
+    struct text whole, fraction;
+    int64_t ns = 0;
+    (void)text_cut(timestamp, '.', &whole, &fraction);
+    for (size_t i = 0, unit = 100000000; i < fraction.length && isdigit((uint8_t)fraction.data[i]); i++, unit /= 10)
+        ns += (fraction.data[i] - '0') * (int64_t)unit;
+    return ns % 1000000;
+}
+
+bool time_field_convert_ns(struct value field, int64_t *ns)
+{
+    field = unquote_number(field);
+    enum program_time_unit unit = time_field_guess_unit(field, PROGRAM_TIME_MS);
+    int64_t ms, ns_per_unit = 1000000000 / units_per_second[unit];
+    if (field.kind == VALUE_INT) return !__builtin_mul_overflow(field.integer, ns_per_unit, ns);
+    if (!time_field_convert(field, unit, &ms)) return false;
+    if (field.kind == VALUE_FLOAT) /* A double resolves a current time only to about a microsecond. */
+        return !__builtin_mul_overflow((int64_t)round(field.number * ((double)ns_per_unit / 1000)), 1000, ns);
+    int64_t rest_ns = field.kind == VALUE_STRING ? nanoseconds_below_ms(value_text(field)) : 0;
+    return !__builtin_mul_overflow(ms, 1000000, ns) && !__builtin_add_overflow(*ns, rest_ns, ns);
 }
 
 /* ---- Problems ---- */

@@ -16,6 +16,8 @@ static inline bool time_is_plausible(int64_t ms)
 /* Converts a timestamp, an ISO 8601 or SQL timestamp string, or a number of `unit`s since 1970, which may be quoted.
  * Returns false for other values, and for times outside the years 1 to 9999. */
 bool time_field_convert(struct value field, enum program_time_unit unit, int64_t *ms);
+/* Converts a time with its full precision. The unit of a number is guessed, and is milliseconds by default. */
+bool time_field_convert_ns(struct value field, int64_t *ns);
 /* Returns the unit in which `field` is plausible, or `fallback` if there is none or `field` is not a number. */
 enum program_time_unit time_field_guess_unit(struct value field, enum program_time_unit fallback);
 
