@@ -693,8 +693,9 @@ schemas:
       worker_selector: [{additionalProperties: string}, "null"]
       replicas: [{type: integer, minimum: 0, maximum: LIMIT_REPLICAS_MAX}, "null"]
       partition_key: [string, "null"]
+      shards: [{items: string, minItems: 1}, {type: integer, minimum: 1, maximum: LIMIT_REPLICAS_MAX}, "null"]
       state: [{properties: {disk: [{enum: [lazy, sync, "off"]}, "null"], wait: [integer, string, "null"], budget: [{type: string, pattern: "^[0-9]+ ?[KMG]iB$"}, "null"]}, optional: [disk, wait, budget]}, "null"]
-    optional: [files, worker_affinity, worker_selector, replicas, partition_key, state]
+    optional: [files, worker_affinity, worker_selector, replicas, partition_key, shards, state]
   Route: {properties: {from_pipeline: string, to_pipeline: string, event_types: {items: string, minItems: 1}}}
   Group:
     properties:
@@ -717,6 +718,7 @@ schemas:
   Placement:
     properties: &placement
       pipeline_name: string
+      shard: string
       worker_id: string
       worker_address: string
       pipeline_id: string
@@ -731,6 +733,7 @@ schemas:
       health: PipelineHealth
       conditions: {items: Condition}
       standby: [Standby, "null"]
+    optional: [shard]
   Pipeline:
     properties:
       <<: *placement
@@ -738,6 +741,7 @@ schemas:
       events_late: [integer, "null"]
       operators_total: [integer, "null"]
       operators: [{items: Operator}, "null"]
+    optional: [shard]
   Operator:
     properties:
       stream: string
@@ -859,6 +863,8 @@ schemas:
       standby: [Standby, "null"]
       health: PipelineHealth
       conditions: {items: Condition}
+      shard: string
+    optional: [shard]
   PipelineHealth: {enum: [healthy, degraded, failing]}
   Condition:
     properties:
@@ -1089,9 +1095,11 @@ schemas:
   Rates:
     properties: {step_ms: Count, age_ms: Count, in: {items: number}, out: {items: number}, errors: {items: number}}
   GraphEndpoint:
-    properties: {connector: string, inline: boolean, topic: string}
+    properties: {connector: string, inline: boolean, topic: string, table_only: boolean}
+    optional: [table_only]
   GraphPipeline:
-    properties: {group: string, pipeline: string, complete: boolean, sources: {items: GraphEndpoint}, sinks: {items: GraphEndpoint}}
+    properties: {group: string, pipeline: string, complete: boolean, sources: {items: GraphEndpoint}, sinks: {items: GraphEndpoint}, shards: [{items: string}, integer]}
+    optional: [shards]
   CatalogType:
     properties:
       name: string

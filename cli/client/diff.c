@@ -268,6 +268,9 @@ static void diff_pipeline(struct group_diff *diff, const struct json *desired)
     diff_files(json_get(old, "files"), json_get(desired, "files"), &changes);
     for (size_t i = 0; i < ARRAY_COUNT(settings); i++)
         (void)diff_value(json_get(old, settings[i]), json_get(desired, settings[i]), settings[i], "    ", &changes);
+    /* A number of shards stays in effect if the field is omitted. */
+    if (json_get(desired, "shards") != NULL || !json_is(json_get(old, "shards"), JSON_NUMBER))
+        (void)diff_value(json_get(old, "shards"), json_get(desired, "shards"), "shards", "    ", &changes);
     const struct json *effect = spec_find_pipeline(diff->plan, text_of(name));
     const char *change = json_text_or(effect, "change", "");
     if (effect == NULL ? changes.length == 0 : *change == '\0' && !json_bool_or(effect, "restarts", false)) return;

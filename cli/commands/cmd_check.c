@@ -6,6 +6,7 @@
 #include "cli/local/known_connectors.h"
 #include "cli/local/program_file.h"
 #include "common/base/limits.h"
+#include "common/catalog/shard.h"
 #include "common/json/value.h"
 #include "common/vpl/guarantee.h"
 
@@ -14,6 +15,7 @@ struct check_options {
     char *use;
     uint64_t replicas;
     char *partition_key;
+    char *shards;
     struct known_connectors_options known;
 };
 static const struct option option_rows[] = {
@@ -24,6 +26,8 @@ static const struct option option_rows[] = {
                        "number of replicas that the program will run with")
                 OPTION_ROW(struct check_options, partition_key, "partition-key", TEXT, NULL,
                            "event field used to partition events among the replicas")
+                    OPTION_ROW(struct check_options, shards, "shards", TEXT, NULL,
+                               "shards that the program will run with: comma-separated topic filters, or a number")
 #define X(field, names, kind, fallback, help) OPTION_ROW(struct check_options, field, names, kind, fallback, help)
 #include "cli/local/known_connectors.def"
 #undef X
@@ -140,11 +144,38 @@ static int check(const char *path, const struct vpl_options *vpl, bool is_json)
     return file.pipeline != NULL ? EXIT_OK : EXIT_FAILED;
 }
 
+/* Returns the number of shards, or more than LIMIT_SHARDS_MAX if they do not fit into `names`. */
+static uint32_t parse_shards(struct text list, char *names[LIMIT_SHARDS_MAX], struct arena *arena)
+{
+    uint64_t number = 0;
+    uint32_t count = 0;
+    bool is_number = text_parse_u64(list, UINT32_MAX, &number) == 0;
+    for (; is_number ? number > 1 && count < number : list.length > 0; count++) {
+        OWNED(text_builder) partitions = {0};
+        struct text name;
+        if (count == LIMIT_SHARDS_MAX) return count + 1;
+        if (is_number) {
+            shard_append_partitions(&partitions, (struct shard_partitions){count, (uint32_t)number});
+            name = text_builder_view(&partitions);
+        } else {
+            (void)text_cut(list, ',', &name, &list);
+        }
+        names[count] = arena_strndup(arena, name.data, name.length);
+    }
+    return count;
+}
+
 static int check_with_connectors(const char *path, const struct check_options *options, enum vpl_mode mode)
 {
     OWNED(known_connectors) known = {0};
     struct vpl_options vpl = {
         .mode = mode, .replicas = (uint32_t)options->replicas, .partition_key = options->partition_key};
+    OWNED(arena) arena = {0};
+    char *shards[LIMIT_SHARDS_MAX];
+    vpl.shards = shards;
+    vpl.shards_count = parse_shards(text_of(options->shards), shards, &arena);
+    if (vpl.shards_count > LIMIT_SHARDS_MAX)
+        return command_usage("check", "--shards must define at most %u shards", LIMIT_SHARDS_MAX);
     int exit_code = known_connectors_load(&known, &options->known, &vpl);
     if (exit_code == EXIT_OK) exit_code = check(path, &vpl, strcmp(options->output, "json") == 0);
     return exit_code;

@@ -1,16 +1,18 @@
 /* Implements `perun doctor`, which finds problems in the cluster and prints the impact and a fix for each. The findings
  * for nodes are listed in findings.def. Those for pipelines are the health conditions that the API reports.
  *
- * The API requests need only the viewer role. Disk, certificate and clock data comes directly from each node's /metrics
- * endpoint, which needs no API key. */
+ * The API requests need only the viewer role, except for sampling the topics of sharded pipelines. Disk, certificate
+ * and clock data comes directly from each node's /metrics endpoint, which needs no API key. */
 #include <stdlib.h>
 #include <time.h>
 
 #include "cli/client/client.h"
+#include "common/base/arena.h"
 #include "common/base/clock.h"
 #include "common/base/limits.h"
 #include "common/base/mem.h"
 #include "common/base/url.h"
+#include "common/catalog/topic_syntax.h"
 
 #define SUBJECTS_SHOWN 5u
 #define CONCURRENT_PROBES_MAX 100u /* Keeps concurrent probes below the limit on open files. */
@@ -413,6 +415,108 @@ static void check_pipelines(struct doctor *d)
         add_condition(d, c);
 }
 
+/* ---- Topic checks ---- */
+struct source { /* A source of events on a cluster connector. */
+    const char *pipeline, *connector;
+    struct text filter;
+    const struct topic_syntax *syntax;
+    const struct json *shards; /* An array of topic filters, or NULL. */
+};
+
+struct sources {
+    struct source *items;
+    size_t count;
+    struct arena arena;
+};
+
+static void add_sources(struct sources *all, const struct json *pipeline)
+{
+    OWNED(text_builder) path = {0};
+    const struct json *shards = json_get(pipeline, "shards");
+    text_append_format(&path, "%s/%s", json_text_or(pipeline, "group", ""), json_text_or(pipeline, "pipeline", ""));
+    for (const struct json *s = json_first(json_get(pipeline, "sources")); s != NULL; s = json_next(s)) {
+        if (json_bool_or(s, "inline", true) || json_bool_or(s, "table_only", false)) continue;
+        all->items = mem_realloc_array(all->items, all->count + 1, sizeof *all->items);
+        all->items[all->count++] = (struct source){.pipeline = arena_strndup(&all->arena, path.data, path.length),
+                                                   .connector = json_text_or(s, "connector", ""),
+                                                   .filter = text_of(json_text_or(s, "topic", "")),
+                                                   .shards = json_is(shards, JSON_ARRAY) ? shards : NULL};
+    }
+}
+
+static void set_syntax(void *arg, const struct json *connector)
+{
+    struct sources *all = arg;
+    for (size_t i = 0; i < all->count; i++)
+        if (strcmp(all->items[i].connector, json_text_or(connector, "name", "")) == 0)
+            all->items[i].syntax = connector_topic_syntax(text_of(json_text_or(connector, "connector_type", "")));
+}
+
+static bool reads_all_of(const struct source *wide, const struct source *narrow)
+{
+    return strcmp(wide->connector, narrow->connector) == 0 && wide->syntax->covers(wide->filter, narrow->filter) &&
+           (wide->shards == NULL || json_equal(wide->shards, narrow->shards));
+}
+
+/* Lists the source under the widest source that covers it, so that each set of pipelines gives one finding. */
+static void check_same_topics(struct doctor *d, const struct sources *all, const struct source *source)
+{
+    OWNED(text_builder) cause = {0};
+    const struct source *widest = source;
+    for (size_t i = 0; i < all->count; i++)
+        if (reads_all_of(&all->items[i], widest)) widest = &all->items[i];
+    if (strcmp(widest->pipeline, source->pipeline) == 0) return;
+    text_append_format(&cause, "%.*s on connector %s", TEXT_ARGS(widest->filter), widest->connector);
+    add_finding(d, FOUND_SAME_TOPICS, source->pipeline, cause.data);
+    add_finding(d, FOUND_SAME_TOPICS, widest->pipeline, cause.data);
+}
+
+static bool has_shard(const struct source *source, const char *topic)
+{
+    struct text filter;
+    for (const struct json *shard = json_first(source->shards); shard != NULL; shard = json_next(shard))
+        if (json_as_text(shard, &filter) == 0 && source->syntax->matches(filter, text_of(topic))) return true;
+    return false;
+}
+
+/* No filter can express "all other topics", so this samples the whole source for a moment. */
+static void check_shard_coverage(struct doctor *d, const struct source *source)
+{
+    OWNED(client_response) sample = {0};
+    OWNED(text_builder) path = {0}, body = {0}, message = {0};
+    text_append_format(&path, "/connectors/%s/sample", source->connector);
+    text_append_cstr(&body, "{\"seconds\":2,\"limit\":1,\"topic\":");
+    json_append_text(&body, source->filter);
+    text_append_char(&body, '}');
+    if (client_call(d->client, HTTP_POST, path.data, body.data, &sample) != EXIT_OK ||
+        !json_bool_or(sample.json, "ok", false)) {
+        text_append_format(&message, "topics without a shard in %s: %s", source->pipeline,
+                           json_text_or(sample.json, "error", "no response"));
+        map_put_cstr(&d->skipped, message.data, d);
+    }
+    const struct json *topic = json_first(json_get(sample.json, "topics"));
+    while (topic != NULL && has_shard(source, json_text_or(topic, "topic", ""))) topic = json_next(topic);
+    if (topic != NULL) add_finding(d, FOUND_TOPIC_WITHOUT_SHARD, source->pipeline, json_text_or(topic, "topic", ""));
+}
+
+static void check_sources(struct doctor *d)
+{
+    OWNED(client_response) graph = {0};
+    struct sources all = {0};
+    if (d->pipelines == 0 || !fetch(d, "/graph", &graph)) return;
+    for (const struct json *p = json_first(json_get(graph.json, "pipelines")); p != NULL; p = json_next(p))
+        add_sources(&all, p);
+    if (client_each(d->client, "/connectors", "connectors", set_syntax, &all) != EXIT_OK)
+        map_put_cstr(&d->skipped, "connectors", d);
+    for (size_t i = 0; i < all.count; i++) {
+        if (all.items[i].syntax == NULL || all.items[i].syntax->covers == NULL) continue;
+        check_same_topics(d, &all, &all.items[i]);
+        if (all.items[i].shards != NULL) check_shard_coverage(d, &all.items[i]);
+    }
+    free(all.items);
+    arena_free(&all.arena);
+}
+
 /* ---- Output ---- */
 /* Appends the suggested fix and expands the placeholder of findings.def. */
 static void append_fix(struct text_builder *out, const struct doctor *d, const struct finding *finding)
@@ -540,6 +644,7 @@ static int execute(struct client *client, char *const *arguments)
     check_authentication(d, members.json);
     check_workers(d, version_of_leader(members.json));
     check_pipelines(d);
+    check_sources(d);
     probe_nodes(d);
     MAP_EACH (entry, &d->findings) counts[((struct finding *)entry->value)->text.level]++;
     if (client_is_json_output(client))

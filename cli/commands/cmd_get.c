@@ -174,20 +174,23 @@ static void add_health(struct table *table, const struct json *pipeline)
 }
 
 /* Lists the pipeline instances of all groups, using the /topology endpoint. */
-static int get_pipelines(struct client *client)
+static int get_pipelines(struct client *client, bool only_shards)
 {
     OWNED(client_response) response = {0};
     OWNED(table) table = {0};
     if (client_is_json_output(client)) return print_response(client, "/topology");
     int exit_code = client_call_checked(client, HTTP_GET, "/topology", NULL, &response);
     if (exit_code != EXIT_OK) return exit_code;
-    table_open(&table, "GROUP|PIPELINE|WORKER|STATUS|EPOCH|STANDBY|HEALTH|REASON");
+    table_open(&table, only_shards ? "GROUP|PIPELINE|SHARD|WORKER|STATUS|EPOCH|STANDBY|HEALTH|REASON"
+                                   : "GROUP|PIPELINE|WORKER|STATUS|EPOCH|STANDBY|HEALTH|REASON");
     for (const struct json *group = json_first(json_get(response.json, "groups")); group != NULL;
          group = json_next(group)) {
         for (const struct json *p = json_first(json_get(group, "pipelines")); p != NULL; p = json_next(p)) {
             const char *worker = json_text_or(p, "worker_id", "");
+            if (only_shards && json_get(p, "shard") == NULL) continue;
             table_cell(&table, "%s", json_text_or(group, "group_name", ""));
             table_cell(&table, "%s", json_text_or(p, "name", ""));
+            if (only_shards) table_cell(&table, "%s", json_text_or(p, "shard", ""));
             table_cell(&table, "%s", worker[0] == '\0' ? "(unplaced)" : worker);
             table_cell(&table, "%s", json_text_or(p, "status", ""));
             table_cell(&table, "%llu", (unsigned long long)json_u64_or(p, "epoch", 0));
@@ -210,21 +213,23 @@ static bool is_kind(const char *kind, const char *name)
 static int get_kind(struct client *client, char *const *arguments)
 {
     const char *name = arguments[0];
-    if (is_kind("pipelines", name)) return get_pipelines(client);
+    if (is_kind("pipelines", name) || is_kind("shards", name)) return get_pipelines(client, is_kind("shards", name));
     for (size_t i = 0; i < ARRAY_COUNT(kinds); i++)
         if (is_kind(kinds[i].name, name)) return get_list(client, &kinds[i]);
-    return command_usage("get",
-                         "unknown kind '%s'; expected workers, groups, pipelines, conditions, connectors, migrations, "
-                         "members, events or scaling",
-                         name);
+    return command_usage(
+        "get",
+        "unknown kind '%s'; expected workers, groups, pipelines, shards, conditions, connectors, migrations, "
+        "members, events or scaling",
+        name);
 }
 
 int cmd_get(int argc, char **argv)
 {
-    static const struct client_command command = {.name = "get",
-                                                  .arguments_count = 1,
-                                                  .usage = "expected one of: workers, groups, pipelines, conditions, "
-                                                           "connectors, migrations, members, events or scaling",
-                                                  .execute = get_kind};
+    static const struct client_command command = {
+        .name = "get",
+        .arguments_count = 1,
+        .usage = "expected one of: workers, groups, pipelines, shards, conditions, "
+                 "connectors, migrations, members, events or scaling",
+        .execute = get_kind};
     return client_run(&command, &(struct client_options){0}, argc, argv);
 }

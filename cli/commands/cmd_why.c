@@ -44,6 +44,8 @@ static int fetch_program(struct client *client, char *const *arguments, struct c
     context->replica = (uint32_t)number;
     context->replicas = (uint32_t)json_u64_or(pipeline, "replicas", 1);
     context->partition_key = json_text_or(pipeline, "partition_key", NULL);
+    const char *shard = json_text_or(placement.json, "shard", NULL);
+    context->vpl.own_shard = shard == NULL ? NULL : arena_text(arena, text_of(shard)).data;
     context->state_budget = json_text_or(json_get(pipeline, "state"), "budget", NULL);
     context->source = json_text_or(pipeline, "source", NULL);
     context->vpl.bundle = table_files_of(json_get(pipeline, "files"), arena);
@@ -70,6 +72,7 @@ static int simulate_instance(struct client *client, char *const *arguments)
                         now,     "--program", name.data, "--events", arguments[2]};
     context.checkpoint = checkpoint.json;
     context.vpl = (struct vpl_options){.bundle = context.vpl.bundle,
+                                       .own_shard = context.vpl.own_shard,
                                        .connectors = known.items,
                                        .connectors_count = known.count,
                                        .has_all_connectors = true,
@@ -77,22 +80,24 @@ static int simulate_instance(struct client *client, char *const *arguments)
     return simulate_with(ARRAY_COUNT(simulate), simulate, &context);
 }
 
-/* ---- Pipelines with replicas: each replica is simulated separately ---- */
-/* Counts the replicas of the pipeline. The count is 0 if the pipeline is not replicated or does not exist. HTTP errors
- * are ignored here, because the later request for the pipeline reports them. */
-static int count_replicas(struct client *client, char *const *arguments, uint32_t *out)
+/* ---- Pipelines with replicas or shards: each is simulated separately ---- */
+/* HTTP errors are ignored here, because the later request for the pipeline reports them. */
+static int fetch_group(struct client *client, const char *name, struct client_response *out)
 {
     OWNED(text_builder) path = {0};
-    OWNED(client_response) group = {0};
     text_append_cstr(&path, "/pipeline-groups/");
-    client_append_segment(&path, arguments[0]);
-    int exit_code = client_call(client, HTTP_GET, text_builder_cstr(&path), NULL, &group);
-    for (const struct json *p = json_first(json_get(group.json, "placements")); p != NULL; p = json_next(p)) {
-        struct text name, replica;
-        *out += text_cut(text_of(json_text_or(p, "pipeline_name", "")), '#', &name, &replica) &&
-                text_is(name, arguments[1]);
-    }
-    return exit_code;
+    client_append_segment(&path, name);
+    return client_call(client, HTTP_GET, text_builder_cstr(&path), NULL, out);
+}
+
+/* Returns the first placement from `p` on that is a replica or shard of the pipeline, or NULL. */
+static const struct json *find_replica(const struct json *p, const char *pipeline)
+{
+    struct text name, replica;
+    for (; p != NULL; p = json_next(p))
+        if (text_cut(text_of(json_text_or(p, "pipeline_name", "")), '#', &name, &replica) && text_is(name, pipeline))
+            break;
+    return p;
 }
 
 /* Copies a non-seekable input to a temporary file and makes that file stdin, so that it can be reread for each
@@ -112,15 +117,16 @@ static bool spool_to_stdin(const char *path)
 static int execute(struct client *client, char *const *arguments)
 {
     struct stat status;
-    uint32_t replicas = 0;
-    int exit_code = count_replicas(client, arguments, &replicas);
+    OWNED(client_response) group = {0};
+    int exit_code = fetch_group(client, arguments[0], &group);
     if (exit_code != EXIT_OK) return exit_code;
-    if (replicas == 0) return simulate_instance(client, arguments);
+    const struct json *p = find_replica(json_first(json_get(group.json, "placements")), arguments[1]);
+    if (p == NULL) return simulate_instance(client, arguments);
     bool is_file = strcmp(arguments[2], "-") != 0 && stat(arguments[2], &status) == 0 && S_ISREG(status.st_mode);
     if (!is_file && !spool_to_stdin(arguments[2])) return EXIT_FAILED;
-    for (uint32_t i = 0; i < replicas && exit_code == EXIT_OK; i++) {
+    for (; p != NULL && exit_code == EXIT_OK; p = find_replica(json_next(p), arguments[1])) {
         OWNED(text_builder) name = {0};
-        text_append_format(&name, "%s#%u", arguments[1], i);
+        text_append_cstr(&name, json_text_or(p, "pipeline_name", ""));
         fprintf(stderr, "%s/%s:\n", arguments[0], text_builder_cstr(&name));
         if (!is_file) (void)lseek(STDIN_FILENO, 0, SEEK_SET);
         exit_code = simulate_instance(client, (char *[]){arguments[0], name.data, is_file ? arguments[2] : "-"});

@@ -78,6 +78,10 @@
 #define LIMIT_PIPELINES_PER_GROUP_MAX 1000u
 #define LIMIT_ROUTES_PER_GROUP_MAX 1000u
 #define LIMIT_REPLICAS_MAX 64u
+#define LIMIT_SHARDS_MAX LIMIT_REPLICAS_MAX /* Per pipeline. */
+#define LIMIT_SHARD_NUMBERS_MAX (2 * LIMIT_SHARDS_MAX) /* During an update, removed shards still have their numbers. \
+                                                        */
+#define LIMIT_SHARD_BYTES_MAX 1024u /* The topic filter of a shard. */
 /* Earlier program versions tracked for an instance since it last ran. Every assignment includes all of them. */
 #define LIMIT_PREVIOUS_PROGRAMS_MAX 4u
 /* Total replicas in a pipeline group. Their placements must fit into one Raft command. */

@@ -119,7 +119,7 @@ struct run_assignment {
     const char *cluster_id; /* Stored with each copy of the state. Optional. */
     const char *group;
     const char *name; /* Display name of the instance, such as "px", or "py#1" for a replica. */
-    uint32_t replica; /* From 0 to replicas - 1. */
+    uint32_t replica; /* From 0 to replicas - 1, or the number of a shard. */
     uint32_t replicas; /* 0 is treated as 1. */
     uint64_t epoch; /* At least 1. */
     uint64_t version; /* Version of the pipeline group, or 0 if unknown. */
@@ -128,6 +128,7 @@ struct run_assignment {
     const struct connector_def *connectors;
     uint32_t connectors_count;
     const char *partition_key; /* Optional. */
+    const char *shard; /* See common/catalog/shard.h. Optional. It never changes for a pipeline_id. */
     struct run_dead_letter dead_letter;
     const char *state_disk; /* Overrides the worker's disk mode with "lazy", "sync" or "off". Optional. */
     uint64_t state_budget_bytes; /* 0 selects the default. */

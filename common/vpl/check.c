@@ -330,6 +330,7 @@ void check_run(struct front *front, struct ast *ast)
     check_streams(&c);
     check_named_arguments(&c);
     check_partitioning_end(&c);
+    check_shards(&c);
     check_unknown_connectors(&c);
     free_maps(&c);
 }

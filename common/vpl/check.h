@@ -127,6 +127,14 @@ struct global_call { /* A function call in the initializer of a global. */
     struct position at;
 };
 
+struct keyed_state { /* A stateful operator and the parts of its key. Parts that do not apply are NULL. */
+    const char *what;
+    struct position at;
+    const struct expr *key, *distinct_value;
+    const struct stream_decl *join;
+    const struct op *lookup;
+};
+
 struct checker {
     struct front *front;
     uint32_t prev_calls; /* Number of prev() calls seen so far. */
@@ -154,6 +162,7 @@ struct checker {
     bool has_event_time; /* True if the sources set `time:`. */
     bool is_stateful; /* True if any operator is stateful. The partition key must then not be redefined. */
     const struct name *key_override; /* The first field that redefines the pipeline's partition key, or NULL. */
+    LIST_OF(struct keyed_state) keyed_states;
     LIST_OF(struct name) unknown_connectors; /* Undeclared connectors that the cluster must provide. */
 };
 
@@ -284,6 +293,9 @@ void check_partitioning_process(struct checker *c, const struct fn_decl *functio
 void check_partitioning_end(const struct checker *c);
 void check_partitioning_join(struct checker *c, const struct stream_decl *stream);
 void check_partitioning_op(struct checker *c, const struct stream_state *state, const struct op *op, bool has_prev);
+/* True if the key of the state includes `field`, which may also be a call such as "topic(1)". */
+bool check_state_has_key(const struct checker *c, const struct keyed_state *state, const char *field);
+void check_shards(struct checker *c); /* Call it after all streams have been checked. */
 bool check_allows_prev(const struct op *op); /* True if the operator's expressions may call prev(). */
 void check_prev(struct checker *c, const struct scope *scope, struct expr *call);
 /* Resolves prev() arguments that refer to items of the same select or emit list. */

@@ -97,29 +97,49 @@ void check_partitioning_end(const struct checker *c)
            "this field redefines the pipeline's partition key `%s`", c->front->options->partition_key);
 }
 
-void check_partitioning(struct checker *c, const struct expr *key, struct position at, const char *what)
+/* Events can only be joined on the same instance, so the field must be a join key on all sides. */
+static bool is_join_key(const struct checker *c, const struct stream_decl *stream, const char *field)
 {
-    const char *field = c->front->options->partition_key;
-    c->is_stateful = true;
-    if (c->front->options->replicas <= 1 || (field != NULL && is_part_of_key(c, key, field))) return;
-    report_partition_mismatch(c, at, what,
-                              field == NULL ? NULL : front_format(c->front, "add `.partition_by(%s)`", field));
-}
-
-/* Events can only be joined on the same replica, so the partition key must be a join key on all sides. */
-void check_partitioning_join(struct checker *c, const struct stream_decl *stream)
-{
-    const char *field = c->front->options->partition_key;
     uint32_t number = PROGRAM_NONE, sides = 0;
-    c->is_stateful = true;
-    for (uint32_t i = 0; field != NULL && i < stream->join.keys.count && sides < stream->branches.count; i++) {
+    for (uint32_t i = 0; i < stream->join.keys.count && sides < stream->branches.count; i++) {
         const struct join_key *key = &stream->join.keys.items[i];
         if (key->number != number) sides = 0;
         number = key->number;
         sides += key->side == sides && is_field(c, key->field, field);
     }
-    if (c->front->options->replicas <= 1 || sides == stream->branches.count) return;
-    report_partition_mismatch(c, stream->source_at, "join", "add the partition key to the join condition");
+    return sides == stream->branches.count;
+}
+
+bool check_state_has_key(const struct checker *c, const struct keyed_state *state, const char *field)
+{
+    if (state->join != NULL) return is_join_key(c, state->join, field);
+    for (uint32_t i = 0; state->lookup != NULL && i < state->lookup->args.count; i++) {
+        const struct arg *arg = &state->lookup->args.items[i];
+        if (arg->is_key && is_field(c, arg->value, field)) return true;
+    }
+    return is_part_of_key(c, state->key, field) || is_part_of_key(c, state->distinct_value, field);
+}
+
+static void check_keyed_state(struct checker *c, struct keyed_state state)
+{
+    const char *field = c->front->options->partition_key;
+    c->is_stateful = true;
+    PUSH(c->front, &c->keyed_states, state);
+    if (c->front->options->replicas <= 1 || (field != NULL && check_state_has_key(c, &state, field))) return;
+    report_partition_mismatch(c, state.at, state.what,
+                              state.join != NULL ? "add the partition key to the join condition"
+                              : field != NULL    ? front_format(c->front, "add `.partition_by(%s)`", field)
+                                                 : NULL);
+}
+
+void check_partitioning(struct checker *c, const struct expr *key, struct position at, const char *what)
+{
+    check_keyed_state(c, (struct keyed_state){.what = what, .at = at, .key = key});
+}
+
+void check_partitioning_join(struct checker *c, const struct stream_decl *stream)
+{
+    check_keyed_state(c, (struct keyed_state){.what = "join", .at = stream->source_at, .join = stream});
 }
 
 static void check_partitioning_lookup(struct checker *c, const struct op *op)
@@ -127,6 +147,8 @@ static void check_partitioning_lookup(struct checker *c, const struct op *op)
     const char *field = c->front->options->partition_key;
     if (op->table.kind == PROGRAM_TABLE_FILE) return;
     c->is_stateful = true;
+    struct keyed_state state = {.what = "lookup", .at = op->name.at, .lookup = op};
+    if (op->table.kind == PROGRAM_TABLE_DERIVED) PUSH(c->front, &c->keyed_states, state);
     if (op->table.kind == PROGRAM_TABLE_LOADED && field != NULL) return;
     for (uint32_t i = 0; field != NULL && i < op->args.count; i++)
         if (text_is(op->args.items[i].name.text, field) && is_field(c, op->args.items[i].value, field)) return;
@@ -143,8 +165,13 @@ void check_partitioning_op(struct checker *c, const struct stream_state *state, 
     switch (op->info->id) {
     case OP_ID_DISTINCT: /* The value that .distinct compares is part of its state key. */
         c->is_stateful = true;
-        if (field != NULL && (op->args.count == 0 || is_part_of_key(c, op->args.items[0].value, field))) return;
-        break;
+        if (field != NULL && op->args.count == 0) return;
+        check_keyed_state(c,
+                          (struct keyed_state){.what = op->info->name,
+                                               .at = op->name.at,
+                                               .key = state->key,
+                                               .distinct_value = op->args.count == 0 ? NULL : op->args.items[0].value});
+        return;
     case OP_ID_LOOKUP: check_partitioning_lookup(c, op); return;
     case OP_ID_AGGREGATE:
         if (state->window != NULL) return;

@@ -770,6 +770,10 @@ struct vpl_options {
     /* 0 means 1. Events are distributed across replicas by partition_key, or round-robin if that is NULL. */
     uint32_t replicas;
     const char *partition_key;
+    /* The program must be divisible into these shards (common/catalog/shard.h). */
+    char *const *shards;
+    uint32_t shards_count;
+    const char *own_shard; /* If this is a topic filter, the sources of events are restricted to it. May be NULL. */
     /* True if a coordinator, possibly of an older version, already accepted the program. Unknown parameters are then
      * ignored. */
     bool was_accepted;

@@ -53,3 +53,13 @@ bool program_is_keyed_by(const struct program_stream *stream, const char *field)
     }
     return true;
 }
+
+const struct program_from *program_first_event_source(const struct program *program)
+{
+    for (uint32_t s = 0; s < program->streams_count; s++)
+        for (uint32_t i = 0; i < program->streams[s].inputs_count; i++) {
+            const struct program_input *input = &program->streams[s].inputs[i];
+            if (input->kind == PROGRAM_INPUT_FROM && !input->from.is_table_only) return &input->from;
+        }
+    return NULL;
+}

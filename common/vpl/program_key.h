@@ -18,3 +18,5 @@ bool program_key_position(const struct program_stream *stream, uint32_t at, cons
 bool program_is_keyed_by(const struct program_stream *stream, const char *field);
 /* Returns the components of the join key or partition key of the operator at index `at`. */
 const struct program_key_names *program_key_names(const struct program_stream *stream, uint32_t at);
+/* Returns the first .from that does more than fill lookup tables, or NULL. Shards divide such sources. */
+const struct program_from *program_first_event_source(const struct program *program);

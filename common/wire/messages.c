@@ -97,13 +97,16 @@ static const struct wire_field dead_letter_rows[] = {
 };
 static const struct wire_fields dead_letter_fields = WIRE_FIELDS(run_dead_letter, dead_letter_rows);
 
-/* Checks that `replica` is less than `replicas`. If `replicas` is missing, it defaults to replica + 1. */
+/* Checks that `replica` is less than `replicas`, except for a shard. If `replicas` is missing, it defaults to replica
+ * + 1. */
 static void check_replica(const struct wire_reader *r, void *object)
 {
     struct run_assignment *assignment = object;
     uint64_t replicas = 0;
     bool has_replicas = json_as_u64(json_get(r->object, "replicas"), &replicas) == 0 && replicas > 0;
-    if (has_replicas && assignment->replica >= replicas)
+    if (json_get(r->object, "shard") != NULL) return;
+    if (!has_replicas) replicas = LIMIT_REPLICAS_MAX;
+    if (assignment->replica >= replicas)
         wire_fail(r, ERR_TOO_BIG, "replica", "must be an integer from 0 to %u", (unsigned)replicas - 1);
     assignment->replicas = assignment->replica + 1;
 }
@@ -115,7 +118,7 @@ static const struct wire_field assignment_rows[] = {
      WIRE_U32,
      AT(run_assignment, replica),
      WIRE_REQUIRED,
-     .max = LIMIT_REPLICAS_MAX - 1,
+     .max = LIMIT_SHARD_NUMBERS_MAX - 1,
      .check = check_replica},
     {.key = "epoch", WIRE_U64, AT(run_assignment, epoch), WIRE_REQUIRED, .min = 1},
     {.key = "source", WIRE_STRING, AT(run_assignment, source), WIRE_REQUIRED, .max = LIMIT_VPL_SOURCE_BYTES_MAX},
@@ -133,6 +136,7 @@ static const struct wire_field assignment_rows[] = {
     {.key = "version", WIRE_U64, AT(run_assignment, version)},
     {.key = "replicas", WIRE_U32, AT(run_assignment, replicas), .min = 1, .max = LIMIT_REPLICAS_MAX, .fallback = 1},
     {.key = "partition_key", WIRE_STRING, AT(run_assignment, partition_key), .max = LIMIT_CONNECTOR_PARAM_BYTES_MAX},
+    {.key = "shard", WIRE_STRING, AT(run_assignment, shard), .max = LIMIT_SHARD_BYTES_MAX},
     {.key = "dead_letter", WIRE_OBJECT, AT(run_assignment, dead_letter), .inner = &dead_letter_fields},
     {.key = "state_disk", WIRE_STRING, AT(run_assignment, state_disk), .max = LIMIT_NAME_BYTES_MAX},
     {.key = "state_budget_bytes", WIRE_U64, AT(run_assignment, state_budget_bytes), .max = LIMIT_STATE_BYTES_MAX},

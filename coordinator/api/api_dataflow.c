@@ -7,15 +7,16 @@
 /* ---- Sources and sinks ---- */
 /* Writes a source or sink, unless `seen` already contains it. */
 static void put_endpoint(struct json_writer *w, struct map *seen, const struct program_connector *connector,
-                         struct text topic)
+                         struct text topic, bool is_table_only)
 {
     OWNED(text_builder) key = {0};
-    text_append_format(&key, "%.*s %.*s", TEXT_ARGS(connector->name), TEXT_ARGS(topic));
+    text_append_format(&key, "%d %.*s %.*s", is_table_only, TEXT_ARGS(connector->name), TEXT_ARGS(topic));
     if (map_put_cstr(seen, text_builder_cstr(&key), seen) != NULL) return;
     json_begin_object(w);
     json_field_text(w, "connector", connector->name);
     json_field_bool(w, "inline", !connector->is_external);
     json_field_text(w, "topic", topic);
+    if (is_table_only) json_field_bool(w, "table_only", true);
     json_end_object(w);
 }
 
@@ -27,7 +28,8 @@ static void put_sources(struct json_writer *w, const struct program *program)
         for (uint32_t i = 0; i < program->streams[s].inputs_count; i++) {
             const struct program_input *input = &program->streams[s].inputs[i];
             if (input->kind == PROGRAM_INPUT_FROM)
-                put_endpoint(w, &seen, &program->connectors[input->from.connector], input->from.topic);
+                put_endpoint(w, &seen, &program->connectors[input->from.connector], input->from.topic,
+                             input->from.is_table_only);
         }
     }
     json_end_array(w);
@@ -42,7 +44,7 @@ static void put_sinks(struct json_writer *w, const struct program *program)
         for (uint32_t i = 0; i < program->streams[s].operators_count; i++) {
             const struct program_operator *op = &program->streams[s].operators[i];
             if (op->kind == OPERATOR_TO)
-                put_endpoint(w, &seen, &program->connectors[op->sink.connector], op->sink.pieces[0].literal);
+                put_endpoint(w, &seen, &program->connectors[op->sink.connector], op->sink.pieces[0].literal, false);
         }
     }
     json_end_array(w);
@@ -60,6 +62,7 @@ static void put_pipelines(struct json_writer *w, const struct group *group)
         json_field_cstr(w, "group", group->name);
         json_field_cstr(w, "pipeline", group->spec->pipelines.items[i].name);
         json_field_bool(w, "complete", program != NULL);
+        spec_write_shards(w, &group->spec->pipelines.items[i]);
         put_sources(w, program);
         put_sinks(w, program);
         json_end_object(w);

@@ -6,7 +6,9 @@
 #include "common/base/mem.h"
 #include "common/vpl/secrets.h"
 #include "coordinator/api/api_common.h"
+#include "coordinator/api/default_shards.h"
 #include "coordinator/api/zone_rules.h"
+#include "coordinator/control/instance_index.h"
 
 /* Writes the "unreachable_connectors" field, which lists the connectors that the candidate worker cannot reach. Also
  * appends them to `reason`. */
@@ -83,7 +85,7 @@ static bool put_instance(struct json_writer *w, struct explain_context *e, uint3
         if (e->candidates_bytes + candidates.length < CANDIDATES_BYTES_MAX) put_candidate(&inner, e, &p->candidates[i]);
     json_end_array(&inner);
     e->candidates_bytes += candidates.length;
-    const struct instance *existing = plan_find_existing(&e->existing, pipeline, replica);
+    const struct instance *existing = instance_index_find(&e->existing, pipeline, replica);
     const struct worker *stay = placement_stay(p, pipeline, existing),
                         *current_worker = existing == NULL ? NULL : existing->current.worker;
     int chosen = placement_choose(p, &(struct placement_request){.pipeline = pipeline,
@@ -95,7 +97,7 @@ static bool put_instance(struct json_writer *w, struct explain_context *e, uint3
     if (chosen >= 0) placed[(*placed_count)++] = (uint32_t)chosen;
     e->moves |= current_worker != NULL && (chosen < 0 || p->candidates[chosen].worker != current_worker);
     if (replica == 0) e->first_worker = chosen < 0 ? NULL : p->candidates[chosen].worker->id;
-    spec_instance_name(&name, pipeline, replica);
+    spec_instance_name(&name, pipeline, instance_index_number(&e->existing, pipeline, replica));
     json_begin_object(w);
     json_field_text(w, "pipeline_name", text_builder_view(&name));
     json_field_cstr(w, "worker_id", chosen < 0 ? "" : p->candidates[chosen].worker->id);
@@ -128,14 +130,23 @@ static struct effect effect_of(const struct update *u, const struct map *existin
     next.pipeline = &u->spec->pipelines.items[at];
     next.dead_letter_connector = u->spec->dead_letter_connector;
     next.dead_letter_topic = u->spec->dead_letter_topic;
-    for (uint32_t replica = 0; replica < before->replicas; replica++) {
-        const struct instance *instance = plan_find_existing(existing, before, replica);
+    for (uint32_t replica = 0; replica < spec_pipeline_instances(before); replica++) {
+        const struct instance *instance = instance_index_find(existing, before, replica);
         if (instance == NULL) continue;
         effect.restarts |= instance_must_update(instance, next);
+        effect.restarts |= (instance->shard == NULL) != (next.pipeline->shards.count == 0);
         effect.has_state |= instance->has_state;
         effect.has_old_connector |= instance->program != NULL && instance->program->contents.count > 0;
     }
     return effect;
+}
+
+static bool has_same_shards(const struct spec_pipeline *a, const struct spec_pipeline *b)
+{
+    if (a->shards.count != b->shards.count || a->partition_shards != b->partition_shards) return false;
+    for (uint32_t i = 0; i < a->shards.count; i++)
+        if (strcmp(a->shards.items[i], b->shards.items[i]) != 0) return false;
+    return true;
 }
 
 /* Returns the value of the "change" field, or NULL if the pipeline is unchanged. */
@@ -146,6 +157,7 @@ static const char *change_of(const struct update *u, uint32_t at, const struct s
     if (before == NULL) return "new";
     const struct spec *old = u->group->spec, *new = u->spec;
     if (strcmp(before->source, new->pipelines.items[at].source) != 0) return "program";
+    if (!has_same_shards(before, &new->pipelines.items[at])) return "settings";
     struct program_view a = {before, &none, old->dead_letter_connector, old->dead_letter_topic, NULL, 0, false};
     struct program_view b = {
         &new->pipelines.items[at], &none, new->dead_letter_connector, new->dead_letter_topic, NULL, 0, false};
@@ -196,7 +208,7 @@ static void put_plan(struct json_writer *outer, const struct control *control, c
     struct explain_context explain_context = {.placement = &placement};
     bool is_feasible = true;
     placement_init(&placement, control, clock_wall_ms());
-    plan_collect_existing(&explain_context.existing, u->group);
+    instance_index_build(&explain_context.existing, u->group);
     json_begin_array(&w);
     json_field_array(outer, "pipelines");
     for (uint32_t i = 0; i < u->spec->pipelines.count; i++) {
@@ -204,7 +216,7 @@ static void put_plan(struct json_writer *outer, const struct control *control, c
         explain_context.pipeline = &u->spec->pipelines.items[i];
         explain_context.use = &u->compiled->uses[i];
         explain_context.moves = false;
-        for (uint32_t r = 0; r < explain_context.pipeline->replicas; r++)
+        for (uint32_t r = 0; r < spec_pipeline_instances(explain_context.pipeline); r++)
             is_feasible = put_instance(&w, &explain_context, r, placed, &placed_count) && is_feasible;
         put_change(outer, u, &explain_context, i);
     }
@@ -266,6 +278,7 @@ void api_explain(struct request *req)
         neutralize_secrets(spec, group);
     else
         api_restore_secrets(spec, group);
+    default_shards_inherit(spec, group);
     api_respond_dry_run(req, spec, group);
     spec_free(spec);
 }

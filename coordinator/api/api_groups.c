@@ -8,6 +8,7 @@
 #include "common/wire/program_spec.h"
 #include "coordinator/api/api_common.h"
 #include "coordinator/api/cluster_metrics.h"
+#include "coordinator/api/default_shards.h"
 #include "coordinator/api/zone_rules.h"
 
 #define ATTEMPTS_MAX 5u /* Limit on attempts when concurrent writes invalidate the plan. */
@@ -209,6 +210,7 @@ void api_restore_secrets(struct spec *spec, const struct group *group)
 static void complete_spec(struct spec *spec, const struct group *group)
 {
     api_restore_secrets(spec, group);
+    default_shards_inherit(spec, group);
     for (uint32_t i = 0; group != NULL && i < spec->pipelines.count; i++) {
         const struct spec_pipeline *stored = spec_pipeline_find(group->spec, text_of(spec->pipelines.items[i].name));
         if (stored != NULL) zone_rules_refresh(&spec->pipelines.items[i], stored);

@@ -6,6 +6,7 @@
 #include "common/wire/evt.h"
 #include "coordinator/api/api_common.h"
 #include "coordinator/api/inject.h"
+#include "coordinator/control/instance_index.h"
 
 #define RUNNER_WAIT_MS 3000u
 
@@ -244,7 +245,7 @@ static void begin_batch(struct request *req, const struct group *group)
     batch->started_ns = clock_monotonic_ns();
     for (uint32_t i = 0; i < group->spec->pipelines.count; i++) {
         batch->first_parts[i] = batch->count;
-        for (uint32_t replica = 0; replica < pipelines[i].replicas; replica++) {
+        for (uint32_t replica = 0; replica < spec_pipeline_instances(&pipelines[i]); replica++) {
             OWNED(text_builder) name = {0};
             spec_instance_name(&name, &pipelines[i], replica);
             batch->parts[batch->count++] =
@@ -254,11 +255,12 @@ static void begin_batch(struct request *req, const struct group *group)
     for (uint32_t i = 0; i < group->instances.count; i++) {
         const struct instance *instance = group->instances.items[i];
         /* Skip instances that are being removed. */
-        if (instance->pipeline >= group->spec->pipelines.count ||
-            instance->replica >= pipelines[instance->pipeline].replicas)
-            continue;
-        batch->parts[batch->first_parts[instance->pipeline] + instance->replica].pipeline_id =
-            request_copy(req, instance->pipeline_id);
+        if (instance->pipeline >= group->spec->pipelines.count) continue;
+        uint32_t position = instance_position(instance, &pipelines[instance->pipeline]);
+        if (position == POSITION_NONE) continue;
+        struct part *part = &batch->parts[batch->first_parts[instance->pipeline] + position];
+        part->pipeline_id = request_copy(req, instance->pipeline_id);
+        if (instance->shard != NULL) part->name = request_copy(req, instance->name);
     }
 }
 

@@ -164,7 +164,7 @@ static bool parse_cursor(struct text text, struct cursor *out)
 {
     struct text replica, epoch;
     return text_cut(text, '-', &replica, &text) && text_cut(text, '-', &epoch, &text) &&
-           text_parse_u64(replica, LIMIT_REPLICAS_MAX, &out->replica) == 0 &&
+           text_parse_u64(replica, LIMIT_SHARD_NUMBERS_MAX, &out->replica) == 0 &&
            text_parse_u64(epoch, UINT64_MAX, &out->epoch) == 0 && text_parse_u64(text, UINT64_MAX, &out->position) == 0;
 }
 

@@ -39,7 +39,7 @@ struct tail {
     struct replica_status {
         uint64_t epoch; /* The epoch of the last "running" event, or 0 after a "waiting" event. */
         uint64_t down_ms; /* When the replica was first seen unavailable, 0 if it runs, or UINT64_MAX once reported. */
-    } replicas[LIMIT_REPLICAS_MAX];
+    } replicas[LIMIT_SHARD_NUMBERS_MAX];
     uint64_t until_ms; /* Monotonic end time. */
     uint64_t sent_ms; /* When data was last sent, or 0 before the first check. */
     uint64_t streams_generation;

@@ -213,7 +213,7 @@ static const struct instance *live_instance(struct request *req, struct against 
                      "Live events are sampled from a running pipeline. Set against to \"GROUP/PIPELINE\"");
         return NULL;
     }
-    for (uint32_t replica = 0; replica < against.pipeline->replicas; replica++) {
+    for (uint32_t replica = 0; replica < spec_pipeline_instances(against.pipeline); replica++) {
         const struct instance *instance = inject_instance(
             against.group, (uint32_t)(against.pipeline - against.group->spec->pipelines.items), replica);
         if (inject_runner(instance) != NULL) return instance;

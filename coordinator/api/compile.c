@@ -5,10 +5,12 @@
 #include "common/catalog/connector_type.h"
 #include "common/vpl/feedback.h"
 #include "common/vpl/program_key.h"
+#include "coordinator/api/default_shards.h"
 #include "coordinator/api/inject.h"
 #include "coordinator/api/outline.h"
 #include "common/base/tzdata.h"
 #include "coordinator/api/zone_rules.h"
+#include "coordinator/control/instance_index.h"
 
 /* ---- Feedback loops and mismatches between pipelines ---- */
 
@@ -309,6 +311,56 @@ static void put_state_changes(const struct loss_report *report, const struct gro
     }
 }
 
+/* True if `next` still reads some input of a removed instance. */
+static bool takes_over_input(const struct spec_pipeline *next, const struct topic_syntax *syntax, const char *removed)
+{
+    bool overlaps = removed == NULL || next->shards.count == 0 || next->partition_shards > 0;
+    for (uint32_t i = 0; i < next->shards.count && !overlaps; i++)
+        overlaps = syntax->overlaps(text_of(removed), text_of(next->shards.items[i]));
+    return overlaps;
+}
+
+static void put_removed_shard(const struct loss_report *report, const struct instance *instance, bool is_replaced)
+{
+    OWNED(text_builder) message = {0};
+    if (instance->shard != NULL)
+        text_append_format(&message, "the shard \"%s\" is %s", instance->shard,
+                           is_replaced ? "replaced" : "removed and no longer read");
+    else
+        text_append_format(&message, "`%s` is replaced by shards", instance->name);
+    if (instance->is_stateful) text_append_cstr(&message, ", and its state is discarded");
+    put_state_message(report, DIAG_WARNING, TEXT(""), NULL, message.data);
+}
+
+/* Reports the instances that a change of `shards` removes. Returns false if no instance remains. */
+static bool put_shard_changes(const struct loss_report *report, const struct group *group,
+                              const struct spec_pipeline *before, const struct spec_pipeline *next)
+{
+    bool any_remains = false, any_is_replaced = false;
+    if (before->shards.count == 0 && next->shards.count == 0) return true;
+    const struct program_from *from = program_first_event_source(report->program);
+    const struct program_connector *source = from == NULL ? NULL : &report->program->connectors[from->connector];
+    for (uint32_t i = 0; i < group->instances.count; i++) {
+        const struct instance *instance = group->instances.items[i];
+        if (instance->pipeline != (uint32_t)(before - group->spec->pipelines.items)) continue;
+        if (instance_position(instance, next) != POSITION_NONE) {
+            any_remains = true;
+            continue;
+        }
+        bool is_replaced = source != NULL && takes_over_input(next, source->topics, instance->shard);
+        put_removed_shard(report, instance, is_replaced);
+        any_is_replaced |= is_replaced;
+    }
+    if (any_is_replaced)
+        put_state_message(
+            report, DIAG_WARNING, TEXT(""), NULL,
+            program_connector_has(source, CONNECTOR_LOG)
+                ? "the new instances read the log from `start:`, so records may be skipped or processed twice"
+                : "the new instances start before the replaced ones stop, so messages that arrive during the update "
+                  "may be processed twice");
+    return any_remains;
+}
+
 /* Reports the state that is lost if pipeline `at` of `spec` replaces the deployed pipeline of the same name. */
 static void put_state_losses(const struct loss_report *report, const struct control *control, const struct spec *spec,
                              uint32_t at, const struct vpl_options *options)
@@ -319,7 +371,8 @@ static void put_state_losses(const struct loss_report *report, const struct cont
         group == NULL ? NULL : spec_pipeline_find(group->spec, text_of(pipeline->name));
     OWNED(diag_list) ignored = {0};
     struct program *old = NULL;
-    if (before == NULL || !compile_has_state(group, (uint32_t)(before - group->spec->pipelines.items))) return;
+    if (before == NULL || !put_shard_changes(report, group, before, pipeline)) return;
+    if (!compile_has_state(group, (uint32_t)(before - group->spec->pipelines.items))) return;
     OWNED(arena) arena = {0};
     struct vpl_options old_options = *options;
     old_options.bundle = spec_bundle(&before->files, &arena);
@@ -426,6 +479,8 @@ static int compile_pipeline(struct compiled *out, const struct control *control,
     struct vpl_options own = *options;
     own.replicas = pipeline->replicas;
     own.partition_key = pipeline->partition_key;
+    own.shards = pipeline->shards.items;
+    own.shards_count = pipeline->shards.count;
     own.bundle = spec_bundle(&pipeline->files, &out->arena);
     int rc = compile_program(&program, text_of(pipeline->source), &own, &list);
     if (rc != 0) {
@@ -447,6 +502,12 @@ static int compile_pipeline(struct compiled *out, const struct control *control,
         put_state_losses(&(struct loss_report){warnings, &w, pipeline->name, program}, control, spec, at, options);
         json_end_array(&w);
         out->state_losses[at] = arena_strndup(&out->arena, losses.data, losses.length);
+        const struct group *group = control_group(control, spec->name);
+        bool is_new = group == NULL || spec_pipeline_find(group->spec, text_of(pipeline->name)) == NULL;
+        out->probes[at] = is_new ? default_shards_probe(&out->arena, pipeline, program, own) : "";
+        if (out->probes[at][0] != '\0')
+            put_state_message(&(struct loss_report){warnings, NULL, pipeline->name, program}, DIAG_INFO, TEXT(""), NULL,
+                              "`shards` defaults to one shard per partition, up to 64");
         *out_program = program;
     }
     if (rc != 0) program_free(program);
@@ -462,6 +523,20 @@ static int check_dead_letter(const struct control *control, const struct spec *s
     const struct topic_syntax *syntax = connector_topic_syntax(text_of(connector->spec.type));
     if (syntax->is_optional || syntax->is_valid(text_of(spec->dead_letter_topic))) return 0;
     return fail_spec(why, "dead_letter.topic is missing or invalid: %s", syntax->invalid_hint);
+}
+
+static int check_shard_numbers(const struct control *control, const struct spec *spec, struct compile_failure *why)
+{
+    OWNED(map) index = {0};
+    instance_index_build(&index, control_group(control, spec->name));
+    for (uint32_t i = 0; i < spec->pipelines.count; i++) {
+        const struct spec_pipeline *pipeline = &spec->pipelines.items[i];
+        for (uint32_t k = 0; k < pipeline->shards.count; k++)
+            if (instance_index_number(&index, pipeline, k) >= LIMIT_SHARD_NUMBERS_MAX)
+                return fail_spec(why, "Pipeline '%s' has too many removed shards. Wait until they have drained",
+                                 pipeline->name);
+    }
+    return 0;
 }
 
 static void collect_outlines(struct compiled *out, struct program *const *programs)
@@ -483,10 +558,12 @@ int compile_group(struct compiled *out, const struct control *control, const str
     struct json_writer w = json_writer_of(&diagnostics);
     struct vpl_options options = compile_options(control, &out->arena);
     out->zones = arena_zalloc(&out->arena, (spec->pipelines.count + 1) * sizeof *out->zones);
+    out->probes = arena_zalloc(&out->arena, (spec->pipelines.count + 1) * sizeof *out->probes);
     out->uses = arena_zalloc(&out->arena, (spec->pipelines.count + 1) * sizeof *out->uses);
     out->state_losses = arena_zalloc(&out->arena, (spec->pipelines.count + 1) * sizeof *out->state_losses);
     struct program **programs = mem_zalloc_array(spec->pipelines.count + 1, sizeof *programs);
     int rc = check_dead_letter(control, spec, why);
+    if (rc == 0) rc = check_shard_numbers(control, spec, why);
     json_begin_array(&w);
     for (uint32_t i = 0; rc == 0 && i < spec->pipelines.count; i++)
         rc = compile_pipeline(out, control, i, spec, &options, &w, why, &programs[i]);

@@ -11,6 +11,7 @@ struct compiled { /* Free with compiled_free. */
     struct plan_use *uses; /* The connectors that each pipeline uses. */
     const char **zones; /* One list per pipeline (zone_rules.h). */
     const char **outlines; /* One per pipeline (outline.h). Empty if the pipeline uses no cluster connector. */
+    const char **probes; /* For each pipeline, the result of default_shards_probe. */
     const char **state_losses; /* For each pipeline, a JSON array that describes the state that the update discards. */
     uint32_t pipelines_count;
     char *diagnostics; /* Warnings and notes as a JSON array, or NULL. */

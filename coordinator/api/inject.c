@@ -4,6 +4,7 @@
 #include "common/base/mem.h"
 #include "common/base/partition.h"
 #include "coordinator/api/api.h"
+#include "coordinator/control/instance_index.h"
 
 #define GET_TIMEOUT_MS_MAX 3000u /* Maximum time that a GET waits for an unresponsive worker. */
 
@@ -48,7 +49,9 @@ const struct instance *inject_instance(const struct group *group, uint32_t pipel
 {
     for (uint32_t i = 0; i < group->instances.count; i++) {
         const struct instance *instance = group->instances.items[i];
-        if (instance->pipeline == pipeline && instance->replica == replica) return instance;
+        if (instance->pipeline == pipeline &&
+            instance_position(instance, &group->spec->pipelines.items[pipeline]) == replica)
+            return instance;
     }
     return NULL;
 }

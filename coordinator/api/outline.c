@@ -65,6 +65,7 @@ static void put_input(struct writer *w, const struct program_input *input)
     put_number(w, input->type);
     put_number(w, input->from.connector);
     put_text(w, input->from.topic);
+    put_number(w, input->from.is_table_only);
     put_number(w, input->from.typing != PROGRAM_TYPING_DEFAULT);
 }
 
@@ -201,6 +202,7 @@ static void take_input(struct reader *r, struct program_input *out)
     out->type = take_below(r, r->program->types_count);
     out->from.connector = take_below(r, r->program->connectors_count);
     out->from.topic = take_text(r);
+    out->from.is_table_only = take_bool(r);
     out->from.typing = PROGRAM_TYPING_DEFAULT;
     out->from.typing = take_bool(r) ? PROGRAM_TYPING_NONE : PROGRAM_TYPING_DEFAULT;
 }

@@ -164,6 +164,7 @@ static void put_standby(struct json_writer *w, const struct control *control, co
 void view_placement(struct json_writer *w, const struct control *control, const struct instance *instance)
 {
     json_field_cstr(w, "pipeline_name", instance->name);
+    if (instance->shard != NULL) json_field_cstr(w, "shard", instance->shard);
     json_field_cstr(w, "worker_id", worker_id_of(instance));
     json_field_cstr(w, "worker_address", worker_address_of(instance));
     json_field_cstr(w, "pipeline_id", instance->pipeline_id);
@@ -359,6 +360,7 @@ static void put_topology_group(struct json_writer *w, const struct control *cont
         const struct instance *instance = group->instances.items[i];
         json_begin_object(w);
         json_field_cstr(w, "name", instance->name);
+        if (instance->shard != NULL) json_field_cstr(w, "shard", instance->shard);
         json_field_cstr(w, "worker_id", worker_id_of(instance));
         json_field_cstr(w, "worker_address", worker_address_of(instance));
         json_field_cstr(w, "pipeline_id", instance->pipeline_id);

@@ -3,6 +3,7 @@
 #include <stdlib.h>
 
 #include "common/base/mem.h"
+#include "coordinator/control/instance_index.h"
 #include "coordinator/control/machine.h"
 #include "coordinator/control/snapshot_fields.h"
 
@@ -88,30 +89,12 @@ static int check_connectors(struct put *put)
     return dead_letter != NULL && control_connector(c, dead_letter) == NULL ? ERR_CONFLICT : 0;
 }
 
-static void instance_key(struct text_builder *key, const char *pipeline, uint32_t replica)
+static int check_placement(const struct put *put, const struct command_placement *placement,
+                           const struct spec_pipeline *pipeline, uint32_t position, struct map *ids)
 {
-    text_builder_clear(key);
-    text_append_format(key, "%s#%u", pipeline, replica);
-}
-
-static void collect_existing(struct put *put)
-{
-    struct text_builder key = {0};
-    for (uint32_t i = 0; put->group != NULL && i < put->group->instances.count; i++) {
-        struct instance *instance = put->group->instances.items[i];
-        instance_key(&key, instance_spec(instance)->name, instance->replica);
-        map_put(&put->existing, text_builder_view(&key), instance);
-    }
-    text_builder_free(&key);
-}
-
-static int check_placement(const struct put *put, const struct command_placement *placement, const char *pipeline,
-                           uint32_t replica, struct map *ids, struct text_builder *key)
-{
-    if (placement->pipeline == NULL || strcmp(placement->pipeline, pipeline) != 0 || placement->replica != replica)
-        return ERR_INVALID;
-    instance_key(key, pipeline, replica);
-    if (map_get(&put->existing, text_builder_view(key)) != NULL) return 0;
+    if (placement->pipeline == NULL || strcmp(placement->pipeline, pipeline->name) != 0) return ERR_INVALID;
+    if (pipeline->shards.count == 0 && placement->replica != position) return ERR_INVALID;
+    if (instance_index_find(&put->existing, pipeline, position) != NULL) return 0;
     if (placement->pipeline_id == NULL || control_instance(put->change->c, placement->pipeline_id) != NULL)
         return ERR_INVALID;
     return map_put_cstr(ids, placement->pipeline_id, ids) == NULL ? 0 : ERR_INVALID;
@@ -121,16 +104,14 @@ static int check_placement(const struct put *put, const struct command_placement
 static int check_placements(const struct put *put)
 {
     struct map ids = {0};
-    struct text_builder key = {0};
     uint32_t at = 0;
     int rc = put->cmd->placements.count == spec_instances(put->spec) ? 0 : ERR_INVALID;
     for (uint32_t i = 0; rc == 0 && i < put->spec->pipelines.count; i++) {
         const struct spec_pipeline *pipeline = &put->spec->pipelines.items[i];
-        for (uint32_t replica = 0; rc == 0 && replica < pipeline->replicas; replica++)
-            rc = check_placement(put, &put->cmd->placements.items[at++], pipeline->name, replica, &ids, &key);
+        for (uint32_t k = 0; rc == 0 && k < spec_pipeline_instances(pipeline); k++)
+            rc = check_placement(put, &put->cmd->placements.items[at++], pipeline, k, &ids);
     }
     map_free(&ids);
-    text_builder_free(&key);
     return rc;
 }
 
@@ -141,7 +122,7 @@ static int check(struct put *put)
     if (rc == 0) rc = check_identity(put);
     if (rc == 0) rc = check_connectors(put);
     if (rc != 0) return rc;
-    collect_existing(put);
+    instance_index_build(&put->existing, put->group);
     return check_placements(put);
 }
 
@@ -226,10 +207,12 @@ static void add_leaving(struct put *put)
     }
 }
 
-static struct instance *make_instance(struct put *put, uint32_t pipeline, uint32_t replica,
+static struct instance *make_instance(struct put *put, uint32_t pipeline, const char *shard,
                                       const struct command_placement *placement)
 {
-    struct instance *instance = instance_new(put->change, put->group, pipeline, replica, placement->pipeline_id);
+    struct instance *instance =
+        instance_new(put->change, put->group, pipeline, placement->replica, placement->pipeline_id);
+    mem_replace(&instance->shard, shard);
     struct worker *worker = control_worker(put->change->c, placement->worker_id);
     if (put->cmd->version > 1)
         instance->roll = ROLL_WAITING;
@@ -242,16 +225,16 @@ static struct instance *make_instance(struct put *put, uint32_t pipeline, uint32
 static void match_instances(struct put *put)
 {
     struct group *group = put->group;
-    struct text_builder key = {0};
     uint32_t at = 0;
     free(group->instances.items);
     group->instances.items =
         mem_zalloc_array(put->cmd->placements.count + put->existing.count, sizeof *group->instances.items);
     for (uint32_t i = 0; i < group->spec->pipelines.count; i++) {
-        for (uint32_t replica = 0; replica < group->spec->pipelines.items[i].replicas; replica++, at++) {
-            instance_key(&key, group->spec->pipelines.items[i].name, replica);
-            struct instance *instance = map_remove(&put->existing, text_builder_view(&key));
-            if (instance == NULL) instance = make_instance(put, i, replica, &put->cmd->placements.items[at]);
+        const struct spec_pipeline *pipeline = &group->spec->pipelines.items[i];
+        for (uint32_t k = 0; k < spec_pipeline_instances(pipeline); k++, at++) {
+            struct instance *instance = instance_index_take(&put->existing, pipeline, k);
+            if (instance == NULL)
+                instance = make_instance(put, i, spec_shard_at(pipeline, k), &put->cmd->placements.items[at]);
             instance->pipeline = i;
             instance_rename(instance);
             mem_replace(&instance->preferred_worker,
@@ -260,7 +243,6 @@ static void match_instances(struct put *put)
             group->instances.count = at + 1;
         }
     }
-    text_builder_free(&key);
     add_leaving(put);
 }
 

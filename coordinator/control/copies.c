@@ -81,7 +81,7 @@ const struct holder *copies_restored_primary(const struct control *c, const stru
 
 bool copies_await_first_replica(const struct instance *instance)
 {
-    if (instance->copies.restored_from == NULL || instance->replica == 0) return false;
+    if (instance->copies.restored_from == NULL || instance->replica == 0 || instance->shard != NULL) return false;
     const struct instance *first = instance_sibling(instance, 0);
     return first != NULL && first->copies.restored_from != NULL && instance_needs_worker(first);
 }
@@ -89,7 +89,7 @@ bool copies_await_first_replica(const struct instance *instance)
 bool copies_is_later_replica(const struct control *c, const struct instance *instance, const struct run_copy *copy)
 {
     const struct copies *copies = &instance->copies;
-    if (copies->restored_from == NULL || instance->replica == 0) return false;
+    if (copies->restored_from == NULL || instance->replica == 0 || instance->shard != NULL) return false;
     for (uint32_t i = 0; i < copies->holders.count; i++)
         if (copies->holders.items[i].is_listed && copies->holders.items[i].replicas == copy->replicas) return false;
     return copy->name_hash == run_name_hash(instance->group->name, instance->name) &&

@@ -45,9 +45,19 @@ void health_count(struct instance *instance, enum condition_type type, uint64_t 
     mem_replace(&record->cause, cause);
 }
 
+/* Returns the first instance that remains in the pipeline of `leaving`, or NULL. */
+static struct instance *first_remaining(const struct instance *leaving)
+{
+    for (uint32_t i = 0; i < leaving->group->instances.count; i++) {
+        struct instance *other = leaving->group->instances.items[i];
+        if (other != leaving && strcmp(instance_spec(other)->name, instance_spec(leaving)->name) == 0) return other;
+    }
+    return NULL;
+}
+
 void health_keep_losses(const struct instance *leaving)
 {
-    struct instance *first = leaving->replica == 0 ? NULL : instance_sibling(leaving, 0);
+    struct instance *first = first_remaining(leaving);
     for (uint32_t i = 0; first != NULL && i < leaving->conditions.count; i++) {
         struct condition_record *record = &leaving->conditions.items[i];
         if (condition_defs[record->type].kind != CONDITION_KIND_LOSS || record->count == 0) continue;

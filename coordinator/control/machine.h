@@ -295,6 +295,6 @@ int apply_migration_finished(struct change *change, const struct command_migrati
 /* Adds occurrences to a condition and replaces its cause. `at_ms` becomes its start if it had no occurrences. */
 void health_count(struct instance *instance, enum condition_type type, uint64_t count, const char *cause,
                   uint64_t at_ms);
-void health_keep_losses(const struct instance *leaving); /* Moves the losses of a removed replica to replica 0. */
+void health_keep_losses(const struct instance *leaving); /* Moves its losses to a remaining replica or shard. */
 int apply_conditions_reported(struct change *change, const struct command_conditions_reported *cmd);
 int apply_conditions_acknowledged(struct change *change, const struct command_conditions_acknowledged *cmd);

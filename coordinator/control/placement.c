@@ -352,7 +352,7 @@ int placement_choose(struct placement *p, const struct placement_request *reques
         return (int)(chosen - p->candidates);
     }
     if (p->is_exhausted && request->reason == NULL) return -1;
-    bool is_replicated = request->pipeline->replicas > 1;
+    bool is_replicated = spec_pipeline_instances(request->pipeline) > 1;
     if (is_replicated) count_siblings(p, request);
     chosen = choose(p, request);
     if (request->reason != NULL) explain_choice(p, request, chosen);

@@ -56,11 +56,6 @@ void control_plan(const struct plan_input *in, struct command_list *out);
 struct command *plan_group_put(const struct plan_input *in, const struct spec *spec, const struct plan_use *uses,
                                const char *diagnostics, const struct group *group, enum version_action action,
                                uint32_t *unplaced);
-/* Indexes the instances of `group`, which may be NULL, by pipeline name and replica number. */
-void plan_collect_existing(struct map *existing, const struct group *group);
-/* Looks up a replica in the map built by plan_collect_existing. Returns NULL for a new replica. */
-const struct instance *plan_find_existing(const struct map *existing, const struct spec_pipeline *pipeline,
-                                          uint32_t replica);
 /* Builds an ASSIGNED command for a manual migration. The migration id is moves.items[0].migration_id. Errors:
  * - ERR_EXISTS: the instance is already on the target.
  * - ERR_BUSY: another move is in progress.

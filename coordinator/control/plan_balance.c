@@ -74,7 +74,7 @@ static const struct instance *next_movable(struct balance *b, const struct place
 static bool has_replica(const struct worker *worker, const struct instance *instance)
 {
     const struct group *group = instance->group;
-    for (uint32_t i = 0; instance_spec(instance)->replicas > 1 && i < group->instances.count; i++) {
+    for (uint32_t i = 0; spec_pipeline_instances(instance_spec(instance)) > 1 && i < group->instances.count; i++) {
         const struct instance *other = group->instances.items[i];
         if (other->pipeline == instance->pipeline && other != instance &&
             (other->current.worker == worker || other->target.worker == worker))
@@ -116,7 +116,7 @@ static void add_balancing_moves(struct balance *b)
             /* If an instance without placement constraints has no better target, skip the rest of this worker's
              * instances. */
             const struct spec_pipeline *pipeline = instance_spec(instance);
-            if (pipeline->worker_selector.count == 0 && pipeline->replicas <= 1)
+            if (pipeline->worker_selector.count == 0 && spec_pipeline_instances(pipeline) <= 1)
                 b->cursors[from - b->p->placement.candidates] = NULL;
             continue;
         }

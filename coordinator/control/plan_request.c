@@ -2,6 +2,7 @@
 #include <stdlib.h>
 
 #include "common/base/mem.h"
+#include "coordinator/control/instance_index.h"
 #include "coordinator/control/planner.h"
 
 /* ---- Deploy and update ---- */
@@ -28,28 +29,6 @@ static void add_uses(struct command *cmd, const struct spec *spec, const struct 
         for (uint32_t k = 0; k < uses[i].count; k++)
             use->connectors.items[k] = command_text(cmd, text_of(uses[i].connectors[k]));
     }
-}
-
-void plan_collect_existing(struct map *existing, const struct group *group)
-{
-    struct text_builder key = {0};
-    for (uint32_t i = 0; group != NULL && i < group->instances.count; i++) {
-        struct instance *instance = group->instances.items[i];
-        text_builder_clear(&key);
-        text_append_format(&key, "%s#%u", instance_spec(instance)->name, instance->replica);
-        map_put(existing, text_builder_view(&key), instance);
-    }
-    text_builder_free(&key);
-}
-
-const struct instance *plan_find_existing(const struct map *existing, const struct spec_pipeline *pipeline,
-                                          uint32_t replica)
-{
-    struct text_builder key = {0};
-    text_append_format(&key, "%s#%u", pipeline->name, replica);
-    const struct instance *instance = map_get(existing, text_builder_view(&key));
-    text_builder_free(&key);
-    return instance;
 }
 
 static bool place(struct planner *p, struct command *cmd, const struct spec_pipeline *pipeline, struct plan_use use,
@@ -81,15 +60,15 @@ static uint32_t add_placements(struct planner *p, struct command *cmd, const str
     /* Sized dynamically because a stored spec may exceed the current limits. */
     uint32_t unplaced = 0, *placed = mem_zalloc_array(spec_instances(spec), sizeof *placed);
     struct map existing = {0};
-    plan_collect_existing(&existing, group);
+    instance_index_build(&existing, group);
     cmd->group_put.placements.items = command_items(cmd, spec_instances(spec), sizeof *cmd->group_put.placements.items);
     for (uint32_t i = 0; i < spec->pipelines.count; i++) {
         const struct spec_pipeline *pipeline = &spec->pipelines.items[i];
         struct plan_use use = uses == NULL ? (struct plan_use){0} : uses[i];
         uint32_t placed_count = 0;
-        for (uint32_t replica = 0; replica < pipeline->replicas; replica++)
-            unplaced += !place(p, cmd, pipeline, use, replica, plan_find_existing(&existing, pipeline, replica), placed,
-                               &placed_count);
+        for (uint32_t k = 0; k < spec_pipeline_instances(pipeline); k++)
+            unplaced += !place(p, cmd, pipeline, use, instance_index_number(&existing, pipeline, k),
+                               instance_index_find(&existing, pipeline, k), placed, &placed_count);
     }
     map_free(&existing);
     free(placed);

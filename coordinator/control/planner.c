@@ -136,7 +136,7 @@ static bool place_and_move(struct planner *p, struct command *cmd, const struct 
         request.use = (struct plan_use){(const char *const *)previous->connectors.items, previous->connectors.count};
     request.is_suspect = p->pending_ooms > 0 || instance_is_suspect(instance, p->in->wall_ms);
     request.is_prime_suspect = instance_is_prime_suspect(instance, p->pending_ooms, p->in->wall_ms);
-    if (request.pipeline->replicas > 1) find_siblings(&request, instance);
+    if (spec_pipeline_instances(request.pipeline) > 1) find_siblings(&request, instance);
     int at = placement_choose(&p->placement, &request);
     if (at >= 0)
         planner_move_to(p, cmd, instance, p->placement.candidates[at].worker, reason);

@@ -41,6 +41,7 @@ static bool lists_equal(const struct text_list *a, const struct text_list *b)
     return true;
 }
 
+/* Ignores the list of shards, because a shard does not depend on the others. */
 static bool pipelines_equal(const struct spec_pipeline *a, const struct spec_pipeline *b)
 {
     return strcmp(a->source, b->source) == 0 && labels_equal(&a->files, &b->files) && a->replicas == b->replicas &&
@@ -94,6 +95,7 @@ const struct fields *program_copy_fields(void)
         {"worker_selector", FIELD_LIST, offsetof(self, pipeline.worker_selector), NULL, label_fields},
         {"replicas", FIELD_U32, offsetof(self, pipeline.replicas), NULL, NULL},
         {"partition_key", FIELD_TEXT, offsetof(self, pipeline.partition_key), NULL, NULL},
+        {"shards", FIELD_TEXTS, offsetof(self, pipeline.shards), NULL, NULL},
         {"state_disk", FIELD_TEXT, offsetof(self, pipeline.state_disk), NULL, NULL},
         {"state_budget", FIELD_TEXT, offsetof(self, pipeline.state_budget), NULL, NULL},
         {"connectors", FIELD_TEXTS, offsetof(self, connectors), NULL, NULL},

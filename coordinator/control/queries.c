@@ -118,7 +118,7 @@ const char *instance_standby_obstacle(const struct control *c, const struct inst
 
 bool instances_are_siblings(const struct instance *a, const struct instance *b)
 {
-    return strcmp(instance_spec(a)->name, instance_spec(b)->name) == 0;
+    return (a->shard == NULL) == (b->shard == NULL) && strcmp(instance_spec(a)->name, instance_spec(b)->name) == 0;
 }
 
 struct instance *instance_sibling(const struct instance *instance, uint32_t replica)

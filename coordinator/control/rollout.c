@@ -12,6 +12,7 @@
 #include <string.h>
 
 #include "common/base/mem.h"
+#include "coordinator/control/instance_index.h"
 #include "coordinator/control/machine.h"
 #include "coordinator/control/snapshot_fields.h"
 
@@ -51,8 +52,9 @@ void rollout_take_base(struct group *group)
 static uint32_t find_pipeline_index(const struct spec *spec, const struct map *at, const struct instance *instance)
 {
     const struct spec_pipeline *pipeline = map_get_cstr(at, instance_spec(instance)->name);
-    return pipeline != NULL && instance->replica < pipeline->replicas ? (uint32_t)(pipeline - spec->pipelines.items)
-                                                                      : NOT_IN_SPEC;
+    return pipeline != NULL && instance_position(instance, pipeline) != POSITION_NONE
+               ? (uint32_t)(pipeline - spec->pipelines.items)
+               : NOT_IN_SPEC;
 }
 
 static void index_pipelines(struct map *at, const struct spec *spec)

@@ -263,6 +263,7 @@ const struct fields *instance_fields(void)
         TEXT_FIELD(pipeline_id),
         U32_FIELD(pipeline),
         U32_FIELD(replica),
+        TEXT_FIELD(shard),
         ENUM_FIELD(instance_status, status),
         {"epoch", FIELD_U64, offsetof(self, current.epoch), NULL, NULL},
         U64_FIELD(last_epoch),

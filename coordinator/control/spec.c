@@ -9,6 +9,7 @@
 #include "common/base/mem.h"
 #include "common/base/partition.h"
 #include "common/base/state_budget.h"
+#include "common/catalog/shard.h"
 #include "common/json/known_fields.h"
 
 struct reader {
@@ -209,6 +210,51 @@ static int read_partition_key(struct reader *r, const struct json *item, char **
                   "must be a field such as dev or ids.dev, or a topic level such as topic(1)");
 }
 
+void spec_set_partition_shards(struct spec_pipeline *pipeline, uint32_t count)
+{
+    pipeline->partition_shards = count;
+    if (count <= 1) return;
+    pipeline->shards = (struct text_list){mem_zalloc_array(count, sizeof(char *)), count};
+    for (uint32_t i = 0; i < count; i++) {
+        struct text_builder name = {0};
+        shard_append_partitions(&name, (struct shard_partitions){i, count});
+        pipeline->shards.items[i] = text_builder_take(&name);
+    }
+}
+
+static int read_shard_filters(struct reader *r, const struct json *list, struct text_list *out)
+{
+    out->items = mem_zalloc_array(json_count(list), sizeof *out->items);
+    for (const struct json *item = json_first(list); item != NULL; item = json_next(item)) {
+        struct text filter;
+        if (json_as_text(item, &filter) != 0) return reject(r, ERR_TYPE, "shards", "must contain only strings");
+        for (uint32_t i = 0; i < out->count; i++)
+            if (text_is(filter, out->items[i])) return reject(r, ERR_INVALID, "shards", "contains a filter twice");
+        char *name = out->items[out->count++] = mem_strndup(filter.data, filter.length);
+        if (breaks_rule(r, filter.length == 0 || filter.length > LIMIT_SHARD_BYTES_MAX ||
+                               shard_partitions_of(name).count > 0))
+            return reject(r, ERR_INVALID, "shards", "must contain topic filters of 1 to 1024 bytes");
+    }
+    return 0;
+}
+
+static int read_shards(struct reader *r, const struct json *item, struct spec_pipeline *out)
+{
+    const struct json *value = field_of(item, "shards");
+    if (value == NULL) return 0;
+    bool is_list = json_is(value, JSON_ARRAY);
+    uint64_t count = is_list ? json_count(value) : 0;
+    if (!is_list && json_as_u64(value, &count) != 0)
+        return reject(r, ERR_TYPE, "shards", "must be a list of topic filters, or a number for Kafka");
+    if (count == 0 || count > UINT16_MAX || breaks_rule(r, count > LIMIT_SHARDS_MAX))
+        return reject(r, ERR_INVALID, "shards", "must define 1 to 64 shards");
+    if (out->replicas > 1 || out->partition_key != NULL)
+        return reject(r, ERR_INVALID, "shards", "cannot be combined with replicas or partition_key; remove those");
+    if (is_list) return read_shard_filters(r, value, &out->shards);
+    spec_set_partition_shards(out, (uint32_t)count);
+    return 0;
+}
+
 static int read_pipeline(struct reader *r, const struct json *item, struct spec_pipeline *out, struct map *names)
 {
     if (!json_is(item, JSON_OBJECT)) return reject(r, ERR_TYPE, "", "must be an object");
@@ -222,6 +268,7 @@ static int read_pipeline(struct reader *r, const struct json *item, struct spec_
     if (rc == 0) rc = read_labels(r, item, "worker_selector", &out->worker_selector);
     if (rc == 0) rc = read_replicas(r, item, &out->replicas);
     if (rc == 0) rc = read_partition_key(r, item, &out->partition_key);
+    if (rc == 0) rc = read_shards(r, item, out);
     if (rc == 0) rc = read_state(r, item, out);
     return rc;
 }
@@ -242,7 +289,7 @@ static int read_pipelines(struct reader *r, const struct json *body, struct spec
         struct spec_pipeline *pipeline = &spec->pipelines.items[spec->pipelines.count++];
         rc = read_pipeline(r, item, pipeline, names);
         if (rc != 0) return rc;
-        instances += pipeline->replicas;
+        instances += spec_pipeline_instances(pipeline);
     }
     leave(r);
     bool is_too_many = instances > UINT32_MAX || breaks_rule(r, instances > LIMIT_INSTANCES_PER_GROUP_MAX);
@@ -401,9 +448,9 @@ int spec_check_fields(const struct json *body, struct text_builder *why)
 {
     int rc = known_fields_check(body, "name pipelines routes dead_letter", "", why);
     if (rc == 0)
-        rc = known_fields_check_list(json_get(body, "pipelines"),
-                                     "name source files worker_affinity worker_selector replicas partition_key state",
-                                     "pipelines", why);
+        rc = known_fields_check_list(
+            json_get(body, "pipelines"),
+            "name source files worker_affinity worker_selector replicas partition_key shards state", "pipelines", why);
     if (rc == 0) rc = check_state_fields(json_get(body, "pipelines"), why);
     if (rc == 0)
         rc = known_fields_check_list(json_get(body, "routes"), "from_pipeline to_pipeline event_types", "routes", why);
@@ -423,10 +470,20 @@ struct spec *spec_of_normal_form(struct text normal)
 
 /* ---- Queries ---- */
 
+uint32_t spec_pipeline_instances(const struct spec_pipeline *pipeline)
+{
+    return pipeline->shards.count > 0 ? pipeline->shards.count : pipeline->replicas;
+}
+
+const char *spec_shard_at(const struct spec_pipeline *pipeline, uint32_t position)
+{
+    return position < pipeline->shards.count ? pipeline->shards.items[position] : NULL;
+}
+
 uint32_t spec_instances(const struct spec *spec)
 {
     uint32_t count = 0;
-    for (uint32_t i = 0; i < spec->pipelines.count; i++) count += spec->pipelines.items[i].replicas;
+    for (uint32_t i = 0; i < spec->pipelines.count; i++) count += spec_pipeline_instances(&spec->pipelines.items[i]);
     return count;
 }
 
@@ -440,7 +497,7 @@ const struct spec_pipeline *spec_pipeline_find(const struct spec *spec, struct t
 void spec_instance_name(struct text_builder *out, const struct spec_pipeline *pipeline, uint32_t replica)
 {
     text_append_cstr(out, pipeline->name);
-    if (pipeline->replicas > 1) text_append_format(out, "#%u", replica);
+    if (pipeline->replicas > 1 || pipeline->shards.count > 0) text_append_format(out, "#%u", replica);
 }
 
 bool spec_event_type_matches(const char *pattern, struct text event_type)
@@ -459,6 +516,7 @@ static void free_pipeline(struct spec_pipeline *pipeline)
     free(pipeline->worker_affinity);
     labels_free(&pipeline->worker_selector);
     free(pipeline->partition_key);
+    text_list_free(&pipeline->shards);
     free(pipeline->state_disk);
     free(pipeline->state_budget);
 }

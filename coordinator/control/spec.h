@@ -28,6 +28,8 @@ struct spec_pipeline {
     struct label_list worker_selector;
     uint32_t replicas; /* At least 1. */
     char *partition_key; /* May be NULL. */
+    struct text_list shards; /* Their names (common/catalog/shard.h). If there are any, `replicas` is 1. */
+    uint32_t partition_shards; /* The value of `shards` if it is a number, otherwise 0. With 1, the list is empty. */
     char *state_disk; /* "lazy", "sync", "off", or NULL for the worker's default. */
     char *state_budget; /* A size such as "512MiB", or NULL for the default. */
     bool has_state_wait;
@@ -72,15 +74,21 @@ void spec_write(struct text_builder *out, const struct spec *spec);
 /* Parses the output of spec_write. The caller owns the result. */
 struct spec *spec_of_normal_form(struct text normal);
 void spec_write_route(struct json_writer *w, const struct spec_route *route);
+void spec_write_shards(struct json_writer *w,
+                       const struct spec_pipeline *pipeline); /* Writes the field if it is set. */
 bool spec_equal(const struct spec *a, const struct spec *b);
 /* Reads the optional `files` field of `object`. Fails like spec_parse. The caller frees *out even after a failure. */
 MUST_CHECK int spec_parse_files(struct label_list *out, const struct json *object, struct text_builder *why);
 /* Returns a view of `files`, allocated in `arena`. The strings are borrowed. */
 struct file_bundle spec_bundle(const struct label_list *files, struct arena *arena);
-/* Returns the total number of replicas of all pipelines. */
+uint32_t spec_pipeline_instances(const struct spec_pipeline *pipeline); /* The number of replicas or shards. */
+const char *spec_shard_at(const struct spec_pipeline *pipeline, uint32_t position); /* NULL without shards. */
+/* Divides the partitions of a log among `count` shards. The pipeline must have no shards yet. */
+void spec_set_partition_shards(struct spec_pipeline *pipeline, uint32_t count);
+/* Returns the total number of replicas and shards of all pipelines. */
 uint32_t spec_instances(const struct spec *spec);
 const struct spec_pipeline *spec_pipeline_find(const struct spec *spec, struct text name); /* NULL if missing */
-/* Appends the instance name, which is NAME, or NAME#REPLICA if the pipeline has several replicas. */
+/* Appends the instance name, which is NAME, or NAME#REPLICA if the pipeline has shards or several replicas. */
 void spec_instance_name(struct text_builder *out, const struct spec_pipeline *pipeline, uint32_t replica);
 /* Matches an event type exactly, or by prefix if the pattern ends with "*". */
 bool spec_event_type_matches(const char *pattern, struct text event_type);

@@ -13,6 +13,17 @@ static void write_labels(struct json_writer *w, const char *key, const struct la
     json_end_object(w);
 }
 
+void spec_write_shards(struct json_writer *w, const struct spec_pipeline *pipeline)
+{
+    if (pipeline->partition_shards > 0) {
+        json_field_u64(w, "shards", pipeline->partition_shards);
+    } else if (pipeline->shards.count > 0) {
+        json_field_array(w, "shards");
+        for (uint32_t i = 0; i < pipeline->shards.count; i++) json_put_cstr(w, pipeline->shards.items[i]);
+        json_end_array(w);
+    }
+}
+
 static void write_pipeline(struct json_writer *w, const struct spec_pipeline *pipeline)
 {
     json_begin_object(w);
@@ -23,6 +34,7 @@ static void write_pipeline(struct json_writer *w, const struct spec_pipeline *pi
     write_labels(w, "worker_selector", &pipeline->worker_selector);
     json_field_u64(w, "replicas", pipeline->replicas);
     json_field_cstr(w, "partition_key", pipeline->partition_key);
+    spec_write_shards(w, pipeline);
     /* Omitted when unset, so that the normal form matches that of versions without this field. */
     if (pipeline->state_disk != NULL || pipeline->state_budget != NULL || pipeline->has_state_wait) {
         json_put_key(w, "state");

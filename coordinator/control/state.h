@@ -212,14 +212,15 @@ struct condition_record { /* A stored health condition. See health.h. */
     bool is_active;
 };
 
-/* One replica of one pipeline. */
+/* One replica or shard of one pipeline. */
 struct instance {
     char *pipeline_id; /* UUID that stays the same across moves and versions. */
-    char *name; /* NAME, or NAME#REPLICA if there are several replicas. */
+    char *name; /* NAME, or NAME#REPLICA if there are shards or several replicas. */
     struct group *group;
     /* Index in group->spec->pipelines. UINT32_MAX if the instance is being removed, in which case `program` is set. */
     uint32_t pipeline;
-    uint32_t replica;
+    uint32_t replica; /* The number of the replica or shard. */
+    char *shard; /* The name of the shard (common/catalog/shard.h), or NULL. It never changes. */
     enum instance_status status;
     struct assignment current; /* The active assignment. It has no worker if the instance is unplaced. */
     /* Destination of the move in progress, if it has a worker. Always uses the desired program. */

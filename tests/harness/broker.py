@@ -20,6 +20,11 @@ def kind():
     return os.environ.get("PERUN_BROKER", "mosquitto")
 
 
+def mosquitto_path():
+    """The environment variable MOSQUITTO selects another binary than the installed one."""
+    return os.environ.get("MOSQUITTO") or shutil.which("mosquitto") or "/usr/sbin/mosquitto"
+
+
 class Broker:
     """A Mosquitto broker with the settings from docker/mosquitto.conf."""
 
@@ -43,8 +48,7 @@ class Broker:
             "\n".join(settings)
             + f"\nlistener {self.port} 127.0.0.1\npersistence_location {self.folder}/\nlog_dest stderr\n{user}{extra}\n"
         )
-        path = shutil.which("mosquitto") or "/usr/sbin/mosquitto"
-        self.process = Process(name, [path, "-c", self.config], self.folder)
+        self.process = Process(name, [mosquitto_path(), "-c", self.config], self.folder)
 
     def _init_location(self, folder, name, port=None):
         self.folder = pathlib.Path(folder) / name

@@ -64,6 +64,7 @@ static void spec_copy(struct run_assignment *to, const struct run_assignment *fr
     to->group = copy_cstr(arena, from->group == NULL ? "" : from->group);
     to->name = copy_cstr(arena, from->name);
     to->partition_key = copy_cstr(arena, from->partition_key);
+    to->shard = copy_cstr(arena, from->shard);
     to->barrier.topic = copy_cstr(arena, from->barrier.topic);
     to->barrier.urls = copy_cstr(arena, from->barrier.urls);
     to->state_disk = copy_cstr(arena, from->state_disk);

@@ -41,6 +41,8 @@ struct attempt { /* Belongs to its thread from on_start until on_result. */
     struct connector_params params;
     char session_id[24];
     struct probe *probe;
+    char *partitions_of; /* The topic whose partitions a test counts, or NULL. */
+    uint32_t partitions;
     struct sample sample;
     struct text_builder error;
     uint64_t started_ms;
@@ -76,6 +78,7 @@ static void attempt_free(struct attempt *attempt)
     map_free(&attempt->sample.topics);
     text_builder_free(&attempt->sample.messages);
     free(attempt->sample.filter);
+    free(attempt->partitions_of);
     connector_params_free(&attempt->params);
     text_builder_free(&attempt->error);
     free(attempt);
@@ -110,6 +113,7 @@ static void on_finished(struct thread_task *task)
     json_field_cstr(&w, "address", address.data);
     json_field_cstr(&w, "worker_id", attempt->host->worker_id);
     json_field_u64(&w, "elapsed_ms", clock_monotonic_ms() - attempt->started_ms);
+    if (attempt->partitions_of != NULL) json_field_u64(&w, "partitions", attempt->partitions);
     if (attempt->sample.filter != NULL) put_sample(&w, &attempt->sample);
     json_end_object(&w);
     attempt->done(attempt->arg, text_builder_view(&reply));
@@ -125,6 +129,7 @@ static void on_result(void *self, const char *error)
 {
     struct attempt *attempt = self;
     if (error != NULL) text_append_cstr(&attempt->error, error);
+    if (error == NULL && attempt->probe != NULL) attempt->partitions = attempt->probe->partitions;
     probe_drop(attempt->probe);
     attempt->task.run = on_finished;
     mailbox_post(attempt->host->mailbox, &attempt->task.item);
@@ -201,6 +206,7 @@ static void start_probe(struct attempt *attempt)
                                                                          .session_id = attempt->session_id,
                                                                          .timeout_ms = PROBE_TIMEOUT_MS,
                                                                          .must_authenticate = true,
+                                                                         .topic = attempt->partitions_of,
                                                                          .on_result = on_result,
                                                                          .self = attempt});
     if (attempt->probe == NULL)
@@ -257,6 +263,7 @@ int host_try_connector(struct host *host, const struct json *request, bool may_u
         .done = done,
         .arg = arg};
     mem_replace(&attempt->sample.filter, json_text_or(request, "topic", NULL));
+    mem_replace(&attempt->partitions_of, json_text_or(request, "partitions_of", NULL));
     (void)snprintf(attempt->session_id, sizeof attempt->session_id, "perun-%08" PRIx32,
                    (uint32_t)rng_seed_from_system());
     resolve_connector(attempt, json_get(request, "connector"), may_use_secrets);

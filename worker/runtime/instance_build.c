@@ -4,6 +4,7 @@
 #include "common/base/limits.h"
 #include "common/base/mem.h"
 #include "common/catalog/connector_type.h"
+#include "common/catalog/shard.h"
 #include "worker/connectors/registry.h"
 #include "worker/runtime/runtime.h"
 #include "worker/runtime/session_layout.h"
@@ -62,6 +63,7 @@ static int make_program(struct build_context *build)
                                   .connectors_count = spec->connectors_count,
                                   .files = build->spec->files,
                                   .bundle = spec->files,
+                                  .own_shard = spec->shard,
                                   /* A coordinator bundles the rules of all zones, which take precedence. */
                                   .zones = &tzdata,
                                   .was_accepted = !build->spec->is_local,
@@ -235,6 +237,13 @@ static struct channel *channel_for_session(struct instance *instance, uint32_t f
     channel->first = first;
     return channel;
 }
+/* Restricts the newest filter of the session to the partitions of `shard`, if it names any. */
+static void select_partitions(struct source_session *session, const char *shard)
+{
+    struct shard_partitions partitions = shard_partitions_of(shard);
+    session->filters[session->filters_count - 1].shard = partitions.index;
+    session->filters[session->filters_count - 1].shards = partitions.count;
+}
 /* Adds the subscriptions that the layout assigns to one session. */
 static int make_session_filters(struct build_context *build, const struct layout_subscription *planned,
                                 uint32_t session, uint32_t tag)
@@ -261,6 +270,7 @@ static int make_session_filters(struct build_context *build, const struct layout
                                                      (enum delivery)all[i].delivery);
         struct connection_filter *filter = &channel->data->session.filters[channel->data->session.filters_count - 1];
         filter->skips_stored = all[i].is_table_only;
+        if (!all[i].is_table_only) select_partitions(&channel->data->session, build->spec->spec->shard);
         filter->start_ms = all[i].start_ms;
     }
     return 0;
@@ -461,7 +471,7 @@ static void make_identity(struct instance *instance, const struct instance_spec 
     uint32_t replicas = spec->barrier.phase == RUN_BARRIER_NONE ? spec->replicas : run_barrier_replicas(&spec->barrier);
     if (spec->partition_key != NULL) instance->partition_replicas = replicas > 1 ? replicas : 1;
     instance->epoch = spec->epoch;
-    instance->is_load_balanced = spec->replicas > 1 && spec->partition_key == NULL;
+    instance->is_load_balanced = spec->replicas > 1 && spec->partition_key == NULL && spec->shard == NULL;
     text_append_format(&label, "%s%s%s", spec->group, spec->group[0] == '\0' ? "" : "/", spec->name);
     instance->label = text_builder_take(&label);
     instance->data->owner = (struct activity_owner){instance->pipeline_id, instance->label, spec->epoch};

@@ -1,0 +1,23 @@
+/* A shard is a part of a pipeline's input. Its name is a topic filter, or has the form "partition % 8 == 3" for the
+ * partitions of a log. */
+#pragma once
+
+#include "common/catalog/topic_syntax.h"
+
+struct shard_partitions { /* The partitions whose number modulo `count` is `index`. */
+    uint32_t index, count;
+};
+
+void shard_append_partitions(struct text_builder *out, struct shard_partitions partitions);
+/* Returns a zeroed struct if `shard` is a topic filter or NULL. */
+struct shard_partitions shard_partitions_of(const char *shard);
+
+/* Appends the filter for the topics that both filters match. The filters must overlap. */
+void shard_append_intersection(struct text_builder *out, const struct topic_syntax *syntax, struct text a,
+                               struct text b);
+
+#define SHARD_LEVELS_MAX 64u
+/* Returns the set of levels at which the two filters have different literal values. Bit i stands for level i. */
+uint64_t shard_differing_levels(const struct topic_syntax *syntax, struct text a, struct text b);
+/* Returns the number of levels of the topics that `filter` matches, or 0 if that number varies. */
+uint32_t shard_levels_count(const struct topic_syntax *syntax, struct text filter);
