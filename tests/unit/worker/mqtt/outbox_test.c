@@ -9,10 +9,10 @@
 
 static int add(struct outbox *outbox, const char *topic, const char *payload)
 {
-    return mqtt_outbox_add(
-        outbox,
-        &(struct connection_publication){text_of(topic), bytes_of(payload, strlen(payload)), 1, false, 0, {0}, 0, {0}},
-        0, 0);
+    return mqtt_outbox_add(outbox,
+                           &(struct connection_publication){
+                               .topic = text_of(topic), .payload = bytes_of(payload, strlen(payload)), .delivery = 1},
+                           0, 0);
 }
 static uint64_t send_one(struct outbox *outbox)
 {
@@ -68,12 +68,12 @@ TEST(invalid_topics_and_oversized_payloads_are_rejected)
     CHECK_INT(add(&outbox, "a/#", "a"), ERR_INVALID);
     CHECK_INT(add(&outbox, "a\xFF", "a"), ERR_INVALID);
     (void)bytes_buffer_reserve(&large, LIMIT_PAYLOAD_BYTES_MAX + 1);
-    CHECK_INT(
-        mqtt_outbox_add(&outbox,
-                        &(struct connection_publication){
-                            TEXT("t"), bytes_of(large.data, LIMIT_PAYLOAD_BYTES_MAX + 1), 1, false, 0, {0}, 0, {0}},
-                        0, 0),
-        ERR_TOO_BIG);
+    CHECK_INT(mqtt_outbox_add(
+                  &outbox,
+                  &(struct connection_publication){
+                      .topic = TEXT("t"), .payload = bytes_of(large.data, LIMIT_PAYLOAD_BYTES_MAX + 1), .delivery = 1},
+                  0, 0),
+              ERR_TOO_BIG);
     CHECK(outbox_is_empty(&outbox));
     bytes_buffer_free(&large);
     outbox_free(&outbox);
@@ -81,10 +81,10 @@ TEST(invalid_topics_and_oversized_payloads_are_rejected)
 /* Adds a publication that was produced by the input with the packet id `input`. */
 static int add_for_input(struct outbox *outbox, const char *payload, uint16_t input)
 {
-    return mqtt_outbox_add(
-        outbox,
-        &(struct connection_publication){TEXT("t"), bytes_of(payload, strlen(payload)), 1, false, 0, {0}, 0, {0}},
-        input, 0);
+    return mqtt_outbox_add(outbox,
+                           &(struct connection_publication){
+                               .topic = TEXT("t"), .payload = bytes_of(payload, strlen(payload)), .delivery = 1},
+                           input, 0);
 }
 static const char *next_payload(struct outbox *outbox)
 {
@@ -215,10 +215,11 @@ TEST(released_qos2_publication_is_resent_only_after_session_loss)
     uint64_t position = 0;
     uint16_t id;
     for (uint16_t i = 1; i <= 3; i++)
-        CHECK_INT(
-            mqtt_outbox_add(
-                &outbox, &(struct connection_publication){TEXT("t"), bytes_of("x", 1), 2, false, 0, {0}, 0, {0}}, i, i),
-            0);
+        CHECK_INT(mqtt_outbox_add(
+                      &outbox,
+                      &(struct connection_publication){.topic = TEXT("t"), .payload = bytes_of("x", 1), .delivery = 2},
+                      i, i),
+                  0);
     for (uint16_t i = 1; i <= 2; i++) {
         CHECK(outbox_peek(&outbox, &item) && mqtt_tag_id(item.tag) == i && mqtt_tag_input(item.tag) == i);
         mqtt_outbox_sent(&outbox, i);
@@ -251,11 +252,12 @@ TEST(publication_numbers_settle_in_order)
     OWNED(text_builder) remaining = {0};
     static const uint64_t numbers[] = {5, 0, 6, 9}; /* 0 means that the publication has no number. */
     for (size_t i = 0; i < 4; i++) {
-        CHECK_INT(mqtt_outbox_add(
-                      &outbox,
-                      &(struct connection_publication){TEXT("t"), bytes_of("x", 1), 1, false, numbers[i], {0}, 0, {0}},
-                      0, 0),
-                  0);
+        CHECK_INT(
+            mqtt_outbox_add(&outbox,
+                            &(struct connection_publication){
+                                .topic = TEXT("t"), .payload = bytes_of("x", 1), .delivery = 1, .number = numbers[i]},
+                            0, 0),
+            0);
         CHECK(outbox_peek(&outbox, &items[i]));
         outbox_sent(&outbox);
     }
