@@ -1,9 +1,11 @@
-"""Measures the broker's cost of 8 shards against 1, and the throughput at 20 ms from the broker.
+"""Measures the cost of 8 shards against 1 on MQTT and JetStream, and the throughput at 20 ms from the broker.
 
 Set MOSQUITTO to the path of Mosquitto 2.0.20 or later. Version 2.0.11 exceeds the in-flight window of its clients, which
 hides the effect of the round trip."""
 import asyncio
 import contextlib
+import functools
+import json
 import re
 import statistics
 import subprocess
@@ -14,12 +16,13 @@ from tests.drills.ledger import Load
 from tests.drills.proxy import Proxy
 from tests.harness.broker import mosquitto_path
 from tests.harness.cluster import Cluster
+from tests.harness.nats import Client, JetStream
 from tests.harness.process import wait_until
 
 SHARDS, RATE, QOS_2_RATE, ROUND_TRIP_S = 8, 5000, 3000, 0.02
 SPARSE = 100  # With one result per this many events, the inputs dominate the cost.
-PROGRAM = """stream Out = SensorReading.from({connector}, topic: "in/+").partition_by(topic(1))
-    .emit(seq, n: (prev(n) ?? 0) + 1).where(n % {every} == 0).to({connector}, topic: "out/0", qos: {qos})"""
+PROGRAM = """stream Out = SensorReading.from({connector}, topic: "{topic}").partition_by(topic(1))
+    .emit(seq, n: (prev(n) ?? 0) + 1).where(n % {every} == 0).to({connector}, {sink})"""
 
 
 class DistantBroker(Proxy):
@@ -37,73 +40,93 @@ class DistantBroker(Proxy):
 
 
 @contextlib.contextmanager
-def under_load(cluster, rate, source, **fields):
-    """Runs a pipeline with its standbys at a steady input rate, and yields the load generator."""
+def deployed(cluster, source, **fields):
+    """Runs a pipeline with all primaries on the first worker and all standbys on the second."""
     api, path = cluster.api(), "pipeline-groups/g"
-    api.put(path, {"pipelines": [{"name": "p", "source": source, **fields}]}).require_success()
-    wait_until(lambda: all((p["standby"] or {}).get("in_sync") for p in api.get(path).json["placements"]), 60, "sync")
+    api.put(path, {"pipelines": [{"name": "p", "source": source, "worker_affinity": "w1", **fields}]}).require_success()
+
+    def is_ready(placement):
+        return placement["worker_id"] == "w1" and (placement["standby"] or {}).get("in_sync")
+
+    wait_until(lambda: all(map(is_ready, api.get(path).json["placements"])), 60, "the standbys", every=0.05)
+    yield
+    api.delete(path)
+
+
+@contextlib.contextmanager
+def generator(cluster):
     load = Load(cluster.folder, cluster.broker.port, topics=SHARDS, name=f"load-{time.monotonic_ns()}").start()
     try:
-        load.rate(rate).run_for(1)
         yield load
     finally:
-        load.rate(0)
-        api.delete(path)
-        time.sleep(1)  # The generator's session must not queue results for the next measurement.
         load.stop()
 
 
-def egress_bytes(broker):
-    sockets = subprocess.check_output(["ss", "-tinH", f"sport = :{broker.port}"], text=True)
-    return sum(map(int, re.findall(r"bytes_acked:(\d+)", sockets)))
+def totals(cluster, server):
+    """Returns the server's egress in bytes, and the CPU time of server, primaries and standbys in microseconds."""
+    sockets = subprocess.check_output(["ss", "-tinH", f"sport = :{server.port}"], text=True)
+    egress = sum(map(int, re.findall(r"bytes_acked:(\d+)", sockets)))
+    return [egress, *(cpu_seconds(node) * 1e6 for node in (server, *cluster.workers))]
 
 
-def settle(load):
-    """Stops the load and waits for every result. Returns the number of events so far."""
-    load.rate(0)
-    time.sleep(0.3)
-
-    def is_complete():
-        sent = len(load.read().sent_times)
-        return len(load.arrivals[0]) == sum(len(range(topic, sent, SHARDS)) // SPARSE for topic in range(SHARDS))
-
-    wait_until(is_complete, 60, "all results", every=0.1)
-    return len(load.sent_times)
+def results_of(events):
+    return sum(len(range(topic, events, SHARDS)) // SPARSE for topic in range(SHARDS))
 
 
-def cost_per_event(cluster, seconds, shards):
-    """Returns the broker's egress in bytes, its CPU time and the CPU time of the workers."""
-
-    def totals():
-        return egress_bytes(cluster.broker), cpu_seconds(cluster.broker), sum(map(cpu_seconds, cluster.workers))
-
-    with under_load(cluster, RATE, PROGRAM.format(connector="mq", every=SPARSE, qos=1), shards=shards) as load:
-        first, before = settle(load), totals()
+def mqtt_cost(cluster, seconds, is_sharded):
+    source = PROGRAM.format(connector="mq", topic="in/+", every=SPARSE, sink='topic: "out/0"')
+    shards = [f"in/{n}" for n in range(SHARDS)] if is_sharded else None
+    with generator(cluster) as load, deployed(cluster, source, shards=shards):
+        before = totals(cluster, cluster.broker)
         load.rate(RATE)
         time.sleep(seconds)
-        events = settle(load) - first
-        return [(end - start) / events for start, end in zip(before, totals())]
+        load.send_command("stop")
+        load.wait_line("stopped published=", 60)
+        wait_until(lambda: len(load.read().arrivals[0]) == results_of(len(load.sent_times)), 60, "all results")
+        return [(end - start) / len(load.sent_times) for start, end in zip(before, totals(cluster, cluster.broker))]
+
+
+def jetstream_cost(cluster, log, seconds, is_sharded):
+    source = PROGRAM.format(connector="log", topic="in.*", every=SPARSE, sink='topic: "out.0"')
+    shards = [f"in.{n}" for n in range(SHARDS)] if is_sharded else None
+    events = [(f"in.{n % SHARDS}", json.dumps({"seq": n, "pad": "x" * 70}).encode()) for n in range(RATE * seconds)]
+    log.api("STREAM.PURGE.out")
+    with deployed(cluster, source, shards=shards), Client(log.server.port) as client:
+        before, started = totals(cluster, log.server), time.monotonic()
+        for at in range(0, len(events), SHARDS):
+            time.sleep(max(0, started + at / RATE - time.monotonic()))
+            client.request_all(events[at : at + SHARDS])
+        expected = results_of(len(events))
+        wait_until(lambda: client.api("STREAM.INFO.out")["state"]["messages"] == expected, 60, "results", every=0.1)
+        return [(end - start) / len(events) for start, end in zip(before, totals(cluster, log.server))]
 
 
 def share_carried(cluster, seconds, rate, every, qos):
-    with under_load(cluster, rate, PROGRAM.format(connector="distant", every=every, qos=qos)) as load:
+    source = PROGRAM.format(connector="distant", topic="in/+", every=every, sink=f'topic: "out/0", qos: {qos}')
+    with generator(cluster) as load, deployed(cluster, source):
+        load.rate(rate).run_for(0.7)
         start = time.monotonic_ns()
         time.sleep(seconds + 0.2)
         results = {seq for ns, seq in load.read().arrivals[0] if 0 <= ns - start < seconds * 1e9}
         return len(results) * every / (rate * seconds)
 
 
-def row(name, values, **gate):
-    return {"name": name, "value": statistics.median(values), "unit": "", "n": len(values), **gate}
+def row(name, values, unit="", **gate):
+    return {"name": name, "value": statistics.median(values), "unit": unit, "n": len(values), **gate}
 
 
-def shard_rows(cluster, rounds, seconds):
-    layouts = [f"in/{n}" for n in range(SHARDS)], ["in/+"]
-    pairs = [[cost_per_event(cluster, seconds, shards) for shards in layouts] for _ in range(rounds)]
-    return [
-        row(f"8_shards_to_1.{name}", [many[i] / one[i] for many, one in pairs], gate=gate)
-        for i, (name, gate) in enumerate((("egress", 1.05), ("broker_cpu", 1.3), ("worker_cpu", None)))
+def shard_rows(kind, rounds, measure, **gates):
+    """The two layouts alternate, so that other load on the machine affects both equally."""
+    pairs = [(measure(False), measure(True)) for _ in range(rounds)]
+    rows = [
+        row(f"{kind}.{layout}.{name}", [pair[side][i] for pair in pairs], "us/event" if i else "B/event")
+        for side, layout in enumerate(("1_shard", "8_shards"))
+        for i, name in enumerate(("egress", "broker_cpu", "primary_cpu", "standby_cpu"))
     ]
+    for name, part in ("egress", slice(0, 1)), ("broker_cpu", slice(1, 2)), ("all_cpu", slice(1, 4)):
+        ratios = [sum(many[part]) / sum(one[part]) for one, many in pairs]
+        rows.append(row(f"{kind}.8_shards_to_1.{name}", ratios, gate=gates.get(name)))
+    return rows
 
 
 def distance_rows(cluster, rounds, seconds):
@@ -117,8 +140,18 @@ def distance_rows(cluster, rounds, seconds):
 
 
 def run(quick):
-    sizes = (1, 3) if quick else (5, 6)
+    rounds, seconds = 1 if quick else 5, 3
     print(subprocess.run([mosquitto_path(), "-h"], capture_output=True, text=True, check=False).stdout.split("\n")[0])
-    with Cluster(coordinators=1, workers=2) as cluster:
+    with Cluster(coordinators=1, workers=2) as cluster, JetStream(cluster.folder) as log:
         cluster.add_mqtt_connector()
-        return shard_rows(cluster, *sizes) + distance_rows(cluster, *sizes)
+        connector = {"name": "log", "connector_type": "nats", "params": log.params()}
+        cluster.api().post("connectors", connector).require_success()
+        log.create("in")
+        log.create("out")
+        mqtt = functools.partial(mqtt_cost, cluster, seconds)
+        jetstream = functools.partial(jetstream_cost, cluster, log, seconds)
+        return [
+            *shard_rows("mqtt", rounds, mqtt, egress=1.05, broker_cpu=1.3),
+            *shard_rows("jetstream", rounds, jetstream, egress=1.05, all_cpu=2),
+            *distance_rows(cluster, rounds, seconds),
+        ]

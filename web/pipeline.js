@@ -38,11 +38,12 @@ function siblings(p) {
   const replicaLink = r => html`<a href="#/p/${encodeURIComponent(r.group)}/${encodeURIComponent(r.name)}" ${
     r === p ? html`aria-current="page"` : ''
   }>
-    ${icon(r.state, STATE_LABELS[r.state])} ${r.name} on ${r.worker_id || 'no worker'}, ${rate(r.inRate)}/s</a>`;
+    ${icon(r.state, STATE_LABELS[r.state])} ${r.shard || r.name} on ${r.worker_id || 'no worker'},
+    ${rate(r.inRate)}/s</a>`;
   return all.length < 2
     ? ''
-    : html`<p class="facts" id="replicas"><span>All <b>${all.length}</b> replicas: <b>${count(total(all, 'in'))}</b>
-      in (counted once per receiving replica),
+    : html`<p class="facts" id="replicas"><span>All <b>${all.length}</b> ${p.shard ? 'shards' : 'replicas'}:
+    <b>${count(total(all, 'in'))}</b> in${p.shard ? '' : ' (counted once per receiving replica)'},
     <b>${count(total(all, 'out'))}</b> out</span>${all.map(replicaLink)}</p>`;
 }
 

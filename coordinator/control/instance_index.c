@@ -1,7 +1,7 @@
 /* Finds instances by their replica number or shard. */
 #include "coordinator/control/instance_index.h"
 
-#include "common/base/limits.h"
+#include "common/base/mem.h"
 
 static struct text make_key(struct text_builder *key, const char *pipeline, uint32_t replica, const char *shard)
 {
@@ -35,21 +35,23 @@ struct instance *instance_index_take(struct map *index, const struct spec_pipeli
 
 uint32_t instance_index_number(const struct map *index, const struct spec_pipeline *pipeline, uint32_t position)
 {
-    bool is_used[LIMIT_SHARD_NUMBERS_MAX] = {false};
-    uint32_t number = 0;
     if (pipeline->shards.count == 0 || index->count == 0) return position;
     const struct instance *existing = instance_index_find(index, pipeline, position);
     if (existing != NULL) return existing->replica;
+    size_t end = index->count + position + 1;
+    bool *is_used = mem_zalloc_array(end, sizeof *is_used);
     MAP_EACH (entry, index) {
         const struct instance *other = entry->value;
-        if (other->shard != NULL && other->replica < LIMIT_SHARD_NUMBERS_MAX)
+        if (other->shard != NULL && other->replica < end)
             is_used[other->replica] |= strcmp(instance_spec(other)->name, pipeline->name) == 0;
     }
-    for (uint32_t i = 0;; i++) {
-        while (number < LIMIT_SHARD_NUMBERS_MAX && is_used[number]) number++;
-        if (i == position) return number;
-        number += instance_index_find(index, pipeline, i) == NULL;
+    uint32_t number = 0;
+    for (uint32_t i = 0; i <= position; i++) {
+        while (is_used[number]) number++;
+        number += i < position && instance_index_find(index, pipeline, i) == NULL;
     }
+    free(is_used);
+    return number;
 }
 
 uint32_t instance_position(const struct instance *instance, const struct spec_pipeline *pipeline)

@@ -13,8 +13,7 @@ void instance_index_build(struct map *index, const struct group *group);
 /* These return NULL for a new instance. */
 struct instance *instance_index_find(const struct map *index, const struct spec_pipeline *pipeline, uint32_t position);
 struct instance *instance_index_take(struct map *index, const struct spec_pipeline *pipeline, uint32_t position);
-/* Returns the value for instance.replica. New shards get the lowest numbers that no existing shard has. The result is
- * at least LIMIT_SHARD_NUMBERS_MAX if none is left. */
+/* Returns the value for instance.replica. New shards get the lowest numbers that no existing shard has. */
 uint32_t instance_index_number(const struct map *index, const struct spec_pipeline *pipeline, uint32_t position);
 
 /* Returns the position of the instance in a version of its pipeline, or POSITION_NONE. */

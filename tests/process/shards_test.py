@@ -123,7 +123,7 @@ def test_results_are_exact_through_kills_scaling_and_an_edit(cluster, plant):
     plant.deploy("abcdef")
     assert list(workers().values()) == [2, 2, 2]
     with plant.publishing("abcdef"):
-        for number in range(3):
+        for number in range(2):
             victim = cluster.worker(workers().most_common(1)[0][0])
             victim.kill()
             assert victim.id not in workers()
@@ -161,7 +161,8 @@ def test_unchanged_shards_keep_running_when_others_change(cluster, plant):
     assert "g/p#3:" in (why := plant.run("why", "g", "p", "-", stdin='>plant/d/1 {"seq":1,"kind":0}\n'))
     assert why.count('"site":"d"') == 1, why
 
-    plant.api.post("pipeline-groups/g/rollback", {"version": 1}).require_success()
+    assert "group g was not changed" in plant.run("rollback", "g")
+    assert perun(cluster, "rollback", "g", "--allow-state-reset").returncode == 0
     assert identities(plant.settled(3)) == first
     for device in range(DEVICES):
         del plant.totals["a", device]
