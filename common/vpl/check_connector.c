@@ -493,6 +493,13 @@ static const char *const from_params[] = {
     "topic",     "qos",  "share", "dead_letter", "sequence",         "time", "time_unit", "allowed_lateness",
     "max_ahead", "idle", "start", "type",        CHECK_FORMAT_PARAMS};
 
+/* A sink-only type has no filters. It is reported separately, and its arguments are checked as for an unknown type. */
+static const struct topic_syntax *source_syntax(const struct checker *c, const struct stream_decl *stream)
+{
+    const struct topic_syntax *syntax = connector_topic_syntax(kind_of(c, stream->from.connector));
+    return syntax->filter_problem != NULL ? syntax : connector_topic_syntax(TEXT(""));
+}
+
 static void check_filter(struct checker *c, const struct topic_syntax *syntax, struct text filter, struct position at)
 {
     const char *hint = NULL, *problem = syntax->filter_problem(filter, &hint);
@@ -576,7 +583,7 @@ static void check_start(struct checker *c, const struct arg *arg, int64_t *start
 static void check_from_param(struct checker *c, struct stream_decl *stream, const struct arg *arg)
 {
     struct program_from *from = &stream->from;
-    const struct topic_syntax *syntax = syntax_of(c, stream->from.connector, &stream->args);
+    const struct topic_syntax *syntax = source_syntax(c, stream);
     warn_if_ignored(c, from->connector, true, arg);
     if (text_is(arg->name.text, syntax->argument)) {
         if (check_param_text(c, arg, &from->topic)) check_filter(c, syntax, from->topic, arg->value->at);
@@ -702,7 +709,7 @@ static void check_subscription(struct checker *c, struct stream_decl *stream)
         report(c->front, E022, stream->source_at, "remove `share` or `sequence`",
                "`sequence` cannot be combined with `share`, because each subscriber receives only some of the sequence "
                "numbers");
-    const struct topic_syntax *syntax = syntax_of(c, stream->from.connector, &stream->args);
+    const struct topic_syntax *syntax = source_syntax(c, stream);
     if (has_arg(&stream->args, syntax->argument)) return;
     if (!check_use_param(c, stream->from.connector, syntax->argument, &stream->from.topic)) {
         if (has_topics) report(c->front, E033, stream->source_at, NULL, "missing %s", syntax->argument);

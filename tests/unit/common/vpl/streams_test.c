@@ -71,6 +71,14 @@ TEST(supported_connector_types_depend_on_the_mode)
     CHECK_STR(codes_of_text(console, VPL_DEPLOY), "W031 2:12|E035 2:17");
 }
 
+TEST(a_source_rejects_the_topic_arguments_of_sinks)
+{
+    CHECK(strstr(codes_of_text(TEXT("stream S = A.from(K, path: \"/t\")"), VPL_CHECK), "E037 1:22") != NULL);
+    CHECK(strstr(codes_of_text(TEXT("stream S = A.from(K, table: \"t\")"), VPL_CHECK), "E037 1:22") != NULL);
+    struct text http = TEXT("connector K = http(url: \"http://h/\")\nstream S = A.from(K, path: \"/t\")");
+    CHECK_STR(codes_of_text(http, VPL_DEPLOY), "E032 2:19|E037 2:22");
+}
+
 TEST(topics_are_required_and_validated)
 {
     CHECK_CODES(MQ "stream S = A.from(Mq)", "E033 2:14");
