@@ -128,6 +128,7 @@ TESTED_BY = {
     ),
     "docker/README.md": {"Deploy a rule": "tests/e2e-compose/driver.py"},
     "docs/reference/api/README.md": {"Example": THIS_FILE},
+    "docs/getting-started/dashboard.md": {"Browse topics": THIS_FILE},
     "docs/getting-started/first-rule.md": {"Simulate the rule": "tests/process/cli_test.py"},
     "docs/how-to/test-rules.md": {"Record the expected output": "tests/process/cli_test.py"},
     "docs/how-to/backtest.md": {"Run a rule on a CSV file": "tests/process/backtest_test.py"},
@@ -225,6 +226,20 @@ def test_readme_rule_deploys_with_curl_and_alerts(single, tmp_path):
             ["bash", "-c", local], cwd=tmp_path, capture_output=True, text=True, timeout=60, check=True
         )
         assert timestamp.sub("", done.stdout) == timestamp.sub("", expected), done
+
+
+def test_simulated_ovens_publish_readings(single, tmp_path):
+    (loop,) = [block for block in BLOCK.findall(read(ROOT / "docs/getting-started/dashboard.md")) if "while" in block]
+    port = str(single.broker.port)
+    ovens = Process("ovens", ["bash", "-c", loop.replace("mosquitto_pub", f"mosquitto_pub -p {port}")], tmp_path)
+    ovens.start()
+    try:
+        subscribe = ["mosquitto_sub", "-p", port, "-t", "ovens/#", "-v", "-C", "1"]
+        topic, payload = subprocess.check_output(subscribe, text=True, timeout=60).split()
+    finally:
+        ovens.kill()
+    reading = json.loads(payload)
+    assert topic == f"ovens/{reading['oven']}" and 65 < reading["celsius"] < 95
 
 
 def test_quickstart_runs_as_documented(tmp_path):
