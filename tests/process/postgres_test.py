@@ -103,7 +103,8 @@ def test_fields_fill_columns_and_omitted_columns_get_defaults(scene, db):
     db.sql(
         """CREATE TABLE t (id int GENERATED ALWAYS AS IDENTITY, deviceid text, "Odd ""name" text, n int, ms bigint,
            unit text NOT NULL DEFAULT 'C', note text DEFAULT 'none', time timestamptz, plain timestamp, day date,
-           took interval, tags text[], extra jsonb, ok bool, exact numeric)"""
+           took interval, tags text[], extra jsonb, ok bool, exact numeric, raw bytea, frames bytea[], epoch float8,
+           counts int[], times timestamp[])"""
     )
     attack = "'); DROP TABLE t; -- \\ \" $1 \n é😀"
     cases = [
@@ -115,6 +116,9 @@ def test_fields_fill_columns_and_omitted_columns_get_defaults(scene, db):
         ({"plain": "2026-03-01T10:00:00.123456+02:00"}, {"plain": "2026-03-01T08:00:00.123456"}),
         ({"took": 90000, "ms": "1970-01-01T00:00:02.000Z"}, {"took": "00:01:30", "ms": 2000}),
         ({"tags": ["a", "b,"], "extra": {"a": [1]}, "exact": 2**70},) * 2,
+        ({"raw": [1, 255], "frames": [[], [2]]}, {"raw": "\\x01ff", "frames": ["\\x", "\\x02"]}),
+        ({"epoch": "1970-01-01T00:00:02.000Z", "counts": [[1.0, None]]}, {"epoch": 2000, "counts": [[1, None]]}),
+        ({"times": [0, "1970-01-01T02:00+02"]}, {"times": ["1970-01-01T00:00:00"] * 2}),
         ({"event_type": "Reading", "data": {"n": 7}}, {"n": 7}),
     ]
     scene.put('.to(db, table: "public.t")')
@@ -147,7 +151,12 @@ def test_upsert_keeps_the_last_value_of_10000_keys_beside_a_second_table(scene, 
 def test_each_bad_row_becomes_one_row_of_the_dead_letter_table(scene, db):
     db.sql(
         """CREATE TABLE t (seq int NOT NULL CHECK (seq >= 0) UNIQUE DEFERRABLE INITIALLY DEFERRED, s varchar(2),
-           at timestamptz); CREATE TABLE dead (perun_id text UNIQUE, at timestamptz, reason text, cause text, payload text)"""
+           at timestamptz, words tsvector, raw bytea);
+           ALTER TABLE t ENABLE ROW LEVEL SECURITY, FORCE ROW LEVEL SECURITY;
+           CREATE POLICY own ON t USING (seq IS DISTINCT FROM 96);
+           CREATE FUNCTION veto() RETURNS trigger LANGUAGE plpgsql AS $$BEGIN RAISE SQLSTATE 'U0001'; END$$;
+           CREATE TRIGGER veto BEFORE INSERT ON t FOR EACH ROW WHEN (new.seq = 97) EXECUTE FUNCTION veto();
+           CREATE TABLE dead (perun_id text UNIQUE, at timestamptz, reason text, cause text, payload text)"""
     )
     bad = [
         ({"seq": -1}, "check constraint"),
@@ -159,6 +168,10 @@ def test_each_bad_row_becomes_one_row_of_the_dead_letter_table(scene, db):
         ({"seq": 93, "s": "\ud800"}, "json"),
         ({"seq": 94, "at": 1e18}, "timestamp"),
         ({"seq": 95, "_incomplete": True}, "incomplete"),
+        ({"seq": 96}, "row-level security"),
+        ({"seq": 97}, "U0001"),
+        ({"seq": 98, "words": "'a"}, "tsvector"),
+        ({"seq": 99, "raw": [256]}, "hexadecimal"),
         ({"other": 1}, "no field"),
     ]
     scene.put('.to(db, table: "t")', dead_letter={"connector": "db", "topic": "dead"})
@@ -176,7 +189,10 @@ def test_each_bad_row_becomes_one_row_of_the_dead_letter_table(scene, db):
 
 def test_wrong_targets_are_reported_and_the_running_version_continues(scene, db):
     db.sql("CREATE TABLE t (seq int NOT NULL, kwh real)")
-    db.admin("CREATE TABLE IF NOT EXISTS private (seq int)")
+    db.admin(
+        """CREATE TABLE private (seq int); CREATE TABLE numbered (id serial, seq int); CREATE TABLE secured (seq int);
+           ALTER TABLE secured ENABLE ROW LEVEL SECURITY; GRANT INSERT ON numbered, secured TO perun"""
+    )
     good = '.emit(seq).to(db, table: "t")'
     scene.put('.emit(seq).to(db, table: "typo")', wait=0)
     scene.wait_error('connector "db": table "typo" does not exist')
@@ -188,6 +204,9 @@ def test_wrong_targets_are_reported_and_the_running_version_continues(scene, db)
         '.emit(kwh).to(db, table: "t")': 'column "seq" of table "t" needs a value',
         '.to(db, table: "t", upsert: "seq")': "CREATE UNIQUE INDEX ON t(seq)",
         '.to(db, table: "private")': "grant INSERT",
+        '.to(db, table: "numbered")': "grant USAGE",
+        '.to(db, table: "secured")': "create a policy",
+        f'.lookup(A, seq){good}\nstream A = Row.from(db, query: "SELECT 1 / seq AS seq FROM t")': "division by zero",
         f'.lookup(A, seq){good}\nstream A = Row.from(db, query: "SELECT nope FROM t")': '"nope" does not exist',
     }
     for seq, (operators, message) in enumerate(mistakes.items(), 1):
@@ -205,6 +224,43 @@ def test_rows_wait_for_a_table_that_disappears(scene, db):
     scene.send(range(10))
     scene.wait_error('no writable column "total"')
     db.sql("ALTER TABLE t RENAME renamed TO total")
+    scene.check(10)
+
+
+def test_update_is_refused_without_access_to_the_progress_tables(scene, db):
+    db.sql("CREATE TABLE t (seq int, total bigint)")
+    db.admin(f"CREATE USER other PASSWORD '{PASSWORD}'; GRANT INSERT ON t TO other")
+    scene.put(TOTALS)
+    scene.put_connector("other", "postgres", db.params(username="other"))
+    scene.put(TOTALS.replace("db", "other"), wait=0)
+    scene.wait_error("DELETE on perun_progress")
+    scene.send([0])
+    scene.check(1)
+
+
+def test_changed_columns_apply_to_the_next_row(scene, db):
+    db.sql("CREATE TABLE t (seq int, v int)")
+    scene.put('.to(db, table: "t")')
+    changes = [("ALTER v TYPE numeric(5, 1)", 1.5), ("ALTER v TYPE real", 1.25), ("DROP v, ADD w int", None)]
+    for seq, (change, value) in enumerate([*changes, ("ADD v text", "a")]):
+        db.sql(f"ALTER TABLE t {change}")
+        scene.publish({"seq": seq, "v": value})
+        assert db.wait_rows(f"SELECT to_json(t) -> 'v' FROM t WHERE seq = {seq}", 1) == [(value,)]
+
+
+def test_rows_wait_for_a_missing_policy_and_a_broken_trigger(scene, db):
+    db.sql("CREATE TABLE t (seq int, total bigint)")
+    scene.put(TOTALS)
+    db.sql("ALTER TABLE t ENABLE ROW LEVEL SECURITY, FORCE ROW LEVEL SECURITY")
+    scene.send(range(10))
+    scene.wait_error("create a policy")
+    db.sql(
+        """CREATE FUNCTION broken() RETURNS trigger LANGUAGE plpgsql AS $$BEGIN EXECUTE 'typo'; END$$;
+           CREATE TRIGGER broken BEFORE INSERT ON t FOR EACH ROW EXECUTE FUNCTION broken();
+           CREATE POLICY open ON t USING (true)"""
+    )
+    scene.wait_error("typo")
+    db.sql("DROP TRIGGER broken ON t")
     scene.check(10)
 
 
@@ -462,6 +518,17 @@ def test_query_table_is_refreshed_and_survives_a_takeover_without_the_database(s
     db.sql("DELETE FROM assets")
     scene.bridge.open()
     wait_until(lambda: names(1, 2) == [None, None], 30, "the empty result", every=0.1)
+
+
+def test_inputs_wait_until_the_query_first_succeeds(scene, db):
+    db.sql("CREATE TABLE limits AS SELECT 0 AS seq, 'high' AS v")
+    query = 'stream L = Row.from(db, query: "SELECT seq, v::int FROM limits", refresh: 1s)'
+    scene.put(f".lookup(L, seq).emit(v: L.v).to(letters)\n{query}", wait=0)
+    scene.wait_condition("table_incomplete")
+    scene.send([0])
+    wait_until(lambda: sum('integer: "high"' in line for line in db.process.lines) > 3, 30, "four attempts")
+    db.sql("UPDATE limits SET v = '7'")
+    assert scene.wait_letters(1)[0]["v"] == 7
 
 
 # ---- The guide ----

@@ -110,8 +110,9 @@ static void apply_slice(struct channel *channel)
     }
     bytes_buffer_free(&load->records);
     load->applied_bytes = 0;
-    load->phase =
-        (load->must_repeat || load->error != NULL) && load->attempts < ATTEMPTS_MAX ? LOAD_WAITING : LOAD_IDLE;
+    /* A failed query yields no rows at all, so inputs wait until it succeeds. */
+    bool may_retry = load->attempts < ATTEMPTS_MAX || (load->refresh_ms > 0 && load->error != NULL);
+    load->phase = (load->must_repeat || load->error != NULL) && may_retry ? LOAD_WAITING : LOAD_IDLE;
 }
 
 /* ---- Reading from a source ---- */
@@ -152,10 +153,11 @@ static void end_query(const struct channel *channel, bool is_refresh)
     bool is_new = load->error == NULL && load->read_hash != load->rows_hash;
     uint64_t delay_ms = load->error != NULL && load->refresh_ms > BACKOFF_MS_MIN ? BACKOFF_MS_MIN : load->refresh_ms;
     load->refresh_at_ms = uv_now(&channel->instance->thread->loop) + delay_ms;
+    if (load->error != NULL && load->attempts >= ATTEMPTS_MAX) load->retry_at_ms = load->refresh_at_ms;
     if (load->error == NULL) load->rows_hash = load->read_hash;
     if (is_refresh) load->phase = load->must_repeat ? LOAD_POSTPONED : is_new ? LOAD_REFRESHED : LOAD_IDLE;
     if (load->error != NULL || (is_refresh && load->phase != LOAD_REFRESHED)) bytes_buffer_free(&load->records);
-    if (is_refresh && load->error != NULL && !instance_is_closing(channel->instance))
+    if (load->error != NULL && !instance_is_closing(channel->instance))
         log_event(EVENT_TABLE_REFRESH_FAILED, "pipeline=%s connector=%s cause=%s", log_quote(channel->instance->label),
                   channel->name, log_quote(load->error));
 }

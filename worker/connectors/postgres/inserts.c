@@ -58,6 +58,7 @@ void pg_inserts_send(struct pg_inserts *inserts, struct pg_session *session)
         text_append_char(&inserts->items[i].rows, ']');
         pg_send(session, inserts->items[i].sql.data, PG_ARGS(inserts->items[i].rows.data));
     }
+    MAP_EACH (entry, &inserts->latest) pg_table_send_guard(inserts->items[(uintptr_t)entry->value - 1].table, session);
 }
 
 void pg_inserts_free(struct pg_inserts *inserts)

@@ -12,11 +12,22 @@ struct pg_probe {
     void *self;
 };
 
+/* Finds the errors that depend on the data. A slow query passes, so that it does not delay an update. */
+static bool try_query(struct pg_session *session)
+{
+    if (session->targets.query == NULL) return true;
+    pg_send_query(session);
+    pg_send(session, "SET LOCAL statement_timeout = '1s'", NULL);
+    return pg_run(session, "MOVE ALL IN perun_rows", NULL) || pg_failed_with(session, PG_STATEMENT_TIMEOUT) ||
+           pg_explain(session, "query");
+}
+
 static bool verify(struct pg_thread *thread)
 {
     OWNED(pg_tables) tables = {0};
     struct pg_session *session = &thread->session;
-    return pg_connect(session) && pg_tables_verify(&tables, session) && pg_progress_install(session);
+    return pg_connect(session) && pg_tables_verify(&tables, session) && pg_progress_install(session) &&
+           try_query(session);
 }
 
 static void on_done(struct pg_thread *thread, const char *error)

@@ -25,9 +25,8 @@ static struct number series_name(uint64_t series)
 /* ---- Maintenance ---- */
 
 /* Even with IF NOT EXISTS, CREATE TABLE needs the CREATE privilege, and fails if it races with another one. */
-bool pg_progress_install(struct pg_session *session)
+static bool create_tables(struct pg_session *session)
 {
-    if (session->targets.tables_count == 0) return true;
     if (!pg_run(session, "SELECT num_nulls(to_regclass('perun_progress'), to_regclass('perun_rejected'))", NULL))
         return false;
     if (pg_number(session, 0, 0) == 0) return true;
@@ -44,6 +43,24 @@ bool pg_progress_install(struct pg_session *session)
             NULL);
     return pg_commit(session) ||
            pg_explain(session, "cannot create the table \"perun_progress\" (grant CREATE on the schema)");
+}
+
+/* Another user may own the tables, or the server may be read-only. */
+bool pg_progress_install(struct pg_session *session)
+{
+    if (session->targets.tables_count == 0) return true;
+    if (!create_tables(session)) return false;
+    if (pg_run(session,
+               "WITH a AS (INSERT INTO perun_progress TABLE perun_progress LIMIT 0),"
+               " b AS (INSERT INTO perun_rejected TABLE perun_rejected LIMIT 0),"
+               " c AS (DELETE FROM perun_progress WHERE false), d AS (DELETE FROM perun_rejected WHERE false)"
+               " UPDATE perun_progress SET count = 0 WHERE false",
+               NULL))
+        return true;
+    if (pg_failed_with(session, "42501"))
+        text_append_cstr(&session->error,
+                         "; grant SELECT, INSERT, UPDATE and DELETE on perun_progress and perun_rejected");
+    return false;
 }
 
 /* A writer stores its series in order, so only a frozen process could resend an older one. The latest series always

@@ -12,7 +12,8 @@ struct pg_progress {
     uint64_t lost_rows; /* Committed rows that the database no longer has. The caller resets it. */
 };
 
-/* Creates the tables if they are missing. Does nothing if the session writes no table. */
+/* Creates the tables if they are missing, and checks that they are writable. Does nothing if the session writes no
+ * table. */
 bool pg_progress_install(struct pg_session *session);
 bool pg_progress_clean_up(struct pg_session *session); /* Deletes series that were superseded long ago. */
 /* Ends the backends of frozen predecessors, which hold their locks until the client sends the rest of a batch. */

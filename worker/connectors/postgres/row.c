@@ -78,18 +78,47 @@ static void append_number(struct text_builder *out, enum pg_conversion conversio
         /* The unit also stops the server from reading an out-of-range timestamp as YYYYMMDD. */
         text_append_format(out, "\"%.*s ms\"", TEXT_ARGS(number));
     } else {
-        text_append(out, conversion == PG_INTEGER ? without_zero_fraction(number) : number);
+        text_append(out, conversion == PG_NUMBER ? without_zero_fraction(number) : number);
     }
 }
 
-static void append_value(struct text_builder *out, const struct pg_column *column)
+/* Appends an array of bytes in the hex format of `bytea`. Any other element becomes an invalid digit. */
+static void append_bytes(struct text_builder *out, struct text array)
 {
-    struct text text = column->value.text;
+    struct scan_value element;
+    text_append_cstr(out, "\"\\\\x");
+    for (struct scan_cursor cursor = scan_cursor_of(array); scan_next_element(&cursor, &element);) {
+        char digits[3] = "?";
+        uint64_t byte;
+        if (element.kind == SCAN_NUMBER && text_parse_u64(without_zero_fraction(element.text), UINT8_MAX, &byte) == 0)
+            bytes_hex(digits, &(uint8_t){(uint8_t)byte}, 1);
+        text_append_cstr(out, digits);
+    }
+    text_append_char(out, '"');
+}
+
+static void append_value(struct text_builder *out, enum pg_conversion conversion, struct scan_value value);
+
+static void append_array(struct text_builder *out, enum pg_conversion conversion, struct text array)
+{
+    struct scan_value element;
+    const char *separator = "";
+    text_append_char(out, '[');
+    for (struct scan_cursor cursor = scan_cursor_of(array); scan_next_element(&cursor, &element); separator = ",") {
+        text_append_cstr(out, separator);
+        append_value(out, conversion, element);
+    }
+    text_append_char(out, ']');
+}
+
+static void append_value(struct text_builder *out, enum pg_conversion conversion, struct scan_value value)
+{
+    struct text text = value.text;
     int64_t ms;
-    switch (column->value.kind) {
+    switch (value.kind) {
     case SCAN_STRING:
     case SCAN_ESCAPED:
-        if (column->conversion == PG_INTEGER && text_ends_with(text, "Z") && clock_parse_time(text, 0, &ms) == 0) {
+        if (conversion == PG_NUMBER && text_ends_with(text, "Z") && clock_parse_time(text, 0, &ms) == 0) {
             text_append_format(out, "%" PRId64, ms);
             return;
         }
@@ -97,8 +126,15 @@ static void append_value(struct text_builder *out, const struct pg_column *colum
         text_append(out, text);
         text_append_char(out, '"');
         return;
-    case SCAN_NUMBER: append_number(out, column->conversion, text); return;
+    case SCAN_NUMBER: append_number(out, conversion, text); return;
     case SCAN_ARRAY:
+        if (conversion == PG_BYTES)
+            append_bytes(out, text);
+        else if (conversion == PG_AS_IS)
+            text_append(out, text);
+        else
+            append_array(out, conversion, text);
+        return;
     case SCAN_OBJECT: text_append(out, text); return;
     case SCAN_TRUE: text_append_cstr(out, "true"); return;
     case SCAN_FALSE: text_append_cstr(out, "false"); return;
@@ -116,7 +152,11 @@ void pg_row_append(struct text_builder *out, const struct pg_table *table)
         text_append_cstr(out, separator);
         text_append_u64(out, i);
         text_append_cstr(out, "\":");
-        append_value(out, &table->columns[i]);
+        const struct pg_column *column = &table->columns[i];
+        if (column->value.kind == SCAN_ARRAY && strcmp(column->type, "bytea[]") == 0)
+            append_array(out, column->conversion, column->value.text);
+        else
+            append_value(out, column->conversion, column->value);
         separator = ",\"";
     }
     text_append_char(out, '}');

@@ -68,6 +68,7 @@ bool pg_fail(struct pg_session *session, const char *sqlstate, const char *forma
     text_append_format_list(&session->error, format, args);
     va_end(args);
     (void)snprintf(session->sqlstate, sizeof session->sqlstate, "%s", sqlstate);
+    session->routine[0] = '\0';
     return false;
 }
 
@@ -102,8 +103,10 @@ static void record_error(struct pg_session *session, const PGresult *result)
 {
     const char *sqlstate = pq.PQresultErrorField(result, PG_DIAG_SQLSTATE);
     const char *message = pq.PQresultErrorField(result, PG_DIAG_MESSAGE_PRIMARY);
+    const char *routine = pq.PQresultErrorField(result, PG_DIAG_SOURCE_FUNCTION);
     (void)fail_with_first_line(session, sqlstate == NULL ? "" : sqlstate,
                                message == NULL ? pq.PQresultErrorMessage(result) : message);
+    if (routine != NULL) (void)snprintf(session->routine, sizeof session->routine, "%s", routine);
 }
 
 static bool lose_connection(struct pg_session *session)

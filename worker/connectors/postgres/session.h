@@ -6,6 +6,8 @@
 
 #include "worker/connector/connector.h"
 
+#define PG_STATEMENT_TIMEOUT "57014"
+
 struct pg_session {
     struct connector_params params;
     struct targets targets;
@@ -18,6 +20,7 @@ struct pg_session {
     /* These describe the last failure. */
     struct text_builder error;
     char sqlstate[6]; /* Empty unless the server or pg_fail supplied one. */
+    char routine[32]; /* The function of the server that reported the error, or empty. */
     bool was_reached;
 };
 

@@ -9,19 +9,38 @@
 #define UNDEFINED_COLUMN "42703"
 #define NO_PRIVILEGE "42501"
 #define NO_UNIQUE_KEY "42P10"
+#define UNDEFINED_OBJECT "42704"
+#define TABLE_CHANGED "perun.table_changed"
 
 /* A value for a `timestamp` column is parsed as `timestamptz`, because its UTC offset would otherwise be ignored. The
  * numbers are those of enum pg_conversion. */
 static const char describe_sql[] =
     "SELECT attrelid::regclass, attname, quote_ident(attname),"
-    " CASE WHEN base = 'timestamp'::regtype THEN 'timestamptz' ELSE format_type(atttypid, atttypmod) END,"
-    " CASE WHEN base = ANY ('{int2,int4,int8}'::regtype[]) THEN 1"
-    "  WHEN base = ANY ('{timestamp,timestamptz,date}'::regtype[]) THEN 2 WHEN base = 'interval'::regtype THEN 3 END,"
+    " CASE WHEN base = 'timestamp'::regtype THEN 'timestamptz' WHEN base = 'timestamp[]'::regtype THEN 'timestamptz[]'"
+    "  ELSE format_type(atttypid, atttypmod) END,"
+    " CASE WHEN element = ANY ('{int2,int4,int8,float8,numeric}'::regtype[]) THEN 1"
+    "  WHEN element = ANY ('{timestamp,timestamptz,date}'::regtype[]) THEN 2"
+    "  WHEN element = 'interval'::regtype THEN 3 WHEN element = 'bytea'::regtype THEN 4 END,"
     " attnotnull::int, (atthasdef OR attidentity <> '' OR typdefault IS NOT NULL)::int,"
-    " (attgenerated = '' AND attidentity <> 'a' AND has_column_privilege(attrelid, attnum, 'INSERT'))::int"
-    " FROM pg_attribute JOIN pg_type ON pg_type.oid = atttypid, coalesce(nullif(typbasetype, 0), atttypid) base"
+    " (attgenerated = '' AND attidentity <> 'a' AND has_column_privilege(attrelid, attnum, 'INSERT'))::int,"
+    " CASE WHEN atthasdef AND NOT has_sequence_privilege(serial, 'USAGE, UPDATE') THEN serial END,"
+    " sum(a.xmin::text::bigint) OVER ()"
+    " FROM pg_attribute a JOIN pg_type ON pg_type.oid = atttypid, coalesce(nullif(typbasetype, 0), atttypid) base,"
+    " coalesce(nullif(CASE WHEN typcategory = 'A' THEN typelem END, 0), base) element,"
+    " pg_get_serial_sequence(attrelid::regclass::text, attname) serial"
     " WHERE attrelid = to_regclass($1) AND attnum > 0 AND NOT attisdropped ORDER BY attnum";
-enum { AT_TABLE, AT_NAME, AT_IDENTIFIER, AT_TYPE, AT_CONVERSION, AT_NOT_NULL, AT_DEFAULT, AT_WRITABLE };
+enum {
+    AT_TABLE,
+    AT_NAME,
+    AT_IDENTIFIER,
+    AT_TYPE,
+    AT_CONVERSION,
+    AT_NOT_NULL,
+    AT_DEFAULT,
+    AT_WRITABLE,
+    AT_SEQUENCE,
+    AT_VERSION
+};
 
 /* ---- Columns ---- */
 
@@ -58,10 +77,12 @@ static void table_free(struct pg_table *table)
         free(table->columns[i].name);
         free(table->columns[i].identifier);
         free(table->columns[i].type);
+        free(table->columns[i].denied_sequence);
     }
     map_free(&table->by_name);
     free(table->columns);
     free(table->identifier);
+    free(table->version);
     free(table);
 }
 
@@ -71,6 +92,7 @@ static bool read_columns(struct pg_table *table, struct pg_session *session, con
     if (pg_rows(session) == 0)
         return pg_fail(session, UNDEFINED_TABLE, "table \"%s\" does not exist; create it or correct the name", name);
     table->identifier = mem_strdup(pg_value(session, 0, AT_TABLE));
+    table->version = mem_strdup(pg_value(session, 0, AT_VERSION));
     table->columns = mem_zalloc_array(pg_rows(session), sizeof *table->columns);
     for (uint32_t i = 0; i < pg_rows(session); i++) {
         if (pg_number(session, i, AT_WRITABLE) == 0) continue;
@@ -78,6 +100,7 @@ static bool read_columns(struct pg_table *table, struct pg_session *session, con
         *column = (struct pg_column){.name = mem_strdup(pg_value(session, i, AT_NAME)),
                                      .identifier = mem_strdup(pg_value(session, i, AT_IDENTIFIER)),
                                      .type = mem_strdup(pg_value(session, i, AT_TYPE)),
+                                     .denied_sequence = mem_strdup(pg_value(session, i, AT_SEQUENCE)),
                                      .conversion = (enum pg_conversion)pg_number(session, i, AT_CONVERSION),
                                      .is_not_null = pg_number(session, i, AT_NOT_NULL) != 0,
                                      .has_default = pg_number(session, i, AT_DEFAULT) != 0};
@@ -134,20 +157,35 @@ static struct text_builder *next_item(struct text_builder *list)
     return list;
 }
 
+static void append_select(struct text_builder *sql, const struct pg_table *table)
+{
+    OWNED(text_builder) types = {0};
+    for (uint32_t i = 0; i < table->columns_count; i++)
+        if (table->columns[i].value.kind != SCAN_MISSING)
+            text_append_format(next_item(&types), "\"%u\" %s", i, table->columns[i].type);
+    text_append_format(sql, "SELECT * FROM json_to_recordset($1) r (%s)", text_builder_cstr(&types));
+}
+
+bool pg_table_parse(const struct pg_table *table, struct pg_session *session, const char *rows)
+{
+    OWNED(text_builder) sql = {0};
+    append_select(&sql, table);
+    return pg_run(session, text_builder_cstr(&sql), PG_ARGS(rows));
+}
+
 void pg_table_append_insert(struct text_builder *sql, const struct pg_table *table, bool skips_conflicts)
 {
-    OWNED(text_builder) names = {0}, types = {0}, keys = {0}, updates = {0};
+    OWNED(text_builder) names = {0}, keys = {0}, updates = {0};
     for (uint32_t i = 0; i < table->columns_count; i++) {
         const struct pg_column *column = &table->columns[i];
         if (column->is_key) text_append_cstr(next_item(&keys), column->identifier);
         if (column->value.kind == SCAN_MISSING) continue;
         text_append_cstr(next_item(&names), column->identifier);
-        text_append_format(next_item(&types), "\"%u\" %s", i, column->type);
         if (table->is_upsert && !column->is_key)
             text_append_format(next_item(&updates), "%s = excluded.%s", column->identifier, column->identifier);
     }
-    text_append_format(sql, "INSERT INTO %s AS t (%s) SELECT * FROM json_to_recordset($1) r (%s)", table->identifier,
-                       text_builder_cstr(&names), text_builder_cstr(&types));
+    text_append_format(sql, "INSERT INTO %s AS t (%s) ", table->identifier, text_builder_cstr(&names));
+    append_select(sql, table);
     if (table->is_upsert)
         text_append_format(sql, " ON CONFLICT (%s) DO %s%s", text_builder_cstr(&keys),
                            updates.length > 0 ? "UPDATE SET " : "NOTHING", text_builder_cstr(&updates));
@@ -166,6 +204,33 @@ void pg_send_query(struct pg_session *session)
 }
 
 /* ---- Verification ---- */
+
+/* Plain SQL cannot raise an error, so the statement reads a setting that does not exist. */
+void pg_table_send_guard(const struct pg_table *table, struct pg_session *session)
+{
+    pg_send(session,
+            "SELECT current_setting('" TABLE_CHANGED "') FROM pg_attribute WHERE attrelid = $1::regclass"
+            " AND attnum > 0 AND NOT attisdropped HAVING sum(xmin::text::bigint) <> $2",
+            PG_ARGS(table->identifier, table->version));
+}
+
+bool pg_table_has_changed(const struct pg_session *session)
+{
+    return pg_failed_with(session, UNDEFINED_OBJECT) && strstr(session->error.data, TABLE_CHANGED) != NULL;
+}
+
+bool pg_table_check_policies(const struct pg_table *table, struct pg_session *session)
+{
+    if (!pg_run(session,
+                "SELECT WHERE row_security_active($1::regclass) AND NOT EXISTS (SELECT FROM pg_policy,"
+                " unnest(polroles) r WHERE polrelid = $1::regclass AND polpermissive AND polcmd IN ('*', 'a')"
+                " AND (r = 0 OR pg_has_role(r, 'USAGE')))",
+                PG_ARGS(table->identifier)))
+        return false;
+    return pg_rows(session) == 0 ||
+           pg_fail(session, NO_PRIVILEGE, "table \"%s\" has row-level security; create a policy for INSERT",
+                   table->identifier);
+}
 
 /* Marks the columns that the target's rows fill. If its fields are unknown, they may fill any column. */
 static bool mark_columns(struct pg_table *table, struct pg_session *session, const struct target_table *target)
@@ -186,12 +251,16 @@ static bool mark_columns(struct pg_table *table, struct pg_session *session, con
 static bool verify_table(struct pg_table *table, struct pg_session *session, const struct target_table *target)
 {
     OWNED(text_builder) sql = {0};
-    if (!mark_columns(table, session, target)) return false;
-    for (const struct pg_column *column = table->columns; column < table->columns + table->columns_count; column++)
+    if (!mark_columns(table, session, target) || !pg_table_check_policies(table, session)) return false;
+    for (const struct pg_column *column = table->columns; column < table->columns + table->columns_count; column++) {
+        if (column->denied_sequence[0] != '\0' && (column->value.kind == SCAN_MISSING || target->fields[0] == '\0'))
+            return pg_fail(session, NO_PRIVILEGE, "permission denied for sequence \"%s\"; grant USAGE on it",
+                           column->denied_sequence);
         if (column->value.kind == SCAN_MISSING && (column->is_not_null || column->is_key) && !column->has_default)
             return pg_fail(session, UNDEFINED_COLUMN,
                            "column \"%s\" of table \"%s\" needs a value; emit that field or give the column a default",
                            column->name, table->identifier);
+    }
     text_append_cstr(&sql, "EXPLAIN ");
     pg_table_append_insert(&sql, table, false);
     if (pg_run(session, text_builder_cstr(&sql), PG_ARGS("[]"))) return true;

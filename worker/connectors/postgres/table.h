@@ -7,11 +7,13 @@
 
 #define PG_ID_COLUMN "perun_id" /* Receives the output's identity. */
 
-enum pg_conversion { PG_AS_IS, PG_INTEGER, PG_TIMESTAMP, PG_INTERVAL };
+/* For an array column, the conversion applies to the elements. */
+enum pg_conversion { PG_AS_IS, PG_NUMBER, PG_TIMESTAMP, PG_INTERVAL, PG_BYTES };
 
 struct pg_column {
     char *name;
     char *identifier, *type; /* As SQL. */
+    char *denied_sequence; /* A sequence that the default needs and the user may not use, or empty. */
     enum pg_conversion conversion;
     bool is_not_null, has_default, is_key;
     struct scan_value value; /* The value in the current row, or SCAN_MISSING. */
@@ -19,6 +21,7 @@ struct pg_column {
 
 struct pg_table {
     char *identifier; /* As SQL. */
+    char *version; /* Changes whenever a column is added, altered or dropped. */
     struct pg_column *columns; /* Only those that the user may write. */
     uint32_t columns_count;
     struct map by_name;
@@ -35,6 +38,15 @@ struct pg_table *pg_tables_get(struct pg_tables *tables, struct pg_session *sess
 /* Empties the cache, and checks without writing that the database accepts the session's targets. */
 bool pg_tables_verify(struct pg_tables *tables, struct pg_session *session);
 void pg_tables_free(struct pg_tables *tables);
+
+/* Queues a statement that fails the transaction if the description is outdated. Send it after the inserts, whose locks
+ * prevent a later change. pg_table_has_changed recognizes that failure. */
+void pg_table_send_guard(const struct pg_table *table, struct pg_session *session);
+bool pg_table_has_changed(const struct pg_session *session);
+/* Fails if row-level security allows no row at all. */
+bool pg_table_check_policies(const struct pg_table *table, struct pg_session *session);
+/* Makes the server parse `rows` as for pg_table_append_insert, without storing them. */
+bool pg_table_parse(const struct pg_table *table, struct pg_session *session, const char *rows);
 
 /* Finds a column by its exact name, or else in lower case like an unquoted identifier. Returns NULL if there is none.
  */

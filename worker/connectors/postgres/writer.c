@@ -7,18 +7,18 @@
 #include "worker/connectors/postgres/inserts.h"
 #include "worker/connectors/postgres/row.h"
 
-#define VERIFY_EVERY_MS 10000u /* Bounds the time until a new column is filled. */
-/* Before a row is rejected, the table must have been verified this recently. An incompatible change of the table then
- * stops the sink instead of rejecting every row. */
-#define VERIFY_BEFORE_REJECTION_MS 100u
-
 /* Cardinality, data, constraint and view violations, oversized values, and exceptions that a trigger raised. */
 #define ROW_ERRORS "21 22 23 44 54 P0"
 #define SEQUENCE_EXHAUSTED "2200H"
 #define INVALID_ROW "22000"
 #define MISSING_OBJECTS "42P01 42703 42P10 42602"
 #define CONTENTION "40 55P03"
-#define STATEMENT_TIMEOUT "57014"
+/* Types such as tsvector and geometry report invalid input with these codes, which can also have other causes. */
+#define AMBIGUOUS_ERRORS "42601 0A000 XX000"
+#define TRANSIENT_ERRORS "08 25 40 53 55 57 58"
+/* These functions of the server report a trigger's RAISE and a violated row-level security policy. */
+#define RAISE_ROUTINE "exec_stmt_raise"
+#define POLICY_ROUTINE "ExecWithCheckOptions"
 
 /* ---- The batch ---- */
 
@@ -70,14 +70,6 @@ static const char *string_at(const struct pg_writer *writer, size_t offset)
 
 /* ---- Connecting ---- */
 
-static bool verify_if_older(struct pg_writer *writer, struct pg_session *session, uint64_t age_ms)
-{
-    if (clock_monotonic_ms() - writer->verified_ms < age_ms) return true;
-    if (!pg_tables_verify(&writer->tables, session)) return false;
-    writer->verified_ms = clock_monotonic_ms();
-    return true;
-}
-
 static bool reread_progress(struct pg_writer *writer, struct pg_session *session)
 {
     uint64_t series = writer->progress.last.series;
@@ -88,10 +80,9 @@ static bool open_session(struct pg_writer *writer, struct pg_session *session)
 {
     writer->has_wrong_targets = false;
     if (!pg_connect(session)) return false;
-    writer->has_wrong_targets = !verify_if_older(writer, session, 0);
+    writer->has_wrong_targets = !pg_tables_verify(&writer->tables, session) || !pg_progress_install(session);
     if (writer->has_wrong_targets) return false;
-    if (session->targets.tables_count > 0 &&
-        !(pg_progress_evict(session) && pg_progress_install(session) && pg_progress_clean_up(session)))
+    if (session->targets.tables_count > 0 && !(pg_progress_evict(session) && pg_progress_clean_up(session)))
         return false;
     return reread_progress(writer, session);
 }
@@ -161,18 +152,26 @@ static bool store(struct pg_writer *writer, struct pg_session *session, struct t
 
 /* ---- Failures ---- */
 
-/* Settles the next output with the session's error. */
+/* Returns NULL if the table of the next output could not be described. */
+static const struct pg_table *next_table(const struct pg_writer *writer)
+{
+    return map_get_cstr(&writer->tables.by_topic, string_at(writer, writer->outputs[writer->settled].topic_at));
+}
+
+/* Settles the next output with the session's error, unless a change of its table may have caused that error. */
 static bool reject(struct pg_writer *writer, struct pg_session *session)
 {
     OWNED(text_builder) reason = {0};
     struct pg_output *output = &writer->outputs[writer->settled];
+    const struct pg_table *table = next_table(writer);
     text_append_format(&reason, "%s (SQLSTATE %s)", text_builder_cstr(&session->error), session->sqlstate);
-    if (!verify_if_older(writer, session, VERIFY_BEFORE_REJECTION_MS)) return false;
-    if (output->is_tracked) {
-        pg_progress_send(&writer->progress, session, output->id.count, 0, reason.data);
-        if (!pg_commit(session)) return false;
-        writer->progress.last.count = output->id.count;
+    if (table != NULL) {
+        if (strcmp(session->routine, POLICY_ROUTINE) == 0 && !pg_table_check_policies(table, session)) return false;
+        pg_table_send_guard(table, session);
     }
+    if (output->is_tracked) pg_progress_send(&writer->progress, session, output->id.count, 0, reason.data);
+    if (!pg_commit(session)) return false;
+    if (output->is_tracked) writer->progress.last.count = output->id.count;
     output->rejection = text_builder_take(&reason);
     writer->settled++;
     return true;
@@ -185,11 +184,25 @@ static bool is_target(const struct pg_session *session, const char *topic)
     return false;
 }
 
+/* True if the table's current row causes an error even without being stored. */
+static bool is_unparsable(const struct pg_table *table, struct pg_session *session)
+{
+    OWNED(text_builder) rows = {0};
+    if (table == NULL) return false;
+    text_append_char(&rows, '[');
+    pg_row_append(&rows, table);
+    text_append_char(&rows, ']');
+    return !pg_table_parse(table, session, text_builder_cstr(&rows)) && pg_failed_with(session, AMBIGUOUS_ERRORS);
+}
+
 /* The sink waits for a missing table, unless only an earlier version of the program used it. */
-static bool is_row_error(const struct pg_writer *writer, const struct pg_session *session, struct transaction failed)
+static bool is_row_error(const struct pg_writer *writer, struct pg_session *session, struct transaction failed)
 {
     for (uint32_t i = 0; pg_failed_with(session, MISSING_OBJECTS) && i < failed.size; i++)
         if (!is_target(session, string_at(writer, writer->outputs[writer->settled + i].topic_at))) return true;
+    if (strcmp(session->routine, RAISE_ROUTINE) == 0) return !pg_failed_with(session, TRANSIENT_ERRORS);
+    if (strcmp(session->routine, POLICY_ROUTINE) == 0) return true;
+    if (pg_failed_with(session, AMBIGUOUS_ERRORS)) return failed.size > 1 || is_unparsable(next_table(writer), session);
     return pg_failed_with(session, ROW_ERRORS) && !pg_failed_with(session, SEQUENCE_EXHAUSTED);
 }
 
@@ -198,7 +211,7 @@ static bool recover(struct pg_writer *writer, struct pg_session *session, struct
 {
     uint64_t expected = writer->progress.last.count;
     bool has_bad_row = is_row_error(writer, session, failed);
-    if (has_bad_row || pg_failed_with(session, STATEMENT_TIMEOUT)) writer->limit = (failed.size + 1) / 2;
+    if (has_bad_row || pg_failed_with(session, PG_STATEMENT_TIMEOUT)) writer->limit = (failed.size + 1) / 2;
     if (!has_bad_row) return false;
     /* A moved position also appears as a constraint violation. */
     if (pg_failed_with(session, "23502") && !reread_progress(writer, session)) return false;
@@ -208,7 +221,6 @@ static bool recover(struct pg_writer *writer, struct pg_session *session, struct
 static bool attempt(struct pg_writer *writer, struct pg_session *session)
 {
     const struct pg_output *first = &writer->outputs[writer->settled];
-    if (!verify_if_older(writer, session, VERIFY_EVERY_MS)) return false;
     if (first->is_tracked && first->id.series != writer->progress.last.series &&
         !pg_progress_read(&writer->progress, session, first->id.series))
         return false;
@@ -222,8 +234,11 @@ static bool settle_next(struct pg_writer *writer, struct pg_session *session)
     uint64_t deadline_ms = clock_monotonic_ms() + session->timeout_ms;
     for (uint32_t before = writer->settled; writer->settled == before && before < writer->count;) {
         if (attempt(writer, session)) continue;
-        if (!pg_failed_with(session, CONTENTION) || clock_monotonic_ms() >= deadline_ms) return false;
-        if (!pg_progress_evict(session)) return false;
+        if (clock_monotonic_ms() >= deadline_ms) return false;
+        bool can_retry = pg_table_has_changed(session)
+                             ? pg_tables_verify(&writer->tables, session)
+                             : pg_failed_with(session, CONTENTION) && pg_progress_evict(session);
+        if (!can_retry) return false;
     }
     return true;
 }

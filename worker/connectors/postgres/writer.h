@@ -26,7 +26,6 @@ struct pg_writer {
     /* The remaining fields are private. */
     struct pg_tables tables;
     struct scan_keys *keys;
-    uint64_t verified_ms; /* Monotonic time. */
     uint32_t limit; /* Outputs per transaction. It halves after a bad row and doubles after a commit. */
 };
 
