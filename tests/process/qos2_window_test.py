@@ -4,16 +4,19 @@ import os
 import random
 import threading
 
+import pytest
+
 from tests.harness.broker import Bridge
 from tests.harness.cluster import Cluster
 from tests.harness.load import Source
 from tests.harness.process import wait_until
 from tests.process.headers_test import Outputs, deploy
 from tests.process.standby_test import wait_in_sync
-from tests.process.state_test import placement_of, wait_moved
+from tests.process.state_test import cut_power, placement_of, wait_moved
 
 KILLS = int(os.environ.get("PERUN_KILLS", "3"))
 BATCH = 400
+PUBREC = b"\x50\x02"
 # Outputs of both QoS levels share the connection and its numbering.
 PROGRAM = """stream Total = E.from(mq, topic: "in").emit(seq, total: (prev(total) ?? 0) + seq)
 stream Exact = Total.where(seq % 200 < 150).to(mq, topic: "exact", qos: 2, payload: total)
@@ -61,5 +64,44 @@ def test_results_are_exact_when_the_primary_dies_with_a_wide_window_in_flight():
             primary.start()
             wait_until(lambda: expected[-1] in outputs.payloads, 30, "the last result of the batch")
         assert outputs.wait(len(expected)) == expected
+        device.close()
+        bridge.cut()
+
+
+@pytest.mark.parametrize("before, unreleased, is_deleted", [(5, 20, True), (5, 20, False), (400, 200, False)])
+def test_new_outputs_do_not_collide_with_unreleased_ones_after_a_loss_of_state(
+    tmp_path, before, unreleased, is_deleted
+):
+    flags = {"worker_flags": ["--state-dir", tmp_path], "coordinator_flags": ["--state-wait", "1"]}
+    with Cluster(coordinators=1, workers=1, **flags) as cluster:
+        bridge, worker, responses = Bridge(cluster.broker.port).open(), cluster.workers[0], bytearray()
+        cluster.add_mqtt_connector()
+        cluster.add_mqtt_connector("far", port=str(bridge.port), response_timeout_ms="60000")
+        program = 'stream S = E.from(mq, topic: "in", qos: 0).emit(seq, last: prev(seq))'
+        deploy(cluster, "g", program + '.to(far, topic: "exact", qos: 2, payload: seq)')
+        outputs, device = Outputs(cluster, "exact"), Source(cluster.broker.port, ["in"])
+
+        def send(first, count):
+            device.client.publish("in", json.dumps([{"seq": first + n} for n in range(count)]), 1)
+
+        send(0, before)
+        wait_until(lambda: len(outputs.payloads) == before, 30, "the first outputs")
+        journal = next(tmp_path.rglob("*.journal"))
+        synced = journal.read_bytes()
+        bridge.from_target = lambda data: responses.extend(data) or b""
+        send(before, unreleased)
+        wait_until(lambda: responses.count(PUBREC) >= unreleased, 30, "the broker to store the outputs")
+        worker.kill()
+        journal.write_bytes(synced)
+        (os.remove if is_deleted else cut_power)(journal)
+        bridge.from_target = bytes
+        worker.start()
+        wait_until(
+            lambda: device.client.publish("in", '{"seq":-1}') and -1 in outputs.payloads, 30, "an output", every=0.1
+        )
+        send(before + unreleased, BATCH)
+        total = before + unreleased + BATCH
+        wait_until(lambda: total - 1 in outputs.payloads, 30, "the last output")
+        assert [seq for seq in outputs.wait(0) if seq >= 0] == list(range(total))
         device.close()
         bridge.cut()

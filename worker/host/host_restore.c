@@ -46,6 +46,7 @@ static void record_loss(struct pipeline_slot *slot, const char *why)
 static void start_empty(struct pipeline_slot *slot)
 {
     slot->next->replication->copy.generation = slot->epoch;
+    slot->next->handoff.is_state_new = true;
     slot->next->handoff.input_gate = is_standalone(slot) ? GATE_OPEN : GATE_CLOSED;
     slot->restore.phase = RESTORE_DONE;
 }

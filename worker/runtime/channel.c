@@ -510,6 +510,8 @@ void channel_open(struct channel *channel)
     channel->data->permit.on_granted = channel_connect;
     if (channel_make_connection(channel, &why) == 0) {
         channel->data->connection->recovery_hint = takeover_recovery_hint(channel);
+        channel->data->connection->may_reuse_numbers =
+            instance->handoff.is_state_new || instance->handoff.is_state_outdated;
         channel->data->breaker = (struct breaker_member){.on_allowed = on_breaker_allowed,
                                                          .on_probe = on_breaker_probe,
                                                          .on_check_liveness = on_breaker_check_liveness};

@@ -113,6 +113,7 @@ enum input_gate { GATE_OPEN, GATE_CLOSED, GATE_REPORTED };
 /* Belongs to the data thread from instance_open until REPORT_CLOSED, and otherwise to the control loop. */
 struct instance_handoff {
     enum input_gate input_gate;
+    bool is_state_new; /* No state was restored. */
     bool is_state_outdated; /* The restored state may lack inputs that were already acknowledged. */
     bool skips_engine_state; /* instance_read_state loads only the pending outputs and the progress of the sources. */
     bool has_reported_state; /* REPORT_HAS_STATE was sent or is unnecessary. */

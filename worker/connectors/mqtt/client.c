@@ -289,16 +289,14 @@ static void client_recover(struct mqtt_client *c)
     uint64_t next_number = outbox_first_number(&c->outbox),
              settled = c->outbox.settled_number > c->released ? c->outbox.settled_number : c->released;
     if (next_number == 0) next_number = settled + 1;
-    bool may_have_lost_state = c->qos2.rows == 0 && next_number == 1 && c->base.recovery_hint == 0 && !c->has_recovered;
-    if (may_have_lost_state && c->qos2.wide_from == 0 && c->qos2.quota > QOS2_SLOTS &&
-        c->publish_limits.broker.qos_max == 2)
-        qos2_clear_wide_ids(&c->qos2, client_release, c);
-    c->has_recovered = true;
     /* Without QoS 2 there is nothing to release, and RabbitMQ never responds to PUBREL. */
     if (c->publish_limits.broker.qos_max < 2)
         (void)qos2_on_up(&c->qos2, false, c->qos2.quota);
     else
         qos2_recover(&c->qos2, next_number, c->base.recovery_hint, client_release, c);
+    if (c->base.may_reuse_numbers && !c->has_recovered && c->qos2.rows == 0 && c->publish_limits.broker.qos_max == 2)
+        qos2_clear_ids(&c->qos2, client_release, c);
+    c->has_recovered = true;
     qos2_release(&c->qos2, c->released, client_release, c);
     /* Complete these inputs before sending any output, because their packet ids will be reused. */
     client_release_completes(c);

@@ -168,6 +168,12 @@ void qos2_clear_wide_ids(struct qos2 *qos2, void (*release)(void *self, uint16_t
     for (uint32_t slot = 0; slot < 2 * QOS2_WIDE_SLOTS; slot++)
         if (qos2_output(qos2, id_at(WIDE_ROW, slot))->phase == QOS2_FREE) release(self, id_at(WIDE_ROW, slot));
 }
+void qos2_clear_ids(struct qos2 *qos2, void (*release)(void *self, uint16_t id), void *self)
+{
+    for (uint16_t id = id_at(1, 0); id < id_at(WIDE_ROW, 0); id++)
+        if (qos2_output(qos2, id)->phase == QOS2_FREE) release(self, id);
+    if (qos2->quota > QOS2_SLOTS || qos2->wide_from != 0) qos2_clear_wide_ids(qos2, release, self);
+}
 void qos2_on_received_number(struct qos2 *qos2, uint16_t id, uint64_t number)
 {
     struct qos2_output *output = qos2_output(qos2, id);

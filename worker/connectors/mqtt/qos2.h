@@ -135,6 +135,9 @@ bool qos2_is_in_window(const struct qos2 *qos2, uint64_t number);
 void qos2_widen(struct qos2 *qos2, uint64_t from);
 /* Releases all ids of the wide window, which a pipeline may have used before it lost its state. */
 void qos2_clear_wide_ids(struct qos2 *qos2, void (*release)(void *self, uint16_t id), void *self);
+/* Releases the ids of both windows. After the state went back in time, any of them may hold an unreleased output, and
+ * the broker would take a new output with that id for a duplicate. */
+void qos2_clear_ids(struct qos2 *qos2, void (*release)(void *self, uint16_t id), void *self);
 /* Returns the packet id to send with, or 0 if the output must wait. If `id` is 0, a free id is chosen. */
 uint16_t qos2_sendable(const struct qos2 *qos2, uint16_t id);
 /* Records a sent output. Returns true if it may have been sent before. */
