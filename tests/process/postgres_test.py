@@ -436,6 +436,10 @@ def test_database_that_went_back_is_reported_and_old_progress_is_deleted(scene, 
     scene.check(30)
     assert db.sql("SELECT stored_rows FROM perun_progress") == [(27,)]
     assert scene.wait_condition("outputs_lost")["count"] == 3
+    db.sql("TRUNCATE t, perun_progress CASCADE")  # Restores a dump that predates the pipeline, without a reconnect.
+    scene.send([0])
+    scene.check(1)
+    wait_until(lambda: scene.wait_condition("outputs_lost")["count"] == 30, 30, "the second loss")
 
 
 def run_campaign(scene, faults):

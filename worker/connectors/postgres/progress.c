@@ -109,9 +109,12 @@ void pg_progress_send(const struct pg_progress *progress, struct pg_session *ses
                       const char *rejection)
 {
     struct number series = series_name(progress->last.series), next = decimal(count);
-    /* If another instance has moved the position, the CASE yields NULL, which violates the column's constraint. */
+    /* If another instance has moved the position, or a restore has removed it, a CASE yields NULL. That violates the
+     * column's constraint. */
     pg_send(session,
-            "INSERT INTO perun_progress AS p VALUES ($1, $2, $3, $4, $5, now()) ON CONFLICT (series, connector)"
+            "INSERT INTO perun_progress AS p VALUES ($1, $2, CASE WHEN $6::bigint = 0 OR EXISTS"
+            " (SELECT FROM perun_progress WHERE series = $1 AND connector = $2) THEN $3::bigint END, $4, $5, now())"
+            " ON CONFLICT (series, connector)"
             " DO UPDATE SET count = CASE WHEN p.count = $6 THEN $3 END, stored_rows = $4, updated_at = now()",
             PG_ARGS(series.text, progress->connector, next.text, decimal(progress->rows + rows).text,
                     session->application_name, decimal(progress->last.count).text));
