@@ -2,6 +2,7 @@
 import io
 import json
 import pathlib
+import socket
 import statistics
 import threading
 import time
@@ -33,6 +34,9 @@ class Writers:
         scene.deploy('.to(db, table: "t")')
         scene.wait_in_sync()
         self.cursor = db.connect(bridge.port).cursor()
+        # Like libpq and the server, the proxy must not hold back the end of a request until an ACK arrives.
+        for end in (end for pair in bridge.pairs for end in pair):
+            end.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
 
     def on_response(self, data):
         if data.endswith(READY_FOR_QUERY):
