@@ -421,6 +421,7 @@ def test_scaling(fresh_cluster, add_worker):
         "reason": "No scaling policy configured",
         "avg_pipelines_per_worker": 0,
         "total_pipelines": 0,
+        "lagging_pipelines": 0,
     }
     assert api.get("scaling-policy").json == {
         "min_workers": 0,
