@@ -186,7 +186,6 @@ class Campaign:
         yield from self.deploy(pipeline)
         yield from self.wait(lambda: self.placement_problem(pipeline))
         self.pipelines.append(pipeline)
-        self.publish(pipeline, self.options.keys, hot_share=0)
 
     # Checks. A problem is a reason to keep waiting. A violation raises AssertionError.
     def check_stalls(self):
@@ -330,9 +329,13 @@ class Campaign:
     def run(self):
         self.interleave(self.set_up())
         self.interleave(self.run_undisturbed())
+        self.verify_all_keys()  # This burst can cause a real backlog, so it follows the undisturbed phase.
         while self.step < self.options.steps and self.cluster.now() < self.options.duration:
             self.step += 1
             self.run_step()
+        self.verify_all_keys()
+
+    def verify_all_keys(self):
         self.note("verify the state of every key")
         for pipeline in self.pipelines:
             self.publish(pipeline, self.options.keys, hot_share=0)
