@@ -93,6 +93,7 @@ nav:
       - reference/log-events.md
       - reference/postgresql.md
       - reference/logs.md
+      - reference/kafka.md
       - reference/nats.md
       - reference/dead-letters.md
       - reference/http.md

@@ -28,7 +28,7 @@ set(CPACK_DEBIAN_FILE_NAME DEB-DEFAULT)
 set(CPACK_DEBIAN_PACKAGE_SECTION net)
 string(JOIN ", " CPACK_DEBIAN_PACKAGE_DEPENDS
   libc6 libuv1 libwebsockets17 libwebsockets-evlib-uv libpaho-mqtt1.3 libcjson1 libyaml-0-2 libssl3 zlib1g libpcre2-8-0
-  libcurl4 libpq5 libnats3.4 librdkafka1 libcbor0.8 libmsgpackc2 libprotobuf-c1 tzdata passwd
+  libcurl4 libpq5 libnats3.4 librdkafka1 libcbor0.8 libprotobuf-c1 tzdata passwd
   # Accept every Debian revision of the required libraft version.
   "libraft2 (>= ${RAFT_VERSION})" "libraft2 (<< ${RAFT_VERSION}.1)")
 set(CPACK_DEBIAN_PACKAGE_CONTROL_EXTRA postinst prerm postrm conffiles)

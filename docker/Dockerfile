@@ -16,7 +16,7 @@ FROM ${BASE_IMAGE} AS build
 RUN apt-get update && apt-get install -y --no-install-recommends -o "DPkg::Options::=--path-exclude=/usr/share/cmake-*/Help/*" \
         cmake ninja-build pkg-config gcc libc6-dev libuv1-dev libwebsockets-dev libpaho-mqtt-dev libraft-dev libcjson-dev libyaml-dev libssl-dev zlib1g-dev libpcre2-dev \
         libnats-dev librdkafka-dev \
-        libcurl4-openssl-dev libpq-dev libcbor-dev libmsgpack-dev libprotobuf-c-dev protobuf-c-compiler libjs-dygraphs \
+        libcurl4-openssl-dev libpq-dev libcbor-dev libprotobuf-c-dev protobuf-c-compiler libjs-dygraphs \
     && rm -rf /var/lib/apt/lists/*
 COPY . /src
 ARG PERUN_COMMIT=
@@ -36,7 +36,7 @@ ENTRYPOINT ["perun"]
 WORKDIR /data
 RUN apt-get update && apt-get install -y --no-install-recommends libuv1 libwebsockets17 libwebsockets-evlib-uv libpaho-mqtt1.3 libraft2 \
         libcjson1 libyaml-0-2 libpcre2-8-0 libssl3 zlib1g curl ca-certificates tzdata \
-        libcurl4 libpq5 libnats3.4 librdkafka1 libcbor0.8 libmsgpackc2 libprotobuf-c1 \
+        libcurl4 libpq5 libnats3.4 librdkafka1 libcbor0.8 libprotobuf-c1 \
     && rm -rf /var/lib/apt/lists/* /var/cache/debconf/*-old \
     && groupadd -g 10001 perun && useradd -M -u 10001 -g perun -d /data -s /usr/sbin/nologin perun \
     && mkdir /secret && chown perun:perun /data /secret && chmod 700 /data /secret

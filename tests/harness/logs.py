@@ -19,6 +19,7 @@ class Log(contextlib.ExitStack):
     key = None  # The VPL expression for the key of a record.
     id_header = None
     is_exactly_once = False  # As a sink.
+    single_shard = {}  # The fields that make a pipeline read all partitions.
 
     def params(self):
         raise NotImplementedError
@@ -65,6 +66,7 @@ class LogScene(SinkScene):
     def __init__(self, cluster, log):
         super().__init__(cluster)
         self.log, self.sent, self.web = log, 0, self.enter_context(Webhook())
+        self.settings = log.single_shard
         log.create(self.name)
         self.configure()
         self.put_connector("web", "http", {"url": self.web.url, "batch": 1000})
@@ -95,7 +97,10 @@ class LogScene(SinkScene):
         self.api.post(f"pipeline-groups/{self.name}/{action}").require_success()
 
     def update(self, source):
-        spec = {"pipelines": [{"name": "p", "source": source}], "dead_letter": {"connector": "letters"}}
+        spec = {
+            "pipelines": [{"name": "p", "source": source, **self.settings}],
+            "dead_letter": {"connector": "letters"},
+        }
         self.api.put(f"pipeline-groups/{self.name}", {"name": self.name, **spec}).require_success()
 
     def conditions(self):

@@ -13,6 +13,8 @@ _numbers = itertools.count()
 class SinkScene(contextlib.ExitStack):
     """A pipeline group whose dead letters go to the webhook `letters`. The cluster needs the MQTT connector `mq`."""
 
+    settings = {}  # Further fields of the pipeline.
+
     def __init__(self, cluster):
         super().__init__()
         self.cluster, self.api, self.name = cluster, cluster.api(), f"g{next(_numbers)}"
@@ -36,7 +38,7 @@ class SinkScene(contextlib.ExitStack):
         self.deploy_program(f'stream Out = Reading.from(mq, topic: "{self.name}"){operators}')
 
     def deploy_program(self, source):
-        pipelines = [{"name": "p", "source": source}]
+        pipelines = [{"name": "p", "source": source, **self.settings}]
         spec = {"name": self.name, "pipelines": pipelines, "dead_letter": {"connector": "letters"}}
         self.api.post("pipeline-groups?wait=0", spec).require_success()
         self.callback(self.api.delete, f"pipeline-groups/{self.name}")

@@ -15,7 +15,7 @@ IMAGE = """FROM debian:bookworm-slim
 RUN apt-get update && apt-get install -y --no-install-recommends systemd systemd-sysv man-db procps bash-completion mosquitto libuv1 libwebsockets17 \
     libwebsockets-evlib-uv libpaho-mqtt1.3 libraft2 libcjson1 libyaml-0-2 libpcre2-8-0 libssl3 tzdata \
     libnats3.4 librdkafka1 \
-    libcurl4 libpq5 libcbor0.8 libmsgpackc2 libprotobuf-c1 && rm -rf /var/lib/apt/lists/* /etc/dpkg/dpkg.cfg.d/*
+    libcurl4 libpq5 libcbor0.8 libprotobuf-c1 && rm -rf /var/lib/apt/lists/* /etc/dpkg/dpkg.cfg.d/*
 CMD ["/lib/systemd/systemd"]
 """
 

@@ -11,6 +11,7 @@ import traceback
 from concurrent.futures import ThreadPoolExecutor
 
 from tests.harness.cluster import Broker, Cluster, binary
+from tests.harness.kafka import MockKafka
 from tests.harness.load import new_client
 from tests.harness.logs import Record
 from tests.harness.nats import JetStream
@@ -410,6 +411,17 @@ def slow_log_reader(rule):
 
 
 @scenario
+def added_partition(rule):
+    log = rule.enter_context(MockKafka(rule.folder, brokers=1))
+    log.create("s", partitions=1)
+    rule.declarations = f'connector log = kafka(brokers: "{log.params()["brokers"]}")\n'
+    rule.deploy(f'stream S = E.from(log, topic: "s").window(1000).aggregate(n: count()){TO}')
+    log.add_partition("s")
+    rule.expect("partitions_changed", "now has 2 partitions")
+    rule.acknowledge("partitions_changed")
+
+
+@scenario
 def crash(rule):
     rule.own_cluster(workers=3, env=faulty_sin())
     rule.deploy(FROM + ".where(sin(x) > 0)" + TO)
@@ -508,5 +520,4 @@ def test_every_condition_appears_and_clears():
         runs = [pool.submit(run, function) for function in SCENARIOS]
     errors = ["".join(traceback.format_exception(run.exception())) for run in runs if run.exception()]
     assert not errors, "\n".join(errors)
-    # A JetStream subject always has one partition.
-    assert set().union(*(run.result() for run in runs)) == set(SEVERITIES) - {"partitions_changed"}
+    assert set().union(*(run.result() for run in runs)) == set(SEVERITIES)

@@ -6,12 +6,14 @@ import time
 import pytest
 
 from tests.harness.cluster import Cluster
+from tests.harness.kafka import Kafka
 from tests.harness.logs import PARTITIONS, LogScene, Record
 from tests.harness.nats import JetStream
 from tests.harness.process import wait_until
 
 LOGS = [
     JetStream,
+    Kafka,
 ]
 RELAY = ".to(web)"
 COUNTER = ".emit(seq, n: (prev(n) ?? 0) + 1).to(web)"

@@ -12,6 +12,7 @@ import pytest
 from tests.harness.broker import Bridge, Broker
 from tests.harness.cluster import Cluster
 from tests.harness.influxdb import InfluxDB
+from tests.harness.kafka import MockKafka
 from tests.harness.load import Sink, Source
 from tests.harness.nats import JetStream
 from tests.harness.postgres import Postgres
@@ -160,7 +161,34 @@ class Nats(Target):
         self.arguments = f', topic: "s{self.number}.rows", headers: {{padding: {padding}}}'
 
 
+class Kafka(Target):
+    """A broker whose size limit is exceeded by a header of the bad event, and by a full batch of good events."""
+
+    kind, rejection, refusal = "kafka", "max.message.bytes", "Invalid username or password"
+
+    def __init__(self, folder):
+        super().__init__()
+        self.log = self.enter_context(MockKafka(folder, brokers=1, password=PASSWORD, request_bytes_max=2000))
+        self.port, self.number = self.log.mock.ports[0], 0
+
+    def params(self, port, password):
+        self.log.mock.advertised_ports = [port]
+        return {"brokers": f"127.0.0.1:{port}", "username": "perun", "password": password, "timeout_ms": 1500}
+
+    def rows(self):
+        events = (json.loads(record.value) for record in self.log.consume(f"t{self.number}"))
+        rows = list(dict.fromkeys((event["seq"], event["total"]) for event in events))
+        assert rows == sorted(rows), "retries must keep the order of a partition"
+        return rows
+
+    def clear(self):
+        self.number += 1
+        self.log.create(f"t{self.number}", partitions=1)
+        self.arguments = f', topic: "t{self.number}", headers: {{x: if value == "bad" then "{"x" * 2000}" else null}}'
+
+
 TARGETS = [
+    Kafka,
     Nats,
     MqttOverWebSocket,
     PostgreSQL,

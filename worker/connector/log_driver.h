@@ -79,6 +79,8 @@ struct log_output {
 /* Operations return true, or the result of log_fail. */
 struct log_driver {
     const char *id_header; /* The header that carries the identity of an output. */
+    /* The server deletes commits together with their log, so a saved position without a commit counts as lost. */
+    bool deletes_commits;
 
     bool (*connect)(struct log_client *client); /* Loads the library, reaches a server and authenticates. */
     void (*disconnect)(struct log_client *client); /* Frees `handle`. Also follows a failed `connect` that set it. */

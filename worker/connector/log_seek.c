@@ -7,6 +7,7 @@
 #include "common/catalog/nats_syntax.h"
 
 #define SAMPLE_OFFSETS 100u
+#define DELETED_IDENTITY UINT64_MAX
 
 struct topic { /* The partitions of one filter. */
     struct log_seek *seek;
@@ -70,8 +71,9 @@ static void find_saved(const struct topic *topic, struct log_partition *partitio
     }
     if (found.next == LOG_NO_OFFSET) return;
     if (found.total != topic->total) report_change(topic);
+    bool is_deleted = topic->client->driver->deletes_commits && partition->committed == LOG_NO_OFFSET;
     partition->committed = found.next;
-    partition->committed_identity = found.identity;
+    partition->committed_identity = is_deleted ? DELETED_IDENTITY : found.identity;
 }
 
 static bool inherit_commit(const struct topic *topic, struct log_partition *partition)
@@ -117,6 +119,8 @@ static void resume(const struct topic *topic, struct log_partition *partition)
     if (is_same_log)
         text_append_format(loss, ", but retention or a purge has removed all records before %" PRIu64,
                            partition->first);
+    else if (partition->committed_identity == DELETED_IDENTITY)
+        text_append_cstr(loss, ", but it was recreated, or the offsets of its consumer group were deleted");
     else
         text_append_cstr(loss, ", but its log was recreated or truncated");
 }

@@ -3,6 +3,7 @@
 
 #include "worker/connectors/file/file_sink.h"
 #include "worker/connectors/http/http_sink.h"
+#include "worker/connectors/kafka/kafka.h"
 #include "worker/connectors/mqtt/options.h"
 #include "worker/connectors/nats/nats.h"
 #include "worker/connectors/postgres/postgres.h"
@@ -16,6 +17,9 @@ static const struct connection_class *const classes[] = {
     &console_class,     &file_class,
 #ifdef PERUN_WITH_HTTP
     &http_class,
+#endif
+#ifdef PERUN_WITH_KAFKA
+    &kafka_class,
 #endif
 #ifdef PERUN_WITH_NATS
     &nats_class,

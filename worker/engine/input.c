@@ -645,10 +645,16 @@ static bool reads_deletion(const struct source *source)
            !source->from->format.is_gzip && !source->from->is_table_only;
 }
 
+static bool has_tombstones(const struct pipeline *p)
+{
+    return p->matched_route != PIPELINE_INJECTED && p->distinct_sources_count > 0 &&
+           p->distinct_sources[0]->from->has_keys;
+}
+
 /* Returns the first format from `first` on in which a source reads the pending message, or PROGRAM_NONE. */
 static uint32_t next_format(struct pipeline *p, uint32_t first)
 {
-    bool is_deletion = p->pending_events.payload.length == 0 && tables_match_message(p);
+    bool is_deletion = p->pending_events.payload.length == 0 && (has_tombstones(p) || tables_match_message(p));
     uint32_t next = PROGRAM_NONE;
     for (uint32_t i = 0; i < p->distinct_sources_count; i++) {
         const struct source *source = p->distinct_sources[i];

@@ -1,0 +1,208 @@
+"""The behavior that only Kafka has. log_test.py and sink_contract_test.py cover the rest."""
+import json
+import ssl
+import subprocess
+
+import confluent_kafka
+import pytest
+
+from tests.harness import kafka_mock
+from tests.harness.cluster import Cluster
+from tests.harness.kafka import Kafka, MockKafka
+from tests.harness.logs import LogScene, Record
+from tests.harness.process import wait_until
+
+COUNTER = ".emit(seq, n: (prev(n) ?? 0) + 1).to(web)"
+Error = confluent_kafka.KafkaError
+needs_mock = pytest.mark.skipif(Kafka is not MockKafka, reason="injects faults into the mock cluster")
+
+
+@pytest.fixture(scope="module")
+def shared(tmp_path_factory):
+    folder = tmp_path_factory.mktemp("kafka")
+    cluster = Cluster(coordinators=1, workers=1, key="k" * 32, worker_flags=["--secrets-dir", folder])
+    with Kafka(folder) as log, cluster:
+        yield cluster, log, folder
+
+
+@pytest.fixture
+def scene(shared):
+    with LogScene(*shared[:2]) as started:
+        yield started
+
+
+def wait_cause(scene, part):
+    wait_until(lambda: any(part in (c["cause"] or "") for c in scene.conditions().values()), 30, part, every=0.1)
+
+
+def wait_records(log, topic, count):
+    return wait_until(lambda: len(found := log.consume(topic)) >= count and found, 30, f"{count} records", every=0.2)
+
+
+def murmur2(data):
+    """The hash of the Java client's default partitioner."""
+
+    def mix(number):
+        return number * 0x5BD1E995 & 0xFFFFFFFF
+
+    state = 0x9747B28C ^ len(data)
+    for at in range(0, len(data), 4):
+        word = int.from_bytes(data[at : at + 4], "little")
+        state = mix(state) ^ mix(mix(word) ^ mix(word) >> 24) if at + 4 <= len(data) else mix(state ^ word)
+    state = mix(state ^ state >> 13)
+    return (state ^ state >> 15) & 0x7FFFFFFF
+
+
+def test_keys_and_headers_pass_unchanged_and_use_the_java_partitioner(scene):
+    keys = [b"", b"base64:AAAA", 'Köln "1"'.encode(), *(n.to_bytes(8) for n in range(120, 140)), None]
+    out, brokers = f"{scene.name}-out", json.dumps(scene.log.params()["brokers"].split(","))
+    scene.log.create(out, partitions=7)
+    scene.deploy_program(
+        f'connector Own = kafka (brokers: {brokers}, group_id: "plant", topic: "{out}", compression: "zstd")\n'
+        f'stream Out = Reading.from(Own, topic: "{scene.name}").to(Own, key: message_key(), headers: headers())'
+    )
+    scene.log.produce(
+        scene.name, [Record(b'{"seq": %d}' % n, key=key, headers={"copy": key}) for n, key in enumerate(keys)]
+    )
+    records = sorted(wait_records(scene.log, out, len(keys)), key=lambda record: json.loads(record.value)["seq"])
+    assert records.pop()[2:] == (None, {})
+    for key, record in zip(keys[:-1], records, strict=True):
+        text = key.decode(errors="surrogateescape")
+        assert record[1:] == (murmur2(key) % 7, text, {"copy": text})
+
+
+def test_tombstones_delete_the_rows_of_their_key(scene):
+    table = f"{scene.name}-table"
+    scene.log.create(table)
+    rows = [Record(b'{"id": %d}' % n, key=bytes([200 + n])) for n in range(3)]
+    scene.log.produce(table, [*rows, rows[0]._replace(value=None)])
+    scene.deploy_program(
+        f'stream Rows = Row.from(log, topic: "{table}")\n{scene.source()}.lookup(Rows, id).emit(row: Rows.id).to(web)'
+    )
+
+    def find(number):
+        scene.send(1, id=number)
+        return scene.wait_events(scene.sent)[-1].get("row")
+
+    assert [find(n) for n in range(3)] == [None, 1, 2]
+    scene.log.produce(table, [rows[1]._replace(value=None)])
+    wait_until(lambda: find(1) is None, 30, "the deletion")
+    assert find(2) == 2
+
+
+def test_empty_output_is_a_tombstone_and_a_stream_does_not_reject_one(scene):
+    scene.log.create(out := f"{scene.name}-out")
+    scene.deploy_program(f'{scene.source()}.to(log, topic: "{out}", key: seq, payload: "")')
+    scene.log.produce(scene.name, [Record(None), Record(b"{")])
+    scene.send(1)
+    assert [(record.key, record.value) for record in wait_records(scene.log, out, 1)] == [("0", None)]
+    assert [letter["payload"] for letter in scene.wait_letters(1)] == ["ew=="]
+
+
+@needs_mock
+def test_offset_gaps_are_neither_losses_nor_lag(scene):
+    """The trailing marker must not make the other partitions wait."""
+    marker = {"records": [(b"\0\0\0\1", bytes(6))], "attributes": 0x30}
+    scene.deploy_program(scene.source() + COUNTER)
+    scene.log.mock.append_batch(scene.name, **marker)
+    scene.log.mock.append_batch(scene.name, [None, (b"k", b'{"seq": 0}'), None, (b"k", b'{"seq": 1}'), None])
+    scene.log.mock.append_batch(scene.name, **marker)
+    scene.expect(range(2))
+    scene.update(scene.source() + ".where(seq >= 0)" + COUNTER)
+    scene.log.produce(scene.name, [Record(b'{"seq": 2}', partition=1)])
+    scene.expect(range(3))
+    scene.wait_lag(0)
+    assert not {"position_lost", "inputs_lost", "inputs_rejected"} & set(scene.conditions())
+
+
+@pytest.mark.skipif(Kafka is MockKafka, reason="the mock cluster does not implement transactions")
+def test_aborted_records_are_not_read(scene):
+    scene.deploy_program(scene.source() + COUNTER)
+    producer = confluent_kafka.Producer({**scene.log.config, "transactional.id": scene.name})
+    producer.init_transactions(60)
+    for seq, end in enumerate([producer.commit_transaction, producer.abort_transaction] * 2):
+        producer.begin_transaction()
+        producer.produce(scene.name, json.dumps({"seq": seq}), partition=0)
+        producer.flush()
+        end(60)
+    scene.expect([0, 2])
+    scene.wait_lag(0)
+
+
+@needs_mock
+def test_leader_changes_neither_repeat_nor_skip(scene):
+    scene.log.create(out := f"{scene.name}-out")
+    scene.deploy_program(f'{scene.source()}.to(log, topic: "{out}", key: seq)')
+    for shift in 0, 1:
+        for topic in scene.name, out:
+            scene.log.mock.rotate_leaders(topic, shift)
+        scene.send(300)
+        assert sorted(int(r.key) for r in wait_records(scene.log, out, scene.sent)) == list(range(scene.sent))
+
+
+def test_default_shards_read_each_record_once_even_from_an_added_partition(scene):
+    scene.settings = {}
+    scene.send(300)
+    scene.deploy_program(scene.source(', start: "earliest"') + ".partition_by(message_key())" + COUNTER)
+    assert len(scene.api.get(f"pipeline-groups/{scene.name}").json["placements"]) == 3
+    assert all(event["n"] == event["seq"] // 3 + 1 for event in scene.wait_events(300))
+    scene.log.add_partition(scene.name)
+    scene.log.produce(scene.name, [Record(b'{"seq": 300}', partition=3)])
+    scene.expect(range(301))
+
+
+def test_recreated_topic_stays_lost_after_it_has_grown_past_the_position(scene):
+    scene.deploy_program(scene.source() + COUNTER)
+    scene.send(3)
+    scene.expect(range(3))
+    scene.log.recreate(scene.name)
+    scene.send(30)
+    assert "recreated" in scene.wait_condition("position_lost")["cause"]
+    scene.configure(on_data_loss="continue")
+    scene.expect(range(33))
+
+
+@needs_mock
+def test_refusals_are_conditions_with_their_fix(scene):
+    mock, out = scene.log.mock, f"{scene.name}-out"
+    scene.log.create(out)
+    mock.set_topic_error(out, Error.UNKNOWN_TOPIC_OR_PART)
+    scene.deploy_program(f'{scene.source()}.emit(seq, before: prev(seq)).to(log, topic: "{out}")')
+    scene.send(3)
+    wait_cause(scene, f'"{out}": Broker: Unknown topic or partition; create the topic')
+    with mock.failing(kafka_mock.PRODUCE, Error.TOPIC_AUTHORIZATION_FAILED):
+        mock.set_topic_error(out, 0)
+        wait_cause(scene, "Write on sink topics")
+    with mock.failing(kafka_mock.OFFSET_COMMIT, Error.GROUP_AUTHORIZATION_FAILED):
+        scene.wait_error("set group_id")
+    scene.send(3)
+    assert sorted(json.loads(record.value)["seq"] for record in wait_records(scene.log, out, 6)) == list(range(6))
+
+
+def test_tls_and_sasl_verify_both_sides(scene, shared):
+    folder = shared[2]
+    for name in "own", "other":
+        command = f"openssl req -x509 -newkey ed25519 -nodes -subj /CN=127.0.0.1 -keyout {name}.key -out {name}.pem"
+        subprocess.run([*command.split(), "-addext", "subjectAltName=IP:127.0.0.1"], cwd=folder, check=True)
+    context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH, cafile=folder / "own.pem")
+    context.load_cert_chain(folder / "own.pem", folder / "own.key")
+    context.verify_mode = ssl.CERT_REQUIRED
+    scene.log = scene.enter_context(MockKafka(folder, brokers=1, tls=context, password="secret"))
+    valid = {"ca_file": "file:own.pem", "cert_file": "file:own.pem", "key_file": "file:own.key"}
+    valid |= {"brokers": scene.log.params()["brokers"], "username": "perun", "password": "secret"}
+    for changes, message in [
+        ({"ca_file": "file:other.pem"}, "certificate verify failed"),
+        ({"ca_file": None}, "certificate verify failed"),
+        ({"brokers": valid["brokers"].replace("127.0.0.1", "localhost")}, "certificate verify failed"),
+        ({"key_file": "file:other.key"}, "check the connector's parameters and files"),
+        ({"cert_file": None, "key_file": None}, "tls"),
+        ({"password": "wrong"}, "check username, password"),
+        ({"sasl_mechanism": "SCRAM-SHA-512"}, "supported mechanisms: PLAIN"),
+    ]:
+        scene.put_connector("tried", "kafka", {name: value for name, value in (valid | changes).items() if value})
+        assert message in scene.api.post("connectors/test", {"name": "tried"}).json["error"], changes
+    scene.log.create(scene.name)
+    scene.configure(**valid)
+    scene.deploy_program(scene.source() + COUNTER)
+    scene.send(9)
+    scene.expect(range(9))

@@ -1,0 +1,175 @@
+/* Queries and commits offsets, and defines the connection class. */
+#include "worker/connectors/kafka/kafka.h"
+
+#include "common/base/clock.h"
+#include "common/base/mem.h"
+#include "worker/connectors/kafka/fetcher.h"
+#include "worker/connectors/kafka/producer.h"
+
+/* Brokers delete a commit that is not renewed within offsets.retention.minutes, even if the topic is only idle. */
+#define RECOMMIT_MS 30000u
+
+typedef rd_kafka_topic_partition_list_t offset_list;
+
+/* One kind of request with an offset per partition. */
+struct offset_request {
+    rd_kafka_resp_err_t (*send)(rd_kafka_t *handle, offset_list *list, int timeout_ms);
+    int64_t argument; /* A time or a logical offset. RD_KAFKA_OFFSET_STORED selects log_partition.committed. */
+};
+
+static rd_kafka_resp_err_t first_error(const offset_list *list)
+{
+    for (int i = 0; list != NULL && i < list->cnt; i++)
+        if (list->elems[i].err != 0) return list->elems[i].err;
+    return 0;
+}
+
+static offset_list *make_list(struct log_partitions partitions, int64_t argument)
+{
+    offset_list *list = rd.rd_kafka_topic_partition_list_new((int)partitions.count);
+    for (const struct log_partition *p = partitions.items; p < partitions.items + partitions.count; p++)
+        rd.rd_kafka_topic_partition_list_add(list, p->filter, (int32_t)p->number)->offset =
+            argument == RD_KAFKA_OFFSET_STORED ? (int64_t)p->committed : argument;
+    return list;
+}
+
+/* Returns the offset of each partition, or LOG_NO_OFFSET, in an array that the caller frees. Returns NULL after
+ * log_fail. */
+static uint64_t *exchange(struct kafka *kafka, struct log_partitions partitions, struct offset_request request)
+{
+    uint64_t started_ms = clock_monotonic_ms(), *offsets = mem_zalloc_array(partitions.count, sizeof *offsets);
+    rd_kafka_resp_err_t error;
+    do {
+        offset_list *list = make_list(partitions, request.argument);
+        error = request.send(kafka->handle, list, (int)kafka->client->timeout_ms);
+        if (error == 0) error = first_error(list);
+        for (uint32_t i = 0; error == 0 && i < partitions.count; i++) {
+            const struct log_partition *p = &partitions.items[i];
+            int64_t offset = rd.rd_kafka_topic_partition_list_find(list, p->filter, (int32_t)p->number)->offset;
+            offsets[i] = offset < 0 ? LOG_NO_OFFSET : (uint64_t)offset;
+        }
+        rd.rd_kafka_topic_partition_list_destroy(list);
+    } while (kafka_should_retry(kafka, error, started_ms));
+    const char *topic = partitions.items[0].filter;
+    if (kafka_check(kafka, error, topic == partitions.items[partitions.count - 1].filter ? topic : NULL))
+        return offsets;
+    free(offsets);
+    return NULL;
+}
+
+/* ---- Commits ---- */
+
+static uint64_t *query_commits(struct kafka *kafka, struct log_partitions partitions)
+{
+    return exchange(kafka, partitions, (struct offset_request){rd.rd_kafka_committed, RD_KAFKA_OFFSET_INVALID});
+}
+
+static bool read_commits(struct log_client *client, struct log_partitions partitions)
+{
+    uint64_t *offsets = query_commits(client->handle, partitions);
+    if (offsets == NULL) return false;
+    for (uint32_t i = 0; i < partitions.count; i++) partitions.items[i].committed = offsets[i];
+    free(offsets);
+    return true;
+}
+
+/* A missing commit is the evidence that a topic was recreated, so it must not be overwritten. */
+static bool check_commits_exist(struct kafka *kafka, struct log_partitions partitions)
+{
+    uint64_t *offsets = query_commits(kafka, partitions);
+    bool is_ok = offsets != NULL;
+    for (uint32_t i = 0; is_ok && i < partitions.count; i++)
+        if (offsets[i] == LOG_NO_OFFSET)
+            is_ok = log_fail(kafka->client, CONNECTION_BUSY, "the committed offsets of topic \"%s\" were deleted",
+                             partitions.items[i].filter);
+    free(offsets);
+    return is_ok;
+}
+
+/* A synchronous rd_kafka_commit has no timeout. */
+static rd_kafka_resp_err_t send_commit(rd_kafka_t *handle, offset_list *list, int timeout_ms)
+{
+    rd_kafka_queue_t *queue = rd.rd_kafka_queue_new(handle);
+    rd_kafka_resp_err_t error = rd.rd_kafka_commit_queue(handle, list, queue, NULL, NULL);
+    rd_kafka_event_t *event = error == 0 ? rd.rd_kafka_queue_poll(queue, timeout_ms) : NULL;
+    if (error == 0) error = event == NULL ? RD_KAFKA_RESP_ERR__TIMED_OUT : rd.rd_kafka_event_error(event);
+    if (error == 0) error = first_error(rd.rd_kafka_event_topic_partition_list(event));
+    rd.rd_kafka_event_destroy(event);
+    rd.rd_kafka_queue_destroy(queue);
+    return error;
+}
+
+static bool commit(struct log_client *client, struct log_partitions partitions)
+{
+    struct kafka *kafka = client->handle;
+    if (kafka->committed_ms != 0 && !check_commits_exist(kafka, partitions)) return false;
+    uint64_t *offsets = exchange(kafka, partitions, (struct offset_request){send_commit, RD_KAFKA_OFFSET_STORED});
+    if (offsets == NULL) return false;
+    free(offsets);
+    kafka->committed_ms = clock_monotonic_ms();
+    return true;
+}
+
+/* ---- Positions ---- */
+
+static uint64_t *query_offsets(struct kafka *kafka, struct log_partitions partitions, int64_t argument)
+{
+    return exchange(kafka, partitions, (struct offset_request){rd.rd_kafka_offsets_for_times, argument});
+}
+
+static bool describe(struct log_client *client, struct log_partitions partitions)
+{
+    struct kafka *kafka = client->handle;
+    uint64_t *firsts = query_offsets(kafka, partitions, RD_KAFKA_OFFSET_BEGINNING);
+    uint64_t *ends = firsts == NULL ? NULL : query_offsets(kafka, partitions, RD_KAFKA_OFFSET_END);
+    bool is_ok = ends != NULL;
+    for (uint32_t i = 0; is_ok && i < partitions.count; i++) {
+        if (firsts[i] == LOG_NO_OFFSET || ends[i] == LOG_NO_OFFSET)
+            is_ok = kafka_check(kafka, RD_KAFKA_RESP_ERR_OFFSET_NOT_AVAILABLE, partitions.items[i].filter);
+        partitions.items[i].first = firsts[i];
+        partitions.items[i].end = ends[i];
+    }
+    free(firsts);
+    free(ends);
+    bool is_due = kafka->committed_ms != 0 && clock_monotonic_ms() - kafka->committed_ms >= RECOMMIT_MS;
+    return is_ok && (!is_due || commit(client, partitions));
+}
+
+static bool find_time(struct log_client *client, struct log_partition *partition, int64_t time_ms)
+{
+    uint64_t *offset = query_offsets(client->handle, (struct log_partitions){partition, 1}, time_ms);
+    if (offset == NULL) return false;
+    partition->next = *offset == LOG_NO_OFFSET ? partition->end : *offset;
+    free(offset);
+    return true;
+}
+
+/* ---- The class ---- */
+
+static void disconnect(struct log_client *client)
+{
+    struct kafka *kafka = client->handle;
+    kafka_fetcher_free(kafka->fetcher);
+    kafka_close(kafka);
+}
+
+static bool append_address(const struct connector_params *params, struct text_builder *out)
+{
+    text_append_cstr(out, connector_param(params, "brokers", ""));
+    return true;
+}
+
+static const struct log_driver driver = {.id_header = "perun-id",
+                                         .deletes_commits = true,
+                                         .connect = kafka_connect,
+                                         .disconnect = disconnect,
+                                         .count_partitions = kafka_count_partitions,
+                                         .describe = describe,
+                                         .find_time = find_time,
+                                         .read_commits = read_commits,
+                                         .commit = commit,
+                                         .start = kafka_fetcher_start,
+                                         .fetch = kafka_fetcher_fetch,
+                                         .send = kafka_producer_send};
+
+const struct connection_class kafka_class = LOG_CONNECTION_CLASS("kafka", &driver, append_address);
