@@ -61,12 +61,10 @@ class Campaign(contextlib.ExitStack):
 
         return wait_until(attempt, TIMEOUT_S, "JetStream", every=0.2)
 
-    def pipelines(self, source):
-        return [{"name": "p", "source": source, "shards": [f"p.{n}.*" for n in range(PARTITIONS)]}]
-
     def deploy(self, name):
         self.database.sql(f"CREATE TABLE {name} (device text, first_at bigint, n bigint, total bigint)")
-        spec = {"name": name, "pipelines": self.pipelines(PROGRAM.replace("TABLE", name))}
+        shards = [f"p.{n}.*" for n in range(PARTITIONS)]
+        spec = {"name": name, "pipelines": [{"name": "p", "source": PROGRAM.replace("TABLE", name), "shards": shards}]}
         self.api.post("pipeline-groups?wait=0", spec).require_success()
 
     # ---- Inputs and results ----
