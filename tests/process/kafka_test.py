@@ -151,6 +151,35 @@ def test_default_shards_read_each_record_once_even_from_an_added_partition(scene
     scene.expect(range(301))
 
 
+def test_an_update_keeps_the_default_shards_and_their_state(scene):
+    def plan(**fields):
+        pipelines = [{"name": "p", "source": source, **fields}]
+        return scene.api.put(f"pipeline-groups/{scene.name}?dry_run=true", {"pipelines": pipelines}).json
+
+    scene.settings, source = {}, scene.source(', start: "earliest"') + ".partition_by(message_key())" + COUNTER
+    scene.deploy_program(source)
+    scene.send(30)
+    scene.expect(range(30))
+    scene.update(f"{source}\nstream Never = Out.where(n < 0).to(web)")
+    scene.send(30)
+    scene.expect(range(60))
+    assert all(event["n"] == event["seq"] // 3 + 1 for event in scene.web.events())
+    assert [placement["pipeline_name"] for placement in plan()["placements"]] == ["p#0", "p#1", "p#2"]
+    assert "is replaced, and its state is discarded" in plan(shards=2)["diagnostics"][0]["message"]
+    assert "replicas cannot divide a log" in plan(replicas=2, source=scene.source())["error"]
+
+
+def test_a_pipeline_that_cannot_be_sharded_runs_as_one_instance(scene):
+    missing = (
+        'stream Out = Reading.from(log, topic: "t")\nconnector log = kafka(brokers: "127.0.0.1:1", timeout_ms: 500)'
+    )
+    pipelines = [{"name": "unkeyed", "source": scene.source() + COUNTER}, {"name": "unreachable", "source": missing}]
+    group = scene.api.put(f"pipeline-groups/{scene.name}?wait=0", {"pipelines": pipelines}).json
+    scene.callback(scene.api.delete, f"pipeline-groups/{scene.name}")
+    assert [placement["pipeline_name"] for placement in group["placements"]] == ["unkeyed", "unreachable"]
+    assert "partitions could not be counted" in group["diagnostics"][-1]["message"]
+
+
 def test_recreated_topic_stays_lost_after_it_has_grown_past_the_position(scene):
     scene.deploy_program(scene.source() + COUNTER)
     scene.send(3)
