@@ -124,7 +124,9 @@ bool rescale_on_refused(struct channel *channel)
         session->filters_count == 0)
         return false;
     free(session->filters[--session->filters_count].filter);
-    if (--instance->data->barrier.routes == 0) end_barrier(instance, ops_of(instance)->refused_reason);
+    /* A replica that restarted at the marker no longer needs a route. */
+    if (--instance->data->barrier.routes == 0 && !rescale_has_share(instance))
+        end_barrier(instance, ops_of(instance)->refused_reason);
     return true;
 }
 

@@ -41,8 +41,8 @@ void rescale_free(struct rescale *rescale);
 /* True if the instance has stopped at the marker or no longer expects it. Its state is then final for this rescale. */
 bool rescale_has_share(const struct instance *instance);
 
-struct barrier_outcome { /* Stored in snapshots and in the input log, so that a restarted replica stays at the marker.
-                          */
+/* Stored in snapshots and in the input log, so that a restarted replica stays at the marker. */
+struct barrier_outcome {
     uint64_t id;
     uint64_t last_input; /* 0 if the marker was missed. */
 };

@@ -111,7 +111,7 @@ TEST_EACH_CLIENT(backlog_uses_the_current_replica_count_without_subscription_ids
     scene_close(&scene);
 }
 
-TEST(replica_resumes_with_the_old_count_after_a_rescale_barrier_timeout)
+TEST(replica_stays_at_the_rescale_barrier_until_it_is_reassigned_without_one)
 {
     struct scene scene;
     rig_client = "native";
@@ -125,10 +125,25 @@ TEST(replica_resumes_with_the_old_count_after_a_rescale_barrier_timeout)
         .rescale = {.phase = RUN_BARRIER_PENDING, .id = 7, .from = 2, .to = 2, .topic = RUN_BARRIER_TOPICS "p1/7"}};
     CHECK_INT(rig_start(&scene.rig, &start), 0);
     CHECK(rig_until_state(&scene.rig, RUN_RUNNING));
-    CHECK(peer_publish(&scene.in, start.rescale.topic, "cut"));
+    send_step(&scene);
+    expect(&scene, 0, 2);
+    CHECK(peer_publish(&scene.in, start.rescale.topic, "[]"));
     send_step(&scene);
     expect_no_more(&scene);
-    expect(&scene, 0, 2);
+
+    scene.rig.state = RUN_STARTING;
+    start.epoch = ++scene.epoch;
+    CHECK_INT(rig_start(&scene.rig, &start), 0);
+    CHECK(rig_until_state(&scene.rig, RUN_RUNNING));
+    expect_no_more(&scene);
+
+    scene.rig.state = RUN_STARTING;
+    start.epoch = ++scene.epoch;
+    start.replicas = 2;
+    start.rescale = (struct run_barrier){0};
+    CHECK_INT(rig_start(&scene.rig, &start), 0);
+    CHECK(rig_until_state(&scene.rig, RUN_RUNNING));
+    expect(&scene, COUNT, 2);
     expect_no_more(&scene);
     scene_close(&scene);
 }
