@@ -122,8 +122,13 @@ def test_standby_does_not_wait_for_a_removed_broker_that_is_down():
         assert not [line for line in standby.process.lines if " standby_refused " in line]
 
 
-@pytest.mark.parametrize("topic", ["in/0", "in/+"])
-def test_queue_of_a_removed_address_reaches_only_the_stream_that_moved(topic):
+WIDER = 'stream W = SensorReading.from(mq, topic: "+/+").to(mq, topic: "z")'
+
+
+@pytest.mark.parametrize(
+    "topic, additions", [("in/0", ["", "# Edited again."]), ("in/+", [WIDER])], ids=["covered", "widened"]
+)
+def test_queue_of_a_removed_address_reaches_only_the_stream_that_moved(topic, additions):
     with Cluster(coordinators=1, workers=1) as cluster:
         bridge = Bridge(cluster.broker.port).open()
         cluster.add_mqtt_connector()
@@ -133,9 +138,8 @@ def test_queue_of_a_removed_address_reaches_only_the_stream_that_moved(topic):
         bridge.cut()
         source.publish(10)
         assert sink.wait_distinct(10)
-        deploy(
-            cluster, COUNT + relay("mq", topic) + 'stream W = SensorReading.from(mq, topic: "+/+").to(mq, topic: "z")'
-        )
+        for added in additions:
+            deploy(cluster, COUNT + relay("mq", topic) + added)
         bridge.open()
         assert sink.wait_distinct(20)
         source.close()

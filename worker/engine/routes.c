@@ -168,10 +168,21 @@ static uint64_t route_bit(uint32_t route)
     return route < 64 ? UINT64_C(1) << route : 0;
 }
 
-void pipeline_exclude_route(struct pipeline *p, const struct program_from *from, uint32_t route)
+static struct source *source_of(const struct pipeline *p, const struct program_from *from)
 {
     for (uint32_t i = 0; i < p->sources_count; i++)
-        if (p->sources[i].from == from) p->sources[i].excluded_routes |= route_bit(route);
+        if (p->sources[i].from == from) return &p->sources[i];
+    UNREACHABLE();
+}
+
+void pipeline_exclude_route(struct pipeline *p, const struct program_from *from, uint32_t route)
+{
+    source_of(p, from)->excluded_routes |= route_bit(route);
+}
+
+void pipeline_include_route(struct pipeline *p, const struct program_from *from, uint32_t route)
+{
+    source_of(p, from)->included_routes |= route_bit(route);
 }
 
 void pipeline_set_origins(struct pipeline *p, const uint32_t *origins, uint32_t count)
@@ -238,6 +249,7 @@ static void find_default_type(struct pipeline *p)
  * route. */
 static bool has_copy_on_previous_route(const struct source *source, uint32_t route)
 {
+    if (source->included_routes & route_bit(route)) return false;
     return route != PIPELINE_INJECTED && source->previous_routes_count == 1 && source->previous_route != route;
 }
 
@@ -248,8 +260,14 @@ static bool has_other_origin(const struct pipeline *p, const struct source *sour
 
 static bool accepts_leftovers(const struct pipeline *p, const struct source *source, uint32_t route)
 {
+    if (source->included_routes & route_bit(route)) return true;
     return !has_copy_on_previous_route(source, route) && !has_other_origin(p, source, route) &&
            (source->excluded_routes & route_bit(route)) == 0;
+}
+
+bool pipeline_reads_route(const struct pipeline *p, const struct program_from *from, uint32_t route, bool is_retired)
+{
+    return is_retired ? accepts_leftovers(p, source_of(p, from), route) : source_of(p, from)->route == route;
 }
 
 /* Marks the sources that match the message and returns true if there are any. `is_leftover` means that only a previous

@@ -259,7 +259,7 @@ struct source {
     /* Number of previous routes. Only if there was exactly one is it certain to have a copy of every message queued for
      * this source. */
     uint32_t previous_routes_count;
-    uint64_t excluded_routes; /* One bit per route. See pipeline_exclude_route. */
+    uint64_t excluded_routes, included_routes; /* One bit per route. See pipeline_exclude_route. */
     bool is_matched; /* The source matches the route and topic of the current input. */
     /* This source's route delivers another copy of the current input, and that copy takes precedence. */
     bool has_earlier_copy;

@@ -134,6 +134,26 @@ static void exclude_unmoved_sources(struct instance *next, const struct instance
     }
 }
 
+/* A stream that moves to another broker keeps its queue in the session of `from`, whatever else is subscribed on the
+ * new broker. If that session was already retired, each stream keeps the access that it had. */
+static void include_moved_sources(struct instance *next, const struct channel *from, const struct channel *retired)
+{
+    const struct instance *before = from->instance;
+    const struct program *old = before->program;
+    for (const struct program_stream *was = old->streams; was < old->streams + old->streams_count; was++) {
+        const struct program_stream *stream = program_stream_find(next->program, was->name);
+        for (uint32_t i = 0; stream != NULL && i < stream->inputs_count && i < was->inputs_count; i++) {
+            const struct channel *source = source_of(next, &stream->inputs[i]);
+            if (source == NULL || source_of(before, &was->inputs[i]) == NULL) continue;
+            if (!from->is_retired && source->data->session.broker == from->data->session.broker) continue;
+            if (pipeline_reads_route(before->pipeline, &was->inputs[i].from, from->index, from->is_retired))
+                pipeline_include_route(next->pipeline, &stream->inputs[i].from, retired->index);
+            else if (from->is_retired)
+                pipeline_exclude_route(next->pipeline, &stream->inputs[i].from, retired->index);
+        }
+    }
+}
+
 static bool has_filter(const struct channel *channel, const struct connection_filter *filter)
 {
     for (uint32_t i = 0; channel != NULL && i < channel->data->session.filters_count; i++)
@@ -191,6 +211,7 @@ void instance_inherit(struct instance *next, const struct instance *before, uint
             from->data->may_abandon_session || (from->data->has_session && !is_same_session);
         if (is_same_session) inherit_queued(next, channel, from);
         if (is_same_session && channel->is_retired && !from->is_retired) exclude_unmoved_sources(next, before, channel);
+        if (is_same_session && channel->is_retired) include_moved_sources(next, from, channel);
         for (uint32_t i = 0; is_same_session && i < from->data->session.filters_count; i++)
             if (!has_filter(channel, &from->data->session.filters[i]))
                 mark_overlaps(next, from, &from->data->session.filters[i]);
