@@ -148,9 +148,16 @@ struct walk { /* A traversal of the operators downstream of a loss. */
     struct pipeline *p;
     int64_t lost_ms[LIMIT_VPL_STREAMS_MAX]; /* The latest loss passed on to each stream's consumers. */
 };
+static void begin_walk(struct walk *walk, struct pipeline *p)
+{
+    walk->p = p;
+    for (uint32_t i = 0; i < p->program->streams_count; i++) walk->lost_ms[i] = LOSSES_NONE;
+}
+static void mark_feed(struct walk *walk, struct program_feed feed, int64_t lost_ms);
+
 static void mark_operators(struct walk *walk, uint32_t index, uint32_t first, const struct key *key, int64_t lost_ms)
 {
-    const struct program_stream *streams = walk->p->program->streams, *stream = &streams[index];
+    const struct program_stream *stream = &walk->p->program->streams[index];
     for (uint32_t i = first; i < stream->operators_count; i++) {
         struct stage *stage = &walk->p->stages[index][i];
         if (stage->op->kind == OPERATOR_PARTITION_BY) key = NULL;
@@ -160,14 +167,16 @@ static void mark_operators(struct walk *walk, uint32_t index, uint32_t first, co
     }
     if (lost_ms <= walk->lost_ms[index]) return;
     walk->lost_ms[index] = lost_ms;
-    for (uint32_t i = 0; i < stream->consumers_count; i++) {
-        struct program_feed feed = stream->consumers[i];
-        uint32_t entry = streams[feed.stream].inputs[feed.input].entry_operator;
-        if (program_is_table_input(&streams[feed.stream], feed.input))
-            (void)mark_stage(&walk->p->stages[feed.stream][entry], NULL, lost_ms);
-        else
-            mark_operators(walk, feed.stream, entry, NULL, lost_ms);
-    }
+    for (uint32_t i = 0; i < stream->consumers_count; i++) mark_feed(walk, stream->consumers[i], lost_ms);
+}
+static void mark_feed(struct walk *walk, struct program_feed feed, int64_t lost_ms)
+{
+    const struct program_stream *stream = &walk->p->program->streams[feed.stream];
+    uint32_t entry = stream->inputs[feed.input].entry_operator;
+    if (program_is_table_input(stream, feed.input))
+        (void)mark_stage(&walk->p->stages[feed.stream][entry], NULL, lost_ms);
+    else
+        mark_operators(walk, feed.stream, entry, NULL, lost_ms);
 }
 /* Records that the stage's results for `key`, or for all keys if it is NULL, may be wrong or missing up to `lost_ms`.
  * Marking only the events that flow downstream would not be enough, because a rollup is also wrong if one of its inputs
@@ -176,8 +185,7 @@ __attribute__((noinline)) static void mark_downstream(struct pipeline *p, const 
                                                       const struct key *key, int64_t lost_ms)
 {
     struct walk walk;
-    walk.p = p;
-    for (uint32_t i = 0; i < p->program->streams_count; i++) walk.lost_ms[i] = LOSSES_NONE;
+    begin_walk(&walk, p);
     mark_operators(&walk, stage->stream, stage->index + 1, is_keyed_by_partition(stage->op) ? key : NULL, lost_ms);
 }
 
@@ -231,6 +239,25 @@ void stage_mark_result(struct pipeline *p, struct stage *stage, struct key key)
     p->vm.work.is_interrupted = false;
     stage->is_incomplete = true;
     mark_downstream(p, stage, &key, p->vm.now_ms);
+}
+
+__attribute__((noinline)) void stage_mark_event(struct pipeline *p, const struct stage *stage, struct key key)
+{
+    struct walk walk;
+    p->vm.work.is_interrupted = false;
+    if (p->stateful_count == 0) return;
+    bool has_key = key_is_set(key) && stage->op->kind != OPERATOR_PARTITION_BY;
+    begin_walk(&walk, p);
+    mark_operators(&walk, stage->stream, stage->index + 1, has_key ? &key : NULL, p->vm.now_ms);
+}
+
+__attribute__((noinline)) void budget_mark_input(struct pipeline *p, uint32_t stream, uint32_t input)
+{
+    struct walk walk;
+    p->vm.work.is_interrupted = false;
+    if (p->stateful_count == 0) return;
+    begin_walk(&walk, p);
+    mark_feed(&walk, (struct program_feed){.stream = stream, .input = input}, p->vm.now_ms);
 }
 
 void budget_mark_forced(struct pipeline *p, int64_t to_ms)

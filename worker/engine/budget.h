@@ -45,6 +45,11 @@ void stage_mark_interrupted(struct pipeline *p, struct stage *stage);
 /* Marks only the stage's next result, and the results derived from it. Use it if a result cannot be built in full.
  * Clears work.is_interrupted. */
 void stage_mark_result(struct pipeline *p, struct stage *stage, struct key key);
+/* Marks the stateful operators downstream of the stage, because an evaluation limit may have dropped or changed the
+ * event that it passes on with the partition key `key`. Clears work.is_interrupted. */
+void stage_mark_event(struct pipeline *p, const struct stage *stage, struct key key);
+/* Like stage_mark_event(), for an event at an input of a stream. */
+void budget_mark_input(struct pipeline *p, uint32_t stream, uint32_t input);
 /* Marks the results of the windows and timeouts that end by `to_ms`, and of the operators whose buffered events are
  * released by then. Call it before forcing the watermark to that time, because older events will then be late. */
 void budget_mark_forced(struct pipeline *p, int64_t to_ms);

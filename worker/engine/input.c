@@ -157,7 +157,10 @@ static inline bool deliver_to(struct pipeline *p, const struct event *event, con
     p->vm.event = event;
     if (feed->where != NULL) {
         p->vm.work.mistyped = &p->stages[feed->stream]->mistyped;
-        if (!predicate_is_true(p->predicates, &p->vm, feed->where)) return true;
+        p->vm.work.is_interrupted = false;
+        bool is_true = predicate_is_true(p->predicates, &p->vm, feed->where);
+        stage_check_event(p, p->stages[feed->stream]);
+        if (!is_true) return true;
         counter_add(&p->stages[feed->stream]->events_out, 1);
     }
     stream_run(p, feed->stream, feed->first_operator, event);

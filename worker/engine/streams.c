@@ -406,6 +406,7 @@ __attribute__((noinline)) static void run_log(struct pipeline *p, const struct e
 static inline void stage_enter(struct pipeline *p, struct stage *stage)
 {
     p->vm.work.mistyped = &stage->mistyped;
+    p->vm.work.is_interrupted = false;
     if (UNLIKELY(stage->counts_passing)) counter_add(&stage->events_in, 1);
 }
 
@@ -423,10 +424,9 @@ static inline bool run_where(struct pipeline *p, uint32_t stream, struct stage *
                              const struct program_operator *op, const struct event *event)
 {
     counter_add(&stage->events_in, 1);
-    if (!is_condition_true(p, event, &op->code, op->predicate)) {
-        /* The condition of an inner join is compiled to a filter that directly follows the join. */
-        if (UNLIKELY(p->vm.work.is_interrupted) && stage->index > 0 && op[-1].kind == OPERATOR_JOIN)
-            stage_mark_result(p, stage, p->key);
+    bool is_true = is_condition_true(p, event, &op->code, op->predicate);
+    stage_check_event(p, stage);
+    if (!is_true) {
         if (p->options.on_reason != NULL) reason_report_condition(p, stream, op, event);
         return false;
     }
@@ -439,7 +439,9 @@ __attribute__((noinline)) bool stream_input_accepts(struct pipeline *p, uint32_t
 {
     if (input->code.count == 0) return true;
     p->vm.work.mistyped = &p->merges[stream].mistyped;
+    p->vm.work.is_interrupted = false;
     bool is_accepted = is_condition_true(p, event, &input->code, input->predicate);
+    if (UNLIKELY(p->vm.work.is_interrupted)) budget_mark_input(p, stream, p->input);
     counter_add(&p->merges[stream].events_in, 1);
     counter_add(&p->merges[stream].events_out, is_accepted);
     return is_accepted;
@@ -478,6 +480,7 @@ __attribute__((noinline)) static void run_process(struct pipeline *p, uint32_t s
     p->emitted_end = &first;
     p->emitted = 0;
     (void)stage_read(p, event, &p->program->streams[stream].operators[at].code, PROGRAM_NONE);
+    stage_check_event(p, &p->stages[stream][at]);
     work->floor = work_mark(work);
     counter_add(&p->stages[stream][at].events_in, 1);
     counter_add(&p->stages[stream][at].events_out, p->emitted);
@@ -524,8 +527,9 @@ __attribute__((noinline)) static void deliver_to_consumers(struct pipeline *p, c
         if (UNLIKELY(p->rows_only != TABLES_NONE) && !tables_need_input(p, feed->stream, feed->input)) continue;
         stream_begin(p, feed->stream);
         p->input = feed->input;
-        if (!work_charge(work, WORK_STEPS_PER_DELIVERY)) continue;
-        if (LIKELY(input->code.count == 0) || stream_input_accepts(p, feed->stream, input, event))
+        if (!work_charge(work, WORK_STEPS_PER_DELIVERY))
+            budget_mark_input(p, feed->stream, feed->input);
+        else if (LIKELY(input->code.count == 0) || stream_input_accepts(p, feed->stream, input, event))
             run_consumer(p, feed->stream, input->entry_operator, event);
         else if (p->options.on_reason != NULL)
             reason_report_branch(p, feed->stream, input, event);
@@ -644,7 +648,9 @@ __attribute__((noinline)) static void run_operators(struct pipeline *p, uint32_t
         case OPERATOR_SELECT:
         case OPERATOR_EMIT: {
             struct event *result = &built[event == &built[0]];
-            if (!build_run(stages[i].build, &p->vm, event, result)) return;
+            bool is_built = build_run(stages[i].build, &p->vm, event, result);
+            stage_check_event(p, &stages[i]);
+            if (!is_built) return;
             event = result;
             break;
         }
@@ -656,6 +662,7 @@ __attribute__((noinline)) static void run_operators(struct pipeline *p, uint32_t
         case OPERATOR_TAP: rule_metrics_update(p, op, event); break;
         case OPERATOR_PARTITION_BY:
             p->key = key_of(&p->vm.work, &stages[i].key, stage_read(p, event, &op->code, op->path));
+            stage_check_event(p, &stages[i]);
             break;
         case OPERATOR_WINDOW:
         case OPERATOR_DISTINCT:

@@ -369,10 +369,15 @@ static inline void stream_begin(struct pipeline *p, uint32_t stream)
     p->key.length = 0;
 }
 /* Marks the stage's results if a limit has interrupted it. Call it after updating state and before building a result.
- * work.is_interrupted must be cleared whenever control passes to a stateful operator. */
+ * work.is_interrupted must be cleared whenever control passes to an operator. */
 static inline void stage_check_interrupt(struct pipeline *p, struct stage *stage)
 {
     if (UNLIKELY(p->vm.work.is_interrupted)) stage_mark_interrupted(p, stage);
+}
+/* The equivalent for a stateless operator. Call it before the operator passes on or drops the current event. */
+static inline void stage_check_event(struct pipeline *p, const struct stage *stage)
+{
+    if (UNLIKELY(p->vm.work.is_interrupted)) stage_mark_event(p, stage, p->key);
 }
 /* Cleans up after an input or a timer has been processed. */
 static inline void evaluation_end(struct pipeline *p)

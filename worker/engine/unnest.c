@@ -113,7 +113,9 @@ static void check_partition_key(struct pipeline *p, struct value element)
 static void run_element(struct pipeline *p, struct stage *stage, struct event *event)
 {
     int64_t now_ms = p->vm.now_ms, window_end_ms = p->window_end_ms;
-    if (stage->op->element_time != NULL && !assign_time(p, stage->op->element_time, event)) {
+    bool has_time = stage->op->element_time == NULL || assign_time(p, stage->op->element_time, event);
+    stage_check_event(p, stage);
+    if (!has_time) {
         mistyped_count(&p->vm.work, "an element was dropped because its time is missing, invalid or beyond max_ahead");
         return;
     }
@@ -128,6 +130,7 @@ void unnest_run(struct pipeline *p, struct stage *stage, const struct event *par
     struct work *work = &p->vm.work;
     struct value array = stage_read(p, parent, &stage->op->code, stage->op->path);
     counter_add(&stage->events_in, 1);
+    stage_check_event(p, stage);
     if (array.kind != VALUE_ARRAY) {
         if (!value_is_null(array)) mistyped_count(work, "unnest requires an array");
         return;
@@ -135,6 +138,7 @@ void unnest_run(struct pipeline *p, struct stage *stage, const struct event *par
     uint32_t count, input = p->input;
     const struct value *elements = value_items(work, array, &count);
     struct fields inherited = inherited_fields(p, stage->op, parent);
+    stage_check_event(p, stage);
     struct key key = p->key;
     uint64_t event_number = p->event_number;
     struct work_mark floor = work->floor;
@@ -150,8 +154,12 @@ void unnest_run(struct pipeline *p, struct stage *stage, const struct event *par
         event.has_parts = parent->kind == EVENT_BUILT && parent->has_parts;
         event.lookups = parent->lookups;
         work->mistyped = &stage->mistyped;
+        work->is_interrupted = false;
         if (p->is_partitioned) check_partition_key(p, elements[i]);
-        if (combine(work, inherited, elements[i], &event)) run_element(p, stage, &event);
+        if (combine(work, inherited, elements[i], &event))
+            run_element(p, stage, &event);
+        else
+            stage_check_event(p, stage);
     }
     work->floor = floor;
     /* An enclosing .unnest continues the numbering. */

@@ -477,7 +477,8 @@ static void emit_result(struct pipeline *p, struct stage *stage, struct key key)
     event_init(&base, stage->op->type, stage->timing.is_time_window ? stage->now_ms : p->vm.now_ms);
     if (!build_result(p, stage, key, w->current != NULL ? w->current : &base, &result)) return;
     result.time_ms = base.time_ms;
-    p->vm.work.is_interrupted = false; /* As in `emit`, an item that exceeds a limit is null. The state is intact. */
+    /* As in `emit`, an item that exceeds a limit is null. The state is intact. */
+    if (UNLIKELY(p->vm.work.is_interrupted)) stage_mark_event(p, stage, key);
     stage_emit(p, stage, key, &result);
 }
 /* Returns the time that the window ending at `end` covers. A window that is flushed ends at the current time. */
