@@ -376,6 +376,7 @@ struct op {
     struct { /* For .lookup. See struct program_lookup. */
         enum program_table_kind kind;
         uint64_t id;
+        uint64_t lineage; /* For a loaded table, a hash of everything that determines its rows. */
         struct table_decl *file;
     } table;
     struct { /* For .tap. The expressions are part of `args`. */

@@ -61,7 +61,7 @@ void check_lookup(struct checker *c, struct stream_state *state, struct op *op)
     }
     /* The order in which a reader lists the keys must not affect the table. */
     if (op->args.count > 1) qsort(op->args.items, op->args.count, sizeof *op->args.items, compare_names);
-    op->table.id = text_hash(BYTES_HASH_SEED, part.name);
+    op->table.id = text_hash(BYTES_HASH_SEED + op->table.kind, part.name);
     for (uint32_t i = 0; i < op->args.count; i++) op->table.id = text_hash(op->table.id, op->args.items[i].name.text);
     if (file != NULL && file->shape != NULL && op->args.count > 0) check_table_file_keys(c, op);
     check_add_part(c, &state->scope, &part);
@@ -137,7 +137,7 @@ static void finish_source(struct checker *c, struct table_role *type, struct str
     type->lineage += hash_source(&stream->from);
 }
 
-/* An edit upstream of a loaded table changes its id, so that the table is loaded again. */
+/* An edit upstream of a loaded table changes its lineage, so that the table is loaded again. */
 static void hash_lineage(const struct checker *c, struct table_role *types, struct stream_decl *stream)
 {
     uint64_t lineage = stream->rows_fingerprint;
@@ -149,8 +149,7 @@ static void hash_lineage(const struct checker *c, struct table_role *types, stru
     for (uint32_t i = 0; i < stream->ops.count; i++) {
         struct op *op = &stream->ops.items[i];
         if (op->table.kind == PROGRAM_TABLE_FILE) lineage = hash_word(lineage, op->table.file->hash);
-        if (op->table.kind == PROGRAM_TABLE_LOADED)
-            op->table.id = hash_word(op->table.id, upstream_of(c, types, &op->step)->lineage);
+        if (op->table.kind == PROGRAM_TABLE_LOADED) op->table.lineage = upstream_of(c, types, &op->step)->lineage;
     }
     stream->role.lineage = lineage;
 }

@@ -4,7 +4,7 @@
  * excludes connector declarations, comments, the stream's formatting, and the arguments of .to, .print and .log.
  * If a stream ends with several of these operators, only the first counts.
  *
- * The rows fingerprint decides whether an edit clears a lookup table downstream of the stream. It also excludes all
+ * The rows fingerprint decides whether an edit reloads a lookup table downstream of the stream. It also excludes all
  * output operators and the arguments of .from that cannot change a row. */
 #pragma once
 

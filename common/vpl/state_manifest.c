@@ -232,7 +232,10 @@ static struct state_change keep(const struct comparison *c, const struct state_i
         add_note(&note, new, "events that still wait for the watermark", "will be discarded");
     else if (c->had_event_time && old->events_id != new->events_id &&fields.length == 0 && may_reorder(old))
         add_note(&note, new, "any events in its reorder buffer", "keep the fields of the previous version");
-    if (old->inputs_id != new->inputs_id)
+    if (new->is_loaded_table && old->inputs_id != new->inputs_id)
+        add_note(&note, new, "retained messages",
+                 "are loaded again, and other rows are kept without being filtered again");
+    else if (old->inputs_id != new->inputs_id)
         add_note(&note, new, "the existing state", "is kept, although an upstream topic or filter changed");
     return (struct state_change){.effect = loss.length > 0 ? STATE_RESET : STATE_KEPT,
                                  .successor = new,

@@ -83,7 +83,12 @@ def test_a_table_survives_edits_and_a_takeover_during_loading(plant):
 
     wait_until(lambda: (placement()["standby"] or {}).get("in_sync"), 30, "the standby")
     cluster.worker(placement()["worker_id"]).kill()
-    assert devices.look_up(1, 2, ROWS - 1, ROWS) == [None, None, 1 - ROWS, None]
+    assert devices.look_up(1, 2, ROWS - 1, ROWS) == [None, None, 1 - ROWS, 5]
+
+    devices.publish("limit/other", {"tank": ROWS + 1, "low": 6})
+    assert devices.look_up(ROWS + 1) == [6]
+    deploy(cluster, RETAINED.replace("+", "other") + RULE % "low")
+    assert devices.look_up(3, ROWS, ROWS + 1) == [None, None, 6]
 
 
 @pytest.mark.parametrize("client", ["native", "paho"])
@@ -127,7 +132,7 @@ stream Run = In as a -> In{3} as b .partition_by(tank).emit(s: sum(b.cm * 9))"""
     def preview():
         return str(cluster.api().request("PUT", "pipeline-groups/g?dry_run=true", spec).json)
 
-    wait_until(lambda: "`Limits` is loaded again" in preview(), 60, "the pipeline to have state")
+    wait_until(lambda: "`Limits`: retained messages are loaded again" in preview(), 60, "the pipeline to have state")
     assert "reorder buffer are lost" in preview() and "null in pending runs" in preview()
 
 

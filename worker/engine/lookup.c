@@ -306,6 +306,36 @@ uint64_t pipeline_sweep_rows(struct pipeline *p, enum table_scope scope, uint32_
     return deleted;
 }
 
+static bool is_row_subscribed(struct pipeline *p, const struct table *table, const struct cell *cell)
+{
+    struct value topic = retained_get(&cell->head[ROW_TOPIC], &p->vm.work);
+    if (topic.kind != VALUE_STRING || topic.count == 0) return true; /* The row was injected. */
+    for (uint32_t i = 0; i < p->sources_count; i++) {
+        const struct program_from *from = p->sources[i].from;
+        if (table->has_source[i] &&
+            p->program->connectors[from->connector].topics->matches(from->topic, value_text(topic)))
+            return true;
+    }
+    return false;
+}
+
+void table_unload(struct pipeline *p, struct stage *stage)
+{
+    struct store *store = &stage->store;
+    const struct cell *mark = store_find(store, LOADED_KEY);
+    struct work_mark start = work_mark(&p->vm.work);
+    uint64_t steps_left = work_suspend(&p->vm.work);
+    for (uint32_t i = 0; i < store->cells_used; i++) {
+        struct cell *cell = store->cells[i];
+        if (cell == NULL) continue;
+        const struct row_origin *origin = cell_bytes(store, cell);
+        if (cell == mark || origin->source_id != 0 || !is_row_subscribed(p, stage->context, cell))
+            store_remove(store, cell);
+        work_reclaim(&p->vm.work, start);
+    }
+    work_resume(&p->vm.work, steps_left);
+}
+
 bool pipeline_mark_stale(struct pipeline *p, uint32_t route)
 {
     bool has_changed = false;

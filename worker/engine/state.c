@@ -240,6 +240,8 @@ static int read_section(struct pipeline *p, struct snapshot *snapshot, const str
              : from != NULL                    ? import_stage_share(p, stage, section.paused_ms, content, *from)
                                                : read_store(p, stage, section.paused_ms, content);
     if (rc != 0 && rc != ERR_TYPE) return rc;
+    if (rc == 0 && stage->op->identity->is_loaded_table && stage->op->identity->inputs_id != old->inputs_id)
+        table_unload(p, stage);
     if ((rc == 0 && effect == STATE_KEPT) || old->is_rebuilt || section.role == ROLE_KEY_CLOCKS) return 0;
     snapshot->has_loss = true;
     if (effect != STATE_REMOVED || section.role == ROLE_REORDER_BUFFER)

@@ -331,6 +331,8 @@ bool tables_match_message(const struct pipeline *p); /* True if a source of the 
 /* Deletes the rows that were last written from the current message's topic. */
 void tables_delete_topic(struct pipeline *p);
 void tables_load_deletion(struct pipeline *p, enum table_scope scope); /* Applies a tombstone that a load has read. */
+/* Prepares a restored table for a new load after an upstream edit. Keeps only the rows that a load cannot supply. */
+void table_unload(struct pipeline *p, struct stage *stage);
 uint32_t table_rows_count(struct store *store);
 bool tables_have_rows_of(const struct pipeline *p, uint32_t source); /* True if the source feeds a non-empty table. */
 /* True if every replica stores the same state in this stage. */
