@@ -1,11 +1,12 @@
 """Tests updates that change the brokers from which a pipeline reads."""
+import re
 import threading
 
 import pytest
 
 from tests.harness.broker import Bridge, Broker
 from tests.harness.cluster import Cluster
-from tests.harness.load import Sink, Source
+from tests.harness.load import Sink, Source, new_client
 from tests.harness.process import wait_until
 from tests.process.standby_test import wait_in_sync
 from tests.process.state_copies_test import pair
@@ -149,10 +150,46 @@ def test_queue_of_a_removed_address_reaches_only_the_stream_that_moved(topic, ad
         assert sink.seen("out") == sink.seen("y") == set(range(10))
 
 
-def test_only_widening_and_narrowing_warn_about_duplicates():
+def test_identical_inputs_count_once_while_a_filter_is_widened_and_narrowed():
+    with Cluster(coordinators=1, workers=1, worker_flags=["--no-broker-stats"]) as cluster:
+        bridge, device, sent = Bridge(cluster.broker.port).open(), new_client("device"), []
+        device.connect("127.0.0.1", cluster.broker.port)
+        device.loop_start()
+
+        def publish(qos):
+            for _ in range(5):
+                sent.append(device.publish("in/0", "{}", qos))
+                sent[-1].wait_for_publish()
+
+        def publish_before_unsubscribe(data):
+            unsubscribe = re.search(rb"\xa2.\x03\xea", data, re.DOTALL)
+            if not unsubscribe:
+                return data
+            _, upstream = bridge.pairs[-1]
+            upstream.sendall(data[: unsubscribe.start()])
+            publish(1)
+            return data[unsubscribe.start() :]
+
+        bridge.to_target = publish_before_unsubscribe
+        cluster.add_mqtt_connector(port=str(bridge.port))
+        deploy(cluster, COUNT)
+        sink = Sink(cluster.broker.port, ["out"])
+        for topic in "in/#", "in/0", "+/0":
+            deploy(cluster, COUNT.replace("in/+", topic))
+            publish(0)
+            assert sink.wait_distinct(len(sent))
+        sink.wait_quiet()
+        sink.close()
+        device.loop_stop()
+        bridge.cut()
+        assert sink.distinct() == len(sent) == 30
+        assert not [line for line in cluster.workers[0].process.lines if " subscription_replaced " in line]
+
+
+def test_only_widening_and_narrowing_warn_about_duplicates_without_mqtt_5():
     with Cluster(coordinators=1, workers=1) as cluster:
         process = cluster.workers[0].process
-        cluster.add_mqtt_connector()
+        cluster.add_mqtt_connector(version="3.1.1")
         for topic, warnings in ("x", 0), ("in/0", 0), ("+/+", 1), ("x", 1), ("in/1", 0), ("+/0", 0), ("in/2", 0):
             since = len(process.lines)
             deploy(cluster, COUNT + relay("mq", topic))
@@ -178,7 +215,7 @@ def test_backlog_of_one_connection_does_not_starve_another():
 
 
 def test_broker_restart_during_a_connect_does_not_downgrade_the_protocol():
-    with Cluster(coordinators=1, workers=1) as cluster:
+    with Cluster(coordinators=1, workers=1, worker_flags=["--no-broker-stats"]) as cluster:
         bridge, versions = Bridge(cluster.broker.port).open(), []
 
         def cut_at_first_connect(data):

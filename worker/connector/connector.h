@@ -207,6 +207,7 @@ struct connection { /* The first member of each implementation's struct. */
     uint8_t delivery_max; /* Highest enum delivery that the peer grants. Valid in on_subscribed. */
     /* Set by the owner before the first connect. A previous owner may have sent other outputs with the next numbers. */
     bool may_reuse_numbers;
+    bool has_exchanged_filters; /* Overlapping filters were replaced without duplicates. Valid in on_subscribed. */
     bool is_muted; /* Set by the owner to stop sending and releasing publications. Call `resume` after clearing it. */
     bool was_reached; /* The latest attempt reached the peer, so a failover would not help. */
     bool has_successor; /* Set before `close` if the next instance will publish the undelivered outputs. */

@@ -239,11 +239,12 @@ static void instance_open_retired(struct instance *instance)
 }
 static void channel_ready(struct channel *channel)
 {
-    if (channel->data->replaces_overlapping_filter)
+    if (channel->data->replaces_other_filter ||
+        (channel->data->replaces_own_filter && !channel->data->connection->has_exchanged_filters))
         log_event(EVENT_SUBSCRIPTION_REPLACED, "pipeline=%s connector=%s fix=%s", log_quote(channel->instance->label),
                   channel->name,
                   log_quote("to keep counts exact, deploy streams with wider filters as a separate pipeline"));
-    channel->data->replaces_overlapping_filter = false;
+    channel->data->replaces_own_filter = channel->data->replaces_other_filter = false;
     channel_enter(channel, CHANNEL_READY);
     channel->data->failures = 0;
     channel->data->slow_at_ms = 0;

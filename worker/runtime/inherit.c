@@ -172,10 +172,12 @@ static void mark_overlaps(struct instance *next, const struct channel *from, con
             instance_find_session(from->instance, text_of(data->session.id), data->session.address);
         for (uint32_t i = 0; i < data->session.filters_count; i++) {
             const struct connection_filter *added = &data->session.filters[i];
-            data->replaces_overlapping_filter |=
-                !has_filter(was, added) &&
-                from->class->source->sessions->filters_conflict(text_of(added->filter + added->topic_at),
-                                                                text_of(removed->filter + removed->topic_at));
+            bool is_own = was == from && added->topic_at == 0 && removed->topic_at == 0;
+            bool overlaps = !has_filter(was, added) &&
+                            from->class->source->sessions->filters_conflict(
+                                text_of(added->filter + added->topic_at), text_of(removed->filter + removed->topic_at));
+            data->replaces_own_filter |= overlaps && is_own;
+            data->replaces_other_filter |= overlaps && !is_own;
         }
     }
 }

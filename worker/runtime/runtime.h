@@ -163,7 +163,9 @@ struct channel_data {
     bool has_own_snapshot; /* A snapshot contained this session at this address. */
     bool has_lost_sibling; /* A current channel with the same session id was disconnected while this one was open. */
     bool has_logged_downgrade;
-    bool replaces_overlapping_filter; /* Set by an update. Cleared once the warning is logged. */
+    /* An update replaces an overlapping filter of this session, or one that is shared or in another session. Both are
+     * cleared once the channel has subscribed. */
+    bool replaces_own_filter, replaces_other_filter;
     uint64_t redelivered; /* Inputs that were processed although the broker flagged them as duplicates. */
     struct connect_permit permit;
     struct breaker_member breaker;

@@ -15,6 +15,7 @@
 #include "common/base/clock.h"
 #include "common/base/limits.h"
 #include "common/base/mem.h"
+#include "common/base/topic.h"
 
 /* The default `inflight` if redelivered inputs are skipped, or if a sink needs many inputs to fill its batches. */
 #define INFLIGHT_WIDE 1024u
@@ -699,14 +700,18 @@ static void on_timer(uv_timer_t *timer)
         return;
     }
 }
+static struct mqtt_filter filter_of(const struct connection_filter *filter)
+{
+    return (struct mqtt_filter){
+        .filter = filter->filter, .qos = filter->delivery, .skips_retained = filter->skips_stored};
+}
 static void client_write_subscribe(struct mqtt_client *c, const struct connection_filter *filters, size_t count)
 {
     struct mqtt_filter *list = mem_zalloc_array(count + 1, sizeof *list);
     c->qos_requested = 0;
     c->is_sharing = false;
     for (size_t i = 0; i < count; i++) {
-        list[i] = (struct mqtt_filter){
-            .filter = filters[i].filter, .qos = filters[i].delivery, .skips_retained = filters[i].skips_stored};
+        list[i] = filter_of(&filters[i]);
         if (filters[i].delivery > c->qos_requested) c->qos_requested = filters[i].delivery;
         c->is_sharing |= strncmp(filters[i].filter, "$share/", 7) == 0;
     }
@@ -722,18 +727,50 @@ static void client_write_subscribe(struct mqtt_client *c, const struct connectio
     c->is_subscribing = true;
     c->filters_count = (uint32_t)count;
 }
+/* True if `added` is unshared, has QoS 1 or 2, and overlaps one of filters->previous. */
+static bool replaces_filter(const struct connection_filters *filters, const struct connection_filter *added)
+{
+    for (size_t i = 0; added->topic_at == 0 && added->delivery > 0 && i < filters->previous_count; i++)
+        if (topic_filters_overlap(text_of(added->filter), text_of(filters->previous[i]))) return true;
+    return false;
+}
+/* Starts replacing filters with overlapping ones. Returns false if that is unnecessary or unsupported.
+ *
+ * Between a SUBSCRIBE and an UNSUBSCRIBE, a broker may send one copy of a message per filter. This request adds the new
+ * filters and lowers the old ones to QoS 0 in one packet, so the client can recognize the extra copies and discard
+ * them. A broker that sends only one copy must use the highest QoS (MQTT 5, section 3.3.4).
+ *
+ * The caller must unsubscribe from the old filters, and then subscribe as usual to clear the identifier's flag. */
+static bool client_write_exchange(struct mqtt_client *c, const struct connection_filters *filters)
+{
+    bool is_needed = false;
+    for (size_t i = 0; i < filters->count; i++) is_needed |= replaces_filter(filters, &filters->items[i]);
+    if (!is_needed || !c->has_subscription_ids) return false;
+    struct mqtt_filter *list = mem_zalloc_array(filters->count + filters->previous_count, sizeof *list);
+    struct mqtt_subscribe request = {
+        .id = CLIENT_EXCHANGE_ID, .subscription = c->subscription | MQTT_SUBSCRIPTION_EXCHANGE, .filters = list};
+    for (size_t i = 0; i < filters->count; i++) list[request.count++] = filter_of(&filters->items[i]);
+    for (size_t i = 0; i < filters->previous_count; i++)
+        if (!text_starts_with(text_of(filters->previous[i]), "$share/"))
+            list[request.count++] = (struct mqtt_filter){.filter = filters->previous[i], .is_replaced = true};
+    mqtt_subscribe_write(tcp_link_out(c->link), &request, true);
+    free(list);
+    return true;
+}
 static void client_subscribe(struct connection *connection, const struct connection_filters *filters)
 {
     struct mqtt_client *c = client_of(connection);
     if (c->phase != CLIENT_UP) return;
     c->refused = 0;
     c->subscription = filters->subscription;
-    if (filters->count > 0) client_write_subscribe(c, filters->items, filters->count);
+    c->base.has_exchanged_filters = client_write_exchange(c, filters);
+    if (filters->count > 0 && !c->base.has_exchanged_filters) client_write_subscribe(c, filters->items, filters->count);
     if (filters->previous_count > 0) {
         mqtt_unsubscribe_write(tcp_link_out(c->link), CLIENT_UNSUBSCRIBE_ID, (const char *const *)filters->previous,
                                filters->previous_count, c->is_v5);
         c->is_unsubscribing = true;
     }
+    if (c->base.has_exchanged_filters) client_write_subscribe(c, filters->items, filters->count);
     c->awaiting_since_ms = 0; /* Restart the response timeout for this request. */
     client_flush(connection);
 }

@@ -26,6 +26,7 @@
 #define CLIENT_UNSUBSCRIBE_ID 1002u
 #define CLIENT_MARK_ID 1003u
 #define CLIENT_UNMARK_ID 1004u
+#define CLIENT_EXCHANGE_ID 1005u
 
 enum client_phase {
     CLIENT_IDLE,

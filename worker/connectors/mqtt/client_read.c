@@ -120,6 +120,7 @@ static int client_take_suback(struct mqtt_client *c, struct bytes body)
 {
     struct mqtt_suback suback;
     if (mqtt_suback_read(body, c->is_v5, &suback) != 0) return ERR_PROTOCOL;
+    if (suback.id == CLIENT_EXCHANGE_ID) return 0; /* The SUBSCRIBE that follows reports any refusal. */
     if (suback.id == CLIENT_MARK_ID) return client_on_marks(c, suback.codes, &c->marking.added);
     if (suback.id != CLIENT_SUBSCRIBE_ID || !c->is_subscribing || suback.codes.length != c->filters_count)
         return ERR_PROTOCOL;
@@ -274,6 +275,9 @@ static struct text client_read_headers(struct mqtt_client *c, struct bytes prope
 }
 static void client_on_publish(struct mqtt_client *c, const struct mqtt_publish *publish)
 {
+    /* Discard the copy for a replaced filter. See client_write_exchange. */
+    if (UNLIKELY(publish->subscription & MQTT_SUBSCRIPTION_EXCHANGE) && publish->qos == 0 && !publish->is_retained)
+        return;
     struct connection_message message = {
         .topic = publish->topic,
         .payload = publish->payload,
@@ -284,7 +288,8 @@ static void client_on_publish(struct mqtt_client *c, const struct mqtt_publish *
         .has_new_id = c->has_new_ids,
         .is_durable = publish->qos > 0 && !c->mqtt.is_clean,
         .is_retained = publish->is_retained,
-        .subscription = c->has_subscription_ids ? publish->subscription : c->subscription};
+        .subscription =
+            c->has_subscription_ids ? publish->subscription & ~MQTT_SUBSCRIPTION_EXCHANGE : c->subscription};
     if (c->base.options.needs_headers) message.headers = client_read_headers(c, publish->properties);
     if (publish->is_duplicate && c->has_new_ids && client_was_fresh(&c->eviction, publish))
         message.is_duplicate = false;

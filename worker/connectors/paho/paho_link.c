@@ -47,7 +47,7 @@ static uint32_t subscription_of(MQTTProperties *properties)
             (uint32_t)MQTTProperties_getNumericValueAt(properties, MQTTPROPERTY_CODE_SUBSCRIPTION_IDENTIFIER, i);
         if (lowest == 0 || id < lowest) lowest = id;
     }
-    return lowest;
+    return lowest & ~MQTT_SUBSCRIPTION_EXCHANGE;
 }
 static void read_headers(const MQTTProperties *properties, struct text_builder *out)
 {
