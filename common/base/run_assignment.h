@@ -16,6 +16,9 @@ struct run_previous { /* An earlier version of the pipeline that may have used t
     uint32_t replicas; /* 0 is treated as 1. */
     const char *partition_key; /* Optional. */
     bool has_run; /* This version has run, so its broker sessions exist. */
+    /* Set for a retired version, which is listed only because its sessions may still be draining. It replaces
+     * run_assignment.sessions. Otherwise NULL. */
+    const char *sessions;
 };
 
 struct run_dead_letter {
@@ -166,6 +169,7 @@ struct run_report {
     uint32_t claim; /* enum run_claim */
     bool is_previous_running; /* The previous version keeps running on this worker while this version is starting. */
     bool is_paused; /* The instance has applied run_assignment.is_group_paused. */
+    bool has_retired_sessions; /* A broker session of an earlier version has not been drained yet. */
     /* Epoch of the fully synchronized standby, or 0. That standby has the state behind every published output. */
     uint64_t standby;
     /* Epoch of a synchronized standby that was lost. Outputs are paused until a coordinator removes that standby. */

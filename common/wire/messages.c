@@ -25,6 +25,7 @@ static const struct wire_field report_rows[] = {
     {.key = "standby", WIRE_U64, AT(run_report, standby)},
     {.key = "standby_lost", WIRE_U64, AT(run_report, standby_lost)},
     {.key = "paused", WIRE_BOOL, AT(run_report, is_paused)},
+    {.key = "retired_sessions", WIRE_BOOL, AT(run_report, has_retired_sessions)},
 };
 const struct wire_fields wire_report_fields = WIRE_FIELDS(run_report, report_rows);
 
@@ -53,6 +54,7 @@ static const struct wire_field previous_rows[] = {
     {.key = "replicas", WIRE_U32, AT(run_previous, replicas), .min = 1, .max = LIMIT_REPLICAS_MAX, .fallback = 1},
     {.key = "partition_key", WIRE_STRING, AT(run_previous, partition_key), .max = LIMIT_CONNECTOR_PARAM_BYTES_MAX},
     {.key = "has_run", WIRE_BOOL, AT(run_previous, has_run)},
+    {.key = "sessions", WIRE_STRING, AT(run_previous, sessions), .max = RUN_SESSIONS_BYTES_MAX},
 };
 static const struct wire_fields previous_fields = WIRE_FIELDS(run_previous, previous_rows);
 

@@ -314,6 +314,7 @@ const struct fields *instance_fields(void)
         U64_FIELD(rolled_at_ms),
         TEXT_FIELD(preferred_worker),
         {"previous", FIELD_LIST, offsetof(self, previous), NULL, program_copy_fields},
+        {"retired", FIELD_LIST, offsetof(self, retired), NULL, program_copy_fields},
         BOOL_FIELD(has_run),
         {"standby_epoch", FIELD_U64, offsetof(self, standby.epoch), NULL, NULL},
         {"standby_seq", FIELD_U64, offsetof(self, standby.seq), NULL, NULL},

@@ -270,6 +270,8 @@ struct instance {
     /* The last program that ran and those assigned since, until the desired one runs. The broker session may still hold
      * their subscriptions. */
     struct program_list previous;
+    /* Earlier programs whose broker sessions were still draining when a later program began to run. */
+    struct program_list retired;
     /* Broker sessions exist, created by the first entry of `previous` or, if that is empty, by the desired program. */
     bool has_run;
     struct list attention; /* Node in control.attention. */

@@ -80,12 +80,15 @@ static void add_previous_programs(const struct control *control, const struct in
                                   const struct spec_pipeline *current, struct arena *arena, struct run_assignment *out)
 {
     out->has_run = instance->has_run && instance->previous.count == 0;
-    if (instance->previous.count == 0) return;
-    struct run_previous *list = arena_zalloc(arena, instance->previous.count * sizeof *list);
-    for (uint32_t i = 0; i < instance->previous.count; i++) {
-        const struct program_copy *previous = &instance->previous.items[i];
-        bool has_run = instance->has_run && i == 0;
-        if (!may_change_subscriptions(previous, current)) {
+    uint32_t count = instance->previous.count + instance->retired.count;
+    if (count == 0) return;
+    struct run_previous *list = arena_zalloc(arena, count * sizeof *list);
+    for (uint32_t i = 0; i < count && out->previous_count < LIMIT_PREVIOUS_PROGRAMS_MAX; i++) {
+        bool is_retired = i >= instance->previous.count;
+        const struct program_copy *previous =
+            is_retired ? &instance->retired.items[i - instance->previous.count] : &instance->previous.items[i];
+        bool has_run = is_retired || (instance->has_run && i == 0);
+        if (!is_retired && !may_change_subscriptions(previous, current)) {
             out->has_run |= has_run;
             continue;
         }
@@ -93,6 +96,7 @@ static void add_previous_programs(const struct control *control, const struct in
         *to = (struct run_previous){.source = previous->pipeline.source,
                                     .replicas = previous->pipeline.replicas,
                                     .partition_key = previous->pipeline.partition_key,
+                                    .sessions = previous->sessions,
                                     .has_run = has_run};
         to->connectors = connectors_of(control, program_view_of(previous), arena, &to->connectors_count);
     }

@@ -34,7 +34,7 @@ struct pending {
     bool is_stateful, has_state;
     char *state_lost;
     uint32_t claim;
-    bool is_previous_running, is_paused;
+    bool is_previous_running, is_paused, has_retired_sessions;
     uint64_t standby, standby_lost;
     bool is_early; /* The report is counted in counts.pending_early. */
     uint64_t since_ms;
@@ -147,6 +147,7 @@ void reports_add(struct reports *reports, const char *worker_id, uint64_t sessio
     pending->standby = report->standby;
     pending->standby_lost = report->standby_lost;
     pending->is_paused = report->is_paused;
+    pending->has_retired_sessions = report->has_retired_sessions;
     mem_replace(&pending->state_lost, report->state_lost);
     mem_replace(&pending->error, report->error);
     mem_replace(&pending->connector, report->connector);
@@ -290,6 +291,7 @@ static void fill(struct command *command, struct command_report *item, const str
     item->standby = pending->standby;
     item->standby_lost = pending->standby_lost;
     item->is_paused = pending->is_paused;
+    item->has_retired_sessions = pending->has_retired_sessions;
     item->state_lost = command_text(command, text_of(pending->state_lost));
 }
 

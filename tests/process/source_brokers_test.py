@@ -123,6 +123,39 @@ def test_standby_does_not_wait_for_a_removed_broker_that_is_down():
         assert not [line for line in standby.process.lines if " standby_refused " in line]
 
 
+def test_drain_of_a_removed_broker_continues_after_crashes():
+    with Cluster(coordinators=1, workers=2) as cluster:
+        old = Broker(cluster.folder, name="old").start()
+        bridge = Bridge(old.port).open()
+        cluster.add_mqtt_connector()
+        cluster.add_mqtt_connector("old", port=str(bridge.port), inflight="5")
+        deploy(cluster, COUNT.replace("from(mq", "from(old") + relay("mq"))
+        sink = Sink(cluster.broker.port, ["out"])
+        bridge.cut()
+        Source(old.port, ["in/0"]).publish(200).close()
+        deploy(cluster, COUNT + relay("mq"))
+        cluster.api().delete("connectors/old").require_success()
+        primary, standby = pair(cluster)
+        primary.kill()
+
+        bridge.to_target = lambda data: b"" if data[0] == 0x40 else data  # Without PUBACKs, the drain cannot finish.
+        bridge.open()
+        assert sink.wait_distinct(1)
+        standby.kill()
+        bridge.to_target = bytes
+        for worker in cluster.workers:
+            worker.start()
+        assert sink.wait_distinct(200)
+        wait_in_sync(cluster)
+        sink.wait_quiet()
+        sink.close()
+        bridge.cut()
+        old.stop()
+        assert sink.seen("out") == set(range(200))
+        for kind in "state_lost", "session_lost":
+            assert cluster.api().get(f"events?kind={kind}").json["events"] == []
+
+
 WIDER = 'stream W = SensorReading.from(mq, topic: "+/+").to(mq, topic: "z")'
 
 

@@ -64,7 +64,7 @@ struct instance {
     char *state_lost;
     enum run_claim claim;
     bool is_previous_running;
-    bool is_paused;
+    bool is_paused, has_retired_sessions;
     uint64_t standby, standby_lost;
     uint64_t stopped_ms;
     uint64_t mark; /* Value of session->mark for the latest Desired set that included this instance. */

@@ -84,6 +84,7 @@ static struct run_report report_of(const struct instance *instance)
                                .claim = instance->claim,
                                .is_previous_running = instance->is_previous_running,
                                .is_paused = instance->is_paused,
+                               .has_retired_sessions = instance->has_retired_sessions,
                                .standby = instance->standby,
                                .standby_lost = instance->standby_lost};
 }
@@ -318,6 +319,7 @@ void session_work_instance(struct session *s, const struct run_report *report, b
     instance->has_state |= report->has_state;
     instance->is_previous_running = report->is_previous_running;
     instance->is_paused = report->is_paused;
+    instance->has_retired_sessions = report->has_retired_sessions;
     instance->standby = report->standby;
     instance->claim = (enum run_claim)report->claim;
     instance->standby_lost = report->standby_lost;

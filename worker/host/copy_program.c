@@ -133,6 +133,7 @@ static void code_assignment(struct codec *c, struct run_assignment *a)
         uint8_t has_run = previous->has_run;
         code_string(c, &previous->source);
         code_optional(c, &previous->partition_key);
+        code_optional(c, &previous->sessions);
         code_bytes(c, &previous->replicas, sizeof previous->replicas);
         code_bytes(c, &has_run, sizeof has_run);
         previous->has_run = has_run != 0;

@@ -53,6 +53,7 @@ static const struct run_previous *copy_previous(struct arena *arena, const struc
                                   .connectors_count = from[i].connectors_count,
                                   .replicas = from[i].replicas,
                                   .partition_key = copy_cstr(arena, from[i].partition_key),
+                                  .sessions = copy_cstr(arena, from[i].sessions),
                                   .has_run = from[i].has_run};
     return to;
 }

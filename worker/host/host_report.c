@@ -176,6 +176,12 @@ static void on_pause_changed(struct pipeline_slot *slot, const struct instance_r
     slot->needs_report = true;
     slot_refresh_state(slot);
 }
+static void on_retired_finished(struct pipeline_slot *slot, const struct instance_report *report)
+{
+    report->instance->channels[report->channel].status.is_finished = true;
+    slot->needs_report = true;
+    slot_refresh_state(slot);
+}
 void host_on_report(struct thread_task *task)
 {
     struct instance_report *report = container_of(task, struct instance_report, task);
@@ -188,6 +194,7 @@ void host_on_report(struct thread_task *task)
     case REPORT_RECOVERED: on_broker_status(slot, report); break;
     case REPORT_SLOW: on_channel_slow(slot, report); break;
     case REPORT_DRAINED: on_drained(slot, report->instance); break;
+    case REPORT_RETIRED_FINISHED: on_retired_finished(slot, report); break;
     case REPORT_OUTPUT: slot_on_output(slot, report); break;
     case REPORT_TRACED_DELIVERY:
     case REPORT_TRACED: slot_on_traced(slot, report); break;

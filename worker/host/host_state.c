@@ -19,6 +19,12 @@ static bool is_stateful(const struct pipeline_slot *slot)
 {
     return has_current_instance(slot) && slot->instance->is_stateful;
 }
+static bool has_retired_sessions(const struct instance *instance)
+{
+    for (uint32_t i = 0; instance != NULL && i < instance->channels_count; i++)
+        if (instance->channels[i].is_retired && !instance->channels[i].status.is_finished) return true;
+    return false;
+}
 static void log_state(const struct pipeline_slot *slot)
 {
     log_event_at(slot->state == RUN_FAILED ? LOG_ERROR : LOG_INFO, EVENT_PIPELINE_STATE,
@@ -58,6 +64,7 @@ void slot_set_state(struct pipeline_slot *slot, enum run_state state, const char
                                 .state_lost = slot->state_lost,
                                 .is_previous_running = is_previous_running,
                                 .is_paused = slot->instance != NULL && slot->instance->status.is_paused,
+                                .has_retired_sessions = has_retired_sessions(slot->instance),
                                 .standby = slot->standby,
                                 .standby_lost = slot->standby_lost};
     host->events.on_state(host->events.self, &report, needs_confirm);

@@ -305,6 +305,7 @@ static void channel_adopt_retired(struct channel *channel, bool has_session)
         for (uint32_t k = 0; k < old->previous_filters_count; k++)
             source_session_add_previous_filter(session, old->previous_filters[k]);
         retired->data->drain = DRAIN_DONE;
+        channel_report(retired, REPORT_RETIRED_FINISHED, CONNECTION_LOST, "");
         channel_report(retired, REPORT_READY, CONNECTION_LOST, "");
     }
     channel->data->is_new_address = false;
@@ -539,5 +540,6 @@ void channel_close(struct channel *channel, enum connection_close how)
 void channel_close_retired(struct channel *channel, enum connection_close how)
 {
     channel->data->drain = DRAIN_DONE;
+    channel_report(channel, REPORT_RETIRED_FINISHED, CONNECTION_LOST, "");
     channel_close(channel, how);
 }

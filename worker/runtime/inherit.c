@@ -208,13 +208,15 @@ void instance_inherit(struct instance *next, const struct instance *before, uint
         if (channel->is_retired) channel->origin = origin_of(next, before, from);
         /* A different broker is not expected to have the session. */
         bool is_same_session = from->data->has_session && from->data->session.broker == channel->data->session.broker;
-        channel->data->has_session |= is_same_session;
-        channel->data->may_abandon_session |=
-            from->data->may_abandon_session || (from->data->has_session && !is_same_session);
+        if (!before->is_retired) {
+            channel->data->has_session |= is_same_session;
+            channel->data->may_abandon_session |=
+                from->data->may_abandon_session || (from->data->has_session && !is_same_session);
+        }
         if (is_same_session) inherit_queued(next, channel, from);
         if (is_same_session && channel->is_retired && !from->is_retired) exclude_unmoved_sources(next, before, channel);
         if (is_same_session && channel->is_retired) include_moved_sources(next, from, channel);
-        for (uint32_t i = 0; is_same_session && i < from->data->session.filters_count; i++)
+        for (uint32_t i = 0; is_same_session && !before->is_retired && i < from->data->session.filters_count; i++)
             if (!has_filter(channel, &from->data->session.filters[i]))
                 mark_overlaps(next, from, &from->data->session.filters[i]);
         for (uint32_t i = 0; i < from->data->session.filters_count; i++)

@@ -28,6 +28,7 @@ struct channel_shared { /* Any thread. */
 
 struct channel_status { /* Control loop only. Derived from reports. */
     bool is_connected;
+    bool is_finished; /* See REPORT_RETIRED_FINISHED. */
     bool is_waiting; /* The channel is waiting for permission to reconnect. */
     bool is_worker_independent; /* last_error would occur on any worker. */
     /* The broker's status since the disconnect: REPORT_TAKEN_OVER, REPORT_UNREACHABLE, REPORT_RECOVERED, or REPORT_DOWN
@@ -134,6 +135,7 @@ struct instance {
     uint32_t *channel_of_subscription; /* Indexed like the result of pipeline_subscriptions. */
     char *sessions; /* The session layout (session_layout.h), or NULL if the program has no subscription. */
     struct dead_letter_target *dead_letters; /* Indexed like program->connectors. */
+    bool is_retired; /* The instance only describes a retired version, whose sessions may already be deleted. */
     bool is_load_balanced; /* Replicas use a shared subscription, so gaps in sequence numbers are expected. */
     bool has_several_sinks; /* The `.to` operators publish on more than one connection. */
     uint32_t terminal_channel; /* The channel that prints terminal streams in local runs, or PROGRAM_NONE. */

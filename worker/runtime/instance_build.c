@@ -577,17 +577,18 @@ static void inherit_previous(struct instance *next, struct instance_spec from, c
     spec.partition_key = previous->partition_key;
     spec.barrier = (struct run_barrier){0};
     spec.has_run = previous->has_run;
+    if (previous->sessions != NULL) spec.sessions = previous->sessions;
     spec.replicas = previous->replicas > spec.replica ? previous->replicas : spec.replica + 1;
     spec.dead_letter = (struct run_dead_letter){0};
     from.spec = &spec;
     if (instance_create(&before, &from, &why) == 0) {
+        before->is_retired = previous->sessions != NULL;
         instance_inherit(next, before, 0);
         instance_free(before);
     }
 }
 
-/* Only this instance would know of a retired session, and it gets no standby until that session is drained. A pause
- * would extend this moment indefinitely, with all its queued inputs at stake. */
+/* A retired session is drained even during a pause, so its queued inputs would be processed. */
 static int refuse_retired_sessions(struct instance **instance, struct text_builder *why)
 {
     for (uint32_t i = 0; i < (*instance)->channels_count; i++) {

@@ -14,6 +14,7 @@ enum report_kind {
     REPORT_RECOVERED, /* The channel's broker has been reachable for a while. See instance_await_brokers. */
     REPORT_SLOW, /* The channel's connection attempt has had no response for a while. Sets `text`. */
     REPORT_DRAINED, /* All broker sessions of the instance are empty. */
+    REPORT_RETIRED_FINISHED, /* The session of a retired channel was drained, adopted or abandoned. */
     REPORT_OUTPUT, /* An output for the taps. `text` has its type and fields, and `number` counts skipped outputs. */
     /* `text` is a traced input as JSON. `number` is 1 if the input was counted as buffered, but its result was filtered
      * out. */
