@@ -645,6 +645,29 @@ static void check_comparison(struct checker *c, struct chain_link link, enum vpl
                link.opcode == OP_EQUAL ? "false" : "true");
 }
 
+static bool has_wildcard_level(struct text topic)
+{
+    struct text level;
+    for (bool has_more = true; has_more;) {
+        has_more = text_cut(topic, '/', &level, &topic);
+        if (text_is(level, "+") || text_is(level, "#")) return true;
+    }
+    return false;
+}
+
+/* Warns about `topic() == "s/+"` and `topic() in ["s/+"]`. */
+static void check_topic_comparison(struct checker *c, const struct expr *call, const struct expr *other)
+{
+    if (call->kind != EXPR_CALL || call->builtin != BUILTIN_TOPIC) return;
+    for (uint32_t i = 0; other->kind == EXPR_ARRAY && i < other->operands.count; i++)
+        check_topic_comparison(c, call, other->operands.items[i]);
+    if (other->kind == EXPR_LITERAL && other->literal.kind == CONSTANT_STRING &&
+        has_wildcard_level(other->literal.string))
+        report(c->front, W035, other->at,
+               "compare single levels, as in `topic(0) == \"s\"`, or use the filter in `.from`",
+               "a comparison treats the wildcards `+` and `#` as literal text");
+}
+
 /* Warns about arithmetic on `timestamp`. Devices often send that field as a string, which makes time arithmetic yield
  * null. */
 static void check_timestamp_operands(struct checker *c, const struct expr *chain)
@@ -697,6 +720,8 @@ static enum vpl_kind check_chain(struct checker *c, struct scope *scope, struct 
     if (opcode == OP_AND || opcode == OP_OR) return KIND_BOOL;
     if (opcode >= OP_EQUAL && opcode <= OP_NOT_IN) {
         check_comparison(c, expr->links.items[0], kinds[0], kinds[1]);
+        for (uint32_t i = 0; i < 2; i++)
+            check_topic_comparison(c, expr->operands.items[i], expr->operands.items[1 - i]);
         return KIND_BOOL;
     }
     enum vpl_kind kind = opcode == OP_POWER || opcode == OP_COALESCE ? kinds[count - 1] : kinds[0];

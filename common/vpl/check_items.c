@@ -49,9 +49,11 @@ static bool is_envelope_field(struct text name)
     return text_is(name, "event_type") || text_is(name, "timestamp");
 }
 
+/* False for an item that only copies or removes a field, as in `w: z, z: null`. */
 static bool is_computed(const struct expr *value)
 {
-    return value->kind != EXPR_ACCESS && value->kind != EXPR_NAME && value->operands.count > 0;
+    if (value->kind == EXPR_LITERAL) return value->literal.kind != CONSTANT_NULL;
+    return value->kind != EXPR_ACCESS && value->kind != EXPR_NAME;
 }
 
 struct name_search {
@@ -70,10 +72,11 @@ static void check_later_item(struct checker *c, struct item_scope *items, const 
                              const struct arg *later)
 {
     struct name_search search = {.name = name->name};
-    if (later == items->current || name == items->current->value || items->is_aggregate) return;
+    if (later == items->current || items->is_aggregate) return;
     expr_visit(later->value, find_name, &search);
     if (!search.is_found && is_computed(later->value))
-        report(c->front, W035, name->at, "move that item before this one, or rename it if the input field is intended",
+        report(c->front, W035, name->at,
+               "move that item before this one, or qualify the input field with its source, as in `R.x`",
                "`%.*s` reads the input field, because the item with this name comes later", TEXT_ARGS(name->name));
 }
 
