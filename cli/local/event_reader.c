@@ -175,6 +175,7 @@ static int read_row(struct event_reader *reader, struct recorded_event *out)
     out->topic = read_cell(reader, COLUMN_TOPIC);
     out->type = TEXT("");
     out->payload = read_payload(reader);
+    out->metadata = (struct metadata){0};
     out->line = reader->csv.line;
     out->offset_ms = EVENT_NO_TIME;
     if (time == NULL && reader->time_key != NULL) out->time_ms = read_json_time(reader, out->payload);
