@@ -143,6 +143,7 @@ bool rescale_on_marker_refused(struct channel *channel, struct text topic, const
 {
     struct barrier *barrier = &channel->instance->data->barrier;
     if (classify(channel, topic) == MARKER_NONE) return false;
+    if (barrier->phase == BARRIER_REACHED) return true; /* The marker of another replica arrived first. */
     if (barrier->phase != BARRIER_WAITING || !barrier->is_due || barrier->route + 1 >= barrier->routes) {
         instance_log_refused(channel->instance, text_of(channel->name), topic, reason);
         return true;
