@@ -206,6 +206,11 @@ static void check_divisible(struct checker *c)
             report(c->front, E101, stream->source_at, "move this stream to a pipeline without shards",
                    "`timer` would fire once in every shard");
         if (!reads_events(stream)) continue;
+        if (connector_topic_syntax(type_of(c, stream))->filter_problem == NULL) {
+            report(c->front, E032, stream->source_at, NULL, "connector type `%.*s` is not supported as a source",
+                   TEXT_ARGS(type_of(c, stream)));
+            return;
+        }
         if (first == NULL) first = stream;
         if (stream->from.feeds_table)
             report(c->front, E101, stream->source_at, "fill the table from a second `.from` with its own event type",
