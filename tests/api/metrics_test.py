@@ -146,6 +146,7 @@ def busy():
             return shown["perun_pipeline_events_in_total", own] - shown["perun_pipeline_events_in_flight", own] == 11
 
         wait_until(processed, 5, "eleven events")
+        wait_until(lambda: b"inputs_rejected" in cluster.api().get("/metrics").body, 60, "the dead letter's condition")
         wait_until(
             lambda: Scrape(cluster.survivor.api.get("/metrics")).of("perun_worker_heartbeats_total"), 5, "a heartbeat"
         )

@@ -93,6 +93,8 @@ def trace_invalid_message(cluster, operator):
             first_line = tracing.stdout.readline()
             tracing.kill()
         assert "g/hot is running on" in first_line
+    # Without a terminal, the command cannot ask for confirmation. pause_test.py covers the reset itself.
+    assert "pass --yes" in operator.run("perun reset-state GROUP", None, GROUP="g")
 
 
 def drain_kill_and_delete_worker(cluster, operator):
