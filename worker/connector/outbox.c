@@ -44,7 +44,7 @@ void outbox_append_tagged(struct outbox *outbox, const struct connection_publica
                                      .number = publication->number,
                                      .output_id = publication->id};
     char *topic = (char *)(record + 1);
-    memcpy(topic, publication->topic.data, topic_length);
+    if (topic_length > 0) memcpy(topic, publication->topic.data, topic_length);
     topic[topic_length] = '\0';
     if (payload_length > 0) memcpy(topic + topic_length + 1, publication->payload.data, payload_length);
     if (headers.length > 0) memcpy(topic + topic_length + 1 + payload_length, headers.data, headers.length);
