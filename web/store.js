@@ -113,7 +113,17 @@ const loadLists = latestOnly(
     state.conditions = state.pipelines.flatMap(p => p.conditions);
   },
 );
-export const refresh = () => guarded(loadLists);
+let hasRefreshFailed = false; // The next counters event retries the refresh.
+export const refresh = () =>
+  guarded(async () => {
+    hasRefreshFailed = false;
+    try {
+      await loadLists();
+    } catch (e) {
+      hasRefreshFailed = true;
+      throw e;
+    }
+  });
 
 // The display states of pipelines that have no health problem.
 const STATES = {
@@ -290,7 +300,7 @@ export async function start() {
   // another coordinator.
   const onCounters = update => {
     const latest = `${update.applied_index} ${update.conditions_hash}`;
-    if (latest !== revision) scheduleRefresh();
+    if (latest !== revision || hasRefreshFailed) scheduleRefresh();
     revision = latest;
     updateCounters(update);
   };
