@@ -416,9 +416,9 @@ def parse_options():
     parser.add_argument(
         "--jobs",
         type=int,
-        default=CPU_COUNT + 1,
+        default=2 * CPU_COUNT + 1,
         metavar="N",
-        help="number of cluster tests that run in parallel (number of CPUs + 1)",
+        help="number of cluster tests that run in parallel (2 per CPU + 1, because they mostly wait)",
     )
     parser.add_argument("--install", action="store_true", help="install missing Debian packages, as ./test.sh does")
     parser.add_argument("names", nargs="*", default=["core"], metavar="SET|SUITE")
