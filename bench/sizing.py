@@ -101,11 +101,15 @@ def disk_of_changes(count):
                 {"name": f"d{n}", "pipelines": [{"name": "p", "source": program(f"in/{n}", f"out/{n}")}]},
             )
             assert response.json["status"] == "running", response
+            # A pipeline without any input would commit the condition no_input.
+            first = Source(cluster.broker.port, [f"in/{n}"]).publish(1)
+            first.wait_acked()
+            first.close()
         deployed, index = written_bytes(coordinator) - before, coordinator.raft()["commit_index"]
         events = Source(cluster.broker.port, ["in/0"]).publish(10000)
         events.close()
         wait_until(
-            lambda: metric(cluster.workers[0], "perun_pipeline_events_in_total") == 10000,
+            lambda: metric(cluster.workers[0], "perun_pipeline_events_in_total") == count + 10000,
             300,
             "all events to be handled",
             every=0.05,

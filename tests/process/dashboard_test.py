@@ -432,6 +432,12 @@ def test_trace_follows_a_failover_and_pauses_on_hover(page):
         page.wait_text(f"{victim.id} was lost. Resumed on {survivor.id}", "#trace")
         # Wait for the final layout. The header is taller until the pipeline is running.
         page.wait_text(f"healthy on {survivor.id}", "#head")
+        # A pipeline without a valid input would also show the condition no_input there.
+        source = Source(cluster.broker.port, [])
+        source.client.publish("in/0", '{"temperature":61.25}', qos=1).wait_for_publish(10)
+        page.wait_text("61.25", "#trace")
+        page.wait_text("1 in, 1 out", "#head")
+        wait_until(lambda: "no valid event" not in page.text("#head"), 60, "the condition to clear")
         box = page.run("document.querySelector('#trace').getBoundingClientRect().toJSON()")
         page(
             "Input.dispatchMouseEvent", type="mouseMoved", x=box["x"] + box["width"] / 2, y=box["y"] + box["height"] / 2
@@ -439,7 +445,6 @@ def test_trace_follows_a_failover_and_pauses_on_hover(page):
         wait_until(
             lambda: page.run("document.querySelector('#trace').matches(':hover')"), 30, "the pointer on the list"
         )
-        source = Source(cluster.broker.port, [])
         source.client.publish("in/0", '{"event_type":"Heartbeat"}', qos=1).wait_for_publish(10)
         source.close()
         page.wait_text("1 new", "#holding")

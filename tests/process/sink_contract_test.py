@@ -107,7 +107,9 @@ class Influx(Target):
 
     def params(self, port, password):
         url = f"http://127.0.0.1:{port}/write?db=plant"
-        return {"url": url, "username": "perun", "password": password, "timeout_ms": 1000, "batch": 5000}
+        # InfluxDB hashes a wrong password for every request, which is slow on a busy machine.
+        timeout_ms = 1000 if password == PASSWORD else 30000
+        return {"url": url, "username": "perun", "password": password, "timeout_ms": timeout_ms, "batch": 5000}
 
     def rows(self):
         return [(int(row["seq"]), row["total"]) for row in self.server.query(f"SELECT * FROM m{self.number}")]
