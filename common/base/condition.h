@@ -32,6 +32,13 @@ struct condition_def { /* A row of conditions.def. */
 };
 extern const struct condition_def condition_defs[CONDITION_TYPES];
 
+/* Readings of a broker's count of dropped messages. The coordinators store the latest one, and compare it with the
+ * first one of the next epoch to find the drops that no worker observed. */
+struct drop_readings {
+    uint64_t first; /* 0 if the pipeline cannot have been affected before this epoch. */
+    uint64_t latest;
+};
+
 /* A worker's latest observation of one condition of one instance. */
 struct condition_report {
     const char *pipeline_id;
@@ -39,6 +46,7 @@ struct condition_report {
     uint64_t epoch;
     uint64_t seq; /* Increases with each change within the epoch. */
     uint64_t count; /* Occurrences in this epoch. */
+    struct drop_readings drops; /* Only for CONDITION_BROKER_DROPS. */
     bool is_active;
     const char *cause; /* May be NULL. */
     const char *fix; /* NULL selects the fix in the table. */

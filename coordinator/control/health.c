@@ -1,8 +1,7 @@
-/* Stores reported conditions and losses, and derives the health of an instance. */
+/* Derives the health of an instance. */
 #include "coordinator/control/health.h"
 
-#include "common/base/mem.h"
-#include "coordinator/control/machine.h"
+#include "coordinator/control/state_internal.h"
 
 #define UPDATE_MS 5000u /* A new count or cause of a visible condition is committed at most once per period. */
 #define START_GRACE_MS 10000u
@@ -10,65 +9,22 @@
 
 /* ---- Records ---- */
 
-static struct condition_record *find_record(const struct instance *instance, enum condition_type type)
+struct condition_record *health_record(const struct instance *instance, enum condition_type type)
 {
     for (uint32_t i = 0; i < instance->conditions.count; i++)
         if (instance->conditions.items[i].type == type) return &instance->conditions.items[i];
     return NULL;
 }
 
-static struct condition_record *record_of(struct instance *instance, enum condition_type type)
-{
-    struct condition_record *record = find_record(instance, type);
-    if (record != NULL) return record;
-    instance->conditions.items =
-        mem_realloc_array(instance->conditions.items, instance->conditions.count + 1, sizeof *record);
-    record = &instance->conditions.items[instance->conditions.count++];
-    *record = (struct condition_record){.type = type};
-    return record;
-}
-
-/* Only a loss outlives the epoch that reported it. */
-static bool is_present(const struct condition_record *record, uint64_t epoch)
+bool health_is_present(const struct condition_record *record, uint64_t epoch, uint64_t wall_ms)
 {
     enum condition_kind kind = condition_defs[record->type].kind;
     if (kind != CONDITION_KIND_ONGOING && record->count == 0) return false;
-    return kind == CONDITION_KIND_LOSS || (record->is_active && record->epoch >= epoch);
+    return kind == CONDITION_KIND_LOSS ||
+           (record->is_active && (record->epoch >= epoch || wall_ms < record->retained_until_ms));
 }
 
-void health_count(struct instance *instance, enum condition_type type, uint64_t count, const char *cause,
-                  uint64_t at_ms)
-{
-    struct condition_record *record = record_of(instance, type);
-    if (record->count == 0) record->since_ms = at_ms;
-    record->count = record->count + count < JSON_INTEGER_MAX ? record->count + count : JSON_INTEGER_MAX;
-    mem_replace(&record->cause, cause);
-}
-
-/* Returns the first instance that remains in the pipeline of `leaving`, or NULL. */
-static struct instance *first_remaining(const struct instance *leaving)
-{
-    for (uint32_t i = 0; i < leaving->group->instances.count; i++) {
-        struct instance *other = leaving->group->instances.items[i];
-        if (other != leaving && strcmp(instance_spec(other)->name, instance_spec(leaving)->name) == 0) return other;
-    }
-    return NULL;
-}
-
-void health_keep_losses(const struct instance *leaving)
-{
-    struct instance *first = first_remaining(leaving);
-    for (uint32_t i = 0; first != NULL && i < leaving->conditions.count; i++) {
-        struct condition_record *record = &leaving->conditions.items[i];
-        if (condition_defs[record->type].kind != CONDITION_KIND_LOSS || record->count == 0) continue;
-        health_count(first, record->type, record->count, record->cause, record->since_ms);
-        record->count = 0;
-    }
-}
-
-/* ---- Reports and acknowledgements ---- */
-
-static bool is_newer(const struct condition_record *record, uint64_t epoch, uint64_t seq)
+bool health_is_newer(const struct condition_record *record, uint64_t epoch, uint64_t seq)
 {
     return record == NULL || epoch > record->epoch || (epoch == record->epoch && seq > record->seq);
 }
@@ -81,65 +37,16 @@ bool health_report_is_due(const struct control *c, const struct worker *worker, 
     if (instance == NULL || type == CONDITION_TYPES) return false;
     bool is_past_loss = condition_defs[type].kind == CONDITION_KIND_LOSS && report->epoch < instance->current.epoch;
     if (!is_past_loss && instance_seq(instance, worker, report->epoch) == NULL) return false;
-    const struct condition_record *record = find_record(instance, type);
-    if (!is_newer(record, report->epoch, report->seq)) return false;
-    return record == NULL || is_past_loss || is_present(record, report->epoch) != report->is_active ||
+    const struct condition_record *record = health_record(instance, type);
+    if (!health_is_newer(record, report->epoch, report->seq)) return false;
+    return record == NULL || is_past_loss || record->epoch != report->epoch ||
+           health_is_present(record, report->epoch, wall_ms) != report->is_active ||
            wall_ms / UPDATE_MS != record->reported_ms / UPDATE_MS;
-}
-
-static void apply_condition(struct change *change, const struct command_condition *report)
-{
-    struct instance *instance = control_instance(change->c, report->pipeline_id);
-    if (instance == NULL || !is_newer(find_record(instance, report->type), report->epoch, report->seq)) return;
-    struct condition_record *record = record_of(instance, report->type);
-    uint64_t known = record->epoch == report->epoch ? record->reported_count : 0, since_ms = record->since_ms;
-    if (!is_present(record, report->epoch)) {
-        record->count = 0;
-        since_ms = change->cmd->at_ms;
-    }
-    health_count(instance, report->type, report->count > known ? report->count - known : 0, report->cause, since_ms);
-    mem_replace(&record->fix, report->fix);
-    record->is_active = report->is_active;
-    record->epoch = report->epoch;
-    record->seq = report->seq;
-    record->reported_count = report->count;
-    record->reported_ms = change->cmd->at_ms;
-}
-
-int apply_conditions_reported(struct change *change, const struct command_conditions_reported *cmd)
-{
-    for (uint32_t i = 0; i < cmd->conditions.count; i++) apply_condition(change, &cmd->conditions.items[i]);
-    return 0;
 }
 
 bool health_selects(const struct instance *instance, const char *name)
 {
     return name == NULL || strcmp(instance->name, name) == 0 || strcmp(instance_spec(instance)->name, name) == 0;
-}
-
-static void acknowledge(struct change *change, struct instance *instance, const char *type)
-{
-    OWNED(text_builder) names = {0};
-    for (uint32_t i = 0; i < instance->conditions.count; i++) {
-        struct condition_record *record = &instance->conditions.items[i];
-        if (record->count == 0 || !is_present(record, instance->current.epoch)) continue;
-        if (type != NULL && condition_find(type) != record->type) continue;
-        text_append_format(&names, "%s%s (%llu)", names.length == 0 ? "" : ", ", condition_defs[record->type].name,
-                           (unsigned long long)record->count);
-        record->count = 0;
-    }
-    if (names.length > 0)
-        history_add_instance(change, HISTORY_CONDITIONS_ACKNOWLEDGED, instance, text_builder_cstr(&names));
-}
-
-int apply_conditions_acknowledged(struct change *change, const struct command_conditions_acknowledged *cmd)
-{
-    const struct group *group = control_group(change->c, cmd->group_id);
-    if (group == NULL) return ERR_NOT_FOUND;
-    for (uint32_t i = 0; i < group->instances.count; i++)
-        if (health_selects(group->instances.items[i], cmd->pipeline))
-            acknowledge(change, group->instances.items[i], cmd->type);
-    return 0;
 }
 
 /* ---- Derived conditions ---- */
@@ -193,6 +100,17 @@ static void add_standby(struct instance_health *health, const struct control *c,
         add(health, CONDITION_STANDBY_COPYING, since_ms, NULL);
 }
 
+/* A worker cannot distinguish a wrong event type from a rare one. The type is rare if it arrived in an earlier epoch.
+ */
+static void excuse_rare_type(struct instance_health *health, const struct instance *instance)
+{
+    struct health_condition *all = health->conditions, *unrouted = &all[CONDITION_INPUTS_UNROUTED];
+    if (!unrouted->is_present || !health_record(instance, CONDITION_INPUTS_UNROUTED)->has_cleared) return;
+    add(health, CONDITION_NO_INPUT, unrouted->since_ms, unrouted->cause);
+    unrouted->is_present = false;
+    all[CONDITION_INPUTS_UNUSABLE].is_present &= all[CONDITION_INPUTS_REJECTED].is_present;
+}
+
 void health_of_instance(const struct control *c, const struct instance *instance, uint64_t wall_ms,
                         struct instance_health *out)
 {
@@ -200,9 +118,10 @@ void health_of_instance(const struct control *c, const struct instance *instance
     uint64_t epoch = instance->current.worker == NULL ? UINT64_MAX : instance->current.epoch;
     for (uint32_t i = 0; i < instance->conditions.count; i++) {
         const struct condition_record *record = &instance->conditions.items[i];
-        out->conditions[record->type] = (struct health_condition){is_present(record, epoch), record->since_ms,
-                                                                  record->count, record->cause, record->fix};
+        out->conditions[record->type] = (struct health_condition){
+            health_is_present(record, epoch, wall_ms), record->since_ms, record->count, record->cause, record->fix};
     }
+    excuse_rare_type(out, instance);
     const char *reason = health_placement_reason(instance);
     enum condition_type placement = placement_condition(instance, reason != NULL, wall_ms);
     if (placement != CONDITION_TYPES)

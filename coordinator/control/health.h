@@ -26,3 +26,10 @@ bool health_selects(const struct instance *instance, const char *name);
 /* Returns true if a worker's report should be committed now. */
 bool health_report_is_due(const struct control *c, const struct worker *worker, const struct condition_report *report,
                           uint64_t wall_ms);
+
+/* Returns NULL if the condition was never reported. */
+struct condition_record *health_record(const struct instance *instance, enum condition_type type);
+/* True if the stored condition applies to an instance that runs at `epoch`. */
+bool health_is_present(const struct condition_record *record, uint64_t epoch, uint64_t wall_ms);
+/* True if a report is newer than `record`, which may be NULL. */
+bool health_is_newer(const struct condition_record *record, uint64_t epoch, uint64_t seq);

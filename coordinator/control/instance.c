@@ -203,6 +203,8 @@ void instance_assign(struct change *change, struct instance *instance, struct wo
     if (source != NULL && !copy_role_is(&instance->copies.primary, source->id)) holders_promote_standby(instance);
     holders_forget_listings(instance);
     instance->assigned_at_ms = change->cmd->at_ms;
+    health_on_assigned(instance, instance->program != NULL || instance->version == instance->group->version,
+                       change->cmd->at_ms);
     if (instance->program == NULL) instance->version = instance->group->version;
     if (is_direct(instance, target, reason))
         assign_directly(change, instance, target, epoch);
@@ -215,6 +217,7 @@ void instance_fail_over(struct change *change, struct instance *instance, struct
                         const char *migration_id)
 {
     instance->assigned_at_ms = change->cmd->at_ms;
+    health_on_assigned(instance, true, change->cmd->at_ms);
     handover_step(change, instance, HANDOVER_SOURCE_GONE);
     start_move(change, instance, target, epoch, MOVE_FAILOVER, migration_id);
 }
@@ -223,6 +226,7 @@ void instance_switch(struct change *change, struct instance *instance, struct wo
                      enum move_reason reason, const char *migration_id)
 {
     instance->assigned_at_ms = change->cmd->at_ms;
+    health_on_assigned(instance, true, change->cmd->at_ms);
     start_move(change, instance, target, epoch, reason, migration_id);
     instance->target_was_standby = true;
     handover_step(change, instance, HANDOVER_IS_PREPARED);

@@ -291,10 +291,12 @@ int apply_request_recorded(struct change *change, const struct command_request_r
 int apply_rollout_failed(struct change *change, const struct command_rollout_failed *cmd);
 int apply_migration_finished(struct change *change, const struct command_migration_finished *cmd);
 
-/* ---- health.c ---- */
+/* ---- apply_health.c ---- */
 /* Adds occurrences to a condition and replaces its cause. `at_ms` becomes its start if it had no occurrences. */
 void health_count(struct instance *instance, enum condition_type type, uint64_t count, const char *cause,
                   uint64_t at_ms);
 void health_keep_losses(const struct instance *leaving); /* Moves its losses to a remaining replica or shard. */
+/* Call when a new epoch is assigned. Conditions stay visible until the worker has had time to detect them again. */
+void health_on_assigned(struct instance *instance, bool is_same_program, uint64_t at_ms);
 int apply_conditions_reported(struct change *change, const struct command_conditions_reported *cmd);
 int apply_conditions_acknowledged(struct change *change, const struct command_conditions_acknowledged *cmd);

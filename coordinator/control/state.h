@@ -207,8 +207,10 @@ struct condition_record { /* A stored health condition. See health.h. */
     uint64_t since_ms;
     uint64_t count; /* Unacknowledged occurrences. */
     char *cause, *fix; /* May be NULL. */
+    bool has_cleared; /* A worker has reported the end of the condition since the last update. */
+    uint64_t retained_until_ms; /* 0 until a later epoch is assigned. See health_on_assigned. */
     /* The remaining members describe the last applied struct condition_report. */
-    uint64_t epoch, seq, reported_count, reported_ms;
+    uint64_t epoch, seq, reported_count, reported_ms, drops_latest;
     bool is_active;
 };
 

@@ -103,6 +103,8 @@ struct command *listings_conditions(const struct control *control, const struct 
             .epoch = report->epoch,
             .seq = report->seq,
             .count = report->count,
+            .drops_first = report->drops.first,
+            .drops_latest = report->drops.latest,
             .is_active = report->is_active,
             .cause = command_text(command, text_prefix(text_of(report->cause), CONDITION_TEXT_BYTES_MAX)),
             .fix = command_text(command, text_prefix(text_of(report->fix), CONDITION_TEXT_BYTES_MAX))};

@@ -202,6 +202,13 @@ groups:
         annotations:
           summary: "{{ $labels.group }}/{{ $labels.pipeline }}: a stream has received only events of other types."
           runbook: docs/operations/runbooks.md#peruninputsunrouted
+      - alert: PerunFieldMisspelled
+        expr: max by (group, pipeline) (perun_cluster_condition{type="field_misspelled"}) > 0
+        for: 60s
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.group }}/{{ $labels.pipeline }}: a rule reads a field that the events have under a similar name."
+          runbook: docs/operations/runbooks.md#perunfieldmisspelled
       - alert: PerunPipelineErrors
         expr: max by (group, pipeline) (perun_cluster_condition{type="evaluation_failed"}) > 0
         for: 0s
@@ -305,7 +312,7 @@ groups:
         for: 0s
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.group }}/{{ $labels.pipeline }}: the broker dropped messages while the pipeline was busy or paused."
+          summary: "{{ $labels.group }}/{{ $labels.pipeline }}: the broker dropped messages while the pipeline was busy, paused or not running."
           runbook: docs/operations/runbooks.md#perunbrokerdrops
       - alert: PerunSessionLost
         expr: max by (group, pipeline) (perun_cluster_condition{type="session_lost"}) > 0

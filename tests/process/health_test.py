@@ -187,6 +187,50 @@ def unrouted(rule):
     rule.expect("inputs_unusable")
     rule.publish({"event_type": "E"})
     rule.expect_cleared("inputs_unrouted", "inputs_unusable")
+    rule.cli("reset-state", rule.name, "--yes")  # Starts a new epoch.
+    rule.expect("no_input", "but received Other", meanwhile=lambda: rule.publish({"event_type": "Other"}))
+    assert rule.placement()["health"] == "healthy"
+
+
+@scenario
+def changed_type(rule):
+    rule.deploy(FROM + TO)
+    rule.publish(*[{"event_type": "E"}] * 20, "{")
+    rule.expect("inputs_rejected")  # A health check has seen the inputs.
+    rule.expect("inputs_unusable", "has changed", meanwhile=lambda: rule.publish(*[{"event_type": "New"}] * 10))
+    rule.publish({"event_type": "E"})
+    rule.expect_cleared("inputs_unusable")
+
+
+@scenario
+def rare_type_and_optional_fields(rule):
+    """The rare type and the optional fields resemble mistakes, but the rules are correct."""
+    optional = "relay2 or accel_y > 1 or battery_low or error.code > 0 or (temp ?? temperature) > 9"
+    rule.deploy(f'{FROM}.where({optional}){TO}\nstream Rare = Alarm.from(mq, topic: "@/in"){TO}')
+    event = {"event_type": "E", "relay1": True, "accel_x": 0, "battery": 9, "status": {"code": 0}, "temperature": 1}
+    rule.publish(*[event] * 120)
+    rule.expect("field_missing", "stream S reads `relay2`")
+    rule.expect("no_input", "stream Rare")
+    rule.assert_never_unhealthy()
+    complete = dict(event, relay2=False, accel_y=0, battery_low=False, error={"code": 0}, temp=1)
+    rule.expect_cleared("field_missing", meanwhile=lambda: rule.publish(complete))
+
+
+@scenario
+def misspelled(rule):
+    rule.deploy(f"{FROM}\nstream Hot = S.where(temprature > 30).window(9).aggregate(peak: max(power)){TO}")
+    rule.publish(*[{"temperature": 40, "ENERGY": {"Power": 1}}] * 3)
+    rule.expect("field_misspelled", "stream Hot reads `temprature`, but the events have `temperature`")
+    rule.publish({"temprature": 40})
+    rule.expect("field_misspelled", "`ENERGY.Power`")
+    rule.publish({"power": 1})
+    rule.expect_cleared("field_misspelled")
+
+
+@scenario
+def seconds_as_milliseconds(rule):
+    rule.deploy(TIMED.replace("1s", "1h"))
+    rule.expect("watermark_stalled", "unit is probably wrong", meanwhile=lambda: rule.publish({"ts": int(time.time())}))
 
 
 @scenario
@@ -351,6 +395,22 @@ def small_queue(rule):
     rule.publish(*[{}] * 100)
     rule.expect("broker_drops", f":{broker.port}", 100 - 20 - 10)
     rule.acknowledge("broker_drops")
+
+
+@scenario
+def drops_without_a_worker(rule):
+    """The second outage must not count the drops of the first one again."""
+    (worker,) = rule.own_cluster(workers=1).workers
+    broker = rule.own_broker("max_queued_messages 1000\nsys_interval 1")
+    rule.deploy(FROM + ".where(k > 0)" + TO)
+    counter = ["mosquitto_sub", "-p", str(broker.port), "-t", "$SYS/broker/publish/messages/dropped", "-C", "1"]
+    for total in 70, 140:
+        worker.kill()
+        rule.wait(lambda p: p["health"] == "failing", "the loss of the worker")
+        rule.publish(*[{"k": 0}] * 1070)
+        wait_until(lambda: int(subprocess.check_output(counter)) == total, 60, "the broker's statistics", every=0.5)
+        worker.start()
+        rule.expect("broker_drops", f":{broker.port}", total)
 
 
 @scenario

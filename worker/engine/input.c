@@ -217,16 +217,19 @@ __attribute__((noinline)) static void record_mismatch(struct pipeline *p, struct
     if (is_routed && ++mismatch->routed_count < MISMATCH_ROUTED_MIN) return;
     mismatch->type_length = (uint32_t)text_prefix(type, sizeof mismatch->type).length;
     memcpy(mismatch->type, type.data, mismatch->type_length);
+    mismatch->is_routed = is_routed;
     mismatch->state = MISMATCH_FOUND;
     p->has_mismatch = true;
 }
 
 static inline void count_at_source(struct pipeline *p, struct source *source, bool is_accepted)
 {
-    if (LIKELY(is_accepted))
+    if (LIKELY(is_accepted)) {
         counter_add(&source->events_out, 1);
-    else if (source->mismatch.state == MISMATCH_WATCHING)
+        if (UNLIKELY(source->field_watch.samples_left > 0)) field_watch_examine(p, source);
+    } else if (source->mismatch.state == MISMATCH_WATCHING) {
         record_mismatch(p, source);
+    }
 }
 
 static inline void count_input(struct pipeline *p, struct type_route *route)

@@ -97,6 +97,7 @@ bool pipeline_next_unused_source(const struct pipeline *p, uint32_t *at, struct 
         const struct source *source = &p->sources[(*at)++];
         if (source->canonical != source || source->events_out > 0 || tables_have_rows_of(p, *at - 1)) continue;
         *out = mismatch_of(p, source);
+        if (source->mismatch.is_routed) out->received = (struct text){0};
         return true;
     }
     return false;

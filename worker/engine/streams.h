@@ -4,6 +4,7 @@
 
 #include <stdatomic.h>
 
+#include "worker/engine/field_watch.h"
 #include "worker/engine/budget.h"
 #include "worker/engine/build.h"
 #include "worker/engine/encoding.h"
@@ -239,6 +240,7 @@ struct pipeline {
 struct mismatch {
     enum { MISMATCH_WATCHING, MISMATCH_FOUND, MISMATCH_DONE } state;
     uint32_t routed_count; /* Messages that this source ignored but another stream accepted. */
+    bool is_routed; /* Another stream reads `type`, so this source's type may just be rare. */
     uint32_t type_length;
     char type[LIMIT_VPL_IDENTIFIER_BYTES_MAX]; /* Event type of the message that caused MISMATCH_FOUND. */
 };
@@ -268,6 +270,7 @@ struct source {
     /* The first equivalent source, possibly this one. It holds the counters for all of them. */
     struct source *canonical;
     _Atomic uint64_t events_out;
+    struct field_watch field_watch;
     struct mismatch mismatch;
 };
 

@@ -12,6 +12,7 @@ struct host_condition {
     struct text_builder text; /* See REPORT_CONDITION. */
     enum condition_type type;
     uint64_t epoch, seq, count;
+    struct drop_readings drops;
     bool is_active;
     uint32_t final_repeats;
 };
@@ -50,6 +51,7 @@ void host_on_condition(struct host *host, const struct instance_report *report)
     condition->is_active = is_active;
     condition->seq = ++host->conditions_seq;
     condition->count = report->number;
+    condition->drops = report->drops;
     text_builder_clear(&condition->text);
     text_append(&condition->text, text_builder_view(&report->text));
 }
@@ -80,6 +82,7 @@ uint32_t host_list_conditions(struct host *host, struct arena *arena, const stru
                                                .epoch = condition->epoch,
                                                .seq = condition->seq,
                                                .count = condition->count,
+                                               .drops = condition->drops,
                                                .is_active = condition->is_active,
                                                .cause = copy(arena, cause),
                                                .fix = copy(arena, fix)};

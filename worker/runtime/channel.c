@@ -329,6 +329,7 @@ void channel_on_connected(void *self, bool has_session)
     channel_check_session(channel, has_session);
     channel_adopt_retired(channel, has_session);
     channel->data->health.unsupported_feature = NULL;
+    channel->data->health.drops.is_resumed = has_session && channel->data->has_session;
     if (channel->data->progress != NULL) channel->class->source->progress->on_connected(channel->data->progress);
     const char *unusable_reason = takeover_on_connected(channel);
     if (unusable_reason != NULL) {

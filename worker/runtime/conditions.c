@@ -18,6 +18,8 @@ static const uint32_t delays[CONDITION_TYPES] = {
     [CONDITION_INPUTS_UNROUTED] = SUSTAINED_CHECKS,
     [CONDITION_LISTENING_PAUSED] = 5,
     [CONDITION_TABLE_EMPTY] = SUSTAINED_CHECKS,
+    [CONDITION_FIELD_MISSPELLED] = SUSTAINED_CHECKS,
+    [CONDITION_FIELD_MISSING] = SUSTAINED_CHECKS,
     [CONDITION_NO_INPUT] = SUSTAINED_CHECKS,
 };
 
@@ -98,13 +100,20 @@ static void log_change(const struct instance *instance, enum condition_type type
         log_event(EVENT_CONDITION_CLEARED, "pipeline=%s type=%s", log_quote(instance->label), def->name);
 }
 
+/* The coordinators need the broker's counter even if this instance has counted no drops. */
+static bool is_reported(enum condition_type type, const struct condition *condition)
+{
+    return condition->is_active || type == CONDITION_BROKER_DROPS;
+}
+
 static void send_change(struct instance *instance, enum condition_type type, const struct condition *condition)
 {
     struct instance_report *report = mem_zalloc(sizeof *report);
-    report->kind = condition->is_active ? REPORT_CONDITION : REPORT_CONDITION_CLEARED;
+    if (type == CONDITION_BROKER_DROPS) report->drops = instance->data->health.drops;
+    report->kind = is_reported(type, condition) ? REPORT_CONDITION : REPORT_CONDITION_CLEARED;
     report->condition = type;
     report->number = condition->count;
-    if (condition->is_active)
+    if (report->kind == REPORT_CONDITION)
         text_append_format(&report->text, "%s\n%s", condition->cause == NULL ? "" : condition->cause,
                            condition->fix == NULL ? "" : condition->fix);
     instance_report(instance, report);
@@ -121,6 +130,7 @@ void conditions_report(struct instance *instance, uint64_t inputs, uint64_t outp
         condition->new_count = 0;
         condition->is_observed = condition->is_changed = false;
         if (condition->is_active != was_active) log_change(instance, type, condition);
-        if (condition->is_active != was_active || (was_active && is_changed)) send_change(instance, type, condition);
+        if (condition->is_active != was_active || (is_reported(type, condition) && is_changed))
+            send_change(instance, type, condition);
     }
 }

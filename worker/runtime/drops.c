@@ -1,9 +1,16 @@
 /* Watches the number of messages that a broker has dropped. One channel per broker and data thread reads the counter
  * through a separate connection, which keeps working when the channel's own queue at the broker is full. */
+#include "common/json/value.h"
 #include "worker/runtime/runtime.h"
 
 #define RETRY_MS 2000u
 #define RETRY_UNSUPPORTED_MS 600000u /* The broker ended the watch without ever sending the counter. */
+#define QUEUE_INPUTS 1000u /* The default queue limit of mosquitto. */
+#define BURST_INPUTS 90u /* Per check. It covers brokers with a smaller limit. */
+#define BUSY_MS 30000u /* Covers the interval at which a broker publishes its statistics. */
+#define EVIDENCE_CHECKS 3u /* A full queue shows in a channel's inputs within this many checks. */
+
+/* ---- Reading the counter ---- */
 
 static void on_message(void *self, const struct connection_message *message)
 {
@@ -11,8 +18,9 @@ static void on_message(void *self, const struct connection_message *message)
     struct peer_drops *drops = breaker_drops(&channel->data->breaker);
     uint64_t reading;
     struct bytes payload = message->payload;
-    if (text_parse_u64(text_slice((const char *)payload.data, payload.length), INT64_MAX, &reading) != 0) return;
-    if (drops->has_reading && reading > drops->reading) drops->total += reading - drops->reading;
+    if (text_parse_u64(text_slice((const char *)payload.data, payload.length), JSON_INTEGER_MAX, &reading) != 0) return;
+    if (reading < drops->reading) drops->reading = 0; /* The broker has restarted. */
+    if (drops->has_reading) drops->total += reading - drops->reading;
     drops->reading = reading;
     drops->has_reading = true;
 }
@@ -65,4 +73,63 @@ uint64_t drops_total(const struct channel *channel)
 {
     const struct peer_drops *drops = breaker_drops(&channel->data->breaker);
     return drops == NULL ? 0 : drops->total;
+}
+
+/* ---- Attributing drops. The counter covers all clients of the broker. ---- */
+
+/* A full queue arrives as a backlog or a burst. Steady traffic at a moderate rate rules it out. */
+static bool was_busy(const struct channel *channel, bool has_backlog)
+{
+    struct channel_drops *seen = &channel->data->health.drops;
+    uint64_t now_ms = uv_now(&channel->instance->thread->loop);
+    uint64_t inputs = channel->shared.stats.messages_received - seen->received;
+    bool has_burst_ended = seen->previous_inputs > BURST_INPUTS + 2 * inputs;
+    if (has_backlog || has_burst_ended || inputs + seen->previous_inputs >= QUEUE_INPUTS)
+        seen->busy_until_ms = now_ms + BUSY_MS;
+    seen->received += inputs;
+    seen->previous_inputs = inputs;
+    return now_ms < seen->busy_until_ms;
+}
+
+static bool is_first_source(const struct channel *channel)
+{
+    for (const struct channel *other = channel->instance->channels; other < channel; other++)
+        if (other->has_inputs && !other->is_retired && other->class->source->drops_topic != NULL) return false;
+    return true;
+}
+
+static void describe(const struct channel *channel)
+{
+    condition_observe(channel->instance, CONDITION_BROKER_DROPS, NULL, "connector %s: %s", channel->name,
+                      channel->data->connection->address);
+}
+
+static void report_reading(const struct channel *channel, uint64_t reading)
+{
+    struct health *health = &channel->instance->data->health;
+    if (health->drops.latest == reading || !is_first_source(channel)) return;
+    health->drops.latest = reading;
+    describe(channel);
+    health->conditions[CONDITION_BROKER_DROPS].is_changed = true;
+}
+
+void drops_check(struct channel *channel, bool has_backlog)
+{
+    struct channel_drops *seen = &channel->data->health.drops;
+    const struct peer_drops *drops = breaker_drops(&channel->data->breaker);
+    bool is_busy = was_busy(channel, has_backlog);
+    drops_watch(channel);
+    if (drops == NULL || !drops->has_reading || channel->data->phase != CHANNEL_READY) return;
+    seen->undecided += drops->total - seen->total;
+    seen->total = drops->total;
+    if (seen->is_resumed && seen->ready_checks < EVIDENCE_CHECKS) {
+        if (!is_busy && ++seen->ready_checks < EVIDENCE_CHECKS) return;
+        if (is_busy && is_first_source(channel) && drops->reading > seen->undecided)
+            channel->instance->data->health.drops.first = drops->reading - seen->undecided;
+    }
+    seen->ready_checks = EVIDENCE_CHECKS;
+    if (!is_busy && seen->undecided > 0 && ++seen->undecided_checks < EVIDENCE_CHECKS) return;
+    if (is_busy && condition_count(channel->instance, CONDITION_BROKER_DROPS, seen->undecided)) describe(channel);
+    seen->undecided = seen->undecided_checks = 0;
+    report_reading(channel, drops->reading);
 }

@@ -3,6 +3,7 @@
 
 #include "common/base/clock.h"
 #include "common/base/mem.h"
+#include "worker/engine/field_watch.h"
 #include "worker/runtime/runtime.h"
 
 #define BEHIND_SAMPLES 9u /* Out of SUSTAINED_CHECKS. */
@@ -11,8 +12,7 @@
 #define INVALID_STREAK 10u
 #define WATERMARK_INPUT_CHECKS 3u /* A single out-of-order event does not indicate a stalled watermark. */
 #define STATE_LIMIT_PERCENT 85u /* New keys are rejected at 90%. */
-#define BUSY_INPUTS 90u /* Per check. */
-#define BUSY_MS 30000u /* Covers the interval at which a broker publishes its statistics. */
+#define WATERMARK_SPEED_PERCENT 1u /* Seconds that are read as milliseconds advance at 0.1%. */
 
 struct flow { /* The sum over the channels in one check. */
     uint64_t lag_records;
@@ -122,25 +122,12 @@ static void check_sink(const struct channel *channel, struct flow *flow)
     flow->wait_checks = wait;
 }
 
-/* The broker's counter covers all of its clients. A channel with little traffic and no backlog was not affected. */
-static void check_drops(struct channel *channel, bool has_backlog)
-{
-    struct channel_health *health = &channel->data->health;
-    uint64_t now_ms = uv_now(&channel->instance->thread->loop),
-             count = growth(&health->peer_drops, drops_total(channel));
-    if (growth(&health->received, channel->shared.stats.messages_received) > BUSY_INPUTS || has_backlog)
-        health->busy_until_ms = now_ms + BUSY_MS;
-    if (now_ms < health->busy_until_ms && condition_count(channel->instance, CONDITION_BROKER_DROPS, count))
-        observe_channel(channel, CONDITION_BROKER_DROPS, channel->data->connection->address, NULL);
-    drops_watch(channel);
-}
-
 static void check_source(struct channel *channel, struct flow *flow)
 {
     struct channel_data *data = channel->data;
     const struct source_ops *source = channel->class->source;
     bool has_backlog = source->has_backlog != NULL && source->has_backlog(data->connection);
-    check_drops(channel, has_backlog);
+    drops_check(channel, has_backlog);
     flow->lag_records += channel->shared.stats.lag_records;
     if (data->phase != CHANNEL_READY || data->session.filters_count == 0) return;
     static const char *const names[] = {"at-most-once", "at-least-once", "exactly-once"};
@@ -221,6 +208,19 @@ static void check_progress(struct instance *instance, const struct flow *flow, u
         observe_bottleneck(instance, CONDITION_FALLING_BEHIND, flow);
 }
 
+/* Also measures the steps of devices that round their time, such as meters that report 15-minute intervals. */
+static bool has_watermark_moved(struct health *health)
+{
+    uint64_t moved_ms = (uint64_t)health->time.watermark_ms - (uint64_t)health->watermark_ms;
+    health->watermark_age_ms += CHECK_MS;
+    if (moved_ms < health->watermark_age_ms * WATERMARK_SPEED_PERCENT / 100) return false;
+    health->watermark_step_ms = moved_ms < health->watermark_age_ms ? moved_ms : health->watermark_age_ms;
+    if (!clock_is_valid(health->watermark_ms)) health->watermark_step_ms = 0;
+    health->watermark_ms = health->time.watermark_ms;
+    health->watermark_age_ms = 0;
+    return true;
+}
+
 static void check_watermark(struct instance *instance)
 {
     struct health *health = &instance->data->health;
@@ -228,10 +228,13 @@ static void check_watermark(struct instance *instance)
     health->time = pipeline_time_progress(instance->pipeline);
     health->watermark_idle_checks++;
     health->watermark_input_checks += health->time.events > before.events;
-    if (health->time.watermark_ms != before.watermark_ms || !health->time.is_overdue)
+    if (has_watermark_moved(health) || !health->time.is_overdue)
         health->watermark_idle_checks = health->watermark_input_checks = 0;
     if (health->watermark_idle_checks < SUSTAINED_CHECKS || health->watermark_input_checks < WATERMARK_INPUT_CHECKS)
         return;
+    if (health->watermark_age_ms < 2 * health->watermark_step_ms) return;
+    const struct time_problem *unit = &instance->data->time_problems.of[TIME_WRONG_UNIT];
+    if (unit->count > 0) condition_observe(instance, CONDITION_WATERMARK_STALLED, unit->fix, "%s", unit->cause);
     char at[CLOCK_RFC3339_BYTES] = "not set";
     if (clock_is_valid(health->time.watermark_ms)) clock_format_rfc3339(health->time.watermark_ms, at);
     condition_observe(instance, CONDITION_WATERMARK_STALLED, NULL, "the watermark is %s", at);
@@ -256,6 +259,16 @@ static void check_streams(struct instance *instance)
     }
 }
 
+static void check_fields(struct instance *instance)
+{
+    OWNED(text_builder) misspelled = {0}, missing = {0};
+    if (field_watch_describe(instance->pipeline, true, &misspelled))
+        condition_observe(instance, CONDITION_FIELD_MISSPELLED, NULL, "%s", text_builder_cstr(&misspelled));
+    if (field_watch_describe(instance->pipeline, false, &missing))
+        condition_observe(instance, CONDITION_FIELD_MISSING, NULL, "%s", text_builder_cstr(&missing));
+    field_watch_sample(instance->pipeline);
+}
+
 /* Once an input has been usable, unrouted inputs prove nothing, because the expected event type may just be rare. */
 static void check_usable(struct instance *instance, const struct pipeline_counters *now)
 {
@@ -271,6 +284,22 @@ static void check_usable(struct instance *instance, const struct pipeline_counte
         condition_observe(instance, CONDITION_INPUTS_UNUSABLE, NULL, "%s",
                           health->invalid_streak > 0 ? "the inputs are invalid or exceed a limit"
                                                      : "no stream reads their event type");
+}
+
+/* Detects devices that always sent the expected event type and now send only others. */
+static void check_type_change(struct instance *instance, const struct pipeline_counters *now)
+{
+    struct health *health = &instance->data->health;
+    const struct pipeline_counters *last = &health->counters;
+    uint64_t unrouted = now->events_unrouted - last->events_unrouted;
+    uint64_t others =
+        now->events_rejected + now->events_for_other_replicas - last->events_rejected - last->events_for_other_replicas;
+    uint64_t routed = now->events_in - last->events_in - others - unrouted;
+    health->has_mixed_types |= routed > 0 && health->unrouted > 0;
+    health->routed += unrouted == 0 ? routed : 0;
+    health->unrouted += routed == 0 ? unrouted : 0;
+    if (!health->has_mixed_types && health->routed >= INVALID_STREAK && health->unrouted >= INVALID_STREAK)
+        condition_observe(instance, CONDITION_INPUTS_UNUSABLE, NULL, "the event type of the inputs has changed");
 }
 
 static void check_mistyped(struct instance *instance)
@@ -355,6 +384,8 @@ static void on_check(uv_timer_t *timer)
         check_streams(instance);
     }
     check_usable(instance, now);
+    check_type_change(instance, now);
+    check_fields(instance);
     check_mistyped(instance);
     (void)condition_count(instance, CONDITION_EVALUATION_FAILED, now->errors_eval - health->counters.errors_eval);
     check_state(instance);
@@ -378,8 +409,9 @@ void health_start(struct instance *instance)
         for (uint32_t f = 0; f < data->session.filters_count; f++)
             expects_durable &= data->session.filters[f].delivery > DELIVERY_AT_MOST_ONCE;
         data->health.expects_durable = expects_durable && !requests_lost_inputs(&instance->channels[i]);
-        data->health.peer_drops = drops_total(&instance->channels[i]);
+        data->health.drops.total = drops_total(&instance->channels[i]);
     }
+    field_watch_sample(instance->pipeline);
     schedule(&health->timer);
 }
 

@@ -12,10 +12,20 @@ struct channel_problem { /* An ongoing condition that the connection has reporte
     char *cause, *fix; /* Owned. The cause is NULL once the problem has ended. */
 };
 
+struct channel_drops { /* Decides whether the broker's drops can have affected a channel. See drops.c. */
+    uint64_t total, received; /* As of the last check. */
+    uint64_t previous_inputs; /* Between the last two checks. */
+    uint64_t busy_until_ms; /* Loop time until which drops are attributed to the channel. */
+    uint64_t undecided; /* Drops that wait for evidence of a full queue. */
+    uint32_t undecided_checks;
+    uint32_t ready_checks; /* Checks with a connection and a reading. It stops at a small limit. */
+    bool is_resumed; /* The broker had a session when the channel connected. */
+};
+
 struct channel_health {
     struct channel_problem *problems;
     const char *unsupported_feature; /* The last feature passed to on_downgraded on this connection, or NULL. */
-    uint64_t received, dropped, peer_drops, late_redeliveries, settled; /* As of the last check. */
+    uint64_t dropped, late_redeliveries, settled; /* As of the last check. */
     uint64_t refused; /* Outputs since the last check. */
     uint64_t refused_streak; /* Outputs that were refused since one was last delivered. */
     bool has_delivered;
@@ -24,12 +34,13 @@ struct channel_health {
     uint32_t timed_wait, previous_wait;
     bool expects_durable; /* All filters request at-least-once delivery from a persistent session. */
     struct loader *drops_watch; /* See drops.c. May be NULL. */
-    uint64_t busy_until_ms; /* Loop time until which the peer's drops may have affected this channel. */
+    struct channel_drops drops;
 };
 
 struct health {
     uv_timer_t timer;
     uint32_t drops_watches;
+    struct drop_readings drops; /* Of the broker of the first source. */
     uv_close_cb on_closed; /* Set while the timer waits for the watches before it is closed. */
     struct condition conditions[CONDITION_TYPES];
     uint64_t seen_types; /* One bit for each condition that was ever observed. */
@@ -39,8 +50,12 @@ struct health {
     uint64_t *operators_mistyped; /* Indexed like pipeline_operator. NULL until a value is mistyped. */
     uint32_t backlog_samples; /* One bit per check. The lowest bit is the latest. */
     uint32_t watermark_idle_checks, watermark_input_checks; /* Since the watermark last moved. */
+    int64_t watermark_ms; /* As of its last move. */
+    uint64_t watermark_age_ms, watermark_step_ms; /* The time since that move, and between the last two moves. */
     uint64_t invalid_streak, unusable_streak; /* Inputs since the last usable one. */
     bool has_usable_input;
+    uint64_t routed, unrouted; /* This replica's inputs, in the checks that saw only one of the two kinds. */
+    bool has_mixed_types; /* Routed inputs have followed unrouted ones. */
     bool has_volatile_input; /* The instance has received an input that its source would not redeliver. */
 };
 

@@ -44,6 +44,7 @@ struct instance_report {
     uint32_t channel;
     enum connection_end end;
     enum condition_type condition;
+    struct drop_readings drops;
     /* For REPORT_DOWN, true if the failure would occur on any worker, such as a client id conflict or a rejected
      * output. */
     bool is_worker_independent;

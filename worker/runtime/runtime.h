@@ -280,6 +280,7 @@ uint64_t instance_inputs_dropped(const struct instance *instance); /* Summed ove
 /* ---- drops.c ---- */
 
 void drops_watch(struct channel *channel); /* Starts watching the channel's broker, unless it is already watched. */
+void drops_check(struct channel *channel, bool has_backlog); /* Observes CONDITION_BROKER_DROPS in a health check. */
 void drops_unwatch(const struct channel *channel); /* Call before breaker_leave. */
 uint64_t drops_total(const struct channel *channel);
 

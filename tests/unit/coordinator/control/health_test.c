@@ -52,12 +52,14 @@ TEST(repeated_and_delayed_reports_do_not_undo_an_acknowledgement)
     world_free(&w);
 }
 
-TEST(only_losses_outlive_their_epoch)
+TEST(a_failover_retains_losses_and_briefly_other_conditions)
 {
     struct world w;
     CHECK(start(&w) && report(&w, CONDITION_INPUTS_LOST, 1, 1, 7) == 0 && report(&w, CONDITION_STALLED, 1, 2, 0) == 0);
     CHECK(world_lose(&w, "w1") == 0 && world_run(&w) > 0);
     world_settle(&w);
+    CHECK(world_survives_snapshot(&w) && condition(&w, CONDITION_STALLED).is_present);
+    w.wall_ms += 15000;
     CHECK(!condition(&w, CONDITION_STALLED).is_present);
     CHECK_INT(report(&w, CONDITION_INPUTS_LOST, 2, 1, 1), 0);
     CHECK_INT(condition(&w, CONDITION_INPUTS_LOST).count, 8);
