@@ -240,10 +240,11 @@ static void on_connack(struct load *l, struct link *link)
     }
     char filter[128];
     (void)snprintf(filter, sizeof filter, "%s+", l->out);
-    mqtt_subscribe_write(&link->out,
-                         &(struct mqtt_subscribe){
-                             .id = 65535, .filters = &(struct mqtt_filter){filter, (uint8_t)l->qos, false}, .count = 1},
-                         false);
+    mqtt_subscribe_write(
+        &link->out,
+        &(struct mqtt_subscribe){
+            .id = 65535, .filters = &(struct mqtt_filter){filter, (uint8_t)l->qos, false, false}, .count = 1},
+        false);
 }
 static uint32_t parse_number_after(struct bytes payload, const char *key)
 {
