@@ -79,8 +79,8 @@
 #define LIMIT_ROUTES_PER_GROUP_MAX 1000u
 #define LIMIT_REPLICAS_MAX 64u
 #define LIMIT_SHARDS_MAX LIMIT_REPLICAS_MAX /* Per pipeline. */
-#define LIMIT_SHARD_NUMBERS_MAX (2 * LIMIT_SHARDS_MAX) /* During an update, removed shards still have their numbers. \
-                                                        */
+/* During an update, removed shards still have their numbers. */
+#define LIMIT_SHARD_NUMBERS_MAX (2 * LIMIT_SHARDS_MAX)
 #define LIMIT_SHARD_BYTES_MAX 1024u /* The topic filter of a shard. */
 /* Earlier program versions tracked for an instance since it last ran. Every assignment includes all of them. */
 #define LIMIT_PREVIOUS_PROGRAMS_MAX 4u
