@@ -1,6 +1,7 @@
 // Connector form. Creates, tests, edits and deletes a connector. The types and fields come from GET /connector-types.
 import { html, icon, render, plural, options, link, segments, capitalized, $ } from './dom.js';
 import { get, send } from './api.js';
+import { BROWSABLE } from './samples.js';
 import { loadConnectors } from './store.js';
 import { attempt, confirm } from './actions.js';
 
@@ -85,7 +86,7 @@ function mountForm(form, types, saved) {
   };
   const create = async connector => {
     await send('POST', '/connectors', connector);
-    await leave(link(type().source ? 'topics' : 'connectors', connector.name));
+    await leave(link(BROWSABLE[type().name] ? 'topics' : 'connectors', connector.name));
   };
   const update = async connector => {
     const { rolled_pipelines: affected } = await send('PUT', `${path}?dry_run=true`, connector),

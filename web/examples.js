@@ -1,6 +1,6 @@
 // Starting points for a new program: the rules of the guides, which are embedded from examples/, and a plain rule.
 // `origin` is { connector, topic, events }. The topic and events are present if the user has sampled a topic.
-import { fieldsOf } from './samples.js';
+import { fieldsOf, isSparkplug } from './samples.js';
 
 const INDEX_ROW = /^\| \[`([\w-]+)`\]\S* \| \[(.+?)\]/gm; // A row of the table in examples/README.md.
 const SOURCE = /(\w+)\.from\(\s*(\w+)\s*,\s*topic:\s*"((?:[^"\\]|\\.)*)"/g;
@@ -37,12 +37,17 @@ export function adapt(program, origin) {
   return { source: usesSamples ? source.replace(SOURCE, (_, type) => sourceClause(origin, type)) : source, usesSamples };
 }
 
+// Returns the `format` argument that reads the sampled payloads, or "" for JSON.
+function formatArgument({ topic, events }) {
+  if (isSparkplug(topic)) return ', format: "sparkplug"';
+  if (!events.length || events.some(e => /^\s*[{[]/.test(e.payload))) return '';
+  return `, format: "${events.some(e => /^base64:|[\0-\x08]/.test(e.payload)) ? 'bytes' : 'value'}"`;
+}
+
 export function starterProgram(origin) {
-  // A payload such as 21.5 or ON becomes the field `value`.
-  const isPlain = origin.events?.length && origin.events.every(e => !/^(\s*[{[]|base64:)/.test(e.payload));
   if (origin.topic)
     return `# Add a condition with .where(), or start from a guide rule.
-stream Result = ${sourceClause(origin, 'Reading')}${isPlain ? ', format: "value"' : ''})
+stream Result = ${sourceClause(origin, 'Reading')}${formatArgument(origin)})
     .to(${origin.connector}, topic: "results")
 `;
   return `# Forward readings above 50 degrees.

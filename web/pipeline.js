@@ -66,7 +66,8 @@ function head(p, { base, version, refused }) {
         p.filtered >= 0
           ? html`<span><b>${count(p.filtered)}</b> without output</span><span
             class="${p.errors ? 'bad' : ''}"><b>${count(p.errors)}</b> errors</span>
-        <span><b>${count(p.rejected)}</b> rejected</span><span><b>${count(p.duplicates)}</b> possibly duplicated</span>`
+        <span><b>${count(p.rejected)}</b> rejected inputs</span>
+        <span><b>${count(p.duplicates)}</b> possibly duplicated</span>`
           : ''
       }<span><a href="#/g/${encodeURIComponent(p.group)}">version ${version}</a>, epoch ${p.epoch}</span>
       ${connectorLinks(p)}</p>

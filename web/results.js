@@ -118,7 +118,7 @@ export function mountResults(root, group, name) {
     $('#seen').textContent =
       plural(tail.seen, 'output') + (tail.skipped ? `, ${count(tail.skipped)} more not shown` : '');
     renderList($('#outputs'), tail.outputs, tail.problem || 'No outputs since you opened this page.');
-    const earlier = failedInputs() ? `${plural(failedInputs(), 'input')} failed earlier. ` : '';
+    const earlier = failedInputs() ? `${plural(failedInputs(), 'error')} occurred earlier. ` : '';
     renderList($('#errors'), errors, `${earlier}New input errors and rejected outputs appear here.`);
   };
   const add = (list, mark, title, message) => {

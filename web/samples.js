@@ -6,6 +6,15 @@ const DEPTH_MAX = 4,
   FIELDS_MAX = 100,
   HEX_BYTES_MAX = 64;
 
+// The connector types whose topics can be browsed. `all` is the filter for all topics, and `prompt` asks for a filter
+// if there is none. Each sample of a log starts with its latest stored records.
+export const BROWSABLE = {
+  mqtt: { separator: '/', anyLevel: '+', all: '#' },
+  nats: { separator: '.', anyLevel: '*', isLog: true, prompt: 'Enter the subjects of one stream, such as orders.>' },
+  kafka: { isLog: true, prompt: 'Enter the name of a topic.' },
+};
+export const isSparkplug = topic => topic.startsWith('spBv1.0/');
+
 // Subscribes to `topic` for some seconds, and returns the response of POST /connectors/{name}/sample.
 export async function sample(connector, topic, seconds, limit) {
   const response = await send('POST', `/connectors/${segments(connector)}/sample`, { topic, seconds, limit });
@@ -51,12 +60,12 @@ export function fieldsOf({ payload }) {
   }
 }
 
-// True if a topic exists that matches both MQTT topic filters.
-export function overlaps(a, b) {
-  const [x, y] = [a.split('/'), b.split('/')];
+// True if a topic exists that matches both topic filters.
+export function overlaps(a, b, { separator, anyLevel } = BROWSABLE.mqtt) {
+  const [x, y] = [a.split(separator), b.split(separator)];
   for (let i = 0; i < Math.max(x.length, y.length); i++) {
     if (x[i] === '#' || y[i] === '#') return true;
-    if (i >= x.length || i >= y.length || (x[i] !== y[i] && x[i] !== '+' && y[i] !== '+')) return false;
+    if (i >= x.length || i >= y.length || (x[i] !== y[i] && x[i] !== anyLevel && y[i] !== anyLevel)) return false;
   }
   return true;
 }

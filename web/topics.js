@@ -2,7 +2,7 @@
 import { html, icon, render, clock, count, plural, options, link, compareNames, $ } from './dom.js';
 import { get } from './api.js';
 import { state } from './store.js';
-import { fieldsOf, overlaps, payloadText, sample, toEvents } from './samples.js';
+import { BROWSABLE, fieldsOf, isSparkplug, overlaps, payloadText, sample, toEvents } from './samples.js';
 
 const TOPICS_MAX = 2000,
   LISTED_MAX = 200,
@@ -30,12 +30,14 @@ function merge(topics, response) {
 
 // Returns a filter for all devices of the same kind, such as "ovens/+" for "ovens/1". Their topics differ in one level
 // after the first, and their payloads have the same fields.
-function suggestFilter(topic, all) {
+function suggestFilter(topic, all, kind) {
   const shape = t => [...fieldsOf(t.messages[0]).keys()].sort().join(),
-    levels = topic.name.split('/');
+    levels = topic.name.split(kind.separator);
+  // Sparkplug data can be decoded only together with the births of its group.
+  if (isSparkplug(topic.name)) return `spBv1.0/${levels[1]}/#`;
   for (let i = 1; i < levels.length; i++) {
-    const filter = levels.with(i, '+').join('/');
-    if (all.some(t => t !== topic && overlaps(filter, t.name) && shape(t) === shape(topic))) return filter;
+    const filter = levels.with(i, kind.anyLevel).join(kind.separator);
+    if (all.some(t => t !== topic && overlaps(filter, t.name, kind) && shape(t) === shape(topic))) return filter;
   }
   return topic.name;
 }
@@ -59,8 +61,12 @@ function details(topic, filter) {
     <ol class="trace wrapped" tabindex="0" aria-label="Messages, newest first">${topic.messages.map(message)}</ol>`;
 }
 
+const kindOf = name => BROWSABLE[state.connectors.find(c => c.name === name)?.connector_type];
+
 // Samples continuously until `root` is removed from the page.
 async function browse(root, sources, connector, filter) {
+  const kind = kindOf(connector) ?? BROWSABLE.mqtt;
+  filter ||= kind.all ?? '';
   render(
     root,
     html`<form class="tools"><select name="connector" aria-label="Connector">${options(sources, connector)}</select>
@@ -77,19 +83,20 @@ async function browse(root, sources, connector, filter) {
   const draw = () => {
     const all = [...topics.values()].sort((a, b) => compareNames(a.name, b.name)),
       rows = all.slice(0, LISTED_MAX).map(t => topicRow(t, (selected ||= all[0])));
-    suggested = selected && suggestFilter(selected, all);
+    suggested = selected && suggestFilter(selected, all, kind);
     $('#listed').textContent =
       isTruncated || all.length > LISTED_MAX ? 'Narrow the filter to see all topics' : plural(all.length, 'topic');
     render($('#topics'), all.length ? html`${rows}` : html`<li class="placeholder">No messages on ${filter} yet.</li>`);
     render($('#topic'), details(selected, suggested));
   };
   const createRule = () => {
-    const messages = [...topics.values()].filter(t => overlaps(suggested, t.name)).flatMap(t => t.messages),
+    const messages = [...topics.values()].filter(t => overlaps(suggested, t.name, kind)).flatMap(t => t.messages),
       events = toEvents(messages.sort((a, b) => new Date(a.at) - new Date(b.at)).slice(-EVENTS_MAX));
     sessionStorage['perun samples'] = JSON.stringify({ connector, topic: suggested, events });
     location.hash = '#/deploy';
   };
-  form.onsubmit = form.connector.onchange = e => {
+  form.connector.onchange = () => (location.hash = link('topics', form.connector.value));
+  form.onsubmit = e => {
     e.preventDefault();
     location.hash = link('topics', form.connector.value, form.filter.value);
   };
@@ -100,6 +107,7 @@ async function browse(root, sources, connector, filter) {
     selected = topics.get(button.dataset.topic);
     draw();
   };
+  if (!filter) return render($('#sampling'), html`${kind.prompt}`);
   draw();
   // The first sample is short, so that the list appears quickly.
   for (let seconds = 1; root.isConnected; seconds = SAMPLE_S) {
@@ -113,7 +121,9 @@ async function browse(root, sources, connector, filter) {
         if (response.status < 429) return;
       } else {
         render($('#sampling'), html`${icon('run')} Live`);
+        if (kind.isLog) topics.clear();
         merge(topics, response);
+        selected = topics.get(selected?.name);
         isTruncated ||= response.topics_truncated;
         pauseMs = startMs + seconds * 1000 - Date.now();
         draw();
@@ -132,10 +142,10 @@ export function mount(root, [connector, filter]) {
   const body = $('#browser');
   const show = ({ types }) => {
     if (!body.isConnected) return;
-    const isSource = c => types.some(t => t.name === c.connector_type && t.source),
+    const isSource = c => types.some(t => t.name === c.connector_type && t.source) && kindOf(c.name),
       sources = state.connectors.filter(isSource).map(c => c.name),
       preferred = sources.find(name => state.connections?.get(name)?.up) || sources[0];
-    if (preferred) browse(body, sources, connector || preferred, filter || '#');
+    if (preferred) browse(body, sources, connector || preferred, filter);
     else
       render(
         body,

@@ -88,8 +88,12 @@ export function summarize({ list, timerOutputs, haveTimersChanged }) {
 const timerRow = o => html`<li class="outcome-out timer">${icon('out')}
   <b>window or timer result: ${o.topic || o.stream}</b><code>${o.payload}</code></li>`;
 
+const lacksBirth = t => t.now.some(r => r.text?.includes('no birth message'));
+const BIRTH_NOTE = html`<p class="why">A test starts without the Sparkplug aliases that a deployed pipeline stores.
+  Add the node's NBIRTH and DBIRTH messages before its data.</p>`;
+
 export const rows = ({ list, timerOutputs }) =>
-  html`<ol class="trace tried" tabindex="0" aria-label="Test results">${timerOutputs.map(timerRow)}${list
+  html`${list.some(lacksBirth) ? BIRTH_NOTE : ''}<ol class="trace tried" tabindex="0" aria-label="Test results">${timerOutputs.map(timerRow)}${list
     .toSorted((a, b) => isDifferent(b) - isDifferent(a))
     .map(
       t => html`

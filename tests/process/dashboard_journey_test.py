@@ -8,6 +8,7 @@ import pytest
 from tests.harness.browser import Page
 from tests.harness.cluster import Cluster
 from tests.harness.load import Source
+from tests.harness.nats import Client, JetStream
 from tests.harness.process import ROOT, wait_until
 
 MARKUP = "\"'><img src=x onerror=alert(1)>"
@@ -181,6 +182,53 @@ def test_state_is_paged_filtered_and_reset(site, page, publish):
     page.click("#reset")
     page.click("#sure")
     page.wait_text("No matching state", "#state")
+
+
+def test_state_shows_lookup_rows_and_partial_matches(site, page, publish):
+    deploy(
+        site,
+        p="""stream Rooms = Room.from(mq, topic: "rooms")
+        stream Door = R.from(mq, topic: "doors").lookup(Rooms, room).emit(room, code, owner: Rooms.owner)
+        stream Twice = Door as a -> Door as b .partition_by(room).within(1h).emit(code: a.code)""",
+    )
+    publish("rooms", {"room": "cellar", "owner": "Ann"})
+    publish("doors", {"room": "cellar", "code": 4711})
+    page.run("location.hash = '#/p/g/p/state'")
+    page.wait_text("cellar\tAnn", "#state")
+    page.wait_text('"code":4711', "#state")
+
+
+def test_new_rule_reads_the_format_of_binary_samples(site, page, publish):
+    site.add_mqtt_connector()
+    for topic, payload, clause, outcome in (
+        ("tag", "05fc", '"tag", format: "bytes"', "1 event, 1 output"),
+        ("spBv1.0/g/NDATA/n", "1205100150ff01", '"spBv1.0/g/#", format: "sparkplug"', "Add the node's NBIRTH"),
+    ):
+        publish(topic, bytes.fromhex(payload), retain=True)
+        page.run("sessionStorage.clear(); location.hash = '#/topics'")
+        page.click(f"[data-topic='{topic}']")
+        page.click("#create")
+        page.wait_text(outcome, "#test")
+        assert clause in page.text("#paint")
+        publish(topic, b"", retain=True)
+
+
+def test_topics_omit_databases_and_show_each_record_of_a_log_once(site, page, tmp_path):
+    with JetStream(tmp_path) as log, Client(log.server.port) as client:
+        log.create("orders")
+        for name, kind, params in ("db", "postgres", {"host": "127.0.0.1"}), ("log", "nats", log.params()):
+            site.api().post("connectors", {"name": name, "connector_type": kind, "params": params}).require_success()
+        page.open(f"{site.coordinators[0].url}/ui/?reload#/topics")
+        page.wait_text("Enter the subjects", "#sampling")
+        assert page.texts("[name=connector] option") == ["log"]
+        page.fill("[name=filter]", "orders.>")
+        page.click(".tools button")
+        for subject in "orders.a", "orders.b":
+            client.request_all([(subject, b'{"eur":1}')])
+            page.wait_text(subject, "#topics")
+        assert page.text("#create") == "Create a rule for orders.*"
+        page.click("#create")
+        page.wait_text("2 events, 2 outputs", "#test")
 
 
 def test_graph_chains_pipelines_and_rates_are_shown_from_before_the_page_opened(site, page, publish):
