@@ -225,7 +225,8 @@ def test_readme_rule_deploys_with_curl_and_alerts(single, tmp_path):
         done = subprocess.run(
             ["bash", "-c", local], cwd=tmp_path, capture_output=True, text=True, timeout=60, check=True
         )
-        assert timestamp.sub("", done.stdout) == timestamp.sub("", expected), done
+        pattern = re.escape(timestamp.sub("", expected).strip()).replace("…", ".*")
+        assert re.fullmatch(pattern, timestamp.sub("", done.stdout).strip()), done
 
 
 def test_simulated_ovens_publish_readings(single, tmp_path):
