@@ -132,6 +132,8 @@ struct run_assignment {
     uint32_t connectors_count;
     const char *partition_key; /* Optional. */
     const char *shard; /* See common/catalog/shard.h. Optional. It never changes for a pipeline_id. */
+    /* The space-separated ids of the instances that this one replaced when the shards changed. Optional. */
+    const char *predecessors;
     struct run_dead_letter dead_letter;
     const char *state_disk; /* Overrides the worker's disk mode with "lazy", "sync" or "off". Optional. */
     uint64_t state_budget_bytes; /* 0 selects the default. */

@@ -356,7 +356,8 @@ static bool put_shard_changes(const struct loss_report *report, const struct gro
         put_state_message(
             report, DIAG_WARNING, TEXT(""), NULL,
             program_connector_has(source, CONNECTOR_LOG)
-                ? "the new instances read the log from `start:`, so records may be skipped or processed twice"
+                ? "the new instances continue at the lowest position that the replaced ones committed, so records "
+                  "may be processed twice"
                 : "the new instances start before the replaced ones stop, so messages that arrive during the update "
                   "may be processed twice");
     return any_remains;

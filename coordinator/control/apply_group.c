@@ -207,12 +207,30 @@ static void add_leaving(struct put *put)
     }
 }
 
+/* Returns the value for instance.predecessors. An instance that never ran passes on its own predecessors. */
+static char *list_replaced_shards(const struct put *put, const struct spec_pipeline *next)
+{
+    struct text_builder list = {0};
+    MAP_EACH (entry, &put->existing) {
+        const struct instance *old = entry->value;
+        if (old->program == NULL || strcmp(old->program->pipeline.name, next->name) != 0 ||
+            (old->shard == NULL && next->shards.count == 0) || instance_position(old, next) != POSITION_NONE ||
+            instance_is_draining(old))
+            continue;
+        const char *ids = old->has_run ? old->pipeline_id : old->predecessors;
+        if (ids != NULL && (list.length == 0 || strstr(list.data, ids) == NULL))
+            text_append_format(&list, "%s%s", list.length == 0 ? "" : " ", ids);
+    }
+    return list.data;
+}
+
 static struct instance *make_instance(struct put *put, uint32_t pipeline, const char *shard,
                                       const struct command_placement *placement)
 {
     struct instance *instance =
         instance_new(put->change, put->group, pipeline, placement->replica, placement->pipeline_id);
     mem_replace(&instance->shard, shard);
+    instance->predecessors = list_replaced_shards(put, &put->group->spec->pipelines.items[pipeline]);
     struct worker *worker = control_worker(put->change->c, placement->worker_id);
     if (put->cmd->version > 1)
         instance->roll = ROLL_WAITING;

@@ -267,6 +267,7 @@ const struct fields *instance_fields(void)
         U32_FIELD(pipeline),
         U32_FIELD(replica),
         TEXT_FIELD(shard),
+        TEXT_FIELD(predecessors),
         ENUM_FIELD(instance_status, status),
         {"epoch", FIELD_U64, offsetof(self, current.epoch), NULL, NULL},
         U64_FIELD(last_epoch),

@@ -223,6 +223,7 @@ struct instance {
     uint32_t pipeline;
     uint32_t replica; /* The number of the replica or shard. */
     char *shard; /* The name of the shard (common/catalog/shard.h), or NULL. It never changes. */
+    char *predecessors; /* See run_assignment.predecessors. */
     enum instance_status status;
     struct assignment current; /* The active assignment. It has no worker if the instance is unplaced. */
     /* Destination of the move in progress, if it has a worker. Always uses the desired program. */

@@ -208,6 +208,7 @@ static struct run_assignment assignment_of(const struct control *control, const 
         .connectors_count = count,
         .partition_key = pipeline->partition_key,
         .shard = instance->shard,
+        .predecessors = instance->predecessors,
         .dead_letter = {program.dead_letter_connector, program.dead_letter_topic},
         .state_disk = pipeline->state_disk,
         .state_budget_bytes = pipeline->state_budget == NULL ? 0 : state_budget_parse(pipeline->state_budget),

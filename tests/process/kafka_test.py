@@ -208,6 +208,20 @@ def test_refusals_are_conditions_with_their_fix(scene):
     assert sorted(json.loads(record.value)["seq"] for record in wait_records(scene.log, out, 6)) == list(range(6))
 
 
+def test_shard_for_an_added_partition_reads_it_from_the_beginning(scene):
+    topic = f"{scene.name}-grown"
+    scene.log.create(topic, partitions=1)
+    source = f'stream Out = Reading.from(log, topic: "{topic}").to(web)'
+    scene.deploy_program(source)
+    scene.act("pause")
+    scene.log.add_partition(topic)
+    scene.log.produce(topic, [Record(b'{"seq": 0}', partition=1)])
+    scene.settings = {"shards": 2}
+    scene.update(source)
+    scene.act("resume")
+    scene.expect([0])
+
+
 def test_tls_and_sasl_verify_both_sides(scene, shared):
     folder = shared[2]
     for name in "own", "other":

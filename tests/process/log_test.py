@@ -50,6 +50,24 @@ def test_start_position(scene, start, first):
     scene.expect(range(first, 30))
 
 
+@BOTH
+def test_changed_shards_continue_at_the_commits(scene, log, rule):
+    is_kafka = log.kind == "kafka"
+    source = f"{scene.source()}.partition_by({log.key if is_kafka else 'topic()'}){rule}"
+    split = {"shards": PARTITIONS if is_kafka else [f"{scene.name}.{n}.*" for n in range(PARTITIONS)]}
+    scene.send(9)
+    scene.deploy_program(source)
+    for layouts in [split], [log.single_shard], [split, log.single_shard]:
+        scene.act("pause")
+        for scene.settings in layouts:
+            scene.send(30)
+            scene.update(source)
+        scene.act("resume")
+        wait_until(
+            lambda: {event["seq"] for event in scene.web.events()} == set(range(9, scene.sent)), 30, "all events"
+        )
+
+
 def test_failover_keeps_counts_keys_and_headers(scene, log):
     out = f"{scene.name}-out"
     log.create(out)

@@ -132,6 +132,7 @@ struct connection_options { /* All pointers must stay valid until on_closed. */
     const char *session_id;
     const char *workdir;
     bool needs_headers; /* A source must fill connection_message.headers. */
+    const char *predecessors; /* See run_assignment.predecessors. */
     bool is_stateful; /* The pipeline skips redelivered inputs, so the connection must resend their outputs. */
     /* The program publishes on several connections. While one is down, its inputs stay unacknowledged and other inputs
      * overtake them. */

@@ -235,6 +235,7 @@ static void subscribe(struct connection *connection, const struct connection_fil
         source_session_add_previous_filter(&request->session, filters->previous[i]);
     const struct connection_options *owner = &connection->options;
     log_positions_assign(&request->saved, owner->is_stateful ? log_positions_of(owner->progress) : &log->inputs.acked);
+    mem_replace(&request->session.predecessors, owner->predecessors);
     log->inputs.subscription = filters->subscription;
     log->source = SOURCE_SEEKING;
     job_thread_run(&log->reader->job.thread);

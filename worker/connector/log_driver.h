@@ -9,6 +9,7 @@
 #include "worker/connector/connector.h"
 
 #define LOG_NO_OFFSET UINT64_MAX
+#define LOG_CONSUMER_PREFIX "perun-" /* A pipeline id completes the name of a consumer. */
 #define LOG_SEEK_MS 2000u /* Allows for the round trips before a source is ready. */
 
 enum log_role { LOG_READER, LOG_WRITER };
@@ -94,6 +95,8 @@ struct log_driver {
     /* Sets `committed` and `committed_identity` of the partitions that have a commit. */
     bool (*read_commits)(struct log_client *client, struct log_partitions partitions);
     bool (*commit)(struct log_client *client, struct log_partitions partitions); /* Stores the same two fields. */
+    /* Lowers the same two fields to the commits that another consumer made for any records of each partition. */
+    bool (*inherit_commits)(struct log_client *client, const char *consumer, struct log_partitions partitions);
 
     /* Starts reading at `next`. Called at most once per connection. The array stays valid until `disconnect`. */
     bool (*start)(struct log_client *client, struct log_partitions partitions);

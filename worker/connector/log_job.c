@@ -31,7 +31,7 @@ static void identify(const struct session_request *requests, uint32_t count, con
         struct source_session *session = request->session;
         if (session == NULL) continue;
         struct text_builder id = {0};
-        text_append_format(&id, "perun-%s" CONSUMER_END "%s-", pipeline_id, session->class->type);
+        text_append_format(&id, LOG_CONSUMER_PREFIX "%s" CONSUMER_END "%s-", pipeline_id, session->class->type);
         session->is_persistent = session->filters_count > 0;
         if (session->is_persistent) {
             text_append_format(&id, "%08x", session->tag);

@@ -95,11 +95,34 @@ static bool inherit_commit(const struct topic *topic, struct log_partition *part
     return true;
 }
 
-static bool find_commits(const struct topic *topic)
+/* A new shard continues where the instances that it replaces stopped. */
+static bool inherit_from_predecessors(const struct topic *topic, struct log_partitions partitions)
 {
+    struct text id, rest = text_of(topic->request->session.predecessors);
+    for (bool has_more = rest.length > 0 && !topic->filter->skips_stored; has_more;) {
+        OWNED(text_builder) consumer = {0};
+        has_more = text_cut(rest, ' ', &id, &rest);
+        text_append_format(&consumer, LOG_CONSUMER_PREFIX "%.*s", TEXT_ARGS(id));
+        if (!topic->client->driver->inherit_commits(topic->client, consumer.data, partitions)) return false;
+    }
+    return true;
+}
+
+static bool find_commits(struct topic *topic)
+{
+    bool has_position = topic->request->saved.count > 0;
     if (!topic->client->driver->read_commits(topic->client, topic->partitions)) return false;
-    for (uint32_t i = 0; i < topic->partitions.count; i++)
+    for (uint32_t i = 0; i < topic->partitions.count; i++) {
         if (!inherit_commit(topic, &topic->partitions.items[i])) return false;
+        has_position |= topic->partitions.items[i].committed != LOG_NO_OFFSET;
+    }
+    if (has_position) return true;
+    if (!inherit_from_predecessors(topic, topic->partitions)) return false;
+    if (topic->filter->shard == 0 || topic->partitions.items[0].committed != LOG_NO_OFFSET) return true;
+    /* The shard may own only partitions that were added after its predecessors last looked. */
+    struct log_partition first = new_partition(topic->filter->filter, 0);
+    if (!inherit_from_predecessors(topic, (struct log_partitions){&first, 1})) return false;
+    topic->was_read = first.committed != LOG_NO_OFFSET;
     return true;
 }
 

@@ -19,6 +19,7 @@ struct connection_filter {
 struct source_session { /* Owns its strings. A zeroed struct is empty. */
     const struct connection_class *class; /* Set before any of the session_ops is called. */
     char *id; /* Stays the same across workers and versions of the pipeline. */
+    char *predecessors; /* See run_assignment.predecessors. */
     uint32_t tag; /* Distinguishes the source sessions of a pipeline. Its first session has the tag 0. */
     /* Hashes of the address, and of the address plus user name. 0 if the channel is not a source. */
     uint32_t address, broker;

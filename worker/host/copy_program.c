@@ -117,7 +117,7 @@ static void code_assignment(struct codec *c, struct run_assignment *a)
 {
     const char **strings[] = {&a->cluster_id, &a->pipeline_id, &a->group, &a->name, &a->barrier.topic};
     const char **optionals[] = {&a->source,   &a->partition_key, &a->dead_letter.connector, &a->dead_letter.topic,
-                                &a->sessions, &a->shard};
+                                &a->sessions, &a->shard,         &a->predecessors};
     uint32_t *numbers[] = {&a->replica, &a->replicas, &a->barrier.phase, &a->barrier.from, &a->barrier.to};
     for (size_t i = 0; i < ARRAY_COUNT(strings); i++) code_string(c, strings[i]);
     for (size_t i = 0; i < ARRAY_COUNT(optionals); i++) code_optional(c, optionals[i]);

@@ -489,6 +489,7 @@ static int channel_make_connection(struct channel *channel, struct text_builder 
                                          .session_id = channel->data->session.id,
                                          .workdir = instance->workdir,
                                          .needs_headers = instance->program->reads_metadata,
+                                         .predecessors = channel->data->session.predecessors,
                                          .is_stateful = instance->is_stateful,
                                          .has_several_sinks = instance->has_several_sinks,
                                          .has_batching_sink =

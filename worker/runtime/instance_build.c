@@ -366,6 +366,7 @@ static void make_sessions(const struct build_context *build)
         struct channel *channel = &build->instance->channels[i];
         if (channel->data->session.id == NULL) identify_sessions(build, channel);
         channel->origin = channel->data->session.broker;
+        mem_replace(&channel->data->session.predecessors, build->spec->spec->predecessors);
         channel->has_inputs = channel->data->session.filters_count > 0;
         channel->data->has_session = channel->data->session.is_persistent && build->spec->spec->has_run;
     }

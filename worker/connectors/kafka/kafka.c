@@ -73,6 +73,25 @@ static bool read_commits(struct log_client *client, struct log_partitions partit
     return true;
 }
 
+/* A handle can query only its own group. */
+static bool inherit_commits(struct log_client *client, const char *consumer, struct log_partitions partitions)
+{
+    struct log_client other = {.role = LOG_READER,
+                               .params = client->params,
+                               .timeout_ms = client->timeout_ms,
+                               .consumer = mem_strdup(consumer)};
+    uint64_t *offsets = kafka_connect(&other) ? query_commits(other.handle, partitions) : NULL;
+    bool is_ok = offsets != NULL;
+    if (!is_ok) (void)log_fail(client, other.end, "%s", text_builder_cstr(&other.error));
+    for (uint32_t i = 0; is_ok && i < partitions.count; i++)
+        if (offsets[i] < partitions.items[i].committed) partitions.items[i].committed = offsets[i];
+    if (other.handle != NULL) kafka_close(other.handle);
+    text_builder_free(&other.error);
+    free(other.consumer);
+    free(offsets);
+    return is_ok;
+}
+
 /* A missing commit is the evidence that a topic was recreated, so it must not be overwritten. */
 static bool check_commits_exist(struct kafka *kafka, struct log_partitions partitions)
 {
@@ -168,6 +187,7 @@ static const struct log_driver driver = {.id_header = "perun-id",
                                          .find_time = find_time,
                                          .read_commits = read_commits,
                                          .commit = commit,
+                                         .inherit_commits = inherit_commits,
                                          .start = kafka_fetcher_start,
                                          .fetch = kafka_fetcher_fetch,
                                          .send = kafka_producer_send};

@@ -7,6 +7,7 @@
 
 #include "common/base/base64.h"
 #include "common/base/mem.h"
+#include "common/catalog/nats_syntax.h"
 #include "worker/connectors/nats/client.h"
 #include "worker/connectors/nats/pull.h"
 
@@ -49,27 +50,52 @@ static void recognize_stream(struct jetstream_history *history, const struct jso
         history->identity = json_u64_or(commit, "stream_id", 0);
 }
 
-static bool read_commit(struct jetstream *js, struct log_partition *partition)
+/* Lowers the partition's commit to the one in js->response, if their filters overlap. */
+static bool apply_commit(struct jetstream *js, struct log_partition *partition)
 {
-    OWNED(text_builder) key = {0};
     OWNED(bytes_buffer) value = {0};
-    append_key(&key, js->client, partition->filter);
-    struct json_writer w = jetstream_begin_body(js);
-    json_field_cstr(&w, "last_by_subj", key.data);
-    json_end_object(&w);
-    if (!jetstream_request(js, JETSTREAM_NO_MESSAGE, "%s.STREAM.MSG.GET.KV_" BUCKET, js->api.data)) return false;
-    struct text encoded = text_of(json_text_or(json_get(js->response, "message"), "data", ""));
+    const struct json *message = json_get(js->response, "message");
+    struct text encoded = text_of(json_text_or(message, "data", ""));
     if (encoded.length == 0) return true;
     struct json *commit;
     struct json_error why;
     if (base64_read(encoded, &value) != 0 ||
         json_parse(&commit, text_slice((const char *)value.data, value.length), &why) != 0)
-        return log_fail(js->client, CONNECTION_REFUSED, "the position in %s is malformed; delete that key", key.data);
-    partition->committed = json_u64_or(commit, "next_sequence", LOG_NO_OFFSET);
-    partition->committed_identity = json_u64_or(commit, "stream_id", 0);
-    recognize_stream(history_of(js, partition), commit);
+        return log_fail(js->client, CONNECTION_REFUSED, "the position in %s is malformed; delete that key",
+                        json_text_or(message, "subject", ""));
+    uint64_t next = json_u64_or(commit, "next_sequence", LOG_NO_OFFSET);
+    if (next < partition->committed &&
+        subjects_overlap(text_of(json_text_or(commit, "filter", ">")), text_of(partition->filter))) {
+        partition->committed = next;
+        partition->committed_identity = json_u64_or(commit, "stream_id", 0);
+        recognize_stream(history_of(js, partition), commit);
+    }
     json_free(commit);
     return true;
+}
+
+static bool read_commit(struct jetstream *js, struct log_partition *partition)
+{
+    OWNED(text_builder) key = {0};
+    append_key(&key, js->client, partition->filter);
+    struct json_writer w = jetstream_begin_body(js);
+    json_field_cstr(&w, "last_by_subj", key.data);
+    json_end_object(&w);
+    return jetstream_request(js, JETSTREAM_NO_MESSAGE, "%s.STREAM.MSG.GET.KV_" BUCKET, js->api.data) &&
+           apply_commit(js, partition);
+}
+
+static bool inherit_commits(struct log_client *client, const char *consumer, struct log_partitions partitions)
+{
+    struct jetstream *js = client->handle;
+    for (uint64_t sequence = 1;; sequence = json_u64_or(json_get(js->response, "message"), "seq", sequence) + 1) {
+        text_append_format(&js->body, "{\"seq\":%" PRIu64 ",\"next_by_subj\":\"$KV." BUCKET ".%s.*\"}", sequence,
+                           consumer);
+        if (!jetstream_request(js, JETSTREAM_NO_MESSAGE, "%s.STREAM.MSG.GET.KV_" BUCKET, js->api.data)) return false;
+        if (js->response == NULL) return true;
+        for (uint32_t i = 0; i < partitions.count; i++)
+            if (!apply_commit(js, &partitions.items[i])) return false;
+    }
 }
 
 static bool read_commits(struct log_client *client, struct log_partitions partitions)
@@ -200,6 +226,7 @@ static const struct log_driver driver = {.id_header = "Nats-Msg-Id",
                                          .find_time = jetstream_find_time,
                                          .read_commits = read_commits,
                                          .commit = commit,
+                                         .inherit_commits = inherit_commits,
                                          .start = jetstream_start,
                                          .fetch = jetstream_fetch,
                                          .send = send_outputs};
