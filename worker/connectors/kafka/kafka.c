@@ -163,6 +163,23 @@ static bool find_time(struct log_client *client, struct log_partition *partition
     return true;
 }
 
+static uint64_t sum_positions(struct log_partitions partitions)
+{
+    uint64_t sum = 0;
+    for (uint32_t i = 0; i < partitions.count; i++) sum += partitions.items[i].next;
+    return sum;
+}
+
+/* librdkafka reads a recreated topic at the old offsets, so each batch needs a check before it is used. */
+static bool fetch(struct log_client *client, struct log_partitions partitions, uint32_t wait_ms)
+{
+    struct kafka *kafka = client->handle;
+    uint64_t before = sum_positions(partitions);
+    if (!kafka_fetcher_fetch(client, partitions, wait_ms)) return false;
+    if (kafka->committed_ms == 0 || sum_positions(partitions) == before) return true;
+    return check_commits_exist(kafka, partitions);
+}
+
 /* ---- The class ---- */
 
 static void disconnect(struct log_client *client)
@@ -189,7 +206,7 @@ static const struct log_driver driver = {.id_header = "perun-id",
                                          .commit = commit,
                                          .inherit_commits = inherit_commits,
                                          .start = kafka_fetcher_start,
-                                         .fetch = kafka_fetcher_fetch,
+                                         .fetch = fetch,
                                          .send = kafka_producer_send};
 
 const struct connection_class kafka_class = LOG_CONNECTION_CLASS("kafka", &driver, append_address);
