@@ -190,11 +190,14 @@ class Bridge:
 
     def open(self):
         self.listener = socket.create_server(("127.0.0.1", self.port))
-        threading.Thread(target=self._accept, args=(self.listener,), daemon=True).start()
+        self.acceptor = threading.Thread(target=self._accept, args=(self.listener,), daemon=True)
+        self.acceptor.start()
         return self
 
     def cut(self):
-        self.listener.shutdown(socket.SHUT_RDWR)
+        with contextlib.suppress(OSError):  # The bridge may already be cut.
+            self.listener.shutdown(socket.SHUT_RDWR)
+        self.acceptor.join()  # A connection that was just accepted may not be in `pairs` yet.
         self.listener.close()
         for end in [end for pair in self.pairs for end in pair]:
             with contextlib.suppress(OSError):
