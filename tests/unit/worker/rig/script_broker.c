@@ -2,7 +2,6 @@
 #include "tests/unit/worker/rig/script_broker.h"
 
 #include <arpa/inet.h>
-#include <linux/filter.h>
 #include <netinet/in.h>
 #include <poll.h>
 #include <string.h>
@@ -27,11 +26,9 @@ struct conn {
 };
 void socket_drop_incoming(int fd, bool is_dropping)
 {
-    struct sock_filter drop_all = BPF_STMT(BPF_RET | BPF_K, 0);
-    struct sock_fprog program = {1, &drop_all};
-    int none = 0;
-    int rc = is_dropping ? setsockopt(fd, SOL_SOCKET, SO_ATTACH_FILTER, &program, sizeof program)
-                         : setsockopt(fd, SOL_SOCKET, SO_DETACH_FILTER, &none, sizeof none);
+    /* No packet has this TTL. Unlike a socket filter, the option needs no privileges. */
+    int ttl_min = is_dropping ? UINT8_MAX : 0;
+    int rc = setsockopt(fd, IPPROTO_IP, IP_MINTTL, &ttl_min, sizeof ttl_min);
     INVARIANT(rc == 0);
 }
 /* Reads the next packet into `body` and returns its first header byte. Returns -1 if the client disconnects or the
