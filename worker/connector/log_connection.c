@@ -8,10 +8,14 @@
 #include "worker/connector/log_writer.h"
 #include "worker/connector/problem.h"
 
+#define LINGER_MS 5u
+#define LINGER_RECORDS_MAX 256u /* A larger batch already amortizes its wakeups. */
+
 struct log {
     struct sink_queue queue;
     enum { PHASE_DOWN, PHASE_CONNECTING, PHASE_UP, PHASE_CLOSING, PHASE_CLOSED } phase;
     uv_timer_t timer;
+    uv_timer_t linger; /* Active while the next fetch is postponed. */
     uint32_t close_ticks;
 
     struct log_writer *writer;
@@ -123,14 +127,38 @@ static bool prepare_commit(const struct log *log)
     return has_changed;
 }
 
+static void advance(struct sink_queue *queue);
+
+static bool can_run_reader(const struct log *log)
+{
+    return log->reader != NULL && !log->reader->job.thread.is_busy && !uv_is_active((const uv_handle_t *)&log->linger);
+}
+
+static void on_linger_end(uv_timer_t *timer)
+{
+    advance(&container_of(timer, struct log, linger)->queue);
+}
+
+/* A batch costs several thread wakeups and a round trip to the standby. After a small batch, a reader without lag
+ * therefore lets records accumulate. The wait ends at a multiple of LINGER_MS, so all readers of a thread share a
+ * wakeup. */
+static bool start_linger(struct log *log)
+{
+    uint32_t count = log->inputs.batch.count;
+    if (count == 0 || count > LINGER_RECORDS_MAX || log->reader_lag > 0) return false;
+    (void)uv_timer_start(&log->linger, on_linger_end, LINGER_MS - uv_now(log->linger.loop) % LINGER_MS, 0);
+    return true;
+}
+
 /* The reader fetches one batch ahead. Under backpressure it still commits and measures the lag. */
 static void run_reader(struct log *log)
 {
     struct log_reader *reader = log->reader;
-    if (reader->job.thread.is_busy) return;
+    if (!can_run_reader(log)) return;
     reader->should_fetch = log->source == SOURCE_READING && log_inputs_refill(&log->inputs, reader);
     log->reader_lag = reader->lag_records + reader->batch.count;
     if (!reader->should_fetch && !log->is_tick_due) return;
+    if (reader->should_fetch && start_linger(log)) return;
     if (log->ping == PING_REQUESTED) log->ping = PING_SENT;
     reader->should_check = log->ping == PING_SENT || !reader->should_fetch;
     reader->should_commit = log->is_tick_due && prepare_commit(log);
@@ -168,8 +196,6 @@ static bool is_idle(const struct log *log)
     return log->inputs.batch.count == 0 && log_inputs_in_flight(&log->inputs) == 0;
 }
 
-static void advance(struct sink_queue *queue);
-
 static void on_read(void *self, const char *error)
 {
     struct log *log = self;
@@ -197,8 +223,7 @@ static void advance_source(struct log *log)
     case SOURCE_LOST:
     case SOURCE_READING:
         run_reader(log);
-        if (!log->queue.base.is_muted && log_inputs_deliver(&log->inputs, owner) && log->reader != NULL &&
-            !log->reader->job.thread.is_busy)
+        if (!log->queue.base.is_muted && log_inputs_deliver(&log->inputs, owner) && can_run_reader(log))
             sink_queue_wake(&log->queue);
         owner->stats->lag_records = log->reader_lag + log->inputs.batch.count;
         owner->stats->inflight_messages = log_inputs_in_flight(&log->inputs);
@@ -363,9 +388,14 @@ static void on_timer_closed(uv_handle_t *handle)
     sink_queue_free(&log->queue, log);
 }
 
+static void on_linger_closed(uv_handle_t *handle)
+{
+    uv_close((uv_handle_t *)&container_of(handle, struct log, linger)->timer, on_timer_closed);
+}
+
 static void on_queue_close(struct sink_queue *queue)
 {
-    uv_close((uv_handle_t *)&log_of(&queue->base)->timer, on_timer_closed);
+    uv_close((uv_handle_t *)&log_of(&queue->base)->linger, on_linger_closed);
 }
 
 int log_connection_open(struct connection **out, const struct connection_options *options, struct text_builder *why)
@@ -379,6 +409,7 @@ int log_connection_open(struct connection **out, const struct connection_options
     log->queue.base.delivery_max = DELIVERY_EXACTLY_ONCE;
     log->writer = log_writer_open(&log->queue.base, on_written, log);
     (void)uv_timer_init(&options->thread->loop, &log->timer);
+    (void)uv_timer_init(&options->thread->loop, &log->linger);
     log->timer.data = log;
     (void)uv_timer_start(&log->timer, on_tick, LOG_CHECK_MS, LOG_CHECK_MS);
     *out = &log->queue.base;
