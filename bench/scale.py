@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 import functools
 import json
+import math
 import re
 import statistics
 import subprocess
@@ -20,6 +21,8 @@ from tests.harness.nats import Client, JetStream
 from tests.harness.process import wait_until
 
 SHARDS, RATE, QOS_2_RATE, ROUND_TRIP_S = 8, 5000, 3000, 0.02
+PIPELINES, PIPELINES_RATE = 10, 500  # Pipelines that read the same topics, and their events per second.
+BULK_EVENTS, BULK_BATCH = 100000, 1000
 SPARSE = 100  # With one result per this many events, the inputs dominate the cost.
 PROGRAM = """stream Out = SensorReading.from({connector}, topic: "{topic}").partition_by(topic(1))
     .emit(seq, n: (prev(n) ?? 0) + 1).where(n % {every} == 0).to({connector}, {sink})"""
@@ -40,10 +43,11 @@ class DistantBroker(Proxy):
 
 
 @contextlib.contextmanager
-def deployed(cluster, source, **fields):
-    """Runs a pipeline with all primaries on the first worker and all standbys on the second."""
+def deployed(cluster, source, copies=1, **fields):
+    """Runs copies of a pipeline with all primaries on the first worker and all standbys on the second."""
     api, path = cluster.api(), "pipeline-groups/g"
-    api.put(path, {"pipelines": [{"name": "p", "source": source, "worker_affinity": "w1", **fields}]}).require_success()
+    pipelines = [{"name": f"p{n}", "source": source, "worker_affinity": "w1", **fields} for n in range(copies)]
+    api.put(path, {"pipelines": pipelines}).require_success()
 
     def is_ready(placement):
         return placement["worker_id"] == "w1" and (placement["standby"] or {}).get("in_sync")
@@ -73,29 +77,29 @@ def results_of(events):
     return sum(len(range(topic, events, SHARDS)) // SPARSE for topic in range(SHARDS))
 
 
-def mqtt_cost(cluster, seconds, is_sharded):
+def mqtt_cost(cluster, seconds, is_sharded=False, copies=1, rate=RATE):
     source = PROGRAM.format(connector="mq", topic="in/+", every=SPARSE, sink='topic: "out/0"')
     shards = [f"in/{n}" for n in range(SHARDS)] if is_sharded else None
-    with generator(cluster) as load, deployed(cluster, source, shards=shards):
+    with generator(cluster) as load, deployed(cluster, source, copies, shards=shards):
         before = totals(cluster, cluster.broker)
-        load.rate(RATE)
+        load.rate(rate)
         time.sleep(seconds)
         load.send_command("stop")
         load.wait_line("stopped published=", 60)
-        wait_until(lambda: len(load.read().arrivals[0]) == results_of(len(load.sent_times)), 60, "all results")
+        wait_until(lambda: len(load.read().arrivals[0]) == copies * results_of(len(load.sent_times)), 60, "results")
         return [(end - start) / len(load.sent_times) for start, end in zip(before, totals(cluster, cluster.broker))]
 
 
-def jetstream_cost(cluster, log, seconds, is_sharded):
+def jetstream_cost(cluster, log, count, is_sharded=False, batch=SHARDS, rate=RATE):
     source = PROGRAM.format(connector="log", topic="in.*", every=SPARSE, sink='topic: "out.0"')
     shards = [f"in.{n}" for n in range(SHARDS)] if is_sharded else None
-    events = [(f"in.{n % SHARDS}", json.dumps({"seq": n, "pad": "x" * 70}).encode()) for n in range(RATE * seconds)]
+    events = [(f"in.{n % SHARDS}", json.dumps({"seq": n, "pad": "x" * 70}).encode()) for n in range(count)]
     log.api("STREAM.PURGE.out")
     with deployed(cluster, source, shards=shards), Client(log.server.port) as client:
         before, started = totals(cluster, log.server), time.monotonic()
-        for at in range(0, len(events), SHARDS):
-            time.sleep(max(0, started + at / RATE - time.monotonic()))
-            client.request_all(events[at : at + SHARDS])
+        for at in range(0, len(events), batch):
+            time.sleep(max(0, started + at / rate - time.monotonic()))
+            client.request_all(events[at : at + batch])
         expected = results_of(len(events))
         wait_until(lambda: client.api("STREAM.INFO.out")["state"]["messages"] == expected, 60, "results", every=0.1)
         return [(end - start) / len(events) for start, end in zip(before, totals(cluster, log.server))]
@@ -115,14 +119,18 @@ def row(name, values, unit="", **gate):
     return {"name": name, "value": statistics.median(values), "unit": unit, "n": len(values), **gate}
 
 
+def cost_rows(prefix, samples):
+    return [
+        row(f"{prefix}.{name}", [sample[i] for sample in samples], "us/event" if i else "B/event")
+        for i, name in enumerate(("egress", "broker_cpu", "primary_cpu", "standby_cpu"))
+    ]
+
+
 def shard_rows(kind, rounds, measure, **gates):
     """The two layouts alternate, so that other load on the machine affects both equally."""
     pairs = [(measure(False), measure(True)) for _ in range(rounds)]
-    rows = [
-        row(f"{kind}.{layout}.{name}", [pair[side][i] for pair in pairs], "us/event" if i else "B/event")
-        for side, layout in enumerate(("1_shard", "8_shards"))
-        for i, name in enumerate(("egress", "broker_cpu", "primary_cpu", "standby_cpu"))
-    ]
+    rows = cost_rows(f"{kind}.1_shard", [one for one, _ in pairs])
+    rows += cost_rows(f"{kind}.8_shards", [many for _, many in pairs])
     for name, part in ("egress", slice(0, 1)), ("broker_cpu", slice(1, 2)), ("all_cpu", slice(1, 4)):
         ratios = [sum(many[part]) / sum(one[part]) for one, many in pairs]
         rows.append(row(f"{kind}.8_shards_to_1.{name}", ratios, gate=gates.get(name)))
@@ -149,9 +157,13 @@ def run(quick):
         log.create("in")
         log.create("out")
         mqtt = functools.partial(mqtt_cost, cluster, seconds)
-        jetstream = functools.partial(jetstream_cost, cluster, log, seconds)
+        jetstream = functools.partial(jetstream_cost, cluster, log, RATE * seconds)
+        shared = functools.partial(mqtt, copies=PIPELINES, rate=PIPELINES_RATE)
+        bulk = functools.partial(jetstream_cost, cluster, log, BULK_EVENTS, batch=BULK_BATCH, rate=math.inf)
         return [
             *shard_rows("mqtt", rounds, mqtt, egress=1.05, broker_cpu=1.3),
+            *cost_rows(f"mqtt.{PIPELINES}_pipelines", [shared() for _ in range(rounds)]),
             *shard_rows("jetstream", rounds, jetstream, egress=1.05, all_cpu=2),
+            *cost_rows("jetstream.bulk", [bulk() for _ in range(rounds)]),
             *distance_rows(cluster, rounds, seconds),
         ]

@@ -5,7 +5,7 @@ import tempfile
 
 from bench.cluster import memory, memory_of_pipelines, program
 from tests.harness.cluster import Cluster
-from tests.harness.load import Source
+from tests.harness.load import INFLIGHT_MAX, Source
 from tests.harness.process import wait_until
 
 WINDOW = (
@@ -54,7 +54,9 @@ def cost_of_events(source, count, make_payload, worker_flags=()):
         def send(numbers):
             before = metric(worker, "perun_pipeline_events_in_total")
             for n in numbers:
-                events.client.publish("in", make_payload(n), qos=1)
+                message = events.client.publish("in", make_payload(n), qos=1)
+                if n % INFLIGHT_MAX == 0:  # Paho discards messages when it runs out of packet ids.
+                    message.wait_for_publish(60)
             wait_until(
                 lambda: metric(worker, "perun_pipeline_events_in_total") == before + len(numbers),
                 300,

@@ -3,6 +3,7 @@
 Each event updates a running total, and every second event produces a result. Every part also checks for lost
 results."""
 import contextlib
+import ctypes
 import json
 import os
 import time
@@ -63,12 +64,11 @@ def quantiles(name, values, unit, **gates):
 
 
 def cpu_seconds(worker):
-    """Returns the CPU time of all threads of the worker, with nanosecond resolution."""
-    tasks = f"/proc/{worker.process.pid}/task"
-    return (
-        sum(int(open(f"{tasks}/{task}/schedstat", encoding="ascii").read().split()[0]) for task in os.listdir(tasks))
-        / 1e9
-    )
+    """Returns the CPU time of the worker with nanosecond resolution, including that of threads that have exited."""
+    clock = ctypes.c_int()
+    if error := ctypes.CDLL(None).clock_getcpuclockid(worker.process.pid, ctypes.byref(clock)):
+        raise OSError(error, os.strerror(error))
+    return time.clock_gettime(clock.value)
 
 
 class Bench:
