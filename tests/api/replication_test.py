@@ -34,6 +34,7 @@ class ManagedWorker:
 
     program = PROGRAM
     params = {}  # Additional connector parameters.
+    connectors = []  # Additional connectors.
     standby = {}  # Additional fields for the `standby` object of an assignment.
 
     def __init__(self, directory, name, flags=(), prefix=()):
@@ -77,7 +78,9 @@ class ManagedWorker:
             {
                 "type": "Assign",
                 "index": self.index,
-                "assignment": assignment(pipeline, epoch, self.program, connectors=[connector], **more),
+                "assignment": assignment(
+                    pipeline, epoch, self.program, connectors=[connector, *self.connectors], **more
+                ),
             }
         )
 

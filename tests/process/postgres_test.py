@@ -518,6 +518,7 @@ def test_query_table_is_refreshed_and_survives_a_takeover_without_the_database(s
     scene.bridge.cut()
     assert "database" in scene.wait_condition("table_incomplete")["fix"]
     assert names(1, 2, 3) == ["new", "a2", None]
+    scene.wait_in_sync()
     scene.kill_primary()
     assert names(1, 2, 3) == ["new", "a2", None]
     db.sql("DELETE FROM assets")

@@ -11,7 +11,7 @@
 #include "worker/connector/record.h"
 
 /* The HTTP Upgrade token. Increment the number when the record format changes. */
-#define REPLICATION_PROTOCOL "perun-standby-4"
+#define REPLICATION_PROTOCOL "perun-standby-5"
 
 _Static_assert(__BYTE_ORDER__ == __ORDER_LITTLE_ENDIAN__, "records, snapshots and journals are little-endian");
 
@@ -43,6 +43,9 @@ enum input_kind {
     INPUT_TABLES_STALE, /* The channel's lookup tables may have missed updates. */
     INPUT_LETTER, /* `payload` is the dead letter of a refused output. It becomes the channel's next output. */
     INPUT_PROGRESS, /* `payload` replaces the progress of the channel's source. */
+    /* `payload` replaces the channel's staged query result from byte `position.offset` on. `number` is the runtime's
+     * enum staging. */
+    INPUT_STAGED,
 };
 static inline bool input_kind_has_time(enum input_kind kind) /* True for the records that run the engine. */
 {

@@ -95,6 +95,7 @@ static void channel_free(struct channel *channel)
     if (channel->data->progress != NULL) channel->class->source->progress->free(channel->data->progress);
     source_session_free(&channel->data->session);
     bytes_buffer_free(&channel->data->dead_letters);
+    bytes_buffer_free(&channel->data->load.records);
     gap_watch_free(&channel->data->sequence);
     free(channel->data);
     targets_free(&channel->targets);

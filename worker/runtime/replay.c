@@ -55,8 +55,8 @@ static int apply_record(void *self, const struct input_record *record, struct te
     uint64_t now_ms = record->number;
     bool has_source =
         record->kind == INPUT_MESSAGE || record->kind == INPUT_ACKS_CONFIRMED || record->kind == INPUT_PROGRESS;
-    bool has_channel =
-        has_source || record->kind == INPUT_PENDING || record->kind == INPUT_SETTLED || record->kind == INPUT_LETTER;
+    bool has_channel = has_source || record->kind == INPUT_PENDING || record->kind == INPUT_SETTLED ||
+                       record->kind == INPUT_LETTER || record->kind == INPUT_STAGED;
     if (has_channel && record->channel >= instance->channels_count) return ERR_PROTOCOL;
     struct channel *channel = has_channel ? &instance->channels[record->channel] : NULL;
     if (has_source && channel->class->source == NULL) return ERR_PROTOCOL;
@@ -82,6 +82,9 @@ static int apply_record(void *self, const struct input_record *record, struct te
     case INPUT_LISTENING:
     case INPUT_RESTART:
     case INPUT_CLOCK_STEP: return apply_time(instance, record);
+    case INPUT_STAGED:
+        return tables_restore_staged(channel, record->number, record->position.offset, record->payload) ? 0
+                                                                                                        : ERR_PROTOCOL;
     case INPUT_ROWS:
     case INPUT_ROWS_END:
     case INPUT_TABLES_STALE:

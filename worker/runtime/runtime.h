@@ -112,6 +112,8 @@ struct suspended_input { /* A message that needs another slice. It is part of th
     bool needs_ack; /* False if another instance received the message. */
 };
 
+enum staging { STAGED_NONE, STAGED_PARTIAL, STAGED_COMPLETE }; /* How much of a query's new result is in the state. */
+
 struct table_load { /* The loading of table rows from one channel. See tables.c. */
     /* Inputs are paused in all phases after LOAD_POSTPONED. */
     enum {
@@ -137,6 +139,8 @@ struct table_load { /* The loading of table rows from one channel. See tables.c.
     uint64_t rows_ms; /* The wall-clock time of all rows of this attempt. */
     struct bytes_buffer records; /* The messages as INPUT_ROWS records. */
     size_t applied_bytes;
+    enum staging staging;
+    size_t staged_bytes; /* The prefix of `records` that is part of the state. */
     char *error; /* Why the last attempt failed, or NULL. */
 };
 
@@ -386,6 +390,9 @@ void tables_start(struct instance *instance, enum table_scope scope); /* Starts 
 void tables_on_connected(struct channel *channel, bool has_session);
 void tables_stop(struct instance *instance, uv_close_cb on_closed); /* Cancels the loads and closes their timer. */
 MUST_CHECK int tables_replay(struct instance *instance, const struct input_record *record);
+/* Replaces the staged result from byte `offset` on with a copy of `part`. Call only before the instance is open.
+ * Returns false if the arguments are invalid. */
+bool tables_restore_staged(const struct channel *channel, uint64_t staging, uint64_t offset, struct bytes part);
 
 /* ---- takeover.c ---- */
 

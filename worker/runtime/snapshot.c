@@ -17,14 +17,15 @@ enum section_kind {
     SECTION_RESCALED, /* rescale.completed_to. */
     SECTION_SUSPENDED, /* A struct suspended_head, then the session id, the topic, the headers and the payload. */
     SECTION_FENCE_SESSION, /* takeover_fence_session, if the fence is unchecked. */
+    SECTION_STAGED, /* A struct staged_head, then the staged result of a query. See tables.c. */
     SECTION_KINDS,
 };
 
 /* Increment a section's version when its layout changes. */
 static const uint32_t versions[SECTION_KINDS] = {
-    [SECTION_ENGINE] = 1,   [SECTION_PENDING_OUTPUTS] = 1, [SECTION_OUTPUT_ID] = 1,
-    [SECTION_CHANNEL] = 2,  [SECTION_FENCE] = 1,           [SECTION_MARKER] = 2,
-    [SECTION_RESCALED] = 1, [SECTION_SUSPENDED] = 2,       [SECTION_FENCE_SESSION] = 1,
+    [SECTION_ENGINE] = 1,        [SECTION_PENDING_OUTPUTS] = 1, [SECTION_OUTPUT_ID] = 1, [SECTION_CHANNEL] = 2,
+    [SECTION_FENCE] = 1,         [SECTION_MARKER] = 2,          [SECTION_RESCALED] = 1,  [SECTION_SUSPENDED] = 2,
+    [SECTION_FENCE_SESSION] = 1, [SECTION_STAGED] = 1,
 };
 
 struct section_head {
@@ -39,6 +40,16 @@ struct suspended_head {
     uint32_t session_bytes, topic_bytes;
     uint64_t headers_bytes;
 };
+
+struct staged_head {
+    uint64_t query_id, staging;
+};
+
+/* Identifies the channel of a query across versions of the program. */
+static uint64_t query_id(const struct channel *channel)
+{
+    return text_hash(text_hash(BYTES_HASH_SEED, text_of(channel->data->session.id)), text_of(channel->targets.query));
+}
 
 /* ---- Writing ---- */
 
@@ -100,12 +111,24 @@ static void write_suspended(struct bytes_buffer *out, const struct suspended_inp
     end_section(out, body_at);
 }
 
+static void write_staged(struct bytes_buffer *out, const struct channel *channel)
+{
+    const struct table_load *load = &channel->data->load;
+    if (load->staging == STAGED_NONE) return;
+    struct staged_head head = {query_id(channel), load->staging};
+    size_t body_at = begin_section(out, SECTION_STAGED);
+    bytes_buffer_append(out, &head, sizeof head);
+    bytes_buffer_append(out, load->records.data, load->staged_bytes);
+    end_section(out, body_at);
+}
+
 void instance_write_state(const struct instance *instance, struct bytes_buffer *out)
 {
     size_t begin = out->length;
     write_section(out, SECTION_PENDING_OUTPUTS, bytes_buffer_view(&instance->data->pending_outputs));
     write_section(out, SECTION_OUTPUT_ID, bytes_of(&instance->data->last_output_id, sizeof(struct output_id)));
     for (uint32_t i = 0; i < instance->channels_count; i++) write_channel(out, &instance->channels[i]);
+    for (uint32_t i = 0; i < instance->channels_count; i++) write_staged(out, &instance->channels[i]);
     write_number(out, SECTION_FENCE, instance->replication->fence_unchecked);
     if (replication_needs_fence_check(instance->replication))
         write_number(out, SECTION_FENCE_SESSION, takeover_fence_session(instance));
@@ -182,6 +205,20 @@ static bool read_suspended(struct instance *instance, struct bytes body)
     return true;
 }
 
+/* Skips the result of a query that this version of the pipeline does not have. */
+static bool read_staged(const struct instance *instance, struct bytes body)
+{
+    struct staged_head head;
+    if (!bytes_take(&body, &head, sizeof head)) return false;
+    for (uint32_t i = 0; i < instance->channels_count; i++) {
+        const struct channel *channel = &instance->channels[i];
+        if (channel->targets.query != NULL && query_id(channel) == head.query_id &&
+            !tables_restore_staged(channel, head.staging, 0, body))
+            return false;
+    }
+    return true;
+}
+
 static bool read_section(struct instance *instance, enum section_kind kind, struct bytes body)
 {
     uint64_t number;
@@ -190,6 +227,7 @@ static bool read_section(struct instance *instance, enum section_kind kind, stru
     case SECTION_PENDING_OUTPUTS: return instance_load_pending_outputs(instance, body);
     case SECTION_CHANNEL: return read_channel(instance, body);
     case SECTION_SUSPENDED: return read_suspended(instance, body);
+    case SECTION_STAGED: return instance->handoff.skips_engine_state || read_staged(instance, body);
     case SECTION_FENCE: return read_number(body, &number) && replication_restore_fence(instance->replication, number);
     case SECTION_RESCALED:
         if (!read_number(body, &number)) return false;
@@ -225,6 +263,8 @@ int instance_read_state(struct instance *instance, struct bytes in, struct text_
 {
     struct barrier_outcome outcome;
     instance_drop_input(instance);
+    for (uint32_t i = 0; i < instance->channels_count; i++)
+        (void)tables_restore_staged(&instance->channels[i], STAGED_NONE, 0, (struct bytes){0});
     activity_begin(&instance->data->owner);
     bool is_read = read_sections(instance, &in, &outcome);
     int rc = !is_read                                 ? ERR_CORRUPT

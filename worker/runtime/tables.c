@@ -7,7 +7,10 @@
  * Failed and frequent loads are postponed with exponential backoff, so that they cannot starve the inputs.
  *
  * A database query is also refreshed on an interval. Inputs continue while it runs. They pause only to apply a complete
- * result that differs from the previous one, so no input sees a mix of two results. */
+ * result that differs from the previous one, so no input sees a mix of two results.
+ *
+ * A refresh is staged first: the whole result becomes part of the state before any row changes. An instance that takes
+ * over therefore needs no database. It either has the old rows, or repeats the load from the staged result. */
 #include <inttypes.h>
 
 #include "common/base/limits.h"
@@ -24,6 +27,63 @@
 #define BACKOFF_MS_MAX 640000u
 #define SLICE_BYTES (128u << 10)
 #define REJECTIONS_LOGGED_MAX 5u
+
+/* ---- Staging a refresh ---- */
+
+static bool are_rows(struct bytes records)
+{
+    struct input_record record;
+    while (records.length > 0)
+        if (input_record_read(&records, &record) != INPUT_FOUND || record.kind != INPUT_ROWS) return false;
+    return true;
+}
+
+bool tables_restore_staged(const struct channel *channel, uint64_t staging, uint64_t offset, struct bytes part)
+{
+    struct table_load *load = &channel->data->load;
+    if (load->refresh_ms == 0 || staging > STAGED_COMPLETE || (offset != 0 && offset != load->staged_bytes))
+        return false;
+    if (offset == 0) bytes_buffer_free(&load->records);
+    if (staging != STAGED_NONE) bytes_buffer_append(&load->records, part.data, part.length);
+    load->staging = (enum staging)staging;
+    load->staged_bytes = load->records.length;
+    return true;
+}
+
+/* Replicates the staged result from byte `offset` on. */
+static void replicate_staged(const struct channel *channel, size_t offset)
+{
+    const struct table_load *load = &channel->data->load;
+    struct input_record record = {
+        .kind = INPUT_STAGED, .channel = (uint16_t)channel->index, .position.offset = offset, .number = load->staging};
+    if (offset < load->staged_bytes)
+        record.payload = bytes_of(load->records.data + offset, load->staged_bytes - offset);
+    replication_append(channel->instance->replication, &record);
+    replication_flush(channel->instance->replication);
+}
+
+/* Returns false if there is nothing to stage. */
+static bool stage_slice(const struct channel *channel)
+{
+    struct table_load *load = &channel->data->load;
+    if (load->phase != LOAD_REFRESHED || load->staging == STAGED_COMPLETE) return false;
+    size_t offset = load->staged_bytes;
+    bool is_last = load->records.length - offset <= SLICE_BYTES;
+    load->staging = is_last ? STAGED_COMPLETE : STAGED_PARTIAL;
+    load->staged_bytes = is_last ? load->records.length : offset + SLICE_BYTES;
+    replicate_staged(channel, offset);
+    return true;
+}
+
+static void drop_staged(const struct channel *channel)
+{
+    struct table_load *load = &channel->data->load;
+    if (load->staging == STAGED_NONE) return;
+    load->staging = STAGED_NONE;
+    load->staged_bytes = 0;
+    bytes_buffer_free(&load->records);
+    replicate_staged(channel, 0);
+}
 
 /* ---- Applying records ---- */
 
@@ -89,6 +149,7 @@ static void apply_slice(struct channel *channel)
     struct instance *instance = channel->instance;
     struct table_load *load = &channel->data->load;
     uint64_t first_step = pipeline_steps(instance->pipeline);
+    if (load->applied_bytes == 0) load->rows_ms = timekeeping_peek(instance);
     for (size_t end = load->applied_bytes + SLICE_BYTES; load->applied_bytes < load->records.length;) {
         if (load->applied_bytes >= end || pipeline_steps(instance->pipeline) - first_step >= SLICE_STEPS) return;
         struct bytes rest =
@@ -97,6 +158,7 @@ static void apply_slice(struct channel *channel)
         enum input_found found = input_record_read(&rest, &record);
         INVARIANT(found == INPUT_FOUND);
         load->applied_bytes = load->records.length - rest.length;
+        record.channel = (uint16_t)channel->index;
         record.number = load->rows_ms;
         record.position.offset = load->scope;
         replication_append(instance->replication, &record);
@@ -108,7 +170,7 @@ static void apply_slice(struct channel *channel)
         instance->data->loads.deleted +=
             pipeline_sweep_rows(instance->pipeline, load->scope, channel->index, load->rows_ms);
     }
-    bytes_buffer_free(&load->records);
+    if (load->staging == STAGED_NONE) bytes_buffer_free(&load->records);
     load->applied_bytes = 0;
     /* A failed query yields no rows at all, so inputs wait until it succeeds. */
     bool may_retry = load->attempts < ATTEMPTS_MAX || (load->refresh_ms > 0 && load->error != NULL);
@@ -122,10 +184,7 @@ static void close_if_idle(struct instance *instance)
     struct table_loads *loads = &instance->data->loads;
     for (uint32_t i = 0; i < instance->channels_count; i++)
         if (instance->channels[i].data->load.loader != NULL) return;
-    for (uint32_t i = 0; i < instance->channels_count; i++) {
-        bytes_buffer_free(&instance->channels[i].data->load.records);
-        mem_free_at(&instance->channels[i].data->load.error);
-    }
+    for (uint32_t i = 0; i < instance->channels_count; i++) mem_free_at(&instance->channels[i].data->load.error);
     uv_close((uv_handle_t *)&loads->timer, loads->on_closed);
 }
 
@@ -137,7 +196,6 @@ static void on_message(void *self, const struct connection_message *message)
     /* The engine rejects the payload at this length too. */
     if (payload.length > LIMIT_BODY_BATCH_BYTES_MAX) payload.length = LIMIT_BODY_BATCH_BYTES_MAX;
     input_record_write(&load->records, &(struct input_record){.kind = INPUT_ROWS,
-                                                              .channel = (uint16_t)channel->index,
                                                               .topic = message->topic,
                                                               .headers = message->headers,
                                                               .payload = payload});
@@ -170,7 +228,6 @@ static void on_done(void *self, const char *error)
     bool is_refresh = load->phase == LOAD_REFRESHING;
     load->loader = NULL;
     load->phase = LOAD_APPLYING;
-    load->rows_ms = timekeeping_peek(channel->instance);
     load->retry_at_ms = uv_now(&channel->instance->thread->loop) + RETRY_MS;
     mem_replace(&load->error, error);
     if (load->refresh_ms > 0) end_query(channel, is_refresh);
@@ -187,6 +244,7 @@ static void start_attempt(struct channel *channel, bool is_refresh)
         pipeline_table_filters(channel->instance->pipeline, is_refresh ? TABLES_LOADABLE : load->scope, channel->index,
                                &request.filters_count);
     request.filters = filters;
+    drop_staged(channel);
     load->phase = is_refresh ? LOAD_REFRESHING : LOAD_READING;
     load->read_hash = BYTES_HASH_SEED;
     load->must_repeat = false;
@@ -230,9 +288,11 @@ static void finish_table(struct instance *instance, uint32_t index)
     }
 }
 
-static void finish_load(struct table_load *load, uint64_t now_ms)
+static void finish_load(const struct channel *channel, uint64_t now_ms)
 {
+    struct table_load *load = &channel->data->load;
     if (load->phase != LOAD_IDLE || load->scope == TABLES_NONE) return;
+    drop_staged(channel);
     bool is_pending = load->error != NULL || load->must_repeat;
     bool is_frequent = load->ended_ms != 0 && now_ms - load->ended_ms < load->backoff_ms + FREQUENT_MS;
     if (!is_pending && (!is_frequent || load->refresh_ms > 0))
@@ -257,14 +317,20 @@ static void begin_if_due(struct channel *channel)
     channel->instance->data->loads.is_active = true;
 }
 
+static void begin_staged(const struct channel *channel)
+{
+    channel->data->load.phase = LOAD_APPLYING;
+    channel->data->load.scope = TABLES_LOADABLE;
+    channel->instance->data->loads.is_active = true;
+}
+
 static void refresh_if_due(struct channel *channel)
 {
     struct instance *instance = channel->instance;
     struct table_load *load = &channel->data->load;
-    if (load->phase == LOAD_REFRESHED && instance->data->suspended.channel == NULL) {
-        load->phase = LOAD_APPLYING;
-        load->scope = TABLES_LOADABLE;
-        instance->data->loads.is_active = true;
+    if (load->phase == LOAD_REFRESHED && load->staging == STAGED_COMPLETE &&
+        instance->data->suspended.channel == NULL) {
+        begin_staged(channel);
     } else if (load->refresh_ms > 0 && load->phase == LOAD_IDLE && load->scope == TABLES_NONE &&
                uv_now(&instance->thread->loop) >= load->refresh_at_ms) {
         start_attempt(channel, true);
@@ -276,7 +342,7 @@ static void finish(struct instance *instance)
     struct table_loads *loads = &instance->data->loads;
     for (uint32_t i = 0; i < pipeline_tables_count(instance->pipeline); i++) finish_table(instance, i);
     for (uint32_t i = 0; i < instance->channels_count; i++)
-        finish_load(&instance->channels[i].data->load, uv_now(&instance->thread->loop));
+        finish_load(&instance->channels[i], uv_now(&instance->thread->loop));
     loads->rejected = loads->deleted = 0;
     loads->is_active = false;
     instance_batch_end(instance);
@@ -294,6 +360,7 @@ static void on_timer(uv_timer_t *timer)
         struct channel *channel = &instance->channels[i];
         const struct table_load *load = &channel->data->load;
         if (may_apply && channel->data->phase == CHANNEL_READY && instance->data->barrier.phase != BARRIER_REACHED) {
+            has_applied |= stage_slice(channel);
             refresh_if_due(channel);
             has_applied |= mark_stale(channel);
             begin_if_due(channel);
@@ -325,6 +392,10 @@ static void request_load(struct channel *channel, enum table_scope scope)
     if (instance_is_closing(instance)) return;
     if (is_needed || load->refresh_ms > 0) (void)uv_timer_start(&instance->data->loads.timer, on_timer, POLL_MS, 0);
     if (!is_needed || (load->refresh_ms == 0 && channel->class->source->load == NULL)) return;
+    if (scope == TABLES_UNLOADED && load->staging == STAGED_COMPLETE && are_rows(bytes_buffer_view(&load->records))) {
+        begin_staged(channel);
+        return;
+    }
     /* All tables of a query hold the same result, which rows_hash identifies. */
     load->scope = load->refresh_ms > 0 ? TABLES_LOADABLE : scope;
     load->must_repeat = true;
