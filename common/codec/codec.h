@@ -28,7 +28,7 @@ struct codec_layout { /* The fields that play each role in a point. Borrows its 
         uint32_t count;
     } tags, fields, integers;
     struct codec_names omitted; /* If `fields` is empty, all fields are written except these and the tags. */
-    bool has_window_time; /* The points are the results of time windows, so their times are not arrival times. */
+    bool has_window_time; /* The points are the results of time windows, so they keep their exact times. */
 };
 
 struct codec_event { /* An output to encode. Borrowed during the call. */

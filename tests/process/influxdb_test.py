@@ -5,6 +5,7 @@ import json
 import pytest
 import yaml
 
+from tests.harness.broker import Bridge
 from tests.harness.cluster import Cluster
 from tests.harness.influxdb import InfluxDB
 from tests.harness.process import ROOT, wait_until
@@ -31,7 +32,7 @@ def chat():
 @pytest.fixture(scope="module")
 def shared(chat):
     secrets = {"PERUN_SECRET_INFLUX": PASSWORD, "PERUN_SECRET_CHAT_URL": chat.url + "/services/T0/B0/secret"}
-    with Cluster(coordinators=1, workers=1, env=secrets) as cluster:
+    with Cluster(coordinators=1, workers=2, env=secrets) as cluster:
         cluster.add_mqtt_connector()
         cluster.add_mqtt_connector("plant")
         yield cluster
@@ -102,6 +103,36 @@ def test_points_that_arrive_together_are_all_stored(scene, influx, operators):
     for first in range(0, 900, 100):
         scene.publish([{"n": n} for n in range(first, first + 100)])
     assert [row["n"] for row in wait_rows(influx, scene.name, 900)] == list(range(900))
+
+
+def test_points_with_equal_event_times_are_stored_once_through_takeovers(scene, influx):
+    bridge = Bridge(influx.port).open()
+    scene.callback(bridge.cut)
+    text = (ROOT / "examples/influxdb/connector.yaml").read_text().replace(":8086", f":{bridge.port}")
+    scene.put_connector("bridged", "http", yaml.safe_load(text)["connectors"][0]["params"])
+    scene.deploy_program(
+        f'stream Out = Reading.from(mq, topic: "{scene.name}", time: ts)'
+        '.to(bridged, format: "influx", measurement: "equal")'
+    )
+
+    def store(first):
+        scene.publish([{"n": n, "ts": NS // 10**6 + n % 2} for n in range(first, first + 10)])
+        return wait_rows(influx, "equal", first + 10)
+
+    for first in (0, 20):  # The second standby starts from a snapshot.
+        store(first)
+        scene.wait_in_sync()
+        bridge.from_target = lambda data: b"" if len(influx.query("SELECT n FROM equal")) >= first + 20 else data
+        store(first + 10)  # The response is lost, so the successor sends these points again.
+        bridge.cut()
+        scene.kill_primary()
+        bridge.from_target = bytes
+        bridge.open()
+    store(40)
+    wait_until(lambda: influx.query("SELECT n FROM equal WHERE n = 49"), 30, "the last point")
+    rows = influx.query("SELECT * FROM equal")
+    assert sorted(row["n"] for row in rows) == list(range(50))
+    assert all(row["time"] // 10**6 == row["ts"] for row in rows)
 
 
 def test_decoder_agrees_with_influxdb(scene, influx):

@@ -6,7 +6,7 @@
 
 #define HALF_MS_NS 500000u
 
-/* Returns the nanoseconds to add to an arrival time. Delayed points, such as those that a window releases, use the
+/* Returns the nanoseconds to add to an event's time. Delayed points, such as those that a window releases, use the
  * second half of their millisecond. Each replica starts at its own offset. */
 static int64_t next_offset_ns(struct point_clock *clock, int64_t time_ms, uint32_t replica)
 {
@@ -15,6 +15,25 @@ static int64_t next_offset_ns(struct point_clock *clock, int64_t time_ms, uint32
     if (time_ms > clock->newest_ms) clock->count = 0;
     clock->newest_ms = time_ms;
     return first + clock->count++;
+}
+
+bool point_clock_is_used(const struct program *program)
+{
+    for (uint32_t s = 0; s < program->streams_count; s++)
+        for (uint32_t i = 0; i < program->streams[s].operators_count; i++) {
+            const struct program_operator *op = &program->streams[s].operators[i];
+            if (op->kind == OPERATOR_TO && (codec_types[op->sink.format].traits & CODEC_WRITES_POINTS) &&
+                op->sink.time.code.count == 0 && !op->sink.layout.has_window_time)
+                return true;
+        }
+    return false;
+}
+
+void point_clock_merge(struct point_clock *clock, const struct point_clock *other)
+{
+    if (other->newest_ms > clock->newest_ms) clock->newest_ms = other->newest_ms;
+    if (other->count > clock->count) clock->count = other->count;
+    if (other->delayed_count > clock->delayed_count) clock->delayed_count = other->delayed_count;
 }
 
 static struct scan_value member_of(const struct codec_event *event, struct text name)
@@ -33,7 +52,7 @@ static bool read_time(struct encoding *encoding, const struct program_sink *sink
     if (own.kind == SCAN_NUMBER && sink->layout.tags.count > 0)
         return time_field_convert_ns(value_of_parsed(number_parse(own.text)), &event->time_ns);
     if (!time_field_convert_ns(point->time, &event->time_ns)) return false;
-    return !point->has_arrival_time || sink->layout.has_window_time ||
+    return sink->layout.has_window_time ||
            !__builtin_add_overflow(
                event->time_ns, next_offset_ns(&encoding->clock, point->time.integer, point->replica), &event->time_ns);
 }

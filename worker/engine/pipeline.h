@@ -275,8 +275,8 @@ int64_t pipeline_restart(struct pipeline *pipeline, uint64_t now_ms);
 void pipeline_step_clock(struct pipeline *pipeline, uint64_t from_ms, uint64_t to_ms);
 
 /* ---- State and snapshots ---- */
-/* pipeline_is_stateful() returns true if the program has stateful operators. pipeline_has_state() returns true if any
- * of them currently holds state. */
+/* pipeline_is_stateful() returns true if the program has stateful operators or formats. pipeline_has_state() returns
+ * true if an operator or decoder currently holds state. */
 bool pipeline_is_stateful(const struct pipeline *pipeline);
 bool pipeline_has_state(const struct pipeline *pipeline);
 /* Appends a snapshot of the operator state and the clock, followed by a checksum. Identical histories produce identical

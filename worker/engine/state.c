@@ -36,7 +36,9 @@ void state_open(struct pipeline *p)
 /* ---- Writing snapshots ---- */
 bool pipeline_is_stateful(const struct pipeline *p)
 {
-    return p->stateful_count > 0 || formats_are_stateful(p);
+    /* Unlike an arrival time, an event time can recur after a restart, so the point clock must survive. */
+    return p->stateful_count > 0 || formats_are_stateful(p) ||
+           (p->event_time != NULL && point_clock_is_used(p->program));
 }
 
 bool pipeline_has_state(const struct pipeline *p)
@@ -92,7 +94,7 @@ void pipeline_write_state(const struct pipeline *p, struct bytes_buffer *out)
     for (uint32_t i = 0; i < p->stateful_count; i++)
         if (!store_is_empty(&p->stateful_stages[i]->store)) write_section(p->stateful_stages[i], out);
     if (formats_are_stateful(p)) write_decoders(p, out);
-    if (p->encoding.clock.count > 0) write_point_clock(&p->encoding.clock, out);
+    if (p->encoding.clock.count > 0 || p->encoding.clock.delayed_count > 0) write_point_clock(&p->encoding.clock, out);
     bytes_buffer_append_crc(out, begin);
 }
 
@@ -344,6 +346,7 @@ int pipeline_import_share(struct pipeline *p, struct bytes state, struct pipelin
                  ? ERR_CONFLICT
                  : read_sections(p, &snapshot, &from, reset_reason);
     if (rc != 0) pipeline_clear_state(p);
+    if (rc == 0) point_clock_merge(&p->encoding.clock, &snapshot.point_clock);
     if (rc != 0 || !snapshot.keeps_clock) return rc;
     wall_clock_merge(p, &snapshot.clocks);
     p->clock_ms = clock_earlier(p->clock_ms, earliest_ms);

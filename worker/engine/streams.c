@@ -264,7 +264,7 @@ static bool write_codec_input(struct pipeline *p, const struct event *event, con
 __attribute__((noinline)) static void publish_encoded(struct pipeline *p, const struct event *event,
                                                       const struct program_sink *sink, struct pipeline_output *output)
 {
-    struct point_source point = {.has_arrival_time = p->event_time == NULL, .replica = p->options.replica};
+    struct point_source point = {.replica = p->options.replica};
     point.measurement = read_optional(p, event, &sink->measurement, value_string(event->type));
     point.time = read_optional(p, event, &sink->time, value_timestamp(event->time_ms));
     if (!finish_payload(p, write_codec_input(p, event, sink, &output->payload), &output->payload)) return;

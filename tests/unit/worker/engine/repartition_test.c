@@ -120,6 +120,23 @@ static void check_matches_single_pipeline(const char *source)
     program_free(program);
 }
 
+TEST(equal_event_times_yield_different_points_after_a_rescale)
+{
+    struct program *program = compile(SOURCE(", time: ts") "stream T = In.to(Mq, topic: \"o\", format: \"influx\")");
+    CHECK(program != NULL);
+    struct replicas all = {.program = program};
+    open_all(&all, 1);
+    send_input(&all, 1);
+    uint64_t first = all.sum;
+    CHECK_INT(rescale(&all, 3), 0);
+    CHECK_INT(rescale(&all, 1), 0);
+    send_input(&all, 1);
+    CHECK_INT(all.outputs, 2);
+    CHECK(all.sum - first != first);
+    close_all(&all);
+    program_free(program);
+}
+
 TEST(rescaled_replicas_match_a_single_pipeline)
 {
     static const char *const streams[] = {
