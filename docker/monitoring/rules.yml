@@ -300,6 +300,13 @@ groups:
         annotations:
           summary: "{{ $labels.group }}/{{ $labels.pipeline }}: inputs were lost before the pipeline processed them."
           runbook: docs/operations/runbooks.md#peruninputgaps
+      - alert: PerunPositionReset
+        expr: max by (group, pipeline) (perun_cluster_condition{type="position_reset"}) > 0
+        for: 0s
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.group }}/{{ $labels.pipeline }}: a source lost its position and restarted at the oldest record."
+          runbook: docs/operations/runbooks.md#perunpositionreset
       - alert: PerunPartitionsChanged
         expr: max by (group, pipeline) (perun_cluster_condition{type="partitions_changed"}) > 0
         for: 0s

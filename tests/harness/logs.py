@@ -55,6 +55,10 @@ class Log(contextlib.ExitStack):
     def recreate(self, name):
         raise NotImplementedError
 
+    def delete_commits(self, name):
+        """Deletes the commits of an empty topic."""
+        self.recreate(name)
+
     def outage(self):
         """Returns a context manager within which the server is down."""
         raise NotImplementedError

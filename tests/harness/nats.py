@@ -120,6 +120,9 @@ class JetStream(Log):
         self.api(f"STREAM.DELETE.{name}")
         self.create(name)
 
+    def delete_commits(self, name):
+        self.expire("KV_perun_positions")
+
     @contextlib.contextmanager
     def outage(self):
         self.server.process.terminate()

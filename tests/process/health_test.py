@@ -468,6 +468,8 @@ def slow_log_reader(rule):
     rule.expect("position_lost", "recreated")
     deploy(2, "continue")
     rule.expect_cleared("consumer_lag", "position_lost")
+    rule.expect("position_reset", "recreated")
+    rule.acknowledge("position_reset")
 
 
 @scenario

@@ -191,6 +191,22 @@ def test_recreated_topic_stays_lost_after_it_has_grown_past_the_position(scene):
     scene.expect(range(33))
 
 
+@pytest.mark.parametrize("rule, offset", [(".to(web)", 1), (COUNTER, 0)], ids=["stateless", "stateful"])
+def test_pipeline_continues_once_its_missing_offsets_are_set(scene, rule, offset):
+    scene.deploy_program(scene.source() + rule)
+    scene.send(3)
+    scene.expect(range(3))
+    scene.configure(group_id="empty")
+    group = scene.wait_condition("position_lost")["fix"].split("--group ")[1].split(";")[0]
+    scene.send(3)
+    consumer = confluent_kafka.Consumer({**scene.log.config, "group.id": group})
+    scene.callback(consumer.close)
+    consumer.commit(
+        offsets=[confluent_kafka.TopicPartition(scene.name, n, offset) for n in range(3)], asynchronous=False
+    )
+    scene.expect(range(6))
+
+
 @needs_mock
 def test_refusals_are_conditions_with_their_fix(scene):
     mock, out = scene.log.mock, f"{scene.name}-out"

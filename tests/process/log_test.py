@@ -193,8 +193,37 @@ def test_lost_position_stops_the_source_until_the_loss_is_accepted(scene, log, d
     scene.expect(range(30))
     scene.configure(on_data_loss="continue")
     scene.expect([*range(30), *range(60, 66)])
-    assert cause in scene.wait_condition("inputs_lost")["cause"]
+    assert cause in scene.wait_condition("inputs_lost" if damage == "expire" else "position_reset")["cause"]
     wait_until(lambda: "position_lost" not in scene.conditions(), 30, "the condition to end")
+
+
+def test_stateless_pipeline_without_its_commits_does_not_begin_at_start(scene, log):
+    scene.deploy_program(scene.source() + RELAY)
+    scene.act("pause")
+    log.delete_commits(scene.name)
+    scene.send(6)
+    scene.kill_primary()
+    scene.update(scene.source() + ".where(seq >= 0)" + RELAY)
+    scene.act("resume")
+    assert "deleted" in scene.wait_condition("position_lost")["cause"]
+    scene.configure(on_data_loss="continue")
+    scene.expect(range(6))
+    scene.wait_condition("position_reset")
+    scene.configure()
+    wait_until(lambda: "position_lost" not in scene.conditions(), 30, "the condition to end")
+    assert scene.conditions()["position_reset"]["count"] == 1
+
+
+def test_new_topic_and_recreated_group_begin_at_start(scene, log):
+    log.create(other := f"{scene.name}-other")
+    scene.send(3)
+    scene.deploy_program(scene.source().replace(scene.name, other) + RELAY)
+    scene.update(scene.source() + RELAY)
+    scene.send(3)
+    scene.expect(range(3, 6))
+    scene.api.delete(f"pipeline-groups/{scene.name}").require_success()
+    scene.deploy_program(scene.source(', start: "earliest"') + ".where(seq < 3)" + RELAY)
+    scene.expect(range(6))
 
 
 def test_connector_can_be_tested_and_sampled(scene, log):

@@ -170,8 +170,12 @@ static void report_seek(const struct connection *connection, const struct log_re
 {
     const struct log_seek *seek = &reader->seek;
     connection_report(connection, (struct connection_problem){.type = CONDITION_POSITION_LOST,
-                                                              .cause = reader->is_started ? NULL : seek->loss.data});
-    if (reader->is_started && seek->loss.length > 0)
+                                                              .cause = reader->is_started ? NULL : seek->loss.data,
+                                                              .fix = seek->fix.data});
+    if (reader->is_started && seek->is_reset)
+        connection_report(connection,
+                          (struct connection_problem){.type = CONDITION_POSITION_RESET, .cause = seek->loss.data});
+    if (reader->is_started && seek->lost_records > 0)
         connection_report(connection, (struct connection_problem){CONDITION_INPUTS_LOST, seek->lost_records,
                                                                   seek->loss.data, "raise the retention of the log"});
     if (reader->is_started && seek->change.length > 0)

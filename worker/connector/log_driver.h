@@ -82,6 +82,9 @@ struct log_driver {
     const char *id_header; /* The header that carries the identity of an output. */
     /* The server deletes commits together with their log, so a saved position without a commit counts as lost. */
     bool deletes_commits;
+    /* Appends why the commits of a consumer can be missing, and how to restore them. */
+    void (*explain_deleted_commits)(const struct log_client *client, struct text_builder *cause,
+                                    struct text_builder *fix);
 
     bool (*connect)(struct log_client *client); /* Loads the library, reaches a server and authenticates. */
     void (*disconnect)(struct log_client *client); /* Frees `handle`. Also follows a failed `connect` that set it. */

@@ -128,6 +128,17 @@ static bool find_commits(struct topic *topic)
 
 /* ---- Starting ---- */
 
+static void report_deleted_commits(const struct topic *topic)
+{
+    struct log_seek *seek = topic->seek;
+    seek->is_reset = true;
+    if (seek->loss.length > 0) return;
+    text_append_format(&seek->loss, "topic \"%s\" was read before, but ", topic->filter->filter);
+    topic->client->driver->explain_deleted_commits(topic->client, &seek->loss, &seek->fix);
+    text_append_cstr(&seek->fix,
+                     "; otherwise set on_data_loss to \"continue\" on the connector to read all retained records");
+}
+
 static void resume(const struct topic *topic, struct log_partition *partition)
 {
     struct text_builder *loss = &topic->seek->loss;
@@ -136,14 +147,14 @@ static void resume(const struct topic *topic, struct log_partition *partition)
     partition->next = is_retained ? partition->committed : partition->first;
     if (is_retained || log_seek_allows_gaps(topic->request, partition)) return;
     if (is_same_log) topic->seek->lost_records += partition->first - partition->committed;
+    topic->seek->is_reset |= !is_same_log;
+    if (partition->committed_identity == DELETED_IDENTITY) report_deleted_commits(topic);
     if (loss->length > 0) return;
     if (topic->total > 1) text_append_format(loss, "partition %u of ", partition->number);
     text_append_format(loss, "topic \"%s\" was read up to offset %" PRIu64, partition->filter, partition->committed);
     if (is_same_log)
         text_append_format(loss, ", but retention or a purge has removed all records before %" PRIu64,
                            partition->first);
-    else if (partition->committed_identity == DELETED_IDENTITY)
-        text_append_cstr(loss, ", but it was recreated, or the offsets of its consumer group were deleted");
     else
         text_append_cstr(loss, ", but its log was recreated or truncated");
 }
@@ -159,6 +170,8 @@ static bool place(const struct topic *topic, struct log_partition *partition)
         resume(topic, partition);
     else if (topic->was_read)
         report_change(topic);
+    else if (topic->filter->was_subscribed && !topic->filter->skips_stored)
+        report_deleted_commits(topic);
     else if (start_ms == 0)
         partition->next = partition->end;
     else if (start_ms > 0)
@@ -221,6 +234,7 @@ void log_seek_free(struct log_seek *seek)
     free(seek->partitions.items);
     log_positions_free(&seek->positions);
     text_builder_free(&seek->loss);
+    text_builder_free(&seek->fix);
     text_builder_free(&seek->change);
     *seek = (struct log_seek){0};
 }

@@ -22,6 +22,8 @@ struct log_seek { /* Borrows the filters of its request. A zeroed struct is empt
     /* One position per partition. They are followed by the positions of replaced filters that were further ahead. */
     struct log_positions positions;
     struct text_builder loss; /* Describes the first position that is no longer in the log, if any. */
+    struct text_builder fix; /* Empty if the usual fix applies to `loss`. */
+    bool is_reset; /* A position is unknown or belongs to another log, so the loss cannot be counted. */
     uint64_t lost_records; /* An upper bound for the records lost to retention. */
     struct text_builder change; /* Describes a changed number of partitions, if any. */
 };

@@ -20,6 +20,11 @@ void source_session_add_previous_filter(struct source_session *session, const ch
     session->previous_filters[session->previous_filters_count++] = mem_strdup(filter);
 }
 
+void source_session_mark_subscribed(struct source_session *session)
+{
+    for (uint32_t i = 0; i < session->filters_count; i++) session->filters[i].was_subscribed = true;
+}
+
 void source_session_retire_filters(struct source_session *session)
 {
     struct connection_filter *filters = session->filters;

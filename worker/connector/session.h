@@ -11,6 +11,7 @@ struct connection_filter {
     uint32_t topic_at; /* Offset of the program's topic filter within `filter`. */
     uint8_t delivery; /* An enum delivery. */
     bool skips_stored; /* A loader reads the stored messages, so the subscription does not need them. */
+    bool was_subscribed; /* The pipeline has run with this filter or with an overlapping one that it replaces. */
     /* Logs only. If `shards` is not 0, the source reads the partitions whose number modulo `shards` is `shard`. */
     uint32_t shard, shards;
     int64_t start_ms; /* Logs only. See program_from.start_ms. */
@@ -33,6 +34,7 @@ struct source_session { /* Owns its strings. A zeroed struct is empty. */
 void source_session_add_filter(struct source_session *session, struct connection_filter filter); /* Takes the string. */
 /* Records a copy of an earlier version's filter, unless the session already lists it. */
 void source_session_add_previous_filter(struct source_session *session, const char *filter);
+void source_session_mark_subscribed(struct source_session *session); /* Sets was_subscribed of all filters. */
 void source_session_retire_filters(struct source_session *session); /* Marks all current filters for unsubscription. */
 void source_session_free(struct source_session *session);
 

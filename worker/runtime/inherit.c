@@ -182,6 +182,18 @@ static void mark_overlaps(struct instance *next, const struct channel *from, con
     }
 }
 
+static void inherit_subscribed(struct channel *channel, const struct channel *from)
+{
+    const struct source_session *old = &from->data->session;
+    for (uint32_t i = 0; i < channel->data->session.filters_count; i++) {
+        struct connection_filter *filter = &channel->data->session.filters[i];
+        for (uint32_t k = 0; k < old->filters_count; k++)
+            filter->was_subscribed |= old->filters[k].was_subscribed &&
+                                      from->class->source->sessions->filters_conflict(text_of(filter->filter),
+                                                                                      text_of(old->filters[k].filter));
+    }
+}
+
 static void mark_new_addresses(struct instance *next, const struct instance *before)
 {
     for (uint32_t i = 0; i < next->channels_count; i++) {
@@ -214,6 +226,7 @@ void instance_inherit(struct instance *next, const struct instance *before, uint
                 from->data->may_abandon_session || (from->data->has_session && !is_same_session);
         }
         if (is_same_session) inherit_queued(next, channel, from);
+        if (is_same_session && !before->is_retired) inherit_subscribed(channel, from);
         if (is_same_session && channel->is_retired && !from->is_retired) exclude_unmoved_sources(next, before, channel);
         if (is_same_session && channel->is_retired) include_moved_sources(next, from, channel);
         for (uint32_t i = 0; is_same_session && !before->is_retired && i < from->data->session.filters_count; i++)

@@ -370,6 +370,7 @@ static void make_sessions(const struct build_context *build)
         mem_replace(&channel->data->session.predecessors, build->spec->spec->predecessors);
         channel->has_inputs = channel->data->session.filters_count > 0;
         channel->data->has_session = channel->data->session.is_persistent && build->spec->spec->has_run;
+        if (channel->data->has_session) source_session_mark_subscribed(&channel->data->session);
     }
 }
 void instance_set_origins(struct instance *instance)

@@ -79,6 +79,7 @@ struct kafka_setting { /* A list ends with a NULL name. */
 };
 
 bool kafka_connect(struct log_client *client);
+void kafka_append_group(const struct log_client *client, struct text_builder *out); /* The consumer group's name. */
 void kafka_close(struct kafka *kafka);
 /* Creates a handle with the connector's addresses and credentials. The caller owns it. Returns NULL after log_fail. */
 rd_kafka_t *kafka_open_handle(struct kafka *kafka, rd_kafka_type_t type, const struct kafka_setting *settings);

@@ -105,6 +105,15 @@ static bool check_commits_exist(struct kafka *kafka, struct log_partitions parti
     return is_ok;
 }
 
+static void explain_deleted_commits(const struct log_client *client, struct text_builder *cause,
+                                    struct text_builder *fix)
+{
+    text_append_cstr(cause, "it was recreated, or the offsets of its consumer group were deleted or have expired");
+    text_append_cstr(
+        fix, "unless the topic was recreated, set the offsets with kafka-consumer-groups.sh --reset-offsets --group ");
+    kafka_append_group(client, fix);
+}
+
 /* A synchronous rd_kafka_commit has no timeout. */
 static rd_kafka_resp_err_t send_commit(rd_kafka_t *handle, offset_list *list, int timeout_ms)
 {
@@ -197,6 +206,7 @@ static bool append_address(const struct connector_params *params, struct text_bu
 
 static const struct log_driver driver = {.id_header = "perun-id",
                                          .deletes_commits = true,
+                                         .explain_deleted_commits = explain_deleted_commits,
                                          .connect = kafka_connect,
                                          .disconnect = disconnect,
                                          .count_partitions = kafka_count_partitions,

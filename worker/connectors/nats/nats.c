@@ -125,6 +125,13 @@ static bool commit(struct log_client *client, struct log_partitions partitions)
     return true;
 }
 
+static void explain_deleted_commits(const struct log_client *client, struct text_builder *cause,
+                                    struct text_builder *fix)
+{
+    text_append_cstr(cause, "its position was deleted from the bucket " BUCKET);
+    text_append_format(fix, "restore the keys %s.* if you have a backup", client->consumer);
+}
+
 /* ---- Publishing ---- */
 
 static bool is_valid_header(const struct log_header *header)
@@ -219,6 +226,7 @@ static bool append_address(const struct connector_params *params, struct text_bu
 }
 
 static const struct log_driver driver = {.id_header = "Nats-Msg-Id",
+                                         .explain_deleted_commits = explain_deleted_commits,
                                          .connect = jetstream_connect,
                                          .disconnect = jetstream_disconnect,
                                          .count_partitions = jetstream_count_partitions,
