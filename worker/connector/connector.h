@@ -137,6 +137,7 @@ struct connection_options { /* All pointers must stay valid until on_closed. */
     /* The program publishes on several connections. While one is down, its inputs stay unacknowledged and other inputs
      * overtake them. */
     bool has_several_sinks;
+    bool has_dead_letters; /* An output that the peer refuses becomes a dead letter. */
     bool has_batching_sink; /* A sink of the program has CONNECTOR_BATCHES. */
     uint32_t exactly_once_sinks; /* Number of exactly-once `.to` operators that publish on this connection. */
     struct connection_stats *stats;
@@ -195,6 +196,9 @@ struct connection { /* The first member of each implementation's struct. */
     /* Unsettled publications, owned by the class. NULL if publications settle immediately. */
     const struct outbox *outbox;
     uint64_t settled; /* Number of publications settled so far, up to the first unsettled one. Valid in on_settled. */
+    /* With awaits_responses, the outbox position before which the peer can no longer refuse a publication. An
+     * exactly-once publication reaches this point before it settles. Valid in on_settled. */
+    uint64_t responded;
     /* An opaque value that shortens the recovery of uncommitted outputs, or 0 if unknown. The class maintains it.
      * Before the first connect, the owner may set it to the value from the previous owner's connection. */
     uint64_t recovery_hint;
@@ -210,6 +214,12 @@ struct connection { /* The first member of each implementation's struct. */
     bool may_reuse_numbers;
     bool has_exchanged_filters; /* Overlapping filters were replaced without duplicates. Valid in on_subscribed. */
     bool is_muted; /* Set by the owner to stop sending and releasing publications. Call `resume` after clearing it. */
+    /* Set by the class in `open`. The owner must delay the acknowledgement of an input until `responded` has passed
+     * the input's outputs on this connection. */
+    bool awaits_responses;
+    /* The current input is processed, and its acknowledgement waits for no other peer. An owner that delays the
+     * acknowledgement sets this in on_message. */
+    bool is_input_done;
     bool was_reached; /* The latest attempt reached the peer, so a failover would not help. */
     bool has_successor; /* Set before `close` if the next instance will publish the undelivered outputs. */
 };

@@ -60,6 +60,10 @@ static inline struct connection_publication outbox_publication(const struct outb
                                            .id = item->output_id};
 }
 void outbox_sent(struct outbox *outbox); /* Marks the publication from outbox_peek as sent. */
+static inline uint64_t outbox_end(const struct outbox *outbox) /* The position of the next publication. */
+{
+    return outbox->base + outbox->end;
+}
 /* Returns the lowest output number among the unsettled publications, or 0 if there is none. */
 uint64_t outbox_first_number(const struct outbox *outbox);
 void outbox_done(struct outbox *outbox, uint64_t position); /* Settles a sent publication. Any order is allowed. */

@@ -1,18 +1,60 @@
 /* Decides when an input can be acknowledged. Its outputs must first be settled by their sinks. The
- * exception is an output on the input's own connection, if the sink orders it before the acknowledgement.
+ * exception is an output on the input's own connection, if the sink orders it before the acknowledgement. If a
+ * stateless pipeline has dead letters, that output must at least have a response (connection.awaits_responses). A crash
+ * would otherwise lose the dead letter of a refusal.
  *
  * Inputs are normally acknowledged in arrival order, because out-of-order acknowledgements force the broker to search.
  * While a connection is down, inputs without outputs on that connection may overtake the others.
  *
- * A deferred acknowledgement is a record of 1 + channels_count words. It contains the token and, for each channel, the
- * number of publications that must be settled. */
+ * A deferred acknowledgement is a record of 2 + channels_count words. It contains the token, the value that each
+ * channel's delivered_mark must reach, and a flag that forbids overtaking. */
 
 #include "common/base/mem.h"
 #include "worker/runtime/runtime.h"
 
+static uint64_t word_at(const uint8_t *words, size_t index)
+{
+    uint64_t word;
+    memcpy(&word, words + index * sizeof word, sizeof word);
+    return word;
+}
+static size_t record_bytes(const struct instance *instance)
+{
+    return (2 + (size_t)instance->channels_count) * sizeof(uint64_t);
+}
+
+/* Exactly-once outputs take their ids from consecutive inputs, so no input may overtake one that has such outputs. */
+static bool forbids_overtaking(const struct instance *instance, const uint8_t *record)
+{
+    return word_at(record, 1 + instance->channels_count) != 0;
+}
+
+static bool awaits_responses(const struct channel *source, uint32_t sink)
+{
+    return sink == source->index && source->data->connection->awaits_responses;
+}
+
+/* Returns the value that delivered_mark reaches after all current outputs of `sink`. */
+static uint64_t published_mark(const struct channel *source, uint32_t sink)
+{
+    const struct channel_data *data = source->instance->channels[sink].data;
+    return awaits_responses(source, sink) ? outbox_end(data->connection->outbox) : data->published;
+}
+
+static uint64_t delivered_mark(const struct channel *source, uint32_t sink)
+{
+    const struct channel_data *data = source->instance->channels[sink].data;
+    return awaits_responses(source, sink) ? data->responded : data->settled;
+}
+
+static bool is_ordered(const struct channel *source, uint32_t sink)
+{
+    return sink == source->index && source->class->sink->orders_acks;
+}
+
 static bool must_wait_for(const struct channel *source, uint32_t sink)
 {
-    return sink != source->index || !source->class->sink->orders_acks;
+    return !is_ordered(source, sink) || awaits_responses(source, sink);
 }
 
 static bool has_unordered_outputs(const struct channel *channel)
@@ -35,18 +77,32 @@ bool instance_is_other_channel_down(const struct instance *instance, const struc
 static void channel_defer_ack(struct channel *channel, uint64_t ack, bool is_duplicate)
 {
     const struct instance *instance = channel->instance;
+    bool has_other_peer = false;
     bytes_buffer_append(&channel->data->waiting_acks, &ack, sizeof ack);
     for (uint32_t i = 0; i < instance->channels_count; i++) {
         bool is_needed = must_wait_for(channel, i) &&
                          (is_duplicate || instance->channels[i].data->published_for == instance->data->cause);
-        uint64_t needed = is_needed ? instance->channels[i].data->published : 0;
+        uint64_t needed = is_needed ? published_mark(channel, i) : 0;
+        has_other_peer |= is_needed && instance->channels[i].first != channel->first;
         bytes_buffer_append(&channel->data->waiting_acks, &needed, sizeof needed);
     }
+    bool is_exact = awaits_responses(channel, channel->index) && channel->exactly_once_sinks > 0 && !has_other_peer &&
+                    channel->data->published_for == instance->data->cause;
+    bytes_buffer_append(&channel->data->waiting_acks, &(uint64_t){is_exact}, sizeof(uint64_t));
+    if (is_exact) channel->data->connection->is_input_done = true;
+}
+static bool may_overtake(const struct channel *channel)
+{
+    const struct bytes_buffer *waiting = &channel->data->waiting_acks;
+    if (!instance_is_other_channel_down(channel->instance, channel)) return false;
+    if (!awaits_responses(channel, channel->index) || channel->exactly_once_sinks == 0) return true;
+    for (size_t at = 0; at < waiting->length; at += record_bytes(channel->instance))
+        if (forbids_overtaking(channel->instance, waiting->data + at)) return false;
+    return true;
 }
 void channel_acknowledge(struct channel *channel, uint64_t ack)
 {
-    bool may_ack_now =
-        channel->data->waiting_acks.length == 0 || instance_is_other_channel_down(channel->instance, channel);
+    bool may_ack_now = channel->data->waiting_acks.length == 0 || may_overtake(channel);
     if (may_ack_now && !has_unordered_outputs(channel))
         channel->class->source->ack(channel->data->connection, ack);
     else
@@ -57,28 +113,17 @@ void channel_acknowledge_duplicate(struct channel *channel, uint64_t ack)
     const struct instance *instance = channel->instance;
     bool is_settled = channel->data->waiting_acks.length == 0;
     for (uint32_t i = 0; i < instance->channels_count; i++)
-        is_settled &=
-            !must_wait_for(channel, i) || instance->channels[i].data->settled == instance->channels[i].data->published;
+        is_settled &= !must_wait_for(channel, i) || delivered_mark(channel, i) == published_mark(channel, i);
     if (is_settled)
         channel->class->source->ack(channel->data->connection, ack);
     else
         channel_defer_ack(channel, ack, true);
 }
 
-static uint64_t word_at(const uint8_t *words, size_t index)
+static bool is_settled(const struct channel *channel, const uint8_t *record)
 {
-    uint64_t word;
-    memcpy(&word, words + index * sizeof word, sizeof word);
-    return word;
-}
-static size_t record_bytes(const struct instance *instance)
-{
-    return (1 + (size_t)instance->channels_count) * sizeof(uint64_t);
-}
-static bool is_settled(const struct instance *instance, const uint8_t *record)
-{
-    for (uint32_t i = 0; i < instance->channels_count; i++)
-        if (instance->channels[i].data->settled < word_at(record, 1 + i)) return false;
+    for (uint32_t i = 0; i < channel->instance->channels_count; i++)
+        if (delivered_mark(channel, i) < word_at(record, 1 + i)) return false;
     return true;
 }
 static void channel_release_acks(struct channel *channel)
@@ -88,11 +133,11 @@ static void channel_release_acks(struct channel *channel)
     bool is_in_order = !instance_is_other_channel_down(instance, channel);
     for (; from < channel->data->waiting_acks.length; from += length) {
         const uint8_t *record = channel->data->waiting_acks.data + from;
-        if (is_settled(instance, record)) {
+        if (is_settled(channel, record)) {
             channel->class->source->ack(channel->data->connection, word_at(record, 0));
             continue;
         }
-        if (is_in_order) break;
+        if (is_in_order || forbids_overtaking(instance, record)) break;
         memmove(channel->data->waiting_acks.data + kept, record, length);
         kept += length;
     }
@@ -128,10 +173,11 @@ void channel_acks_wait_for(const struct channel *refusing, const struct channel 
     const struct instance *instance = refusing->instance;
     for (uint32_t i = 0; i < instance->channels_count; i++) {
         struct bytes_buffer *waiting = &instance->channels[i].data->waiting_acks;
-        for (size_t at = 0; must_wait_for(&instance->channels[i], dead_letters->index) && at < waiting->length;
+        for (size_t at = 0; !is_ordered(&instance->channels[i], dead_letters->index) && at < waiting->length;
              at += record_bytes(instance)) {
             uint8_t *record = waiting->data + at;
-            if (word_at(record, 1 + refusing->index) <= refusing->data->settled) continue;
+            if (word_at(record, 1 + refusing->index) <= delivered_mark(&instance->channels[i], refusing->index))
+                continue;
             memcpy(record + (1 + dead_letters->index) * sizeof(uint64_t), &dead_letters->data->published,
                    sizeof dead_letters->data->published);
         }

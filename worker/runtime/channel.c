@@ -492,6 +492,7 @@ static int channel_make_connection(struct channel *channel, struct text_builder 
                                          .predecessors = channel->data->session.predecessors,
                                          .is_stateful = instance->is_stateful,
                                          .has_several_sinks = instance->has_several_sinks,
+                                         .has_dead_letters = channel->outputs_dead_letter != NULL,
                                          .has_batching_sink =
                                              program_has_sink_with(instance->program, CONNECTOR_BATCHES),
                                          .name = channel->name,

@@ -196,6 +196,7 @@ void channel_on_settled(struct channel *channel, uint32_t failed)
 {
     if (channel->instance->data->has_dead_letters) instance_send_dead_letters(channel->instance);
     channel->data->settled = channel->data->connection->settled;
+    channel->data->responded = channel->data->connection->responded;
     if (UNLIKELY(channel->instance->data->deliveries != NULL)) trace_delivery_on_settled(channel);
     channel_settle_outputs(channel);
     instance_release_acks(channel->instance);

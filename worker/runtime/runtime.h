@@ -186,6 +186,7 @@ struct channel_data {
     uint64_t retry_at_ms; /* Loop time of the next attempt, or 0. */
     uint64_t slow_at_ms; /* Loop time at which to report the current attempt as slow, or 0. */
     uint64_t published, settled; /* Publications passed to the connection, and those acknowledged or discarded. */
+    uint64_t responded; /* The value of connection.responded for which all dead letters are published. */
     uint64_t published_for; /* Value of instance_data.cause at the last publication. */
     /* Dead letters for refused outputs, in the format of pending_output_write. */
     struct bytes_buffer dead_letters;

@@ -19,6 +19,8 @@
 
 /* The default `inflight` if redelivered inputs are skipped, or if a sink needs many inputs to fill its batches. */
 #define INFLIGHT_WIDE 1024u
+/* The default `inflight` with connection.awaits_responses, where an input takes two round trips instead of one. */
+#define INFLIGHT_DOUBLED 40u
 #define LIVENESS_TIMEOUT_MS 500u /* Response timeout after other connections to the same broker have timed out. */
 #define DELETE_SESSION_TIMEOUT_MS 2000u /* Timeout of the extra connection that deletes an MQTT 3.1.1 session. */
 /* A fixed delay, because the broker does not signal when the previous connection is closed. */
@@ -258,6 +260,8 @@ static int client_publish(struct connection *connection, const struct connection
 static void client_ack_later(struct mqtt_client *c, uint16_t id, bool is_qos_2)
 {
     struct waiting_ack waiting = {.id = id, .is_qos_2 = is_qos_2, .after = c->added};
+    /* The input's own outputs are already sent. Later ones may need the quota that this acknowledgement frees. */
+    if (c->base.awaits_responses && c->qos2.rows > 0) waiting.after = 0;
     bytes_buffer_append(&c->waiting_acks, &waiting, sizeof waiting);
 }
 static void client_ack(struct connection *connection, uint64_t ack)
@@ -266,7 +270,7 @@ static void client_ack(struct connection *connection, uint64_t ack)
     uint16_t id = (uint16_t)ack;
     bool is_qos_2 = ack >> 48 == 2;
     if (id == 0 || (uint32_t)(ack >> 16) != c->generation || !client_is_up(c)) return;
-    if (id == c->input) c->is_input_done = true;
+    if (id == c->input) c->base.is_input_done = true;
     if (c->outbox.waiting > 0 || c->waiting_acks.length > 0 || client_must_wait(c, id, is_qos_2))
         client_ack_later(c, id, is_qos_2);
     else
@@ -399,6 +403,7 @@ static void client_drop_link(struct mqtt_client *c)
     c->incomplete = 0;
     c->is_paused = false;
     outbox_rewind(&c->outbox);
+    c->base.responded = 0;
     qos2_on_down(&c->qos2);
     c->base.recovery_hint = 0; /* The broker may restart with an older state. */
     atomic_store_explicit(&c->base.options.stats->inflight_messages, 0, memory_order_relaxed);
@@ -569,6 +574,16 @@ static void client_check_liveness(struct connection *connection)
     client_flush(connection);
     client_arm_timer(c);
 }
+/* Updates connection.responded, and returns true if it has changed. An MQTT 3.1.1 broker can refuse a publication only
+ * by disconnecting, and then reads no later acknowledgement. */
+static bool client_update_responded(struct mqtt_client *c)
+{
+    uint64_t before = c->base.responded;
+    if (!c->base.awaits_responses || !client_is_up(c)) return false;
+    c->base.responded =
+        c->is_v5 ? mqtt_outbox_first_awaited(&c->outbox, &c->qos2, before) : c->outbox.base + c->outbox.next;
+    return c->base.responded != before;
+}
 void client_end_batch(struct mqtt_client *c)
 {
     const struct connection_events *events = c->base.options.events;
@@ -584,7 +599,7 @@ void client_end_batch(struct mqtt_client *c)
         c->base.recovery_hint = c->released + 1;
     client_flush(&c->base);
     c->is_ending_batch = false;
-    if (c->settled + c->failed > 0) {
+    if (client_update_responded(c) || c->settled + c->failed > 0) {
         uint32_t failed = c->failed;
         c->settled = c->failed = 0;
         c->base.settled = c->outbox.settled;
@@ -931,6 +946,8 @@ static int client_open(struct connection **out, const struct connection_options 
     c->free_ids = mem_zalloc_array(c->window, sizeof *c->free_ids);
     if (options->exactly_once_sinks > 0) qos2_open(&c->qos2, options->is_stateful ? 0 : options->exactly_once_sinks);
     bool has_inflight = connector_param(options->params, "inflight", NULL) != NULL;
+    c->base.awaits_responses = options->has_dead_letters && !options->is_stateful;
+    if (c->base.awaits_responses && !has_inflight) c->mqtt.inflight = INFLIGHT_DOUBLED;
     if (options->has_several_sinks && !has_inflight) c->mqtt.inflight = LIMIT_SINK_BACKLOG_MAX;
     if ((options->is_stateful || options->has_batching_sink) && !has_inflight) c->mqtt.inflight = INFLIGHT_WIDE;
     if (c->qos2.rows > 0 && (!has_inflight || c->mqtt.inflight > QOS2_INPUTS_MAX)) c->mqtt.inflight = QOS2_INPUTS_MAX;

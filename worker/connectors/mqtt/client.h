@@ -137,7 +137,7 @@ struct mqtt_client {
     struct client_response deferred_response;
     uint16_t input; /* Packet id of the input being processed, or 0. */
     /* Whether the current input is a redelivery, and whether it was acknowledged during on_message. */
-    bool is_input_redelivered, is_input_done;
+    bool is_input_redelivered;
     uint32_t generation; /* Incremented on disconnect to invalidate old acknowledgement tokens. */
     uint64_t released; /* Outputs up to this number may be released with PUBREL. */
     uint64_t widening_number; /* If nonzero, the wide QoS 2 window is not replicated until this output is released. */

@@ -54,6 +54,16 @@ bool mqtt_outbox_next_id(const struct outbox *outbox, uint64_t *position, uint16
     }
     return false;
 }
+uint64_t mqtt_outbox_first_awaited(const struct outbox *outbox, const struct qos2 *qos2, uint64_t from)
+{
+    size_t at = from > outbox->base + outbox->head ? (size_t)(from - outbox->base) : outbox->head;
+    for (; at < outbox->next; at += record_at(outbox, at)->length) {
+        const struct outbox_record *record = record_at(outbox, at);
+        const struct qos2_output *output = qos2_output(qos2, mqtt_tag_id(record->tag));
+        if (record_should_send(record) && (output == NULL || output->phase != QOS2_RECEIVED)) break;
+    }
+    return outbox->base + at;
+}
 void mqtt_outbox_withhold(struct outbox *outbox)
 {
     for (size_t at = outbox->head; at < outbox->end; at += record_at(outbox, at)->length) {

@@ -2,6 +2,7 @@
 #pragma once
 
 #include "worker/connector/outbox.h"
+#include "worker/connectors/mqtt/qos2.h"
 
 /* Returns the packet id of the input that caused a publication, or 0 if there is no unacknowledged input. */
 static inline uint16_t mqtt_tag_input(uint32_t tag)
@@ -31,6 +32,9 @@ void mqtt_outbox_requeue_released(struct outbox *outbox);
 /* Iterates over the packet ids of publications that are neither settled nor released. Gets the first id at or after
  * *position and advances *position. Returns false at the end. */
 bool mqtt_outbox_next_id(const struct outbox *outbox, uint64_t *position, uint16_t *id);
+/* Returns the position of the first publication at or after `from` that needs a PUBACK or PUBREC, or else the end of
+ * the outbox. Skips withheld publications. */
+uint64_t mqtt_outbox_first_awaited(const struct outbox *outbox, const struct qos2 *qos2, uint64_t from);
 /* Withholds the outputs of unacknowledged inputs. Call directly after outbox_rewind if the session was resumed. The
  * broker normally redelivers those inputs, so resending their outputs would create duplicates. A broker that crashed
  * may have lost the inputs, however, so the outputs cannot be dropped yet. */

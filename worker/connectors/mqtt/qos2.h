@@ -16,6 +16,8 @@
  *     broker  PUBLISH 7                  PUBREC out(7)                          PUBCOMP out(7)
  *     worker             PUBLISH out(7)                 PUBACK 7  PUBREL out(7)
  *
+ * With connection.awaits_responses, the PUBREC of a QoS 2 input also waits until the broker has the outputs.
+ *
  * A crash between PUBACK and PUBREL leaves unreleased outputs whose input is not redelivered. The next owner of the
  * session first waits for all redeliveries without acknowledging them. It then releases every id except those of the
  * outputs that it is about to send. The ids cannot collide, because brokers number inputs consecutively and at most

@@ -1,0 +1,113 @@
+"""Tests the dead letters of a stateless pipeline whose outputs are refused on the connection of their inputs."""
+import base64
+import contextlib
+import json
+import threading
+
+import pytest
+
+from tests.harness.broker import Bridge
+from tests.harness.cluster import Broker, binary
+from tests.harness.load import Sink
+from tests.harness.process import Process, wait_until
+
+QOS = [(1, 1), (1, 2), (2, 2)]  # Of inputs and outputs.
+
+
+class Results(Sink):
+    def __init__(self, port):
+        self.outputs, self.letters = [], []
+        super().__init__(port, ["out/allowed", "letters"])
+
+    def _on_message(self, client, data, message):
+        event = json.loads(message.payload)
+        if message.topic == "letters":
+            self.letters.append(json.loads(base64.b64decode(event["payload"]))["seq"])
+        else:
+            self.outputs.append(event["seq"])
+
+
+class Scene(contextlib.ExitStack):
+    """The broker refuses the outputs of odd numbers."""
+
+    def __init__(self, folder):
+        super().__init__()
+        (folder / "acl").write_text("topic in\ntopic out/allowed\ntopic letters\n")
+        self.folder, broker = folder, Broker(folder, extra=f"acl_file {folder}/acl\nmax_inflight_messages 20").start()
+        self.callback(broker.stop)
+        self.bridge, self.results = Bridge(broker.port).open(), Results(broker.port)
+        self.results.client.max_inflight_messages_set(20)
+        self.callback(self.bridge.cut)
+        self.callback(self.results.close)
+
+    def run(self, inputs, outputs, params='dead_letter_topic: "letters"'):
+        program = (
+            f'connector mq = mqtt(host: "127.0.0.1", port: {self.bridge.port}, client_id: "refused", {params})\n'
+            f'stream S = E.from(mq, topic: "in", qos: {inputs}).to(mq, topic: "out/${{to}}", qos: {outputs})\n'
+        )
+        self.qos, self.worker = inputs, Process("perun", [binary(), "run", "-c", program], self.folder).start()
+        self.callback(self.worker.kill)
+        self.worker.wait_line("state=running", 60)
+
+    def publish(self, numbers):
+        for seq in numbers:
+            event = {"seq": seq, "to": "denied" if seq % 2 else "allowed"}
+            sent = self.results.client.publish("in", json.dumps(event), qos=self.qos)
+        sent.wait_for_publish(60)
+
+    def wait(self, count):
+        """Waits for the results of the numbers below `count`, and returns the outputs and the dead letters."""
+        results = self.results
+        wait_until(lambda: len({*results.outputs, *results.letters}) == count, 20, f"{count} results")
+        return results.outputs, results.letters
+
+
+@pytest.fixture
+def scene(tmp_path):
+    with Scene(tmp_path) as started:
+        yield started
+
+
+@pytest.mark.parametrize("inputs, outputs", QOS)
+def test_dead_letter_survives_a_kill(scene, inputs, outputs):
+    stalled = set()  # The bridge has one thread per connection and direction.
+
+    def stall_at_the_letter(data):
+        if threading.current_thread() in stalled:
+            return b""
+        if b"letters" in data:
+            stalled.add(threading.current_thread())
+        return data.split(b"letters")[0]
+
+    scene.run(inputs, outputs)
+    scene.bridge.to_target = stall_at_the_letter
+    scene.publish(range(10))
+    wait_until(lambda: stalled, 30, "the first dead letter")
+    scene.worker.kill()
+    scene.bridge.cut()
+    scene.bridge.to_target = lambda data: b"" if threading.current_thread() in stalled else data
+    scene.bridge.open()
+    scene.worker.start()
+    scene.publish([10])
+    delivered, letters = scene.wait(11)
+    assert letters == [1, 3, 5, 7, 9]
+    assert (delivered if outputs == 2 else sorted(set(delivered))) == [0, 2, 4, 6, 8, 10]
+
+
+@pytest.mark.parametrize("inputs, outputs", QOS)
+def test_refusals_do_not_stall_a_backlog_that_fills_the_brokers_quota(scene, inputs, outputs):
+    scene.run(inputs, outputs)
+    scene.worker.kill()
+    scene.publish([1, *range(0, 200, 2), *range(3, 200, 2)])
+    scene.worker.start()
+    assert scene.wait(200) == (list(range(0, 200, 2)), list(range(1, 200, 2)))
+
+
+@pytest.mark.parametrize(
+    "params, inflight", [("qos: 1", 20), ('dead_letter_topic: "l"', 40), ('dead_letter_topic: "l", inflight: 7', 7)]
+)
+def test_dead_letter_topic_doubles_the_default_receive_maximum(scene, params, inflight):
+    sent = []
+    scene.bridge.to_target = lambda data: sent.append(data) or data
+    scene.run(1, 1, params)
+    assert bytes([0x21, 0, inflight]) in sent[0]
