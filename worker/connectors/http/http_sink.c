@@ -1,5 +1,5 @@
 /* The lifecycle of the HTTP sink. A failed request keeps its batch and takes the connection down. The runtime's next
- * connection attempt sends one request, and the others follow if that one completes. */
+ * connection attempt sends a single request. Parallel requests resume after that request succeeds. */
 #include "worker/connectors/http/http_sink.h"
 
 #include "common/base/limits.h"
