@@ -204,7 +204,7 @@ static void on_stream_gone(struct request *req)
 /* Sends a chunk. Closes and frees the stream if the client is too slow. */
 static void stream_put(struct stream *stream, struct text chunk)
 {
-    if (chunk.length > 0) http_stream_send(stream->req->http, chunk);
+    if (chunk.length > 0) request_send_chunk(stream->req, chunk);
     if (http_stream_unsent_bytes(stream->req->http) > API_STREAM_UNSENT_BYTES_MAX) api_stream_end(stream->req);
 }
 
@@ -243,7 +243,7 @@ void api_events_stream_stop(struct api *api)
 static void on_comment(void *arg)
 {
     struct stream *stream = arg;
-    http_stream_send(stream->req->http, TEXT(": keep-alive\n\n"));
+    request_send_chunk(stream->req, TEXT(": keep-alive\n\n"));
 }
 
 static void put_memory(struct json_writer *w, const struct backend *backend, uint64_t since)

@@ -121,7 +121,7 @@ static void flush(struct tail *tail, uint64_t now_ms)
 {
     if (now_ms >= tail->sent_ms + QUIET_MS && tail->out.length == 0) text_append_cstr(&tail->out, ":\n\n");
     if (tail->out.length == 0 || tail->req->http == NULL) return;
-    http_stream_send(tail->req->http, text_builder_view(&tail->out));
+    request_send_chunk(tail->req, text_builder_view(&tail->out));
     text_builder_free(&tail->out);
     tail->sent_ms = now_ms;
 }

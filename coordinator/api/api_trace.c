@@ -45,7 +45,7 @@ static void trace_free(void *state)
 static void flush(struct trace *trace)
 {
     if (trace->view.out.length > 0 && trace->req->http != NULL)
-        http_stream_send(trace->req->http, text_builder_view(&trace->view.out));
+        request_send_chunk(trace->req, text_builder_view(&trace->view.out));
     text_builder_clear(&trace->view.out);
 }
 

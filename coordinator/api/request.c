@@ -8,6 +8,7 @@
 #include "common/base/clock.h"
 #include "common/base/log.h"
 #include "common/base/mem.h"
+#include "common/base/restricted.h"
 #include "common/net/http_client.h"
 #include "coordinator/api/api_common.h"
 #include "coordinator/control/idempotency.h"
@@ -203,9 +204,22 @@ static void log_request(const struct request *req, unsigned status)
               log_quote(req->actor), req->request_id);
 }
 
+static struct text visible_part(const struct request *req, struct text json, struct text_builder *buffer)
+{
+    return req->role == API_ROLE_VIEWER ? restricted_hide(json, buffer) : json;
+}
+
+void request_send_chunk(struct request *req, struct text chunk)
+{
+    OWNED(text_builder) visible = {0};
+    http_stream_send(req->http, visible_part(req, chunk, &visible));
+}
+
 static void send_response(struct request *req, unsigned status, const char *content_type, struct text body)
 {
     OWNED(bytes_buffer) compressed = {0};
+    OWNED(text_builder) visible = {0};
+    body = visible_part(req, body, &visible);
     request_add_common_headers(req);
     if (body.length >= GZIP_BYTES_MIN && !has_header(req, "content-encoding") && request_accepts_gzip(req) &&
         gzip_compress(body, &compressed)) {

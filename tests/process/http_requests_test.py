@@ -169,7 +169,7 @@ def test_expired_token_discards_nothing_and_its_file_is_read_again(scene, secret
 
     server = start(scene, respond=respond, token="file:token")
     scene.publish(numbered(50))
-    assert scene.wait_error("401").endswith("401 Unauthorized: Bearer ************** has expired")
+    assert scene.wait_error("401").endswith("401 Unauthorized; restricted detail: Bearer ************** has expired")
     (secrets / "token").write_text("renewed\n")
     assert wait_events(server, 50) == numbered(50) and not scene.letters.requests
 

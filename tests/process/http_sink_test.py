@@ -296,7 +296,7 @@ def test_invalid_token_is_reported():
         source = Source(cluster.broker.port, ["in/0"]).publish(2)
         pipeline_status = lambda: cluster.workers[0].api.get("/api/v1/pipelines").json["pipelines"][0]
         cause = wait_until(lambda: pipeline_status()["error"], 10, "the error")
-        assert cause == f"http://127.0.0.1:{server.port}: the server returned 401 Unauthorized: ok"
+        assert cause == f"http://127.0.0.1:{server.port}: the server returned 401 Unauthorized; restricted detail: ok"
         server.respond = lambda seq, number: 200
         wait_until(lambda: len(server.accepted()) == 1, 40, "the event")
         assert server.accepted() == hot(source)

@@ -4,6 +4,7 @@
  * A log has no session that another worker could take over, so every failure counts as a failed attempt and is retried
  * without consulting the coordinators. */
 #include "common/base/mem.h"
+#include "common/base/restricted.h"
 #include "worker/connector/log_inputs.h"
 #include "worker/connector/log_writer.h"
 #include "worker/connector/problem.h"
@@ -83,6 +84,11 @@ static void on_written(void *self, const char *error)
     struct log *log = self;
     enum connection_end end = log->writer->job.client.end;
     bool is_attempt = log->phase == PHASE_CONNECTING && !has_inputs(log);
+    OWNED(text_builder) cause = {0};
+    if (error != NULL && log->writer->count > 0) { /* The error can name an output topic, which can contain values. */
+        text_append_format(&cause, "cannot write outputs" RESTRICTED_DETAIL "%s", error);
+        error = text_builder_cstr(&cause);
+    }
     log_writer_settle(log->writer, &log->queue);
     sink_queue_wake(&log->queue);
     sink_queue_notify(&log->queue);

@@ -6,7 +6,8 @@
 #include "common/base/condition.h"
 #include "worker/connector/connector.h"
 
-struct connection_problem { /* The strings are copied. Viewers can read them, so they must not contain secrets. */
+/* The strings are copied. Viewers can read them, so they must not contain secrets. For event data, see restricted.h. */
+struct connection_problem {
     enum condition_type type;
     uint64_t count; /* New occurrences of a recurring condition or a loss. Ignored for an ongoing condition. */
     const char *cause; /* Without the connector's name. NULL ends an ongoing condition. */

@@ -7,6 +7,7 @@
 
 #include "common/base/clock.h"
 #include "common/base/log.h"
+#include "common/base/restricted.h"
 #include "common/json/value.h"
 #include "common/base/base64.h"
 #include "worker/runtime/runtime.h"
@@ -79,8 +80,9 @@ static void count_input(struct instance *instance, struct text topic, const stru
 {
     if (result->outcome == PIPELINE_REJECTED) {
         if (condition_count(instance, CONDITION_INPUTS_REJECTED, 1))
-            condition_observe(instance, CONDITION_INPUTS_REJECTED, NULL, "%s on topic %.*s",
-                              result->cause != NULL ? result->cause : result->reason, TEXT_ARGS(topic));
+            condition_observe(instance, CONDITION_INPUTS_REJECTED, NULL, "%s on topic %.*s%s%s", result->reason,
+                              TEXT_ARGS(topic), result->cause == NULL ? "" : RESTRICTED_DETAIL,
+                              result->cause == NULL ? "" : result->cause);
     } else if (condition_count(instance, CONDITION_INPUTS_LATE, 1)) {
         condition_observe(instance, CONDITION_INPUTS_LATE, NULL, "%" PRIu64 " ms late on topic %.*s",
                           pipeline_counters(instance->pipeline)->last_late_by_ms, TEXT_ARGS(topic));

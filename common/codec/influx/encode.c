@@ -2,6 +2,7 @@
  * safe to resend a batch after a partial write. */
 #include <math.h>
 
+#include "common/base/restricted.h"
 #include "common/codec/influx/influx.h"
 #include "common/json/number.h"
 #include "common/json/scan.h"
@@ -10,6 +11,13 @@ struct writer {
     const struct codec_event *event;
     struct text_builder *out, *why;
 };
+
+static bool fail_point(const struct writer *w, const char *problem)
+{
+    text_append_format(w->why, "the point %s" RESTRICTED_DETAIL "measurement `%.*s`", problem,
+                       TEXT_ARGS(text_prefix(w->event->measurement, 64)));
+    return false;
+}
 
 static bool fail(const struct writer *w, const char *what, struct text name, const char *problem)
 {
@@ -129,16 +137,14 @@ static bool put_fields(const struct writer *w)
         if (!put_key(w, separator, &key) || !put_value(w, &key, &value)) return false;
         separator = ',';
     }
-    return separator == ',' ||
-           fail(w, "a point of", w->event->measurement, "needs at least one field that is not null");
+    return separator == ',' || fail_point(w, "needs at least one field that is not null");
 }
 
 bool influx_encode(const struct codec_event *event, struct text_builder *out, struct text_builder *why)
 {
     const struct writer w = {event, out, why};
     if (!text_starts_with(event->json, "{")) return fail(&w, "the argument", TEXT("payload"), "must be a map");
-    if (text_starts_with(event->measurement, "#"))
-        return fail(&w, "the measurement", event->measurement, "would be read as a comment");
+    if (text_starts_with(event->measurement, "#")) return fail_point(&w, "would be read as a comment");
     if (!put_name(&w, event->measurement, INFLUX_MEASUREMENT_SPECIALS))
         return fail(&w, "the argument", TEXT("measurement"), UNWRITABLE);
     for (uint32_t i = 0; i < event->layout->tags.count; i++)

@@ -5,6 +5,7 @@
 
 #include "common/base/clock.h"
 #include "common/base/limits.h"
+#include "common/base/restricted.h"
 #include "common/catalog/http_syntax.h"
 #include "common/codec/codec.h"
 #include "common/json/scan.h"
@@ -190,7 +191,7 @@ static void describe_response(struct sink_request *request, const struct http_se
     http_settings_mask(settings, &request->response);
     struct text body = text_trim(text_prefix(text_builder_view(&request->response), QUOTED_BYTES_MAX));
     if (body.length == 0 || body.data[0] == '<' || !text_is_utf8(body)) return; /* An HTML page adds nothing. */
-    text_append_cstr(out, ": ");
+    text_append_cstr(out, RESTRICTED_DETAIL);
     for (size_t i = 0; i < body.length; i++) text_append_char(out, (uint8_t)body.data[i] < ' ' ? ' ' : body.data[i]);
 }
 

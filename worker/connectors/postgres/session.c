@@ -7,6 +7,7 @@
 #include <stdio.h>
 
 #include "common/base/mem.h"
+#include "common/base/restricted.h"
 #include "common/base/shared_library.h"
 
 #define TIMEOUT_DEFAULT_MS 30000u
@@ -93,25 +94,32 @@ bool pg_failed_with(const struct pg_session *session, const char *prefixes)
     return false;
 }
 
-static bool fail_with_first_line(struct pg_session *session, const char *sqlstate, const char *message)
+static struct text first_line(const char *message)
 {
-    struct text line = text_prefix(text_slice(message, strcspn(message, "\n")), MESSAGE_BYTES_MAX);
-    return pg_fail(session, sqlstate, "%.*s", TEXT_ARGS(line));
+    return text_prefix(text_slice(message, strcspn(message, "\n")), MESSAGE_BYTES_MAX);
 }
 
+/* Any message can quote a row, because triggers and functions choose their own text and SQLSTATE. */
 static void record_error(struct pg_session *session, const PGresult *result)
 {
     const char *sqlstate = pq.PQresultErrorField(result, PG_DIAG_SQLSTATE);
     const char *message = pq.PQresultErrorField(result, PG_DIAG_MESSAGE_PRIMARY);
     const char *routine = pq.PQresultErrorField(result, PG_DIAG_SOURCE_FUNCTION);
-    (void)fail_with_first_line(session, sqlstate == NULL ? "" : sqlstate,
-                               message == NULL ? pq.PQresultErrorMessage(result) : message);
+    struct text line = first_line(message == NULL ? pq.PQresultErrorMessage(result) : message);
+    if (sqlstate == NULL)
+        (void)pg_fail(session, "", "the statement failed" RESTRICTED_DETAIL "%.*s", TEXT_ARGS(line));
+    else
+        (void)pg_fail(session, sqlstate, "the database returned SQLSTATE %s" RESTRICTED_DETAIL "%.*s", sqlstate,
+                      TEXT_ARGS(line));
     if (routine != NULL) (void)snprintf(session->routine, sizeof session->routine, "%s", routine);
 }
 
 static bool lose_connection(struct pg_session *session)
 {
-    (void)fail_with_first_line(session, "", pq.PQerrorMessage(session->connection));
+    /* Once statements have been sent, libpq's message can start with the error of a statement. */
+    struct text line = first_line(pq.PQerrorMessage(session->connection));
+    (void)pg_fail(session, "", "%s%.*s", session->is_established ? "the connection was lost" RESTRICTED_DETAIL : "",
+                  TEXT_ARGS(line));
     pg_disconnect(session);
     return false;
 }
@@ -179,6 +187,7 @@ bool pg_connect(struct pg_session *session)
         return pg_fail(session, "", "%s", text_builder_cstr(&text));
     connector_params_reload(&session->params);
     append_conninfo(&text, session);
+    session->is_established = false;
     PGconn *connection = session->connection = pq.PQconnectStart(text_builder_cstr(&text));
     if (pq.PQstatus(connection) == CONNECTION_BAD) return lose_connection(session);
     (void)pq.PQsetNoticeProcessor(connection, ignore_notice, NULL);
@@ -189,6 +198,7 @@ bool pg_connect(struct pg_session *session)
         status = pq.PQconnectPoll(connection);
         if (status == PGRES_POLLING_FAILED) return lose_connection(session);
     }
+    session->is_established = true;
     return (pq.PQsetnonblocking(connection, 1) == 0 && pq.PQenterPipelineMode(connection)) || lose_connection(session);
 }
 

@@ -15,6 +15,7 @@ struct pg_session {
     uint32_t timeout_ms, connect_timeout_ms;
     int cancel_fd;
     PGconn *connection; /* NULL while disconnected. A network error or a timeout disconnects. */
+    bool is_established; /* The latest connection attempt succeeded. */
     PGresult *result; /* The result of the last statement that returned rows. */
     struct text_builder prepared; /* The SQL of the last statement in the open transaction, or empty. */
     /* These describe the last failure. */

@@ -164,7 +164,7 @@ static bool reject(struct pg_writer *writer, struct pg_session *session)
     OWNED(text_builder) reason = {0};
     struct pg_output *output = &writer->outputs[writer->settled];
     const struct pg_table *table = next_table(writer);
-    text_append_format(&reason, "%s (SQLSTATE %s)", text_builder_cstr(&session->error), session->sqlstate);
+    text_append(&reason, text_builder_view(&session->error));
     if (table != NULL) {
         if (strcmp(session->routine, POLICY_ROUTINE) == 0 && !pg_table_check_policies(table, session)) return false;
         pg_table_send_guard(table, session);
