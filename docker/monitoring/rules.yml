@@ -209,6 +209,20 @@ groups:
         annotations:
           summary: "{{ $labels.group }}/{{ $labels.pipeline }}: a rule reads a field that the events have under a similar name."
           runbook: docs/operations/runbooks.md#perunfieldmisspelled
+      - alert: PerunFieldMistyped
+        expr: max by (group, pipeline) (perun_cluster_condition{type="field_mistyped"}) > 0
+        for: 60s
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.group }}/{{ $labels.pipeline }}: a rule compares a field with a constant of another type."
+          runbook: docs/operations/runbooks.md#perunfieldmistyped
+      - alert: PerunKeyMissing
+        expr: max by (group, pipeline) (perun_cluster_condition{type="key_missing"}) > 0
+        for: 60s
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.group }}/{{ $labels.pipeline }}: no event has a field that a rule uses as a key."
+          runbook: docs/operations/runbooks.md#perunkeymissing
       - alert: PerunPipelineErrors
         expr: max by (group, pipeline) (perun_cluster_condition{type="evaluation_failed"}) > 0
         for: 0s

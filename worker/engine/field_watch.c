@@ -79,7 +79,7 @@ void field_watch_sample(struct pipeline *p)
 
 /* ---- Similar names ---- */
 
-static void append_path(struct text_builder *out, const struct program_path *path)
+void field_watch_append_path(struct text_builder *out, const struct program_path *path)
 {
     for (uint32_t i = 0; i < path->segments_count; i++)
         text_append_format(out, "%s%.*s", i > 0 ? "." : "", TEXT_ARGS(path->segments[i]));
@@ -90,7 +90,7 @@ static bool is_read(const struct program *program, struct text dotted)
     OWNED(text_builder) name = {0};
     for (uint32_t i = 0; i < program->paths_count; i++) {
         text_builder_clear(&name);
-        append_path(&name, &program->paths[i]);
+        field_watch_append_path(&name, &program->paths[i]);
         if (text_equal(text_builder_view(&name), dotted)) return true;
     }
     return false;
@@ -170,7 +170,7 @@ bool field_watch_describe(const struct pipeline *p, bool is_misspelled, struct t
             const struct unseen_field *field = &watch->fields[i];
             if ((field->similar != NULL) != is_misspelled) continue;
             text_append_format(out, "stream %.*s reads `", TEXT_ARGS(field->stream->name));
-            append_path(out, field->path);
+            field_watch_append_path(out, field->path);
             text_append_cstr(out, "`");
             if (is_misspelled) text_append_format(out, ", but the events have `%s`", field->similar);
             return true;

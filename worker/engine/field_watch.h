@@ -5,6 +5,7 @@
 #include "common/base/text.h"
 
 struct pipeline;
+struct program_path;
 struct source;
 
 struct field_watch { /* The part of a source that belongs to this module. A zeroed struct examines nothing. */
@@ -23,3 +24,4 @@ void field_watch_examine(struct pipeline *p, struct source *source);
  * events have a similar name, or the others. The text contains untrusted input. */
 bool field_watch_describe(const struct pipeline *p, bool is_misspelled, struct text_builder *out);
 void field_watch_free(struct field_watch *watch);
+void field_watch_append_path(struct text_builder *out, const struct program_path *path);

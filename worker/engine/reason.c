@@ -14,12 +14,6 @@ static void report(const struct pipeline *p, uint32_t stream, struct pipeline_re
     p->options.on_reason(p->options.self, reason);
 }
 
-static void append_path(struct text_builder *out, const struct program_path *path)
-{
-    for (uint32_t i = 0; i < path->segments_count; i++)
-        text_append_format(out, "%s%.*s", i == 0 ? "" : ".", TEXT_ARGS(path->segments[i]));
-}
-
 static void append_value(struct text_builder *out, struct value value)
 {
     OWNED(text_builder) json = {0};
@@ -40,7 +34,7 @@ static void append_values(struct pipeline *p, const struct event *event, const s
         bool is_missing =
             value_is_null(value) && (path->segments_count > 1 || !event_has_field(event, p->program, reads->paths[i]));
         text_append_cstr(out, i == 0 ? " (" : ", ");
-        append_path(out, path);
+        field_watch_append_path(out, path);
         if (is_missing)
             text_append_cstr(out, " missing");
         else
@@ -61,7 +55,7 @@ static double read_number(struct pipeline *p, const struct event *event, const s
     struct value value =
         reads->paths_count == 0 ? value_null() : event_path(&p->vm.work, event, p->program, reads->paths[0]);
     if (!value_is_number(value)) return 0;
-    append_path(field, &p->program->paths[reads->paths[0]]);
+    field_watch_append_path(field, &p->program->paths[reads->paths[0]]);
     return value_as_double(value);
 }
 
@@ -188,7 +182,7 @@ const char *reason_format_failure(struct pipeline *p, bool is_fault)
     text_append_cstr(out, failure.cause);
     if (!is_fault && p->drop_path != PROGRAM_NONE) {
         text_append_cstr(out, ": ");
-        append_path(out, &p->program->paths[p->drop_path]);
+        field_watch_append_path(out, &p->program->paths[p->drop_path]);
     }
     return text_builder_cstr(out);
 }

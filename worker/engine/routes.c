@@ -114,6 +114,7 @@ static void collect_type_routes(struct pipeline *p)
 void routes_close(struct pipeline *p)
 {
     for (uint32_t i = 0; i < p->sources_count; i++) field_watch_free(&p->sources[i].field_watch);
+    value_watch_close(p);
     free(p->sources);
     free(p->watermark.connections);
     free(p->distinct_sources);

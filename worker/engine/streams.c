@@ -403,8 +403,9 @@ __attribute__((noinline)) static void run_log(struct pipeline *p, const struct e
     deliver_line(p, levels[log->level]);
 }
 
-static inline void stage_enter(struct pipeline *p, struct stage *stage)
+static inline void stage_enter(struct pipeline *p, struct stage *stage, const struct event *event)
 {
+    value_watch_offer(p, &stage->value_watch, event);
     p->vm.work.mistyped = &stage->mistyped;
     p->vm.work.is_interrupted = false;
     if (UNLIKELY(stage->counts_passing)) counter_add(&stage->events_in, 1);
@@ -438,6 +439,7 @@ __attribute__((noinline)) bool stream_input_accepts(struct pipeline *p, uint32_t
                                                     const struct program_input *input, const struct event *event)
 {
     if (input->code.count == 0) return true;
+    value_watch_offer(p, &p->merges[stream].value_watch, event);
     p->vm.work.mistyped = &p->merges[stream].mistyped;
     p->vm.work.is_interrupted = false;
     bool is_accepted = is_condition_true(p, event, &input->code, input->predicate);
@@ -508,7 +510,7 @@ static inline void run_consumer(struct pipeline *p, uint32_t index, uint32_t fir
 {
     const struct program_stream *stream = &p->program->streams[index];
     if (first < stream->operators_count && stream->operators[first].kind == OPERATOR_WHERE) {
-        stage_enter(p, &p->stages[index][first]);
+        stage_enter(p, &p->stages[index][first], event);
         if (!run_where(p, index, &p->stages[index][first], &stream->operators[first], event)) return;
         first++;
     }
@@ -640,7 +642,7 @@ __attribute__((noinline)) static void run_operators(struct pipeline *p, uint32_t
     struct event built[2]; /* Used alternately, because each built event is derived from the previous one. */
     for (uint32_t i = first; i < stream->operators_count; i++) {
         const struct program_operator *op = &stream->operators[i];
-        stage_enter(p, &stages[i]);
+        stage_enter(p, &stages[i], event);
         switch (op->kind) {
         case OPERATOR_WHERE:
             if (!run_where(p, index, &stages[i], op, event)) return;
@@ -693,7 +695,7 @@ void stream_run(struct pipeline *p, uint32_t index, uint32_t first, const struct
 {
     const struct program_stream *stream = &p->program->streams[index];
     if (first + 1 == stream->operators_count && stream->operators[first].kind == OPERATOR_TO) {
-        stage_enter(p, &p->stages[index][first]);
+        stage_enter(p, &p->stages[index][first], event);
         run_to(p, event, &stream->operators[first++].sink);
     }
     if (first >= stream->operators_count) {

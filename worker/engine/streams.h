@@ -16,6 +16,7 @@
 #include "worker/engine/store.h"
 #include "worker/engine/tables.h"
 #include "worker/engine/timing.h"
+#include "worker/engine/value_watch.h"
 #include "worker/engine/vm.h"
 #include "worker/engine/watermark.h"
 
@@ -68,6 +69,7 @@ struct stage { /* The runtime instance of one operator in a stream. */
     struct stage *owner; /* For a helper stage of struct ordering, the operator's stage. Otherwise NULL. */
     struct mistyped mistyped;
     bool counts_passing; /* The operator forwards every event, but reports statistics because of `mistyped`. */
+    struct value_watch value_watch;
     struct build *build; /* Builds the output events of select, emit and window. NULL for other operators. */
     struct store store;
     uint32_t selected; /* Index of the cell selected for the current event, or PROGRAM_NONE. See stage_select(). */
@@ -187,6 +189,7 @@ struct pipeline {
     /* For each stream, the events tested and accepted by its merge conditions. */
     struct merge_counters {
         struct mistyped mistyped;
+        struct value_watch value_watch;
         _Atomic uint64_t events_in, events_out;
     } * merges;
     uint64_t partitioning_id; /* Hash of the partition key name and the replica count. */
@@ -233,6 +236,8 @@ struct pipeline {
     uint32_t *origins; /* Origin id of each route. See pipeline_set_origins(). */
     uint32_t origins_count;
     bool has_mismatch; /* A source may be in state MISMATCH_FOUND. */
+    struct value_check *value_checks; /* Owned. See value_watch.h. */
+    bool is_watching_values;
 };
 
 /* Detects a source that accepts no messages because they have another event type. The state only moves forward until
@@ -271,6 +276,7 @@ struct source {
     struct source *canonical;
     _Atomic uint64_t events_out;
     struct field_watch field_watch;
+    struct value_watch value_watch;
     struct mismatch mismatch;
 };
 

@@ -4,6 +4,7 @@
 #include "common/base/clock.h"
 #include "common/base/mem.h"
 #include "worker/engine/field_watch.h"
+#include "worker/engine/value_watch.h"
 #include "worker/runtime/runtime.h"
 
 #define BEHIND_SAMPLES 9u /* Out of SUSTAINED_CHECKS. */
@@ -261,12 +262,17 @@ static void check_streams(struct instance *instance)
 
 static void check_fields(struct instance *instance)
 {
-    OWNED(text_builder) misspelled = {0}, missing = {0};
+    OWNED(text_builder) misspelled = {0}, missing = {0}, mistyped = {0}, key = {0};
+    if (value_watch_describe(instance->pipeline, VALUE_MISTYPED, &mistyped))
+        condition_observe(instance, CONDITION_FIELD_MISTYPED, NULL, "%s", text_builder_cstr(&mistyped));
+    if (value_watch_describe(instance->pipeline, VALUE_KEY_MISSING, &key))
+        condition_observe(instance, CONDITION_KEY_MISSING, NULL, "%s", text_builder_cstr(&key));
     if (field_watch_describe(instance->pipeline, true, &misspelled))
         condition_observe(instance, CONDITION_FIELD_MISSPELLED, NULL, "%s", text_builder_cstr(&misspelled));
     if (field_watch_describe(instance->pipeline, false, &missing))
         condition_observe(instance, CONDITION_FIELD_MISSING, NULL, "%s", text_builder_cstr(&missing));
     field_watch_sample(instance->pipeline);
+    value_watch_sample(instance->pipeline);
 }
 
 /* Once an input has been usable, unrouted inputs prove nothing, because the expected event type may just be rare. */
@@ -412,6 +418,7 @@ void health_start(struct instance *instance)
         data->health.drops.total = drops_total(&instance->channels[i]);
     }
     field_watch_sample(instance->pipeline);
+    value_watch_sample(instance->pipeline);
     schedule(&health->timer);
 }
 

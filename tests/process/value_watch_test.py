@@ -1,0 +1,61 @@
+"""A rule whose key is always missing, or whose equality test always has the wrong type, is not healthy."""
+from tests.harness.cluster import Cluster
+from tests.harness.process import wait_until
+from tests.harness.sink_scene import SinkScene
+
+FROM = 'E.from(mq, topic: "in")'
+HEAD = f"let limit = 50\nstream In = {FROM}\nstream Other = In.emit(k: id)\nstream S = "
+COUNT = ".window(9).aggregate(c: count())"
+QUOTED = ("field_mistyped", "`v` is a string, but is compared with a number")
+NO_KEY, NO_SIDE = ("key_missing", "`k` is missing or null"), ("key_missing", "`k` is missing or null (events of In)")
+RULES = {
+    FROM + ".where(v == 50)": QUOTED,
+    "E.where(v == 50)" + "".join(f"\nstream S{i} = E.where(v == {i})" for i in range(20)): QUOTED,
+    "In.where(id > 0 and limit != v)": QUOTED,
+    "In.emit(v).where(v in [49, 50])": QUOTED,
+    "In.emit(hit: v == -5)": QUOTED,
+    "merge(E.where(v == 50), Other)": (QUOTED[0], QUOTED[1] + " (events of E)"),
+    "Other as a -> In where v == 50 as b .within(1ms)": (QUOTED[0], QUOTED[1] + " (events of In)"),
+    'In.where(deep.n == "1")': (QUOTED[0], "`deep.n` is a number, but is compared with a string"),
+    "In.where(flag == true)": (QUOTED[0], "`flag` is a string, but is compared with a bool"),
+    "In.partition_by(k)" + COUNT: NO_KEY,
+    "In.emit(k).partition_by(k)" + COUNT: NO_KEY,
+    "In.partition_by([id, k])" + COUNT: NO_KEY,
+    "join(Other, In).on(Other.k == In.k).window(1s)": NO_SIDE,
+    "Other as a -> In where k == a.k as b .within(1ms)": NO_SIDE,
+    'In.where(v == 50 or v == "50")': None,
+    "In.where(to_int(v) == 50 or absent == 1 or mixed == 50 or word == 50)": None,
+    'In.where(word == "running" and id == true)': None,
+    "In.partition_by(k ?? id)" + COUNT: None,
+    "In.partition_by([id, nothing])" + COUNT: None,
+    "In.partition_by(rare)" + COUNT: None,
+    "In.where(id < 0).partition_by(k)" + COUNT: None,
+    "Other.partition_by(k)" + COUNT: None,
+}
+
+
+def test_only_rules_that_fail_for_every_event_are_reported():
+    with Cluster(coordinators=1, workers=1) as cluster, SinkScene(cluster) as scene:
+        cluster.add_mqtt_connector()
+        rules = {f"p{i}": rule for i, rule in enumerate(RULES)}
+        pipelines = [{"name": name, "source": HEAD + rule} for name, rule in rules.items()]
+        scene.api.put("pipeline-groups/g", {"pipelines": pipelines}).require_success()
+        wait_until(lambda: scene.api.get("pipeline-groups/g").json["status"] == "running", 60, "the group")
+
+        def reported():
+            found = scene.api.get("conditions").json["conditions"]
+            return {
+                rules[c["pipeline"]]: (c["type"], c["cause"].removeprefix("stream S, line 4: "))
+                for c in found
+                if c["type"] in (QUOTED[0], NO_KEY[0])
+            }
+
+        event = {"id": 1, "v": "50", "deep": {"n": 1}, "flag": "true", "mixed": "50", "word": "n/a", "nothing": None}
+        scene.publish([event] * 20 + [dict(event, mixed=50)] + [event] * 100 + [dict(event, rare=1)], "in")
+        expected = {rule: problem for rule, problem in RULES.items() if problem}
+        try:
+            wait_until(lambda: len(reported()) >= len(expected), 60, "the conditions", every=0.5)
+        finally:
+            assert reported() == expected
+        scene.publish(dict(event, v=50, deep={"n": "1"}, flag=True, k=1), "in")
+        wait_until(lambda: reported() == {}, 60, "the conditions to clear")
