@@ -1133,11 +1133,13 @@ schemas:
       outputs: {items: string}
       payloads: {items: string}
   TracedInput:
-    optional: [retained, headers]
+    optional: [retained, headers, decoded, resolved]
     properties:
       at: Time
       topic: string
       payload: string
+      decoded: string
+      resolved: [string, "null"]
       truncated: boolean
       retained: boolean
       headers: string

@@ -89,8 +89,8 @@ const timerRow = o => html`<li class="outcome-out timer">${icon('out')}
   <b>window or timer result: ${o.topic || o.stream}</b><code>${o.payload}</code></li>`;
 
 const lacksBirth = t => t.now.some(r => r.text?.includes('no birth message'));
-const BIRTH_NOTE = html`<p class="why">A test starts without the Sparkplug aliases that a deployed pipeline stores.
-  Add the node's NBIRTH and DBIRTH messages before its data.</p>`;
+const BIRTH_NOTE = html`<p class="why">These messages use unknown Sparkplug aliases.
+  Add the node's NBIRTH and DBIRTH messages before its data, or capture the inputs of a deployed pipeline.</p>`;
 
 export const rows = ({ list, timerOutputs }) =>
   html`${list.some(lacksBirth) ? BIRTH_NOTE : ''}<ol class="trace tried" tabindex="0" aria-label="Test results">${timerOutputs.map(timerRow)}${list

@@ -5,6 +5,8 @@
 #include "common/base/err.h"
 #include "common/base/text.h"
 
+#define CODEC_RESOLVED_BYTES_MAX 4096u
+
 struct codec_output;
 
 struct codec_format { /* The format parameters of one `.from`. Borrows its memory. */
@@ -46,6 +48,9 @@ struct codec_state_ops {
     void (*save)(const void *self, struct bytes_buffer *out);
     /* Replaces the state. Empty data clears it. Returns false if the data is malformed, and may then keep a part. */
     bool (*load)(void *self, struct bytes saved);
+    /* Appends an equivalent payload that can be decoded without the state. Appends nothing if the message does not
+     * depend on the state. Returns false if the result would exceed CODEC_RESOLVED_BYTES_MAX. */
+    bool (*resolve)(const void *self, const struct codec_input *in, struct bytes_buffer *out);
 };
 
 struct codec_ops {

@@ -78,3 +78,28 @@ void decoder_run(struct decoder *decoder, struct codec_input in, struct codec_ou
         if (out->items[i].raw.length == out->payload.length && out->items[i].raw.data != NULL)
             out->items[i].raw = received;
 }
+
+static void append_gzip(struct bytes_buffer *out, struct bytes content)
+{
+    z_stream stream = {.next_in = content.data, .avail_in = (uInt)content.length};
+    int rc = deflateInit2(&stream, Z_BEST_SPEED, Z_DEFLATED, GZIP_WINDOW_BITS, 1, Z_DEFAULT_STRATEGY);
+    INVARIANT(rc == Z_OK);
+    stream.avail_out = (uInt)deflateBound(&stream, stream.avail_in);
+    stream.next_out = bytes_buffer_reserve(out, stream.avail_out);
+    (void)deflate(&stream, Z_FINISH);
+    out->length += stream.total_out;
+    (void)deflateEnd(&stream);
+}
+
+bool decoder_resolve(struct decoder *decoder, struct codec_input in, struct bytes_buffer *out)
+{
+    if (in.payload.length == 0) return true;
+    if (decoder->inflater == NULL) return decoder->ops->state->resolve(decoder->codec, &in, out);
+    OWNED(codec_output) inflated = {.payload = in.payload};
+    OWNED(bytes_buffer) resolved = {0};
+    if (!decompress(decoder->inflater, &inflated)) return true;
+    in.payload = inflated.payload;
+    if (!decoder->ops->state->resolve(decoder->codec, &in, &resolved)) return false;
+    if (resolved.length > 0) append_gzip(out, bytes_buffer_view(&resolved));
+    return true;
+}

@@ -14,3 +14,6 @@ MUST_CHECK int decoder_init(struct decoder *decoder, const struct codec_format *
 void decoder_free(struct decoder *decoder); /* Accepts a zeroed struct. */
 /* Replaces the content of `out`, which borrows from the payload and the decoder until the next call. */
 void decoder_run(struct decoder *decoder, struct codec_input in, struct codec_output *out);
+/* Runs codec_state_ops.resolve on an empty `out`. The result is compressed like the input. Like decoder_run(), this
+ * invalidates the previous output. */
+MUST_CHECK bool decoder_resolve(struct decoder *decoder, struct codec_input in, struct bytes_buffer *out);

@@ -126,11 +126,13 @@ static bool is_duplicate(const struct trial_state *t, const char *at, struct bac
 }
 
 /* Copies a sample message or a traced input. Returns false if it is invalid, or if its headers were truncated. */
-static bool read_message(struct request *req, const struct json *from, struct backend_message *out)
+static bool read_message(struct request *req, const struct json *from, const char *payload_field,
+                         struct backend_message *out)
 {
     struct text topic, payload, headers = TEXT("");
     struct scan_value object;
-    if (json_as_text(json_get(from, "topic"), &topic) != 0 || json_as_text(json_get(from, "payload"), &payload) != 0)
+    if (json_as_text(json_get(from, "topic"), &topic) != 0 ||
+        json_as_text(json_get(from, payload_field), &payload) != 0)
         return false;
     if (json_get(from, "headers") != NULL && (json_as_text(json_get(from, "headers"), &headers) != 0 ||
                                               scan_document(headers, &object) != SCAN_OK || object.kind != SCAN_OBJECT))
@@ -150,7 +152,9 @@ static void add_live_input(struct request *req, const struct json *input)
     struct backend_message message;
     const char *at = json_text_or(input, "at", "");
     if (!json_is(json_get(input, "payload"), JSON_STRING)) return;
-    if (json_bool_or(input, "truncated", false) || !read_message(req, input, &message)) {
+    bool is_resolved = json_get(input, "resolved") != NULL;
+    if ((!is_resolved && json_bool_or(input, "truncated", false)) ||
+        !read_message(req, input, is_resolved ? "resolved" : "payload", &message)) {
         t->too_long++;
     } else if (!is_duplicate(t, at, message)) {
         t->messages[t->trial.messages_count++] = message;
@@ -244,7 +248,7 @@ static bool read_messages(struct request *req, const struct json *events)
     bool is_valid =
         json_is(events, JSON_ARRAY) && json_count(events) > 0 && json_count(events) <= LIMIT_TRIAL_EVENTS_MAX;
     for (const struct json *e = is_valid ? json_first(events) : NULL; e != NULL && is_valid; e = json_next(e))
-        is_valid = read_message(req, e, &t->messages[t->trial.messages_count++]);
+        is_valid = read_message(req, e, "payload", &t->messages[t->trial.messages_count++]);
     if (!is_valid)
         request_fail(
             req, 400, "invalid_request",

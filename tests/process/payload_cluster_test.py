@@ -3,6 +3,7 @@ import base64
 import collections
 import gzip
 import json
+from concurrent.futures import ThreadPoolExecutor, wait
 
 import pytest
 
@@ -11,7 +12,7 @@ from tests.harness.load import new_client
 from tests.harness.payloads import descriptor_set, protobuf, sparkplug
 from tests.harness.process import wait_until
 from tests.process.cli_test import perun
-from tests.process.payload_formats_test import INT16, birth, data, schema
+from tests.process.payload_formats_test import INT16, TEMPLATE, birth, data, schema
 from tests.process.trace_test import Tracing
 
 NODES = [f"n{i}" for i in range(8)]
@@ -136,3 +137,35 @@ stream B = Raw.from(mq, topic: "big/#", format: "bytes").to(mq, topic: "out/tota
     topic, payload = sparkplug("NBIRTH/n", *({"name": str(i), "datatype": INT16, "int": i} for i in range(600)))
     plant.publish(("big/" + topic, payload))
     assert list(map(int, plant.take("out/total", 2))) == [sum(range(600)), len(payload)]
+
+
+@pytest.mark.parametrize(
+    "name, option, encode", [("plain", "", bytes), ("gzip", ', compression: "gzip"', gzip.compress)]
+)
+def test_live_trial_resolves_sparkplug_aliases(plant, name, option, encode):
+    source = RULE.replace('"spBv1.0/#"', f'"{name}/spBv1.0/#"{option}').replace("out/", "tried/")
+    api, request = plant.cluster.api(), {"source": source, "against": f"{name}/p"}
+    api.put(f"pipeline-groups/{name}", {"pipelines": [{"name": "p", "source": source}]}).require_success()
+    wait_until(lambda: api.get(f"pipeline-groups/{name}").json["status"] == "running", 60, "the group")
+
+    def publish(path, level, motor, rpm):
+        template = {"metrics": [{"alias": 3, "int": 65534, **rpm}]}
+        topic, payload = sparkplug(
+            path, {"alias": 1, "int": 65535, **level}, {"alias": 2, "template": template, **motor}
+        )
+        plant.publish((f"{name}/{topic}", encode(payload)))
+
+    def capture():
+        with ThreadPoolExecutor() as pool:
+            trial = pool.submit(api.post, "trial", {**request, "events": "live"})
+            while not wait([trial], 0.02).done:
+                publish("DDATA/n/d", {}, {}, {})
+        events = trial.result().json["live"]["events"]
+        return {event["topic"] for event in events} == {f"{name}/spBv1.0/g/DDATA/n/d"} and trial.result().json
+
+    publish("DBIRTH/n/d", *({"name": n, "datatype": t} for n, t in [("level", INT16), ("m", TEMPLATE), ("rpm", INT16)]))
+    live = wait_until(capture, 60, "live inputs")
+    events = live["live"]["events"]
+    repeated = api.post("trial", {**request, "events": events}).json  # The dashboard does this after each edit.
+    for run in live["after"], live["before"], repeated["after"]:
+        assert [r["payloads"] for r in run["results"]] == [['["n","level",-1]'], ['["n","m",{"rpm":-2}]']] * len(events)

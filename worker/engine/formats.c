@@ -98,7 +98,19 @@ void formats_decode(struct pipeline *p, uint32_t index, struct text payload, boo
                 p->decoded);
     work_record(&p->vm.work, (payload.length + p->decoded->payload.length + p->decoded->json.length) / BYTES_PER_STEP);
     if (state_ops(format) != NULL) charge_budget(p, format);
-    if (may_publish && p->decoded->reply_topic.length > 0) publish_reply(p, replying);
+    if (may_publish && !p->options.omits_replies && p->decoded->reply_topic.length > 0) publish_reply(p, replying);
+}
+
+bool pipeline_resolve_payload(struct pipeline *p, uint32_t route, struct text topic, struct bytes payload,
+                              struct bytes_buffer *out)
+{
+    for (const struct source *source = p->sources; source < p->sources + p->sources_count; source++) {
+        struct format *format = &p->formats[source->declared_format];
+        if (state_ops(format) != NULL && source->route == route &&
+            p->program->connectors[source->from->connector].topics->matches(source->from->topic, topic))
+            return decoder_resolve(&format->decoder, (struct codec_input){.topic = topic, .payload = payload}, out);
+    }
+    return true;
 }
 
 /* ---- State ---- */

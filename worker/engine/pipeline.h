@@ -91,6 +91,7 @@ struct pipeline_options {
     bool is_inject_broadcast;
     /* Recorded events are being replayed. The wall clock then limits neither event times nor the watermark. */
     bool is_replay;
+    bool omits_replies; /* Codecs publish no requests, such as those for a Sparkplug rebirth. */
     /* Limits the outputs of one advance of the event-time clock, since a large jump can close millions of windows. At
      * the limit, the clock pauses until pipeline_advance() continues it. 0 means no limit. */
     uint32_t outputs_per_advance;
@@ -135,6 +136,10 @@ bool pipeline_reads_route(const struct pipeline *pipeline, const struct program_
 /* Assigns an origin id to each route. Routes to the same broker have the same id. Messages queued for a previous
  * program version then go only to sources with the same origin. The array is copied. */
 void pipeline_set_origins(struct pipeline *pipeline, const uint32_t *origins, uint32_t count);
+/* Writes a form of the next message that a pipeline without decoder state, such as Sparkplug aliases, decodes in the
+ * same way. Leaves `out` empty if the message needs no change. Returns false if the result would be too large. */
+MUST_CHECK bool pipeline_resolve_payload(struct pipeline *pipeline, uint32_t route, struct text topic,
+                                         struct bytes payload, struct bytes_buffer *out);
 /* Returns true if a subscription on `connector` matches `topic` under the MQTT rules for +, # and $. */
 bool pipeline_is_subscribed(const struct pipeline *pipeline, uint32_t connector, struct text topic);
 

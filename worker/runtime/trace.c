@@ -27,6 +27,7 @@ struct tracer {
     uint64_t spent_until_ns; /* Time up to which the tracing budget has been spent. */
     struct bytes_buffer state;
     struct metadata metadata; /* Belongs to the message that is being explained, and is otherwise empty. */
+    struct text_builder resolved; /* The JSON of the current message's "resolved" field, or empty. */
     struct explanation explanation; /* Describes the current event. */
     struct instance_report **explained; /* The reports of the current batch. Owned. */
     size_t explained_count;
@@ -47,6 +48,7 @@ void tracer_free(struct tracer *tracer)
     if (tracer == NULL) return;
     pipeline_free(tracer->pipeline);
     bytes_buffer_free(&tracer->state);
+    text_builder_free(&tracer->resolved);
     explanation_free(&tracer->explanation);
     for (size_t i = 0; i < tracer->explained_count; i++) {
         text_builder_free(&tracer->explained[i]->text);
@@ -157,6 +159,7 @@ static void queue_report(struct tracer *t, struct text topic, struct text payloa
     if (t->metadata.headers.length > 0)
         json_field_text(&w, "headers", text_prefix(t->metadata.headers, PAYLOAD_BYTES_MAX));
     put_payload(&w, payload);
+    if (t->resolved.length > 0) json_field_raw(&w, "resolved", text_builder_view(&t->resolved));
     if (result == NULL)
         put_unknown(&w);
     else
@@ -184,6 +187,17 @@ static void charge_budget(struct tracer *t, uint64_t now_ns, uint64_t began_ns)
     t->spent_until_ns = (t->spent_until_ns > now_ns ? t->spent_until_ns : now_ns) +
                         (used_ns > SAMPLE_INTERVAL_NS ? used_ns : SAMPLE_INTERVAL_NS);
 }
+/* Uses the live pipeline, so that it also works if the state is too large to copy. */
+static void resolve_payload(struct tracer *t, uint32_t route, const struct connection_message *message)
+{
+    OWNED(bytes_buffer) payload = {0};
+    OWNED(text_builder) notation = {0};
+    if (!pipeline_resolve_payload(t->instance->pipeline, route, message->topic, message->payload, &payload))
+        text_append_cstr(&t->resolved, "null");
+    if (payload.length == 0) return;
+    payload_text_append(&notation, text_slice((const char *)payload.data, payload.length));
+    json_append_text(&t->resolved, text_builder_view(&notation));
+}
 __attribute__((noinline)) static void explain_message(struct instance *instance, const struct channel *channel,
                                                       const struct connection_message *message, uint64_t now_ms)
 {
@@ -193,6 +207,7 @@ __attribute__((noinline)) static void explain_message(struct instance *instance,
     struct text payload = text_slice((const char *)message->payload.data, message->payload.length);
     uint64_t began_ns = clock_thread_ns();
     t->metadata = (struct metadata){message->headers, message->is_retained};
+    resolve_payload(t, channel->index, message);
     if (!copy_state(t)) {
         queue_report(t, message->topic, payload, now_ms, NULL);
     } else {
@@ -210,6 +225,7 @@ __attribute__((noinline)) static void explain_message(struct instance *instance,
         pipeline_batch_end(t->pipeline);
     }
     t->metadata = (struct metadata){0};
+    text_builder_clear(&t->resolved);
     charge_budget(t, message->received_ns, began_ns);
 }
 /* Most inputs incur only this budget check. */

@@ -373,3 +373,35 @@ bool spb_put_metric(struct spb_reader *r, const Spb__Metric *metric)
     codec_put(out, TEXT(",\"properties\":"));
     return put_properties(r, metric->properties, 0);
 }
+
+/* ---- Messages that need no birth ---- */
+static bool pack(struct spb_reader *r, const ProtobufCMessage *message, ProtobufCBinaryData *out)
+{
+    size_t size_bytes = protobuf_c_message_get_packed_size(message);
+    if (size_bytes > CODEC_RESOLVED_BYTES_MAX) return false;
+    out->data = arena_alloc(r->arena, size_bytes + 1);
+    out->len = protobuf_c_message_pack(message, out->data);
+    return true;
+}
+
+static bool complete_metric(struct spb_reader *r, Spb__Metric *metric, uint64_t parent, uint32_t depth)
+{
+    struct resolved resolved;
+    if (!resolve(r, metric, parent, &resolved)) return true;
+    metric->name = (ProtobufCBinaryData){resolved.name.length, (uint8_t *)(uintptr_t)resolved.name.data};
+    metric->datatype = (uint32_t)resolved.datatype;
+    metric->has_name = metric->has_datatype = true;
+    if (metric->value_case != SPB__METRIC__VALUE_STRUCTURE) return true;
+    Spb__Template *template = unpack_nested(r, &spb__template__descriptor, metric->structure, depth);
+    if (template == NULL) return true;
+    for (size_t i = 0; i < template->n_members; i++)
+        if (!complete_metric(r, template->members[i], path_of(&resolved), depth + 1)) return false;
+    return pack(r, &template->base, &metric->structure);
+}
+
+bool spb_pack_resolved(struct spb_reader *r, Spb__Payload *payload, ProtobufCBinaryData *out)
+{
+    for (size_t i = 0; i < payload->n_metrics; i++)
+        if (!complete_metric(r, payload->metrics[i], BYTES_HASH_SEED, 0)) return false;
+    return pack(r, &payload->base, out);
+}

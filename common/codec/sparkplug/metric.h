@@ -27,3 +27,6 @@ void *spb_unpack(struct spb_reader *r, const ProtobufCMessageDescriptor *type, s
 /* Appends the event fields that describe a metric, each after a comma. Returns false and records the failure if the
  * metric cannot be converted. */
 MUST_CHECK bool spb_put_metric(struct spb_reader *r, const Spb__Metric *metric);
+/* Adds the names and data types of r->known to the metrics of a data message, and packs it into the arena. Metrics
+ * that cannot be resolved stay unchanged. Returns false if the result is too large. */
+MUST_CHECK bool spb_pack_resolved(struct spb_reader *r, Spb__Payload *payload, ProtobufCBinaryData *out);

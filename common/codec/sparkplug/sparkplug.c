@@ -188,19 +188,23 @@ static bool has_elapsed(const struct message *m, uint64_t since_ms, uint64_t int
     return (uint64_t)m->in->now_ms - since_ms >= interval_ms;
 }
 
+static struct text node_key(const struct message *m, struct text_builder *buffer)
+{
+    text_builder_clear(buffer);
+    text_append(buffer, m->prefix);
+    text_append(buffer, m->node_name);
+    return text_builder_view(buffer);
+}
+
 static struct spb_node *find_node(const struct message *m)
 {
     struct spb_registry *registry = &m->codec->registry;
-    struct text_builder *key = &m->codec->node_key;
     /* The size is tested second, so that decoding the message again evicts nothing. */
     if (has_elapsed(m, registry->swept_ms, EVICTION_INTERVAL_MS)) {
         registry->swept_ms = (uint64_t)m->in->now_ms;
         if (registry->size_bytes > m->in->state_bytes_max / 2) spb_registry_evict_offline(registry);
     }
-    text_builder_clear(key);
-    text_append(key, m->prefix);
-    text_append(key, m->node_name);
-    return spb_registry_node(registry, text_builder_view(key), m->in->state_bytes_max);
+    return spb_registry_node(registry, node_key(m, &m->codec->node_key), m->in->state_bytes_max);
 }
 
 static bool find_bd_seq(const Spb__Payload *payload, uint64_t *out)
@@ -398,6 +402,25 @@ static bool load(void *self, struct bytes saved)
     return saved.length == 0 || spb_registry_load(&codec->registry, saved);
 }
 
-static const struct codec_state_ops state_ops = {size_bytes, save, load};
+static bool resolve(const void *self, const struct codec_input *in, struct bytes_buffer *out)
+{
+    const struct sparkplug *codec = self;
+    OWNED(arena) arena = {0};
+    OWNED(text_builder) key = {0};
+    struct message m = {.in = in, .reader.arena = &arena};
+    if (!parse_topic(&m, after_namespace(in->topic)) || m.verb != DATA) return true;
+    const struct spb_node *node = map_get(&codec->registry.nodes, node_key(&m, &key));
+    if (node == NULL) return true;
+    if (in->payload.length > CODEC_RESOLVED_BYTES_MAX) return false;
+    m.reader.known = map_get(&node->births, m.device);
+    ProtobufCBinaryData packed;
+    Spb__Payload *payload = spb_unpack(&m.reader, &spb__payload__descriptor, in->payload);
+    if (payload == NULL) return true;
+    if (!spb_pack_resolved(&m.reader, payload, &packed)) return false;
+    bytes_buffer_append(out, packed.data, packed.len);
+    return true;
+}
+
+static const struct codec_state_ops state_ops = {size_bytes, save, load, resolve};
 const struct codec_ops codec_sparkplug = {
     .open = open_codec, .close = close_codec, .decode = decode, .state = &state_ops, .reply_problem = reply_problem};
