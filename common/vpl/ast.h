@@ -467,6 +467,7 @@ struct connector_use { /* A connector that is used by a .from or .to. */
     LIST_OF(struct program_param) params;
     bool is_external;
     bool has_loss_warning; /* W036 is reported once per connector. */
+    bool has_type_warning; /* The simulation has reported that it assumes MQTT. */
 };
 
 struct named_arg { /* A named argument in a function call. See check_named_arguments(). */

@@ -478,6 +478,35 @@ static const struct topic_syntax *syntax_of(const struct checker *c, uint32_t us
     return connector_topic_syntax(kind_of(c, use));
 }
 
+/* A simulation treats a connector of unknown type as MQTT. Reports a topic that suggests another type. A NATS wildcard
+ * is an error, because it would match nothing. */
+static void check_assumed_type(struct checker *c, uint32_t index, struct text topic, struct position at)
+{
+    if (c->front->options->mode != VPL_SIMULATE || index == PROGRAM_NONE || kind_of(c, index).length > 0) return;
+    struct connector_use *use = &c->ast->uses.items[index];
+    struct text token, rest;
+    if (text_cut(topic, '/', &token, &rest)) return;
+    bool has_wildcard = false, has_dot = false;
+    for (rest = topic; rest.length > 0;) {
+        has_dot |= text_cut(rest, '.', &token, &rest);
+        has_wildcard |= text_is(token, "*") || text_is(token, ">");
+    }
+    if (has_wildcard) {
+        report(c->front, E030, at,
+               front_format(c->front,
+                            "pass `--server URL` or `--connectors FILE`, or declare it: "
+                            "`connector %.*s = nats(servers: \"...\")`",
+                            TEXT_ARGS(use->name)),
+               "connector `%.*s` is not declared, so the NATS wildcard in \"%.*s\" cannot be simulated",
+               TEXT_ARGS(use->name), TEXT_ARGS(topic));
+    } else if (has_dot && !use->has_type_warning) {
+        use->has_type_warning = true;
+        report(c->front, W033, at, "for NATS or Kafka, pass `--server URL` or `--connectors FILE`",
+               "connector `%.*s` is simulated as MQTT, which affects topic levels and values in output topics",
+               TEXT_ARGS(use->name));
+    }
+}
+
 static void warn_if_ignored(struct checker *c, uint32_t use, bool is_source, const struct arg *arg)
 {
     struct text kind = kind_of(c, use);
@@ -587,6 +616,7 @@ static void check_from_param(struct checker *c, struct stream_decl *stream, cons
     warn_if_ignored(c, from->connector, true, arg);
     if (text_is(arg->name.text, syntax->argument)) {
         if (check_param_text(c, arg, &from->topic)) check_filter(c, syntax, from->topic, arg->value->at);
+        check_assumed_type(c, from->connector, from->topic, arg->value->at);
     } else if (text_is(arg->name.text, "qos")) {
         (void)check_param_qos(c, arg, &from->delivery);
     } else if (text_is(arg->name.text, "share")) {
@@ -739,6 +769,7 @@ static void check_to_topic(struct checker *c, struct stream_state *state, struct
     for (uint32_t i = 0; i < op->sink.pieces.count; i++)
         text_append(&sample, op->sink.pieces.items[i].expr == NULL ? op->sink.pieces.items[i].literal : TEXT("x"));
     check_topic(c, syntax_of(c, op->sink.connector, &op->args), text_builder_view(&sample), at);
+    if (has_arg(&op->args, "topic")) check_assumed_type(c, op->sink.connector, text_builder_view(&sample), at);
 }
 
 static void check_to_param(struct checker *c, struct stream_state *state, struct op *op, const struct arg *arg)
