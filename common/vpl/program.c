@@ -70,6 +70,51 @@ static void warn_of_silence(struct front *front, const struct ast *ast, const st
     }
 }
 
+static bool measures_time(const struct program_operator *op)
+{
+    for (uint32_t i = 0; op->kind == OPERATOR_MATCH && i < op->match->steps_count; i++)
+        if (op->match->steps[i].within_ms > 0) return true;
+    if (op->kind == OPERATOR_WINDOW && (program_window_has_bounds(op->window) || op->window->is_time_weighted))
+        return true;
+    return op->kind == OPERATOR_JOIN || op->kind == OPERATOR_THROTTLE || program_measures_silence(op);
+}
+
+/* Returns a stream at or downstream of the feeds that measures time, or NULL. `seen` is indexed by stream. */
+static const struct program_stream *find_timed(const struct program *program, const struct program_feed *feeds,
+                                               uint32_t count, bool *seen)
+{
+    for (uint32_t f = 0; f < count; f++) {
+        const struct program_stream *stream = &program->streams[feeds[f].stream];
+        if (seen[feeds[f].stream] || program_is_table_input(stream, feeds[f].input)) continue;
+        seen[feeds[f].stream] = true;
+        for (uint32_t i = 0; i < stream->operators_count; i++)
+            if (measures_time(&stream->operators[i])) return stream;
+        stream = find_timed(program, stream->consumers, stream->consumers_count, seen);
+        if (stream != NULL) return stream;
+    }
+    return NULL;
+}
+
+/* A source feeds its own stream, and the streams that read its event type by name. */
+static void warn_of_replay(struct front *front, const struct ast *ast, const struct program *program)
+{
+    for (uint32_t s = 0; s < ast->streams.count; s++) {
+        const struct stream_decl *source = ast->streams.items[s];
+        if (source->from.start_ms == 0 || source->time != NULL) continue;
+        bool *seen = mem_zalloc_array(program->streams_count, sizeof *seen);
+        for (uint32_t other = 0; other < ast->streams.count; other++)
+            seen[other] = other != s && ast->streams.items[other]->source == SOURCE_FROM;
+        const struct program_type *type = &program->types[program->streams[s].inputs[0].type];
+        const struct program_stream *timed = find_timed(program, type->feeds, type->feeds_count, seen);
+        free(seen);
+        if (timed != NULL)
+            report(front, W035, source->name.at,
+                   "name the field that holds the event time, as in `.from(..., time: ts)`",
+                   "`start` replays stored records without `time:`, so stream `%.*s` treats them all as happening now",
+                   TEXT_ARGS(timed->name));
+    }
+}
+
 static struct program *compile(struct front *front)
 {
     if (front->source.length > LIMIT_VPL_SOURCE_BYTES_MAX) {
@@ -86,6 +131,7 @@ static struct program *compile(struct front *front)
     warn_of_feedback(front, ast, program);
     warn_of_mismatches(front, ast, program);
     warn_of_silence(front, ast, program);
+    warn_of_replay(front, ast, program);
     return program;
 }
 
