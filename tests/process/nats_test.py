@@ -115,6 +115,55 @@ def test_retention_that_overtakes_a_connected_reader_is_detected(scene):
     assert all(event["n"] == event["seq"] + 1 for event in scene.web.events())
 
 
+def pause_with_backlog(scene, subjects):
+    """The update starts a source that prefetches nothing."""
+    scene.deploy_program(f'stream Out = Reading.from(log, topic: "{scene.name}.{subjects}")' + COUNTER)
+    scene.act("pause")
+    scene.update(f'stream Out = Reading.from(log, topic: "{scene.name}.{subjects}").where(true)' + COUNTER)
+    records = [(1, "other")] * 5 + [(0, "a"), *[(0, "b")] * 3, (1, "other"), (0, "c")]
+    scene.log.produce(scene.name, [Record(b'{"seq": %d}' % n, *at) for n, at in enumerate(records)])
+    scene.wait_lag(11 if subjects == ">" else 5)
+
+
+@pytest.mark.parametrize("subjects, remaining", [(">", [*range(6), 8, 9, 10]), ("0.*", [5, 8, 10])])
+def test_purge_by_subject_is_counted(scene, subjects, remaining):
+    pause_with_backlog(scene, subjects)
+    scene.log.api(f"STREAM.PURGE.{scene.name}", filter=f"{scene.name}.0.b", keep=1)
+    scene.act("resume")
+    scene.expect(remaining)
+    assert scene.wait_condition("inputs_lost")["count"] == 2
+
+
+def test_purge_of_other_shards_during_a_backlog_is_not_a_loss(scene):
+    pause_with_backlog(scene, "0.*")
+    scene.log.api(f"STREAM.PURGE.{scene.name}", filter=f"{scene.name}.1.*")
+    scene.log.produce(scene.name, [Record(b'{"seq": 11}'), Record(b"{")])
+    scene.wait_lag(7)
+    scene.act("resume")
+    scene.expect([5, 6, 7, 8, 10, 11])
+    scene.wait_condition("inputs_rejected")
+    assert "inputs_lost" not in scene.conditions()
+
+
+@pytest.mark.parametrize("subjects, first, count", [(">", 0, 0), ("0.*", 5, 1)])
+def test_purge_of_an_unused_subject_skips_nothing(scene, subjects, first, count):
+    """nats-server 2.9 moves the consumer to the end of the stream."""
+    pause_with_backlog(scene, subjects)
+    scene.log.api(f"STREAM.PURGE.{scene.name}", filter=f"{scene.name}.0.unused")
+    scene.log.produce(scene.name, [Record(b'{"seq": 9}')] * count)
+    scene.act("resume")
+    scene.expect(range(first, 11))
+
+
+def test_purge_before_the_first_fetch_is_counted(scene):
+    scene.send(30)
+    scene.deploy_program("stream Out = Reading.to(web)")
+    scene.act("pause")
+    scene.update(scene.source(', start: "earliest"') + ".to(web)")
+    scene.log.expire(scene.name)
+    assert scene.wait_condition("inputs_lost")["count"] == 30
+
+
 def test_edited_stream_is_not_taken_for_a_recreated_one(scene):
     scene.send(2)
     scene.deploy_program(scene.source(', start: "earliest"') + COUNTER)

@@ -11,6 +11,7 @@
 
 #define LINGER_MS 5u
 #define LINGER_RECORDS_MAX 256u /* A larger batch already amortizes its wakeups. */
+#define RETENTION_FIX "raise the retention limits of the log, and purge it only while its readers have no lag"
 
 struct log {
     struct sink_queue queue;
@@ -183,10 +184,23 @@ static void report_seek(const struct connection *connection, const struct log_re
                           (struct connection_problem){.type = CONDITION_POSITION_RESET, .cause = seek->loss.data});
     if (reader->is_started && seek->lost_records > 0)
         connection_report(connection, (struct connection_problem){CONDITION_INPUTS_LOST, seek->lost_records,
-                                                                  seek->loss.data, "raise the retention of the log"});
+                                                                  seek->loss.data, RETENTION_FIX});
     if (reader->is_started && seek->change.length > 0)
         connection_report(
             connection, (struct connection_problem){.type = CONDITION_PARTITIONS_CHANGED, .cause = seek->change.data});
+}
+
+static void report_removals(const struct connection *connection, struct log_partitions partitions)
+{
+    for (struct log_partition *p = partitions.items; p < partitions.items + partitions.count; p++) {
+        if (p->removed == 0) continue;
+        OWNED(text_builder) cause = {0};
+        text_append_format(&cause, "a purge or a retention limit removed unread records from the log of topic \"%s\"",
+                           p->filter);
+        connection_report(connection,
+                          (struct connection_problem){CONDITION_INPUTS_LOST, p->removed, cause.data, RETENTION_FIX});
+        p->removed = 0;
+    }
 }
 
 /* A source with a lost position counts as subscribed, because a failover would not help. It seeks again at each tick.
@@ -210,6 +224,7 @@ static void on_read(void *self, const char *error)
 {
     struct log *log = self;
     const struct connection_options *owner = &log->queue.base.options;
+    report_removals(&log->queue.base, log->reader->seek.partitions);
     if (error != NULL) {
         fail(log, log->reader->job.client.end, error);
     } else if (log->phase == PHASE_CONNECTING) {

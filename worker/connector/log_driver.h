@@ -59,6 +59,11 @@ struct log_partition {
     uint64_t next;
     uint64_t unread; /* The number of records from `next` on. Leave it at LOG_NO_OFFSET if that is `end - next`. */
     uint64_t committed, committed_identity; /* The offset at which an owner without state resumes. */
+    /* The driver adds the unread records that were removed although `next` is still in the log. It may omit this if
+     * allows_gaps is set. If is_resumed is set, removals from before `start` count too. */
+    uint64_t removed;
+    bool allows_gaps, is_resumed;
+    bool needs_check; /* Set by `fetch` if it suspects a removal. `describe` then runs before the records are used. */
     bool is_full; /* `fetch` must stop requesting records for this partition. It may add those already requested. */
     struct log_buffer *buffer; /* Private. */
 };

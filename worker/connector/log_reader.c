@@ -114,6 +114,7 @@ static bool backlog_needs_check(const struct log_reader *reader)
     int64_t live_ms = (int64_t)clock_wall_ms() - LIVE_MS;
     for (uint32_t i = 0; i < reader->seek.partitions.count; i++) {
         const struct log_buffer *buffer = &reader->buffers[i];
+        if (reader->seek.partitions.items[i].needs_check) return true;
         if (buffer->waiting.count == 0 || peek(&buffer->waiting).time_ms >= live_ms) continue;
         if (buffer->skipped != LOG_NO_OFFSET) return true;
         if (reader->seek.partitions.count > 1 && clock_earlier(buffer->newest_ms, live_ms) > reader->checked_wall_ms)
@@ -129,7 +130,7 @@ static bool is_intact(const struct log_reader *reader, uint32_t index)
     if (partition->identity != reader->seek.positions.items[index].mark.identity ||
         partition->end < buffer->checked_end)
         return false;
-    return buffer->follows_first || log_seek_allows_gaps(&reader->request, partition) ||
+    return buffer->follows_first || partition->allows_gaps ||
            (partition->next >= partition->first && buffer->skipped >= partition->first);
 }
 
@@ -155,9 +156,17 @@ static bool check(struct log_reader *reader)
     if (!client->driver->describe(client, reader->seek.partitions)) return false;
     for (uint32_t i = 0; i < reader->seek.partitions.count; i++) {
         struct log_partition *partition = &reader->seek.partitions.items[i];
-        if (!is_intact(reader, i))
+        if (!is_intact(reader, i)) {
+            partition->removed = 0;
             return log_fail(client, CONNECTION_BUSY, "records of topic \"%s\" were removed", partition->filter);
-        if (partition->next < partition->first) partition->next = partition->first;
+        }
+        if (partition->next < partition->first) {
+            if (reader->was_blocked && !partition->allows_gaps)
+                partition->removed += partition->first - partition->next;
+            partition->next = partition->first;
+        }
+        partition->needs_check = false;
+        partition->buffer->skipped = LOG_NO_OFFSET;
         partition->buffer->checked_end = partition->end;
     }
     return reader->checked_ms - reader->counted_ms < COUNT_MS || check_counts(reader);
@@ -242,6 +251,7 @@ static bool step(struct log_reader *reader)
     struct log_client *client = &reader->job.client;
     struct log_partitions partitions = reader->seek.partitions;
     if (reader->should_commit && !client->driver->commit(client, partitions)) return false;
+    reader->was_blocked |= !reader->should_fetch;
     if (!reader->should_fetch) return !reader->should_check || check(reader);
     if (!client->driver->fetch(client, partitions, FETCH_WAIT_MS)) return false;
     bool is_due = reader->should_check || clock_monotonic_ms() - reader->checked_ms >= LOG_CHECK_MS;

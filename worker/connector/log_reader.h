@@ -37,6 +37,7 @@ struct log_reader {
     struct text_builder headers;
     uint64_t checked_ms, counted_ms;
     int64_t checked_wall_ms;
+    bool was_blocked; /* Some job could not fetch, because of backpressure or a pause. */
 };
 
 /* Borrows `like` for the call. Free the reader with job_thread_close. */

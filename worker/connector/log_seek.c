@@ -145,7 +145,8 @@ static void resume(const struct topic *topic, struct log_partition *partition)
     bool is_same_log = partition->committed_identity == partition->identity && partition->committed <= partition->end;
     bool is_retained = is_same_log && partition->committed >= partition->first;
     partition->next = is_retained ? partition->committed : partition->first;
-    if (is_retained || log_seek_allows_gaps(topic->request, partition)) return;
+    partition->is_resumed = is_same_log;
+    if (is_retained || partition->allows_gaps) return;
     if (is_same_log) topic->seek->lost_records += partition->first - partition->committed;
     topic->seek->is_reset |= !is_same_log;
     if (partition->committed_identity == DELETED_IDENTITY) report_deleted_commits(topic);
@@ -162,6 +163,8 @@ static void resume(const struct topic *topic, struct log_partition *partition)
 static bool place(const struct topic *topic, struct log_partition *partition)
 {
     int64_t start_ms = topic->filter->skips_stored ? 0 : topic->filter->start_ms;
+    /* A lookup table needs only the records that the log still retains. */
+    partition->allows_gaps = topic->request->purpose != LOG_CONSUME || topic->filter->skips_stored;
     partition->next = partition->first;
     if (topic->request->purpose == LOG_SAMPLE && partition->end > partition->first + SAMPLE_OFFSETS)
         partition->next = partition->end - SAMPLE_OFFSETS;
@@ -170,7 +173,7 @@ static bool place(const struct topic *topic, struct log_partition *partition)
         resume(topic, partition);
     else if (topic->was_read)
         report_change(topic);
-    else if (topic->filter->was_subscribed && !topic->filter->skips_stored)
+    else if (topic->filter->was_subscribed && !partition->allows_gaps)
         report_deleted_commits(topic);
     else if (start_ms == 0)
         partition->next = partition->end;
@@ -220,13 +223,6 @@ bool log_seek_run(struct log_seek *seek, struct log_client *client, const struct
     }
     for (uint32_t i = 0; i < request->saved.count; i++) keep_if_ahead(seek, &request->saved.items[i]);
     return true;
-}
-
-bool log_seek_allows_gaps(const struct log_seek_request *request, const struct log_partition *partition)
-{
-    const struct connection_filter *filter = request->session.filters;
-    while (filter->filter != partition->filter) filter++;
-    return request->purpose != LOG_CONSUME || filter->skips_stored;
 }
 
 void log_seek_free(struct log_seek *seek)

@@ -31,5 +31,3 @@ struct log_seek { /* Borrows the filters of its request. A zeroed struct is empt
 /* Replaces *seek. A partition whose position is lost starts at its oldest record. Runs on the client's thread. */
 bool log_seek_run(struct log_seek *seek, struct log_client *client, const struct log_seek_request *request);
 void log_seek_free(struct log_seek *seek);
-/* True if missing records are harmless. A lookup table needs only the records that the log still retains. */
-bool log_seek_allows_gaps(const struct log_seek_request *request, const struct log_partition *partition);

@@ -57,7 +57,7 @@ struct jetstream { /* The handle of a log_client. */
     struct json *response; /* To the latest request. NULL if that returned its tolerated error. */
     struct map streams; /* The stream name of each filter. */
     struct map histories; /* The struct jetstream_history of each stream name. */
-    uint64_t replicas; /* Of the stream that was described last. */
+    uint64_t replicas, messages; /* Of the stream that was described last. */
     bool has_bucket;
     struct jetstream_pull *pulls; /* One per partition once reading has started. */
     uint32_t pulls_count;
