@@ -181,7 +181,11 @@ def test_standby_rejects_the_same_keys_and_a_larger_budget_keeps_the_state():
             "the rejections to be reported",
         )
         doctor = [binary(), "doctor", "--server", cluster.wait_leader().url]
-        assert "state budget" in subprocess.run(doctor, capture_output=True, text=True, timeout=60).stdout
+        wait_until(
+            lambda: "state budget" in subprocess.run(doctor, capture_output=True, text=True, timeout=60).stdout,
+            30,
+            "doctor to report the rejections",
+        )
         primary.kill()
         wait_moved(cluster, primary.id)
         publish(38, 101)  # Only the devices 0 to 37 fit.
