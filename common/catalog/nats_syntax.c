@@ -52,11 +52,36 @@ static bool is_subject(struct text subject)
            !text_starts_with(subject, "$SYS.");
 }
 
+/* True if one of the `wildcards` is a whole level, with either dots or slashes as separators. */
+static bool has_wildcard(struct text filter, const char *wildcards)
+{
+    for (size_t start = 0, i = 0; i <= filter.length; i++) {
+        if (i < filter.length && filter.data[i] != '.' && filter.data[i] != '/') continue;
+        if (i == start + 1 && memchr(wildcards, filter.data[start], strlen(wildcards)) != NULL) return true;
+        start = i + 1;
+    }
+    return false;
+}
+
+bool nats_has_wildcard(struct text filter)
+{
+    return has_wildcard(filter, "*>");
+}
+
 static const char *filter_problem(struct text filter, const char **hint)
 {
-    *hint = "write a NATS subject such as \"plant.*.temperature\" or \"plant.>\", without spaces or empty tokens";
-    bool is_mqtt = text_is(filter, "#") || text_ends_with(filter, "/#") || text_ends_with(filter, "/+");
-    return has_valid_tokens(filter, true) && !is_mqtt ? NULL : "invalid subject filter";
+    if (has_wildcard(filter, "+#")) {
+        *hint = "write `*` for `+`, `>` for `#` and `.` for `/`, as in \"plant.*.temperature\" or \"plant.>\"";
+        return "a NATS subject cannot contain the MQTT wildcards `+` and `#`";
+    }
+    if (has_valid_tokens(filter, true)) return NULL;
+    if (filter.length > 0 && memchr(filter.data, '>', filter.length - 1) != NULL) {
+        *hint = "use `*` to match one token, as in \"plant.*.temperature\"";
+        return "`>` must be the last token of a subject";
+    }
+    *hint = "write a NATS subject such as \"plant.*.temperature\" or \"plant.>\", without spaces or empty tokens; "
+            "a wildcard must be a whole token between dots";
+    return "invalid subject filter";
 }
 
 static void append_token(struct text_builder *out, struct text value)

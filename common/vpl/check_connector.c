@@ -3,6 +3,7 @@
 #include "common/base/clock.h"
 #include "common/base/topic.h"
 #include "common/catalog/connector_type.h"
+#include "common/catalog/nats_syntax.h"
 #include "common/vpl/check.h"
 #include "common/vpl/parser.h"
 
@@ -529,10 +530,15 @@ static const struct topic_syntax *source_syntax(const struct checker *c, const s
     return syntax->filter_problem != NULL ? syntax : connector_topic_syntax(TEXT(""));
 }
 
-static void check_filter(struct checker *c, const struct topic_syntax *syntax, struct text filter, struct position at)
+static void check_filter(struct checker *c, const struct stream_decl *stream, struct position at)
 {
+    const struct topic_syntax *syntax = source_syntax(c, stream);
+    struct text filter = stream->from.topic;
     const char *hint = NULL, *problem = syntax->filter_problem(filter, &hint);
-    if (problem != NULL) report(c->front, E033, at, hint, "%s", problem);
+    if (problem != NULL)
+        report(c->front, E033, at, hint, "%s", problem);
+    else if (syntax != &nats_subjects && kind_of(c, stream->from.connector).length > 0 && nats_has_wildcard(filter))
+        report(c->front, W048, at, NULL, "`*` and `>` are not wildcards in MQTT, so they match only themselves");
 }
 
 static void check_topic(struct checker *c, const struct topic_syntax *syntax, struct text topic, struct position at)
@@ -615,7 +621,7 @@ static void check_from_param(struct checker *c, struct stream_decl *stream, cons
     const struct topic_syntax *syntax = source_syntax(c, stream);
     warn_if_ignored(c, from->connector, true, arg);
     if (text_is(arg->name.text, syntax->argument)) {
-        if (check_param_text(c, arg, &from->topic)) check_filter(c, syntax, from->topic, arg->value->at);
+        if (check_param_text(c, arg, &from->topic)) check_filter(c, stream, arg->value->at);
         check_assumed_type(c, from->connector, from->topic, arg->value->at);
     } else if (text_is(arg->name.text, "qos")) {
         (void)check_param_qos(c, arg, &from->delivery);
@@ -744,7 +750,7 @@ static void check_subscription(struct checker *c, struct stream_decl *stream)
     if (!check_use_param(c, stream->from.connector, syntax->argument, &stream->from.topic)) {
         if (has_topics) report(c->front, E033, stream->source_at, NULL, "missing %s", syntax->argument);
     } else if (has_topics) {
-        check_filter(c, syntax, stream->from.topic, stream->source_at);
+        check_filter(c, stream, stream->source_at);
     }
 }
 

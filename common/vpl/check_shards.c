@@ -1,5 +1,6 @@
 /* Checks that a program gives the same results when its input is divided into shards, and restricts the sources to one
  * shard. The checks run last, because they depend on which sources only fill lookup tables. */
+#include "common/catalog/nats_syntax.h"
 #include "common/catalog/shard.h"
 #include "common/vpl/check.h"
 
@@ -98,6 +99,13 @@ static bool check_overlap(struct checker *c, const struct stream_decl *source, s
 {
     const struct topic_syntax *syntax = connector_topic_syntax(type_of(c, source));
     const char *hint = NULL, *problem = syntax->filter_problem(shard, &hint);
+    if (problem == NULL && syntax != &nats_subjects && nats_has_wildcard(shard)) {
+        bool is_declared = type_of(c, source).length > 0;
+        /* A source can use these characters literally. It has its own warning. */
+        if (!is_declared || !nats_has_wildcard(source->from.topic)) problem = "`*` and `>` are not wildcards in MQTT";
+        hint = is_declared ? "write `+` for `*`, `#` for `>` and `/` between levels"
+                           : "write `+` and `#`; for a NATS connector, pass `--server URL` or `--connectors FILE`";
+    }
     if (problem != NULL)
         report(c->front, E101, source->source_at, hint, "shard \"%.*s\": %s", TEXT_ARGS(shard), problem);
     else if (!syntax->overlaps(shard, source->from.topic))

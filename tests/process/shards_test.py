@@ -232,6 +232,8 @@ OTHER = '\nstream Other = Alarm.from(mq, topic: "plant/+/+/alarm")'
         (["plant/a/#", "plant/+/1"], "In", "overlap"),
         (["plant/a/#", "plnt/b/#"], "In", "matches no topic"),
         (["plant/#/a"], "In", 'shard "plant/#/a":'),
+        (["plant/a/*"], "In", "not wildcards in MQTT"),
+        (["plant.a.>"], "In", "not wildcards in MQTT"),
         (SITES * 2, "In", "twice"),
         ([], "In", "1 to 64"),
         (4, "In", "no numbered partitions"),
