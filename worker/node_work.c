@@ -12,7 +12,7 @@ static int on_run(void *self, const struct run_assignment *assignment)
 static void on_confirm(void *self, const struct run_assignment *assignment)
 {
     const struct node *node = self;
-    host_set_paused(node->host, assignment->pipeline_id, assignment->epoch, assignment->is_group_paused);
+    host_set_paused(node->host, assignment);
     host_set_origin(node->host, assignment->pipeline_id, assignment->epoch, &assignment->origin);
     host_set_standby(node->host, assignment->pipeline_id, assignment->epoch, &assignment->standby);
     host_confirm(node->host, assignment->pipeline_id, assignment->epoch);

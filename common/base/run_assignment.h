@@ -115,6 +115,7 @@ static inline uint32_t run_barrier_replicas(const struct run_barrier *barrier)
     return barrier->phase == RUN_BARRIER_PENDING ? barrier->from : barrier->to;
 }
 
+#define RUN_EARLIER_PREDECESSOR '<'
 #define RUN_SESSIONS_BYTES_MAX (64u << 10) /* A session layout with about 2,000 subscriptions. */
 
 struct run_assignment {
@@ -132,8 +133,10 @@ struct run_assignment {
     uint32_t connectors_count;
     const char *partition_key; /* Optional. */
     const char *shard; /* See common/catalog/shard.h. Optional. It never changes for a pipeline_id. */
-    /* The space-separated ids of the instances that this one replaced when the shards changed. Optional. */
+    /* The space-separated ids of the instances that this one replaced when the shards changed. Optional.
+     * RUN_EARLIER_PREDECESSOR precedes those that an earlier change replaced. */
     const char *predecessors;
+    bool awaits_predecessors; /* A predecessor may still read, so a log source must not start reading. */
     struct run_dead_letter dead_letter;
     const char *state_disk; /* Overrides the worker's disk mode with "lazy", "sync" or "off". Optional. */
     uint64_t state_budget_bytes; /* 0 selects the default. */

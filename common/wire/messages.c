@@ -140,6 +140,7 @@ static const struct wire_field assignment_rows[] = {
     {.key = "partition_key", WIRE_STRING, AT(run_assignment, partition_key), .max = LIMIT_CONNECTOR_PARAM_BYTES_MAX},
     {.key = "shard", WIRE_STRING, AT(run_assignment, shard), .max = LIMIT_SHARD_BYTES_MAX},
     {.key = "predecessors", WIRE_STRING, AT(run_assignment, predecessors), .max = UINT16_MAX},
+    {.key = "awaits_predecessors", WIRE_BOOL, AT(run_assignment, awaits_predecessors)},
     {.key = "dead_letter", WIRE_OBJECT, AT(run_assignment, dead_letter), .inner = &dead_letter_fields},
     {.key = "state_disk", WIRE_STRING, AT(run_assignment, state_disk), .max = LIMIT_NAME_BYTES_MAX},
     {.key = "state_budget_bytes", WIRE_U64, AT(run_assignment, state_budget_bytes), .max = LIMIT_STATE_BYTES_MAX},

@@ -10,6 +10,7 @@
 #include "coordinator/api/outline.h"
 #include "common/base/tzdata.h"
 #include "coordinator/api/zone_rules.h"
+#include "coordinator/control/health.h"
 #include "coordinator/control/instance_index.h"
 
 /* ---- Feedback loops and mismatches between pipelines ---- */
@@ -330,7 +331,11 @@ static void put_removed_shard(const struct loss_report *report, const struct ins
     else
         text_append_format(&message, "`%s` is replaced by shards", instance->name);
     if (instance->is_stateful) text_append_cstr(&message, ", and its state is discarded");
-    put_state_message(report, DIAG_WARNING, TEXT(""), NULL, message.data);
+    const struct condition_record *loss = health_record(instance, CONDITION_POSITION_LOST);
+    bool may_skip = is_replaced && loss != NULL && loss->is_active;
+    if (may_skip) text_append_cstr(&message, "; resolve its position_lost first, or unread records may be skipped");
+    put_state_message(report, is_replaced && !instance->is_stateful && !may_skip ? DIAG_INFO : DIAG_WARNING, TEXT(""),
+                      NULL, message.data);
 }
 
 /* Reports the instances that a change of `shards` removes. Returns false if no instance remains. */
@@ -352,14 +357,10 @@ static bool put_shard_changes(const struct loss_report *report, const struct gro
         put_removed_shard(report, instance, is_replaced);
         any_is_replaced |= is_replaced;
     }
-    if (any_is_replaced)
-        put_state_message(
-            report, DIAG_WARNING, TEXT(""), NULL,
-            program_connector_has(source, CONNECTOR_LOG)
-                ? "the new instances continue at the lowest position that the replaced ones committed, so records "
-                  "may be processed twice"
-                : "the new instances start before the replaced ones stop, so messages that arrive during the update "
-                  "may be processed twice");
+    if (any_is_replaced && !program_connector_has(source, CONNECTOR_LOG))
+        put_state_message(report, DIAG_WARNING, TEXT(""), NULL,
+                          "the new instances start before the replaced ones stop, so messages that arrive during the "
+                          "update may be processed twice");
     return any_remains;
 }
 

@@ -207,19 +207,39 @@ static void add_leaving(struct put *put)
     }
 }
 
-/* Returns the value for instance.predecessors. An instance that never ran passes on its own predecessors. */
+static void add_predecessor(struct text_builder *list, struct text id, bool is_earlier)
+{
+    if (list->length > 0 && memmem(list->data, list->length, id.data, id.length) != NULL) return;
+    if (list->length > 0) text_append_char(list, ' ');
+    if (is_earlier) text_append_char(list, RUN_EARLIER_PREDECESSOR);
+    text_append(list, id);
+}
+
+/* Adds the direct or the earlier predecessors that result from replacing `old`. An instance that never ran passes on
+ * its own list. One that ran may not have caught up with its predecessors, so they stay listed for one more change. */
+static void add_predecessors(struct text_builder *list, const struct instance *old, bool are_earlier)
+{
+    bool is_draining = instance_is_draining(old);
+    if (old->has_run && is_draining == are_earlier) add_predecessor(list, text_of(old->pipeline_id), are_earlier);
+    for (struct text id, rest = text_of(old->predecessors); rest.length > 0 && !is_draining;) {
+        (void)text_cut(rest, ' ', &id, &rest);
+        bool was_earlier = text_consume(&id, RUN_EARLIER_PREDECESSOR);
+        if (old->has_run ? are_earlier && !was_earlier : are_earlier == was_earlier)
+            add_predecessor(list, id, are_earlier);
+    }
+}
+
+/* Returns the value for instance.predecessors. */
 static char *list_replaced_shards(const struct put *put, const struct spec_pipeline *next)
 {
     struct text_builder list = {0};
-    MAP_EACH (entry, &put->existing) {
-        const struct instance *old = entry->value;
-        if (old->program == NULL || strcmp(old->program->pipeline.name, next->name) != 0 ||
-            (old->shard == NULL && next->shards.count == 0) || instance_position(old, next) != POSITION_NONE ||
-            instance_is_draining(old))
-            continue;
-        const char *ids = old->has_run ? old->pipeline_id : old->predecessors;
-        if (ids != NULL && (list.length == 0 || strstr(list.data, ids) == NULL))
-            text_append_format(&list, "%s%s", list.length == 0 ? "" : " ", ids);
+    for (int pass = 0; pass < 2; pass++) {
+        MAP_EACH (entry, &put->existing) {
+            const struct instance *old = entry->value;
+            if (old->program != NULL && strcmp(old->program->pipeline.name, next->name) == 0 &&
+                (old->shard != NULL || next->shards.count > 0) && instance_position(old, next) == POSITION_NONE)
+                add_predecessors(&list, old, pass == 1);
+        }
     }
     return list.data;
 }

@@ -11,6 +11,14 @@
 
 #define FAILURES_MAX 5u /* The broker session is abandoned after this many consecutive failures. */
 
+void draining_notify_successors(struct change *change, const struct group *group)
+{
+    bool has_successors = false;
+    for (uint32_t i = 0; i < group->instances.count; i++)
+        has_successors |= group->instances.items[i]->predecessors != NULL;
+    if (has_successors) group_mark_desired_changed(change, group);
+}
+
 static void retire(struct change *change, struct instance *instance, const char *why)
 {
     struct group *group = instance->group;
@@ -26,6 +34,7 @@ static void retire(struct change *change, struct instance *instance, const char 
         if (group->instances.items[i] != instance) group->instances.items[count++] = group->instances.items[i];
     group->instances.count = count;
     instance_remove(change, instance, why);
+    draining_notify_successors(change, group);
 }
 
 void draining_begin(struct change *change, struct instance *instance)

@@ -259,6 +259,8 @@ bool rescale_is_pending(const struct instance *instance); /* True if the instanc
 
 /* ---- draining.c ---- */
 void draining_begin(struct change *change, struct instance *instance); /* Requires instance->program to be set. */
+/* Must follow every change that can make instance_awaits_predecessors false. */
+void draining_notify_successors(struct change *change, const struct group *group);
 /* Removes a drained instance, or only stops it if a rollout is in progress. Returns false if the instance was not
  * draining. */
 bool draining_ended(struct change *change, struct instance *instance);

@@ -148,6 +148,19 @@ bool rescale_awaits(const struct control *c, const struct instance *instance, ui
            (instance->status != INSTANCE_FAILED && instance->current.worker != NULL);
 }
 
+bool instance_awaits_predecessors(const struct instance *instance)
+{
+    const struct group *group = instance->group;
+    if (instance->predecessors == NULL) return false;
+    if (instance->pipeline == UINT32_MAX) return true; /* A rollback may have restored the predecessors. */
+    for (uint32_t i = group->instances.count; i > 0 && group->instances.items[i - 1]->pipeline == UINT32_MAX; i--) {
+        const struct instance *leaving = group->instances.items[i - 1];
+        if (leaving->status != INSTANCE_QUARANTINED && strstr(instance->predecessors, leaving->pipeline_id) != NULL)
+            return true;
+    }
+    return false;
+}
+
 bool instance_must_pause(const struct instance *instance)
 {
     if (instance->group->paused_at_ms == 0) return false;

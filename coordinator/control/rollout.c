@@ -147,6 +147,7 @@ static void finish(struct change *change, struct group *group)
 {
     group->rollout.state = ROLLOUT_DONE;
     remove_leaving(change, group);
+    draining_notify_successors(change, group);
     drain_removed_replicas(change, group);
     rollout_base_free(group->base);
     group->base = NULL;
@@ -469,6 +470,7 @@ bool rollout_failed(struct change *change, struct instance *instance, const char
     qsort(group->instances.items, group->instances.count, sizeof(struct instance *), compare_spec_order);
     restore_spec(&rollback);
     revert_instances(&rollback);
+    draining_notify_successors(change, group);
     drain_removed_replicas(change, group);
     add_rollback_event(&rollback);
     map_free(&rollback.at);

@@ -209,6 +209,7 @@ static struct run_assignment assignment_of(const struct control *control, const 
         .partition_key = pipeline->partition_key,
         .shard = instance->shard,
         .predecessors = instance->predecessors,
+        .awaits_predecessors = instance_awaits_predecessors(instance),
         .dead_letter = {program.dead_letter_connector, program.dead_letter_topic},
         .state_disk = pipeline->state_disk,
         .state_budget_bytes = pipeline->state_budget == NULL ? 0 : state_budget_parse(pipeline->state_budget),
@@ -282,7 +283,7 @@ void push_desired(const struct control *control, const struct worker *worker, co
 struct sent_assignment {
     uint64_t epoch;
     uint64_t standby; /* The standby's epoch, or 0 if there is no standby. */
-    bool is_paused, is_draining, is_primary, has_standby_url, is_group_paused;
+    bool is_paused, is_draining, is_primary, has_standby_url, is_group_paused, awaits_predecessors;
     uint64_t index; /* The worker's desired_index when this pipeline was last seen among its assignments. */
 };
 
@@ -297,7 +298,8 @@ static bool is_same(const struct sent_assignment *a, const struct sent_assignmen
 {
     return a->epoch == b->epoch && a->standby == b->standby && a->is_paused == b->is_paused &&
            a->is_draining == b->is_draining && a->is_primary == b->is_primary &&
-           a->has_standby_url == b->has_standby_url && a->is_group_paused == b->is_group_paused;
+           a->has_standby_url == b->has_standby_url && a->is_group_paused == b->is_group_paused &&
+           a->awaits_predecessors == b->awaits_predecessors;
 }
 
 static void free_records(struct map *records)
@@ -322,7 +324,7 @@ static void send_full_set(struct push *push, const struct control *control, cons
         record_sent(&push->sent, sent->pipeline_id,
                     (struct sent_assignment){sent->epoch, sent->standby.epoch, sent->is_paused, sent->is_draining,
                                              run_origin_is_primary(&sent->origin), sent->standby.url != NULL,
-                                             sent->is_group_paused, worker->desired_index});
+                                             sent->is_group_paused, sent->awaits_predecessors, worker->desired_index});
     }
     ws_desired_send(&desired, sink);
     free_records(&before);
@@ -359,6 +361,7 @@ static void assign_if_new(void *arg, const struct instance *instance, uint64_t e
                                               run_origin_is_primary(&origin),
                                               standby != 0 && instance->standby.worker != NULL,
                                               instance_must_pause(instance),
+                                              instance_awaits_predecessors(instance),
                                               difference->worker->desired_index};
     struct sent_assignment *stored = map_get_cstr(&difference->push->sent, instance->pipeline_id);
     if (stored != NULL && is_same(stored, &sent_assignment)) {

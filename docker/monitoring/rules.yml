@@ -319,7 +319,7 @@ groups:
         for: 0s
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.group }}/{{ $labels.pipeline }}: a source lost its position and restarted at the oldest record."
+          summary: "{{ $labels.group }}/{{ $labels.pipeline }}: a source could not resume at its exact position."
           runbook: docs/operations/runbooks.md#perunpositionreset
       - alert: PerunPartitionsChanged
         expr: max by (group, pipeline) (perun_cluster_condition{type="partitions_changed"}) > 0

@@ -100,12 +100,12 @@ class LogScene(SinkScene):
     def act(self, action):
         self.api.post(f"pipeline-groups/{self.name}/{action}").require_success()
 
-    def update(self, source):
+    def update(self, source, query=""):
         spec = {
             "pipelines": [{"name": "p", "source": source, **self.settings}],
             "dead_letter": {"connector": "letters"},
         }
-        self.api.put(f"pipeline-groups/{self.name}", {"name": self.name, **spec}).require_success()
+        self.api.put(f"pipeline-groups/{self.name}{query}", {"name": self.name, **spec}).require_success()
 
     def conditions(self):
         return {condition["type"]: condition for condition in self.placement()["conditions"]}

@@ -1,4 +1,5 @@
 """The contract of every partitioned log, tested with a real cluster. To add a log, list its class in LOGS."""
+import concurrent.futures
 import datetime
 import json
 import time
@@ -50,22 +51,100 @@ def test_start_position(scene, start, first):
     scene.expect(range(first, 30))
 
 
+def split_of(scene):
+    return {"shards": PARTITIONS if scene.log.kind == "kafka" else [f"{scene.name}.{n}.*" for n in range(PARTITIONS)]}
+
+
+def keyed(scene, rule):
+    return f"{scene.source()}.partition_by({scene.log.key if scene.log.kind == 'kafka' else 'topic()'}){rule}"
+
+
+def statuses(scene):
+    return [placement["status"] for placement in scene.api.get(f"pipeline-groups/{scene.name}").json["placements"]]
+
+
+def wait_for_instances(scene, count):
+    wait_until(lambda: statuses(scene) == ["Running"] * count, 60, f"{count} instances", every=0.05)
+
+
 @BOTH
 def test_changed_shards_continue_at_the_commits(scene, log, rule):
-    is_kafka = log.kind == "kafka"
-    source = f"{scene.source()}.partition_by({log.key if is_kafka else 'topic()'}){rule}"
-    split = {"shards": PARTITIONS if is_kafka else [f"{scene.name}.{n}.*" for n in range(PARTITIONS)]}
     scene.send(9)
-    scene.deploy_program(source)
-    for layouts in [split], [log.single_shard], [split, log.single_shard]:
+    scene.deploy_program(keyed(scene, rule))
+    for layouts in [split_of(scene)], [log.single_shard], [split_of(scene), log.single_shard]:
         scene.act("pause")
         for scene.settings in layouts:
             scene.send(30)
-            scene.update(source)
+            scene.update(keyed(scene, rule))
         scene.act("resume")
-        wait_until(
-            lambda: {event["seq"] for event in scene.web.events()} == set(range(9, scene.sent)), 30, "all events"
-        )
+        scene.expect(range(9, scene.sent))
+
+
+@BOTH
+def test_split_and_merge_under_load_process_each_record_once(scene, log, rule):
+    def change_shards():
+        for scene.settings in [split_of(scene), log.single_shard] * 2:
+            scene.update(keyed(scene, rule))
+        wait_for_instances(scene, 1)
+
+    scene.deploy_program(keyed(scene, rule))
+    with concurrent.futures.ThreadPoolExecutor() as pool:
+        changes = pool.submit(change_shards)
+        while concurrent.futures.wait([changes], 0.01).not_done:
+            scene.send(7)
+        changes.result()
+    scene.send(3)
+    scene.expect(range(scene.sent))
+
+
+def test_merge_waits_for_undelivered_outputs_and_survives_a_failover(scene, log):
+    """One shard stops far behind the others, because its sink fails."""
+    scene.settings = split_of(scene)
+    scene.deploy_program(scene.source() + RELAY)
+    wait_for_instances(scene, PARTITIONS)
+    scene.web.respond = lambda request: 200 if all(event["seq"] % PARTITIONS for event in request.events) else 503
+    scene.send(30000)
+    scene.wait_events(20000)
+    scene.act("pause")
+    scene.settings = log.single_shard
+    scene.update(scene.source() + RELAY, "?wait=0")
+    wait_until(lambda: len(statuses(scene)) == 2, 60, "the other shards to stop")
+    scene.web.respond = lambda _: 200
+    wait_for_instances(scene, 1)
+    scene.kill_primary()
+    scene.act("resume")
+    scene.send(3)
+    scene.expect(range(scene.sent))
+
+
+@pytest.mark.parametrize("log", [JetStream], indirect=True)  # The Kafka mock cannot delete the offsets of a group.
+def test_shard_without_its_commits_does_not_return_to_those_of_its_predecessor(scene, log):
+    scene.deploy_program(scene.source() + RELAY)
+    scene.settings = split_of(scene)
+    scene.update(scene.source() + RELAY)
+    scene.send(3)
+    scene.expect(range(3))
+    scene.act("pause")
+    scene.update(scene.source() + ".where(seq >= 0)" + RELAY)  # Leaves nothing to commit.
+    log.api("STREAM.PURGE.KV_perun_positions", filter=f"$KV.perun_positions.perun-{scene.placement()['pipeline_id']}.*")
+    scene.kill_primary()
+    assert "deleted" in scene.wait_condition("position_lost")["cause"]
+
+
+def test_deposed_owner_stops_reading_without_a_coordinator(log):
+    with Cluster(coordinators=1, workers=2) as cluster, LogScene(cluster, log) as scene:
+        scene.deploy_program(scene.source() + RELAY)
+        deposed = cluster.worker(scene.placement()["worker_id"])
+        deposed.process.freeze()
+        wait_until(lambda: scene.placement()["worker_id"] not in (deposed.id, None), 60, "the failover", every=0.1)
+        wait_for_instances(scene, 1)
+        cluster.coordinators[0].process.freeze()
+        scene.callback(cluster.coordinators[0].process.thaw)
+        deposed.process.thaw()
+        deposed.process.wait_line("another worker has taken over")
+        for _ in range(3):
+            scene.send(30)
+            scene.expect(range(scene.sent))
 
 
 def test_failover_keeps_counts_keys_and_headers(scene, log):

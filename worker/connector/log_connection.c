@@ -1,8 +1,8 @@
 /* The connection class of every log. It schedules the jobs of a reader and a writer. Calls from the owner only record
  * a request, and `advance` acts on it.
  *
- * A log has no session that another worker could take over, so every failure counts as a failed attempt and is retried
- * without consulting the coordinators. */
+ * Every failure counts as a failed attempt and is retried without consulting the coordinators, unless the reader has
+ * found a commit of a higher epoch. */
 #include "common/base/mem.h"
 #include "common/base/restricted.h"
 #include "worker/connector/log_inputs.h"
@@ -11,6 +11,8 @@
 
 #define LINGER_MS 5u
 #define LINGER_RECORDS_MAX 256u /* A larger batch already amortizes its wakeups. */
+#define WAIT_POLL_MS 20u
+#define WAIT_MAX_MS 120000u /* A predecessor with a broken sink never finishes. */
 #define RETENTION_FIX "raise the retention limits of the log, and purge it only while its readers have no lag"
 
 struct log {
@@ -25,9 +27,19 @@ struct log {
 
     struct log_reader *reader; /* NULL while disconnected, and if the channel has no inputs. */
     struct log_inputs inputs;
-    enum { SOURCE_IDLE, SOURCE_SEEKING, SOURCE_LOST, SOURCE_READING, SOURCE_STOPPING, SOURCE_DRAINING } source;
+    enum {
+        SOURCE_IDLE,
+        SOURCE_SEEKING,
+        SOURCE_WAITING,
+        SOURCE_RESEEKING,
+        SOURCE_READING,
+        SOURCE_STOPPING,
+        SOURCE_DRAINING
+    } source;
     enum { PING_NONE, PING_REQUESTED, PING_SENT } ping;
     bool is_tick_due; /* The reader's next job commits and checks. */
+    bool has_claimed; /* A commit has this epoch, and no takeover was detected since. */
+    uint64_t waiting_since_ms; /* The loop time of the first SOURCE_WAITING, or 0. */
     uint64_t reader_lag;
 };
 
@@ -52,6 +64,7 @@ static void fail(struct log *log, enum connection_end end, const char *error)
     drop_reader(log);
     if (log->phase == PHASE_CLOSING || log->phase == PHASE_DOWN) return;
     log->phase = PHASE_DOWN;
+    log->has_claimed &= end != CONNECTION_TAKEN_OVER;
     log->queue.base.was_reached = end != CONNECTION_UNREACHABLE;
     sink_queue_fail(&log->queue, end, reason.data);
 }
@@ -134,6 +147,19 @@ static bool prepare_commit(const struct log *log)
     return has_changed;
 }
 
+/* Returns true once the acknowledged prefix is committed, and otherwise works towards that. */
+static bool finish_commits(const struct log *log)
+{
+    struct log_reader *reader = log->reader;
+    if (reader == NULL) return true;
+    if (reader->job.thread.is_busy) return false;
+    if (!prepare_commit(log)) return true;
+    reader->should_commit = true;
+    reader->should_fetch = reader->should_check = false;
+    job_thread_run(&reader->job.thread);
+    return false;
+}
+
 static void advance(struct sink_queue *queue);
 
 static bool can_run_reader(const struct log *log)
@@ -209,8 +235,12 @@ static void on_sought(struct log *log)
 {
     const struct connection_options *owner = &log->queue.base.options;
     bool is_first = log->source == SOURCE_SEEKING;
-    log->source = log->reader->is_started ? SOURCE_READING : SOURCE_LOST;
-    report_seek(&log->queue.base, log->reader);
+    bool is_waiting = log->reader->should_wait && log->reader->seek.inherits;
+    log->source = log->reader->is_started ? SOURCE_READING : is_waiting ? SOURCE_WAITING : SOURCE_RESEEKING;
+    log->has_claimed |= log->reader->is_started;
+    log->reader->should_wait = false;
+    connection_clear(&log->queue.base, CONDITION_STALLED);
+    if (!is_waiting) report_seek(&log->queue.base, log->reader);
     if (log->reader->is_started) log_inputs_start(&log->inputs, &log->reader->seek.positions);
     if (is_first && log->phase == PHASE_UP) owner->events->on_subscribed(owner->self, 0, "");
 }
@@ -229,7 +259,7 @@ static void on_read(void *self, const char *error)
         fail(log, log->reader->job.client.end, error);
     } else if (log->phase == PHASE_CONNECTING) {
         on_connected(log);
-    } else if (log->source == SOURCE_SEEKING || log->source == SOURCE_LOST) {
+    } else if (log->source == SOURCE_SEEKING || log->source == SOURCE_RESEEKING) {
         on_sought(log);
     } else if (log->ping == PING_SENT && log->phase == PHASE_UP) {
         log->ping = PING_NONE;
@@ -239,13 +269,42 @@ static void on_read(void *self, const char *error)
     advance(&log->queue);
 }
 
+/* A new shard counts as running while it waits, because its predecessors stop only after the rollout has succeeded. */
+static void await_predecessors(struct log *log)
+{
+    const struct connection *connection = &log->queue.base;
+    uint64_t now_ms = uv_now(log->timer.loop);
+    bool must_wait = *connection->options.awaits_predecessors;
+    if (log->waiting_since_ms == 0) log->waiting_since_ms = now_ms;
+    if (must_wait && now_ms < log->waiting_since_ms + WAIT_MAX_MS) {
+        connection_report(
+            connection,
+            (struct connection_problem){
+                .type = CONDITION_STALLED,
+                .cause = "waiting up to 2 minutes for the replaced shards to deliver their outputs and stop",
+                .fix = "check the rollout, and the sinks of the replaced shards"});
+        (void)uv_timer_start(&log->linger, on_linger_end, WAIT_POLL_MS, 0);
+        return;
+    }
+    if (must_wait)
+        connection_report(
+            connection,
+            (struct connection_problem){
+                .type = CONDITION_POSITION_RESET,
+                .cause = "the replaced shards did not stop in time, so their uncommitted records are processed again",
+                .fix = "check the results around the change of shards for duplicates"});
+    log->source = SOURCE_RESEEKING;
+    job_thread_run(&log->reader->job.thread);
+}
+
 static void advance_source(struct log *log)
 {
     const struct connection_options *owner = &log->queue.base.options;
     switch (log->source) {
     case SOURCE_IDLE:
     case SOURCE_SEEKING: return;
-    case SOURCE_LOST:
+    case SOURCE_WAITING: await_predecessors(log); return;
+    case SOURCE_RESEEKING:
     case SOURCE_READING:
         run_reader(log);
         if (!log->queue.base.is_muted && log_inputs_deliver(&log->inputs, owner) && can_run_reader(log))
@@ -258,7 +317,7 @@ static void advance_source(struct log *log)
         owner->events->on_subscribed(owner->self, 0, "");
         return;
     case SOURCE_DRAINING:
-        if (log_inputs_in_flight(&log->inputs) > 0) return;
+        if (log_inputs_in_flight(&log->inputs) > 0 || !finish_commits(log)) return;
         log->source = SOURCE_IDLE;
         owner->events->on_drained(owner->self);
         return;
@@ -286,6 +345,8 @@ static void subscribe(struct connection *connection, const struct connection_fil
     const struct connection_options *owner = &connection->options;
     log_positions_assign(&request->saved, owner->is_stateful ? log_positions_of(owner->progress) : &log->inputs.acked);
     mem_replace(&request->session.predecessors, owner->predecessors);
+    log->reader->should_wait = owner->predecessors != NULL && *owner->awaits_predecessors;
+    log->reader->is_owner = !log->has_claimed;
     log->inputs.subscription = filters->subscription;
     log->source = SOURCE_SEEKING;
     job_thread_run(&log->reader->job.thread);
@@ -348,16 +409,8 @@ static void finish_close(struct log *log)
 /* Sends the remaining outputs and commits their inputs. */
 static void advance_close(struct log *log)
 {
-    struct log_reader *reader = log->reader;
     run_writer(log);
-    if (reader != NULL && reader->job.thread.is_busy) return;
-    if (reader != NULL && prepare_commit(log)) {
-        reader->should_commit = true;
-        reader->should_fetch = reader->should_check = false;
-        job_thread_run(&reader->job.thread);
-    } else if (!log->writer->job.thread.is_busy) {
-        finish_close(log);
-    }
+    if (finish_commits(log) && !log->writer->job.thread.is_busy) finish_close(log);
 }
 
 static void advance(struct sink_queue *queue)

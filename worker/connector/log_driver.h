@@ -7,6 +7,7 @@
 #pragma once
 
 #include "worker/connector/connector.h"
+#include "worker/connector/log_positions.h"
 
 #define LOG_NO_OFFSET UINT64_MAX
 #define LOG_CONSUMER_PREFIX "perun-" /* A pipeline id completes the name of a consumer. */
@@ -48,6 +49,11 @@ struct log_record {
     int64_t time_ms;
 };
 
+struct log_commit_stamp { /* Zeroed in a commit that another tool made. */
+    uint64_t epoch; /* Of the owner. 0 if the shard has not started reading yet. */
+    bool is_inherited; /* The shard's predecessors may have processed later records. */
+};
+
 /* A sequence of records with increasing offsets, which need not be consecutive. */
 struct log_partition {
     const char *filter; /* The topic filter of a .from. */
@@ -59,6 +65,7 @@ struct log_partition {
     uint64_t next;
     uint64_t unread; /* The number of records from `next` on. Leave it at LOG_NO_OFFSET if that is `end - next`. */
     uint64_t committed, committed_identity; /* The offset at which an owner without state resumes. */
+    struct log_commit_stamp stamp; /* Stored with `committed`. */
     /* The driver adds the unread records that were removed although `next` is still in the log. It may omit this if
      * allows_gaps is set. If is_resumed is set, removals from before `start` count too. */
     uint64_t removed;
@@ -100,11 +107,12 @@ struct log_driver {
     bool (*describe)(struct log_client *client, struct log_partitions partitions);
     /* Sets `next` to the first offset at or after the time, or to `end`. */
     bool (*find_time)(struct log_client *client, struct log_partition *partition, int64_t time_ms);
-    /* Sets `committed` and `committed_identity` of the partitions that have a commit. */
+    /* Sets `committed`, `committed_identity` and `stamp` of the partitions that have a commit. */
     bool (*read_commits)(struct log_client *client, struct log_partitions partitions);
-    bool (*commit)(struct log_client *client, struct log_partitions partitions); /* Stores the same two fields. */
-    /* Lowers the same two fields to the commits that another consumer made for any records of each partition. */
-    bool (*inherit_commits)(struct log_client *client, const char *consumer, struct log_partitions partitions);
+    bool (*commit)(struct log_client *client, struct log_partitions partitions); /* Stores the same fields. */
+    /* Fills the empty *out with another consumer's latest commits for any records of one filter's partitions. */
+    bool (*list_commits)(struct log_client *client, const char *consumer, struct log_partitions partitions,
+                         struct log_positions *out);
 
     /* Starts reading at `next`. Called at most once per connection. The array stays valid until `disconnect`. */
     bool (*start)(struct log_client *client, struct log_partitions partitions);

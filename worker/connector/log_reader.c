@@ -10,6 +10,9 @@
 
 #define FETCH_WAIT_MS 100u /* A close waits for the fetch before its final commit. */
 #define COUNT_MS 5000u /* The interval of checks for new partitions. */
+#define VERIFY_MS \
+    (LOG_CHECK_MS * 3 / 2) /* The interval of checks for a successor while there is nothing to commit. \
+                            */
 #define LIVE_MS 200 /* A record that is older on arrival belongs to a backlog. */
 #define BUFFER_BYTES (512u << 10) /* Per partition. */
 
@@ -217,6 +220,51 @@ static uint64_t count_lag(struct log_partitions partitions)
     return lag;
 }
 
+/* ---- Commits ---- */
+
+/* A log does not disconnect a deposed owner, which therefore looks for a commit of its successor. */
+static bool check_epoch(struct log_reader *reader, const struct log_partition *partition)
+{
+    reader->verified_ms = clock_monotonic_ms();
+    return partition->stamp.epoch <= reader->epoch ||
+           log_fail(&reader->job.client, CONNECTION_TAKEN_OVER, "another worker has taken over topic \"%s\"",
+                    partition->filter);
+}
+
+static bool verify_owner(struct log_reader *reader)
+{
+    struct log_client *client = &reader->job.client;
+    struct log_partition first = reader->seek.partitions.items[0];
+    bool is_due = reader->should_commit || clock_monotonic_ms() - reader->verified_ms >= VERIFY_MS;
+    if (reader->request.purpose != LOG_CONSUME || !is_due) return true;
+    return client->driver->read_commits(client, (struct log_partitions){&first, 1}) && check_epoch(reader, &first);
+}
+
+static bool commit(struct log_reader *reader)
+{
+    const struct log_seek *seek = &reader->seek;
+    for (struct log_partition *p = seek->partitions.items; p < seek->partitions.items + seek->partitions.count; p++) {
+        p->stamp = (struct log_commit_stamp){.epoch = reader->epoch};
+        for (uint32_t i = seek->partitions.count; i < seek->positions.count; i++)
+            p->stamp.is_inherited |= seek->positions.items[i].mark.next > p->committed;
+    }
+    return reader->job.client.driver->commit(&reader->job.client, seek->partitions);
+}
+
+/* A new shard commits even if it cannot read yet, because its next owner would take missing commits for deleted ones.
+ */
+static bool commit_inherited(struct log_reader *reader)
+{
+    const struct log_seek *seek = &reader->seek;
+    if (!seek->inherits || seek->is_reset) return true;
+    for (struct log_partition *p = seek->partitions.items; p < seek->partitions.items + seek->partitions.count; p++) {
+        if (p->committed == LOG_NO_OFFSET) p->committed = p->next;
+        p->committed_identity = p->identity;
+        p->stamp.is_inherited = true;
+    }
+    return reader->job.client.driver->commit(&reader->job.client, seek->partitions);
+}
+
 /* ---- Jobs ---- */
 
 /* The first commit ensures that a successor does not resolve "latest" again. */
@@ -224,8 +272,10 @@ static bool start(struct log_reader *reader)
 {
     struct log_client *client = &reader->job.client;
     if (!log_seek_run(&reader->seek, client, &reader->request)) return false;
+    if (!reader->is_owner && !check_epoch(reader, &reader->seek.partitions.items[0])) return false;
+    if (reader->seek.inherits && reader->should_wait) return commit_inherited(reader);
     if (reader->seek.loss.length > 0 && strcmp(connector_param(&client->params, "on_data_loss", ""), "continue") != 0)
-        return true;
+        return commit_inherited(reader);
     struct log_partitions partitions = reader->seek.partitions;
     reader->buffers = mem_zalloc_array(partitions.count, sizeof *reader->buffers);
     for (uint32_t i = 0; i < partitions.count; i++) {
@@ -241,8 +291,8 @@ static bool start(struct log_reader *reader)
         p->committed_identity = p->identity;
     }
     reader->counted_ms = clock_monotonic_ms();
-    reader->is_started = client->driver->start(client, partitions) &&
-                         (reader->request.purpose != LOG_CONSUME || client->driver->commit(client, partitions));
+    reader->is_started =
+        client->driver->start(client, partitions) && (reader->request.purpose != LOG_CONSUME || commit(reader));
     return reader->is_started;
 }
 
@@ -250,7 +300,7 @@ static bool step(struct log_reader *reader)
 {
     struct log_client *client = &reader->job.client;
     struct log_partitions partitions = reader->seek.partitions;
-    if (reader->should_commit && !client->driver->commit(client, partitions)) return false;
+    if (!verify_owner(reader) || (reader->should_commit && !commit(reader))) return false;
     reader->was_blocked |= !reader->should_fetch;
     if (!reader->should_fetch) return !reader->should_check || check(reader);
     if (!client->driver->fetch(client, partitions, FETCH_WAIT_MS)) return false;
@@ -293,6 +343,7 @@ struct log_reader *log_reader_open(const struct connection *like, void (*on_done
                                    .on_done = on_done,
                                    .free = free_reader,
                                    .self = self};
+    reader->epoch = options->epoch;
     log_job_open(&reader->job, &options->thread->loop, like->class, options->params, options->session_id);
     return reader;
 }

@@ -25,6 +25,8 @@ struct log_reader {
     struct log_seek_request request;
     bool should_fetch; /* Requires an empty batch. */
     bool should_check; /* Query the end of each partition even if no check is due. */
+    bool is_owner; /* The coordinators have just assigned or confirmed this epoch, so the seek ignores a higher one. */
+    bool should_wait; /* A seek that depends on predecessors must not start reading. */
     bool should_commit; /* The owner has changed `committed` in seek.partitions. */
     /* Results. */
     bool is_started; /* Stays false while a position is lost, unless on_data_loss allows that. */
@@ -35,7 +37,8 @@ struct log_reader {
     /* The remaining fields are private. */
     struct log_buffer *buffers;
     struct text_builder headers;
-    uint64_t checked_ms, counted_ms;
+    uint64_t epoch;
+    uint64_t checked_ms, counted_ms, verified_ms;
     int64_t checked_wall_ms;
     bool was_blocked; /* Some job could not fetch, because of backpressure or a pause. */
 };

@@ -4,6 +4,7 @@
 #include <inttypes.h>
 
 #include "common/base/mem.h"
+#include "common/base/run_assignment.h"
 #include "common/catalog/nats_syntax.h"
 
 #define SAMPLE_OFFSETS 100u
@@ -15,7 +16,10 @@ struct topic { /* The partitions of one filter. */
     const struct log_seek_request *request;
     const struct connection_filter *filter;
     struct log_partitions partitions;
+    struct log_positions *processed; /* The commits of all predecessors. No record below one is processed again. */
+    struct log_positions replaced; /* The commits of the direct predecessors for this filter. */
     uint32_t total;
+    bool inherits; /* See log_seek.inherits. */
     bool was_read; /* Some partition has a position, so those without one are new. */
 };
 
@@ -91,21 +95,63 @@ static bool inherit_commit(const struct topic *topic, struct log_partition *part
     if (lowest.committed != LOG_NO_OFFSET && (partition->committed == LOG_NO_OFFSET || is_newer)) {
         partition->committed = lowest.committed;
         partition->committed_identity = lowest.committed_identity;
+        partition->stamp = lowest.stamp;
     }
     return true;
 }
 
-/* A new shard continues where the instances that it replaces stopped. */
-static bool inherit_from_predecessors(const struct topic *topic, struct log_partitions partitions)
+/* ---- Predecessors. A new shard continues where the instances that it replaces stopped. ---- */
+
+/* Sources with overlapping filters each read their common records, which count as processed once all have done so. */
+static struct log_mark lowest_overlapping(const struct log_positions *commits, const struct log_position *commit)
 {
-    struct text id, rest = text_of(topic->request->session.predecessors);
-    for (bool has_more = rest.length > 0 && !topic->filter->skips_stored; has_more;) {
+    struct log_mark lowest = commit->mark;
+    for (uint32_t i = 0; i < commits->count; i++) {
+        const struct log_position *other = &commits->items[i];
+        if (other->mark.number == lowest.number && other->mark.next < lowest.next &&
+            subjects_overlap(text_of(other->filter), text_of(commit->filter)))
+            lowest = other->mark;
+    }
+    return lowest;
+}
+
+static bool read_predecessors(struct topic *topic, struct log_partitions partitions)
+{
+    for (struct text id, rest = text_of(topic->request->session.predecessors); rest.length > 0;) {
         OWNED(text_builder) consumer = {0};
-        has_more = text_cut(rest, ' ', &id, &rest);
+        OWNED(log_positions) commits = {0};
+        (void)text_cut(rest, ' ', &id, &rest);
+        bool is_direct = !text_consume(&id, RUN_EARLIER_PREDECESSOR);
         text_append_format(&consumer, LOG_CONSUMER_PREFIX "%.*s", TEXT_ARGS(id));
-        if (!topic->client->driver->inherit_commits(topic->client, consumer.data, partitions)) return false;
+        if (!topic->client->driver->list_commits(topic->client, consumer.data, partitions, &commits)) return false;
+        for (uint32_t i = 0; i < commits.count; i++) {
+            struct log_mark mark = lowest_overlapping(&commits, &commits.items[i]);
+            mark.total = topic->total;
+            log_positions_add(topic->processed, text_of(commits.items[i].filter), mark);
+            if (is_direct) log_positions_add(&topic->replaced, text_of(commits.items[i].filter), mark);
+        }
     }
     return true;
+}
+
+static void continue_predecessors(const struct topic *topic, struct log_partition *partition)
+{
+    struct log_position own = {topic->filter->filter, {.next = LOG_NO_OFFSET, .number = partition->number}};
+    struct log_mark lowest = lowest_overlapping(&topic->replaced, &own);
+    if (partition->committed == LOG_NO_OFFSET && topic->filter->was_subscribed) return;
+    bool is_unread = partition->stamp.epoch == 0 && lowest.next < partition->committed;
+    bool is_outdated = partition->committed < partition->first && lowest.next > partition->committed;
+    if (lowest.next != LOG_NO_OFFSET && (is_unread || is_outdated)) {
+        partition->committed = lowest.next;
+        partition->committed_identity = lowest.identity;
+    }
+    for (uint32_t i = 0; i < topic->processed->count; i++) {
+        const struct log_position *commit = &topic->processed->items[i];
+        if (shares_records(commit, partition) && commit->mark.identity == partition->committed_identity &&
+            commit->mark.next > partition->committed &&
+            subject_covers(text_of(commit->filter), text_of(partition->filter)))
+            partition->committed = commit->mark.next;
+    }
 }
 
 static bool find_commits(struct topic *topic)
@@ -113,16 +159,18 @@ static bool find_commits(struct topic *topic)
     bool has_position = topic->request->saved.count > 0;
     if (!topic->client->driver->read_commits(topic->client, topic->partitions)) return false;
     for (uint32_t i = 0; i < topic->partitions.count; i++) {
-        if (!inherit_commit(topic, &topic->partitions.items[i])) return false;
-        has_position |= topic->partitions.items[i].committed != LOG_NO_OFFSET;
+        struct log_partition *partition = &topic->partitions.items[i];
+        if (!inherit_commit(topic, partition)) return false;
+        has_position |= partition->committed != LOG_NO_OFFSET && !partition->stamp.is_inherited;
     }
-    if (has_position) return true;
-    if (!inherit_from_predecessors(topic, topic->partitions)) return false;
-    if (topic->filter->shard == 0 || topic->partitions.items[0].committed != LOG_NO_OFFSET) return true;
+    if (has_position || topic->filter->skips_stored || topic->request->session.predecessors == NULL) return true;
+    topic->inherits = topic->seek->inherits = true;
+    if (!read_predecessors(topic, topic->partitions)) return false;
+    if (topic->filter->shard == 0 || topic->replaced.count > 0) return true;
     /* The shard may own only partitions that were added after its predecessors last looked. */
     struct log_partition first = new_partition(topic->filter->filter, 0);
-    if (!inherit_from_predecessors(topic, (struct log_partitions){&first, 1})) return false;
-    topic->was_read = first.committed != LOG_NO_OFFSET;
+    if (!read_predecessors(topic, (struct log_partitions){&first, 1})) return false;
+    topic->was_read = topic->replaced.count > 0;
     return true;
 }
 
@@ -189,6 +237,7 @@ static bool seek_topic(struct topic *topic)
         !topic->client->driver->describe(topic->client, topic->partitions))
         return false;
     for (uint32_t i = 0; i < topic->partitions.count; i++) {
+        if (topic->inherits) continue_predecessors(topic, &topic->partitions.items[i]);
         find_saved(topic, &topic->partitions.items[i]);
         topic->was_read |= topic->partitions.items[i].committed != LOG_NO_OFFSET;
     }
@@ -215,12 +264,19 @@ static void keep_if_ahead(struct log_seek *seek, const struct log_position *save
 
 bool log_seek_run(struct log_seek *seek, struct log_client *client, const struct log_seek_request *request)
 {
+    OWNED(log_positions) processed = {0};
     log_seek_free(seek);
     for (uint32_t i = 0; i < request->session.filters_count; i++) {
-        struct topic topic = {
-            .seek = seek, .client = client, .request = request, .filter = &request->session.filters[i]};
-        if (!seek_topic(&topic)) return false;
+        struct topic topic = {.seek = seek,
+                              .client = client,
+                              .request = request,
+                              .filter = &request->session.filters[i],
+                              .processed = &processed};
+        bool is_ok = seek_topic(&topic);
+        log_positions_free(&topic.replaced);
+        if (!is_ok) return false;
     }
+    for (uint32_t i = 0; i < processed.count; i++) keep_if_ahead(seek, &processed.items[i]);
     for (uint32_t i = 0; i < request->saved.count; i++) keep_if_ahead(seek, &request->saved.items[i]);
     return true;
 }

@@ -1,5 +1,6 @@
 /* Decides which partitions a reader owns and where it starts. In order of preference, a partition starts at its
- * position in the state, at its committed offset, or at the `start` of its source. */
+ * position in the state, at its committed offset, at the commits of the shard's predecessors, or at the `start` of its
+ * source. */
 #pragma once
 
 #include "worker/connector/log_driver.h"
@@ -23,6 +24,7 @@ struct log_seek { /* Borrows the filters of its request. A zeroed struct is empt
     struct log_positions positions;
     struct text_builder loss; /* Describes the first position that is no longer in the log, if any. */
     struct text_builder fix; /* Empty if the usual fix applies to `loss`. */
+    bool inherits; /* A position depends on the commits of the shard's predecessors. */
     bool is_reset; /* A position is unknown or belongs to another log, so the loss cannot be counted. */
     uint64_t lost_records; /* An upper bound for the records lost to retention. */
     struct text_builder change; /* Describes a changed number of partitions, if any. */

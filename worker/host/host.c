@@ -177,6 +177,7 @@ static void slot_open_next(struct pipeline_slot *slot)
     instance->tail = slot->tail;
     slot_trace_resume(slot);
     instance->status.is_paused = slot->is_group_paused;
+    instance->awaits_predecessors = slot->awaits_predecessors;
     instance_post(instance, slot->is_group_paused ? instance_open_paused : instance_open);
     slot_configure_replication(slot);
     if (slot->is_draining) instance_post(instance, instance_drain);
@@ -317,16 +318,18 @@ void host_set_origin(struct host *host, const char *pipeline_id, uint64_t epoch,
     slot_advance_later(slot);
 }
 /* Also applies to an instance of an earlier epoch, which runs until its successor is ready. */
-static void slot_set_paused(struct pipeline_slot *slot, bool is_paused)
+static void slot_set_paused(struct pipeline_slot *slot, const struct run_assignment *spec)
 {
-    if (slot->is_group_paused != is_paused && slot->instance != NULL && !slot->is_instance_closing)
-        instance_post(slot->instance, is_paused ? instance_pause : instance_resume);
-    slot->is_group_paused = is_paused;
+    if (slot->is_group_paused != spec->is_group_paused && slot->instance != NULL && !slot->is_instance_closing)
+        instance_post(slot->instance, spec->is_group_paused ? instance_pause : instance_resume);
+    slot->is_group_paused = spec->is_group_paused;
+    slot->awaits_predecessors = spec->awaits_predecessors;
+    if (slot->instance != NULL) slot->instance->awaits_predecessors = slot->awaits_predecessors;
 }
-void host_set_paused(struct host *host, const char *pipeline_id, uint64_t epoch, bool is_paused)
+void host_set_paused(struct host *host, const struct run_assignment *spec)
 {
-    struct pipeline_slot *slot = host_slot(host, pipeline_id);
-    if (slot != NULL && slot->epoch == epoch) slot_set_paused(slot, is_paused);
+    struct pipeline_slot *slot = host_slot(host, spec->pipeline_id);
+    if (slot != NULL && slot->epoch == spec->epoch) slot_set_paused(slot, spec);
 }
 static void slot_apply_assignment(struct pipeline_slot *slot, const struct run_assignment *spec)
 {
@@ -347,7 +350,7 @@ static void slot_apply_assignment(struct pipeline_slot *slot, const struct run_a
     slot_assign_standby(slot, &spec->standby);
     slot->must_reach = spec->must_reach_brokers;
     slot->is_draining = spec->is_draining;
-    slot_set_paused(slot, spec->is_group_paused);
+    slot_set_paused(slot, spec);
     slot->sessions_lost = 0;
     slot->has_state = slot->needs_report = slot->is_previous_running = false;
     mem_free_at(&slot->state_lost);

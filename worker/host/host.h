@@ -90,8 +90,8 @@ void host_confirm(struct host *host, const char *pipeline_id, uint64_t epoch);
 /* Unsubscribes and processes the messages left in the broker sessions, reconnecting if necessary. Then deletes the
  * sessions and reports RUN_DRAINED. Idempotent. */
 void host_drain(struct host *host, const char *pipeline_id, uint64_t epoch);
-/* Applies a change of run_assignment.is_group_paused. A status report follows once it has taken effect. */
-void host_set_paused(struct host *host, const char *pipeline_id, uint64_t epoch, bool is_paused);
+/* Applies a change of is_group_paused or awaits_predecessors. A status report follows once a pause has taken effect. */
+void host_set_paused(struct host *host, const struct run_assignment *spec);
 /* Returns the approximate number of savepoint bytes that other workers have yet to fetch, or 0 if no transfer is
  * pending. */
 uint64_t host_pending_state_bytes(const struct host *host);

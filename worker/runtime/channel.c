@@ -217,9 +217,10 @@ static struct takeover_others channel_others(const struct channel *channel)
 static void channel_log_takeover(struct channel *channel)
 {
     uint64_t times = atomic_fetch_add_explicit(&channel->shared.takeovers, 1, memory_order_relaxed) + 1;
-    log_event(EVENT_SESSION_TAKEN_OVER, "pipeline=%s connector=%s client_id=%s times=%" PRIu64 " fix=%s",
-              log_quote(channel->instance->label), channel->name, log_quote(channel->data->session.id), times,
-              log_quote("reserve the client id for the workers with a broker ACL"));
+    log_event(
+        EVENT_SESSION_TAKEN_OVER, "pipeline=%s connector=%s client_id=%s times=%" PRIu64 " fix=%s",
+        log_quote(channel->instance->label), channel->name, log_quote(channel->data->session.id), times,
+        log_quote("unless the pipeline has failed over, reserve the client id for the workers with a broker ACL"));
 }
 
 /* ---- Connection callbacks ---- */
@@ -490,6 +491,8 @@ static int channel_make_connection(struct channel *channel, struct text_builder 
                                          .workdir = instance->workdir,
                                          .needs_headers = instance->program->reads_metadata,
                                          .predecessors = channel->data->session.predecessors,
+                                         .awaits_predecessors = &instance->awaits_predecessors,
+                                         .epoch = instance->epoch,
                                          .is_stateful = instance->is_stateful,
                                          .has_several_sinks = instance->has_several_sinks,
                                          .has_dead_letters = channel->outputs_dead_letter != NULL,

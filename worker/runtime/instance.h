@@ -137,6 +137,7 @@ struct instance {
     char *sessions; /* The session layout (session_layout.h), or NULL if the program has no subscription. */
     struct dead_letter_target *dead_letters; /* Indexed like program->connectors. */
     bool is_retired; /* The instance only describes a retired version, whose sessions may already be deleted. */
+    _Atomic bool awaits_predecessors; /* See run_assignment. The control loop may change it at any time. */
     bool is_load_balanced; /* Replicas use a shared subscription, so gaps in sequence numbers are expected. */
     bool has_several_sinks; /* The `.to` operators publish on more than one connection. */
     uint32_t terminal_channel; /* The channel that prints terminal streams in local runs, or PROGRAM_NONE. */

@@ -1,6 +1,8 @@
 /* Queries and commits offsets, and defines the connection class. */
 #include "worker/connectors/kafka/kafka.h"
 
+#include <inttypes.h>
+
 #include "common/base/clock.h"
 #include "common/base/mem.h"
 #include "worker/connectors/kafka/fetcher.h"
@@ -15,6 +17,7 @@ typedef rd_kafka_topic_partition_list_t offset_list;
 struct offset_request {
     rd_kafka_resp_err_t (*send)(rd_kafka_t *handle, offset_list *list, int timeout_ms);
     int64_t argument; /* A time or a logical offset. RD_KAFKA_OFFSET_STORED selects log_partition.committed. */
+    bool reads_stamps;
 };
 
 static rd_kafka_resp_err_t first_error(const offset_list *list)
@@ -24,12 +27,35 @@ static rd_kafka_resp_err_t first_error(const offset_list *list)
     return 0;
 }
 
+/* The metadata of a commit is the epoch, optionally followed by " inherited". The list frees it. */
+static void write_commit(rd_kafka_topic_partition_t *item, const struct log_partition *partition)
+{
+    struct text_builder metadata = {0};
+    text_append_format(&metadata, "%" PRIu64 "%s", partition->stamp.epoch,
+                       partition->stamp.is_inherited ? " inherited" : "");
+    item->offset = (int64_t)partition->committed;
+    item->metadata_size = metadata.length;
+    item->metadata = text_builder_take(&metadata);
+}
+
+static struct log_commit_stamp read_stamp(const rd_kafka_topic_partition_t *item)
+{
+    struct log_commit_stamp stamp = {0};
+    struct text epoch, rest;
+    if (item->metadata_size == 0) return stamp;
+    (void)text_cut(text_slice(item->metadata, item->metadata_size), ' ', &epoch, &rest);
+    if (text_parse_u64(epoch, UINT64_MAX, &stamp.epoch) == 0) stamp.is_inherited = text_is(rest, "inherited");
+    return stamp;
+}
+
 static offset_list *make_list(struct log_partitions partitions, int64_t argument)
 {
     offset_list *list = rd.rd_kafka_topic_partition_list_new((int)partitions.count);
-    for (const struct log_partition *p = partitions.items; p < partitions.items + partitions.count; p++)
-        rd.rd_kafka_topic_partition_list_add(list, p->filter, (int32_t)p->number)->offset =
-            argument == RD_KAFKA_OFFSET_STORED ? (int64_t)p->committed : argument;
+    for (const struct log_partition *p = partitions.items; p < partitions.items + partitions.count; p++) {
+        rd_kafka_topic_partition_t *item = rd.rd_kafka_topic_partition_list_add(list, p->filter, (int32_t)p->number);
+        item->offset = argument;
+        if (argument == RD_KAFKA_OFFSET_STORED) write_commit(item, p);
+    }
     return list;
 }
 
@@ -44,9 +70,11 @@ static uint64_t *exchange(struct kafka *kafka, struct log_partitions partitions,
         error = request.send(kafka->handle, list, (int)kafka->client->timeout_ms);
         if (error == 0) error = first_error(list);
         for (uint32_t i = 0; error == 0 && i < partitions.count; i++) {
-            const struct log_partition *p = &partitions.items[i];
-            int64_t offset = rd.rd_kafka_topic_partition_list_find(list, p->filter, (int32_t)p->number)->offset;
-            offsets[i] = offset < 0 ? LOG_NO_OFFSET : (uint64_t)offset;
+            struct log_partition *p = &partitions.items[i];
+            const rd_kafka_topic_partition_t *item =
+                rd.rd_kafka_topic_partition_list_find(list, p->filter, (int32_t)p->number);
+            offsets[i] = item->offset < 0 ? LOG_NO_OFFSET : (uint64_t)item->offset;
+            if (request.reads_stamps) p->stamp = read_stamp(item);
         }
         rd.rd_kafka_topic_partition_list_destroy(list);
     } while (kafka_should_retry(kafka, error, started_ms));
@@ -61,12 +89,14 @@ static uint64_t *exchange(struct kafka *kafka, struct log_partitions partitions,
 
 static uint64_t *query_commits(struct kafka *kafka, struct log_partitions partitions)
 {
-    return exchange(kafka, partitions, (struct offset_request){rd.rd_kafka_committed, RD_KAFKA_OFFSET_INVALID});
+    return exchange(kafka, partitions,
+                    (struct offset_request){.send = rd.rd_kafka_committed, .argument = RD_KAFKA_OFFSET_INVALID});
 }
 
 static bool read_commits(struct log_client *client, struct log_partitions partitions)
 {
-    uint64_t *offsets = query_commits(client->handle, partitions);
+    struct offset_request request = {rd.rd_kafka_committed, RD_KAFKA_OFFSET_INVALID, .reads_stamps = true};
+    uint64_t *offsets = exchange(client->handle, partitions, request);
     if (offsets == NULL) return false;
     for (uint32_t i = 0; i < partitions.count; i++) partitions.items[i].committed = offsets[i];
     free(offsets);
@@ -74,7 +104,8 @@ static bool read_commits(struct log_client *client, struct log_partitions partit
 }
 
 /* A handle can query only its own group. */
-static bool inherit_commits(struct log_client *client, const char *consumer, struct log_partitions partitions)
+static bool list_commits(struct log_client *client, const char *consumer, struct log_partitions partitions,
+                         struct log_positions *out)
 {
     struct log_client other = {.role = LOG_READER,
                                .params = client->params,
@@ -84,7 +115,9 @@ static bool inherit_commits(struct log_client *client, const char *consumer, str
     bool is_ok = offsets != NULL;
     if (!is_ok) (void)log_fail(client, other.end, "%s", text_builder_cstr(&other.error));
     for (uint32_t i = 0; is_ok && i < partitions.count; i++)
-        if (offsets[i] < partitions.items[i].committed) partitions.items[i].committed = offsets[i];
+        if (offsets[i] != LOG_NO_OFFSET)
+            log_positions_add(out, text_of(partitions.items[i].filter),
+                              (struct log_mark){.next = offsets[i], .number = partitions.items[i].number});
     if (other.handle != NULL) kafka_close(other.handle);
     text_builder_free(&other.error);
     free(other.consumer);
@@ -131,7 +164,8 @@ static bool commit(struct log_client *client, struct log_partitions partitions)
 {
     struct kafka *kafka = client->handle;
     if (kafka->committed_ms != 0 && !check_commits_exist(kafka, partitions)) return false;
-    uint64_t *offsets = exchange(kafka, partitions, (struct offset_request){send_commit, RD_KAFKA_OFFSET_STORED});
+    uint64_t *offsets =
+        exchange(kafka, partitions, (struct offset_request){.send = send_commit, .argument = RD_KAFKA_OFFSET_STORED});
     if (offsets == NULL) return false;
     free(offsets);
     kafka->committed_ms = clock_monotonic_ms();
@@ -142,7 +176,8 @@ static bool commit(struct log_client *client, struct log_partitions partitions)
 
 static uint64_t *query_offsets(struct kafka *kafka, struct log_partitions partitions, int64_t argument)
 {
-    return exchange(kafka, partitions, (struct offset_request){rd.rd_kafka_offsets_for_times, argument});
+    return exchange(kafka, partitions,
+                    (struct offset_request){.send = rd.rd_kafka_offsets_for_times, .argument = argument});
 }
 
 static bool describe(struct log_client *client, struct log_partitions partitions)
@@ -214,7 +249,7 @@ static const struct log_driver driver = {.id_header = "perun-id",
                                          .find_time = find_time,
                                          .read_commits = read_commits,
                                          .commit = commit,
-                                         .inherit_commits = inherit_commits,
+                                         .list_commits = list_commits,
                                          .start = kafka_fetcher_start,
                                          .fetch = fetch,
                                          .send = kafka_producer_send};

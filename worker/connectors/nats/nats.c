@@ -50,28 +50,28 @@ static void recognize_stream(struct jetstream_history *history, const struct jso
         history->identity = json_u64_or(commit, "stream_id", 0);
 }
 
-/* Lowers the partition's commit to the one in js->response, if their filters overlap. */
-static bool apply_commit(struct jetstream *js, struct log_partition *partition)
+/* Parses the commit in js->response. Sets *commit, which the caller frees, to NULL if there is none. */
+static bool parse_commit(const struct jetstream *js, struct json **commit)
 {
     OWNED(bytes_buffer) value = {0};
     const struct json *message = json_get(js->response, "message");
     struct text encoded = text_of(json_text_or(message, "data", ""));
-    if (encoded.length == 0) return true;
-    struct json *commit;
     struct json_error why;
-    if (base64_read(encoded, &value) != 0 ||
-        json_parse(&commit, text_slice((const char *)value.data, value.length), &why) != 0)
-        return log_fail(js->client, CONNECTION_REFUSED, "the position in %s is malformed; delete that key",
-                        json_text_or(message, "subject", ""));
-    uint64_t next = json_u64_or(commit, "next_sequence", LOG_NO_OFFSET);
-    if (next < partition->committed &&
-        subjects_overlap(text_of(json_text_or(commit, "filter", ">")), text_of(partition->filter))) {
-        partition->committed = next;
-        partition->committed_identity = json_u64_or(commit, "stream_id", 0);
-        recognize_stream(history_of(js, partition), commit);
-    }
-    json_free(commit);
-    return true;
+    *commit = NULL;
+    if (encoded.length == 0) return true;
+    return (base64_read(encoded, &value) == 0 &&
+            json_parse(commit, text_slice((const char *)value.data, value.length), &why) == 0) ||
+           log_fail(js->client, CONNECTION_REFUSED, "the position in %s is malformed; delete that key",
+                    json_text_or(message, "subject", ""));
+}
+
+static void apply_commit(struct jetstream *js, struct log_partition *partition, const struct json *commit)
+{
+    partition->committed = json_u64_or(commit, "next_sequence", LOG_NO_OFFSET);
+    partition->committed_identity = json_u64_or(commit, "stream_id", 0);
+    partition->stamp =
+        (struct log_commit_stamp){json_u64_or(commit, "epoch", 0), json_bool_or(commit, "inherited", false)};
+    if (js->pulls_count == 0) recognize_stream(history_of(js, partition), commit);
 }
 
 static bool read_commit(struct jetstream *js, struct log_partition *partition)
@@ -81,28 +81,47 @@ static bool read_commit(struct jetstream *js, struct log_partition *partition)
     struct json_writer w = jetstream_begin_body(js);
     json_field_cstr(&w, "last_by_subj", key.data);
     json_end_object(&w);
-    return jetstream_request(js, JETSTREAM_NO_MESSAGE, "%s.STREAM.MSG.GET.KV_" BUCKET, js->api.data) &&
-           apply_commit(js, partition);
+    struct json *commit;
+    if (!jetstream_request(js, JETSTREAM_NO_MESSAGE, "%s.STREAM.MSG.GET.KV_" BUCKET, js->api.data) ||
+        !parse_commit(js, &commit))
+        return false;
+    if (commit != NULL) apply_commit(js, partition, commit);
+    json_free(commit);
+    return true;
 }
 
-static bool inherit_commits(struct log_client *client, const char *consumer, struct log_partitions partitions)
+/* The key of an edited filter stays in the bucket, and has an older epoch than its replacement. */
+static bool list_commits(struct log_client *client, const char *consumer, struct log_partitions partitions,
+                         struct log_positions *out)
 {
     struct jetstream *js = client->handle;
+    struct log_partition found = {.filter = partitions.items[0].filter};
     for (uint64_t sequence = 1;; sequence = json_u64_or(json_get(js->response, "message"), "seq", sequence) + 1) {
         text_append_format(&js->body, "{\"seq\":%" PRIu64 ",\"next_by_subj\":\"$KV." BUCKET ".%s.*\"}", sequence,
                            consumer);
         if (!jetstream_request(js, JETSTREAM_NO_MESSAGE, "%s.STREAM.MSG.GET.KV_" BUCKET, js->api.data)) return false;
         if (js->response == NULL) return true;
-        for (uint32_t i = 0; i < partitions.count; i++)
-            if (!apply_commit(js, &partitions.items[i])) return false;
+        struct json *commit;
+        if (!parse_commit(js, &commit)) return false;
+        struct text filter = text_of(json_text_or(commit, "filter", ">"));
+        uint64_t epoch = json_u64_or(commit, "epoch", 0);
+        if (commit != NULL && epoch >= found.stamp.epoch && subjects_overlap(filter, text_of(found.filter))) {
+            if (epoch > found.stamp.epoch) log_positions_free(out);
+            apply_commit(js, &found, commit);
+            if (found.committed != LOG_NO_OFFSET)
+                log_positions_add(out, filter,
+                                  (struct log_mark){.next = found.committed, .identity = found.committed_identity});
+        }
+        json_free(commit);
     }
 }
 
 static bool read_commits(struct log_client *client, struct log_partitions partitions)
 {
-    if (!jetstream_describe(client, partitions)) return false;
+    struct jetstream *js = client->handle;
+    if (js->pulls_count == 0 && !jetstream_describe(client, partitions)) return false;
     for (uint32_t i = 0; i < partitions.count; i++)
-        if (!ensure_bucket(client->handle) || !read_commit(client->handle, &partitions.items[i])) return false;
+        if (!ensure_bucket(js) || !read_commit(js, &partitions.items[i])) return false;
     return true;
 }
 
@@ -117,6 +136,8 @@ static bool commit(struct log_client *client, struct log_partitions partitions)
         json_field_cstr(&w, "filter", p->filter);
         json_field_u64(&w, "next_sequence", p->committed);
         json_field_u64(&w, "stream_id", p->committed_identity);
+        json_field_u64(&w, "epoch", p->stamp.epoch);
+        json_field_bool(&w, "inherited", p->stamp.is_inherited);
         json_field_u64(&w, "created_ms", history_of(js, p)->created_ms);
         json_field_u64(&w, "newest_ms", history_of(js, p)->newest_ms);
         json_end_object(&w);
@@ -234,7 +255,7 @@ static const struct log_driver driver = {.id_header = "Nats-Msg-Id",
                                          .find_time = jetstream_find_time,
                                          .read_commits = read_commits,
                                          .commit = commit,
-                                         .inherit_commits = inherit_commits,
+                                         .list_commits = list_commits,
                                          .start = jetstream_start,
                                          .fetch = jetstream_fetch,
                                          .send = send_outputs};
