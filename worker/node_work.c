@@ -13,6 +13,7 @@ static void on_confirm(void *self, const struct run_assignment *assignment)
 {
     const struct node *node = self;
     host_set_paused(node->host, assignment);
+    host_set_coverage(node->host, assignment->pipeline_id, assignment->epoch, assignment->coverage);
     host_set_origin(node->host, assignment->pipeline_id, assignment->epoch, &assignment->origin);
     host_set_standby(node->host, assignment->pipeline_id, assignment->epoch, &assignment->standby);
     host_confirm(node->host, assignment->pipeline_id, assignment->epoch);

@@ -12,6 +12,7 @@
 #include "common/base/limits.h"
 #include "common/base/mem.h"
 #include "common/base/url.h"
+#include "common/catalog/connector_type.h"
 #include "common/catalog/topic_syntax.h"
 
 #define SUBJECTS_SHOWN 5u
@@ -420,6 +421,7 @@ struct source { /* A source of events on a cluster connector. */
     const char *pipeline, *connector;
     struct text filter;
     const struct topic_syntax *syntax;
+    bool is_log; /* The pipeline itself reports topics without a shard. */
     const struct json *shards; /* An array of topic filters, or NULL. */
 };
 
@@ -447,9 +449,12 @@ static void add_sources(struct sources *all, const struct json *pipeline)
 static void set_syntax(void *arg, const struct json *connector)
 {
     struct sources *all = arg;
-    for (size_t i = 0; i < all->count; i++)
-        if (strcmp(all->items[i].connector, json_text_or(connector, "name", "")) == 0)
-            all->items[i].syntax = connector_topic_syntax(text_of(json_text_or(connector, "connector_type", "")));
+    struct text type = text_of(json_text_or(connector, "connector_type", ""));
+    for (size_t i = 0; i < all->count; i++) {
+        if (strcmp(all->items[i].connector, json_text_or(connector, "name", "")) != 0) continue;
+        all->items[i].syntax = connector_topic_syntax(type);
+        all->items[i].is_log = connector_has_capability(type, NULL, CONNECTOR_LOG);
+    }
 }
 
 static bool reads_all_of(const struct source *wide, const struct source *narrow)
@@ -511,7 +516,7 @@ static void check_sources(struct doctor *d)
     for (size_t i = 0; i < all.count; i++) {
         if (all.items[i].syntax == NULL || all.items[i].syntax->covers == NULL) continue;
         check_same_topics(d, &all, &all.items[i]);
-        if (all.items[i].shards != NULL) check_shard_coverage(d, &all.items[i]);
+        if (all.items[i].shards != NULL && !all.items[i].is_log) check_shard_coverage(d, &all.items[i]);
     }
     free(all.items);
     arena_free(&all.arena);

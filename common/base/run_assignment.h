@@ -3,6 +3,7 @@
  * strings are NULL when absent. */
 #pragma once
 
+#include "common/base/arena.h"
 #include "common/base/bytes.h"
 #include "common/base/connector_def.h"
 #include "common/base/file_bundle.h"
@@ -115,6 +116,19 @@ static inline uint32_t run_barrier_replicas(const struct run_barrier *barrier)
     return barrier->phase == RUN_BARRIER_PENDING ? barrier->from : barrier->to;
 }
 
+/* Instructs one shard of a pipeline to look for records that no shard reads. It can change within an epoch. */
+struct run_coverage {
+    const char *shards; /* The filters of all shards, one per line. NULL if this instance does not check. */
+    const char *removed; /* The value of run_assignment.predecessors for a shard that would be added now. Optional. */
+    uint64_t sharded_ms; /* The value of run_assignment.latest_ms for such a shard. */
+};
+static inline struct run_coverage run_coverage_copy(struct run_coverage coverage, struct arena *arena)
+{
+    if (coverage.shards != NULL) coverage.shards = arena_text(arena, text_of(coverage.shards)).data;
+    if (coverage.removed != NULL) coverage.removed = arena_text(arena, text_of(coverage.removed)).data;
+    return coverage;
+}
+
 #define RUN_EARLIER_PREDECESSOR '<'
 #define RUN_SESSIONS_BYTES_MAX (64u << 10) /* A session layout with about 2,000 subscriptions. */
 
@@ -137,6 +151,8 @@ struct run_assignment {
      * RUN_EARLIER_PREDECESSOR precedes those that an earlier change replaced. */
     const char *predecessors;
     bool awaits_predecessors; /* A predecessor may still read, so a log source must not start reading. */
+    uint64_t latest_ms; /* For an added shard, the time at which `start: "latest"` begins. Otherwise 0. */
+    struct run_coverage coverage;
     struct run_dead_letter dead_letter;
     const char *state_disk; /* Overrides the worker's disk mode with "lazy", "sync" or "off". Optional. */
     uint64_t state_budget_bytes; /* 0 selects the default. */

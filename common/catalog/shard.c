@@ -1,6 +1,8 @@
 /* Parses the names of shards, and compares their topic filters level by level. */
 #include "common/catalog/shard.h"
 
+#include "common/base/limits.h"
+
 void shard_append_partitions(struct text_builder *out, struct shard_partitions partitions)
 {
     text_append_format(out, "partition %% %u == %u", partitions.count, partitions.index);
@@ -63,4 +65,25 @@ uint32_t shard_levels_count(const struct topic_syntax *syntax, struct text filte
     uint32_t count = 1;
     while (text_cut(filter, syntax->separator, &level, &filter)) count++;
     return is_multi_level(syntax, level) ? 0 : count;
+}
+
+void shard_append_proposal(struct text_builder *out, const struct topic_syntax *syntax, struct text topic,
+                           const struct text *shards, uint32_t count)
+{
+    struct text rests[LIMIT_SHARDS_MAX];
+    memcpy(rests, shards, count * sizeof *rests);
+    for (;;) {
+        bool is_literal = false, is_tail = true;
+        struct text level;
+        for (uint32_t i = 0; i < count; i++) {
+            if (is_multi_level(syntax, rests[i])) continue;
+            (void)text_cut(rests[i], syntax->separator, &level, &rests[i]);
+            is_literal |= level.length > 0 && !is_wildcard(syntax, level);
+            is_tail = false;
+        }
+        bool has_more = text_cut(topic, syntax->separator, &level, &topic);
+        text_append(out, is_tail ? rests[0] : is_literal ? level : text_slice(&syntax->any_level, 1));
+        if (is_tail || !has_more) return;
+        text_append_char(out, syntax->separator);
+    }
 }

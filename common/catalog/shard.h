@@ -21,3 +21,8 @@ void shard_append_intersection(struct text_builder *out, const struct topic_synt
 uint64_t shard_differing_levels(const struct topic_syntax *syntax, struct text a, struct text b);
 /* Returns the number of levels of the topics that `filter` matches, or 0 if that number varies. */
 uint32_t shard_levels_count(const struct topic_syntax *syntax, struct text filter);
+
+/* Appends a filter that has the form of the shards, matches `topic` and overlaps no shard. No shard may match `topic`.
+ * `count` is from 1 to LIMIT_SHARDS_MAX. */
+void shard_append_proposal(struct text_builder *out, const struct topic_syntax *syntax, struct text topic,
+                           const struct text *shards, uint32_t count);

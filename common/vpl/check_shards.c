@@ -135,7 +135,8 @@ static void check_filter_source(struct checker *c, const struct stream_decl *sou
         if (!check_overlap(c, source, shard_at(c, i))) return;
         is_covered |= syntax->covers(shard_at(c, i), source->from.topic);
     }
-    if (!is_covered)
+    /* A log is checked while the pipeline runs. */
+    if (!is_covered && !connector_has_capability(type_of(c, source), NULL, CONNECTOR_LOG))
         report(c->front, W047, source->source_at, NULL, "topics of \"%.*s\" that match no shard are not read",
                TEXT_ARGS(source->from.topic));
 }
@@ -165,6 +166,7 @@ static void restrict_source(struct checker *c, struct stream_decl *source, struc
     OWNED(text_builder) filter = {0};
     if (!check_overlap(c, source, shard)) return;
     shard_append_intersection(&filter, connector_topic_syntax(type_of(c, source)), source->from.topic, shard);
+    source->from.unsharded_topic = source->from.topic;
     source->from.topic = arena_text(&c->front->arena, text_builder_view(&filter));
 }
 

@@ -495,6 +495,7 @@ static struct program_input emit_from(struct emitter *e, const struct stream_dec
         (const uint8_t *)emit_text(e, text_slice((const char *)schema.data, schema.length)).data;
     input.from.format.message = emit_text(e, stream->from.format.message);
     input.from.share = emit_text(e, stream->from.share);
+    input.from.unsharded_topic = emit_text(e, stream->from.unsharded_topic);
     input.from.dead_letter = emit_text(e, stream->from.dead_letter);
     input.from.sequence = stream->from.share.length > 0 ? TEXT("") : emit_text(e, stream->from.sequence);
     input.from.sequence_path = input.from.sequence.length == 0 ? PROGRAM_NONE : emit_path(e, &input.from.sequence, 1);

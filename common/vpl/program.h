@@ -597,6 +597,7 @@ struct program_from { /* The settings of a .from, with the connector's defaults 
     uint32_t connector; /* index into connectors */
     struct text topic; /* The topic filter. Empty if the connector type has no topics. */
     uint8_t delivery; /* The `qos` argument. */
+    struct text unsharded_topic; /* The filter as written, if `topic` is restricted to a shard. Otherwise empty. */
     struct text query; /* The SQL of a database source, or empty. `topic` is then the name of the stream. */
     int64_t refresh_ms; /* The interval at which `query` runs. */
     struct text share; /* The shared subscription group, or empty. */

@@ -74,6 +74,18 @@ static const struct wire_field standby_rows[] = {
 };
 static const struct wire_fields standby_fields = WIRE_FIELDS(run_standby, standby_rows);
 
+static const struct wire_field coverage_rows[] = {
+    {.key = "shards",
+     WIRE_STRING,
+     AT(run_coverage, shards),
+     WIRE_REQUIRED,
+     .min = 1,
+     .max = LIMIT_SHARDS_MAX * (LIMIT_SHARD_BYTES_MAX + 1)},
+    {.key = "removed", WIRE_STRING, AT(run_coverage, removed), .max = UINT16_MAX},
+    {.key = "sharded_ms", WIRE_U64, AT(run_coverage, sharded_ms)},
+};
+static const struct wire_fields coverage_fields = WIRE_FIELDS(run_coverage, coverage_rows);
+
 static const struct wire_field barrier_rows[] = {
     {.key = "phase",
      WIRE_U32,
@@ -141,6 +153,8 @@ static const struct wire_field assignment_rows[] = {
     {.key = "shard", WIRE_STRING, AT(run_assignment, shard), .max = LIMIT_SHARD_BYTES_MAX},
     {.key = "predecessors", WIRE_STRING, AT(run_assignment, predecessors), .max = UINT16_MAX},
     {.key = "awaits_predecessors", WIRE_BOOL, AT(run_assignment, awaits_predecessors)},
+    {.key = "latest_ms", WIRE_U64, AT(run_assignment, latest_ms)},
+    {.key = "coverage", WIRE_OBJECT, AT(run_assignment, coverage), .inner = &coverage_fields},
     {.key = "dead_letter", WIRE_OBJECT, AT(run_assignment, dead_letter), .inner = &dead_letter_fields},
     {.key = "state_disk", WIRE_STRING, AT(run_assignment, state_disk), .max = LIMIT_NAME_BYTES_MAX},
     {.key = "state_budget_bytes", WIRE_U64, AT(run_assignment, state_budget_bytes), .max = LIMIT_STATE_BYTES_MAX},

@@ -302,6 +302,7 @@ static void execute(struct put *put)
     put->group->instances.count = put->cmd->placements.count;
     add_event(put->change, kind_of(put, is_update), put->group);
     match_instances(put);
+    shard_history_update(put->change, put->group);
     if (is_update) rollout_begin(put->change, put->group);
 }
 

@@ -471,6 +471,7 @@ bool rollout_failed(struct change *change, struct instance *instance, const char
     restore_spec(&rollback);
     revert_instances(&rollback);
     draining_notify_successors(change, group);
+    shard_history_update(change, group);
     drain_removed_replicas(change, group);
     add_rollback_event(&rollback);
     map_free(&rollback.at);

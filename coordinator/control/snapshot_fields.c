@@ -254,6 +254,8 @@ static const struct fields *condition_fields(void)
         U64_FIELD(copies.released_on_disk), TEXT_FIELD(copies.damage), BOOL_FIELD(copies.lacks_share), \
         BOOL_FIELD(copies.is_before_barrier), TEXT_FIELD(copies.restored_from), BOOL_FIELD(copies.had_one_worker)
 
+#define SHARD_FIELDS TEXT_FIELD(shard), TEXT_FIELD(predecessors), U64_FIELD(sharded_ms), TEXT_FIELD(removed_shards)
+
 #define RESCALE_FIELD(name, kind) \
     { \
         "rescale_" #name, kind, offsetof(self, rescale.name), NULL, NULL \
@@ -266,8 +268,7 @@ const struct fields *instance_fields(void)
         TEXT_FIELD(pipeline_id),
         U32_FIELD(pipeline),
         U32_FIELD(replica),
-        TEXT_FIELD(shard),
-        TEXT_FIELD(predecessors),
+        SHARD_FIELDS,
         ENUM_FIELD(instance_status, status),
         {"epoch", FIELD_U64, offsetof(self, current.epoch), NULL, NULL},
         U64_FIELD(last_epoch),

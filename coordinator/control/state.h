@@ -224,6 +224,8 @@ struct instance {
     uint32_t replica; /* The number of the replica or shard. */
     char *shard; /* The name of the shard (common/catalog/shard.h), or NULL. It never changes. */
     char *predecessors; /* See run_assignment.predecessors. */
+    uint64_t sharded_ms; /* The time since which the pipeline has had filter shards, or 0 if it has none. */
+    char *removed_shards; /* See run_coverage.removed. */
     enum instance_status status;
     struct assignment current; /* The active assignment. It has no worker if the instance is unplaced. */
     /* Destination of the move in progress, if it has a worker. Always uses the desired program. */

@@ -8,6 +8,7 @@
 #include "common/base/state_budget.h"
 #include "common/net/ticket.h"
 #include "coordinator/control/copies.h"
+#include "coordinator/control/instance_index.h"
 
 /* The program's connectors plus the dead letter connector. */
 #define CONNECTORS_OF_INSTANCE_MAX (LIMIT_VPL_CONNECTORS_MAX + 1u)
@@ -186,6 +187,33 @@ static const char *name_of(const struct spec_pipeline *pipeline, uint32_t replic
     return arena_text(arena, text_builder_view(&name)).data;
 }
 
+/* The first filter shard of the current spec checks the coverage. Returns its pipeline, or NULL for other instances. */
+static const struct spec_pipeline *pipeline_to_cover(const struct instance *instance)
+{
+    const struct spec *spec = instance->group->spec;
+    if (instance->sharded_ms == 0 || instance->pipeline >= spec->pipelines.count) return NULL;
+    const struct spec_pipeline *pipeline = &spec->pipelines.items[instance->pipeline];
+    return instance_position(instance, pipeline) == 0 ? pipeline : NULL;
+}
+
+static void add_shard_history(const struct instance *instance, struct arena *arena, struct run_assignment *out)
+{
+    OWNED(text_builder) ids = {0}, shards = {0};
+    if (!instance->has_run && instance->sharded_ms != 0 && instance->sharded_ms != instance->group->updated_at_ms)
+        out->latest_ms = instance->sharded_ms;
+    if (instance->removed_shards != NULL) {
+        if (out->predecessors != NULL) text_append_format(&ids, "%s ", out->predecessors);
+        text_append_cstr(&ids, instance->removed_shards);
+        out->predecessors = arena_text(arena, text_builder_view(&ids)).data;
+    }
+    const struct spec_pipeline *pipeline = pipeline_to_cover(instance);
+    if (pipeline == NULL) return;
+    for (uint32_t i = 0; i < pipeline->shards.count; i++)
+        text_append_format(&shards, "%s\n", pipeline->shards.items[i]);
+    out->coverage =
+        run_coverage_copy((struct run_coverage){shards.data, instance->removed_shards, instance->sharded_ms}, arena);
+}
+
 static struct run_assignment assignment_of(const struct control *control, const struct instance *instance,
                                            uint64_t epoch, struct arena *arena)
 {
@@ -226,6 +254,7 @@ static struct run_assignment assignment_of(const struct control *control, const 
     if (!assignment.origin.is_local && !assignment.is_standby)
         assignment.origin.url = state_url(control, instance, epoch, arena);
     add_previous_programs(control, instance, pipeline, arena, &assignment);
+    add_shard_history(instance, arena, &assignment);
     return assignment;
 }
 
@@ -285,7 +314,13 @@ struct sent_assignment {
     uint64_t standby; /* The standby's epoch, or 0 if there is no standby. */
     bool is_paused, is_draining, is_primary, has_standby_url, is_group_paused, awaits_predecessors;
     uint64_t index; /* The worker's desired_index when this pipeline was last seen among its assignments. */
+    uint64_t coverage_version; /* The version of the group that run_assignment.coverage describes, or 0. */
 };
+
+static uint64_t coverage_version_of(const struct instance *instance)
+{
+    return pipeline_to_cover(instance) == NULL ? 0 : instance->group->version;
+}
 
 static void record_sent(struct map *records, const char *pipeline_id, struct sent_assignment sent_assignment)
 {
@@ -299,7 +334,7 @@ static bool is_same(const struct sent_assignment *a, const struct sent_assignmen
     return a->epoch == b->epoch && a->standby == b->standby && a->is_paused == b->is_paused &&
            a->is_draining == b->is_draining && a->is_primary == b->is_primary &&
            a->has_standby_url == b->has_standby_url && a->is_group_paused == b->is_group_paused &&
-           a->awaits_predecessors == b->awaits_predecessors;
+           a->awaits_predecessors == b->awaits_predecessors && a->coverage_version == b->coverage_version;
 }
 
 static void free_records(struct map *records)
@@ -324,7 +359,8 @@ static void send_full_set(struct push *push, const struct control *control, cons
         record_sent(&push->sent, sent->pipeline_id,
                     (struct sent_assignment){sent->epoch, sent->standby.epoch, sent->is_paused, sent->is_draining,
                                              run_origin_is_primary(&sent->origin), sent->standby.url != NULL,
-                                             sent->is_group_paused, sent->awaits_predecessors, worker->desired_index});
+                                             sent->is_group_paused, sent->awaits_predecessors, worker->desired_index,
+                                             coverage_version_of(control_instance(control, sent->pipeline_id))});
     }
     ws_desired_send(&desired, sink);
     free_records(&before);
@@ -362,7 +398,8 @@ static void assign_if_new(void *arg, const struct instance *instance, uint64_t e
                                               standby != 0 && instance->standby.worker != NULL,
                                               instance_must_pause(instance),
                                               instance_awaits_predecessors(instance),
-                                              difference->worker->desired_index};
+                                              difference->worker->desired_index,
+                                              coverage_version_of(instance)};
     struct sent_assignment *stored = map_get_cstr(&difference->push->sent, instance->pipeline_id);
     if (stored != NULL && is_same(stored, &sent_assignment)) {
         stored->index = sent_assignment.index;

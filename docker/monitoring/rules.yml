@@ -153,6 +153,13 @@ groups:
         annotations:
           summary: "{{ $labels.group }}/{{ $labels.pipeline }}: pipeline is behind the end of its log."
           runbook: docs/operations/runbooks.md#perunconsumerlag
+      - alert: PerunShardMissing
+        expr: max by (group, pipeline) (perun_cluster_condition{type="shard_missing"}) > 0
+        for: 60s
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.group }}/{{ $labels.pipeline }}: a stream has records that match a source but none of its shards."
+          runbook: docs/operations/runbooks.md#perunshardmissing
       - alert: PerunWatermarkStalled
         expr: max by (group, pipeline) (perun_cluster_condition{type="watermark_stalled"}) > 0
         for: 60s

@@ -36,6 +36,8 @@ def scenario(function):
 class Rule(contextlib.ExitStack):
     """The pipeline of one scenario, and the servers that the scenario starts."""
 
+    instance = "p"
+
     def __init__(self, cluster, name):
         super().__init__()
         self.cluster, self.name, self.path = cluster, name, f"pipeline-groups/{name}"
@@ -121,7 +123,7 @@ class Rule(contextlib.ExitStack):
         print(f"{self.name}: {kind} {time.monotonic() - self.started:.1f} s after the deployment")
         severity = SEVERITIES[kind]
         assert severity == "INFO" or health in (severity.lower(), "failing")
-        labels = f'type="{kind}",severity="{severity.lower()}",group="{self.name}",pipeline="p"'
+        labels = f'type="{kind}",severity="{severity.lower()}",group="{self.name}",pipeline="{self.instance}"'
         series = f"perun_cluster_condition{{{labels}}} 1"
         self.wait(lambda _: series in self.cluster.api().get("/metrics").body.decode(), series, **options)
         self.wait(lambda _: (kind, LEVELS[severity]) in self.findings(), f"doctor to report {kind}", **options)
@@ -129,7 +131,8 @@ class Rule(contextlib.ExitStack):
 
     def findings(self):
         found = json.loads(self.cli("doctor", "-o", "json"))["findings"]
-        return [(f["kind"], f["level"]) for f in found if f"{self.name}/p" in f["subjects"] and f["fix"]]
+        subject = f"{self.name}/{self.instance}"
+        return [(f["kind"], f["level"]) for f in found if subject in f["subjects"] and f["fix"]]
 
     def expect_cleared(self, *kinds, **options):
         self.wait(lambda p: not any(c["type"] in kinds for c in p["conditions"]), f"{kinds} to clear", **options)
@@ -491,6 +494,19 @@ def added_partition(rule):
     log.add_partition("s")
     rule.expect("partitions_changed", "now has 2 partitions")
     rule.acknowledge("partitions_changed")
+
+
+@scenario
+def subject_without_shard(rule):
+    log = rule.enter_context(JetStream(rule.folder, settings=""))
+    log.create("s")
+    rule.declarations = f'connector log = nats(servers: "{log.params()["servers"]}")\n'
+    rule.deploy(source := f'stream S = E.from(log, topic: "s.>"){TO}', shards=["s.0.*"])
+    log.produce("s", [Record(b"{}", partition=1)])
+    rule.instance = "p#0"
+    rule.expect("shard_missing", '"s.1.k"')
+    rule.deploy(source, runs=False, shards=["s.0.*", "s.1.*"])
+    rule.expect_cleared("shard_missing")
 
 
 @scenario

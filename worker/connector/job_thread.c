@@ -58,6 +58,11 @@ void job_thread_run(struct job_thread *thread)
         finish_job(thread, "the worker has run out of threads");
 }
 
+bool job_thread_is_closing(const struct job_thread *thread)
+{
+    return atomic_load(&thread->is_closing);
+}
+
 void job_thread_close(struct job_thread *thread)
 {
     atomic_store(&thread->is_closing, true);

@@ -28,4 +28,5 @@ struct job_thread { /* Must be zeroed before job_thread_open. */
 
 void job_thread_open(struct job_thread *thread, uv_loop_t *loop, const struct job_thread_ops *ops);
 void job_thread_run(struct job_thread *thread); /* Starts a job. The thread must not be busy. */
+bool job_thread_is_closing(const struct job_thread *thread); /* Lets a long job return early. */
 void job_thread_close(struct job_thread *thread); /* Suppresses on_done. on_closed follows when the job has returned. */

@@ -89,6 +89,8 @@ struct log_output {
     char *rejection; /* Set by the driver, with mem_strdup, if the record can never be stored. */
 };
 
+typedef void log_topic_visitor(void *self, struct text topic); /* Must not use the client. */
+
 /* Operations return true, or the result of log_fail. */
 struct log_driver {
     const char *id_header; /* The header that carries the identity of an output. */
@@ -119,6 +121,11 @@ struct log_driver {
     /* Waits up to `wait_ms` for a record, then adds all that have arrived. If `next` is no longer in the log, the
      * driver may fail or continue at the oldest record. The caller detects the loss in both cases. */
     bool (*fetch)(struct log_client *client, struct log_partitions partitions, uint32_t wait_ms);
+
+    /* These two are only for logs whose shards are topic filters. The first visits each topic that has records. */
+    bool (*list_topics)(struct log_client *client, const char *filter, log_topic_visitor *visit, void *self);
+    /* Appends the topic of the first record from `next` on, if there is one. */
+    bool (*peek_topic)(struct log_client *client, const struct log_partition *partition, struct text_builder *out);
 
     /* Sends the outputs in order and waits for all results. After a failure, those without one are sent again. */
     bool (*send)(struct log_client *client, struct log_output *outputs, uint32_t count);

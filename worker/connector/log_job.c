@@ -68,6 +68,11 @@ static void disconnect(struct job_thread *thread)
     client->is_connected = false;
 }
 
+void log_job_disconnect(struct log_job *job)
+{
+    disconnect(&job->thread);
+}
+
 static const char *work(struct job_thread *thread)
 {
     struct log_job *job = container_of(thread, struct log_job, thread);

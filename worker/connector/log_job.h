@@ -15,6 +15,7 @@ struct log_job { /* The owner sets the callbacks, `self` and the client's role. 
 
 void log_job_open(struct log_job *job, uv_loop_t *loop, const struct connection_class *class,
                   const struct connector_params *params, const char *session_id);
+void log_job_disconnect(struct log_job *job); /* Runs on the thread. The next job connects again. */
 
 extern const struct session_ops log_session_ops;
 struct loader *log_load(const struct load_request *request, struct text_builder *why); /* See source_ops.load. */

@@ -208,6 +208,21 @@ static void resume(const struct topic *topic, struct log_partition *partition)
         text_append_cstr(loss, ", but its log was recreated or truncated");
 }
 
+/* An added shard begins after the records that a removed shard has read. That commit may be much older than the shard's
+ * first record, so its expiry is not a loss. Returns false if no removed shard has read the whole partition. */
+static bool follow_removed(const struct topic *topic, struct log_partition *partition)
+{
+    bool is_found = false;
+    for (uint32_t i = 0; i < topic->processed->count; i++) {
+        const struct log_position *commit = &topic->processed->items[i];
+        if (!shares_records(commit, partition) || !subject_covers(text_of(commit->filter), text_of(partition->filter)))
+            continue;
+        if (commit->mark.next > partition->next) partition->next = commit->mark.next;
+        is_found = true;
+    }
+    return is_found;
+}
+
 static bool place(const struct topic *topic, struct log_partition *partition)
 {
     int64_t start_ms = topic->filter->skips_stored ? 0 : topic->filter->start_ms;
@@ -225,7 +240,7 @@ static bool place(const struct topic *topic, struct log_partition *partition)
         report_deleted_commits(topic);
     else if (start_ms == 0)
         partition->next = partition->end;
-    else if (start_ms > 0)
+    else if (!follow_removed(topic, partition) && start_ms > 0)
         return topic->client->driver->find_time(topic->client, partition, start_ms);
     return true;
 }

@@ -19,6 +19,7 @@ static void slot_free(struct pipeline_slot *slot)
     slot_trace_free(slot);
     tail_free(slot->tail);
     free(slot->state_lost);
+    arena_free(&slot->coverage_arena);
     free(slot->origin_url);
     free(slot->cluster_id);
     free(slot->assigned_standby_url);
@@ -179,6 +180,7 @@ static void slot_open_next(struct pipeline_slot *slot)
     instance->status.is_paused = slot->is_group_paused;
     instance->awaits_predecessors = slot->awaits_predecessors;
     instance_post(instance, slot->is_group_paused ? instance_open_paused : instance_open);
+    if (slot->coverage.shards != NULL) instance_post_coverage(instance, slot->coverage);
     slot_configure_replication(slot);
     if (slot->is_draining) instance_post(instance, instance_drain);
     slot_refresh_state(slot);
@@ -331,6 +333,20 @@ void host_set_paused(struct host *host, const struct run_assignment *spec)
     struct pipeline_slot *slot = host_slot(host, spec->pipeline_id);
     if (slot != NULL && slot->epoch == spec->epoch) slot_set_paused(slot, spec);
 }
+static void slot_set_coverage(struct pipeline_slot *slot, struct run_coverage coverage)
+{
+    if (text_equal(text_of(slot->coverage.shards), text_of(coverage.shards)) &&
+        text_equal(text_of(slot->coverage.removed), text_of(coverage.removed)))
+        return;
+    arena_free(&slot->coverage_arena);
+    slot->coverage = run_coverage_copy(coverage, &slot->coverage_arena);
+    if (slot->instance != NULL && !slot->is_instance_closing) instance_post_coverage(slot->instance, coverage);
+}
+void host_set_coverage(struct host *host, const char *pipeline_id, uint64_t epoch, struct run_coverage coverage)
+{
+    struct pipeline_slot *slot = host_slot(host, pipeline_id);
+    if (slot != NULL && slot->epoch == epoch) slot_set_coverage(slot, coverage);
+}
 static void slot_apply_assignment(struct pipeline_slot *slot, const struct run_assignment *spec)
 {
     const struct instance *last = slot->instance != NULL ? slot->instance : slot->previous;
@@ -351,6 +367,7 @@ static void slot_apply_assignment(struct pipeline_slot *slot, const struct run_a
     slot->must_reach = spec->must_reach_brokers;
     slot->is_draining = spec->is_draining;
     slot_set_paused(slot, spec);
+    slot_set_coverage(slot, spec->coverage);
     slot->sessions_lost = 0;
     slot->has_state = slot->needs_report = slot->is_previous_running = false;
     mem_free_at(&slot->state_lost);

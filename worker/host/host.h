@@ -92,6 +92,7 @@ void host_confirm(struct host *host, const char *pipeline_id, uint64_t epoch);
 void host_drain(struct host *host, const char *pipeline_id, uint64_t epoch);
 /* Applies a change of is_group_paused or awaits_predecessors. A status report follows once a pause has taken effect. */
 void host_set_paused(struct host *host, const struct run_assignment *spec);
+void host_set_coverage(struct host *host, const char *pipeline_id, uint64_t epoch, struct run_coverage coverage);
 /* Returns the approximate number of savepoint bytes that other workers have yet to fetch, or 0 if no transfer is
  * pending. */
 uint64_t host_pending_state_bytes(const struct host *host);

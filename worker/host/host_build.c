@@ -67,6 +67,7 @@ static void spec_copy(struct run_assignment *to, const struct run_assignment *fr
     to->partition_key = copy_cstr(arena, from->partition_key);
     to->shard = copy_cstr(arena, from->shard);
     to->predecessors = copy_cstr(arena, from->predecessors);
+    to->coverage = run_coverage_copy(from->coverage, arena);
     to->barrier.topic = copy_cstr(arena, from->barrier.topic);
     to->barrier.urls = copy_cstr(arena, from->barrier.urls);
     to->state_disk = copy_cstr(arena, from->state_disk);

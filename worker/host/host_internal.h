@@ -116,6 +116,8 @@ struct pipeline_slot {
     bool must_reach; /* Report RUN_PREPARED only after the brokers prove reachable. */
     bool is_draining; /* The pipeline is draining its broker sessions. */
     bool is_group_paused, awaits_predecessors; /* See run_assignment. */
+    struct run_coverage coverage; /* Its strings are in coverage_arena. */
+    struct arena coverage_arena;
     enum run_state state;
     char *error;
     bool is_previous_running; /* The last reported value. */

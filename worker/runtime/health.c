@@ -139,6 +139,8 @@ static void check_source(struct channel *channel, struct flow *flow)
                               "connector %s: the subscription requested %s delivery and was granted %s", channel->name,
                               names[data->session.filters[i].delivery], names[granted]);
     if (data->load.error != NULL) observe_channel(channel, CONDITION_TABLE_INCOMPLETE, data->load.error, NULL);
+    struct connection_problem uncovered = coverage_check(channel);
+    if (uncovered.cause != NULL) observe_channel(channel, uncovered.type, uncovered.cause, uncovered.fix);
     if (channel->instance->data->is_paused) return;
     flow->has_backlog |= has_backlog;
     if (data->listening.is_tracked && data->listening.applied == PIPELINE_NOT_LISTENING && !has_backlog)
@@ -432,6 +434,7 @@ void health_stop(struct instance *instance, uv_close_cb on_closed)
                          "the pipeline stopped before the sink accepted them",
                          "use at-least-once delivery for the inputs");
     conditions_report(instance, 0, 0);
+    coverage_stop(instance);
     health->on_closed = on_closed;
     if (health->drops_watches == 0) uv_close((uv_handle_t *)&health->timer, on_closed);
     free(health->operators_mistyped);

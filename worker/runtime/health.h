@@ -35,11 +35,13 @@ struct channel_health {
     bool expects_durable; /* All filters request at-least-once delivery from a persistent session. */
     struct loader *drops_watch; /* See drops.c. May be NULL. */
     struct channel_drops drops;
+    struct log_coverage *coverage; /* See coverage.c. May be NULL. */
 };
 
 struct health {
     uv_timer_t timer;
     uint32_t drops_watches;
+    struct coverage *coverage; /* See coverage.c. May be NULL. */
     struct drop_readings drops; /* Of the broker of the first source. */
     uv_close_cb on_closed; /* Set while the timer waits for the watches before it is closed. */
     struct condition conditions[CONDITION_TYPES];

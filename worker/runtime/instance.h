@@ -195,6 +195,8 @@ void instance_free(struct instance *instance); /* Call before instance_open or a
 void instance_attach(struct instance *instance, struct data_thread *thread, struct mailbox *control);
 /* Runs `fn` with the instance on its data thread. */
 void instance_post(struct instance *instance, void (*fn)(struct instance *instance));
+/* Passes a copy of `spec` to the data thread. Post instance_open first. */
+void instance_post_coverage(struct instance *instance, struct run_coverage spec);
 /* Gets a consistent copy of the counters as of the last batch. */
 void instance_counts(struct instance *instance, struct host_counts *out);
 

@@ -289,6 +289,10 @@ void drops_check(struct channel *channel, bool has_backlog); /* Observes CONDITI
 void drops_unwatch(const struct channel *channel); /* Call before breaker_leave. */
 uint64_t drops_total(const struct channel *channel);
 
+/* ---- coverage.c ---- */
+struct connection_problem coverage_check(const struct channel *channel); /* The cause is NULL if no shard is missing. */
+void coverage_stop(struct instance *instance);
+
 /* ---- acks.c ---- */
 
 /* Acknowledges the current input as soon as its outputs can no longer be lost. */

@@ -7,6 +7,7 @@
 #include "common/base/mem.h"
 #include "common/catalog/nats_syntax.h"
 
+#define RESPONSE_NODES_MAX 250000u /* A page of a subject list has up to 100,000 entries. */
 #define QUOTE(x) #x
 #define SONAME(major, minor) "libnats.so." QUOTE(major) "." QUOTE(minor)
 
@@ -162,7 +163,7 @@ struct json_writer jetstream_begin_body(struct jetstream *js)
 static bool read_response(struct jetstream *js, const char *subject, struct text payload, uint64_t tolerated)
 {
     struct json_error why;
-    if (json_parse(&js->response, payload, &why) != 0)
+    if (json_parse_bounded(&js->response, payload, RESPONSE_NODES_MAX, &why) != 0)
         return log_fail(js->client, CONNECTION_BUSY, "%s: the response is not valid JSON", subject);
     const struct json *error = json_get(js->response, "error");
     if (error == NULL) return true;

@@ -10,6 +10,7 @@
 #include "common/catalog/nats_syntax.h"
 #include "worker/connectors/nats/client.h"
 #include "worker/connectors/nats/pull.h"
+#include "worker/connectors/nats/subjects.h"
 
 #define BUCKET "perun_positions"
 
@@ -258,6 +259,8 @@ static const struct log_driver driver = {.id_header = "Nats-Msg-Id",
                                          .list_commits = list_commits,
                                          .start = jetstream_start,
                                          .fetch = jetstream_fetch,
+                                         .list_topics = jetstream_list_topics,
+                                         .peek_topic = jetstream_peek_topic,
                                          .send = send_outputs};
 
 const struct connection_class nats_class = LOG_CONNECTION_CLASS("nats", &driver, append_address);

@@ -1,0 +1,69 @@
+/* Runs the checks for missing shards on the instance that the coordinators have chosen. */
+#include "common/base/mem.h"
+#include "worker/connector/log_coverage.h"
+#include "worker/runtime/runtime.h"
+
+struct coverage {
+    struct thread_task task;
+    struct instance *instance;
+    struct arena arena;
+    struct run_coverage spec;
+};
+
+static void coverage_free(struct coverage *coverage)
+{
+    if (coverage != NULL) arena_free(&coverage->arena);
+    free(coverage);
+}
+
+void coverage_stop(struct instance *instance)
+{
+    for (uint32_t i = 0; i < instance->channels_count; i++) {
+        struct channel_health *health = &instance->channels[i].data->health;
+        log_coverage_close(health->coverage);
+        health->coverage = NULL;
+    }
+    coverage_free(instance->data->health.coverage);
+    instance->data->health.coverage = NULL;
+}
+
+static void on_coverage(struct thread_task *task)
+{
+    struct coverage *coverage = container_of(task, struct coverage, task);
+    if (instance_is_closing(coverage->instance)) {
+        coverage_free(coverage);
+        return;
+    }
+    coverage_stop(coverage->instance);
+    coverage->instance->data->health.coverage = coverage;
+}
+
+void instance_post_coverage(struct instance *instance, struct run_coverage spec)
+{
+    struct coverage *coverage = mem_alloc(sizeof *coverage);
+    *coverage = (struct coverage){.task.run = on_coverage, .instance = instance};
+    coverage->spec = run_coverage_copy(spec, &coverage->arena);
+    data_thread_post(instance->thread, &coverage->task);
+}
+
+static struct log_coverage *open_check(const struct channel *channel, const struct run_coverage *spec)
+{
+    const struct instance *instance = channel->instance;
+    struct log_coverage *check = log_coverage_open(channel->data->connection, spec);
+    for (uint32_t s = 0; check != NULL && s < instance->program->streams_count; s++)
+        for (uint32_t i = 0; i < instance->program->streams[s].inputs_count; i++) {
+            const struct program_from *from = &instance->program->streams[s].inputs[i].from;
+            if (from->unsharded_topic.length > 0 && instance->channel_of_connector[from->connector] == channel->index)
+                log_coverage_add_source(check, from->unsharded_topic, from->start_ms);
+        }
+    return check;
+}
+
+struct connection_problem coverage_check(const struct channel *channel)
+{
+    const struct coverage *coverage = channel->instance->data->health.coverage;
+    struct log_coverage **check = &channel->data->health.coverage;
+    if (*check == NULL && coverage != NULL && coverage->spec.shards != NULL)
+        *check = open_check(channel, &coverage->spec);
+    return *check == NULL ? (struct connection_problem){0} : log_coverage_poll(*check);
+}
