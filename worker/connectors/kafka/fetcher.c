@@ -80,11 +80,20 @@ bool kafka_fetcher_start(struct log_client *client, struct log_partitions partit
     return kafka_reach_broker(kafka, fetcher->handle);
 }
 
+/* A queued message refers to its partition. librdkafka does not purge the queue of a partition that no longer exists,
+ * so destroying the handle would block forever. */
+static void discard_messages(const struct feed *feed)
+{
+    for (rd_kafka_event_t *event; (event = rd.rd_kafka_queue_poll(feed->queue, 0)) != NULL;)
+        rd.rd_kafka_event_destroy(event);
+}
+
 void kafka_fetcher_free(struct kafka_fetcher *fetcher)
 {
     if (fetcher == NULL) return;
     for (const struct feed *feed = fetcher->feeds; feed < fetcher->feeds + fetcher->count; feed++) {
         rd.rd_kafka_consume_stop(feed->topic, feed->partition);
+        discard_messages(feed);
         rd.rd_kafka_queue_destroy(feed->queue);
         rd.rd_kafka_topic_destroy(feed->topic);
     }
