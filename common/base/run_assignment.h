@@ -151,6 +151,7 @@ struct run_assignment {
      * RUN_EARLIER_PREDECESSOR precedes those that an earlier change replaced. */
     const char *predecessors;
     bool awaits_predecessors; /* A predecessor may still read, so a log source must not start reading. */
+    bool expects_commits; /* The predecessors have read all topics of this instance, so `start` does not apply. */
     uint64_t latest_ms; /* For an added shard, the time at which `start: "latest"` begins. Otherwise 0. */
     struct run_coverage coverage;
     struct run_dead_letter dead_letter;

@@ -34,7 +34,7 @@ void migration_prune(struct control *c, uint64_t finished_before_ms);
 void instance_clear_source_program(struct instance *instance);
 void worker_mark_desired_changed(struct change *change, struct worker *worker);
 void group_mark_desired_changed(struct change *change, const struct group *group); /* Applies to all its workers. */
-/* Sets sharded_ms and removed_shards, and resends the list of shards. Call it whenever the group's spec has changed. */
+/* Updates the history of each shard, and resends the list of shards. Call it whenever the group's spec has changed. */
 void shard_history_update(struct change *change, const struct group *group);
 /* Allocates a new epoch. This drops any standby, whose epoch would no longer be the highest. */
 uint64_t instance_next_epoch(struct change *change, struct instance *instance);

@@ -60,6 +60,19 @@ static void update_pipeline(const struct group *group, uint32_t index)
     }
 }
 
+/* A filter shard can have topics that its predecessors did not read, and so can a changed program. */
+static bool expects_commits(const struct group *group, const struct instance *instance)
+{
+    if (instance->predecessors == NULL || instance->pipeline == UINT32_MAX || instance->sharded_ms != 0) return false;
+    const struct spec_pipeline *pipeline = &group->spec->pipelines.items[instance->pipeline];
+    for (uint32_t i = 0; i < group->instances.count; i++) {
+        const struct instance *old = group->instances.items[i];
+        if (old->has_run && is_leaving(old, pipeline) && strcmp(instance_spec(old)->source, pipeline->source) == 0)
+            return true;
+    }
+    return false;
+}
+
 void shard_history_update(struct change *change, const struct group *group)
 {
     for (uint32_t i = 0; i < group->spec->pipelines.count; i++) {
@@ -68,4 +81,6 @@ void shard_history_update(struct change *change, const struct group *group)
         update_pipeline(group, i);
         group_mark_desired_changed(change, group);
     }
+    for (uint32_t i = 0; i < group->instances.count; i++)
+        group->instances.items[i]->expects_commits = expects_commits(group, group->instances.items[i]);
 }

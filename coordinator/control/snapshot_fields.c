@@ -254,7 +254,9 @@ static const struct fields *condition_fields(void)
         U64_FIELD(copies.released_on_disk), TEXT_FIELD(copies.damage), BOOL_FIELD(copies.lacks_share), \
         BOOL_FIELD(copies.is_before_barrier), TEXT_FIELD(copies.restored_from), BOOL_FIELD(copies.had_one_worker)
 
-#define SHARD_FIELDS TEXT_FIELD(shard), TEXT_FIELD(predecessors), U64_FIELD(sharded_ms), TEXT_FIELD(removed_shards)
+#define SHARD_FIELDS \
+    TEXT_FIELD(shard), TEXT_FIELD(predecessors), U64_FIELD(sharded_ms), TEXT_FIELD(removed_shards), \
+        BOOL_FIELD(expects_commits)
 
 #define RESCALE_FIELD(name, kind) \
     { \

@@ -226,6 +226,7 @@ struct instance {
     char *predecessors; /* See run_assignment.predecessors. */
     uint64_t sharded_ms; /* The time since which the pipeline has had filter shards, or 0 if it has none. */
     char *removed_shards; /* See run_coverage.removed. */
+    bool expects_commits; /* See run_assignment. */
     enum instance_status status;
     struct assignment current; /* The active assignment. It has no worker if the instance is unplaced. */
     /* Destination of the move in progress, if it has a worker. Always uses the desired program. */

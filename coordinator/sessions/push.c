@@ -238,6 +238,7 @@ static struct run_assignment assignment_of(const struct control *control, const 
         .shard = instance->shard,
         .predecessors = instance->predecessors,
         .awaits_predecessors = instance_awaits_predecessors(instance),
+        .expects_commits = instance->expects_commits && !instance->has_run,
         .dead_letter = {program.dead_letter_connector, program.dead_letter_topic},
         .state_disk = pipeline->state_disk,
         .state_budget_bytes = pipeline->state_budget == NULL ? 0 : state_budget_parse(pipeline->state_budget),

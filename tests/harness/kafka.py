@@ -80,11 +80,11 @@ class MockKafka(KafkaLog):
         filler = b'{"filler": "%s"}' % (b"x" * 900_000)
         self.produce(name, [Record(filler, partition) for partition in range(PARTITIONS)] * 7)
 
-    def recreate(self, name):
+    def recreate(self, name, partitions=PARTITIONS):
         """The mock cannot delete a topic, so this discards all topics."""
         with self.outage():
             self.mock.replace()
-            self.create(name)
+            self.create(name, partitions)
         self.connect(self.mock.direct_address)
 
     def outage(self):

@@ -493,6 +493,7 @@ def added_partition(rule):
     rule.deploy(f'stream S = E.from(log, topic: "s").window(1000).aggregate(n: count()){TO}')
     log.add_partition("s")
     rule.expect("partitions_changed", "now has 2 partitions")
+    assert "no state is affected" in str(rule.placement()["conditions"])
     rule.acknowledge("partitions_changed")
 
 

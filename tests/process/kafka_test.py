@@ -149,6 +149,32 @@ def test_default_shards_read_each_record_once_even_from_an_added_partition(scene
     scene.log.add_partition(scene.name)
     scene.log.produce(scene.name, [Record(b'{"seq": 300}', partition=3)])
     scene.expect(range(301))
+    assert f"reset-state {scene.name} --yes" in scene.wait_condition("partitions_changed")["fix"]
+
+
+@needs_mock
+def test_fixes_for_a_topic_with_fewer_partitions_skip_no_record(scene):
+    def wait_causes(*parts):
+        def is_reported():
+            found = scene.api.get(f"pipeline-groups/{scene.name}").json["placements"]
+            return len(found) == len(parts) and all(part in str(p["conditions"]) for part, p in zip(parts, found))
+
+        wait_until(is_reported, 60, str(parts), every=0.1)
+
+    scene.settings, source = {"shards": 3}, scene.source() + ".to(web)"
+    scene.update(source)
+    scene.callback(scene.api.delete, f"pipeline-groups/{scene.name}")
+    wait_until(lambda: scene.api.get(f"pipeline-groups/{scene.name}").json["status"] == "running", 60, "the shards")
+    scene.send(3)
+    scene.expect(range(3))
+    scene.log.recreate(scene.name, partitions=2)
+    scene.send(2)
+    wait_causes("recreated", "recreated", "set shards to 2")
+    scene.settings = {"shards": 2}
+    scene.update(source)
+    wait_causes("recreated", "recreated")
+    scene.configure(on_data_loss="continue")
+    scene.expect(range(5))
 
 
 def test_an_update_keeps_the_default_shards_and_their_state(scene):

@@ -249,7 +249,12 @@ def test_headers_are_read_and_bad_records_become_dead_letters(scene, log):
     log.produce(scene.name, [Record(oversized), Record(b"{"), Record(b'{"seq": 1}', headers={"site": "Köln"})])
     assert [(event["seq"], event["site"]) for event in scene.wait_events(1)] == [(1, "Köln")]
     assert sorted(letter["reason"] for letter in scene.wait_letters(2)) == ["malformed_json", "too_large"]
-    assert scene.wait_condition("inputs_rejected")["fix"]
+
+
+def test_oversized_input_names_the_limit(scene):
+    scene.deploy_program(scene.source() + RELAY)
+    scene.send(1, padding="x" * 1_100_000)
+    assert "1 MiB" in scene.wait_condition("inputs_rejected")["fix"]
 
 
 @pytest.mark.parametrize(

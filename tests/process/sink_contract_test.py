@@ -142,7 +142,7 @@ class PostgreSQL(Target):
 class Nats(Target):
     """A stream whose size limit a header of the bad event exceeds."""
 
-    kind, is_exactly_once, rejection, refusal = "nats", True, "exceeds maximum", "Authorization Violation"
+    kind, is_exactly_once, rejection, refusal = "nats", True, "max_msg_size", "Authorization Violation"
 
     def __init__(self, folder):
         super().__init__()

@@ -13,6 +13,7 @@
 #define LINGER_RECORDS_MAX 256u /* A larger batch already amortizes its wakeups. */
 #define WAIT_POLL_MS 20u
 #define WAIT_MAX_MS 120000u /* A predecessor with a broken sink never finishes. */
+#define UNAFFECTED_FIX "no state is affected, so acknowledge this condition"
 #define RETENTION_FIX "raise the retention limits of the log, and purge it only while its readers have no lag"
 
 struct log {
@@ -211,9 +212,13 @@ static void report_seek(const struct connection *connection, const struct log_re
     if (reader->is_started && seek->lost_records > 0)
         connection_report(connection, (struct connection_problem){CONDITION_INPUTS_LOST, seek->lost_records,
                                                                   seek->loss.data, RETENTION_FIX});
+    bool splits_state = false;
+    for (uint32_t i = 0; i < reader->request.session.filters_count; i++)
+        splits_state |= connection->options.is_stateful && reader->request.session.filters[i].shards > 1;
     if (reader->is_started && seek->change.length > 0)
-        connection_report(
-            connection, (struct connection_problem){.type = CONDITION_PARTITIONS_CHANGED, .cause = seek->change.data});
+        connection_report(connection, (struct connection_problem){.type = CONDITION_PARTITIONS_CHANGED,
+                                                                  .cause = seek->change.data,
+                                                                  .fix = splits_state ? NULL : UNAFFECTED_FIX});
 }
 
 static void report_removals(const struct connection *connection, struct log_partitions partitions)

@@ -36,8 +36,8 @@ static bool add_partitions(struct topic *topic)
     if (!topic->client->driver->count_partitions(topic->client, filter->filter, &topic->total)) return false;
     if (filter->shard >= topic->total)
         return log_fail(topic->client, CONNECTION_REFUSED,
-                        "topic \"%s\" has %u partitions for %u shards; reduce the number of shards", filter->filter,
-                        topic->total, filter->shards);
+                        "topic \"%s\" has %u partitions for %u shards; set shards to %u or less", filter->filter,
+                        topic->total, filter->shards, topic->total);
     if (topic->total > UINT16_MAX - all->count)
         return log_fail(topic->client, CONNECTION_REFUSED, "a connector can read at most %u partitions", UINT16_MAX);
     all->items = mem_realloc_array(all->items, all->count + topic->total, sizeof *all->items);
@@ -236,7 +236,7 @@ static bool place(const struct topic *topic, struct log_partition *partition)
         resume(topic, partition);
     else if (topic->was_read)
         report_change(topic);
-    else if (topic->filter->was_subscribed && !partition->allows_gaps)
+    else if ((topic->filter->was_subscribed || topic->filter->expects_commits) && !partition->allows_gaps)
         report_deleted_commits(topic);
     else if (start_ms == 0)
         partition->next = partition->end;

@@ -12,6 +12,7 @@ struct connection_filter {
     uint8_t delivery; /* An enum delivery. */
     bool skips_stored; /* A loader reads the stored messages, so the subscription does not need them. */
     bool was_subscribed; /* The pipeline has run with this filter or with an overlapping one that it replaces. */
+    bool expects_commits; /* Logs only. See run_assignment. */
     /* Logs only. If `shards` is not 0, the source reads the partitions whose number modulo `shards` is `shard`. */
     uint32_t shard, shards;
     int64_t start_ms; /* Logs only. See program_from.start_ms. */

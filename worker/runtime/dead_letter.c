@@ -76,12 +76,20 @@ static void dead_letter_sample(struct instance *instance, const char *reason, st
     instance->data->last_sample_ms = now_ms;
     instance->data->samples_skipped = 0;
 }
+/* Returns NULL if the usual fix applies. */
+static const char *fix_of_rejection(const char *reason)
+{
+    if (strcmp(reason, "too_large") != 0) return NULL;
+    return "split the message at the publisher; the fixed limits are 1 MiB, 1,024 fields and 10,000 events, and "
+           "some formats have further limits";
+}
 static void count_input(struct instance *instance, struct text topic, const struct pipeline_result *result)
 {
     if (result->outcome == PIPELINE_REJECTED) {
         if (condition_count(instance, CONDITION_INPUTS_REJECTED, 1))
-            condition_observe(instance, CONDITION_INPUTS_REJECTED, NULL, "%s on topic %.*s%s%s", result->reason,
-                              TEXT_ARGS(topic), result->cause == NULL ? "" : RESTRICTED_DETAIL,
+            condition_observe(instance, CONDITION_INPUTS_REJECTED, fix_of_rejection(result->reason),
+                              "%s on topic %.*s%s%s", result->reason, TEXT_ARGS(topic),
+                              result->cause == NULL ? "" : RESTRICTED_DETAIL,
                               result->cause == NULL ? "" : result->cause);
     } else if (condition_count(instance, CONDITION_INPUTS_LATE, 1)) {
         condition_observe(instance, CONDITION_INPUTS_LATE, NULL, "%" PRIu64 " ms late on topic %.*s",

@@ -272,6 +272,7 @@ static int make_session_filters(struct build_context *build, const struct layout
         struct connection_filter *filter = &channel->data->session.filters[channel->data->session.filters_count - 1];
         filter->skips_stored = all[i].is_table_only;
         if (!all[i].is_table_only) select_partitions(&channel->data->session, build->spec->spec->shard);
+        filter->expects_commits = build->spec->spec->expects_commits;
         filter->start_ms = all[i].start_ms != 0 ? all[i].start_ms : (int64_t)build->spec->spec->latest_ms;
     }
     return 0;

@@ -36,6 +36,7 @@ enum jetstream_error { /* The `err_code` of a response. */
                        JETSTREAM_ACCOUNT_FULL = 10002,
                        JETSTREAM_NO_CONSUMER = 10014,
                        JETSTREAM_NO_MESSAGE = 10037,
+                       JETSTREAM_TOO_LARGE = 10054,
                        JETSTREAM_STREAM_EXISTS = 10058,
                        JETSTREAM_NO_STREAM = 10059,
 };

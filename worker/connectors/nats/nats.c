@@ -179,7 +179,8 @@ static bool publish(const struct jetstream *js, struct log_output *output, uint6
     if (status == NATS_OK) status = libnats.natsConnection_PublishMsg(js->connection, message);
     libnats.natsMsg_Destroy(message);
     if (status == NATS_MAX_PAYLOAD)
-        output->rejection = mem_strdup("the message exceeds max_payload of the NATS server");
+        output->rejection =
+            mem_strdup("the message exceeds max_payload of the NATS server; raise it in the server's configuration");
     if (status == NATS_INVALID_ARG)
         output->rejection = mem_strdup("a header has a space or colon in its name, or a line break in its value");
     return output->rejection != NULL || jetstream_check(js, status);
@@ -192,6 +193,8 @@ static bool read_result(const struct jetstream *js, struct log_output *output, s
     struct json_error why;
     const struct json *error = json_parse(&result, payload, &why) == 0 ? json_get(result, "error") : NULL;
     const char *cause = json_text_or(error, "description", "no stream stores it; create one with: nats stream add");
+    if (json_u64_or(error, "err_code", 0) == JETSTREAM_TOO_LARGE)
+        cause = "message size exceeds maximum allowed; raise the stream's max_msg_size";
     if (json_u64_or(error, "code", 0) == 400 && json_u64_or(error, "err_code", 0) != JETSTREAM_ACCOUNT_FULL)
         output->rejection = mem_strdup(cause);
     else if (error == NULL && json_get(result, "stream") != NULL)
