@@ -12,6 +12,7 @@ from tests.harness.load import Sink
 from tests.harness.process import Process, wait_until
 
 QOS = [(1, 1), (1, 2), (2, 2)]  # Of inputs and outputs.
+QUOTAS = pytest.mark.parametrize("scene", [1, 2, 20], indirect=True)  # The Receive Maximum of the broker.
 
 
 class Results(Sink):
@@ -30,20 +31,23 @@ class Results(Sink):
 class Scene(contextlib.ExitStack):
     """The broker refuses the outputs of odd numbers."""
 
-    def __init__(self, folder):
+    def __init__(self, folder, quota):
         super().__init__()
         (folder / "acl").write_text("topic in\ntopic out/allowed\ntopic letters\n")
-        self.folder, broker = folder, Broker(folder, extra=f"acl_file {folder}/acl\nmax_inflight_messages 20").start()
+        self.folder, broker = (
+            folder,
+            Broker(folder, extra=f"acl_file {folder}/acl\nmax_inflight_messages {quota}").start(),
+        )
         self.callback(broker.stop)
         self.bridge, self.results = Bridge(broker.port).open(), Results(broker.port)
-        self.results.client.max_inflight_messages_set(20)
+        self.results.client.max_inflight_messages_set(quota)
         self.callback(self.bridge.cut)
         self.callback(self.results.close)
 
-    def run(self, inputs, outputs, params='dead_letter_topic: "letters"'):
+    def run(self, inputs, outputs, params='dead_letter_topic: "letters"', more=""):
         program = (
             f'connector mq = mqtt(host: "127.0.0.1", port: {self.bridge.port}, client_id: "refused", {params})\n'
-            f'stream S = E.from(mq, topic: "in", qos: {inputs}).to(mq, topic: "out/${{to}}", qos: {outputs})\n'
+            f'stream S = E.from(mq, topic: "in", qos: {inputs}).to(mq, topic: "out/${{to}}", qos: {outputs})\n{more}'
         )
         self.qos, self.worker = inputs, Process("perun", [binary(), "run", "-c", program], self.folder).start()
         self.callback(self.worker.kill)
@@ -63,12 +67,13 @@ class Scene(contextlib.ExitStack):
 
 
 @pytest.fixture
-def scene(tmp_path):
-    with Scene(tmp_path) as started:
+def scene(tmp_path, request):
+    with Scene(tmp_path, getattr(request, "param", 20)) as started:
         yield started
 
 
 @pytest.mark.parametrize("inputs, outputs", QOS)
+@QUOTAS
 def test_dead_letter_survives_a_kill(scene, inputs, outputs):
     stalled = set()  # The bridge has one thread per connection and direction.
 
@@ -95,6 +100,7 @@ def test_dead_letter_survives_a_kill(scene, inputs, outputs):
 
 
 @pytest.mark.parametrize("inputs, outputs", QOS)
+@QUOTAS
 def test_refusals_do_not_stall_a_backlog_that_fills_the_brokers_quota(scene, inputs, outputs):
     scene.run(inputs, outputs)
     scene.worker.kill()
@@ -103,11 +109,31 @@ def test_refusals_do_not_stall_a_backlog_that_fills_the_brokers_quota(scene, inp
     assert scene.wait(200) == (list(range(0, 200, 2)), list(range(1, 200, 2)))
 
 
+@pytest.mark.parametrize("scene", [1], indirect=True)
+@pytest.mark.parametrize("params", ["qos: 1", 'dead_letter_topic: "letters"'])
+def test_input_that_fills_the_quota_does_not_block_its_other_output(scene, params):
+    scene.run(1, 2, params, 'stream T = S.emit(seq: seq + 1).to(mq, topic: "out/allowed", qos: 1)')
+    scene.publish(range(0, 20, 2))
+    assert sorted(scene.wait(20)[0]) == list(range(20))
+
+
+@QUOTAS
+def test_two_source_connections_share_the_quota(scene):
+    other = (
+        f'connector other = mqtt(host: "127.0.0.1", port: {scene.bridge.port}, client_id: "other")\n'
+        'stream T = F.from(other, topic: "in", qos: 1).emit(seq: seq + 100).to(mq, topic: "out/denied", qos: 1)'
+    )
+    scene.run(1, 2, more=other)
+    scene.publish(range(100))
+    delivered, letters = scene.wait(200)
+    assert (delivered, sorted(letters)) == (list(range(0, 100, 2)), [*range(1, 100, 2), *range(100, 200)])
+
+
 @pytest.mark.parametrize(
-    "params, inflight", [("qos: 1", 20), ('dead_letter_topic: "l"', 40), ('dead_letter_topic: "l", inflight: 7', 7)]
+    "params, inflight", [("qos: 1", 20), ('dead_letter_topic: "l"', 1024), ('dead_letter_topic: "l", inflight: 7', 7)]
 )
-def test_dead_letter_topic_doubles_the_default_receive_maximum(scene, params, inflight):
+def test_dead_letter_topic_raises_the_default_receive_maximum(scene, params, inflight):
     sent = []
     scene.bridge.to_target = lambda data: sent.append(data) or data
     scene.run(1, 1, params)
-    assert bytes([0x21, 0, inflight]) in sent[0]
+    assert bytes([0x21, *divmod(inflight, 256)]) in sent[0]

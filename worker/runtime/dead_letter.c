@@ -219,7 +219,7 @@ void instance_on_invalid_output(void *self, uint32_t connector, struct text topi
 static void channel_send_dead_letters(struct channel *channel)
 {
     struct instance *instance = channel->instance;
-    const struct channel *to = &instance->channels[channel->outputs_dead_letter->refusals_channel];
+    const struct channel *to = &instance->channels[channel->outputs_dead_letter->channel];
     OWNED(bytes_buffer) letters = channel->data->dead_letters;
     channel->data->dead_letters = (struct bytes_buffer){0};
     struct text connector;

@@ -91,7 +91,6 @@ struct captured_output {
 
 struct dead_letter_target {
     uint32_t channel; /* PROGRAM_NONE if no destination is configured. */
-    uint32_t refusals_channel; /* Replaces `channel` for the outputs that a sink has refused. */
     char *topic;
 };
 struct instance_shared { /* Any thread. */

@@ -458,27 +458,6 @@ static int make_dead_letters(struct build_context *build)
         instance->channels[i].outputs_dead_letter = outputs_dead_letter(instance, i);
     return 0;
 }
-/* A stateless pipeline completes an exactly-once output only with the acknowledgement of its input. Such outputs can
- * fill the broker's quota, so a dead letter that an acknowledgement waits for needs another connection. */
-static uint32_t refusals_channel(struct instance *instance, uint32_t first)
-{
-    if (first == PROGRAM_NONE || instance->is_stateful) return first;
-    const struct channel *like = &instance->channels[first];
-    if (like->exactly_once_sinks == 0 || like->data->session.filters_count == 0 || !like->class->sink->orders_acks ||
-        like->class->source->acks_early)
-        return first;
-    for (uint32_t i = first; i < instance->channels_count; i++)
-        if (instance->channels[i].first == first && instance->channels[i].data->session.filters_count == 0) return i;
-    struct channel *channel =
-        channel_add(instance, like->class, connector_params_copy(&like->params), text_of(like->name));
-    channel->first = first;
-    return channel->index;
-}
-static void make_refusals_channels(struct instance *instance)
-{
-    for (uint32_t i = 0; i < instance->program->connectors_count; i++)
-        instance->dead_letters[i].refusals_channel = refusals_channel(instance, instance->dead_letters[i].channel);
-}
 
 /* ---- Creating and freeing instances ---- */
 static void make_identity(struct instance *instance, const struct instance_spec *from)
@@ -545,10 +524,9 @@ int instance_create(struct instance **out, const struct instance_spec *spec, str
     if (rc == 0) rc = make_channels(&build_context);
     if (rc == 0) rc = make_filters(&build_context);
     if (rc == 0) rc = make_dead_letters(&build_context);
-    if (rc == 0) count_sinks(instance);
-    if (rc == 0) make_refusals_channels(instance);
     if (rc == 0) make_sessions(&build_context);
     if (rc == 0) instance_set_origins(instance);
+    if (rc == 0) count_sinks(instance);
     if (rc == 0) configure_journal(instance, spec);
     const char *reason = rc == 0 ? rescale_init(instance, &spec->spec->barrier) : NULL;
     if (rc != 0 || reason != NULL) {

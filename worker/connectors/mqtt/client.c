@@ -17,10 +17,8 @@
 #include "common/base/mem.h"
 #include "common/base/topic.h"
 
-/* The default `inflight` if redelivered inputs are skipped, or if a sink needs many inputs to fill its batches. */
+/* The default `inflight` if acknowledgements wait for replication, for a batch or for the responses to outputs. */
 #define INFLIGHT_WIDE 1024u
-/* The default `inflight` with connection.awaits_responses, where an input takes two round trips instead of one. */
-#define INFLIGHT_DOUBLED 40u
 #define LIVENESS_TIMEOUT_MS 500u /* Response timeout after other connections to the same broker have timed out. */
 #define DELETE_SESSION_TIMEOUT_MS 2000u /* Timeout of the extra connection that deletes an MQTT 3.1.1 session. */
 /* A fixed delay, because the broker does not signal when the previous connection is closed. */
@@ -172,9 +170,11 @@ static void client_release_acks(struct mqtt_client *c)
 {
     size_t done = 0;
     struct waiting_ack ack;
+    /* Only a single input can fill the quota (client_is_at_input_limit), and no queued output then belongs to it. */
+    bool blocks_outbox = c->base.awaits_responses && c->qos2.deferred >= c->qos2.quota;
     while (done < c->waiting_acks.length) {
         memcpy(&ack, c->waiting_acks.data + done, sizeof ack);
-        if (ack.after > c->written || client_must_wait(c, ack.id, ack.is_qos_2)) break;
+        if ((ack.after > c->written && !blocks_outbox) || client_must_wait(c, ack.id, ack.is_qos_2)) break;
         client_write_ack(c, ack.id, ack.is_qos_2);
         done += sizeof ack;
     }
@@ -260,8 +260,6 @@ static int client_publish(struct connection *connection, const struct connection
 static void client_ack_later(struct mqtt_client *c, uint16_t id, bool is_qos_2)
 {
     struct waiting_ack waiting = {.id = id, .is_qos_2 = is_qos_2, .after = c->added};
-    /* The input's own outputs are already sent. Later ones may need the quota that this acknowledgement frees. */
-    if (c->base.awaits_responses && c->qos2.rows > 0) waiting.after = 0;
     bytes_buffer_append(&c->waiting_acks, &waiting, sizeof waiting);
 }
 static void client_ack(struct connection *connection, uint64_t ack)
@@ -947,9 +945,9 @@ static int client_open(struct connection **out, const struct connection_options 
     if (options->exactly_once_sinks > 0) qos2_open(&c->qos2, options->is_stateful ? 0 : options->exactly_once_sinks);
     bool has_inflight = connector_param(options->params, "inflight", NULL) != NULL;
     c->base.awaits_responses = options->has_dead_letters && !options->is_stateful;
-    if (c->base.awaits_responses && !has_inflight) c->mqtt.inflight = INFLIGHT_DOUBLED;
+    bool delays_acks = options->is_stateful || options->has_batching_sink || options->has_dead_letters;
     if (options->has_several_sinks && !has_inflight) c->mqtt.inflight = LIMIT_SINK_BACKLOG_MAX;
-    if ((options->is_stateful || options->has_batching_sink) && !has_inflight) c->mqtt.inflight = INFLIGHT_WIDE;
+    if (delays_acks && !has_inflight) c->mqtt.inflight = INFLIGHT_WIDE;
     if (c->qos2.rows > 0 && (!has_inflight || c->mqtt.inflight > QOS2_INPUTS_MAX)) c->mqtt.inflight = QOS2_INPUTS_MAX;
     c->wake.run = on_wake;
     (void)uv_timer_init(&options->thread->loop, &c->timer);

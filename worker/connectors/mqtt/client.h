@@ -136,7 +136,6 @@ struct mqtt_client {
      * it settles only with the next response. */
     struct client_response deferred_response;
     uint16_t input; /* Packet id of the input being processed, or 0. */
-    /* Whether the current input is a redelivery, and whether it was acknowledged during on_message. */
     bool is_input_redelivered;
     uint32_t generation; /* Incremented on disconnect to invalidate old acknowledgement tokens. */
     uint64_t released; /* Outputs up to this number may be released with PUBREL. */
@@ -190,10 +189,14 @@ static inline bool client_is_up(const struct mqtt_client *c)
 {
     return c->phase == CLIENT_UP || c->phase == CLIENT_DRAINING;
 }
-/* True if another unfinished input would make the QoS 2 packet ids ambiguous. See qos2.h. */
+/* True if another unfinished input would make the QoS 2 packet ids ambiguous, or could leave no quota for a dead
+ * letter. See qos2.h. */
 static inline bool client_is_at_input_limit(const struct mqtt_client *c)
 {
-    return c->qos2.rows > 0 && c->unacked + c->incomplete >= QOS2_INPUTS_MAX;
+    uint32_t unfinished = c->unacked + c->incomplete;
+    if (c->qos2.rows == 0 || unfinished == 0) return false;
+    return unfinished >= QOS2_INPUTS_MAX ||
+           (c->base.awaits_responses && c->qos2.claimed + c->qos2.rows >= c->qos2.quota);
 }
 /* True while a SUBACK or UNSUBACK is expected. */
 static inline bool client_is_subscription_pending(const struct mqtt_client *c)

@@ -306,8 +306,9 @@ static void client_on_publish(struct mqtt_client *c, const struct mqtt_publish *
     c->input = publish->id;
     c->is_input_redelivered = publish->is_duplicate;
     c->base.is_input_done = false;
+    uint64_t added = c->added;
     c->base.options.events->on_message(c->base.options.self, &message);
-    if (c->qos2.rows > 0) qos2_on_input_processed(&c->qos2, publish->id, c->base.is_input_done);
+    if (c->qos2.rows > 0) qos2_on_input_processed(&c->qos2, publish->id, c->added - added, c->base.is_input_done);
     c->input = 0;
     c->messages++;
 }

@@ -54,7 +54,7 @@ bool qos2_on_up(struct qos2 *qos2, bool has_session, uint32_t quota)
 }
 void qos2_on_down(struct qos2 *qos2)
 {
-    qos2->in_flight = qos2->deferred = qos2->leftovers = 0;
+    qos2->in_flight = qos2->claimed = qos2->deferred = qos2->leftovers = 0;
     qos2->is_recovering = qos2->is_redelivery_done = false;
     memset(qos2->inputs, 0, sizeof qos2->inputs);
     for (uint32_t i = 0; qos2->outputs != NULL && i < qos2->ids; i++) {
@@ -108,10 +108,11 @@ static struct qos2_input *input_find(const struct qos2 *qos2, uint16_t id)
     const struct qos2_input *input = &qos2->inputs[id % QOS2_SLOTS];
     return id != 0 && input->id == id ? (struct qos2_input *)(uintptr_t)input : NULL;
 }
-void qos2_on_input_processed(struct qos2 *qos2, uint16_t id, bool is_acknowledged)
+void qos2_on_input_processed(struct qos2 *qos2, uint16_t id, uint64_t outputs, bool is_acknowledged)
 {
     struct qos2_input *input = input_find(qos2, id);
-    if (input != NULL && !is_acknowledged) input->is_at_least_once = true;
+    if (input == NULL) return;
+    if (!is_acknowledged || (input->outputs == qos2->quota && outputs > qos2->quota)) input->is_at_least_once = true;
 }
 bool qos2_is_awaited(const struct qos2 *qos2, uint16_t id)
 {
@@ -127,6 +128,7 @@ void qos2_complete_input(struct qos2 *qos2, uint16_t id, void (*release)(void *s
         if (qos2_output(qos2, output)->phase == QOS2_RECEIVED) release(self, output);
         qos2_output(qos2, output)->input = 0; /* The broker may reuse the input's packet id. */
     }
+    qos2->claimed -= input->outputs;
     *input = (struct qos2_input){0};
 }
 void qos2_complete_previous_input(struct qos2 *qos2, uint16_t id, void (*release)(void *self, uint16_t id), void *self)
@@ -143,7 +145,10 @@ uint16_t qos2_claim(struct qos2 *qos2, uint16_t id, bool is_redelivered)
     if (id == 0 || qos2->rows == 0 || (input->id != 0 && input->id != id)) return 0;
     input->id = id;
     input->is_redelivered = is_redelivered;
-    if (input->outputs < qos2->rows && input->outputs < qos2->quota) return id_at(++input->outputs, id % QOS2_SLOTS);
+    if (input->outputs < qos2->rows && input->outputs < qos2->quota) {
+        qos2->claimed++;
+        return id_at(++input->outputs, id % QOS2_SLOTS);
+    }
     input->is_at_least_once = true;
     return 0;
 }

@@ -16,7 +16,9 @@
  *     broker  PUBLISH 7                  PUBREC out(7)                          PUBCOMP out(7)
  *     worker             PUBLISH out(7)                 PUBACK 7  PUBREL out(7)
  *
- * With connection.awaits_responses, the PUBREC of a QoS 2 input also waits until the broker has the outputs.
+ * With connection.awaits_responses, the PUBREC of a QoS 2 input also waits until the broker has the outputs. The dead
+ * letter of a refused output must precede the acknowledgement, but unreleased outputs count against the broker's quota.
+ * The client therefore processes a further input only if its outputs cannot fill the quota.
  *
  * A crash between PUBACK and PUBREL leaves unreleased outputs whose input is not redelivered. The next owner of the
  * session first waits for all redeliveries without acknowledging them. It then releases every id except those of the
@@ -35,6 +37,7 @@
  * The following unnumbered outputs are delivered at least once and are released as soon as the broker has them:
  * - Outputs without an input, such as those of timers and injected events.
  * - Outputs of an input that has more outputs than the program has `.to` operators.
+ * - Outputs of an input that fills the broker's quota by itself and has further outputs of any QoS.
  * - Outputs of an input that also publishes on another connection. */
 #pragma once
 
@@ -85,6 +88,7 @@ struct qos2 { /* Per-connection state. Stays zeroed if there are no QoS 2 output
     struct qos2_input inputs[QOS2_SLOTS];
     uint32_t quota; /* Maximum number of QoS 2 publications in flight. */
     uint32_t in_flight;
+    uint32_t claimed; /* The sum of `outputs` over `inputs`. */
     uint32_t deferred; /* Unnumbered outputs in QOS2_RECEIVED. They stay in the outbox until their input completes. */
     /* Released ids that await PUBCOMP and have no outbox record, such as those of a previous owner. */
     uint32_t leftovers;
@@ -117,8 +121,9 @@ void qos2_recover(struct qos2 *qos2, uint64_t next_number, uint64_t unreleased_f
 /* ---- Sending ---- */
 /* Returns the packet id for the next output of `input`, or 0 if any free id can be assigned when sending. */
 uint16_t qos2_claim(struct qos2 *qos2, uint16_t input, bool is_redelivered);
-/* Call after processing an input. `is_acknowledged` means that all of its outputs use this connection. */
-void qos2_on_input_processed(struct qos2 *qos2, uint16_t input, bool is_acknowledged);
+/* Call after processing an input. `outputs` counts its outputs of any QoS on this connection. `is_acknowledged` means
+ * that it has no outputs on other connections. */
+void qos2_on_input_processed(struct qos2 *qos2, uint16_t input, uint64_t outputs, bool is_acknowledged);
 /* Returns the packet id for a numbered output. */
 uint16_t qos2_claim_number(struct qos2 *qos2, uint64_t number);
 static inline bool qos2_is_numbered(const struct qos2 *qos2, uint16_t id)

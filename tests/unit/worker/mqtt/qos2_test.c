@@ -48,7 +48,7 @@ TEST(outputs_are_released_with_their_input_after_all_pubrecs)
     struct qos2 qos2 = open_connected(2, false, 20);
     struct released released = {.qos2 = &qos2};
     uint16_t a = send(&qos2, 7, 100), b = send(&qos2, 7, 200);
-    qos2_on_input_processed(&qos2, 7, true);
+    qos2_on_input_processed(&qos2, 7, 1, true);
     CHECK(qos2_is_awaited(&qos2, 7) && !qos2_is_awaited(&qos2, 8));
     CHECK(!qos2_on_received(&qos2, a) && qos2_is_awaited(&qos2, 7));
     CHECK(!qos2_on_received(&qos2, b) && !qos2_is_awaited(&qos2, 7));
@@ -75,8 +75,8 @@ TEST(at_least_once_outputs_are_released_immediately)
     struct qos2 qos2 = open_connected(1, false, 20);
     uint16_t timer = send(&qos2, 0, 1), one = send(&qos2, 7, 2), many = send(&qos2, 7, 3),
              elsewhere = send(&qos2, 8, 4);
-    qos2_on_input_processed(&qos2, 7, true);
-    qos2_on_input_processed(&qos2, 8, false); /* Input 8 also has outputs on another connection. */
+    qos2_on_input_processed(&qos2, 7, 1, true);
+    qos2_on_input_processed(&qos2, 8, 1, false); /* Input 8 also has outputs on another connection. */
     CHECK(timer != 0 && one != 0 && many != 0 && elsewhere != 0);
     CHECK(!qos2_is_awaited(&qos2, 7) && !qos2_is_awaited(&qos2, 8));
     CHECK(qos2_on_received(&qos2, timer) && qos2_on_received(&qos2, one) && qos2_on_received(&qos2, many) &&
