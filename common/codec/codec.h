@@ -40,6 +40,9 @@ struct codec_event { /* An output to encode. Borrowed during the call. */
     const struct codec_layout *layout;
     struct text measurement;
     int64_t time_ns;
+    /* May be NULL. Adjusts the time of a valid point, given a hash of its series. Returns false if no time is free. */
+    bool (*make_unique)(void *self, uint64_t series, int64_t *time_ns);
+    void *self;
 };
 
 struct codec_state_ops {

@@ -135,6 +135,22 @@ def test_points_with_equal_event_times_are_stored_once_through_takeovers(scene, 
     assert all(row["time"] // 10**6 == row["ts"] for row in rows)
 
 
+def test_shards_share_a_millisecond_and_excess_points_become_dead_letters(scene, influx):
+    scene.settings = {"shards": [f"{scene.name}/a", f"{scene.name}/b"]}
+    scene.deploy_program(
+        f'stream Out = Reading.from(mq, topic: "{scene.name}/+", time: ts)'
+        '.to(influx, format: "influx", measurement: "shared")'
+    )
+    wait_until(lambda: scene.api.get(f"pipeline-groups/{scene.name}").json["status"] == "running", 60, "both shards")
+    for shard, numbers in ("a", range(8000)), ("b", range(8000, 15002)):
+        for at in range(0, len(numbers), 500):
+            scene.publish([{"n": n, "ts": NS // 10**6} for n in numbers[at : at + 500]], f"{scene.name}/{shard}")
+    assert [row["n"] for row in wait_rows(influx, "shared", 15000)] == list(range(15000))
+    letters = scene.wait_letters(2)
+    assert [json.loads(base64.b64decode(letter["payload"]))["n"] for letter in letters] == [15000, 15001]
+    assert "add `tags`" in letters[0]["cause"]
+
+
 def test_decoder_agrees_with_influxdb(scene, influx):
     good = [
         f'lines,t\\ k=a\\,b\\=c,p=C:\\d f\\=1=1,i=-9223372036854775808i,b=T,s="q\\"\\\\ ,=" {NS}',

@@ -4,20 +4,7 @@
 #include "common/json/scan.h"
 #include "worker/engine/time_field.h"
 
-#define HALF_MS_NS 500000u
-
-/* Returns the nanoseconds to add to an event's time. Delayed points, such as those that a window releases, use the
- * second half of their millisecond. Each replica starts at its own offset. */
-static int64_t next_offset_ns(struct point_clock *clock, int64_t time_ms, uint32_t replica)
-{
-    uint32_t first = replica * (HALF_MS_NS / LIMIT_REPLICAS_MAX);
-    if (time_ms < clock->newest_ms) return HALF_MS_NS + (first + clock->delayed_count++) % HALF_MS_NS;
-    if (time_ms > clock->newest_ms) clock->count = 0;
-    clock->newest_ms = time_ms;
-    return first + clock->count++;
-}
-
-bool point_clock_is_used(const struct program *program)
+bool encoding_uses_clock(const struct program *program)
 {
     for (uint32_t s = 0; s < program->streams_count; s++)
         for (uint32_t i = 0; i < program->streams[s].operators_count; i++) {
@@ -29,11 +16,16 @@ bool point_clock_is_used(const struct program *program)
     return false;
 }
 
-void point_clock_merge(struct point_clock *clock, const struct point_clock *other)
+struct unique_time { /* The argument of make_unique. */
+    struct point_clock *clock;
+    const struct point_source *point;
+};
+
+static bool make_unique(void *self, uint64_t series, int64_t *time_ns)
 {
-    if (other->newest_ms > clock->newest_ms) clock->newest_ms = other->newest_ms;
-    if (other->count > clock->count) clock->count = other->count;
-    if (other->delayed_count > clock->delayed_count) clock->delayed_count = other->delayed_count;
+    const struct unique_time *time = self;
+    int32_t offset_ns = point_clock_next(time->clock, time->point->replica, series, time->point->time.integer);
+    return offset_ns >= 0 && !__builtin_add_overflow(*time_ns, offset_ns, time_ns);
 }
 
 static struct scan_value member_of(const struct codec_event *event, struct text name)
@@ -44,17 +36,14 @@ static struct scan_value member_of(const struct codec_event *event, struct text 
 
 /* Without the argument, a point that was read as line protocol keeps its time. This requires `tags`, because the
  * points of different series would otherwise overwrite each other. */
-static bool read_time(struct encoding *encoding, const struct program_sink *sink, const struct point_source *point,
-                      struct codec_event *event)
+static bool read_time(const struct program_sink *sink, const struct point_source *point, struct codec_event *event)
 {
     if (sink->time.code.count > 0) return time_field_convert_ns(point->time, &event->time_ns);
     struct scan_value own = member_of(event, TEXT("_time"));
     if (own.kind == SCAN_NUMBER && sink->layout.tags.count > 0)
         return time_field_convert_ns(value_of_parsed(number_parse(own.text)), &event->time_ns);
-    if (!time_field_convert_ns(point->time, &event->time_ns)) return false;
-    return sink->layout.has_window_time ||
-           !__builtin_add_overflow(
-               event->time_ns, next_offset_ns(&encoding->clock, point->time.integer, point->replica), &event->time_ns);
+    if (!sink->layout.has_window_time) event->make_unique = make_unique;
+    return time_field_convert_ns(point->time, &event->time_ns);
 }
 
 static struct text read_measurement(struct encoding *encoding, const struct program_sink *sink,
@@ -80,10 +69,11 @@ bool encoding_run(struct encoding *encoding, const struct program_sink *sink, co
     OWNED(text_builder) why = {0};
     struct codec_event event = {.json = text_slice((const char *)payload->data, payload->length),
                                 .scratch = &encoding->scratch,
-                                .layout = &sink->layout};
+                                .layout = &sink->layout,
+                                .self = &(struct unique_time){&encoding->clock, point}};
     if (codec_types[sink->format].traits & CODEC_WRITES_POINTS) {
         if (point->measurement.kind != VALUE_STRING) return fail(encoding, "`measurement` is missing or not a string");
-        if (!read_time(encoding, sink, point, &event))
+        if (!read_time(sink, point, &event))
             return fail(encoding, "`time` is missing or not a time from the years 1678 to 2261");
         event.measurement = read_measurement(encoding, sink, point, &event);
     }
@@ -97,6 +87,7 @@ bool encoding_run(struct encoding *encoding, const struct program_sink *sink, co
 
 void encoding_free(struct encoding *encoding)
 {
+    point_clock_free(&encoding->clock);
     text_builder_free(&encoding->payload);
     text_builder_free(&encoding->scratch);
     text_builder_free(&encoding->measurement);

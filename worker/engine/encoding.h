@@ -2,20 +2,11 @@
 #pragma once
 
 #include "common/vpl/program.h"
+#include "worker/engine/point_clock.h"
 #include "worker/engine/value.h"
 
-/* Makes the times of points unique, because a database keeps one point per series and time. It is included in
- * snapshots, so that a standby writes the same points as its primary. */
-struct point_clock {
-    int64_t newest_ms; /* The newest time so far. */
-    uint32_t count; /* Points at newest_ms. */
-    uint32_t delayed_count; /* All points so far that followed a point with a newer time. */
-};
-
-/* True if the program has a .to whose points can depend on the clock. */
-bool point_clock_is_used(const struct program *program);
-/* Advances `clock` past the points that another replica has counted. */
-void point_clock_merge(struct point_clock *clock, const struct point_clock *other);
+/* True if the program has a .to whose points can depend on the point clock. */
+bool encoding_uses_clock(const struct program *program);
 
 struct point_source { /* Only a format that writes points uses these. */
     struct value measurement, time; /* The arguments of .to, or else the event's type and time. */

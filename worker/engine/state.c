@@ -38,7 +38,7 @@ bool pipeline_is_stateful(const struct pipeline *p)
 {
     /* Unlike an arrival time, an event time can recur after a restart, so the point clock must survive. */
     return p->stateful_count > 0 || formats_are_stateful(p) ||
-           (p->event_time != NULL && point_clock_is_used(p->program));
+           (p->event_time != NULL && encoding_uses_clock(p->program));
 }
 
 bool pipeline_has_state(const struct pipeline *p)
@@ -79,9 +79,12 @@ static void write_decoders(const struct pipeline *p, struct bytes_buffer *out)
 
 static void write_point_clock(const struct point_clock *clock, struct bytes_buffer *out)
 {
-    bytes_buffer_append(out, &(struct section){.bytes = sizeof *clock, .role = ROLE_POINT_CLOCK},
+    OWNED(bytes_buffer) saved = {0};
+    point_clock_write(clock, &saved);
+    if (saved.length == 0) return;
+    bytes_buffer_append(out, &(struct section){.bytes = saved.length, .role = ROLE_POINT_CLOCK},
                         sizeof(struct section));
-    bytes_buffer_append(out, clock, sizeof *clock);
+    bytes_buffer_append(out, saved.data, saved.length);
 }
 
 void pipeline_write_state(const struct pipeline *p, struct bytes_buffer *out)
@@ -94,7 +97,7 @@ void pipeline_write_state(const struct pipeline *p, struct bytes_buffer *out)
     for (uint32_t i = 0; i < p->stateful_count; i++)
         if (!store_is_empty(&p->stateful_stages[i]->store)) write_section(p->stateful_stages[i], out);
     if (formats_are_stateful(p)) write_decoders(p, out);
-    if (p->encoding.clock.count > 0 || p->encoding.clock.delayed_count > 0) write_point_clock(&p->encoding.clock, out);
+    write_point_clock(&p->encoding.clock, out);
     bytes_buffer_append_crc(out, begin);
 }
 
@@ -160,7 +163,7 @@ static int import_stage_share(struct pipeline *p, struct stage *stage, int64_t p
 
 struct snapshot { /* A snapshot that is being restored. */
     struct saved_clocks clocks;
-    struct point_clock point_clock;
+    struct bytes point_clock;
     uint64_t partitioning_id;
     struct state_manifest manifest;
     struct bytes sections;
@@ -229,8 +232,10 @@ static int read_section(struct pipeline *p, struct snapshot *snapshot, const str
     /* Replica 0 has decoded every message, unlike a replica that was added for this rescale. */
     if (section.role == ROLE_DECODERS)
         return (from != NULL && from->replica > 0) || formats_read_state(p, content) ? 0 : ERR_CORRUPT;
-    if (section.role == ROLE_POINT_CLOCK)
-        return bytes_take(&content, &snapshot->point_clock, sizeof snapshot->point_clock) ? 0 : ERR_CORRUPT;
+    if (section.role == ROLE_POINT_CLOCK) {
+        snapshot->point_clock = content;
+        return 0;
+    }
     if (section.identity >= snapshot->manifest.count) return ERR_CORRUPT;
     const struct state_identity *old = snapshot->manifest.operators[section.identity];
     enum state_effect effect = snapshot->changes[section.identity].effect;
@@ -280,7 +285,8 @@ static int restore(struct pipeline *p, struct bytes state, struct snapshot *snap
 {
     if (!open_snapshot(p, state, snapshot)) return ERR_CORRUPT;
     int rc = read_sections(p, snapshot, NULL, reset_reason);
-    p->encoding.clock = snapshot->point_clock;
+    point_clock_free(&p->encoding.clock);
+    point_clock_merge(&p->encoding.clock, snapshot->point_clock);
     if (rc == 0 && snapshot->keeps_clock) wall_clock_restore(p, &snapshot->clocks);
     wall_clock_update_pauses(p);
     return rc;
@@ -310,6 +316,7 @@ int pipeline_replace_state(struct pipeline *p, struct bytes state)
     OWNED(bytes_buffer) written_clocks = {0};
     OWNED(bytes_buffer) decoders = {0};
     struct point_clock point_clock = p->encoding.clock;
+    p->encoding.clock = (struct point_clock){0};
     wall_clock_write(p, &written_clocks);
     formats_write_state(p, &decoders);
     for (uint32_t i = 0; i < p->stateful_count; i++) {
@@ -325,6 +332,7 @@ int pipeline_replace_state(struct pipeline *p, struct bytes state)
         p->stateful_stages[i]->paused_ms = before[i].paused_ms;
     }
     free(before);
+    point_clock_free(rc == 0 ? &point_clock : &p->encoding.clock);
     if (rc != 0) p->encoding.clock = point_clock;
     if (rc != 0) formats_read_state(p, bytes_buffer_view(&decoders));
     struct bytes in = bytes_buffer_view(&written_clocks);
@@ -346,7 +354,7 @@ int pipeline_import_share(struct pipeline *p, struct bytes state, struct pipelin
                  ? ERR_CONFLICT
                  : read_sections(p, &snapshot, &from, reset_reason);
     if (rc != 0) pipeline_clear_state(p);
-    if (rc == 0) point_clock_merge(&p->encoding.clock, &snapshot.point_clock);
+    if (rc == 0) point_clock_merge(&p->encoding.clock, snapshot.point_clock);
     if (rc != 0 || !snapshot.keeps_clock) return rc;
     wall_clock_merge(p, &snapshot.clocks);
     p->clock_ms = clock_earlier(p->clock_ms, earliest_ms);

@@ -140,17 +140,32 @@ static bool put_fields(const struct writer *w)
     return separator == ',' || fail_point(w, "needs at least one field that is not null");
 }
 
+/* Hashes the output after *from, and advances *from to its end. */
+static uint64_t hash_written(const struct text_builder *out, size_t *from)
+{
+    size_t begin = *from;
+    *from = out->length;
+    return begin == out->length ? 0 : bytes_hash(BYTES_HASH_SEED, out->data + begin, out->length - begin);
+}
+
 bool influx_encode(const struct codec_event *event, struct text_builder *out, struct text_builder *why)
 {
     const struct writer w = {event, out, why};
+    size_t hashed = out->length;
     if (!text_starts_with(event->json, "{")) return fail(&w, "the argument", TEXT("payload"), "must be a map");
     if (text_starts_with(event->measurement, "#")) return fail_point(&w, "would be read as a comment");
     if (!put_name(&w, event->measurement, INFLUX_MEASUREMENT_SPECIALS))
         return fail(&w, "the argument", TEXT("measurement"), UNWRITABLE);
-    for (uint32_t i = 0; i < event->layout->tags.count; i++)
+    uint64_t series = hash_written(out, &hashed); /* A sum, because the order of tags does not affect the series. */
+    for (uint32_t i = 0; i < event->layout->tags.count; i++) {
         if (!put_tag(&w, event->layout->tags.items[i])) return false;
+        series += hash_written(out, &hashed);
+    }
     if (!put_fields(&w)) return false;
+    int64_t time_ns = event->time_ns;
+    if (event->make_unique != NULL && !event->make_unique(event->self, series, &time_ns))
+        return fail_point(&w, "shares its millisecond with too many points; add `tags` or set `time`");
     text_append_char(out, ' ');
-    put_i64(&w, event->time_ns);
+    put_i64(&w, time_ns);
     return true;
 }
