@@ -232,6 +232,11 @@ class Cluster:
     def events_of(self, kind):
         return [e for e in self.api().get("events?limit=1000").json["events"] if e["kind"] == kind]
 
+    def wait_events(self, kind, count=1):
+        """Returns the events of a kind once there are at least `count`. Outputs can arrive before the events."""
+        wait_until(lambda: len(self.events_of(kind)) >= count, 30, f"{count} {kind} events")
+        return self.events_of(kind)
+
     def worker(self, worker_id):
         return next(w for w in self.workers if w.id == worker_id)
 

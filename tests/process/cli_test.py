@@ -468,8 +468,8 @@ def test_apply_reports_a_state_reset_and_drain_reports_remaining_pipelines(singl
         30,
         "the pipeline to report state",
     )
-    row = next(line for line in perun(single, "get", "pipelines").stdout.split("\n") if line.startswith("g "))
-    assert row.split(maxsplit=5)[5] == "none: only one worker  degraded  standby_missing: only one worker", row
+    ending = " none: only one worker  degraded  standby_missing: only one worker\n"
+    wait_until(lambda: ending in perun(single, "get", "pipelines").stdout, 30, ending)
     result = apply(60)
     assert (result.returncode, result.stdout) == (
         0,

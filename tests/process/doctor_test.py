@@ -282,7 +282,7 @@ def test_low_disk_space_is_reported(tmp_path):
     with open(f"/proc/{process.pid}/root{data}/filler", "wb") as filler:
         disk = os.statvfs(filler.name)
         filler.write(bytes(disk.f_bavail * disk.f_frsize - 10 * 2**20))
-    assert findings([f"http://127.0.0.1:{port}"])[1]["disk_full"]["level"] == "critical"
+    assert wait_for([f"http://127.0.0.1:{port}"], "disk_full")[1]["disk_full"]["level"] == "critical"
     process.stop()
 
 

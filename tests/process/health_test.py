@@ -192,7 +192,7 @@ def unrouted(rule):
     rule.expect_cleared("inputs_unrouted", "inputs_unusable")
     rule.cli("reset-state", rule.name, "--yes")  # Starts a new epoch.
     rule.expect("no_input", "but received Other", meanwhile=lambda: rule.publish({"event_type": "Other"}))
-    assert rule.placement()["health"] == "healthy"
+    rule.wait(lambda p: p["health"] == "healthy", "a healthy pipeline")
 
 
 @scenario

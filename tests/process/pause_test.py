@@ -155,7 +155,7 @@ def test_a_reset_clears_one_pipeline_once_and_loses_no_input(rig):
     assert results.wait_distinct(2 * source.sent)
     first = next(row["seq"] for row in results.results["out/fives"][2:] if row["sum"] == row["seq"])
     assert results.results == {"out/fives": sums(0, first) + sums(first, source.sent), "out/long": sums(0, source.sent)}
-    assert [event["subject"]["id"] for event in cluster.events_of("state_reset")] == ["g/p"]
+    assert [event["subject"]["id"] for event in cluster.wait_events("state_reset")] == ["g/p"]
 
 
 def test_a_reset_applies_to_workers_that_are_down(rig):

@@ -175,7 +175,10 @@ def test_session_lost_while_the_worker_was_down_is_reported():
             'perun_pipeline_mqtt_sessions_lost_total{group="g",pipeline="keeps",connector="mq"} 1\n'
             in worker.api.get("/metrics").body.decode()
         )
-        assert "perun_cluster_sessions_lost_total 1\n" in cluster.wait_leader().api.get("/metrics").body.decode()
+        wait_until(
+            lambda: "perun_cluster_sessions_lost_total 1\n" in cluster.wait_leader().api.get("/metrics").body.decode(),
+            what="the metric",
+        )
         for coordinator in cluster.coordinators:
             wait_until(
                 lambda c=coordinator: {

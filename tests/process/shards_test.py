@@ -183,7 +183,7 @@ def test_doctor_finds_topics_without_a_shard(plant):
     assert "match no shard are not read" in plant.diff("ab")
     plant.deploy("ab")
     with plant.publishing("abz"):
-        (finding,) = plant.findings("topic_without_shard")
+        (finding,) = wait_until(lambda: plant.findings("topic_without_shard"), 60, "doctor to sample the topic")
         assert "plant/z/" in finding["cause"]
         plant.deploy("abz")
         assert plant.findings("topic_without_shard") == []

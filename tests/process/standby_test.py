@@ -258,7 +258,7 @@ def test_pipeline_restarts_without_state_after_state_wait_expires(tmp_path):
         source.publish(12).close()
         assert results.wait_distinct(4)
         results.close()
-        assert [e["why"] for e in cluster.events_of("state_lost")] == [
+        assert [e["why"] for e in cluster.wait_events("state_lost")] == [
             f"workers that may have the state did not return ({primary.id}); the pipeline restarts with empty state"
         ]
 
@@ -394,8 +394,9 @@ def test_power_failure_loses_state_only_without_sync(tmp_path, flags, disk, cuts
             )
         expected = finish(source, results)
         # Check this last, because a loss is reported only after the pipeline has restarted.
-        lost = [e["why"] for e in cluster.events_of("state_lost")]
-        if disk == "sync" or (flags and not disk):
+        is_synced = disk == "sync" or (flags and not disk)
+        lost = [e["why"] for e in cluster.wait_events("state_lost", 0 if is_synced else cuts)]
+        if is_synced:
             assert differences(deduplicated(results.results), expected) == [] and lost == []
         else:
             assert [why.split("; the pipeline continues")[0] for why in lost] == [
@@ -431,7 +432,7 @@ def test_pipeline_with_disk_off_relies_on_its_standby(tmp_path):
         cluster.worker(placement_of(cluster)[0]).kill()
         for worker in cluster.workers:
             worker.start()
-        assert [e["why"] for e in wait_until(lambda: cluster.events_of("state_lost"), 30, "the state reset")] == [
+        assert [e["why"] for e in cluster.wait_events("state_lost")] == [
             "no worker has a copy of the state that is known to be complete; the pipeline restarts with empty state"
         ]
 

@@ -32,7 +32,8 @@ class Sum:
         self.source.close()
         self.results.close()
         assert self.results.results["out/fives"][-1]["sum"] == sum(range(self.source.sent)) - sum(missing)
-        assert len(self.cluster.events_of("state_lost")) == (1 if missing else 0)
+        losses = 1 if missing else 0
+        assert len(self.cluster.wait_events("state_lost", losses)) == losses
         if missing:
             self.cluster.coordinators[0].process.wait_line(" state_lost ")
 
@@ -121,7 +122,7 @@ def test_ending_the_wait_continues_from_the_newest_spare(ending):
         else:
             update(cluster, state={"wait": 0})
         total.feed()
-        assert f"the copy on {standby.id}" in " ".join(cli(cluster, "doctor").split())
+        wait_for_doctor(cluster, f"the copy on {standby.id}")
         primary.start()
         assert wait_in_sync(cluster) == primary.id
         total.check(missing=range(10, 20))

@@ -85,7 +85,7 @@ def test_windows_survive_a_broker_restart(is_killed):
             differences(deduplicated_unless_exact(results.results, 2, cluster.broker), expected) == []
             and cluster.events_of("state_lost") == []
         )
-        assert len(cluster.events_of("session_lost")) == is_session_lost
+        assert len(cluster.wait_events("session_lost", int(is_session_lost))) == is_session_lost
 
 
 def test_expired_inputs_are_reported_as_a_sequence_gap():

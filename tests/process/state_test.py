@@ -454,12 +454,15 @@ def test_crash_without_a_standby_reports_one_state_reset():
         assert 5 <= first_seq <= 13 and fives == [
             {"first": at, "seq": at + 4, "sum": 5 * at + 10} for at in (0, 5, *range(first_seq, 21, 5))
         ]
-        lost = cluster.events_of("state_lost")
+        lost = cluster.wait_events("state_lost", 2)
         # The coordinators cannot know that the silent pipeline received no input just before the crash.
         assert sorted(e["subject"]["id"] for e in lost) == ["g/p", "g/silent"]
         assert all(f"did not return ({home})" in e["why"] for e in lost)
         assert placement_field(cluster, "states_lost") == {"p": 1, "silent": 1, "stateless": 0}
-        assert "perun_cluster_states_lost_total 2\n" in cluster.wait_leader().api.get("/metrics").body.decode()
+        wait_until(
+            lambda: "perun_cluster_states_lost_total 2\n" in cluster.wait_leader().api.get("/metrics").body.decode(),
+            what="the metric",
+        )
 
 
 KEYED = """
@@ -531,7 +534,7 @@ def test_update_keeps_the_state_of_unchanged_streams():
         assert results.wait_distinct(2)
         results.close()
         assert results.results["out/fives"] == [{"first": 0, "seq": 4, "sum": 10}, {"first": 5, "seq": 9, "sum": 35}]
-        assert [e["why"] for e in cluster.events_of("state_lost")] == ["the update changed Long"]
+        assert [e["why"] for e in cluster.wait_events("state_lost")] == ["the update changed Long"]
 
 
 def test_operator_statistics_include_state_size():
@@ -731,6 +734,6 @@ def test_worker_hands_over_its_state_on_sigterm():
             wait_moved(cluster, worker.id)
             worker.start()
         expected = finish(source, results)
-        assert [e["detail"]["reason"] for e in cluster.events_of("migration_completed")] == ["drain"] * 3
+        assert [e["detail"]["reason"] for e in cluster.wait_events("migration_completed", 3)] == ["drain"] * 3
         assert differences(results.results, expected) == []
         assert cluster.events_of("state_lost") == []

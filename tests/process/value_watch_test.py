@@ -54,7 +54,7 @@ def test_only_rules_that_fail_for_every_event_are_reported():
         scene.publish([event] * 20 + [dict(event, mixed=50)] + [event] * 100 + [dict(event, rare=1)], "in")
         expected = {rule: problem for rule, problem in RULES.items() if problem}
         try:
-            wait_until(lambda: len(reported()) >= len(expected), 60, "the conditions", every=0.5)
+            wait_until(lambda: reported() == expected, 60, "the conditions", every=0.5)
         finally:
             assert reported() == expected
         scene.publish(dict(event, v=50, deep={"n": "1"}, flag=True, k=1), "in")
