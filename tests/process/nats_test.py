@@ -94,8 +94,7 @@ def test_wider_filter_continues_where_the_narrow_ones_stopped(scene):
 def test_retention_of_other_subjects_is_not_a_loss(scene):
     scene.deploy_program(f'stream Out = Reading.from(log, topic: "{scene.name}.0.*")' + COUNTER)
     scene.log.produce(scene.name, [Record(b"{}", partition=1)] * 20)
-    commit = f'{{"filter":"{scene.name}.0.*","next_sequence":21,'.encode()
-    wait_until(lambda: any(commit in r.value for r in scene.log.consume("KV_perun_positions")), 30, every=0.1)
+    wait_commit(scene, 21)
     scene.log.expire(scene.name)
     with scene.log.outage():
         pass
@@ -107,7 +106,7 @@ def test_retention_that_overtakes_a_connected_reader_is_detected(scene):
     scene.deploy_program(scene.source() + COUNTER)
     worker = scene.cluster.workers[0].process
     worker.freeze()
-    scene.send(5000)  # Exceeds one pull request.
+    scene.send(13000)  # Exceeds the open pull requests.
     scene.log.expire(scene.name)
     scene.send(1)
     worker.thaw()
@@ -125,31 +124,86 @@ def pause_with_backlog(scene, subjects):
     scene.wait_lag(11 if subjects == ">" else 5)
 
 
-@pytest.mark.parametrize("subjects, remaining", [(">", [*range(6), 8, 9, 10]), ("0.*", [5, 8, 10])])
-def test_purge_by_subject_is_counted(scene, subjects, remaining):
+def shard(scene, subjects="0.*", arguments=""):
+    return f'stream Out = Reading.from(log, topic: "{scene.name}.{subjects}"{arguments})'
+
+
+def purge(scene, subjects, **options):
+    scene.log.api(f"STREAM.PURGE.{scene.name}", filter=f"{scene.name}.{subjects}", **options)
+
+
+def wait_commit(scene, sequence):
+    commit = f'{{"filter":"{scene.name}.0.*","next_sequence":{sequence},'.encode()
+    wait_until(lambda: any(commit in r.value for r in scene.log.consume("KV_perun_positions")), 30, every=0.1)
+
+
+@pytest.mark.parametrize(
+    "subjects, verb, before, after", [(">", "has", range(6), [8, 9, 10]), ("0.*", "may have", [5], [8, 10])]
+)
+def test_purge_by_subject_stops_the_source_until_the_loss_is_accepted(scene, subjects, verb, before, after):
     pause_with_backlog(scene, subjects)
-    scene.log.api(f"STREAM.PURGE.{scene.name}", filter=f"{scene.name}.0.b", keep=1)
+    purge(scene, "0.b", keep=1)
     scene.act("resume")
-    scene.expect(remaining)
+    assert f"{verb} removed" in scene.wait_condition("position_lost")["cause"]
+    scene.expect(before)
+    with scene.log.outage():
+        scene.wait_error("NATS at")
+    wait_until(lambda: "NATS at" not in (scene.placement()["error"] or ""), 30, "a new connection")
+    scene.wait_condition("position_lost")
+    scene.expect(before)
+    scene.configure(on_data_loss="continue")
+    scene.expect([*before, *after])
     assert scene.wait_condition("inputs_lost")["count"] == 2
 
 
-def test_purge_of_other_shards_during_a_backlog_is_not_a_loss(scene):
-    pause_with_backlog(scene, "0.*")
-    scene.log.api(f"STREAM.PURGE.{scene.name}", filter=f"{scene.name}.1.*")
-    scene.log.produce(scene.name, [Record(b'{"seq": 11}'), Record(b"{")])
-    scene.wait_lag(7)
+@pytest.mark.parametrize("subjects, before", [(">", range(11)), ("0.*", [5, 6, 7, 8, 10])])
+def test_last_record_that_is_deleted_at_once_is_a_loss(scene, subjects, before):
+    pause_with_backlog(scene, subjects)
+    scene.send(1)
+    scene.log.api(f"STREAM.MSG.DELETE.{scene.name}", seq=12)
     scene.act("resume")
-    scene.expect([5, 6, 7, 8, 10, 11])
-    scene.wait_condition("inputs_rejected")
-    assert "inputs_lost" not in scene.conditions()
+    scene.wait_condition("position_lost")
+    scene.expect(before)
+
+
+def test_purges_do_not_stop_a_shard_without_lag(scene):
+    scene.deploy_program(shard(scene) + COUNTER)
+    scene.send(3)
+    wait_commit(scene, 4)
+    for subjects in "1.*", "0.*", ">", "2.*":
+        scene.send(30)
+        scene.expect(range(0, scene.sent, 3))
+        purge(scene, subjects)
+    wait_commit(scene, scene.sent + 1)
+    assert not {"position_lost", "inputs_lost"} & set(scene.conditions())
+
+
+@pytest.mark.parametrize("history", [1, 100])
+def test_limit_per_subject_that_removes_old_records_is_not_a_loss(scene, history):
+    scene.log.api(f"STREAM.DELETE.{scene.name}")
+    scene.log.create(scene.name, max_msgs_per_subject=history)
+    scene.log.produce(scene.name, [Record(b"{}", 1, "oldest")])
+    scene.send(6 * history)
+    scene.deploy_program(shard(scene, arguments=', start: "earliest"') + COUNTER)
+    for _ in range(2):
+        wait_commit(scene, scene.sent + 2)
+        scene.send(3 * history)
+    scene.expect(range(3 * history, scene.sent, 3))
+
+
+def test_shard_reads_a_single_record_that_its_consumer_jumps_over(scene):
+    """nats-server 2.9 moves the consumer to the first record of the purged subject."""
+    pause_with_backlog(scene, "0.*")
+    purge(scene, "0.b", keep=3)
+    scene.act("resume")
+    scene.expect([5, 6, 7, 8, 10])
 
 
 @pytest.mark.parametrize("subjects, first, count", [(">", 0, 0), ("0.*", 5, 1)])
 def test_purge_of_an_unused_subject_skips_nothing(scene, subjects, first, count):
     """nats-server 2.9 moves the consumer to the end of the stream."""
     pause_with_backlog(scene, subjects)
-    scene.log.api(f"STREAM.PURGE.{scene.name}", filter=f"{scene.name}.0.unused")
+    purge(scene, "0.unused")
     scene.log.produce(scene.name, [Record(b'{"seq": 9}')] * count)
     scene.act("resume")
     scene.expect(range(first, 11))
@@ -175,8 +229,9 @@ def test_edited_stream_is_not_taken_for_a_recreated_one(scene):
     scene.expect(range(3))
 
 
-def test_record_that_resembles_a_server_status_does_not_block_the_stream(scene):
-    scene.deploy_program(scene.source() + COUNTER)
-    scene.log.produce(scene.name, [Record(b"", headers={"Status": "503"})] * 2)
-    scene.send(3)
-    scene.expect(range(3))
+@pytest.mark.parametrize("subjects, step", [(">", 1), ("0.*", 3)])
+def test_record_that_resembles_a_server_status_does_not_block_the_stream(scene, subjects, step):
+    scene.deploy_program(shard(scene, subjects) + COUNTER)
+    scene.log.produce(scene.name, [Record(b"", partition, headers={"Status": "503"}) for partition in (1, 0, 0)])
+    scene.send(6)
+    scene.expect(range(0, 6, step))

@@ -226,10 +226,11 @@ static void report_removals(const struct connection *connection, struct log_part
     for (struct log_partition *p = partitions.items; p < partitions.items + partitions.count; p++) {
         if (p->removed == 0) continue;
         OWNED(text_builder) cause = {0};
-        text_append_format(&cause, "a purge or a retention limit removed unread records from the log of topic \"%s\"",
-                           p->filter);
-        connection_report(connection,
-                          (struct connection_problem){CONDITION_INPUTS_LOST, p->removed, cause.data, RETENTION_FIX});
+        text_append_format(&cause, "retention, a purge or a deletion %s removed unread records of topic \"%s\"",
+                           p->is_shared ? "may have" : "has", p->filter);
+        struct connection_problem stopped = {.type = CONDITION_POSITION_LOST, .cause = cause.data},
+                                  skipped = {CONDITION_INPUTS_LOST, p->removed, cause.data, RETENTION_FIX};
+        connection_report(connection, p->is_lost ? stopped : skipped);
         p->removed = 0;
     }
 }

@@ -66,11 +66,10 @@ struct log_partition {
     uint64_t unread; /* The number of records from `next` on. Leave it at LOG_NO_OFFSET if that is `end - next`. */
     uint64_t committed, committed_identity; /* The offset at which an owner without state resumes. */
     struct log_commit_stamp stamp; /* Stored with `committed`. */
-    /* The driver adds the unread records that were removed although `next` is still in the log. It may omit this if
-     * allows_gaps is set. If is_resumed is set, removals from before `start` count too. */
-    uint64_t removed;
+    uint64_t removed; /* The unread offsets that were removed and are not reported yet. */
     bool allows_gaps, is_resumed;
-    bool needs_check; /* Set by `fetch` if it suspects a removal. `describe` then runs before the records are used. */
+    bool is_shared; /* Set by `describe` if some offsets can hold records of other filters. */
+    bool is_lost; /* The record at `next` was removed, and the driver must not read further. */
     bool is_full; /* `fetch` must stop requesting records for this partition. It may add those already requested. */
     struct log_buffer *buffer; /* Private. */
 };
@@ -81,6 +80,10 @@ struct log_partitions {
 };
 
 void log_partition_add(struct log_partition *partition, const struct log_record *record); /* Copies the record. */
+/* Applies on_data_loss to the removed offsets from `next` to `end`. Either advances `next` or sets is_lost. */
+void log_partition_skip_removed(struct log_partition *partition, uint64_t end);
+/* Advances `next` to `first` if the reader only needs the oldest record that is still retained. */
+void log_partition_follow_first(struct log_partition *partition, uint64_t first);
 
 struct log_output {
     /* The topic and the headers are NUL-terminated. The headers include the identity, if the output has one. */

@@ -109,6 +109,30 @@ void log_partition_add(struct log_partition *partition, const struct log_record 
     partition->is_full = out->length >= BUFFER_BYTES;
 }
 
+static bool stops_at_loss(const struct log_reader *reader)
+{
+    return strcmp(connector_param(&reader->job.client.params, "on_data_loss", ""), "continue") != 0;
+}
+
+void log_partition_skip_removed(struct log_partition *partition, uint64_t end)
+{
+    if (end <= partition->next) return;
+    if (end > partition->end) partition->end = end; /* Other partitions wait for a lost one. */
+    if (!partition->allows_gaps) {
+        partition->removed += end - partition->next;
+        partition->is_lost = stops_at_loss(partition->buffer->reader);
+    }
+    if (!partition->is_lost) partition->next = end;
+}
+
+void log_partition_follow_first(struct log_partition *partition, uint64_t first)
+{
+    if (first <= partition->next || !(partition->buffer->follows_first || partition->allows_gaps)) return;
+    if (partition->buffer->reader->was_blocked && !partition->allows_gaps)
+        partition->removed += first - partition->next;
+    partition->next = first;
+}
+
 /* ---- Checks. A failed check reconnects, and the next seek reports the problem. ---- */
 
 /* In a backlog, retention may have overtaken the reader, and an empty partition may only seem to be caught up. */
@@ -117,7 +141,6 @@ static bool backlog_needs_check(const struct log_reader *reader)
     int64_t live_ms = (int64_t)clock_wall_ms() - LIVE_MS;
     for (uint32_t i = 0; i < reader->seek.partitions.count; i++) {
         const struct log_buffer *buffer = &reader->buffers[i];
-        if (reader->seek.partitions.items[i].needs_check) return true;
         if (buffer->waiting.count == 0 || peek(&buffer->waiting).time_ms >= live_ms) continue;
         if (buffer->skipped != LOG_NO_OFFSET) return true;
         if (reader->seek.partitions.count > 1 && clock_earlier(buffer->newest_ms, live_ms) > reader->checked_wall_ms)
@@ -163,12 +186,7 @@ static bool check(struct log_reader *reader)
             partition->removed = 0;
             return log_fail(client, CONNECTION_BUSY, "records of topic \"%s\" were removed", partition->filter);
         }
-        if (partition->next < partition->first) {
-            if (reader->was_blocked && !partition->allows_gaps)
-                partition->removed += partition->first - partition->next;
-            partition->next = partition->first;
-        }
-        partition->needs_check = false;
+        log_partition_follow_first(partition, partition->first);
         partition->buffer->skipped = LOG_NO_OFFSET;
         partition->buffer->checked_end = partition->end;
     }
@@ -274,8 +292,7 @@ static bool start(struct log_reader *reader)
     if (!log_seek_run(&reader->seek, client, &reader->request)) return false;
     if (!reader->is_owner && !check_epoch(reader, &reader->seek.partitions.items[0])) return false;
     if (reader->seek.inherits && reader->should_wait) return commit_inherited(reader);
-    if (reader->seek.loss.length > 0 && strcmp(connector_param(&client->params, "on_data_loss", ""), "continue") != 0)
-        return commit_inherited(reader);
+    if (reader->seek.loss.length > 0 && stops_at_loss(reader)) return commit_inherited(reader);
     struct log_partitions partitions = reader->seek.partitions;
     reader->buffers = mem_zalloc_array(partitions.count, sizeof *reader->buffers);
     for (uint32_t i = 0; i < partitions.count; i++) {

@@ -202,8 +202,9 @@ static void resume(const struct topic *topic, struct log_partition *partition)
     if (topic->total > 1) text_append_format(loss, "partition %u of ", partition->number);
     text_append_format(loss, "topic \"%s\" was read up to offset %" PRIu64, partition->filter, partition->committed);
     if (is_same_log)
-        text_append_format(loss, ", but retention or a purge has removed all records before %" PRIu64,
-                           partition->first);
+        text_append_format(loss, ", but retention or a purge has removed all records before %" PRIu64 "%s",
+                           partition->first,
+                           partition->is_shared ? ", which may have included some of this topic" : "");
     else
         text_append_cstr(loss, ", but its log was recreated or truncated");
 }

@@ -147,7 +147,6 @@ void jetstream_disconnect(struct log_client *client)
     text_builder_free(&js->api);
     text_builder_free(&js->body);
     json_free(js->response);
-    free(js->pulls);
     free(js);
 }
 

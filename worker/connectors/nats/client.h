@@ -52,7 +52,7 @@ struct jetstream { /* The handle of a log_client. */
     natsConnection *connection;
     natsSubscription *replies; /* Receives everything below `inbox`. */
     char inbox[JETSTREAM_INBOX_BYTES];
-    uint64_t serial; /* Distinguishes the replies to successive pulls or batches. */
+    uint64_t serial; /* Distinguishes the replies to successive batches of outputs. */
     struct text_builder api; /* The prefix of API subjects. */
     struct text_builder body; /* Of the next request. */
     struct json *response; /* To the latest request. NULL if that returned its tolerated error. */

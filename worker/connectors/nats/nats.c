@@ -253,7 +253,7 @@ static bool append_address(const struct connector_params *params, struct text_bu
 static const struct log_driver driver = {.id_header = "Nats-Msg-Id",
                                          .explain_deleted_commits = explain_deleted_commits,
                                          .connect = jetstream_connect,
-                                         .disconnect = jetstream_disconnect,
+                                         .disconnect = jetstream_close,
                                          .count_partitions = jetstream_count_partitions,
                                          .describe = jetstream_describe,
                                          .find_time = jetstream_find_time,

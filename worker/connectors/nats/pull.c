@@ -1,79 +1,51 @@
-/* Each consumer has at most one pull request outstanding. A consumer that misses a delivery or stops responding is
- * replaced by a new one at the same position. The server removes abandoned consumers. */
+/* A sequence that disappears before the reader has passed it is a possible loss. A scan finds such sequences exactly,
+ * because it receives all subjects. A filtered consumer is cheaper, but hides them among the other subjects. Its
+ * records are therefore deferred until the gaps between them are known to be harmless. Otherwise a scan reads them. */
 #include "worker/connectors/nats/pull.h"
-
-#include <inttypes.h>
-#include <stdio.h>
 
 #include "common/base/clock.h"
 #include "common/base/mem.h"
 #include "common/catalog/nats_syntax.h"
-#include "worker/connectors/nats/client.h"
+#include "worker/connectors/nats/consumer.h"
 
-#define PULL_RECORDS 4096u
-#define PULL_BYTES (1u << 20) /* In addition to the size of the largest possible message. */
-#define PULL_MS 1000u
-#define EXPIRED_MS 1200u /* nats-server 2.9 sends no status if a request expires during a delivery. */
-#define OVERDUE_MS 3000u
-#define INACTIVE_MS 10000u
-#define RECOUNT_MS 900u /* Limits the rate of temporary consumers. */
-#define PENDING_ERROR 1u /* nats-server 2.9 can omit a record from the pending count of a filter. */
-#define NS_PER_MS UINT64_C(1000000)
-#define NAME_PREFIX "perun-"
-
-/* The unread records that are known to have existed. A stream does not report removals from its middle, so they are
- * found by counting these records again. */
-struct backlog {
-    uint64_t start, end; /* The range of sequences. `end` is 0 until the first count. */
-    uint64_t records; /* A lower bound for the records in the range that the reader has not received. */
-    uint64_t stream_removed; /* The number of all removed messages of the stream at the last comparison. */
-    uint64_t recounted_ms;
-};
+#define LIVE_RECORDS 1024u /* A consumer with this many pending records has a backlog. */
+#define SHORT_HISTORY 100u /* With a lower max_msgs_per_subject, a burst can overtake a consumer without a backlog. */
+#define DEFER_MS 250u /* The wait for a filtered consumer to deliver all pending records. */
+#define SUSPECT_FETCHES 3u /* A pending count that fails to fall in this many fetches suggests a jump. */
+#define AUDIT_SEQUENCES 4096u
+#define STALL_MS 1000u /* The wait for a consumer that delivers nothing although there are unread sequences. */
 
 struct jetstream_pull {
-    struct backlog backlog; /* Outlives the consumer. */
-    const char *stream;
-    char consumer[48]; /* NAME_PREFIX, the partition's index and a random suffix. Empty if there is no consumer. */
-    uint64_t received; /* The consumer sequence of the latest record. */
-    uint64_t serial; /* Of the latest request. */
-    uint32_t outstanding; /* Records that the request may still deliver. */
-    uint64_t requested_ms, heard_ms;
-    uint64_t widest_gap; /* The longest range of sequences that the consumer has rightly passed over. */
-    bool is_unfiltered; /* The filter covers the stream. nats-server 2.9 is much faster without it. */
+    struct log_partition *partition;
+    uint64_t live_records; /* LIVE_RECORDS, or max_msgs_per_subject if that is lower. */
+    bool can_jump; /* A purge by subject moves consumers past existing records, as in nats-server 2.9. */
+    bool is_sparse; /* The stream is a filtered mirror, which never had some of its sequences. */
+    uint64_t waiting_since_ms, waiting_at; /* Measures how long partition->next has not advanced. */
+
+    struct consumer filtered;
+    uint64_t filtered_next; /* Earlier records of `filtered` are duplicates, or are left to the scan. */
+    /* From this sequence on, `filtered` always had an open request and no backlog, so the server sent each record as it
+     * was stored. LOG_NO_OFFSET if there is no such sequence. */
+    uint64_t live_from;
+    uint64_t skipped_to; /* The leader found no record below this sequence. */
+    uint64_t widest_filtered_gap;
+    bool counts_jumps; /* filtered.pending cannot return to 0 after a jump. */
+    struct bytes_buffer deferred; /* An array of struct consumer_reply, which own their messages. */
+    size_t deferred_taken, deferred_payload_bytes;
+    uint64_t deferred_fetches, deferred_pending; /* The latter is the pending count at the previous fetch. */
+    uint64_t
+        added[AUDIT_SEQUENCES]; /* The latest sequences that were deferred and added, indexed by their remainder. */
+
+    struct consumer scan;
+    uint64_t scan_end; /* LOG_NO_OFFSET if there is no filtered consumer. */
+    uint64_t audit_end; /* The position at the start of the scan. */
+    uint64_t scan_live_end; /* Below this sequence, the scan only looks for jumps. */
+    uint64_t scan_unread; /* An estimate of the matching records that only the scan will deliver. */
+    uint64_t widest_gap; /* The longest gap of the scan that the leader has confirmed. */
+    uint64_t old_holes, old_end; /* The missing sequences and the end of the stream when it was first read. */
 };
 
-/* ---- Consumers ---- */
-
-/* Starts at the time if it is positive, and otherwise at partition->next. */
-static bool create_consumer(struct jetstream *js, const struct jetstream_pull *pull,
-                            const struct log_partition *partition, int64_t time_ms)
-{
-    struct json_writer w = jetstream_begin_body(js);
-    json_field_cstr(&w, "stream_name", pull->stream);
-    json_field_object(&w, "config");
-    json_field_cstr(&w, "name", pull->consumer);
-    json_field_cstr(&w, "description", js->client->consumer);
-    if (!pull->is_unfiltered) json_field_cstr(&w, "filter_subject", partition->filter);
-    json_field_cstr(&w, "deliver_policy", time_ms > 0 ? "by_start_time" : "by_start_sequence");
-    if (time_ms > 0)
-        json_field_time(&w, "opt_start_time", (uint64_t)time_ms);
-    else
-        json_field_u64(&w, "opt_start_seq", partition->next);
-    json_field_cstr(&w, "ack_policy", "none");
-    json_field_u64(&w, "inactive_threshold", INACTIVE_MS * NS_PER_MS);
-    json_field_u64(&w, "num_replicas", 1);
-    json_field_bool(&w, "mem_storage", true);
-    json_end_object(&w);
-    json_end_object(&w);
-    return jetstream_request(js, 0, "%s.CONSUMER.CREATE.%s.%s", js->api.data, pull->stream, pull->consumer);
-}
-
-static struct jetstream_pull new_pull(struct jetstream *js, const char *filter, uint32_t index)
-{
-    struct jetstream_pull pull = {.stream = jetstream_stream_of(js, filter)};
-    (void)snprintf(pull.consumer, sizeof pull.consumer, NAME_PREFIX "%u-%016" PRIx64, index, rng_seed_from_system());
-    return pull;
-}
+/* ---- Streams ---- */
 
 static uint64_t time_or(const struct json *object, const char *key, uint64_t fallback_ms)
 {
@@ -95,6 +67,15 @@ static uint64_t update_history(struct jetstream *js, const char *stream)
     return history->identity;
 }
 
+static bool covers_stream(const char *filter, const struct json *description)
+{
+    const struct json *subjects = json_get(json_get(description, "config"), "subjects");
+    struct text subject;
+    for (const struct json *item = json_first(subjects); item != NULL; item = json_next(item))
+        if (json_as_text(item, &subject) != 0 || !subject_covers(text_of(filter), subject)) return false;
+    return json_count(subjects) > 0;
+}
+
 static bool describe_stream(struct jetstream *js, struct log_partition *partition)
 {
     const char *stream = jetstream_stream_of(js, partition->filter);
@@ -112,233 +93,51 @@ static bool describe_stream(struct jetstream *js, struct log_partition *partitio
     partition->end = json_u64_or(state, "last_seq", 0) + 1;
     js->messages = json_u64_or(state, "messages", 0);
     partition->first = js->messages == 0 ? partition->end : json_u64_or(state, "first_seq", 1);
+    partition->is_shared = !covers_stream(partition->filter, js->response);
     return true;
 }
 
-static bool covers_stream(const char *filter, const struct json *description)
+/* Describes the stream in *now, and fails if it was recreated. */
+static bool verify_stream(struct jetstream *js, struct jetstream_pull *pull, struct log_partition *now)
 {
-    const struct json *subjects = json_get(json_get(description, "config"), "subjects");
-    struct text subject;
-    for (const struct json *item = json_first(subjects); item != NULL; item = json_next(item))
-        if (json_as_text(item, &subject) != 0 || !subject_covers(text_of(filter), subject)) return false;
-    return json_count(subjects) > 0;
-}
-
-/* A consumer also disappears when its stream is recreated. */
-static bool verify_stream(struct jetstream *js, const struct log_partition *partition)
-{
-    struct log_partition now = *partition;
-    return describe_stream(js, &now) &&
-           (now.identity == partition->identity ||
-            log_fail(js->client, CONNECTION_BUSY, "the stream of subject \"%s\" was recreated", partition->filter));
-}
-
-static bool replace_consumer(struct jetstream *js, struct log_partition *partition, uint32_t index)
-{
-    struct jetstream_pull *pull = &js->pulls[index];
-    if (!verify_stream(js, partition)) return false;
-    struct backlog backlog = pull->backlog;
-    *pull = new_pull(js, partition->filter, index);
-    pull->backlog = backlog;
-    pull->is_unfiltered = covers_stream(partition->filter, js->response);
-    if (!create_consumer(js, pull, partition, 0)) return false;
-    partition->unread = json_u64_or(js->response, "num_pending", 0);
+    *now = *pull->partition;
+    if (!describe_stream(js, now)) return false;
+    if (now->identity != pull->partition->identity)
+        return log_fail(js->client, CONNECTION_BUSY, "the stream of subject \"%s\" was recreated", now->filter);
+    if (pull->live_from == LOG_NO_OFFSET && consumer_has_request(&pull->filtered, clock_monotonic_ms()))
+        pull->live_from = now->end;
+    pull->partition->first = now->first;
     return true;
 }
 
-/* ---- Removed records ---- */
-
-static bool has_holes(const struct jetstream *js, const struct log_partition *described)
+static uint64_t count_holes(const struct jetstream *js, const struct log_partition *described)
 {
-    return js->messages < described->end - described->first;
+    uint64_t sequences = described->end - described->first;
+    return js->messages < sequences ? sequences - js->messages : 0;
 }
 
-/* Counts the records from range.next to range.end. Concurrent publications can only make the result too high. */
-static bool count_range(struct jetstream *js, struct log_partition range, bool is_unfiltered, uint64_t *count)
-{
-    uint64_t starts[] = {range.end, range.next}, pending[] = {0, 0};
-    for (size_t i = 0; starts[1] < starts[0] && i < ARRAY_COUNT(starts); i++) {
-        struct jetstream_pull counter = new_pull(js, range.filter, 0);
-        counter.is_unfiltered = is_unfiltered;
-        range.next = starts[i];
-        if (!create_consumer(js, &counter, &range, 0)) return false;
-        pending[i] = json_u64_or(js->response, "num_pending", 0);
-    }
-    *count = pending[1] > pending[0] ? pending[1] - pending[0] : 0;
-    return true;
-}
-
-/* Without a filter, every sequence is a record. */
-static void extend_backlog(struct jetstream_pull *pull, uint64_t end)
-{
-    if (!pull->is_unfiltered || pull->backlog.end == 0 || end <= pull->backlog.end) return;
-    pull->backlog.records += end - pull->backlog.end;
-    pull->backlog.end = end;
-}
-
-static void take_from_backlog(struct jetstream_pull *pull, const struct log_partition *partition, uint64_t sequence)
-{
-    struct backlog *backlog = &pull->backlog;
-    if (sequence < partition->next || partition->allows_gaps) return;
-    extend_backlog(pull, sequence + 1);
-    backlog->records -= sequence < backlog->end && backlog->records > 0;
-}
-
-/* The subjects of messages that were removed before the start are unknown, so all of them count. */
-static bool start_backlog(struct jetstream *js, struct jetstream_pull *pull, struct log_partition *partition)
-{
-    if (partition->allows_gaps || (!partition->is_resumed && partition->next < partition->end)) return true;
-    pull->backlog = (struct backlog){.start = partition->next, .end = partition->next};
-    if (pull->is_unfiltered || partition->next >= partition->end) return true;
-    struct log_partition now = *partition;
-    if (!describe_stream(js, &now)) return false;
-    uint64_t expected = partition->end - partition->next, present = expected;
-    if (has_holes(js, &now) && !count_range(js, *partition, true, &present)) return false;
-    if (present < expected) partition->removed += expected - present;
-    pull->backlog.end = now.end;
-    pull->backlog.records = partition->unread;
-    return true;
-}
-
-/* Requires that partition->unread was counted first, and that the stream was described last. */
-static bool check_backlog(struct jetstream *js, struct log_partition *partition, uint32_t index)
-{
-    struct jetstream_pull *pull = &js->pulls[index];
-    struct backlog *backlog = &pull->backlog;
-    if (partition->allows_gaps || partition->next < partition->first) {
-        *backlog = (struct backlog){0};
-        return true;
-    }
-    extend_backlog(pull, partition->end);
-    uint64_t stream_removed = partition->end - 1 - js->messages, present = backlog->records;
-    bool may_lack_records = present > 0 && (has_holes(js, partition) || backlog->start < partition->first);
-    if (may_lack_records && partition->next >= backlog->end) {
-        present = 0;
-    } else if (may_lack_records && stream_removed != backlog->stream_removed) {
-        struct log_partition range = {.filter = partition->filter, .next = partition->next, .end = backlog->end};
-        if (clock_monotonic_ms() < backlog->recounted_ms + RECOUNT_MS) return true;
-        if (!count_range(js, range, pull->is_unfiltered, &present)) return false;
-        backlog->recounted_ms = clock_monotonic_ms();
-        /* The count of a filter can be too low, so only reading the range proves a loss. */
-        if (!pull->is_unfiltered && present < backlog->records) return true;
-    }
-    backlog->stream_removed = stream_removed;
-    if (present < backlog->records) {
-        partition->removed += backlog->records - present;
-        backlog->records = present;
-        return replace_consumer(js, partition, index); /* A purge can leave its position and its count wrong. */
-    }
-    backlog->start = partition->next;
-    if (!pull->is_unfiltered || backlog->end == 0) backlog->records = partition->unread;
-    backlog->end = partition->end;
-    return true;
-}
-
-/* ---- Positions ---- */
-
-bool jetstream_start(struct log_client *client, struct log_partitions partitions)
-{
-    struct jetstream *js = client->handle;
-    js->pulls = mem_zalloc_array(partitions.count, sizeof *js->pulls);
-    for (; js->pulls_count < partitions.count; js->pulls_count++) {
-        struct log_partition *partition = &partitions.items[js->pulls_count];
-        if (!replace_consumer(js, partition, js->pulls_count) ||
-            !start_backlog(js, &js->pulls[js->pulls_count], partition))
-            return false;
-    }
-    return true;
-}
-
-bool jetstream_count_partitions(struct log_client *client, const char *filter, uint32_t *count)
-{
-    *count = 1;
-    return jetstream_stream_of(client->handle, filter) != NULL;
-}
-
-bool jetstream_find_time(struct log_client *client, struct log_partition *partition, int64_t time_ms)
-{
-    struct jetstream *js = client->handle;
-    struct jetstream_pull pull = new_pull(js, partition->filter, 0);
-    if (pull.stream == NULL || !create_consumer(js, &pull, partition, time_ms)) return false;
-    uint64_t next = json_u64_or(json_get(js->response, "delivered"), "stream_seq", 0) + 1;
-    partition->next = next < partition->first ? partition->first : next;
-    return true;
-}
-
-static bool query_next(struct jetstream *js, const char *stream, const struct log_partition *partition)
+/* Lowers *found to the consumer's first record from a sequence on. The stream's leader responds, whereas the consumer
+ * may run on a replica that lags. */
+static bool query_next(struct jetstream *js, const struct consumer *consumer, uint64_t from, uint64_t *found)
 {
     struct json_writer w = jetstream_begin_body(js);
-    json_field_u64(&w, "seq", partition->next);
-    json_field_cstr(&w, "next_by_subj", partition->filter);
+    json_field_u64(&w, "seq", from);
+    json_field_cstr(&w, "next_by_subj", consumer->filter != NULL ? consumer->filter : ">");
     json_end_object(&w);
-    return jetstream_request(js, JETSTREAM_NO_MESSAGE, "%s.STREAM.MSG.GET.%s", js->api.data, stream);
-}
-
-/* Advances past the records of other subjects. Only the stream's leader can confirm that none matches, because the
- * consumer may run on a replica that lags. A purge before the query must not pass for other subjects. */
-static bool skip_other_subjects(struct jetstream *js, const char *stream, struct log_partition *partition)
-{
-    if ((partition->unread > 0 && js->has_fetched) || partition->next >= partition->end ||
-        partition->next < partition->first)
-        return true;
-    if (!query_next(js, stream, partition)) return false;
-    if (js->response != NULL && partition->unread == 0) partition->unread = 1;
-    uint64_t next = json_u64_or(json_get(js->response, "message"), "seq", partition->end);
-    if (next == partition->next || (js->response != NULL && js->has_fetched)) return true;
-    struct log_partition now = *partition;
-    if (!describe_stream(js, &now)) return false;
-    partition->first = now.first;
-    if (partition->next >= now.first) partition->next = next;
-    return true;
-}
-
-/* Records carry the number of pending ones, so this is needed only under backpressure. */
-static bool count_unread(struct jetstream *js, struct log_partition *partition, uint32_t index)
-{
-    const struct jetstream_pull *pull = &js->pulls[index];
-    if (js->has_fetched) return true;
-    if (pull->consumer[0] == '\0') return replace_consumer(js, partition, index);
-    if (!jetstream_request(js, JETSTREAM_NO_CONSUMER, "%s.CONSUMER.INFO.%s.%s", js->api.data, pull->stream,
-                           pull->consumer))
+    if (!jetstream_request(js, JETSTREAM_NO_MESSAGE, "%s.STREAM.MSG.GET.%s", js->api.data, consumer->stream))
         return false;
-    uint64_t sent = json_u64_or(json_get(js->response, "delivered"), "consumer_seq", 0);
-    uint64_t unread = json_u64_or(js->response, "num_pending", 0) + sent - pull->received;
-    if (js->response == NULL || sent < pull->received || unread + PENDING_ERROR < partition->unread)
-        return replace_consumer(js, partition, index);
-    partition->unread = unread;
+    uint64_t sequence = json_u64_or(json_get(js->response, "message"), "seq", *found);
+    if (sequence < *found) *found = sequence;
     return true;
 }
 
-static bool receive(struct jetstream *js, struct log_partitions partitions, uint32_t wait_ms);
+/* ---- Records ---- */
 
-/* Records that the server has already sent are taken first, so that their removal is not a loss. */
-bool jetstream_describe(struct log_client *client, struct log_partitions partitions)
+static void add_record(const struct jetstream *js, struct log_partition *partition, const struct consumer_reply *reply)
 {
-    struct jetstream *js = client->handle;
-    if (js->pulls_count > 0 && !js->has_fetched && !receive(js, partitions, 0)) return false;
-    for (uint32_t i = 0; i < partitions.count; i++) {
-        struct log_partition *partition = &partitions.items[i];
-        if ((i < js->pulls_count && !count_unread(js, partition, i)) || !describe_stream(js, partition)) return false;
-        if (i >= js->pulls_count) continue;
-        if (!check_backlog(js, partition, i) || !skip_other_subjects(js, js->pulls[i].stream, partition)) return false;
-    }
-    js->has_fetched = false;
-    return true;
-}
-
-/* ---- Fetching ---- */
-
-static uint64_t take_number(struct text *rest, char separator)
-{
-    struct text token;
-    uint64_t number;
-    (void)text_cut(*rest, separator, &token, rest);
-    return text_parse_u64(token, UINT64_MAX, &number) == 0 ? number : UINT64_MAX;
-}
-
-static void add_record(const struct jetstream *js, struct log_partition *partition, natsMsg *message,
-                       struct log_record record)
-{
+    natsMsg *message = reply->message;
+    struct log_record record = {
+        .topic = text_of(libnats.natsMsg_GetSubject(message)), .offset = reply->sequence, .time_ms = reply->time_ms};
     const char **names = NULL, *value;
     struct log_header *headers = NULL;
     int count = 0;
@@ -355,146 +154,459 @@ static void add_record(const struct jetstream *js, struct log_partition *partiti
     free(names);
 }
 
-/* After a purge by subject, nats-server 2.9 moves consumers past records that still exist. A suspicious gap before a
- * record is therefore verified, and a consumer that has jumped is dropped. */
-static bool verify_gap(struct jetstream *js, struct jetstream_pull *pull, struct log_partition *partition,
-                       uint64_t sequence, uint64_t unread)
+static size_t count_deferred(const struct jetstream_pull *pull)
 {
-    if (sequence <= partition->next) return true;
-    const struct backlog *backlog = &pull->backlog;
-    uint64_t gap = sequence - partition->next;
-    bool lacks_records = pull->is_unfiltered || (backlog->records > 0 && sequence + backlog->records > backlog->end);
-    bool has_shrunk = unread + 1 + PENDING_ERROR < partition->unread;
-    if (!has_shrunk && gap <= 2 * pull->widest_gap && (!lacks_records || partition->needs_check)) return true;
-    partition->needs_check |= lacks_records || has_shrunk;
-    if (!query_next(js, pull->stream, partition)) return false;
-    if (json_u64_or(json_get(js->response, "message"), "seq", sequence) < sequence)
-        pull->consumer[0] = '\0';
-    else if (gap > pull->widest_gap)
-        pull->widest_gap = gap;
+    return pull->deferred.length / sizeof(struct consumer_reply) - pull->deferred_taken;
+}
+
+static const struct consumer_reply *first_deferred(const struct jetstream_pull *pull)
+{
+    return (const struct consumer_reply *)(const void *)pull->deferred.data + pull->deferred_taken;
+}
+
+static void drop_deferred(struct jetstream_pull *pull)
+{
+    pull->deferred_payload_bytes -= jetstream_payload(first_deferred(pull)->message).length;
+    libnats.natsMsg_Destroy(first_deferred(pull)->message);
+    pull->deferred_taken++;
+    if (pull->deferred_taken < count_deferred(pull)) return;
+    bytes_buffer_consume(&pull->deferred, pull->deferred_taken * sizeof(struct consumer_reply));
+    pull->deferred_taken = 0;
+}
+
+static bool can_defer(const struct jetstream_pull *pull)
+{
+    return count_deferred(pull) < CONSUMER_RECORDS && pull->deferred_payload_bytes < CONSUMER_BYTES;
+}
+
+static void advance_to(struct log_partition *partition, uint64_t sequence)
+{
+    if (sequence > partition->next) partition->next = sequence;
+}
+
+/* Adds the deferred records that no gap precedes, or all of them. */
+static void release_deferred(const struct jetstream *js, struct jetstream_pull *pull, bool passes_gaps)
+{
+    while (count_deferred(pull) > 0 && (passes_gaps || first_deferred(pull)->sequence <= pull->partition->next)) {
+        advance_to(pull->partition, first_deferred(pull)->sequence);
+        add_record(js, pull->partition, first_deferred(pull));
+        pull->added[first_deferred(pull)->sequence % AUDIT_SEQUENCES] = first_deferred(pull)->sequence;
+        drop_deferred(pull);
+    }
+}
+
+/* ---- Consumers ---- */
+
+static bool is_scanning(const struct jetstream_pull *pull)
+{
+    return pull->partition->next < pull->scan_end;
+}
+
+static bool is_live(const struct jetstream_pull *pull)
+{
+    return pull->live_from <= pull->partition->next;
+}
+
+static bool has_waited(struct jetstream_pull *pull, uint64_t duration_ms)
+{
+    uint64_t now_ms = clock_monotonic_ms();
+    if (pull->waiting_at != pull->partition->next) pull->waiting_since_ms = now_ms;
+    pull->waiting_at = pull->partition->next;
+    return now_ms >= pull->waiting_since_ms + duration_ms;
+}
+
+/* nats-server 2.9 keeps a running count of pending records only if the consumer starts with one. */
+static bool create_filtered(struct jetstream *js, struct jetstream_pull *pull, uint64_t sequence)
+{
+    if (!consumer_create(js, &pull->filtered, sequence, 0)) return false;
+    if (sequence > pull->filtered_next) pull->filtered_next = sequence;
+    pull->live_from = LOG_NO_OFFSET;
+    pull->counts_jumps = pull->filtered.pending > 0;
     return true;
 }
 
-/* The reply subject ends with <consumer>.<deliveries>.<stream sequence>.<consumer sequence>.<time>.<pending>. */
-static bool on_record(struct jetstream *js, struct log_partitions partitions, natsMsg *message, uint64_t now_ms)
+static bool ensure_consumer(struct jetstream *js, struct jetstream_pull *pull, struct consumer *consumer)
 {
-    const char *name = NULL;
-    for (const char *at = libnats.natsMsg_GetReply(message); (at = strstr(at, "." NAME_PREFIX)) != NULL;) name = ++at;
-    if (name == NULL) return true;
-    struct text consumer, rest = text_of(name + strlen(NAME_PREFIX));
-    uint64_t index = take_number(&rest, '-');
-    (void)text_cut(text_of(name), '.', &consumer, &rest);
-    if (index >= partitions.count || !text_is(consumer, js->pulls[index].consumer)) return true;
-    struct jetstream_pull *pull = &js->pulls[index];
-    (void)take_number(&rest, '.');
-    struct log_record record = {.offset = take_number(&rest, '.')};
-    if (take_number(&rest, '.') != ++pull->received) {
-        pull->consumer[0] = '\0';
-        return true;
-    }
-    record.time_ms = (int64_t)(take_number(&rest, '.') / NS_PER_MS);
-    struct log_partition *partition = &partitions.items[index];
-    uint64_t unread = take_number(&rest, '.');
-    if (!verify_gap(js, pull, partition, record.offset, unread)) return false;
-    if (pull->consumer[0] == '\0') return true;
-    partition->unread = unread;
-    take_from_backlog(pull, partition, record.offset);
-    pull->outstanding -= pull->outstanding > 0;
-    pull->heard_ms = now_ms;
-    record.topic = text_of(libnats.natsMsg_GetSubject(message));
-    if (pull->is_unfiltered && !subject_covers(text_of(partition->filter), record.topic)) return true;
-    add_record(js, partition, message, record);
+    struct log_partition now;
+    if (consumer_exists(consumer)) return true;
+    if (!verify_stream(js, pull, &now)) return false;
+    if (consumer == &pull->scan) return consumer_create(js, consumer, now.next, 0);
+    if (!create_filtered(js, pull, now.next > pull->filtered_next ? now.next : pull->filtered_next)) return false;
+    pull->counts_jumps &= count_deferred(pull) == 0;
     return true;
 }
 
-/* A status ends the request whose index and serial are in its subject. */
-static void on_status(const struct jetstream *js, struct log_partitions partitions, natsMsg *message)
+static struct consumer *active_consumer(struct jetstream_pull *pull)
 {
-    struct text rest = text_of(libnats.natsMsg_GetSubject(message));
-    const char *description = "";
-    if (!text_starts_with(rest, js->inbox)) return;
-    rest = text_of(rest.data + strlen(js->inbox));
-    uint64_t index = text_consume(&rest, '.') ? take_number(&rest, '.') : UINT64_MAX;
-    if (index >= partitions.count || take_number(&rest, '.') != js->pulls[index].serial) return;
-    (void)libnats.natsMsgHeader_Get(message, "Description", &description);
-    if (strcmp(description, "Request Timeout") == 0) {
-        bool has_jumped = js->pulls[index].outstanding == PULL_RECORDS && partitions.items[index].unread > 0;
-        if (has_jumped) js->pulls[index].consumer[0] = '\0';
-        partitions.items[index].unread = 0;
-    } else if (strcmp(description, "Message Size Exceeds MaxBytes") != 0 &&
-               strcmp(description, "Batch Completed") != 0) {
-        return; /* The consumer is replaced once the request is overdue. */
-    }
-    js->pulls[index].outstanding = 0;
+    return is_scanning(pull) ? &pull->scan : &pull->filtered;
 }
 
-static bool request_if_due(struct jetstream *js, uint32_t index, uint64_t now_ms)
+static bool request(struct jetstream *js, struct jetstream_pull *pull, struct consumer *consumer, uint64_t records)
 {
-    OWNED(text_builder) subject = {0}, reply = {0}, body = {0};
-    struct jetstream_pull *pull = &js->pulls[index];
-    if (pull->outstanding > 0 && now_ms < pull->requested_ms + EXPIRED_MS) return true;
-    if (pull->outstanding == 0) pull->heard_ms = now_ms;
-    pull->serial = ++js->serial;
-    pull->outstanding = PULL_RECORDS;
-    pull->requested_ms = now_ms;
-    text_append_format(&subject, "%s.CONSUMER.MSG.NEXT.%s.%s", js->api.data, pull->stream, pull->consumer);
-    text_append_format(&reply, "%s.%u.%" PRIu64, js->inbox, index, pull->serial);
-    text_append_format(&body, "{\"batch\":%u,\"max_bytes\":%" PRId64 ",\"expires\":%" PRIu64 "}", PULL_RECORDS,
-                       libnats.natsConnection_GetMaxPayload(js->connection) + PULL_BYTES, PULL_MS * NS_PER_MS);
-    return jetstream_check(
-        js, libnats.natsConnection_PublishRequestString(js->connection, subject.data, reply.data, body.data));
+    if (consumer_is_overdue(consumer, clock_monotonic_ms())) {
+        if (!jetstream_check_permissions(js)) return false;
+        consumer_drop(consumer);
+    }
+    if (!ensure_consumer(js, pull, consumer)) return false;
+    uint64_t now_ms = clock_monotonic_ms();
+    if (!consumer_has_request(consumer, now_ms)) {
+        if (consumer == &pull->filtered) pull->live_from = LOG_NO_OFFSET;
+        if (consumer == active_consumer(pull)) pull->waiting_at = 0;
+    }
+    return consumer_request(js, consumer, records < CONSUMER_RECORDS ? (uint32_t)records : CONSUMER_RECORDS, now_ms);
+}
+
+static bool request_records(struct jetstream *js, struct jetstream_pull *pull)
+{
+    if (pull->partition->is_full || pull->partition->is_lost) return true;
+    if (is_scanning(pull) && !request(js, pull, &pull->scan, pull->scan_end - pull->partition->next)) return false;
+    return pull->scan_end == LOG_NO_OFFSET || !can_defer(pull) || request(js, pull, &pull->filtered, CONSUMER_RECORDS);
+}
+
+/* ---- Scanning ---- */
+
+/* The server updates its pending count asynchronously, so a jump can show only after later records were added. An audit
+ * therefore starts the scan early. A record that it finds can no longer be added in order, and is reported as lost. */
+static bool scan_to(struct jetstream *js, struct jetstream_pull *pull, uint64_t end, bool audits)
+{
+    uint64_t from = pull->audit_end = pull->partition->next;
+    if (audits) from = from > pull->scan_end + AUDIT_SEQUENCES ? from - AUDIT_SEQUENCES : pull->scan_end;
+    pull->scan_end = end;
+    return !is_scanning(pull) ||
+           (consumer_create(js, &pull->scan, from, 0) && request(js, pull, &pull->scan, end - from));
+}
+
+/* Scans up to the sequence from which a new filtered consumer is live. That consumer repeats the latest record if
+ * possible, so that it counts jumps. */
+static bool start_scan(struct jetstream *js, struct jetstream_pull *pull)
+{
+    struct log_partition now;
+    bool is_complete = count_deferred(pull) > 0 && pull->filtered.pending == 0;
+    if (is_complete && is_live(pull)) pull->scan_live_end = pull->filtered_next;
+    pull->scan_unread = pull->filtered.pending;
+    bool audits = pull->can_jump && pull->counts_jumps;
+    if (!verify_stream(js, pull, &now) || !create_filtered(js, pull, is_complete ? pull->filtered_next - 1 : now.end) ||
+        !request(js, pull, &pull->filtered, CONSUMER_RECORDS) || !verify_stream(js, pull, &now))
+        return false;
+    return scan_to(js, pull, now.end, audits);
+}
+
+static void pass_hole(struct jetstream_pull *pull, uint64_t end)
+{
+    struct log_partition *partition = pull->partition;
+    log_partition_follow_first(partition, end < partition->first ? end : partition->first);
+    uint64_t size = end - partition->next;
+    bool is_inside = partition->next >= partition->first;
+    bool is_old = is_inside && end <= pull->old_end && size <= pull->old_holes;
+    if (is_old) pull->old_holes -= size;
+    if (is_old || end <= pull->scan_live_end || (is_inside && pull->is_sparse)) partition->next = end;
+    log_partition_skip_removed(partition, end);
+}
+
+/* Passes sequences that the stream no longer contains. The filtered consumer may have received some of them in time. */
+static void pass_missing(const struct jetstream *js, struct jetstream_pull *pull, uint64_t end)
+{
+    if (end > pull->scan_end) end = pull->scan_end;
+    release_deferred(js, pull, false);
+    while (pull->partition->next < end && !pull->partition->is_lost) {
+        bool has_record = count_deferred(pull) > 0 && first_deferred(pull)->sequence < end;
+        pass_hole(pull, has_record ? first_deferred(pull)->sequence : end);
+        release_deferred(js, pull, false);
+    }
+}
+
+/* A gap can also be a jump. To save a request per gap, a reader that passes many verifies only unusually long ones. */
+static bool on_scanned(struct jetstream *js, struct jetstream_pull *pull, const struct consumer_reply *reply)
+{
+    struct log_partition *partition = pull->partition;
+    uint64_t found = reply->sequence;
+    if (found > partition->next + 2 * pull->widest_gap) {
+        struct log_partition now;
+        if (!query_next(js, &pull->scan, partition->next, &found) || !verify_stream(js, pull, &now)) return false;
+        if (found < reply->sequence) consumer_drop(&pull->scan);
+        if (partition->next >= now.first) pull->widest_gap = found - partition->next;
+    }
+    if (reply->pending == 0) pull->widest_gap = 0;
+    pass_missing(js, pull, found);
+    bool matches = subject_covers(text_of(partition->filter), text_of(libnats.natsMsg_GetSubject(reply->message)));
+    if (matches && reply->sequence < pull->audit_end &&
+        pull->added[reply->sequence % AUDIT_SEQUENCES] < reply->sequence)
+        partition->removed++;
+    if (partition->next != reply->sequence || reply->sequence >= pull->scan_end) return true;
+    if (matches) {
+        add_record(js, partition, reply);
+        pull->scan_unread -= pull->scan_unread > 0;
+    }
+    partition->next = reply->sequence + 1;
+    return true;
+}
+
+/* ---- Receiving ---- */
+
+/* The longest gap so far is the most likely jump, and is rare enough to be verified by the leader. */
+static bool verify_gap(struct jetstream *js, struct jetstream_pull *pull, uint64_t sequence)
+{
+    uint64_t found = sequence, gap = sequence - pull->filtered_next;
+    if (!pull->can_jump || gap <= pull->widest_filtered_gap) return true;
+    if (!query_next(js, &pull->filtered, pull->filtered_next, &found)) return false;
+    pull->counts_jumps &= found == sequence;
+    if (found == sequence) pull->widest_filtered_gap = gap;
+    return true;
+}
+
+static bool on_reply(struct jetstream *js, struct consumer_reply *reply, uint64_t now_ms)
+{
+    if (reply->index >= js->pulls_count || js->pulls[reply->index].partition->is_lost) return true;
+    struct jetstream_pull *pull = &js->pulls[reply->index];
+    if (is_scanning(pull) && consumer_accept(&pull->scan, reply, now_ms)) return on_scanned(js, pull, reply);
+    uint64_t announced = pull->filtered.pending;
+    if (!consumer_accept(&pull->filtered, reply, now_ms) || reply->sequence < pull->filtered_next) return true;
+    if (reply->pending + 1 >= pull->live_records || reply->pending + 1 < announced) pull->live_from = LOG_NO_OFFSET;
+    /* The record was removed in transit, and the leader's response has overtaken it. */
+    if (reply->sequence < pull->skipped_to && reply->sequence >= pull->scan_end && !pull->partition->allows_gaps)
+        pull->partition->removed++;
+    if (!verify_gap(js, pull, reply->sequence)) return false;
+    pull->filtered_next = reply->sequence + 1;
+    pull->deferred_payload_bytes += jetstream_payload(reply->message).length;
+    bytes_buffer_append(&pull->deferred, reply, sizeof *reply);
+    reply->message = NULL;
+    return true;
 }
 
 /* libnats discards an empty record with the header "Status: 503", which would block its partition forever. */
-static bool recover_discarded(struct jetstream *js, struct log_partitions partitions)
+static bool recover_discarded(struct jetstream *js, struct jetstream_pull *pull)
 {
-    for (uint32_t i = 0; i < partitions.count; i++) {
-        if (!verify_stream(js, &partitions.items[i]) || !query_next(js, js->pulls[i].stream, &partitions.items[i]))
-            return false;
-        const struct json *message = json_get(js->response, "message");
-        if (message == NULL || json_get(message, "data") != NULL) continue;
-        take_from_backlog(&js->pulls[i], &partitions.items[i], json_u64_or(message, "seq", 0));
-        partitions.items[i].unread = 0;
-        log_partition_add(&partitions.items[i],
-                          &(struct log_record){.topic = text_of(json_text_or(message, "subject", "")),
-                                               .offset = json_u64_or(message, "seq", 0),
-                                               .time_ms = (int64_t)time_or(message, "time", 0)});
-    }
+    struct log_partition now, *partition = pull->partition;
+    uint64_t found = LOG_NO_OFFSET;
+    uint64_t from = is_scanning(pull) || count_deferred(pull) == 0 ? partition->next : pull->filtered_next;
+    if (!verify_stream(js, pull, &now) || !query_next(js, active_consumer(pull), from, &found)) return false;
+    const struct json *message = json_get(js->response, "message");
+    if (message == NULL || json_get(message, "data") != NULL) return true;
+    if (!is_scanning(pull)) return start_scan(js, pull);
+    struct log_record record = {.topic = text_of(json_text_or(message, "subject", "")),
+                                .offset = found,
+                                .time_ms = (int64_t)time_or(message, "time", 0)};
+    pass_missing(js, pull, found);
+    if (partition->next != found || found >= pull->scan_end) return true;
+    if (subject_covers(text_of(partition->filter), record.topic)) log_partition_add(partition, &record);
+    partition->next = found + 1;
     return true;
 }
 
-static bool receive(struct jetstream *js, struct log_partitions partitions, uint32_t wait_ms)
+static bool receive(struct jetstream *js, uint32_t wait_ms)
 {
     natsMsg *message;
     natsStatus status = libnats.natsSubscription_NextMsg(&message, js->replies, wait_ms);
     for (uint64_t now_ms = clock_monotonic_ms(); status == NATS_OK;) {
-        bool is_ok = true;
-        if (libnats.natsMsg_GetReply(message) != NULL)
-            is_ok = on_record(js, partitions, message, now_ms);
-        else
-            on_status(js, partitions, message);
-        libnats.natsMsg_Destroy(message);
+        struct consumer_reply reply = consumer_parse_reply(message);
+        bool is_ok = on_reply(js, &reply, now_ms);
+        libnats.natsMsg_Destroy(reply.message);
         if (!is_ok) return false;
         status = libnats.natsSubscription_NextMsg(&message, js->replies, 0);
     }
-    if (status == NATS_NO_RESPONDERS) return recover_discarded(js, partitions);
-    return status == NATS_TIMEOUT || jetstream_check(js, status);
+    if (status != NATS_NO_RESPONDERS) return status == NATS_TIMEOUT || jetstream_check(js, status);
+    for (uint32_t i = 0; i < js->pulls_count; i++)
+        if (!recover_discarded(js, &js->pulls[i])) return false;
+    return true;
 }
 
-bool jetstream_fetch(struct log_client *client, struct log_partitions partitions, uint32_t wait_ms)
+/* ---- Advancing ---- */
+
+/* Sets *is_intact if no removed record can hide in the gaps that the filtered consumer has passed so far. */
+static bool check_gaps(struct jetstream *js, struct jetstream_pull *pull, bool *is_intact)
+{
+    struct log_partition now;
+    *is_intact = is_live(pull) || pull->partition->allows_gaps;
+    if (*is_intact) return true;
+    if (!verify_stream(js, pull, &now)) return false;
+    log_partition_follow_first(pull->partition, now.first);
+    *is_intact = pull->partition->next >= now.first && (pull->is_sparse || count_holes(js, &now) == 0);
+    return true;
+}
+
+static bool settle_deferred(struct jetstream *js, struct jetstream_pull *pull)
+{
+    uint64_t pending = pull->filtered.pending;
+    pull->deferred_fetches += pending > 0 && pending >= pull->deferred_pending;
+    pull->deferred_pending = pending;
+    if (pending > 0 && pending < LIVE_RECORDS && can_defer(pull) && !has_waited(pull, DEFER_MS)) return true;
+    bool is_suspect = pull->can_jump && pull->deferred_fetches >= SUSPECT_FETCHES;
+    pull->deferred_fetches = pull->deferred_pending = 0;
+    if (pending > 0) pull->live_from = LOG_NO_OFFSET;
+    bool is_intact = !pull->can_jump || (pull->counts_jumps && pending == 0);
+    if (is_intact && !check_gaps(js, pull, &is_intact)) return false;
+    if (!is_intact) return start_scan(js, pull);
+    if (is_suspect) {
+        pull->scan_live_end = pull->filtered_next;
+        return scan_to(js, pull, pull->filtered_next, true);
+    }
+    release_deferred(js, pull, true);
+    return true;
+}
+
+/* Passes the sequences before the next record, or before the end. Records in transit are received first. */
+static bool skip_other_subjects(struct jetstream *js, struct jetstream_pull *pull)
+{
+    struct log_partition *partition = pull->partition;
+    uint64_t found = partition->end;
+    bool is_intact;
+    if (partition->next >= partition->end) return true;
+    if (!query_next(js, &pull->filtered, partition->next, &found) || !receive(js, 0)) return false;
+    if (count_deferred(pull) > 0 || is_scanning(pull)) return true;
+    if (pull->filtered.pending > 0 || !consumer_has_request(&pull->filtered, clock_monotonic_ms()))
+        pull->live_from = LOG_NO_OFFSET;
+    if (found < partition->end && pull->filtered.pending == 0) pull->filtered.pending = 1;
+    if (found == partition->next) return true;
+    if (!check_gaps(js, pull, &is_intact)) return false;
+    if (!is_intact) return !js->has_fetched || start_scan(js, pull);
+    advance_to(partition, found);
+    if (is_live(pull)) pull->skipped_to = found;
+    return true;
+}
+
+/* A scan stalls if it has jumped, or if the last sequences were removed. */
+static bool check_scan(struct jetstream *js, struct jetstream_pull *pull)
+{
+    struct log_partition now;
+    uint64_t next = pull->partition->next;
+    bool is_done = pull->scan_end == LOG_NO_OFFSET && next >= pull->partition->end && pull->scan.pending == 0;
+    if (is_done || !has_waited(pull, STALL_MS)) return true;
+    if (!verify_stream(js, pull, &now) || !query_next(js, &pull->scan, next, &now.end) || !receive(js, 0)) return false;
+    if (pull->partition->next != next) return true;
+    pass_missing(js, pull, now.end);
+    consumer_drop(&pull->scan);
+    return true;
+}
+
+static bool advance(struct jetstream *js, struct jetstream_pull *pull)
+{
+    if (pull->partition->is_lost) return true;
+    bool is_reading = js->has_fetched && !pull->partition->is_full;
+    release_deferred(js, pull, false);
+    if (is_scanning(pull)) return !is_reading || check_scan(js, pull);
+    if (count_deferred(pull) > 0) return settle_deferred(js, pull);
+    if (pull->filtered.pending == 0 || !js->has_fetched) return skip_other_subjects(js, pull);
+    return !is_reading || !has_waited(pull, STALL_MS) || start_scan(js, pull);
+}
+
+static void update_unread(const struct jetstream_pull *pull)
+{
+    uint64_t scanned = pull->scan_end == LOG_NO_OFFSET ? pull->scan.pending : pull->scan_unread;
+    pull->partition->unread = pull->filtered.pending + count_deferred(pull) + (is_scanning(pull) ? scanned : 0);
+    if (pull->partition->is_lost) pull->partition->unread = LOG_NO_OFFSET;
+}
+
+/* Records carry the number of pending ones, so this is needed only under backpressure. */
+static bool count_pending(struct jetstream *js, struct jetstream_pull *pull)
+{
+    struct consumer *consumer = pull->scan_end == LOG_NO_OFFSET ? &pull->scan : &pull->filtered;
+    pull->counts_jumps = false; /* The request resets the server's running count. */
+    return consumer_count_pending(js, consumer) && ensure_consumer(js, pull, consumer);
+}
+
+/* ---- The driver's operations ---- */
+
+static bool start_pull(struct jetstream *js, struct jetstream_pull *pull, uint32_t index)
+{
+    struct log_partition now;
+    if (!verify_stream(js, pull, &now)) return false;
+    const struct json *config = json_get(js->response, "config"), *mirror = json_get(config, "mirror");
+    uint64_t history = json_u64_or(config, "max_msgs_per_subject", 0);
+    pull->live_records = history > 0 && history < LIVE_RECORDS && !now.allows_gaps ? history : LIVE_RECORDS;
+    pull->can_jump = json_get(js->response, "ts") == NULL; /* Version 2.10 added this field. */
+    pull->is_sparse = json_get(mirror, "filter_subject") != NULL || json_get(mirror, "subject_transforms") != NULL;
+    pull->old_holes = now.is_resumed ? 0 : count_holes(js, &now);
+    pull->old_end = pull->partition->end;
+    pull->scan = pull->filtered = (struct consumer){.stream = jetstream_stream_of(js, now.filter), .index = index};
+    pull->filtered.filter = now.filter;
+    pull->scan_end = now.is_shared && pull->live_records >= SHORT_HISTORY ? now.next : LOG_NO_OFFSET;
+    if (!ensure_consumer(js, pull, active_consumer(pull))) return false;
+    update_unread(pull);
+    return true;
+}
+
+bool jetstream_start(struct log_client *client, struct log_partitions partitions)
+{
+    struct jetstream *js = client->handle;
+    js->pulls = mem_zalloc_array(partitions.count, sizeof *js->pulls);
+    for (; js->pulls_count < partitions.count; js->pulls_count++) {
+        struct jetstream_pull *pull = &js->pulls[js->pulls_count];
+        *pull = (struct jetstream_pull){.partition = &partitions.items[js->pulls_count], .live_from = LOG_NO_OFFSET};
+        if (!start_pull(js, pull, js->pulls_count)) return false;
+    }
+    return true;
+}
+
+void jetstream_close(struct log_client *client)
+{
+    struct jetstream *js = client->handle;
+    for (uint32_t i = 0; i < js->pulls_count; i++) {
+        while (count_deferred(&js->pulls[i]) > 0) drop_deferred(&js->pulls[i]);
+        bytes_buffer_free(&js->pulls[i].deferred);
+    }
+    free(js->pulls);
+    jetstream_disconnect(client);
+}
+
+bool jetstream_count_partitions(struct log_client *client, const char *filter, uint32_t *count)
+{
+    *count = 1;
+    return jetstream_stream_of(client->handle, filter) != NULL;
+}
+
+bool jetstream_find_time(struct log_client *client, struct log_partition *partition, int64_t time_ms)
+{
+    struct jetstream *js = client->handle;
+    struct consumer probe = {.stream = jetstream_stream_of(js, partition->filter), .filter = partition->filter};
+    if (probe.stream == NULL || !consumer_create(js, &probe, 0, time_ms)) return false;
+    uint64_t next = json_u64_or(json_get(js->response, "delivered"), "stream_seq", 0) + 1;
+    partition->next = next < partition->first ? partition->first : next;
+    return true;
+}
+
+/* Records that the server has already sent are taken first, so that their removal is not a loss. */
+static bool describe_pull(struct jetstream *js, struct jetstream_pull *pull)
+{
+    struct log_partition now, *partition = pull->partition;
+    if (!verify_stream(js, pull, &now)) return false;
+    partition->end = now.end;
+    if (!js->has_fetched && !(receive(js, 0) && advance(js, pull) && count_pending(js, pull))) return false;
+    update_unread(pull);
+    return true;
+}
+
+bool jetstream_describe(struct log_client *client, struct log_partitions partitions)
 {
     struct jetstream *js = client->handle;
     for (uint32_t i = 0; i < partitions.count; i++)
-        if (!partitions.items[i].is_full && !request_if_due(js, i, clock_monotonic_ms())) return false;
-    if (!receive(js, partitions, wait_ms)) return false;
+        if (!(i < js->pulls_count ? describe_pull(js, &js->pulls[i]) : describe_stream(js, &partitions.items[i])))
+            return false;
+    /* While records are in transit, only a later fetch can decide whether the stream's start has overtaken any. */
+    for (uint32_t i = 0; i < js->pulls_count; i++) {
+        struct log_partition *partition = js->pulls[i].partition;
+        bool is_receiving =
+            js->has_fetched || consumer_has_request(active_consumer(&js->pulls[i]), clock_monotonic_ms());
+        if (is_receiving && partition->first > partition->next) partition->first = partition->next;
+    }
+    js->has_fetched = false;
+    return true;
+}
+
+/* An open request is renewed only after receiving, which shows whether it was exhausted in the meantime. */
+bool jetstream_fetch(struct log_client *client, struct log_partitions partitions, uint32_t wait_ms)
+{
+    struct jetstream *js = client->handle;
     js->has_fetched = true;
-    uint64_t now_ms = clock_monotonic_ms();
-    for (uint32_t i = 0; i < partitions.count; i++) {
-        const struct jetstream_pull *pull = &js->pulls[i];
-        bool is_overdue = pull->outstanding > 0 && !partitions.items[i].is_full && now_ms > pull->heard_ms + OVERDUE_MS;
-        if (is_overdue && !jetstream_check_permissions(js)) return false;
-        if ((is_overdue || pull->consumer[0] == '\0') && !replace_consumer(js, &partitions.items[i], i)) return false;
-        if (!skip_other_subjects(js, pull->stream, &partitions.items[i])) return false;
+    for (struct jetstream_pull *pull = js->pulls; pull < js->pulls + partitions.count; pull++) {
+        if (active_consumer(pull)->outstanding == 0 && !request_records(js, pull)) return false;
+        bool can_skip =
+            !is_scanning(pull) && pull->filtered.pending == 0 && pull->partition->next < pull->partition->end;
+        if (can_skip && (partitions.count > 1 || count_deferred(pull) > 0)) wait_ms = 0;
+    }
+    if (!receive(js, wait_ms)) return false;
+    for (struct jetstream_pull *pull = js->pulls; pull < js->pulls + partitions.count; pull++) {
+        if (!advance(js, pull) || !request_records(js, pull)) return false;
+        update_unread(pull);
     }
     return true;
 }
