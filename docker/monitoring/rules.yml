@@ -221,7 +221,7 @@ groups:
         for: 60s
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.group }}/{{ $labels.pipeline }}: a rule compares a field with a constant of another type."
+          summary: "{{ $labels.group }}/{{ $labels.pipeline }}: a rule compares a field with a constant or lookup key of another type."
           runbook: docs/operations/runbooks.md#perunfieldmistyped
       - alert: PerunKeyMissing
         expr: max by (group, pipeline) (perun_cluster_condition{type="key_missing"}) > 0

@@ -1,4 +1,4 @@
-"""A rule whose key is always missing, or whose equality test always has the wrong type, is not healthy."""
+"""A rule whose key or field is always missing, or whose comparison always has the wrong type, is not healthy."""
 from tests.harness.cluster import Cluster
 from tests.harness.process import wait_until
 from tests.harness.sink_scene import SinkScene
@@ -8,6 +8,7 @@ HEAD = f"let limit = 50\nstream In = {FROM}\nstream Other = In.emit(k: id)\nstre
 COUNT = ".window(9).aggregate(c: count())"
 QUOTED = ("field_mistyped", "`v` is a string, but is compared with a number")
 NO_KEY, NO_SIDE = ("key_missing", "`k` is missing or null"), ("key_missing", "`k` is missing or null (events of In)")
+TYPO = "field_misspelled"
 RULES = {
     FROM + ".where(v == 50)": QUOTED,
     "E.where(v == 50)" + "".join(f"\nstream S{i} = E.where(v == {i})" for i in range(20)): QUOTED,
@@ -23,6 +24,14 @@ RULES = {
     "In.partition_by([id, k])" + COUNT: NO_KEY,
     "join(Other, In).on(Other.k == In.k).window(1s)": NO_SIDE,
     "Other as a -> In where k == a.k as b .within(1ms)": NO_SIDE,
+    "In.lookup(Other, k: v)": (QUOTED[0], "the lookup key is a string, but the key of table `Other` is a number"),
+    "In.lookup(In, id, v: 50)": (QUOTED[0], "the lookup key is a number, but the key of table `In` is a string"),
+    "In.lookup(In, id).emit(w: In.Extra)": (TYPO, "a rule reads `In.Extra`, but the rows have `extra`"),
+    "In.lookup(Other, k: Extra)": (TYPO, "stream S reads `Extra`, but the events have `extra`"),
+    "In.lookup(Other, k: id).where(Extra > 0)": (TYPO, "stream S reads `Extra`, but the events have `extra`"),
+    "In.lookup(Other, k: id).emit(k: Other.k, at: Other.timestamp, row: Other)": None,
+    "In.lookup(Other, k: word)": None,
+    "In.lookup(Other, k: mixed)": None,
     'In.where(v == 50 or v == "50")': None,
     "In.where(to_int(v) == 50 or absent == 1 or mixed == 50 or word == 50)": None,
     'In.where(word == "running" and id == true)': None,
@@ -47,15 +56,16 @@ def test_only_rules_that_fail_for_every_event_are_reported():
             return {
                 rules[c["pipeline"]]: (c["type"], c["cause"].removeprefix("stream S, line 4: "))
                 for c in found
-                if c["type"] in (QUOTED[0], NO_KEY[0])
+                if c["type"] in (QUOTED[0], NO_KEY[0], TYPO)
             }
 
         event = {"id": 1, "v": "50", "deep": {"n": 1}, "flag": "true", "mixed": "50", "word": "n/a", "nothing": None}
+        event["extra"] = 1
         scene.publish([event] * 20 + [dict(event, mixed=50)] + [event] * 100 + [dict(event, rare=1)], "in")
         expected = {rule: problem for rule, problem in RULES.items() if problem}
         try:
             wait_until(lambda: reported() == expected, 60, "the conditions", every=0.5)
         finally:
             assert reported() == expected
-        scene.publish(dict(event, v=50, deep={"n": "1"}, flag=True, k=1), "in")
+        scene.publish(dict(event, v=50, deep={"n": "1"}, flag=True, k=1, Extra=1), "in")
         wait_until(lambda: reported() == {}, 60, "the conditions to clear")

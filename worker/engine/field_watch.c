@@ -12,29 +12,32 @@
 #define SAMPLES_MIN 3u /* Before a field is reported. */
 #define SEARCHED_SAMPLES 16u /* Only the first events are searched for similar names. */
 #define SEARCHED_BYTES_MAX 8192u
-#define FIELDS_MAX 64u /* Per source. */
+#define FIELDS_MAX 64u /* Per source or table. */
 #define SIMILAR_BYTES_MIN 4u /* Shorter names resemble each other by chance. */
 
 struct unseen_field {
     const struct program_path *path;
-    const struct program_stream *stream;
+    struct text owner; /* The name of the stream that reads the field, or of the table. */
     char *similar; /* The dotted path of a field that the events have instead, or NULL. Owned. */
 };
 
 /* ---- Fields that the rules read ---- */
 
+static void watch_path(struct field_watch *watch, const struct program_path *path, struct text owner)
+{
+    for (uint32_t i = 0; i < watch->count; i++)
+        if (watch->fields[i].path == path) return;
+    if (watch->count == FIELDS_MAX) return;
+    watch->fields = mem_realloc_array(watch->fields, watch->count + 1, sizeof *watch->fields);
+    watch->fields[watch->count++] = (struct unseen_field){.path = path, .owner = owner};
+}
+
 static void watch_code(struct field_watch *watch, const struct program *program, const struct program_stream *stream,
                        struct program_code code)
 {
-    for (uint32_t i = 0; i < code.count && watch->count < FIELDS_MAX; i++) {
+    for (uint32_t i = 0; i < code.count; i++) {
         const struct instruction *instruction = &program->instructions[code.start + i];
-        if (instruction->opcode != OP_FIELD) continue;
-        const struct program_path *path = &program->paths[instruction->a];
-        uint32_t at = 0;
-        while (at < watch->count && watch->fields[at].path != path) at++;
-        if (at < watch->count) continue;
-        watch->fields = mem_realloc_array(watch->fields, watch->count + 1, sizeof *watch->fields);
-        watch->fields[watch->count++] = (struct unseen_field){.path = path, .stream = stream};
+        if (instruction->opcode == OP_FIELD) watch_path(watch, &program->paths[instruction->a], stream->name);
     }
 }
 
@@ -43,7 +46,7 @@ static bool passes_events_unchanged(enum operator_kind kind)
     return kind == OPERATOR_WHERE || kind == OPERATOR_PARTITION_BY || kind == OPERATOR_DISTINCT ||
            kind == OPERATOR_LIMIT || kind == OPERATOR_PREV || kind == OPERATOR_CHANGED || kind == OPERATOR_DEBOUNCE ||
            kind == OPERATOR_THROTTLE || kind == OPERATOR_TO || kind == OPERATOR_PRINT || kind == OPERATOR_LOG ||
-           kind == OPERATOR_TAP;
+           kind == OPERATOR_TAP || kind == OPERATOR_LOOKUP;
 }
 
 /* Follows the source's events until they are replaced, or mixed with events that may have other fields. */
@@ -60,14 +63,35 @@ static void watch_stream(struct field_watch *watch, const struct program *progra
             watch_code(watch, program, stream, op->window->arguments[i].code);
         for (uint32_t i = 0; op->changed != NULL && i < op->changed->values_count; i++)
             watch_code(watch, program, stream, op->changed->values[i].code);
+        for (uint32_t i = 0; op->lookup != NULL && i < op->lookup->fields_count; i++)
+            watch_code(watch, program, stream, op->lookup->values[i].code);
         if (!passes_events_unchanged(op->kind)) return;
     }
     for (uint32_t i = 0; i < stream->consumers_count; i++)
         if (stream->consumers[i].input == 0) watch_stream(watch, program, stream->consumers[i].stream);
 }
 
+static void watch_tables(struct row_watches *rows, const struct program *program)
+{
+    rows->count = program->tables_count;
+    rows->tables = mem_zalloc_array(rows->count, sizeof *rows->tables);
+    for (uint32_t t = 0; t < rows->count; t++) {
+        const struct program_table *table = program->tables[t];
+        for (uint32_t i = 0; i < table->columns_count; i++) {
+            if (table->columns[i] == PROGRAM_NONE) continue;
+            const struct program_path *path = &program->paths[table->columns[i]];
+            /* A row has an implicit `timestamp`. */
+            if (!text_is(path->segments[0], "timestamp")) watch_path(&rows->tables[t], path, table->name);
+        }
+    }
+}
+
 void field_watch_sample(struct pipeline *p)
 {
+    struct row_watches *rows = &p->row_watches;
+    if (rows->count < p->program->tables_count) watch_tables(rows, p->program);
+    for (uint32_t i = 0; i < rows->count; i++)
+        rows->tables[i].samples_left = rows->tables[i].count > 0 ? SAMPLES_PER_PERIOD : 0;
     for (struct source *source = p->sources; source < p->sources + p->sources_count; source++) {
         struct field_watch *watch = &source->canonical->field_watch;
         if (!source->field_watch.is_started && source->from == &p->program->streams[source->stream].inputs[0].from)
@@ -133,23 +157,23 @@ static void find_similar(const struct program *program, struct unseen_field *fie
     }
 }
 
-/* ---- Events ---- */
+/* ---- Events and rows ---- */
 
-static bool has_field(const struct pipeline *p, const struct program_path *path)
+static bool has_field(struct text body, const struct scan_value *scanned, const struct program_path *path)
 {
-    const struct scan_value *top = &p->values[path->field];
-    return top->kind != SCAN_MISSING &&
-           (path->segments_count == 1 || scan_path(top, path->segments, path->segments_count).kind != SCAN_MISSING);
+    struct scan_value top = scanned != NULL ? scanned[path->field] : scan_member(body, path->segments[0]);
+    return top.kind != SCAN_MISSING &&
+           (path->segments_count == 1 || scan_path(&top, path->segments, path->segments_count).kind != SCAN_MISSING);
 }
 
-void field_watch_examine(struct pipeline *p, struct source *source)
+/* `scanned` holds the top-level fields of `body`, or is NULL. */
+static void examine(const struct pipeline *p, struct field_watch *watch, struct text body,
+                    const struct scan_value *scanned)
 {
-    struct field_watch *watch = &source->field_watch;
-    struct text body = p->original.scan.body;
     uint32_t unseen = 0;
     for (uint32_t i = 0; i < watch->count; i++) {
         struct unseen_field field = watch->fields[i];
-        if (has_field(p, field.path)) {
+        if (has_field(body, scanned, field.path)) {
             free(field.similar);
             continue;
         }
@@ -162,25 +186,58 @@ void field_watch_examine(struct pipeline *p, struct source *source)
     watch->samples_left = unseen > 0 ? watch->samples_left - 1 : 0;
 }
 
-bool field_watch_describe(const struct pipeline *p, bool is_misspelled, struct text_builder *out)
+void field_watch_examine(struct pipeline *p, struct source *source)
 {
-    for (const struct source *source = p->sources; source < p->sources + p->sources_count; source++) {
-        const struct field_watch *watch = &source->field_watch;
-        for (uint32_t i = 0; watch->samples >= SAMPLES_MIN && i < watch->count; i++) {
-            const struct unseen_field *field = &watch->fields[i];
-            if ((field->similar != NULL) != is_misspelled) continue;
-            text_append_format(out, "stream %.*s reads `", TEXT_ARGS(field->stream->name));
-            field_watch_append_path(out, field->path);
-            text_append_cstr(out, "`");
-            if (is_misspelled) text_append_format(out, ", but the events have `%s`", field->similar);
-            return true;
-        }
+    examine(p, &source->field_watch, p->original.scan.body, p->values);
+}
+
+void field_watch_offer_row(struct pipeline *p, uint32_t table, const struct value *row)
+{
+    struct row_watches *rows = &p->row_watches;
+    if (LIKELY(rows->count == 0 || rows->tables[table].samples_left == 0) || row->kind != VALUE_MAP) return;
+    text_builder_clear(&rows->json);
+    if (value_append_json(&rows->json, *row, (struct value_text_limits){VALUE_DEPTH_MAX, SEARCHED_BYTES_MAX}))
+        examine(p, &rows->tables[table], text_builder_view(&rows->json), NULL);
+    else
+        rows->tables[table].samples_left--;
+}
+
+/* ---- Reports ---- */
+
+static bool describe(const struct field_watch *watch, bool is_table, bool is_misspelled, struct text_builder *out)
+{
+    for (uint32_t i = 0; watch->samples >= SAMPLES_MIN && i < watch->count; i++) {
+        const struct unseen_field *field = &watch->fields[i];
+        if ((field->similar != NULL) != is_misspelled) continue;
+        text_append_format(out, is_table ? "a rule reads `%.*s." : "stream %.*s reads `", TEXT_ARGS(field->owner));
+        field_watch_append_path(out, field->path);
+        text_append_cstr(out, "`");
+        if (is_misspelled)
+            text_append_format(out, ", but the %s have `%s`", is_table ? "rows" : "events", field->similar);
+        return true;
     }
     return false;
 }
 
-void field_watch_free(struct field_watch *watch)
+bool field_watch_describe(const struct pipeline *p, bool is_misspelled, struct text_builder *out)
+{
+    for (uint32_t i = 0; i < p->sources_count; i++)
+        if (describe(&p->sources[i].field_watch, false, is_misspelled, out)) return true;
+    for (uint32_t i = 0; i < p->row_watches.count; i++)
+        if (describe(&p->row_watches.tables[i], true, is_misspelled, out)) return true;
+    return false;
+}
+
+static void watch_free(struct field_watch *watch)
 {
     for (uint32_t i = 0; i < watch->count; i++) free(watch->fields[i].similar);
     free(watch->fields);
+}
+
+void field_watch_close(struct pipeline *p)
+{
+    for (uint32_t i = 0; i < p->sources_count; i++) watch_free(&p->sources[i].field_watch);
+    for (uint32_t i = 0; i < p->row_watches.count; i++) watch_free(&p->row_watches.tables[i]);
+    free(p->row_watches.tables);
+    text_builder_free(&p->row_watches.json);
 }

@@ -75,7 +75,10 @@ void lookup_run(struct pipeline *p, struct stage *stage, const struct event *eve
         found.row = retained_get(&cell->head[ROW_FIELDS], &p->vm.work);
         found.has_parts = cell->head[ROW_HAS_PARTS].kind != VALUE_NULL;
         if (lookup->kind == PROGRAM_TABLE_FILE) found.row = file_row(&p->vm.work, lookup->table, found.row.integer);
+        if (!found.has_parts) field_watch_offer_row(p, lookup->table->number, &found.row);
     }
+    if (UNLIKELY(stage->value_watch.lookup != NULL))
+        value_watch_examine_lookup(&stage->value_watch, &table->stage->store, key, cell != NULL);
     if (UNLIKELY(p->vm.work.is_interrupted)) stage_mark_result(p, stage, p->key);
     struct event with_row = *event;
     with_row.lookups = &found;

@@ -113,7 +113,7 @@ static void collect_type_routes(struct pipeline *p)
 
 void routes_close(struct pipeline *p)
 {
-    for (uint32_t i = 0; i < p->sources_count; i++) field_watch_free(&p->sources[i].field_watch);
+    field_watch_close(p);
     value_watch_close(p);
     free(p->sources);
     free(p->watermark.connections);

@@ -236,6 +236,7 @@ struct pipeline {
     uint32_t *origins; /* Origin id of each route. See pipeline_set_origins(). */
     uint32_t origins_count;
     bool has_mismatch; /* A source may be in state MISMATCH_FOUND. */
+    struct row_watches row_watches;
     struct value_check *value_checks; /* Owned. See value_watch.h. */
     bool is_watching_values;
 };

@@ -8,6 +8,7 @@
 #define SAMPLES_PER_PERIOD 64u
 #define WRONG_VALUES_MIN 10u /* Before a problem is reported. */
 #define CHECKS_MAX 64u /* Per watch. */
+#define SEARCHED_CELLS_MAX 64u /* To find a row of a lookup table. */
 #define QUOTED_BYTES_MAX 64u
 
 enum value_class { /* Values can only be equal within a class. */
@@ -31,7 +32,8 @@ struct value_check {
     struct value_check *next_of_pipeline; /* This list owns the checks. */
     struct site site;
     enum value_problem problem;
-    const struct program_path *path;
+    const struct program_path *path; /* NULL for the key of a lookup. */
+    struct text table; /* The name of the lookup's table. */
     unsigned correct; /* The classes that end the check. */
     unsigned suspect; /* The classes other than strings that count as mistyped. */
     unsigned found; /* The class of the latest wrong value. */
@@ -183,9 +185,18 @@ static void watch_sequence(struct pipeline *p, struct site site, const struct pr
     }
 }
 
+static void watch_lookup(struct pipeline *p, struct site site, const struct program_lookup *lookup)
+{
+    struct value_check *check = mem_alloc(sizeof *check);
+    *check = (struct value_check){
+        .next_of_pipeline = p->value_checks, .site = site, .problem = VALUE_MISTYPED, .table = lookup->table->name};
+    site.watch->lookup = p->value_checks = check;
+}
+
 static void watch_operator(struct pipeline *p, struct site site, const struct program_operator *op)
 {
     if (op->kind == OPERATOR_PARTITION_BY || op->kind == OPERATOR_DISTINCT) watch_key(p, site, op->code);
+    if (op->kind == OPERATOR_LOOKUP) watch_lookup(p, site, op->lookup);
     if (op->kind == OPERATOR_JOIN) watch_join(p, site, op->join);
     if (op->kind == OPERATOR_MATCH) watch_sequence(p, site, op);
     watch_equalities(p, site, op->code);
@@ -267,6 +278,33 @@ void value_watch_examine(const struct pipeline *p, struct value_watch *watch, co
     watch->samples_left = watch->checks == NULL ? 0 : watch->samples_left - !lacks_key;
 }
 
+static bool is_quoted_like(struct value v, struct value other)
+{
+    return v.kind == VALUE_STRING && unquoted_class(value_text(v)) == class_of(other);
+}
+
+void value_watch_examine_lookup(struct value_watch *watch, const struct store *rows, struct key key, bool is_found)
+{
+    struct value_check *check = watch->lookup;
+    struct key row = is_found ? key : (struct key){0};
+    for (uint32_t i = 0; !key_is_set(row) && i < rows->cells_used && i < SEARCHED_CELLS_MAX; i++)
+        if (rows->cells[i] != NULL) row = cell_key(rows, rows->cells[i]);
+    if (!key_is_set(key) || !key_is_set(row)) return;
+    struct bytes key_rest = bytes_of(key.data, key.length), row_rest = bytes_of(row.data, row.length);
+    struct value wanted, stored;
+    while (key_read_component(&key_rest, &wanted) && key_read_component(&row_rest, &stored)) {
+        if (class_of(wanted) == class_of(stored)) continue;
+        if (is_quoted_like(wanted, stored) || is_quoted_like(stored, wanted)) {
+            check->wrong_count++;
+            check->found = class_of(wanted);
+            check->correct = class_of(stored);
+        }
+        return;
+    }
+    check->wrong_count = 0;
+    watch->lookup = NULL;
+}
+
 static const char *class_name(unsigned classes)
 {
     return classes & CLASS_NUMBER ? "number" : classes & CLASS_BOOL ? "bool" : "string";
@@ -279,8 +317,14 @@ bool value_watch_describe(const struct pipeline *p, enum value_problem problem, 
         if (check->problem == problem && check->wrong_count >= WRONG_VALUES_MIN) first = check;
     if (first == NULL) return false;
     const struct site *site = &first->site;
-    text_append_format(out, "stream %.*s, line %u: `", TEXT_ARGS(site->stream->name),
+    text_append_format(out, "stream %.*s, line %u: ", TEXT_ARGS(site->stream->name),
                        site->line != 0 ? site->line : site->stream->line);
+    if (first->path == NULL) {
+        text_append_format(out, "the lookup key is a %s, but the key of table `%.*s` is a %s", class_name(first->found),
+                           TEXT_ARGS(first->table), class_name(first->correct));
+        return true;
+    }
+    text_append_char(out, '`');
     field_watch_append_path(out, first->path);
     if (problem == VALUE_MISTYPED)
         text_append_format(out, "` is a %s, but is compared with a %s", class_name(first->found),
