@@ -168,6 +168,7 @@ def test_each_bad_row_becomes_one_row_of_the_dead_letter_table(scene, db):
         ({"seq": 92, "s": "\0"}, "Unicode"),
         ({"seq": 93, "s": "\ud800"}, "json"),
         ({"seq": 94, "at": 1e18}, "timestamp"),
+        ({"seq": 89, "at": 1772359200}, 'column "at" needs milliseconds'),
         ({"seq": 95, "_incomplete": True}, "incomplete"),
         ({"seq": 96}, "row-level security"),
         ({"seq": 97}, "U0001"),
@@ -192,7 +193,8 @@ def test_wrong_targets_are_reported_and_the_running_version_continues(scene, db)
     db.sql("CREATE TABLE t (seq int NOT NULL, kwh real)")
     db.admin(
         """CREATE TABLE private (seq int); CREATE TABLE numbered (id serial, seq int); CREATE TABLE secured (seq int);
-           ALTER TABLE secured ENABLE ROW LEVEL SECURITY; GRANT INSERT ON numbered, secured TO perun"""
+           CREATE TABLE keyed (seq int UNIQUE);
+           ALTER TABLE secured ENABLE ROW LEVEL SECURITY; GRANT INSERT ON keyed, numbered, secured TO perun"""
     )
     good = '.emit(seq).to(db, table: "t")'
     scene.put('.emit(seq).to(db, table: "typo")', wait=0)
@@ -206,6 +208,7 @@ def test_wrong_targets_are_reported_and_the_running_version_continues(scene, db)
         '.to(db, table: "t", upsert: "seq")': "CREATE UNIQUE INDEX ON t(seq)",
         '.to(db, table: "private")': "grant INSERT",
         '.to(db, table: "numbered")': "grant USAGE",
+        '.to(db, table: "keyed", upsert: "seq")': "SELECT and UPDATE",
         '.to(db, table: "secured")': "create a policy",
         f'.lookup(A, seq){good}\nstream A = Row.from(db, query: "SELECT 1 / seq AS seq FROM t")': "division by zero",
         f'.lookup(A, seq){good}\nstream A = Row.from(db, query: "SELECT nope FROM t")': '"nope" does not exist',

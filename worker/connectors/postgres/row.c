@@ -6,6 +6,9 @@
 #include "common/base/clock.h"
 
 #define ESCAPED_NAME_BYTES_MAX 384u /* An identifier of 63 bytes, each written as a \u escape. */
+/* Unix times in seconds from 2001 to 2100. As milliseconds, they would lie in the first weeks of 1970. */
+#define UNIX_SECONDS_MIN 1e9
+#define UNIX_SECONDS_MAX 4.1e9
 
 /* ---- Matching ---- */
 
@@ -54,6 +57,24 @@ const char *pg_row_bind(struct pg_table *table, struct scan_keys *keys, struct t
     set_value(pg_table_column(table, TEXT(PG_ID_COLUMN)),
               (struct scan_value){id, id.length > 0 ? SCAN_STRING : SCAN_MISSING});
     return has_value ? NULL : "no field of the event matches a column";
+}
+
+static bool has_seconds(struct scan_value value)
+{
+    double number;
+    if (value.kind == SCAN_NUMBER)
+        return text_parse_f64(value.text, &number) == 0 && number >= UNIX_SECONDS_MIN && number < UNIX_SECONDS_MAX;
+    if (value.kind != SCAN_ARRAY) return false;
+    for (struct scan_cursor cursor = scan_cursor_of(value.text); scan_next_element(&cursor, &value);)
+        if (has_seconds(value)) return true;
+    return false;
+}
+
+const struct pg_column *pg_row_find_seconds(const struct pg_table *table)
+{
+    for (const struct pg_column *column = table->columns; column < table->columns + table->columns_count; column++)
+        if (column->conversion == PG_TIMESTAMP && has_seconds(column->value)) return column;
+    return NULL;
 }
 
 /* ---- Values ---- */

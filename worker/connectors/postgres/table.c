@@ -264,6 +264,9 @@ static bool verify_table(struct pg_table *table, struct pg_session *session, con
     text_append_cstr(&sql, "EXPLAIN ");
     pg_table_append_insert(&sql, table, false);
     if (pg_run(session, text_builder_cstr(&sql), PG_ARGS("[]"))) return true;
+    if (table->is_upsert && pg_failed_with(session, NO_PRIVILEGE))
+        return pg_explain(session, "`upsert` needs the privileges SELECT and UPDATE on table \"%s\"",
+                          table->identifier);
     if (!pg_failed_with(session, NO_UNIQUE_KEY)) return pg_explain(session, "table \"%s\"", table->identifier);
     return pg_fail(session, NO_UNIQUE_KEY, "`upsert` needs a unique key; run CREATE UNIQUE INDEX ON %s", target->topic);
 }

@@ -138,6 +138,12 @@ static bool store(struct pg_writer *writer, struct pg_session *session, struct t
         struct text payload = text_slice(string_at(writer, output->payload_at), output->payload_bytes);
         const char *problem = pg_row_bind(table, writer->keys, payload, output_id_format(output->id, id));
         if (problem != NULL) return pg_fail(session, INVALID_ROW, "%s", problem);
+        const struct pg_column *column = pg_row_find_seconds(table);
+        if (column != NULL)
+            return pg_fail(
+                session, INVALID_ROW,
+                "column \"%s\" needs milliseconds, but the value appears to be in seconds; multiply it by 1000",
+                column->name);
         pg_inserts_add(&inserts, table, output->is_dead_letter);
     }
     if (next.tracked > 0) pg_progress_send(&writer->progress, session, next.last_count, next.tracked, NULL);
