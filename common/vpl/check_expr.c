@@ -857,14 +857,18 @@ static void check_operands(struct checker *c, struct scope *scope, struct expr *
     for (uint32_t i = 0; i < expr->operands.count; i++) check_operand(c, scope, expr->operands.items[i]);
 }
 
-/* Warns about `${x}` in a string, since only topics expand placeholders. Globals are exempt because they may be used as
- * topics. */
+/* Warns about a placeholder or a secret reference in a string that does not expand it. Globals are exempt because they
+ * may be used as topics. */
 static enum vpl_kind check_literal(struct checker *c, const struct scope *scope, const struct expr *expr)
 {
     if (expr->literal.kind == CONSTANT_STRING && scope->kind != SCOPE_GLOBAL &&
         check_has_placeholder(expr->literal.string, "${"))
         report(c->front, W019, expr->at, "use `format(\"{} is hot\", x)` to build a string",
                "`${...}` is only expanded in topics and is treated as literal text here");
+    if (expr->literal.kind == CONSTANT_STRING && scope->kind != SCOPE_GLOBAL &&
+        text_starts_with(expr->literal.string, "env:PERUN_SECRET_"))
+        report(c->front, W019, expr->at, "set the secret in a connector parameter, such as `url`, `token` or `headers`",
+               "a secret reference is only resolved in connectors and is treated as literal text here");
     return kind_of_constant(expr->literal.kind);
 }
 
