@@ -218,6 +218,8 @@ def test_topics_omit_databases_and_show_each_record_of_a_log_once(site, page, tm
         log.create("orders")
         for name, kind, params in ("db", "postgres", {"host": "127.0.0.1"}), ("log", "nats", log.params()):
             site.api().post("connectors", {"name": name, "connector_type": kind, "params": params}).require_success()
+        page.open(f"{site.coordinators[0].url}/ui/?address#/connectors")
+        page.wait_text(log.params()["servers"], "main")
         page.open(f"{site.coordinators[0].url}/ui/?reload#/topics")
         page.wait_text("Enter the subjects", "#sampling")
         assert page.texts("[name=connector] option") == ["log"]
