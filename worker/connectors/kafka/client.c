@@ -165,18 +165,18 @@ static rd_kafka_t *open_producer(struct kafka *kafka)
     return kafka_open_handle(kafka, RD_KAFKA_PRODUCER, settings);
 }
 
-void kafka_append_group(const struct log_client *client, struct text_builder *out)
+void kafka_append_group(const struct log_client *client, const char *consumer, struct text_builder *out)
 {
     const char *prefix = connector_param(&client->params, "group_id", NULL);
     if (prefix != NULL) text_append_format(out, "%s-", prefix);
-    text_append_cstr(out, client->consumer);
+    text_append_cstr(out, consumer);
 }
 
 /* The consumer never joins its group. */
 static rd_kafka_t *open_consumer(struct kafka *kafka)
 {
     OWNED(text_builder) group = {0}, timeout = {0};
-    kafka_append_group(kafka->client, &group);
+    kafka_append_group(kafka->client, kafka->client->consumer, &group);
     text_append_format(&timeout, "%u", kafka->client->timeout_ms);
     const struct kafka_setting settings[] = {
         {"group.id", text_builder_cstr(&group)},

@@ -7,6 +7,10 @@
 #include "worker/connector/log_driver.h"
 
 #define LIBRDKAFKA_FUNCTIONS(X) \
+    X(rd_kafka_ListConsumerGroupOffsets) \
+    X(rd_kafka_ListConsumerGroupOffsets_destroy) \
+    X(rd_kafka_ListConsumerGroupOffsets_new) \
+    X(rd_kafka_ListConsumerGroupOffsets_result_groups) \
     X(rd_kafka_commit_queue) \
     X(rd_kafka_committed) \
     X(rd_kafka_conf_destroy) \
@@ -21,10 +25,13 @@
     X(rd_kafka_consume_stop) \
     X(rd_kafka_destroy_flags) \
     X(rd_kafka_err2str) \
+    X(rd_kafka_error_code) \
     X(rd_kafka_event_destroy) \
     X(rd_kafka_event_error) \
     X(rd_kafka_event_topic_partition_list) \
     X(rd_kafka_flush) \
+    X(rd_kafka_group_result_error) \
+    X(rd_kafka_group_result_partitions) \
     X(rd_kafka_header_add) \
     X(rd_kafka_header_get_all) \
     X(rd_kafka_header_cnt) \
@@ -79,7 +86,8 @@ struct kafka_setting { /* A list ends with a NULL name. */
 };
 
 bool kafka_connect(struct log_client *client);
-void kafka_append_group(const struct log_client *client, struct text_builder *out); /* The consumer group's name. */
+/* Appends the name of the group that stores the commits of `consumer`. */
+void kafka_append_group(const struct log_client *client, const char *consumer, struct text_builder *out);
 void kafka_close(struct kafka *kafka);
 /* Creates a handle with the connector's addresses and credentials. The caller owns it. Returns NULL after log_fail. */
 rd_kafka_t *kafka_open_handle(struct kafka *kafka, rd_kafka_type_t type, const struct kafka_setting *settings);

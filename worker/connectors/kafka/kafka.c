@@ -103,26 +103,53 @@ static bool read_commits(struct log_client *client, struct log_partitions partit
     return true;
 }
 
-/* A handle can query only its own group. */
+static rd_kafka_resp_err_t add_commits(const rd_kafka_event_t *event, struct log_positions *out)
+{
+    size_t count;
+    const rd_kafka_group_result_t **groups = rd.rd_kafka_ListConsumerGroupOffsets_result_groups(event, &count);
+    if (count != 1) return RD_KAFKA_RESP_ERR__BAD_MSG;
+    const offset_list *list = rd.rd_kafka_group_result_partitions(groups[0]);
+    rd_kafka_resp_err_t error = rd.rd_kafka_error_code(rd.rd_kafka_group_result_error(groups[0]));
+    if (error == 0) error = first_error(list);
+    for (int i = 0; error == 0 && list != NULL && i < list->cnt; i++) {
+        const rd_kafka_topic_partition_t *item = &list->elems[i];
+        if (item->offset >= 0)
+            log_positions_add(out, text_of(item->topic),
+                              (struct log_mark){.next = (uint64_t)item->offset, .number = (uint32_t)item->partition});
+    }
+    return error;
+}
+
+/* The request always produces an event, at the latest after socket.timeout.ms. */
+static rd_kafka_resp_err_t query_group(const struct kafka *kafka, rd_kafka_ListConsumerGroupOffsets_t *request,
+                                       struct log_positions *out)
+{
+    rd_kafka_queue_t *queue = rd.rd_kafka_queue_new(kafka->handle);
+    rd.rd_kafka_ListConsumerGroupOffsets(kafka->handle, &request, 1, NULL, queue);
+    rd_kafka_event_t *event = rd.rd_kafka_queue_poll(queue, -1);
+    rd_kafka_resp_err_t error = event == NULL ? RD_KAFKA_RESP_ERR__TIMED_OUT : rd.rd_kafka_event_error(event);
+    if (error == 0) error = add_commits(event, out);
+    rd.rd_kafka_event_destroy(event);
+    rd.rd_kafka_queue_destroy(queue);
+    return error;
+}
+
+/* Uses the admin API, because a separate consumer needs about a second to find the coordinator of its group. */
 static bool list_commits(struct log_client *client, const char *consumer, struct log_partitions partitions,
                          struct log_positions *out)
 {
-    struct log_client other = {.role = LOG_READER,
-                               .params = client->params,
-                               .timeout_ms = client->timeout_ms,
-                               .consumer = mem_strdup(consumer)};
-    uint64_t *offsets = kafka_connect(&other) ? query_commits(other.handle, partitions) : NULL;
-    bool is_ok = offsets != NULL;
-    if (!is_ok) (void)log_fail(client, other.end, "%s", text_builder_cstr(&other.error));
-    for (uint32_t i = 0; is_ok && i < partitions.count; i++)
-        if (offsets[i] != LOG_NO_OFFSET)
-            log_positions_add(out, text_of(partitions.items[i].filter),
-                              (struct log_mark){.next = offsets[i], .number = partitions.items[i].number});
-    if (other.handle != NULL) kafka_close(other.handle);
-    text_builder_free(&other.error);
-    free(other.consumer);
-    free(offsets);
-    return is_ok;
+    struct kafka *kafka = client->handle;
+    OWNED(text_builder) group = {0};
+    kafka_append_group(client, consumer, &group);
+    offset_list *list = make_list(partitions, RD_KAFKA_OFFSET_INVALID);
+    rd_kafka_ListConsumerGroupOffsets_t *request = rd.rd_kafka_ListConsumerGroupOffsets_new(group.data, list);
+    uint64_t started_ms = clock_monotonic_ms();
+    rd_kafka_resp_err_t error;
+    do error = query_group(kafka, request, out);
+    while (kafka_should_retry(kafka, error, started_ms));
+    rd.rd_kafka_ListConsumerGroupOffsets_destroy(request);
+    rd.rd_kafka_topic_partition_list_destroy(list);
+    return kafka_check(kafka, error, partitions.items[0].filter);
 }
 
 /* A missing commit is the evidence that a topic was recreated, so it must not be overwritten. */
@@ -144,7 +171,7 @@ static void explain_deleted_commits(const struct log_client *client, struct text
     text_append_cstr(cause, "it was recreated, or the offsets of its consumer group were deleted or have expired");
     text_append_cstr(
         fix, "unless the topic was recreated, set the offsets with kafka-consumer-groups.sh --reset-offsets --group ");
-    kafka_append_group(client, fix);
+    kafka_append_group(client, client->consumer, fix);
 }
 
 /* A synchronous rd_kafka_commit has no timeout. */
