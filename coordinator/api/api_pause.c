@@ -27,8 +27,6 @@ static void put_subscription_notes(struct json_writer *w, const char *pipeline, 
             text_append_cstr(&note, "the log keeps the records until its retention removes them");
         else if (guarantee.level == GUARANTEE_BEST_EFFORT)
             text_append_format(&note, "messages can be lost during the pause because %s", guarantee.reason);
-        else if (program_connector_has(connector, CONNECTOR_LOG))
-            text_append_cstr(&note, "the log keeps the messages up to its retention limit");
         else
             text_append_cstr(&note, "the broker queues the messages that are published with QoS 1 or 2");
         json_put_text(w, text_builder_view(&note));
@@ -63,12 +61,22 @@ static void respond_notes(struct request *req)
 
 /* ---- Committing and waiting ---- */
 
+/* The status of a group with a failed instance does not show whether the other instances have confirmed a pause. */
+static bool is_settled(const struct group *group)
+{
+    for (uint32_t i = 0; i < group->instances.count; i++) {
+        const struct instance *instance = group->instances.items[i];
+        if (instance->status == INSTANCE_RUNNING && instance->is_paused != (group->paused_at_ms != 0)) return false;
+    }
+    return group_status(group) != GROUP_DEPLOYING;
+}
+
 static bool poll_settled(struct request *req, bool is_late)
 {
     const struct operation *operation = req->state;
     const struct group *group = api_group(req);
     if (group == NULL) return true;
-    if (!is_late && group_status(group) == GROUP_DEPLOYING) return false;
+    if (!is_late && !is_settled(group)) return false;
     struct json_writer *w = request_json(req);
     json_begin_object(w);
     view_group_fields(w, backend_control(req->backend), group);

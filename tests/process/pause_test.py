@@ -1,4 +1,5 @@
 """Tests `perun pause`, `resume` and `reset-state`. tests/operations combines pauses with other faults under load."""
+import concurrent.futures
 import time
 
 import pytest
@@ -55,6 +56,22 @@ def restart(cluster, nodes, stop):
         node.start()
     wait_until(lambda: cluster.api().get("pipelines/g/p").json.get("epoch", 0) > epoch, what="a new epoch")
     wait_in_sync(cluster)
+
+
+def test_a_pause_waits_for_the_running_pipelines_if_another_has_failed(rig):
+    cluster, api = rig[0], rig[0].api()
+    relay = INPUT + 'stream Out = In.to(mq, topic: "out/fives")'
+    pipelines = [{"name": "p", "source": relay}, {"name": "q", "source": relay.replace("mq", "broken")}]
+    cluster.add_mqtt_connector("broken", username="u", password="env:PERUN_SECRET_MISSING")
+    api.put("pipeline-groups/g?wait=0", {"pipelines": pipelines}).require_success()
+    wait_until(lambda: api.get("pipeline-groups/g").json["status"] == "partially_running", what="one pipeline")
+    worker = cluster.worker(placement_of(cluster)[0]).process
+    with concurrent.futures.ThreadPoolExecutor() as pool:
+        worker.freeze()
+        pause = pool.submit(api.post, "pipeline-groups/g/pause")
+        has_returned = concurrent.futures.wait([pause], 0.5).done
+        worker.thaw()
+    assert not has_returned and pause.result().status == 200
 
 
 def test_a_pause_survives_a_crash_a_drain_a_restart_and_an_edit(rig):
