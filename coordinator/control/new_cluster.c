@@ -34,7 +34,10 @@ static void unplace(struct change *change, struct instance *instance)
     for (uint32_t i = 0; i < instance->copies.holders.count; i++)
         holders_demote(change, instance, instance->copies.holders.items[i].worker);
     if (copies_are_needed(instance)) restored_await_copies(change, instance, change->c->cluster_id);
-    instance->last_epoch += EPOCHS_SKIPPED;
+    /* The time also exceeds the epochs that were issued after an earlier restore of the same backup. */
+    uint64_t now_ms = change->cmd->at_ms;
+    bool is_clock_usable = now_ms > instance->last_epoch && now_ms > 2ull * EPOCHS_SKIPPED;
+    instance->last_epoch = is_clock_usable ? now_ms : instance->last_epoch + EPOCHS_SKIPPED;
     instance->failures = 0;
     instance->retry_at_ms = 0;
     instance->rolled_at_ms = change->cmd->at_ms;

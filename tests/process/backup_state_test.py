@@ -25,6 +25,18 @@ def restore(cluster, killed_workers):
     cluster.wait_leader()
 
 
+def test_second_restore_of_a_backup_uses_new_epochs():
+    with Cluster(coordinators=1, workers=1) as cluster:
+        total, epochs = Sum(cluster), []
+        save(cluster)
+        for _ in range(2):
+            restore(cluster, [])
+            wait_until(lambda: placement_field(cluster, "status")["p"] == "Running", 30, "the pipeline to run")
+            epochs.append(placement_field(cluster, "epoch")["p"])
+        assert epochs[1] > epochs[0] + 10  # A retry after a rejected epoch would add only 1.
+        total.check()
+
+
 def test_pipeline_waits_for_a_worker_that_the_backup_does_not_list():
     with Cluster(coordinators=1, workers=1) as cluster:
         total, old = Sum(cluster), cluster.workers[0]
