@@ -129,6 +129,13 @@ static inline struct run_coverage run_coverage_copy(struct run_coverage coverage
     return coverage;
 }
 
+/* Whether the log sources of a new shard wait for the instances that it replaces. */
+enum run_wait {
+    RUN_WAIT_NONE,
+    RUN_WAIT_LIMITED, /* The predecessors only deliver their last outputs, which a broken sink can block forever. */
+    RUN_WAIT_UNLIMITED, /* A predecessor still reads. */
+};
+
 #define RUN_EARLIER_PREDECESSOR '<'
 #define RUN_SESSIONS_BYTES_MAX (64u << 10) /* A session layout with about 2,000 subscriptions. */
 
@@ -150,7 +157,7 @@ struct run_assignment {
     /* The space-separated ids of the instances that this one replaced when the shards changed. Optional.
      * RUN_EARLIER_PREDECESSOR precedes those that an earlier change replaced. */
     const char *predecessors;
-    bool awaits_predecessors; /* A predecessor may still read, so a log source must not start reading. */
+    uint32_t awaits_predecessors; /* An enum run_wait. */
     bool expects_commits; /* The predecessors have read all topics of this instance, so `start` does not apply. */
     uint64_t latest_ms; /* For an added shard, the time at which `start: "latest"` begins. Otherwise 0. */
     struct run_coverage coverage;

@@ -152,7 +152,7 @@ static const struct wire_field assignment_rows[] = {
     {.key = "partition_key", WIRE_STRING, AT(run_assignment, partition_key), .max = LIMIT_CONNECTOR_PARAM_BYTES_MAX},
     {.key = "shard", WIRE_STRING, AT(run_assignment, shard), .max = LIMIT_SHARD_BYTES_MAX},
     {.key = "predecessors", WIRE_STRING, AT(run_assignment, predecessors), .max = UINT16_MAX},
-    {.key = "awaits_predecessors", WIRE_BOOL, AT(run_assignment, awaits_predecessors)},
+    {.key = "awaits_predecessors", WIRE_U32, AT(run_assignment, awaits_predecessors), .max = RUN_WAIT_UNLIMITED},
     {.key = "expects_commits", WIRE_BOOL, AT(run_assignment, expects_commits)},
     {.key = "latest_ms", WIRE_U64, AT(run_assignment, latest_ms)},
     {.key = "coverage", WIRE_OBJECT, AT(run_assignment, coverage), .inner = &coverage_fields},

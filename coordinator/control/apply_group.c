@@ -7,6 +7,8 @@
 #include "coordinator/control/machine.h"
 #include "coordinator/control/snapshot_fields.h"
 
+#define PREDECESSORS_BYTES_MAX (32u << 10) /* Keeps repeated changes within the limit of the protocol. */
+
 struct put { /* Context for applying one GROUP_PUT. */
     struct change *change;
     const struct command_group_put *cmd;
@@ -14,6 +16,7 @@ struct put { /* Context for applying one GROUP_PUT. */
     struct text_list *connectors; /* Connector names per pipeline. Owned until they are moved into the group. */
     struct group *group; /* NULL until a new group has been created. */
     struct map existing; /* Maps "pipeline#replica" to the instance of the previous version. */
+    bool has_waiting_shards; /* Shards of the previous version may not have started to read. */
 };
 
 static void add_event(struct change *change, enum history_kind kind, const struct group *group)
@@ -210,21 +213,25 @@ static void add_leaving(struct put *put)
 static void add_predecessor(struct text_builder *list, struct text id, bool is_earlier)
 {
     if (list->length > 0 && memmem(list->data, list->length, id.data, id.length) != NULL) return;
+    if (is_earlier && list->length > PREDECESSORS_BYTES_MAX) return;
     if (list->length > 0) text_append_char(list, ' ');
     if (is_earlier) text_append_char(list, RUN_EARLIER_PREDECESSOR);
     text_append(list, id);
 }
 
-/* Adds the direct or the earlier predecessors that result from replacing `old`. An instance that never ran passes on
- * its own list. One that ran may not have caught up with its predecessors, so they stay listed for one more change. */
-static void add_predecessors(struct text_builder *list, const struct instance *old, bool are_earlier)
+/* Adds the direct or the earlier predecessors that result from replacing `old`. An instance can read before it is
+ * reported as running, and until then also passes on its own list. A running instance may not have caught up with its
+ * predecessors, so they stay listed for one more change, or for as long as shards wait. */
+static void add_predecessors(const struct put *put, struct text_builder *list, const struct instance *old,
+                             bool are_earlier)
 {
     bool is_draining = instance_is_draining(old);
-    if (old->has_run && is_draining == are_earlier) add_predecessor(list, text_of(old->pipeline_id), are_earlier);
+    if (old->last_epoch > 0 && is_draining == are_earlier)
+        add_predecessor(list, text_of(old->pipeline_id), are_earlier);
     for (struct text id, rest = text_of(old->predecessors); rest.length > 0 && !is_draining;) {
         (void)text_cut(rest, ' ', &id, &rest);
         bool was_earlier = text_consume(&id, RUN_EARLIER_PREDECESSOR);
-        if (old->has_run ? are_earlier && !was_earlier : are_earlier == was_earlier)
+        if (old->has_run ? are_earlier && (!was_earlier || put->has_waiting_shards) : are_earlier == was_earlier)
             add_predecessor(list, id, are_earlier);
     }
 }
@@ -238,7 +245,7 @@ static char *list_replaced_shards(const struct put *put, const struct spec_pipel
             const struct instance *old = entry->value;
             if (old->program != NULL && strcmp(old->program->pipeline.name, next->name) == 0 &&
                 (old->shard != NULL || next->shards.count > 0) && instance_position(old, next) == POSITION_NONE)
-                add_predecessors(&list, old, pass == 1);
+                add_predecessors(put, &list, old, pass == 1);
         }
     }
     return list.data;
@@ -290,9 +297,17 @@ static enum history_kind kind_of(const struct put *put, bool is_update)
     return is_update ? HISTORY_GROUP_UPDATED : HISTORY_GROUP_CREATED;
 }
 
+static bool has_waiting_shards(const struct group *group)
+{
+    for (uint32_t i = 0; i < group->instances.count; i++)
+        if (instance_awaits_predecessors(group->instances.items[i]) != RUN_WAIT_NONE) return true;
+    return group->paused_at_ms != 0;
+}
+
 static void execute(struct put *put)
 {
     bool is_update = put->group != NULL;
+    put->has_waiting_shards = is_update && has_waiting_shards(put->group);
     if (is_update)
         rollout_pin_changed(put->group, put->spec, put->connectors);
     else

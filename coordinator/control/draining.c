@@ -45,6 +45,7 @@ void draining_begin(struct change *change, struct instance *instance)
     instance->pipeline = UINT32_MAX;
     if (instance->current.worker != NULL) instance->current.worker->desired_index = change->index;
     if (instance->target.worker != NULL) instance->target.worker->desired_index = change->index;
+    draining_notify_successors(change, instance->group);
 }
 
 bool draining_ended(struct change *change, struct instance *instance)

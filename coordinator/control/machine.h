@@ -261,7 +261,7 @@ bool rescale_is_pending(const struct instance *instance); /* True if the instanc
 
 /* ---- draining.c ---- */
 void draining_begin(struct change *change, struct instance *instance); /* Requires instance->program to be set. */
-/* Must follow every change that can make instance_awaits_predecessors false. */
+/* Must follow every change that affects instance_awaits_predecessors. */
 void draining_notify_successors(struct change *change, const struct group *group);
 /* Removes a drained instance, or only stops it if a rollout is in progress. Returns false if the instance was not
  * draining. */

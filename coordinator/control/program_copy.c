@@ -82,6 +82,15 @@ void connector_list_add(struct connector_list *list, const struct connector_spec
     list->count++;
 }
 
+void connector_list_remove(struct connector_list *list, const char *name)
+{
+    const struct connector_spec *found = connector_list_find(list, name);
+    if (found == NULL) return;
+    struct connector_spec *item = &list->items[found - list->items];
+    connector_spec_free(item);
+    *item = list->items[--list->count];
+}
+
 /* ---- Copying ---- */
 
 const struct fields *program_copy_fields(void)

@@ -57,5 +57,6 @@ void program_list_free(struct program_list *list);
 const struct connector_spec *connector_list_find(const struct connector_list *list, const char *name);
 /* Adds a copy unless the name is already in the list. */
 void connector_list_add(struct connector_list *list, const struct connector_spec *spec);
+void connector_list_remove(struct connector_list *list, const char *name);
 
 const struct fields *program_copy_fields(void);

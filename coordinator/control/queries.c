@@ -148,17 +148,21 @@ bool rescale_awaits(const struct control *c, const struct instance *instance, ui
            (instance->status != INSTANCE_FAILED && instance->current.worker != NULL);
 }
 
-bool instance_awaits_predecessors(const struct instance *instance)
+enum run_wait instance_awaits_predecessors(const struct instance *instance)
 {
     const struct group *group = instance->group;
-    if (instance->predecessors == NULL) return false;
-    if (instance->pipeline == UINT32_MAX) return true; /* A rollback may have restored the predecessors. */
+    enum run_wait wait = RUN_WAIT_NONE;
+    if (instance->predecessors == NULL) return wait;
+    if (instance->pipeline == UINT32_MAX)
+        return RUN_WAIT_UNLIMITED; /* A rollback may have restored the predecessors. */
     for (uint32_t i = group->instances.count; i > 0 && group->instances.items[i - 1]->pipeline == UINT32_MAX; i--) {
         const struct instance *leaving = group->instances.items[i - 1];
-        if (leaving->status != INSTANCE_QUARANTINED && strstr(instance->predecessors, leaving->pipeline_id) != NULL)
-            return true;
+        if (leaving->status == INSTANCE_QUARANTINED || strstr(instance->predecessors, leaving->pipeline_id) == NULL)
+            continue;
+        if (!instance_is_draining(leaving)) return RUN_WAIT_UNLIMITED;
+        wait = RUN_WAIT_LIMITED;
     }
-    return false;
+    return wait;
 }
 
 bool instance_must_pause(const struct instance *instance)

@@ -12,6 +12,7 @@
 #include <string.h>
 
 #include "common/base/mem.h"
+#include "common/catalog/connector_type.h"
 #include "coordinator/control/instance_index.h"
 #include "coordinator/control/machine.h"
 #include "coordinator/control/snapshot_fields.h"
@@ -216,6 +217,7 @@ void rollout_begin(struct change *change, struct group *group)
         enum roll roll = group->instances.items[i]->roll;
         group->rollout.total += roll == ROLL_WAITING || roll == ROLL_STARTED;
     }
+    draining_notify_successors(change, group);
     rescale_plan(change, group);
     step(change, group);
 }
@@ -245,6 +247,15 @@ static void pin_connector(struct program_copy *program, const struct connector_s
         connector_list_add(&program->contents, old);
 }
 
+/* A draining instance keeps the settings of its broker sessions. It follows other changes, which may repair its sink.
+ */
+static bool follows_while_draining(const struct instance *instance, const struct connector_spec *connector)
+{
+    const struct connector_type *type = connector_type_find(text_of(connector->type));
+    return instance->roll == ROLL_DRAINING && instance->status != INSTANCE_STOPPED && type != NULL &&
+           (type->capabilities & (CONNECTOR_SOURCE | CONNECTOR_LOG)) != CONNECTOR_SOURCE;
+}
+
 static void connector_changes(struct change *change, struct instance *instance, const struct connector_spec *old)
 {
     for (uint32_t i = 0; i < instance->previous.count; i++) pin_connector(&instance->previous.items[i], old);
@@ -252,6 +263,12 @@ static void connector_changes(struct change *change, struct instance *instance, 
     if (is_unstarted(instance) || !program_view_uses(instance_program(instance), old->name)) return;
     update_pin_program(instance);
     connector_list_add(&instance->program->contents, old);
+    if (follows_while_draining(instance, old)) {
+        update_pin_current_program(change, instance);
+        connector_list_remove(&instance->program->contents, old->name);
+        instance_reassign(change, instance, NULL);
+        return;
+    }
     if (instance->roll == ROLL_STARTED && !instance->is_unsubscribed) {
         update_add_previous(change->c, instance);
         update_start(change, instance);

@@ -458,7 +458,7 @@ const struct history_event *control_history(const struct control *c, uint32_t at
 enum group_status group_status(const struct group *group);
 /* True if the worker must not process inputs. A rescale that is heading for its barrier completes first. */
 bool instance_must_pause(const struct instance *instance);
-bool instance_awaits_predecessors(const struct instance *instance); /* See run_assignment. */
+enum run_wait instance_awaits_predecessors(const struct instance *instance);
 const struct spec_pipeline *instance_spec(const struct instance *instance);
 /* Out-of-memory crashes that lead to quarantine, and the run time that resets the count (see quarantine.c). */
 #define QUARANTINE_OOM_COUNT 2u

@@ -313,7 +313,8 @@ void push_desired(const struct control *control, const struct worker *worker, co
 struct sent_assignment {
     uint64_t epoch;
     uint64_t standby; /* The standby's epoch, or 0 if there is no standby. */
-    bool is_paused, is_draining, is_primary, has_standby_url, is_group_paused, awaits_predecessors;
+    bool is_paused, is_draining, is_primary, has_standby_url, is_group_paused;
+    enum run_wait awaits_predecessors;
     uint64_t index; /* The worker's desired_index when this pipeline was last seen among its assignments. */
     uint64_t coverage_version; /* The version of the group that run_assignment.coverage describes, or 0. */
 };

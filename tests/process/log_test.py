@@ -10,7 +10,7 @@ from tests.harness.cluster import Cluster
 from tests.harness.kafka import Kafka
 from tests.harness.logs import PARTITIONS, LogScene, Record
 from tests.harness.nats import JetStream
-from tests.harness.process import wait_until
+from tests.harness.process import free_port, wait_until
 
 LOGS = [
     JetStream,
@@ -129,6 +129,92 @@ def test_shard_without_its_commits_does_not_return_to_those_of_its_predecessor(s
     log.api("STREAM.PURGE.KV_perun_positions", filter=f"$KV.perun_positions.perun-{scene.placement()['pipeline_id']}.*")
     scene.kill_primary()
     assert "deleted" in scene.wait_condition("position_lost")["cause"]
+
+
+def test_shards_replace_an_instance_that_reads_but_is_not_yet_running(scene):
+    scene.put_connector("down", "http", {"url": f"http://127.0.0.1:{free_port()}"})
+    relay = scene.source(', start: "earliest"') + RELAY
+    pipeline = {"name": "p", "source": relay + "\nstream Never = Out.where(seq < 0).to(down)", **scene.settings}
+    scene.api.post("pipeline-groups?wait=0", {"name": scene.name, "pipelines": [pipeline]}).require_success()
+    scene.callback(scene.api.delete, f"pipeline-groups/{scene.name}")
+    scene.send(9)
+    scene.expect(range(9))
+    scene.settings = split_of(scene)
+    scene.update(relay)
+    wait_for_instances(scene, PARTITIONS)
+    scene.send(3)
+    scene.expect(range(12))
+
+
+def split_with_failing_sink(scene, rule):
+    scene.web.respond = lambda request: 200 if request.path == "/repaired" else 503
+    scene.deploy_program(keyed(scene, rule))
+    scene.send(9)
+    wait_until(lambda: scene.web.requests, 30, "a request")
+    scene.settings = split_of(scene)
+    scene.update(keyed(scene, rule), "?wait=0")
+    wait_for_rollout(scene)
+
+
+def wait_for_rollout(scene):
+    path = f"pipeline-groups/{scene.name}"
+    wait_until(lambda: scene.api.get(path).json["rollout"]["state"] == "done", 60, "the rollout", every=0.05)
+
+
+@pytest.mark.parametrize("log", [JetStream], indirect=True)
+def test_corrected_connector_unblocks_a_replaced_shard(scene):
+    split_with_failing_sink(scene, COUNTER)
+    scene.put_connector("web", "http", {"url": scene.web.url + "/repaired"})
+    wait_for_instances(scene, PARTITIONS)
+    scene.send(3)
+    scene.expect(range(12))
+
+
+def test_replaced_shard_commits_after_an_outage_of_the_log(scene, log):
+    split_with_failing_sink(scene, COUNTER)
+    with log.outage():
+        scene.web.respond = lambda _: 200
+        scene.wait_events(1)
+    wait_for_instances(scene, PARTITIONS)
+    scene.send(3)
+    scene.expect(range(12))
+
+
+@pytest.mark.parametrize("log", [JetStream], indirect=True)
+def test_replaced_shard_delivers_the_outputs_of_its_previous_version(scene, log):
+    out = f"{scene.name}-out"
+    rule = COUNTER.replace("web", f"log, {log.destination(out, 'seq')}")
+    log.create(out)
+    scene.deploy_program(keyed(scene, rule))
+    log.api(f"STREAM.DELETE.{out}")
+    scene.send(1)
+    scene.wait_condition("sink_failing")
+    for scene.settings in log.single_shard, split_of(scene):
+        scene.update(keyed(scene, ".where(seq >= 0)" + rule))
+    time.sleep(3)  # Outlasts the attempts of a closing sink.
+    log.create(out)
+    wait_for_instances(scene, PARTITIONS)
+    assert [json.loads(record.value)["seq"] for record in log.consume(out)] == [0]
+
+
+@pytest.mark.parametrize("log", [JetStream], indirect=True)
+@BOTH
+def test_graceful_restart_repeats_no_output_of_a_slow_sink(scene, rule):
+    scene.put_connector("web", "http", {"url": scene.web.url})
+    scene.web.respond = lambda _: time.sleep(0.2) or 200
+    scene.deploy_program(scene.source() + rule)
+    if rule == COUNTER:
+        scene.wait_in_sync()
+    scene.send(2)
+    scene.wait_events(2)
+    scene.send(38)
+    scene.wait_events(3)
+    worker = scene.cluster.worker(scene.placement()["worker_id"])
+    worker.process.terminate()
+    scene.web.respond = lambda _: 200
+    worker.start()
+    scene.cluster.wait_workers_ready()
+    scene.expect(range(40))
 
 
 def test_deposed_owner_stops_reading_without_a_coordinator(log):

@@ -133,7 +133,7 @@ struct connection_options { /* All pointers must stay valid until on_closed. */
     const char *workdir;
     bool needs_headers; /* A source must fill connection_message.headers. */
     const char *predecessors; /* See run_assignment.predecessors. */
-    const _Atomic bool *awaits_predecessors; /* See run_assignment. Required if `predecessors` is set. */
+    const _Atomic uint32_t *awaits_predecessors; /* See run_assignment. Required if `predecessors` is set. */
     uint64_t epoch;
     bool is_stateful; /* The pipeline skips redelivered inputs, so the connection must resend their outputs. */
     /* The program publishes on several connections. While one is down, its inputs stay unacknowledged and other inputs

@@ -5,6 +5,7 @@
  * found a commit of a higher epoch. */
 #include "common/base/mem.h"
 #include "common/base/restricted.h"
+#include "common/base/run_assignment.h"
 #include "worker/connector/log_inputs.h"
 #include "worker/connector/log_writer.h"
 #include "worker/connector/problem.h"
@@ -40,7 +41,7 @@ struct log {
     enum { PING_NONE, PING_REQUESTED, PING_SENT } ping;
     bool is_tick_due; /* The reader's next job commits and checks. */
     bool has_claimed; /* A commit has this epoch, and no takeover was detected since. */
-    uint64_t waiting_since_ms; /* The loop time of the first SOURCE_WAITING, or 0. */
+    uint64_t waiting_since_ms; /* The loop time from which WAIT_MAX_MS counts, or 0. */
     uint64_t reader_lag;
 };
 
@@ -280,15 +281,14 @@ static void await_predecessors(struct log *log)
 {
     const struct connection *connection = &log->queue.base;
     uint64_t now_ms = uv_now(log->timer.loop);
-    bool must_wait = *connection->options.awaits_predecessors;
-    if (log->waiting_since_ms == 0) log->waiting_since_ms = now_ms;
+    enum run_wait wait = *connection->options.awaits_predecessors;
+    bool must_wait = wait != RUN_WAIT_NONE;
+    if (log->waiting_since_ms == 0 || wait == RUN_WAIT_UNLIMITED) log->waiting_since_ms = now_ms;
     if (must_wait && now_ms < log->waiting_since_ms + WAIT_MAX_MS) {
-        connection_report(
-            connection,
-            (struct connection_problem){
-                .type = CONDITION_STALLED,
-                .cause = "waiting up to 2 minutes for the replaced shards to deliver their outputs and stop",
-                .fix = "check the rollout, and the sinks of the replaced shards"});
+        connection_report(connection, (struct connection_problem){
+                                          .type = CONDITION_STALLED,
+                                          .cause = "waiting for the replaced shards to deliver their outputs and stop",
+                                          .fix = "check the rollout, and the sinks of the replaced shards"});
         (void)uv_timer_start(&log->linger, on_linger_end, WAIT_POLL_MS, 0);
         return;
     }
@@ -330,14 +330,33 @@ static void advance_source(struct log *log)
     }
 }
 
-/* The records of a removed filter stay in the log, so there is no backlog to drain. */
+static void pass_saved_positions(struct log *log)
+{
+    const struct connection_options *owner = &log->queue.base.options;
+    log_positions_assign(&log->reader->request.saved,
+                         owner->is_stateful ? log_positions_of(owner->progress) : &log->inputs.acked);
+}
+
+/* The records of a removed filter stay in the log, so there is no backlog to drain. A new connection commits the
+ * positions that the previous connection could not. */
+static void unsubscribe(struct log *log)
+{
+    if (log->source == SOURCE_IDLE && log->reader != NULL && !log->reader->job.thread.is_busy &&
+        log->reader->request.session.filters_count == 0) {
+        pass_saved_positions(log);
+        job_thread_run(&log->reader->job.thread);
+    } else if (log->source != SOURCE_READING) {
+        drop_reader(log);
+    }
+    log->source = SOURCE_STOPPING;
+    sink_queue_wake(&log->queue);
+}
+
 static void subscribe(struct connection *connection, const struct connection_filters *filters)
 {
     struct log *log = log_of(connection);
     if (filters->count == 0) {
-        if (log->source != SOURCE_READING) drop_reader(log);
-        log->source = SOURCE_STOPPING;
-        sink_queue_wake(&log->queue);
+        unsubscribe(log);
         return;
     }
     struct log_seek_request *request = &log->reader->request;
@@ -349,9 +368,9 @@ static void subscribe(struct connection *connection, const struct connection_fil
     for (size_t i = 0; i < filters->previous_count; i++)
         source_session_add_previous_filter(&request->session, filters->previous[i]);
     const struct connection_options *owner = &connection->options;
-    log_positions_assign(&request->saved, owner->is_stateful ? log_positions_of(owner->progress) : &log->inputs.acked);
+    pass_saved_positions(log);
     mem_replace(&request->session.predecessors, owner->predecessors);
-    log->reader->should_wait = owner->predecessors != NULL && *owner->awaits_predecessors;
+    log->reader->should_wait = owner->predecessors != NULL && *owner->awaits_predecessors != RUN_WAIT_NONE;
     log->reader->is_owner = !log->has_claimed;
     log->inputs.subscription = filters->subscription;
     log->source = SOURCE_SEEKING;

@@ -10,9 +10,8 @@
 
 #define FETCH_WAIT_MS 100u /* A close waits for the fetch before its final commit. */
 #define COUNT_MS 5000u /* The interval of checks for new partitions. */
-#define VERIFY_MS \
-    (LOG_CHECK_MS * 3 / 2) /* The interval of checks for a successor while there is nothing to commit. \
-                            */
+/* The interval of checks for a successor while there is nothing to commit. */
+#define VERIFY_MS (LOG_CHECK_MS * 3 / 2)
 #define LIVE_MS 200 /* A record that is older on arrival belongs to a backlog. */
 #define BUFFER_BYTES (512u << 10) /* Per partition. */
 
@@ -283,6 +282,22 @@ static bool commit_inherited(struct log_reader *reader)
     return reader->job.client.driver->commit(&reader->job.client, seek->partitions);
 }
 
+static bool advance_commits_to_saved(struct log_reader *reader)
+{
+    struct log_client *client = &reader->job.client;
+    for (uint32_t i = 0; i < reader->request.saved.count; i++) {
+        const struct log_position *saved = &reader->request.saved.items[i];
+        struct log_partition p = {.filter = saved->filter, .number = saved->mark.number, .committed = LOG_NO_OFFSET};
+        /* A deleted topic must not block the removal of its source. */
+        if (!client->driver->read_commits(client, (struct log_partitions){&p, 1}))
+            return client->end == CONNECTION_REFUSED;
+        if (p.committed >= saved->mark.next || p.committed_identity != saved->mark.identity) continue;
+        p.committed = saved->mark.next;
+        if (!client->driver->commit(client, (struct log_partitions){&p, 1})) return false;
+    }
+    return true;
+}
+
 /* ---- Jobs ---- */
 
 /* The first commit ensures that a successor does not resolve "latest" again. */
@@ -330,7 +345,7 @@ static bool step(struct log_reader *reader)
 static bool work(struct log_job *job)
 {
     struct log_reader *reader = container_of(job, struct log_reader, job);
-    if (reader->request.session.filters_count == 0) return true;
+    if (reader->request.session.filters_count == 0) return advance_commits_to_saved(reader);
     if (!(reader->is_started ? step(reader) : start(reader))) return false;
     reader->lag_records = count_lag(reader->seek.partitions);
     return true;

@@ -1,8 +1,8 @@
 /* Reads the partitions of a log on a thread, and merges their records by timestamp. A record waits while another
  * partition may have an older one, so a replay has the order of the original arrivals and makes no event late.
  *
- * A job without filters only connects. The first job with filters seeks, and each later one produces a batch. After a
- * failure, the reader can only be closed. */
+ * A job without filters only connects and commits request.saved. The first job with filters seeks, and each later one
+ * produces a batch. After a failure, the reader can only be closed. */
 #pragma once
 
 #include "worker/connector/log_job.h"

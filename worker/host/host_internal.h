@@ -115,7 +115,8 @@ struct pipeline_slot {
     enum slot_phase phase; /* Changed only by slot_enter. */
     bool must_reach; /* Report RUN_PREPARED only after the brokers prove reachable. */
     bool is_draining; /* The pipeline is draining its broker sessions. */
-    bool is_group_paused, awaits_predecessors; /* See run_assignment. */
+    bool is_group_paused; /* See run_assignment. */
+    enum run_wait awaits_predecessors;
     struct run_coverage coverage; /* Its strings are in coverage_arena. */
     struct arena coverage_arena;
     enum run_state state;

@@ -9,15 +9,20 @@
 /* How long a close waits for the standby and for sinks on other connections. Unconfirmed outputs may be duplicated. */
 #define SETTLE_TIMEOUT_MS 4000u
 #define SETTLE_UNREACHABLE_MS 1000u /* Replaces SETTLE_TIMEOUT_MS if a connection is down and unlikely to respond. */
+/* How long a moving instance waits for a backlog of outputs. Its sinks then close within 2 s, which must be over before
+ * the coordinators start the successor after 3.5 s. */
+#define SETTLE_BACKLOG_MS 500u
 
 /* ---- Draining ---- */
+static bool is_busy(const struct channel *channel)
+{
+    return channel->data->settled < channel->data->published;
+}
 /* Inherited outputs and the results of timers have no unacknowledged input that would delay the drain. */
 static bool has_busy_sink(const struct instance *instance)
 {
-    for (uint32_t i = 0; i < instance->channels_count; i++) {
-        const struct channel *channel = &instance->channels[i];
-        if (channel->class->source == NULL && channel->data->settled < channel->data->published) return true;
-    }
+    for (uint32_t i = 0; i < instance->channels_count; i++)
+        if (is_busy(&instance->channels[i])) return true;
     return false;
 }
 static void instance_check_drained(struct instance *instance)
@@ -158,6 +163,17 @@ static void on_closed(void *self)
     if (channel->instance->data->phase == INSTANCE_CLOSING) instance_close_step(channel->instance);
 }
 
+/* Leaves the backlog of a slow server to the successor, and continues to wait for the standby and for brokers. */
+static void on_backlog_timer(uv_timer_t *timer)
+{
+    struct instance *instance = timer->data;
+    if (instance->data->phase != INSTANCE_SETTLING) return;
+    for (uint32_t i = 0; i < instance->channels_count; i++)
+        if (instance->channels[i].class->source != NULL && is_busy(&instance->channels[i])) return;
+    instance_release_all_acks(instance);
+    instance_check_settled(instance);
+}
+
 void instance_close(struct instance *instance, enum connection_close how)
 {
     if (instance_is_closing(instance)) return;
@@ -172,6 +188,8 @@ void instance_close(struct instance *instance, enum connection_close how)
     (void)uv_timer_stop(&instance->data->barrier.timer);
     start_settling(instance, INSTANCE_SETTLING);
     if (has_input_to_finish(instance)) (void)uv_timer_start(&instance->data->due, on_closing_slice, 1, 0);
+    if (instance->handoff.is_moving)
+        (void)uv_timer_start(&instance->data->due, on_backlog_timer, SETTLE_BACKLOG_MS, SETTLE_BACKLOG_MS);
     instance_check_settled(instance);
 }
 
@@ -218,7 +236,7 @@ static void on_settled(void *self, uint32_t failed)
 {
     struct channel *channel = self;
     channel_on_settled(channel, failed);
-    if (channel->class->source == NULL) instance_check_drained(channel->instance);
+    instance_check_drained(channel->instance);
     instance_check_settled(channel->instance);
 }
 

@@ -118,6 +118,7 @@ struct instance_handoff {
     bool is_state_outdated; /* The restored state may lack inputs that were already acknowledged. */
     bool skips_engine_state; /* instance_read_state loads only the pending outputs and the progress of the sources. */
     bool has_reported_state; /* REPORT_HAS_STATE was sent or is unnecessary. */
+    bool is_moving; /* The instance is handed over and stops on this worker, so its close has a deadline. */
     bool is_handed_over; /* On close, the state and pending outputs pass to the next instance. */
     enum connection_close how;
 };
@@ -136,7 +137,7 @@ struct instance {
     char *sessions; /* The session layout (session_layout.h), or NULL if the program has no subscription. */
     struct dead_letter_target *dead_letters; /* Indexed like program->connectors. */
     bool is_retired; /* The instance only describes a retired version, whose sessions may already be deleted. */
-    _Atomic bool awaits_predecessors; /* See run_assignment. The control loop may change it at any time. */
+    _Atomic uint32_t awaits_predecessors; /* See run_assignment. The control loop may change it at any time. */
     bool is_load_balanced; /* Replicas use a shared subscription, so gaps in sequence numbers are expected. */
     bool has_several_sinks; /* The `.to` operators publish on more than one connection. */
     uint32_t terminal_channel; /* The channel that prints terminal streams in local runs, or PROGRAM_NONE. */

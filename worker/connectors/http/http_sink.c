@@ -10,6 +10,7 @@
 #include "worker/connectors/http/request.h"
 
 #define WAITING_MAX 32u /* Queued outputs beyond one batch. The limit is small because a close drains the queue. */
+#define WAITING_MS 1000u /* The queue of a slow server is limited to this much work. */
 
 enum http_phase {
     HTTP_DOWN, /* Requests in flight may complete, but none is started. */
@@ -95,6 +96,7 @@ static bool may_start(const struct http_sink *sink)
 
 static void start(struct http_sink *sink, struct sink_request *request)
 {
+    request->started_ms = now_ms(sink);
     sink_request_prepare(request, &sink->context);
     transfers_start(&sink->transfers, &request->transfer);
 }
@@ -163,6 +165,13 @@ static void on_failed(struct http_sink *sink, struct sink_request *request, stru
              text_builder_cstr(&reason));
 }
 
+/* A successor starts about 3 s after a close has begun, and repeats the inputs that are still unacknowledged. */
+static void adapt_queue_limit(struct http_sink *sink, const struct sink_request *finished)
+{
+    uint64_t count = (sink->transfers.running + 1ull) * WAITING_MS / (now_ms(sink) - finished->started_ms + 1);
+    sink->queue_ops.waiting_max = sink->batcher.batch_max + (count < WAITING_MAX ? (uint32_t)count : WAITING_MAX);
+}
+
 static void on_transfer_done(struct transfers *set, struct transfer *transfer, CURLcode code)
 {
     struct http_sink *sink = container_of(set, struct http_sink, transfers);
@@ -179,6 +188,7 @@ static void on_transfer_done(struct transfers *set, struct transfer *transfer, C
     case REQUEST_REFUSED: on_failed(sink, request, result, text_builder_cstr(&reason)); return;
     }
     request->is_retry = false;
+    adapt_queue_limit(sink, request);
     set_up(sink);
 }
 
@@ -241,7 +251,7 @@ static void sink_close(struct connection *connection, enum connection_close how,
         return;
     }
     /* One window can queue thousands of outputs, which would delay the successor for minutes. */
-    sink->drain_until_ms = connection->has_successor ? now_ms(sink) + timeout_ms : UINT64_MAX;
+    sink->drain_until_ms = connection->has_successor ? now_ms(sink) + timeout_ms / 2 : UINT64_MAX;
     sink->phase = HTTP_DRAINING;
     (void)uv_timer_start(&sink->drain_timer, on_drain_timeout, timeout_ms, timeout_ms);
     sink_queue_wake(&sink->queue);

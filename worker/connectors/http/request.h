@@ -14,6 +14,7 @@ struct sink_request { /* A zeroed struct is idle. The buffers are reused. */
     struct transfer transfer;
     struct batch batch;
     uint64_t in_progress_until_ms; /* Until this monotonic time, the server may be processing an earlier attempt. */
+    uint64_t started_ms; /* Loop time. */
     bool is_retry; /* The current part has failed before. */
     struct text_builder url, headers, body, response;
     struct bytes_buffer header_list; /* The struct curl_slist nodes for `headers`. */
