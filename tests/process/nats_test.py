@@ -1,5 +1,6 @@
 """The behavior that only JetStream has. log_test.py and sink_contract_test.py cover the rest."""
 import subprocess
+import time
 
 import pytest
 
@@ -189,6 +190,23 @@ def test_limit_per_subject_that_removes_old_records_is_not_a_loss(scene, history
         wait_commit(scene, scene.sent + 2)
         scene.send(3 * history)
     scene.expect(range(3 * history, scene.sent, 3))
+
+
+def test_shard_notices_a_jump_that_is_shorter_than_its_usual_gaps(scene):
+    scene.deploy_program(shard(scene) + COUNTER)
+    scene.act("pause")
+    scene.update(shard(scene) + ".where(true)" + COUNTER)
+    scene.log.produce(scene.name, [Record(b'{"seq": 0}'), *[Record(b"{}", 1)] * 50, Record(b'{"seq": 1}')])
+    scene.act("resume")
+    scene.expect([0, 1])
+    worker = scene.cluster.workers[0].process
+    worker.freeze()
+    time.sleep(2.2)  # The open pull requests expire.
+    scene.log.produce(scene.name, [Record(b'{"seq": 2}')])
+    purge(scene, "0.unused")
+    scene.log.produce(scene.name, [Record(b'{"seq": 3}')])
+    worker.thaw()
+    scene.expect(range(4))
 
 
 def test_shard_reads_a_single_record_that_its_consumer_jumps_over(scene):

@@ -55,6 +55,19 @@ bool consumer_count_pending(struct jetstream *js, struct consumer *consumer)
     return true;
 }
 
+bool consumer_query_next(struct jetstream *js, const struct consumer *consumer, uint64_t from, uint64_t *found)
+{
+    struct json_writer w = jetstream_begin_body(js);
+    json_field_u64(&w, "seq", from);
+    json_field_cstr(&w, "next_by_subj", consumer->filter != NULL ? consumer->filter : ">");
+    json_end_object(&w);
+    if (!jetstream_request(js, JETSTREAM_NO_MESSAGE, "%s.STREAM.MSG.GET.%s", js->api.data, consumer->stream))
+        return false;
+    uint64_t sequence = json_u64_or(json_get(js->response, "message"), "seq", *found);
+    if (sequence < *found) *found = sequence;
+    return true;
+}
+
 /* ---- Requests ---- */
 
 bool consumer_has_request(const struct consumer *consumer, uint64_t now_ms)

@@ -30,6 +30,9 @@ struct consumer_reply { /* A record or a status. */
 /* Requires the first three fields. Starts at the time if it is positive, and otherwise at the sequence. */
 bool consumer_create(struct jetstream *js, struct consumer *consumer, uint64_t sequence, int64_t time_ms);
 bool consumer_count_pending(struct jetstream *js, struct consumer *consumer);
+/* Lowers *found to the consumer's first record from a sequence on. The stream's leader responds, whereas the consumer
+ * may run on a replica that lags. */
+bool consumer_query_next(struct jetstream *js, const struct consumer *consumer, uint64_t from, uint64_t *found);
 /* Keeps up to `records` requested. Requests overlap, so that the server can always deliver at once. */
 bool consumer_request(struct jetstream *js, struct consumer *consumer, uint32_t records, uint64_t now_ms);
 bool consumer_has_request(const struct consumer *consumer, uint64_t now_ms);

@@ -7,18 +7,15 @@
 #include "common/base/mem.h"
 #include "common/catalog/nats_syntax.h"
 #include "worker/connectors/nats/consumer.h"
+#include "worker/connectors/nats/purge_watch.h"
 
 #define LIVE_RECORDS 1024u /* A consumer with this many pending records has a backlog. */
 #define SHORT_HISTORY 100u /* With a lower max_msgs_per_subject, a burst can overtake a consumer without a backlog. */
-#define DEFER_MS 250u /* The wait for a filtered consumer to deliver all pending records. */
-#define SUSPECT_FETCHES 3u /* A pending count that fails to fall in this many fetches suggests a jump. */
-#define AUDIT_SEQUENCES 4096u
 #define STALL_MS 1000u /* The wait for a consumer that delivers nothing although there are unread sequences. */
 
 struct jetstream_pull {
     struct log_partition *partition;
     uint64_t live_records; /* LIVE_RECORDS, or max_msgs_per_subject if that is lower. */
-    bool can_jump; /* A purge by subject moves consumers past existing records, as in nats-server 2.9. */
     bool is_sparse; /* The stream is a filtered mirror, which never had some of its sequences. */
     uint64_t waiting_since_ms, waiting_at; /* Measures how long partition->next has not advanced. */
 
@@ -28,18 +25,12 @@ struct jetstream_pull {
      * was stored. LOG_NO_OFFSET if there is no such sequence. */
     uint64_t live_from;
     uint64_t skipped_to; /* The leader found no record below this sequence. */
-    uint64_t widest_filtered_gap;
-    bool counts_jumps; /* filtered.pending cannot return to 0 after a jump. */
+    struct purge_watch purges;
     struct bytes_buffer deferred; /* An array of struct consumer_reply, which own their messages. */
     size_t deferred_taken, deferred_payload_bytes;
-    uint64_t deferred_fetches, deferred_pending; /* The latter is the pending count at the previous fetch. */
-    uint64_t
-        added[AUDIT_SEQUENCES]; /* The latest sequences that were deferred and added, indexed by their remainder. */
 
     struct consumer scan;
     uint64_t scan_end; /* LOG_NO_OFFSET if there is no filtered consumer. */
-    uint64_t audit_end; /* The position at the start of the scan. */
-    uint64_t scan_live_end; /* Below this sequence, the scan only looks for jumps. */
     uint64_t scan_unread; /* An estimate of the matching records that only the scan will deliver. */
     uint64_t widest_gap; /* The longest gap of the scan that the leader has confirmed. */
     uint64_t old_holes, old_end; /* The missing sequences and the end of the stream when it was first read. */
@@ -116,21 +107,6 @@ static uint64_t count_holes(const struct jetstream *js, const struct log_partiti
     return js->messages < sequences ? sequences - js->messages : 0;
 }
 
-/* Lowers *found to the consumer's first record from a sequence on. The stream's leader responds, whereas the consumer
- * may run on a replica that lags. */
-static bool query_next(struct jetstream *js, const struct consumer *consumer, uint64_t from, uint64_t *found)
-{
-    struct json_writer w = jetstream_begin_body(js);
-    json_field_u64(&w, "seq", from);
-    json_field_cstr(&w, "next_by_subj", consumer->filter != NULL ? consumer->filter : ">");
-    json_end_object(&w);
-    if (!jetstream_request(js, JETSTREAM_NO_MESSAGE, "%s.STREAM.MSG.GET.%s", js->api.data, consumer->stream))
-        return false;
-    uint64_t sequence = json_u64_or(json_get(js->response, "message"), "seq", *found);
-    if (sequence < *found) *found = sequence;
-    return true;
-}
-
 /* ---- Records ---- */
 
 static void add_record(const struct jetstream *js, struct log_partition *partition, const struct consumer_reply *reply)
@@ -184,13 +160,11 @@ static void advance_to(struct log_partition *partition, uint64_t sequence)
     if (sequence > partition->next) partition->next = sequence;
 }
 
-/* Adds the deferred records that no gap precedes, or all of them. */
-static void release_deferred(const struct jetstream *js, struct jetstream_pull *pull, bool passes_gaps)
+/* Adds the deferred records that no gap precedes. */
+static void release_deferred(const struct jetstream *js, struct jetstream_pull *pull)
 {
-    while (count_deferred(pull) > 0 && (passes_gaps || first_deferred(pull)->sequence <= pull->partition->next)) {
-        advance_to(pull->partition, first_deferred(pull)->sequence);
+    while (count_deferred(pull) > 0 && first_deferred(pull)->sequence <= pull->partition->next) {
         add_record(js, pull->partition, first_deferred(pull));
-        pull->added[first_deferred(pull)->sequence % AUDIT_SEQUENCES] = first_deferred(pull)->sequence;
         drop_deferred(pull);
     }
 }
@@ -215,13 +189,11 @@ static bool has_waited(struct jetstream_pull *pull, uint64_t duration_ms)
     return now_ms >= pull->waiting_since_ms + duration_ms;
 }
 
-/* nats-server 2.9 keeps a running count of pending records only if the consumer starts with one. */
 static bool create_filtered(struct jetstream *js, struct jetstream_pull *pull, uint64_t sequence)
 {
     if (!consumer_create(js, &pull->filtered, sequence, 0)) return false;
     if (sequence > pull->filtered_next) pull->filtered_next = sequence;
     pull->live_from = LOG_NO_OFFSET;
-    pull->counts_jumps = pull->filtered.pending > 0;
     return true;
 }
 
@@ -231,9 +203,7 @@ static bool ensure_consumer(struct jetstream *js, struct jetstream_pull *pull, s
     if (consumer_exists(consumer)) return true;
     if (!verify_stream(js, pull, &now)) return false;
     if (consumer == &pull->scan) return consumer_create(js, consumer, now.next, 0);
-    if (!create_filtered(js, pull, now.next > pull->filtered_next ? now.next : pull->filtered_next)) return false;
-    pull->counts_jumps &= count_deferred(pull) == 0;
-    return true;
+    return create_filtered(js, pull, now.next > pull->filtered_next ? now.next : pull->filtered_next);
 }
 
 static struct consumer *active_consumer(struct jetstream_pull *pull)
@@ -265,30 +235,17 @@ static bool request_records(struct jetstream *js, struct jetstream_pull *pull)
 
 /* ---- Scanning ---- */
 
-/* The server updates its pending count asynchronously, so a jump can show only after later records were added. An audit
- * therefore starts the scan early. A record that it finds can no longer be added in order, and is reported as lost. */
-static bool scan_to(struct jetstream *js, struct jetstream_pull *pull, uint64_t end, bool audits)
-{
-    uint64_t from = pull->audit_end = pull->partition->next;
-    if (audits) from = from > pull->scan_end + AUDIT_SEQUENCES ? from - AUDIT_SEQUENCES : pull->scan_end;
-    pull->scan_end = end;
-    return !is_scanning(pull) ||
-           (consumer_create(js, &pull->scan, from, 0) && request(js, pull, &pull->scan, end - from));
-}
-
-/* Scans up to the sequence from which a new filtered consumer is live. That consumer repeats the latest record if
- * possible, so that it counts jumps. */
+/* Scans up to the sequence from which a new filtered consumer is live. */
 static bool start_scan(struct jetstream *js, struct jetstream_pull *pull)
 {
     struct log_partition now;
-    bool is_complete = count_deferred(pull) > 0 && pull->filtered.pending == 0;
-    if (is_complete && is_live(pull)) pull->scan_live_end = pull->filtered_next;
     pull->scan_unread = pull->filtered.pending;
-    bool audits = pull->can_jump && pull->counts_jumps;
-    if (!verify_stream(js, pull, &now) || !create_filtered(js, pull, is_complete ? pull->filtered_next - 1 : now.end) ||
+    if (!verify_stream(js, pull, &now) || !create_filtered(js, pull, now.end) ||
         !request(js, pull, &pull->filtered, CONSUMER_RECORDS) || !verify_stream(js, pull, &now))
         return false;
-    return scan_to(js, pull, now.end, audits);
+    pull->scan_end = now.end;
+    consumer_drop(&pull->scan);
+    return !is_scanning(pull) || request(js, pull, &pull->scan, now.end - now.next);
 }
 
 static void pass_hole(struct jetstream_pull *pull, uint64_t end)
@@ -299,7 +256,7 @@ static void pass_hole(struct jetstream_pull *pull, uint64_t end)
     bool is_inside = partition->next >= partition->first;
     bool is_old = is_inside && end <= pull->old_end && size <= pull->old_holes;
     if (is_old) pull->old_holes -= size;
-    if (is_old || end <= pull->scan_live_end || (is_inside && pull->is_sparse)) partition->next = end;
+    if (is_old || (is_inside && pull->is_sparse)) partition->next = end;
     log_partition_skip_removed(partition, end);
 }
 
@@ -307,33 +264,31 @@ static void pass_hole(struct jetstream_pull *pull, uint64_t end)
 static void pass_missing(const struct jetstream *js, struct jetstream_pull *pull, uint64_t end)
 {
     if (end > pull->scan_end) end = pull->scan_end;
-    release_deferred(js, pull, false);
+    release_deferred(js, pull);
     while (pull->partition->next < end && !pull->partition->is_lost) {
         bool has_record = count_deferred(pull) > 0 && first_deferred(pull)->sequence < end;
         pass_hole(pull, has_record ? first_deferred(pull)->sequence : end);
-        release_deferred(js, pull, false);
+        release_deferred(js, pull);
     }
 }
 
-/* A gap can also be a jump. To save a request per gap, a reader that passes many verifies only unusually long ones. */
+/* A gap can also be a jump (see purge_watch.h). To save a request per gap, a reader that passes many verifies only
+ * unusually long ones. */
 static bool on_scanned(struct jetstream *js, struct jetstream_pull *pull, const struct consumer_reply *reply)
 {
     struct log_partition *partition = pull->partition;
     uint64_t found = reply->sequence;
     if (found > partition->next + 2 * pull->widest_gap) {
         struct log_partition now;
-        if (!query_next(js, &pull->scan, partition->next, &found) || !verify_stream(js, pull, &now)) return false;
+        if (!consumer_query_next(js, &pull->scan, partition->next, &found) || !verify_stream(js, pull, &now))
+            return false;
         if (found < reply->sequence) consumer_drop(&pull->scan);
         if (partition->next >= now.first) pull->widest_gap = found - partition->next;
     }
     if (reply->pending == 0) pull->widest_gap = 0;
     pass_missing(js, pull, found);
-    bool matches = subject_covers(text_of(partition->filter), text_of(libnats.natsMsg_GetSubject(reply->message)));
-    if (matches && reply->sequence < pull->audit_end &&
-        pull->added[reply->sequence % AUDIT_SEQUENCES] < reply->sequence)
-        partition->removed++;
     if (partition->next != reply->sequence || reply->sequence >= pull->scan_end) return true;
-    if (matches) {
+    if (subject_covers(text_of(partition->filter), text_of(libnats.natsMsg_GetSubject(reply->message)))) {
         add_record(js, partition, reply);
         pull->scan_unread -= pull->scan_unread > 0;
     }
@@ -342,17 +297,6 @@ static bool on_scanned(struct jetstream *js, struct jetstream_pull *pull, const 
 }
 
 /* ---- Receiving ---- */
-
-/* The longest gap so far is the most likely jump, and is rare enough to be verified by the leader. */
-static bool verify_gap(struct jetstream *js, struct jetstream_pull *pull, uint64_t sequence)
-{
-    uint64_t found = sequence, gap = sequence - pull->filtered_next;
-    if (!pull->can_jump || gap <= pull->widest_filtered_gap) return true;
-    if (!query_next(js, &pull->filtered, pull->filtered_next, &found)) return false;
-    pull->counts_jumps &= found == sequence;
-    if (found == sequence) pull->widest_filtered_gap = gap;
-    return true;
-}
 
 static bool on_reply(struct jetstream *js, struct consumer_reply *reply, uint64_t now_ms)
 {
@@ -365,7 +309,6 @@ static bool on_reply(struct jetstream *js, struct consumer_reply *reply, uint64_
     /* The record was removed in transit, and the leader's response has overtaken it. */
     if (reply->sequence < pull->skipped_to && reply->sequence >= pull->scan_end && !pull->partition->allows_gaps)
         pull->partition->removed++;
-    if (!verify_gap(js, pull, reply->sequence)) return false;
     pull->filtered_next = reply->sequence + 1;
     pull->deferred_payload_bytes += jetstream_payload(reply->message).length;
     bytes_buffer_append(&pull->deferred, reply, sizeof *reply);
@@ -379,7 +322,7 @@ static bool recover_discarded(struct jetstream *js, struct jetstream_pull *pull)
     struct log_partition now, *partition = pull->partition;
     uint64_t found = LOG_NO_OFFSET;
     uint64_t from = is_scanning(pull) || count_deferred(pull) == 0 ? partition->next : pull->filtered_next;
-    if (!verify_stream(js, pull, &now) || !query_next(js, active_consumer(pull), from, &found)) return false;
+    if (!verify_stream(js, pull, &now) || !consumer_query_next(js, active_consumer(pull), from, &found)) return false;
     const struct json *message = json_get(js->response, "message");
     if (message == NULL || json_get(message, "data") != NULL) return true;
     if (!is_scanning(pull)) return start_scan(js, pull);
@@ -424,23 +367,20 @@ static bool check_gaps(struct jetstream *js, struct jetstream_pull *pull, bool *
     return true;
 }
 
+/* Adds the deferred records if their gaps are harmless, and otherwise starts a scan. */
 static bool settle_deferred(struct jetstream *js, struct jetstream_pull *pull)
 {
-    uint64_t pending = pull->filtered.pending;
-    pull->deferred_fetches += pending > 0 && pending >= pull->deferred_pending;
-    pull->deferred_pending = pending;
-    if (pending > 0 && pending < LIVE_RECORDS && can_defer(pull) && !has_waited(pull, DEFER_MS)) return true;
-    bool is_suspect = pull->can_jump && pull->deferred_fetches >= SUSPECT_FETCHES;
-    pull->deferred_fetches = pull->deferred_pending = 0;
-    if (pending > 0) pull->live_from = LOG_NO_OFFSET;
-    bool is_intact = !pull->can_jump || (pull->counts_jumps && pending == 0);
-    if (is_intact && !check_gaps(js, pull, &is_intact)) return false;
-    if (!is_intact) return start_scan(js, pull);
-    if (is_suspect) {
-        pull->scan_live_end = pull->filtered_next;
-        return scan_to(js, pull, pull->filtered_next, true);
+    struct log_partition *partition = pull->partition;
+    bool is_intact;
+    if (!check_gaps(js, pull, &is_intact)) return false;
+    while (is_intact && count_deferred(pull) > 0) {
+        struct gap gap = {partition->next, first_deferred(pull)->sequence};
+        if (!purge_watch_check_gap(js, &pull->purges, gap, &is_intact)) return false;
+        if (is_intact) advance_to(partition, gap.end);
+        release_deferred(js, pull);
     }
-    release_deferred(js, pull, true);
+    if (!is_intact) return start_scan(js, pull);
+    purge_watch_renew_consumer(&pull->purges);
     return true;
 }
 
@@ -451,7 +391,7 @@ static bool skip_other_subjects(struct jetstream *js, struct jetstream_pull *pul
     uint64_t found = partition->end;
     bool is_intact;
     if (partition->next >= partition->end) return true;
-    if (!query_next(js, &pull->filtered, partition->next, &found) || !receive(js, 0)) return false;
+    if (!consumer_query_next(js, &pull->filtered, partition->next, &found) || !receive(js, 0)) return false;
     if (count_deferred(pull) > 0 || is_scanning(pull)) return true;
     if (pull->filtered.pending > 0 || !consumer_has_request(&pull->filtered, clock_monotonic_ms()))
         pull->live_from = LOG_NO_OFFSET;
@@ -471,7 +411,8 @@ static bool check_scan(struct jetstream *js, struct jetstream_pull *pull)
     uint64_t next = pull->partition->next;
     bool is_done = pull->scan_end == LOG_NO_OFFSET && next >= pull->partition->end && pull->scan.pending == 0;
     if (is_done || !has_waited(pull, STALL_MS)) return true;
-    if (!verify_stream(js, pull, &now) || !query_next(js, &pull->scan, next, &now.end) || !receive(js, 0)) return false;
+    if (!verify_stream(js, pull, &now) || !consumer_query_next(js, &pull->scan, next, &now.end) || !receive(js, 0))
+        return false;
     if (pull->partition->next != next) return true;
     pass_missing(js, pull, now.end);
     consumer_drop(&pull->scan);
@@ -481,8 +422,9 @@ static bool check_scan(struct jetstream *js, struct jetstream_pull *pull)
 static bool advance(struct jetstream *js, struct jetstream_pull *pull)
 {
     if (pull->partition->is_lost) return true;
+    if (!purge_watch_poll(js, &pull->purges, &pull->partition->removed)) return false;
     bool is_reading = js->has_fetched && !pull->partition->is_full;
-    release_deferred(js, pull, false);
+    release_deferred(js, pull);
     if (is_scanning(pull)) return !is_reading || check_scan(js, pull);
     if (count_deferred(pull) > 0) return settle_deferred(js, pull);
     if (pull->filtered.pending == 0 || !js->has_fetched) return skip_other_subjects(js, pull);
@@ -500,7 +442,6 @@ static void update_unread(const struct jetstream_pull *pull)
 static bool count_pending(struct jetstream *js, struct jetstream_pull *pull)
 {
     struct consumer *consumer = pull->scan_end == LOG_NO_OFFSET ? &pull->scan : &pull->filtered;
-    pull->counts_jumps = false; /* The request resets the server's running count. */
     return consumer_count_pending(js, consumer) && ensure_consumer(js, pull, consumer);
 }
 
@@ -513,14 +454,16 @@ static bool start_pull(struct jetstream *js, struct jetstream_pull *pull, uint32
     const struct json *config = json_get(js->response, "config"), *mirror = json_get(config, "mirror");
     uint64_t history = json_u64_or(config, "max_msgs_per_subject", 0);
     pull->live_records = history > 0 && history < LIVE_RECORDS && !now.allows_gaps ? history : LIVE_RECORDS;
-    pull->can_jump = json_get(js->response, "ts") == NULL; /* Version 2.10 added this field. */
+    bool can_jump = json_get(js->response, "ts") == NULL; /* Version 2.10 added this field. */
     pull->is_sparse = json_get(mirror, "filter_subject") != NULL || json_get(mirror, "subject_transforms") != NULL;
     pull->old_holes = now.is_resumed ? 0 : count_holes(js, &now);
     pull->old_end = pull->partition->end;
     pull->scan = pull->filtered = (struct consumer){.stream = jetstream_stream_of(js, now.filter), .index = index};
     pull->filtered.filter = now.filter;
     pull->scan_end = now.is_shared && pull->live_records >= SHORT_HISTORY ? now.next : LOG_NO_OFFSET;
-    if (!ensure_consumer(js, pull, active_consumer(pull))) return false;
+    if (can_jump && pull->scan_end != LOG_NO_OFFSET && !purge_watch_open(js, &pull->purges, &pull->filtered))
+        return false;
+    if (!ensure_consumer(js, pull, active_consumer(pull)) || !jetstream_check_permissions(js)) return false;
     update_unread(pull);
     return true;
 }
@@ -529,10 +472,10 @@ bool jetstream_start(struct log_client *client, struct log_partitions partitions
 {
     struct jetstream *js = client->handle;
     js->pulls = mem_zalloc_array(partitions.count, sizeof *js->pulls);
-    for (; js->pulls_count < partitions.count; js->pulls_count++) {
-        struct jetstream_pull *pull = &js->pulls[js->pulls_count];
-        *pull = (struct jetstream_pull){.partition = &partitions.items[js->pulls_count], .live_from = LOG_NO_OFFSET};
-        if (!start_pull(js, pull, js->pulls_count)) return false;
+    for (uint32_t i = 0; i < partitions.count; i++) {
+        struct jetstream_pull *pull = &js->pulls[js->pulls_count++];
+        *pull = (struct jetstream_pull){.partition = &partitions.items[i], .live_from = LOG_NO_OFFSET};
+        if (!start_pull(js, pull, i)) return false;
     }
     return true;
 }
@@ -543,6 +486,7 @@ void jetstream_close(struct log_client *client)
     for (uint32_t i = 0; i < js->pulls_count; i++) {
         while (count_deferred(&js->pulls[i]) > 0) drop_deferred(&js->pulls[i]);
         bytes_buffer_free(&js->pulls[i].deferred);
+        purge_watch_close(&js->pulls[i].purges);
     }
     free(js->pulls);
     jetstream_disconnect(client);
