@@ -23,7 +23,7 @@ bool confirm_state_reset(const char *group, const struct json *plan)
             if (json_as_text(loss, &text) == 0)
                 text_append_format(&losses, "  pipeline %s: %.*s\n", json_text_or(p, "name", "?"), TEXT_ARGS(text));
     if (losses.length == 0) return true;
-    fprintf(stderr, "perun: group %s: this change discards operator state:\n%s", group, text_builder_cstr(&losses));
+    fprintf(stderr, "perun: group %s: this change discards state:\n%s", group, text_builder_cstr(&losses));
     if (confirm_on_terminal()) return true;
     fprintf(stderr, "perun: group %s was not changed; pass --allow-state-reset to accept the loss\n", group);
     return false;

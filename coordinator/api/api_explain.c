@@ -177,8 +177,9 @@ static void put_change(struct json_writer *w, const struct update *u, const stru
         json_field_bool(w, "restarts", effect.restarts);
         json_field_bool(w, "moves", e->moves);
         json_field_bool(w, "has_state", effect.has_state);
-        json_field_bool(w, "keeps_state", strcmp(u->compiled->state_losses[at], "[]") == 0);
-        if (effect.has_state) json_field_raw(w, "state_losses", text_of(u->compiled->state_losses[at]));
+        bool has_losses = strcmp(u->compiled->state_losses[at], "[]") != 0;
+        json_field_bool(w, "keeps_state", !has_losses);
+        if (effect.has_state || has_losses) json_field_raw(w, "state_losses", text_of(u->compiled->state_losses[at]));
         json_field_cstr(w, "worker_id", e->first_worker);
     }
     json_end_object(w);

@@ -1,6 +1,7 @@
 /* Compiles a pipeline group, and warns about feedback loops and state resets. */
 #include "coordinator/api/compile.h"
 
+#include "common/base/clock.h"
 #include "common/base/mem.h"
 #include "common/catalog/connector_type.h"
 #include "common/vpl/feedback.h"
@@ -220,7 +221,8 @@ static bool can_repartition(const struct group *group, const struct spec_pipelin
 }
 
 struct loss_report {
-    struct json_writer *diagnostics, *losses;
+    struct json_writer *diagnostics;
+    struct json_writer *losses; /* Receives the warnings that need a confirmation. May be NULL. */
     const char *pipeline;
     const struct program *program; /* The new program. */
 };
@@ -237,7 +239,7 @@ static void put_state_message(const struct loss_report *report, enum diag_severi
         diag.column = successor != NULL ? successor->column : stream->column;
     }
     json_put_diag(report->diagnostics, &diag, "pipeline", report->pipeline);
-    if (severity == DIAG_WARNING) json_put_cstr(report->losses, message);
+    if (severity == DIAG_WARNING && report->losses != NULL) json_put_cstr(report->losses, message);
     free(diag.message);
 }
 
@@ -331,11 +333,20 @@ static void put_removed_shard(const struct loss_report *report, const struct ins
     else
         text_append_format(&message, "`%s` is replaced by shards", instance->name);
     if (instance->is_stateful) text_append_cstr(&message, ", and its state is discarded");
-    const struct condition_record *loss = health_record(instance, CONDITION_POSITION_LOST);
-    bool may_skip = is_replaced && loss != NULL && loss->is_active;
-    if (may_skip) text_append_cstr(&message, "; resolve its position_lost first, or unread records may be skipped");
-    put_state_message(report, is_replaced && !instance->is_stateful && !may_skip ? DIAG_INFO : DIAG_WARNING, TEXT(""),
-                      NULL, message.data);
+    put_state_message(report, is_replaced && !instance->is_stateful ? DIAG_INFO : DIAG_WARNING, TEXT(""), NULL,
+                      message.data);
+}
+
+/* Returns the name of a condition that stands for unread records without a commit, or NULL. */
+static const char *find_unread_condition(const struct instance *instance)
+{
+    static const enum condition_type types[] = {CONDITION_POSITION_LOST, CONDITION_SHARD_MISSING};
+    for (size_t i = 0; i < ARRAY_COUNT(types); i++) {
+        const struct condition_record *record = health_record(instance, types[i]);
+        if (record != NULL && health_is_present(record, instance->current.epoch, clock_wall_ms()))
+            return condition_defs[types[i]].name;
+    }
+    return NULL;
 }
 
 /* Reports the instances that a change of `shards` removes. Returns false if no instance remains. */
@@ -343,22 +354,32 @@ static bool put_shard_changes(const struct loss_report *report, const struct gro
                               const struct spec_pipeline *before, const struct spec_pipeline *next)
 {
     bool any_remains = false, any_is_replaced = false;
+    const char *unread = NULL;
     if (before->shards.count == 0 && next->shards.count == 0) return true;
+    struct loss_report state_report = *report;
+    if (!compile_has_state(group, (uint32_t)(before - group->spec->pipelines.items))) state_report.losses = NULL;
     const struct program_from *from = program_first_event_source(report->program);
     const struct program_connector *source = from == NULL ? NULL : &report->program->connectors[from->connector];
     for (uint32_t i = 0; i < group->instances.count; i++) {
         const struct instance *instance = group->instances.items[i];
         if (instance->pipeline != (uint32_t)(before - group->spec->pipelines.items)) continue;
+        if (unread == NULL) unread = find_unread_condition(instance);
         if (instance_position(instance, next) != POSITION_NONE) {
             any_remains = true;
             continue;
         }
         bool is_replaced = source != NULL && takes_over_input(next, source->topics, instance->shard);
-        put_removed_shard(report, instance, is_replaced);
+        put_removed_shard(&state_report, instance, is_replaced);
         any_is_replaced |= is_replaced;
     }
+    if (any_is_replaced && unread != NULL) {
+        OWNED(text_builder) message = {0};
+        text_append_format(&message,
+                           "unread records may be skipped; resolve the condition %s before you replace shards", unread);
+        put_state_message(report, DIAG_WARNING, TEXT(""), NULL, message.data);
+    }
     if (any_is_replaced && !program_connector_has(source, CONNECTOR_LOG))
-        put_state_message(report, DIAG_WARNING, TEXT(""), NULL,
+        put_state_message(&state_report, DIAG_WARNING, TEXT(""), NULL,
                           "the new instances start before the replaced ones stop, so messages that arrive during the "
                           "update may be processed twice");
     return any_remains;

@@ -1,10 +1,13 @@
 """JetStream records that match no shard are reported, and the shard that the fix names reads them."""
+import json
+
 import pytest
 
 from tests.harness.cluster import Cluster
 from tests.harness.logs import LogScene, Record
 from tests.harness.nats import JetStream
 from tests.harness.process import wait_until
+from tests.process.cli_test import perun
 
 
 class Scene(LogScene):
@@ -56,6 +59,24 @@ def test_added_shards_read_the_records_since_the_deployment(scene):
     assert [scene.follow_fix("1.k1"), scene.follow_fix("2.k2")] == ["1.>", "2.>"]
     scene.expect(range(3, 9))
     wait_until(lambda: "shard_missing" not in scene.conditions(), 30, "the condition to end")
+
+
+def test_apply_refuses_a_wider_filter_only_while_records_wait(scene):
+    def widen():
+        pipeline = {"name": "p", "source": scene.source() + ".to(web)", "shards": [f"{scene.name}.*.*"]}
+        return perun(scene.cluster, "apply", "-f", "-", stdin=json.dumps({"name": scene.name, "pipelines": [pipeline]}))
+
+    scene.set_shards("0.*")
+    scene.send(2)
+    scene.set_shards("0.*", "9.*")
+    scene.wait_missing("1.k1")
+    refused = widen()
+    assert refused.returncode != 0 and "resolve the condition shard_missing" in refused.stdout + refused.stderr
+    scene.follow_fix("1.k1")
+    wait_until(lambda: "shard_missing" not in scene.conditions(), 30, "the condition to end")
+    assert widen().returncode == 0
+    scene.send(4)
+    scene.expect(range(6))
 
 
 def test_records_that_a_removed_shard_has_read_are_neither_reported_nor_repeated(scene):
