@@ -141,6 +141,11 @@ static const char *report_text(const struct command_report *report)
  * retried. */
 static void handle_failure(struct change *change, struct instance *instance, const struct command_report *report)
 {
+    if (report->state == RUN_FAILED && update_is_postponed(instance) && !instance->current.is_running) {
+        /* The failure belongs to the previous program, and the update may fix it. */
+        update_assign(change, instance);
+        return;
+    }
     if (report->state == RUN_FAILED && rollout_failed(change, instance, report_text(report))) return;
     if (draining_failed(change, instance, report_text(report))) return;
     instance_abort(change, instance, report_text(report), true);

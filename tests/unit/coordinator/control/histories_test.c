@@ -418,6 +418,9 @@ static void report(struct history *h, struct rng *r)
     if (state == RUN_PREPARED && is_target) note_prepared(h, instance, worker, epoch);
     bool has_ended = state == RUN_FAILED || state == RUN_STOPPED || state == RUN_FENCED || state == RUN_STALE;
     if (has_ended && last_run->program != 0 && is_process_of(last_run, worker)) last_run->program = 0;
+    bool has_failed_to_restart = state == RUN_FAILED && !instance->current.is_running &&
+                                 hash_of(h, instance_program_at(instance, epoch)) == last_run->program;
+    if (has_failed_to_restart) last_run->program = 0;
     if (state == RUN_RUNNING)
         report_running(h, instance, worker, epoch);
     else if (state == RUN_STARTING)

@@ -55,17 +55,36 @@ TEST(failover_starts_the_previous_program)
     world_free(&w);
 }
 
-TEST(previous_program_is_retried_if_it_fails_on_a_restarted_worker)
+TEST(previous_program_is_retried_if_both_programs_fail_on_a_restarted_worker)
 {
     struct world w;
     start(&w);
     CHECK_INT(world_join_with(&w, "w1", 2, 4, 100, "zone", "a"), 0);
     CHECK_STR(world_show(&w, "p0"), "p0 Deploying w1@3");
     CHECK_INT(world_report(&w, "w1", "g", "p0", 3, RUN_FAILED), 0);
+    CHECK_STR(source(&w), "b");
+    CHECK_INT(world_report(&w, "w1", "g", "p0", 4, RUN_FAILED), 0);
     CHECK_STR(source(&w), "a");
     world_advance(&w, 2000);
     CHECK_STR(world_plan(&w), "");
-    CHECK_STR(world_show(&w, "p0"), "p0 Deploying w1@4");
+    CHECK_STR(world_show(&w, "p0"), "p0 Deploying w1@5");
+    world_free(&w);
+}
+
+TEST(failure_of_the_previous_program_does_not_roll_back_an_untried_update)
+{
+    struct world w;
+    world_init(&w);
+    CHECK(world_join(&w, "w1", 1) == 0 && world_put(&w, GROUP("a"), NULL) == 0);
+    world_settle(&w);
+    CHECK_INT(world_join(&w, "w1", 2), 0);
+    CHECK_INT(world_put(&w, GROUP("b"), NULL), 0);
+    CHECK_STR(source(&w), "a");
+    CHECK_INT(world_report(&w, "w1", "g", "p0", 2, RUN_FAILED), 0);
+    CHECK_STR(source(&w), "b");
+    CHECK(world_survives_snapshot(&w));
+    CHECK_INT(world_report(&w, "w1", "g", "p0", 3, RUN_RUNNING), 0);
+    CHECK_INT(control_group(w.control, "g")->rollout.state, ROLLOUT_DONE);
     world_free(&w);
 }
 
