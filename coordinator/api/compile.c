@@ -337,16 +337,10 @@ static void put_removed_shard(const struct loss_report *report, const struct ins
                       message.data);
 }
 
-/* Returns the name of a condition that stands for unread records without a commit, or NULL. */
-static const char *find_unread_condition(const struct instance *instance)
+static bool has_condition(const struct instance *instance, enum condition_type type)
 {
-    static const enum condition_type types[] = {CONDITION_POSITION_LOST, CONDITION_SHARD_MISSING};
-    for (size_t i = 0; i < ARRAY_COUNT(types); i++) {
-        const struct condition_record *record = health_record(instance, types[i]);
-        if (record != NULL && health_is_present(record, instance->current.epoch, clock_wall_ms()))
-            return condition_defs[types[i]].name;
-    }
-    return NULL;
+    const struct condition_record *record = health_record(instance, type);
+    return record != NULL && health_is_present(record, instance->current.epoch, clock_wall_ms());
 }
 
 /* Reports the instances that a change of `shards` removes. Returns false if no instance remains. */
@@ -363,7 +357,9 @@ static bool put_shard_changes(const struct loss_report *report, const struct gro
     for (uint32_t i = 0; i < group->instances.count; i++) {
         const struct instance *instance = group->instances.items[i];
         if (instance->pipeline != (uint32_t)(before - group->spec->pipelines.items)) continue;
-        if (unread == NULL) unread = find_unread_condition(instance);
+        if (has_condition(instance, CONDITION_POSITION_LOST)) unread = condition_defs[CONDITION_POSITION_LOST].name;
+        if (has_condition(instance, CONDITION_SHARD_MISSING) && strcmp(before->source, next->source) != 0)
+            unread = condition_defs[CONDITION_SHARD_MISSING].name;
         if (instance_position(instance, next) != POSITION_NONE) {
             any_remains = true;
             continue;

@@ -63,7 +63,9 @@ static void update_pipeline(const struct group *group, uint32_t index)
 /* A filter shard can have topics that its predecessors did not read, and so can a changed program. */
 static bool expects_commits(const struct group *group, const struct instance *instance)
 {
-    if (instance->predecessors == NULL || instance->pipeline == UINT32_MAX || instance->sharded_ms != 0) return false;
+    if (instance->predecessors == NULL || instance->pipeline == UINT32_MAX ||
+        (instance->sharded_ms != 0 && instance->shard != NULL))
+        return false;
     const struct spec_pipeline *pipeline = &group->spec->pipelines.items[instance->pipeline];
     for (uint32_t i = 0; i < group->instances.count; i++) {
         const struct instance *old = group->instances.items[i];
@@ -75,9 +77,13 @@ static bool expects_commits(const struct group *group, const struct instance *in
 
 void shard_history_update(struct change *change, const struct group *group)
 {
+    bool has_history = false;
+    for (uint32_t i = 0; i < group->instances.count; i++) has_history |= group->instances.items[i]->sharded_ms != 0;
     for (uint32_t i = 0; i < group->spec->pipelines.count; i++) {
         const struct spec_pipeline *pipeline = &group->spec->pipelines.items[i];
-        if (pipeline->shards.count == 0 || pipeline->partition_shards > 0) continue;
+        if (pipeline->partition_shards > 0 ||
+            (pipeline->shards.count == 0 && !(has_history && find_history(group, i) != NULL)))
+            continue;
         update_pipeline(group, i);
         group_mark_desired_changed(change, group);
     }

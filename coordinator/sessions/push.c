@@ -191,7 +191,8 @@ static const char *name_of(const struct spec_pipeline *pipeline, uint32_t replic
 static const struct spec_pipeline *pipeline_to_cover(const struct instance *instance)
 {
     const struct spec *spec = instance->group->spec;
-    if (instance->sharded_ms == 0 || instance->pipeline >= spec->pipelines.count) return NULL;
+    if (instance->sharded_ms == 0 || instance->shard == NULL || instance->pipeline >= spec->pipelines.count)
+        return NULL;
     const struct spec_pipeline *pipeline = &spec->pipelines.items[instance->pipeline];
     return instance_position(instance, pipeline) == 0 ? pipeline : NULL;
 }

@@ -149,7 +149,7 @@ def test_default_shards_read_each_record_once_even_from_an_added_partition(scene
     scene.log.add_partition(scene.name)
     scene.log.produce(scene.name, [Record(b'{"seq": 300}', partition=3)])
     scene.expect(range(301))
-    assert f"reset-state {scene.name} --yes" in scene.wait_condition("partitions_changed")["fix"]
+    assert f"reset-state {scene.name}" in scene.wait_condition("partitions_changed")["fix"]
 
 
 @needs_mock

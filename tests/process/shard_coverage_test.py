@@ -61,7 +61,33 @@ def test_added_shards_read_the_records_since_the_deployment(scene):
     wait_until(lambda: "shard_missing" not in scene.conditions(), 30, "the condition to end")
 
 
-def test_apply_refuses_a_wider_filter_only_while_records_wait(scene):
+@pytest.mark.parametrize(
+    "first, last, subjects", [(["0.*"], ["*.*"], 2), (["0.*", "1.*"], [], 300), (["*.*"], ["*.*"], 2)]
+)
+def test_wider_filter_reads_the_waiting_records(scene, first, last, subjects):
+    scene.send(3)
+    scene.set_shards(*first)
+    scene.send(6)
+    scene.set_shards("0.*")
+    scene.log.produce(scene.name, [Record(b'{"seq": %d}' % (9 + n), 5, n) for n in range(subjects)])
+    scene.sent += subjects
+    scene.send(6)
+    wait_until(lambda: any(event["seq"] >= scene.sent - 3 for event in scene.web.events()), 30, "the shard's records")
+    scene.set_shards(*last)
+    scene.send(3)
+    scene.expect(range(3, scene.sent))
+
+
+def test_removal_of_a_waiting_record_is_a_loss(scene):
+    scene.set_shards("0.*")
+    scene.send(2)
+    scene.set_shards("0.*", "9.*")
+    scene.wait_missing("1.k1")
+    scene.log.api(f"STREAM.MSG.DELETE.{scene.name}", seq=2)
+    assert "had no shard" in scene.wait_condition("inputs_lost")["cause"]
+
+
+def test_apply_refuses_a_wider_filter_with_an_edit_only_while_records_wait(scene):
     def widen():
         pipeline = {"name": "p", "source": scene.source() + ".to(web)", "shards": [f"{scene.name}.*.*"]}
         return perun(scene.cluster, "apply", "-f", "-", stdin=json.dumps({"name": scene.name, "pipelines": [pipeline]}))

@@ -28,6 +28,8 @@ struct log_coverage {
     /* The job's data. */
     struct map proposals; /* The keys are filters. */
     struct text_builder topic, shard; /* The result. `topic` is empty if no shard is missing. */
+    uint64_t offset; /* Of the first waiting record of `topic`. */
+    struct text_builder loss; /* Describes a waiting record that was removed, until that is reported. */
     uint64_t pause_ms;
     /* The loop's data. */
     uint64_t due_ms;
@@ -69,11 +71,28 @@ static bool check_proposal(struct log_coverage *coverage, struct connection_filt
     struct log_partition partition = {.filter = filter.data, .next = start};
     coverage->pause_ms += PAUSE_PER_PROPOSAL_MS;
     if (!client->driver->peek_topic(client, &partition, &coverage->topic)) return false;
-    if (coverage->topic.length == 0 || coverage->sources.predecessors == NULL) return true;
-    text_builder_clear(&coverage->topic);
-    source.filter = filter.data;
-    return find_start(coverage, source, true, &partition.next) &&
-           client->driver->peek_topic(client, &partition, &coverage->topic);
+    if (coverage->topic.length > 0 && coverage->sources.predecessors != NULL) {
+        text_builder_clear(&coverage->topic);
+        source.filter = filter.data;
+        if (!find_start(coverage, source, true, &partition.next) ||
+            !client->driver->peek_topic(client, &partition, &coverage->topic))
+            return false;
+    }
+    coverage->offset = partition.next;
+    return true;
+}
+
+/* Looks for the record that the previous check found. Otherwise its removal would only clear the condition. */
+static bool check_waiting_record(struct log_coverage *coverage)
+{
+    OWNED(text_builder) found = {0};
+    struct log_partition partition = {.filter = coverage->topic.data, .next = coverage->offset};
+    if (coverage->topic.length == 0) return true;
+    if (!coverage->job.client.driver->peek_topic(&coverage->job.client, &partition, &found)) return false;
+    if (partition.next != coverage->offset)
+        text_append_format(&coverage->loss, "at least one record of \"%s\" was removed while it had no shard",
+                           partition.filter);
+    return true;
 }
 
 static bool check_source(struct log_coverage *coverage, struct connection_filter source)
@@ -94,6 +113,7 @@ static bool check_source(struct log_coverage *coverage, struct connection_filter
 static bool work(struct log_job *job)
 {
     struct log_coverage *coverage = container_of(job, struct log_coverage, job);
+    if (!check_waiting_record(coverage)) return false;
     bool is_ok = true;
     text_builder_clear(&coverage->topic);
     for (uint32_t i = 0; is_ok && coverage->topic.length == 0 && i < coverage->sources.filters_count; i++) {
@@ -124,8 +144,14 @@ static void on_done(void *self, const char *error)
     }
 }
 
-struct connection_problem log_coverage_poll(struct log_coverage *coverage)
+struct connection_problem log_coverage_poll(struct log_coverage *coverage, const struct connection *connection)
 {
+    if (!coverage->job.thread.is_busy && coverage->loss.length > 0) {
+        connection_report(connection,
+                          (struct connection_problem){CONDITION_INPUTS_LOST, 1, coverage->loss.data,
+                                                      "add a shard for the topic, unless its records are unwanted"});
+        text_builder_clear(&coverage->loss);
+    }
     if (!coverage->job.thread.is_busy && coverage->sources.filters_count > 0 &&
         clock_monotonic_ms() >= coverage->due_ms) {
         coverage->pause_ms = PAUSE_MS;
@@ -156,6 +182,7 @@ static void free_coverage(struct log_job *job)
     source_session_free(&coverage->sources);
     text_builder_free(&coverage->topic);
     text_builder_free(&coverage->shard);
+    text_builder_free(&coverage->loss);
     text_builder_free(&coverage->cause);
     text_builder_free(&coverage->fix);
     free(coverage);

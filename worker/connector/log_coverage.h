@@ -11,6 +11,6 @@ struct log_coverage;
 struct log_coverage *log_coverage_open(const struct connection *like, const struct run_coverage *spec);
 /* `filter` is not restricted to a shard. Add all sources before the first poll. */
 void log_coverage_add_source(struct log_coverage *coverage, struct text filter, int64_t start_ms);
-/* Starts a check if one is due. Returns the latest result, whose cause is NULL if no shard is missing. */
-struct connection_problem log_coverage_poll(struct log_coverage *coverage);
+/* Starts a due check and reports losses. Returns the latest result, whose cause is NULL if no shard is missing. */
+struct connection_problem log_coverage_poll(struct log_coverage *coverage, const struct connection *connection);
 void log_coverage_close(struct log_coverage *coverage); /* Accepts NULL. */

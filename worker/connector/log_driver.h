@@ -127,8 +127,8 @@ struct log_driver {
 
     /* These two are only for logs whose shards are topic filters. The first visits each topic that has records. */
     bool (*list_topics)(struct log_client *client, const char *filter, log_topic_visitor *visit, void *self);
-    /* Appends the topic of the first record from `next` on, if there is one. */
-    bool (*peek_topic)(struct log_client *client, const struct log_partition *partition, struct text_builder *out);
+    /* Advances `next` to the first record and appends its topic. Without a record, sets `next` to LOG_NO_OFFSET. */
+    bool (*peek_topic)(struct log_client *client, struct log_partition *partition, struct text_builder *out);
 
     /* Sends the outputs in order and waits for all results. After a failure, those without one are sent again. */
     bool (*send)(struct log_client *client, struct log_output *outputs, uint32_t count);

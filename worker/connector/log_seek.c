@@ -8,6 +8,7 @@
 #include "common/catalog/nats_syntax.h"
 
 #define SAMPLE_OFFSETS 100u
+#define PEEKED_TOPICS_MAX 256u
 #define DELETED_IDENTITY UINT64_MAX
 
 struct topic { /* The partitions of one filter. */
@@ -134,6 +135,20 @@ static bool read_predecessors(struct topic *topic, struct log_partitions partiti
     return true;
 }
 
+/* Returns the highest of the commits that cover a topic or filter, or 0. */
+static uint64_t covering_commit(const struct log_positions *commits, const struct log_partition *partition,
+                                struct text name)
+{
+    uint64_t highest = 0;
+    for (uint32_t i = 0; i < commits->count; i++) {
+        const struct log_position *commit = &commits->items[i];
+        if (commit->mark.next > highest && subject_covers(text_of(commit->filter), name) &&
+            shares_records(commit, partition))
+            highest = commit->mark.next;
+    }
+    return highest;
+}
+
 static void continue_predecessors(const struct topic *topic, struct log_partition *partition)
 {
     struct log_position own = {topic->filter->filter, {.next = LOG_NO_OFFSET, .number = partition->number}};
@@ -145,13 +160,51 @@ static void continue_predecessors(const struct topic *topic, struct log_partitio
         partition->committed = lowest.next;
         partition->committed_identity = lowest.identity;
     }
-    for (uint32_t i = 0; i < topic->processed->count; i++) {
-        const struct log_position *commit = &topic->processed->items[i];
-        if (shares_records(commit, partition) && commit->mark.identity == partition->committed_identity &&
-            commit->mark.next > partition->committed &&
-            subject_covers(text_of(commit->filter), text_of(partition->filter)))
-            partition->committed = commit->mark.next;
+    uint64_t covered = covering_commit(topic->processed, partition, text_of(partition->filter));
+    if (partition->committed_identity == partition->identity && covered > partition->committed)
+        partition->committed = covered;
+}
+
+struct unread_topics {
+    const struct topic *topic;
+    struct log_partition *partition;
+    uint64_t start;
+    struct log_positions found; /* The offset from which each topic is unread. */
+};
+
+static void add_if_unread(void *self, struct text name)
+{
+    struct unread_topics *unread = self;
+    uint64_t next = covering_commit(unread->topic->processed, unread->partition, name);
+    if (next < unread->start) next = unread->start;
+    if (next >= unread->partition->committed) return;
+    if (unread->found.count < PEEKED_TOPICS_MAX)
+        log_positions_add(&unread->found, name, (struct log_mark){.next = next});
+    else
+        unread->partition->committed = next;
+}
+
+/* A filter that is wider than those of its predecessors moves back to the first record that had no shard. */
+static bool include_unread_topics(const struct topic *topic, struct log_partition *partition)
+{
+    const struct log_driver *driver = topic->client->driver;
+    if (driver->list_topics == NULL || topic->filter->start_ms == 0 || partition->stamp.epoch != 0 ||
+        partition->committed == LOG_NO_OFFSET || topic->replaced.count == 0 ||
+        covering_commit(topic->processed, partition, text_of(partition->filter)) >= partition->committed)
+        return true;
+    partition->next = partition->first;
+    if (topic->filter->start_ms > 0 && !driver->find_time(topic->client, partition, topic->filter->start_ms))
+        return false;
+    struct unread_topics unread = {.topic = topic, .partition = partition, .start = partition->next};
+    bool is_ok = driver->list_topics(topic->client, partition->filter, add_if_unread, &unread);
+    for (uint32_t i = 0; is_ok && i < unread.found.count; i++) {
+        OWNED(text_builder) name = {0};
+        struct log_partition record = {.filter = unread.found.items[i].filter, .next = unread.found.items[i].mark.next};
+        is_ok = driver->peek_topic(topic->client, &record, &name);
+        if (record.next < partition->committed) partition->committed = record.next;
     }
+    log_positions_free(&unread.found);
+    return is_ok;
 }
 
 static bool find_commits(struct topic *topic)
@@ -213,15 +266,9 @@ static void resume(const struct topic *topic, struct log_partition *partition)
  * first record, so its expiry is not a loss. Returns false if no removed shard has read the whole partition. */
 static bool follow_removed(const struct topic *topic, struct log_partition *partition)
 {
-    bool is_found = false;
-    for (uint32_t i = 0; i < topic->processed->count; i++) {
-        const struct log_position *commit = &topic->processed->items[i];
-        if (!shares_records(commit, partition) || !subject_covers(text_of(commit->filter), text_of(partition->filter)))
-            continue;
-        if (commit->mark.next > partition->next) partition->next = commit->mark.next;
-        is_found = true;
-    }
-    return is_found;
+    uint64_t covered = covering_commit(topic->processed, partition, text_of(partition->filter));
+    if (covered > partition->next) partition->next = covered;
+    return covered > 0;
 }
 
 static bool place(const struct topic *topic, struct log_partition *partition)
@@ -254,6 +301,7 @@ static bool seek_topic(struct topic *topic)
         return false;
     for (uint32_t i = 0; i < topic->partitions.count; i++) {
         if (topic->inherits) continue_predecessors(topic, &topic->partitions.items[i]);
+        if (!include_unread_topics(topic, &topic->partitions.items[i])) return false;
         find_saved(topic, &topic->partitions.items[i]);
         topic->was_read |= topic->partitions.items[i].committed != LOG_NO_OFFSET;
     }

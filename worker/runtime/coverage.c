@@ -65,5 +65,5 @@ struct connection_problem coverage_check(const struct channel *channel)
     struct log_coverage **check = &channel->data->health.coverage;
     if (*check == NULL && coverage != NULL && coverage->spec.shards != NULL)
         *check = open_check(channel, &coverage->spec);
-    return *check == NULL ? (struct connection_problem){0} : log_coverage_poll(*check);
+    return *check == NULL ? (struct connection_problem){0} : log_coverage_poll(*check, channel->data->connection);
 }

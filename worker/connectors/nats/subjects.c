@@ -22,7 +22,7 @@ bool jetstream_list_topics(struct log_client *client, const char *filter, log_to
     return true;
 }
 
-bool jetstream_peek_topic(struct log_client *client, const struct log_partition *partition, struct text_builder *out)
+bool jetstream_peek_topic(struct log_client *client, struct log_partition *partition, struct text_builder *out)
 {
     struct jetstream *js = client->handle;
     const char *stream = jetstream_stream_of(js, partition->filter);
@@ -32,5 +32,6 @@ bool jetstream_peek_topic(struct log_client *client, const struct log_partition 
     if (stream == NULL || !jetstream_request(js, JETSTREAM_NO_MESSAGE, "%s.STREAM.MSG.GET.%s", js->api.data, stream))
         return false;
     text_append_cstr(out, json_text_or(json_get(js->response, "message"), "subject", ""));
+    partition->next = json_u64_or(json_get(js->response, "message"), "seq", LOG_NO_OFFSET);
     return true;
 }
