@@ -258,13 +258,18 @@ export function mount(root, [group = '', name = '']) {
     );
   const against = () => (running === null ? undefined : `${value('#group')}/${value('#name')}`);
   const program = () => ({ source: source.value, files, against: against() });
+  let testRetry;
   const runTest = async () => {
+    clearTimeout(testRetry);
+    if (!isMounted()) return;
     const requestId = checks;
     try {
       const results = checked?.valid ? await testEvents(program(), $('#events').value) : trial.results;
       if (requestId === checks) Object.assign(trial, { results, problem: '' });
     } catch (e) {
       trial.problem = e.message;
+      // A coordinator runs one trial at a time, and may still be busy with the previous edit.
+      if (e.status === 503) testRetry = setTimeout(runTest, RETRY_MS);
     }
     steps();
   };

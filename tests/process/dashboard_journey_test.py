@@ -21,6 +21,12 @@ DRAWN_SERIES = """(() => {
   }
   return [...document.querySelectorAll('#plot .series i')].filter(e => colors.has(getComputedStyle(e).backgroundColor)).length;
 })()"""
+# Responds to the next trials like a coordinator that is busy with another trial.
+REFUSE_TRIALS = """(() => {
+  let left = 3;
+  const original = fetch, busy = async () => Response.json({error: 'busy', code: 'overloaded'}, {status: 503});
+  window.fetch = (url, options) => (String(url).endsWith('/trial') && left-- > 0 ? busy() : original(url, options));
+})()"""
 
 
 @pytest.fixture(scope="module")
@@ -229,6 +235,7 @@ def test_topics_omit_databases_and_show_each_record_of_a_log_once(site, page, tm
             client.request_all([(subject, b'{"eur":1}')])
             page.wait_text(subject, "#topics")
         assert page.text("#create") == "Create a rule for orders.*"
+        page.run(REFUSE_TRIALS)
         page.click("#create")
         page.wait_text("2 events, 2 outputs", "#test")
 
