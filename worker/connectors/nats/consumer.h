@@ -12,7 +12,7 @@ struct consumer {
     uint32_t index; /* Of the partition. */
     char name[48]; /* Empty if the consumer does not exist or must be replaced. */
     uint64_t received; /* The consumer sequence of the latest record. */
-    uint64_t pending; /* The server's count of the records after that one. */
+    uint64_t pending; /* The number of undelivered records, as last reported by the server. */
     uint64_t renewals; /* Identifies the latest full request. */
     uint32_t outstanding; /* A lower bound for the records that the open requests may still deliver. */
     uint64_t renewed_ms, heard_ms;
