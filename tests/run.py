@@ -74,7 +74,7 @@ ALL_SUITES = [
 CORE_SUITES = ["tidy", "unit", "lang", "demo"]
 CORE_FILES = {
     "api": ["auth", "connectors", "forwarding", "groups", "openapi", "roles", "workers"],
-    "process": ["cli", "cluster", "exactly_once", "migration", "restart", "standby", "state"],
+    "process": ["cli", "cluster", "exactly_once", "migration", "restart", "standby", "state", "upgrade"],
 }
 THREADED_UNITS = ["unit_worker_host", "unit_worker_mqtt", "unit_worker_connector"]
 NETWORK_UNITS = [*THREADED_UNITS, "unit_worker_agent", "unit_worker_api", "unit_raft", "unit_common_net"]

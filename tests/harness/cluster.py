@@ -65,11 +65,11 @@ class Coordinator:
 
 
 class Worker:
-    def __init__(self, cluster, worker_id, home, flags):
+    def __init__(self, cluster, worker_id, home, flags, port=None):
         self.cluster = cluster
         self.id = worker_id
         self.home = home
-        self.port = free_port()
+        self.port = port or free_port()
         self.url = f"http://127.0.0.1:{self.port}"
         self.flags = flags
         self.api = Api(self.url, cluster.key, prefix="/api/v1/pipelines/")

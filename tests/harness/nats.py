@@ -12,8 +12,8 @@ USERS = f'authorization {{ users: [{{user: perun, password: "{PASSWORD}"}}] }}'
 
 
 class Server:
-    def __init__(self, folder, name="nats", settings=USERS):
-        self.folder, self.name, self.port = folder, name, free_port()
+    def __init__(self, folder, name="nats", settings=USERS, port=None):
+        self.folder, self.name, self.port = folder, name, port or free_port()
         (folder / f"{name}.conf").write_text(
             f"server_name: {name}\nlisten: 127.0.0.1:{self.port}\nmax_payload: 2MB\n"
             f'jetstream {{ store_dir: "{name}-store" }}\n{settings}\n'

@@ -9,19 +9,11 @@ from tests.harness.cluster import Cluster
 from tests.harness.process import wait_until
 from tests.process.backup_test import inspect_backup, perun
 from tests.process.members_test import connector_names, write
+from tests.upgrade.stopped_cluster import crc32c
 
 HEADER_BYTES = 56  # Header size of log files and snapshot files.
 RECORD_BYTES = 32  # Size of struct record in raft/log_files.c.
 OLD, NEW = 7, 9
-
-
-def crc32c(data, crc=0):
-    crc ^= 0xFFFFFFFF
-    for byte in data:
-        crc ^= byte
-        for _ in range(8):
-            crc = crc >> 1 ^ (0x82F63B78 if crc & 1 else 0)
-    return crc ^ 0xFFFFFFFF
 
 
 def set_formats(data, negotiated, announced):

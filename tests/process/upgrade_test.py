@@ -1,0 +1,62 @@
+"""Tests that this version continues from the files of every release. See tests/upgrade/README.md."""
+import json
+import re
+import shutil
+
+import pytest
+
+from tests.harness.process import ROOT
+from tests.upgrade import stopped_cluster
+from tests.upgrade.checkpoints import results_by_stream, simulate
+from tests.upgrade.stopped_cluster import FixedCluster, fixed_ports, perun, unpack
+
+RELEASES = sorted(path.parent for path in ROOT.glob("tests/upgrade/*/cluster.json"))
+CHECKPOINTS = sorted(ROOT.glob("tests/upgrade/*/checkpoints/*.vpl"))
+# The aggregates, operators and window kinds that no release has yet. Empty this set when you add a release's fixtures.
+UNRELEASED = set()
+# How a program spells the constructs that have no name of their own.
+SPELLINGS = {
+    "match": r" -> ",
+    ".watermark": r"\.allowed_lateness\(",
+    ".context": "",  # This operator has no effect.
+    "PROGRAM_WINDOW_ALL": r"In\.partition_by\(k\)\.aggregate\(",
+    "PROGRAM_WINDOW_TIME": r"\.window\(\d+[sm]\b",
+    "PROGRAM_WINDOW_COUNT": r"\.window\(\d+\)",
+    "PROGRAM_WINDOW_SESSION": r"\.window\(session:",
+    "PROGRAM_WINDOW_WHILE": r"\.window\(while:",
+    "PROGRAM_WINDOW_TRAILING": r"\.window\(last: \d+s",
+}
+
+
+@pytest.mark.parametrize("program", CHECKPOINTS, ids=lambda path: f"{path.parts[-3]}-{path.stem}")
+def test_a_checkpoint_gives_the_results_of_an_uninterrupted_run(program):
+    start, events = program.with_suffix(".evt").read_text().removeprefix("# ").split("\n", 1)
+    outputs = simulate(program, events, start, "--state", program.with_suffix(".checkpoint.json"))
+    assert results_by_stream(outputs) == results_by_stream(program.with_suffix(".out").read_text().splitlines())
+
+
+def test_the_checkpoints_cover_every_aggregate_operator_and_window_kind():
+    def find(pattern, name):
+        found = re.findall(pattern, (ROOT / "common/vpl" / name).read_text(), re.MULTILINE)
+        assert found, name
+        return found
+
+    programs = "".join(path.read_text() for path in CHECKPOINTS)
+    patterns = {name: rf"\w: {name}\(" for name in find(r'^X\(\w+,[^"]*"(\w+)"', "aggregates.def")}
+    patterns |= {name: rf"\b{name}\(" for name in find(r'^X\(\w+, "(\w+)"', "operators.def")}
+    patterns |= {f".{name}": rf"\.{name}\(" for name in find(r'^X\(\w+, "(\w+)", \w+, true', "operator_names.def")}
+    patterns |= {name: name for name in find(r"^    (PROGRAM_WINDOW_\w+)", "program.h")}
+    assert {name for name, pattern in (patterns | SPELLINGS).items() if not re.search(pattern, programs)} == UNRELEASED
+
+
+@pytest.mark.parametrize("start_from", ["data directories", "backup"])
+@pytest.mark.parametrize("release", RELEASES, ids=lambda path: path.name)
+def test_a_stopped_cluster_continues(tmp_path, release, start_from):
+    sessions, scenario = unpack(release, tmp_path), json.loads((release / "cluster.json").read_text())
+    with fixed_ports(), FixedCluster(tmp_path) as cluster:
+        if start_from == "backup":
+            for coordinator in cluster.coordinators:
+                shutil.rmtree(coordinator.data_dir)
+            perun("backup", "restore", release / "cluster.backup", "--data-dir", cluster.coordinators[0].data_dir)
+        stopped_cluster.restore_shared_subscriptions(scenario["shared_subscriptions"])
+        stopped_cluster.check_continues(cluster, scenario, sessions)
