@@ -13,8 +13,8 @@ def words(names):
     return rf"\b(?:{'|'.join(sorted(set(names)))})\b"
 
 
-def names_in(table):
-    return [row[1] for row in read_table(f"common/vpl/{table}.def")]
+def names_in(table, column=1):
+    return [row[column] for row in read_table(f"common/vpl/{table}.def")]
 
 
 def rule(scope, match):
@@ -49,7 +49,7 @@ def name_rules():
         "var",
     }
     operators = [row[1] for row in read_table("common/vpl/operator_names.def") if row[3] == "true"]
-    functions = [*names_in("builtins"), *names_in("builtin_aliases"), *names_in("aggregates"), *sources]
+    functions = [*names_in("builtins"), *names_in("builtin_aliases"), *names_in("aggregates", 2), *sources]
     keywords = terminals - declarations - CONSTANTS - (sources - set(operators))
     return [
         captures(rf'^\s*({words(declarations)})\s+(?:({NAME})|(?="))', "storage.type", "entity.name.type"),

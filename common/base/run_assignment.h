@@ -73,14 +73,15 @@ static inline bool run_copy_matches(const struct run_copy *copy, const struct ru
 
 /* The result of a worker's attempt to get the state that its assignment names. */
 enum run_claim {
-    RUN_CLAIM_NONE,
-    RUN_CLAIM_READY, /* The worker has stored its own copy and waits to be named primary. */
-    RUN_CLAIM_PROCESSING, /* A sink is failing, but all sources are connected, so the state can change. */
+    RUN_CLAIM_NONE = 0,
+    RUN_CLAIM_READY = 1, /* The worker has stored its own copy and waits to be named primary. */
+    RUN_CLAIM_PROCESSING = 2, /* A sink is failing, but all sources are connected, so the state can change. */
     /* The remaining values accompany RUN_STALE. */
-    RUN_CLAIM_FENCED, /* The copy comes from a standby, has never run, and may lack inputs of the previous primary. */
-    RUN_CLAIM_NO_COPY, /* The copy is missing or damaged, or could not be downloaded. */
-    RUN_CLAIM_BEFORE_BARRIER, /* The replica was interrupted before it stored its copy at the rescale barrier. */
-    RUN_CLAIM_NO_SHARE, /* Another replica's copy at the rescale barrier could not be downloaded. */
+    RUN_CLAIM_FENCED =
+        3, /* The copy comes from a standby, has never run, and may lack inputs of the previous primary. */
+    RUN_CLAIM_NO_COPY = 4, /* The copy is missing or damaged, or could not be downloaded. */
+    RUN_CLAIM_BEFORE_BARRIER = 5, /* The replica was interrupted before it stored its copy at the rescale barrier. */
+    RUN_CLAIM_NO_SHARE = 6, /* Another replica's copy at the rescale barrier could not be downloaded. */
 };
 
 /* The standby, a second worker that replicates the pipeline's state and takes over if the primary fails. */
@@ -94,12 +95,12 @@ struct run_standby {
 
 #define RUN_BARRIER_TOPICS "$perun/cut/"
 enum run_barrier_phase {
-    RUN_BARRIER_NONE,
-    RUN_BARRIER_PENDING, /* Events are partitioned among `from` replicas until the barrier message arrives. */
+    RUN_BARRIER_NONE = 0,
+    RUN_BARRIER_PENDING = 1, /* Events are partitioned among `from` replicas until the barrier message arrives. */
     /* Events are partitioned among `to` replicas. Each starts with its share of the state captured at the barrier. */
-    RUN_BARRIER_REACHED,
+    RUN_BARRIER_REACHED = 2,
     /* Events are partitioned among `to` replicas. Broker sessions may still hold messages from before the barrier. */
-    RUN_BARRIER_PASSED,
+    RUN_BARRIER_PASSED = 3,
 };
 /* A rescale barrier, which changes the replica count of a stateful, partitioned pipeline (ADR 0014). */
 struct run_barrier {

@@ -9,12 +9,13 @@ extern const struct codec_ops codec_cbor, codec_msgpack, codec_protobuf, codec_s
 const struct codec_type codec_types[] = {
     [CODEC_JSON] = {"json", &codec_json, 0},
     [CODEC_VALUE] = {"value", &codec_value, CODEC_WRAPS | CODEC_ACCEPTS_EMPTY},
-    {"bytes", &codec_bytes, CODEC_WRAPS | CODEC_ACCEPTS_EMPTY},
-    {"cbor", PERUN_WITH_CBOR ? &codec_cbor : NULL, 0},
-    {"msgpack", PERUN_WITH_MSGPACK ? &codec_msgpack : NULL, 0},
-    {"protobuf", PERUN_WITH_PROTOBUF ? &codec_protobuf : NULL, CODEC_HAS_SCHEMA | CODEC_ACCEPTS_EMPTY},
-    {"sparkplug", PERUN_WITH_SPARKPLUG ? &codec_sparkplug : NULL, CODEC_SENT_AT_MOST_ONCE},
-    {"influx", PERUN_WITH_INFLUX ? &codec_influx : NULL, CODEC_WRITES_POINTS},
+    [CODEC_BYTES] = {"bytes", &codec_bytes, CODEC_WRAPS | CODEC_ACCEPTS_EMPTY},
+    [CODEC_CBOR] = {"cbor", PERUN_WITH_CBOR ? &codec_cbor : NULL, 0},
+    [CODEC_MSGPACK] = {"msgpack", PERUN_WITH_MSGPACK ? &codec_msgpack : NULL, 0},
+    [CODEC_PROTOBUF] = {"protobuf", PERUN_WITH_PROTOBUF ? &codec_protobuf : NULL,
+                        CODEC_HAS_SCHEMA | CODEC_ACCEPTS_EMPTY},
+    [CODEC_SPARKPLUG] = {"sparkplug", PERUN_WITH_SPARKPLUG ? &codec_sparkplug : NULL, CODEC_SENT_AT_MOST_ONCE},
+    [CODEC_INFLUX] = {"influx", PERUN_WITH_INFLUX ? &codec_influx : NULL, CODEC_WRITES_POINTS},
 };
 const uint32_t codec_types_count = ARRAY_COUNT(codec_types);
 

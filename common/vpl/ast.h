@@ -39,37 +39,37 @@ const struct operator_info *operator_info_at(unsigned index); /* Returns NULL if
 /* ---- Expressions ---- */
 
 enum expr_kind {
-    EXPR_ERROR, /* An invalid expression whose error was already reported. */
-    EXPR_LITERAL,
-    EXPR_NAME,
-    EXPR_CALL,
-    EXPR_CHAIN, /* Operands joined by binary operators of equal precedence. A comparison has exactly two. */
-    EXPR_UNARY, /* The prefix operators `not`, `-` and `~`. */
-    EXPR_IS_NULL,
-    EXPR_ACCESS, /* An operand followed by field accesses, indexes or slices. */
-    EXPR_ARRAY,
-    EXPR_MAP,
-    EXPR_IF,
-    EXPR_RANGE
+    EXPR_ERROR = 0, /* An invalid expression whose error was already reported. */
+    EXPR_LITERAL = 1,
+    EXPR_NAME = 2,
+    EXPR_CALL = 3,
+    EXPR_CHAIN = 4, /* Operands joined by binary operators of equal precedence. A comparison has exactly two. */
+    EXPR_UNARY = 5, /* The prefix operators `not`, `-` and `~`. */
+    EXPR_IS_NULL = 6,
+    EXPR_ACCESS = 7, /* An operand followed by field accesses, indexes or slices. */
+    EXPR_ARRAY = 8,
+    EXPR_MAP = 9,
+    EXPR_IF = 10,
+    EXPR_RANGE = 11
 };
 
 /* The result of resolving an unqualified name. */
 enum resolved {
-    RESOLVED_FIELD,
-    RESOLVED_LOCAL,
-    RESOLVED_GLOBAL,
-    RESOLVED_EVENT_TYPE,
-    RESOLVED_TIMESTAMP,
-    RESOLVED_ITEM, /* The argument of prev(name) refers to item `index` of the same select or emit list. */
+    RESOLVED_FIELD = 0,
+    RESOLVED_LOCAL = 1,
+    RESOLVED_GLOBAL = 2,
+    RESOLVED_EVENT_TYPE = 3,
+    RESOLVED_TIMESTAMP = 4,
+    RESOLVED_ITEM = 5, /* The argument of prev(name) refers to item `index` of the same select or emit list. */
     /* An earlier item of the same list. The only operand is that item's expression, which is shared and not copied. See
      * also expr.is_field. */
-    RESOLVED_EARLIER_ITEM,
-    RESOLVED_EVENT, /* The current event as a map. See also expr.is_field. */
-    RESOLVED_PART, /* An event matched by an earlier sequence step. See also expr.is_field. */
-    RESOLVED_LOOKED_UP, /* The table row found by .lookup. */
-    RESOLVED_KEY, /* The partition key, inside .aggregate. */
+    RESOLVED_EARLIER_ITEM = 6,
+    RESOLVED_EVENT = 7, /* The current event as a map. See also expr.is_field. */
+    RESOLVED_PART = 8, /* An event matched by an earlier sequence step. See also expr.is_field. */
+    RESOLVED_LOOKED_UP = 9, /* The table row found by .lookup. */
+    RESOLVED_KEY = 10, /* The partition key, inside .aggregate. */
     /* The `X` in `X.field`, where X is the source, an alias or the root type of the current event. */
-    RESOLVED_QUALIFIER
+    RESOLVED_QUALIFIER = 11
 };
 
 struct expr_list {
@@ -82,7 +82,7 @@ struct name {
     struct position at;
 };
 
-enum suffix_kind { SUFFIX_MEMBER, SUFFIX_INDEX, SUFFIX_SLICE };
+enum suffix_kind { SUFFIX_MEMBER = 0, SUFFIX_INDEX = 1, SUFFIX_SLICE = 2 };
 
 struct suffix {
     enum suffix_kind kind;
@@ -155,16 +155,16 @@ struct type_expr {
 /* ---- Statements ---- */
 
 enum stmt_kind {
-    STMT_LET, /* A `let`, `const` or `var` declaration. */
-    STMT_ASSIGN,
-    STMT_IF,
-    STMT_WHILE,
-    STMT_FOR,
-    STMT_RETURN,
-    STMT_BREAK,
-    STMT_CONTINUE,
-    STMT_EMIT,
-    STMT_EXPR
+    STMT_LET = 0, /* A `let`, `const` or `var` declaration. */
+    STMT_ASSIGN = 1,
+    STMT_IF = 2,
+    STMT_WHILE = 3,
+    STMT_FOR = 4,
+    STMT_RETURN = 5,
+    STMT_BREAK = 6,
+    STMT_CONTINUE = 7,
+    STMT_EMIT = 8,
+    STMT_EXPR = 9
 };
 
 struct block {

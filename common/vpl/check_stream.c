@@ -387,8 +387,8 @@ static const struct {
     bool keeps_values;
     const char *signature;
 } aggregates[] = {
-#define X(name, text, args_min, args_max, keeps_values, signature) \
-    {text, args_min, args_max, keeps_values, "usage: " signature},
+#define X(name, number, text, args_min, args_max, keeps_values, signature) \
+    [name] = {text, args_min, args_max, keeps_values, "usage: " signature},
 #include "common/vpl/aggregates.def"
 #undef X
 };

@@ -11,7 +11,7 @@ static const struct {
     const char *text;
     enum token_kind kind;
 } punctuation[] = {
-#define X(name, text) {text, name},
+#define X(name, number, text) {text, name},
 #include "common/vpl/tokens.def"
 #undef X
 };
@@ -26,12 +26,11 @@ const char *token_kind_text(enum token_kind kind)
     case TOKEN_DURATION: return "a duration";
     case TOKEN_TIMESTAMP: return "a timestamp";
     case TOKEN_STRING: return "a string";
-#define X(name, text) \
+#define X(name, number, text) \
     case name: \
         return "`" text "`";
 #include "common/vpl/tokens.def"
 #undef X
-    case TOKEN_COUNT: break;
     }
     UNREACHABLE();
 }

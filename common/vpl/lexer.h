@@ -5,17 +5,16 @@
 #include "common/vpl/report.h"
 
 enum token_kind {
-    TOKEN_END, /* End of input. parser_peek() also returns it where the layout ends a statement. */
-    TOKEN_NAME,
-    TOKEN_INT, /* At most 2^63. The parser accepts 2^63 only after a unary minus. */
-    TOKEN_FLOAT,
-    TOKEN_DURATION,
-    TOKEN_TIMESTAMP,
-    TOKEN_STRING,
-#define X(name, text) name,
+    TOKEN_END = 0, /* End of input. parser_peek() also returns it where the layout ends a statement. */
+    TOKEN_NAME = 1,
+    TOKEN_INT = 2, /* At most 2^63. The parser accepts 2^63 only after a unary minus. */
+    TOKEN_FLOAT = 3,
+    TOKEN_DURATION = 4,
+    TOKEN_TIMESTAMP = 5,
+    TOKEN_STRING = 6,
+#define X(name, number, text) name = (number),
 #include "common/vpl/tokens.def"
 #undef X
-    TOKEN_COUNT
 };
 
 struct token {

@@ -296,7 +296,9 @@ static uint64_t hash_node(const struct walk *walk, const struct expr *expr)
             id = lineage_mix(id, hash_expr(walk, expr->entries.items[i].value));
         }
         return id;
-    default: return lineage_mix(id, hash_opcode(expr->opcode));
+    case EXPR_UNARY:
+    case EXPR_IS_NULL: return lineage_mix(id, hash_opcode(expr->opcode));
+    default: return lineage_mix(id, hash_opcode(OP_NULL));
     }
 }
 static uint64_t hash_expr(const struct walk *walk, struct expr *expr)

@@ -121,7 +121,7 @@ bool parser_fail(struct parser *p, const char *expected, const char *hint)
     const struct token *token = &p->tokens.items[p->at];
     if (hint == NULL) hint = default_syntax_hint(p, token);
     if (p->bracket != NULL && (token->kind == TOKEN_END || parser_begins_declaration(p))) {
-        /* In tokens.def, each closing bracket directly follows its opening bracket. */
+        /* In tokens.def, the number of a closing bracket follows that of its opening bracket. */
         const char *close = token_kind_text(p->bracket->kind + 1);
         report(p->front, E015, p->bracket->at, front_format(p->front, "add the matching %s", close), "unclosed %s",
                token_kind_text(p->bracket->kind));

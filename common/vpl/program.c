@@ -368,7 +368,8 @@ struct program_subscription *program_subscriptions(const struct program *program
     return all;
 }
 
-const char *const program_time_units[PROGRAM_TIME_UNITS] = {"ms", "s", "us", "ns"};
+const char *const program_time_units[PROGRAM_TIME_UNITS] = {
+    [PROGRAM_TIME_MS] = "ms", [PROGRAM_TIME_S] = "s", [PROGRAM_TIME_US] = "us", [PROGRAM_TIME_NS] = "ns"};
 
 enum program_time_unit program_find_time_unit(struct text name)
 {

@@ -75,14 +75,14 @@ struct program_code {
 /* ---- Constants ---- */
 
 enum constant_kind {
-    CONSTANT_NULL,
-    CONSTANT_BOOL,
-    CONSTANT_INT,
-    CONSTANT_FLOAT,
-    CONSTANT_STRING,
-    CONSTANT_TIMESTAMP, /* Milliseconds since the Unix epoch. */
-    CONSTANT_DURATION, /* Milliseconds. */
-    CONSTANT_ARRAY /* An array literal whose elements are all constants. It may be nested. */
+    CONSTANT_NULL = 0,
+    CONSTANT_BOOL = 1,
+    CONSTANT_INT = 2,
+    CONSTANT_FLOAT = 3,
+    CONSTANT_STRING = 4,
+    CONSTANT_TIMESTAMP = 5, /* Milliseconds since the Unix epoch. */
+    CONSTANT_DURATION = 6, /* Milliseconds. */
+    CONSTANT_ARRAY = 7 /* An array literal whose elements are all constants. It may be nested. */
 };
 
 struct constant {
@@ -254,10 +254,9 @@ struct program_metric { /* A Prometheus metric that one or more .tap operators u
 
 /* ---- Windows and aggregates ---- */
 enum aggregate {
-#define X(name, text, args_min, args_max, keeps_values, signature) name,
+#define X(name, number, text, args_min, args_max, keeps_values, signature) name = (number),
 #include "common/vpl/aggregates.def"
 #undef X
-    AGGREGATE_KINDS
 };
 
 /* True for the aggregates that carry the latest value of a key from one window into the next. */
@@ -339,10 +338,10 @@ struct program_changed { /* Passes an event if its values differ from those of t
 /* Sequences. A run is a partial match in progress. */
 /* The quantifier of a sequence step. */
 enum program_loop {
-    PROGRAM_LOOP_NONE, /* Exactly one event. */
-    PROGRAM_LOOP_MAYBE, /* At most one event (`B?`). */
-    PROGRAM_LOOP_MANY, /* One or more events (`B+` or `all B`). */
-    PROGRAM_LOOP_ANY, /* Any number of events (`B*`). */
+    PROGRAM_LOOP_NONE = 0, /* Exactly one event. */
+    PROGRAM_LOOP_MAYBE = 1, /* At most one event (`B?`). */
+    PROGRAM_LOOP_MANY = 2, /* One or more events (`B+` or `all B`). */
+    PROGRAM_LOOP_ANY = 3, /* Any number of events (`B*`). */
 };
 static inline bool program_loop_is_optional(enum program_loop loop)
 {
@@ -353,17 +352,17 @@ static inline bool program_loop_repeats(enum program_loop loop)
     return loop >= PROGRAM_LOOP_MANY;
 }
 enum program_capture_kind {
-    PROGRAM_CAPTURE_FIELD, /* The value at `path`. For a repeated step, it comes from the last event. */
+    PROGRAM_CAPTURE_FIELD = 0, /* The value at `path`. For a repeated step, it comes from the last event. */
     /* Like PROGRAM_CAPTURE_FIELD, but for output. A value that can be copied verbatim is not parsed. */
-    PROGRAM_CAPTURE_ITEM,
-    PROGRAM_CAPTURE_TIME, /* The `timestamp` field, or the event time if there is no such field. */
-    PROGRAM_CAPTURE_EVENT, /* The whole event, or an array of all events for a repeated step. */
-    PROGRAM_CAPTURE_COUNT, /* The number of events matched by a repeated step. */
+    PROGRAM_CAPTURE_ITEM = 1,
+    PROGRAM_CAPTURE_TIME = 2, /* The `timestamp` field, or the event time if there is no such field. */
+    PROGRAM_CAPTURE_EVENT = 3, /* The whole event, or an array of all events for a repeated step. */
+    PROGRAM_CAPTURE_COUNT = 4, /* The number of events matched by a repeated step. */
     /* The unparsed fields and the time of the step's last event, from which an update computes new captures. */
-    PROGRAM_CAPTURE_SOURCE,
-    PROGRAM_CAPTURE_SOURCE_TIME,
-    PROGRAM_CAPTURE_ELEMENT, /* The event at `index` in a repeated step. A negative index counts from the end. */
-    PROGRAM_CAPTURE_AGGREGATE, /* The `aggregate` of `argument` over the events of a repeated step. */
+    PROGRAM_CAPTURE_SOURCE = 5,
+    PROGRAM_CAPTURE_SOURCE_TIME = 6,
+    PROGRAM_CAPTURE_ELEMENT = 7, /* The event at `index` in a repeated step. A negative index counts from the end. */
+    PROGRAM_CAPTURE_AGGREGATE = 8, /* The `aggregate` of `argument` over the events of a repeated step. */
 };
 /* A value stored from the event of a step. Conditions of later steps read it with OP_GIVEN. */
 struct program_capture {
@@ -488,11 +487,11 @@ struct program_table { /* A stream, event type or file that is used as a .lookup
 };
 enum program_table_kind {
     /* The rows come from a stateful stream or are injected. Each replica stores the rows of its own partitions. */
-    PROGRAM_TABLE_DERIVED,
+    PROGRAM_TABLE_DERIVED = 0,
     /* Only stateless operators lie between the sources and the table, so the rows can be loaded from the sources. Each
      * replica stores all rows. */
-    PROGRAM_TABLE_LOADED,
-    PROGRAM_TABLE_FILE, /* The rows are part of the program and are not state. */
+    PROGRAM_TABLE_LOADED = 1,
+    PROGRAM_TABLE_FILE = 2, /* The rows are part of the program and are not state. */
 };
 #define PROGRAM_ROW_EXISTS UINT16_MAX /* A pseudo-column for OP_LOOKED_UP that tests whether a row was found. */
 struct program_lookup {
@@ -584,12 +583,13 @@ enum program_input_kind {
 /* How a source determines the event type of a message. */
 enum program_typing {
     /* Use the `event_type` field, or the `type` field if the program mentions that type. */
-    PROGRAM_TYPING_DEFAULT,
-    PROGRAM_TYPING_BY_FIELD, /* Use the field at type_path. */
-    PROGRAM_TYPING_NONE,
+    PROGRAM_TYPING_DEFAULT = 0,
+    PROGRAM_TYPING_BY_FIELD = 1, /* Use the field at type_path. */
+    PROGRAM_TYPING_NONE = 2,
 };
 
-enum program_time_unit { PROGRAM_TIME_MS, PROGRAM_TIME_S, PROGRAM_TIME_US, PROGRAM_TIME_NS, PROGRAM_TIME_UNITS };
+enum program_time_unit { PROGRAM_TIME_MS = 0, PROGRAM_TIME_S = 1, PROGRAM_TIME_US = 2, PROGRAM_TIME_NS = 3 };
+#define PROGRAM_TIME_UNITS (PROGRAM_TIME_NS + 1u)
 extern const char *const program_time_units[PROGRAM_TIME_UNITS]; /* The values of the `time_unit` parameter. */
 enum program_time_unit program_find_time_unit(struct text name); /* Returns PROGRAM_TIME_UNITS for an unknown name. */
 

@@ -10,11 +10,12 @@
 #include "common/base/text.h"
 
 enum state_member_kind {
-    STATE_CALL, /* A call with its own state, such as sum(x) or prev(x). It is kept or reset individually. */
+    STATE_CALL = 0, /* A call with its own state, such as sum(x) or prev(x). It is kept or reset individually. */
     /* A computed field of the events that the operator stores. The operator is reset if the definition changes, but not
      * if the field is added or removed. */
-    STATE_FIELD,
-    STATE_OVERRIDE, /* A field that replaces an input field, as in `t: t / 10`. Adding or removing it is a change. */
+    STATE_FIELD = 1,
+    STATE_OVERRIDE =
+        2, /* A field that replaces an input field, as in `t: t / 10`. Adding or removing it is a change. */
 };
 struct state_member {
     uint64_t key; /* Hash of the call, or of the field's name. */

@@ -22,9 +22,9 @@ enum command_kind {
 
 /* Whether a joining worker stores pipeline state on disk. */
 enum state_disk {
-    STATE_DISK_UNSPECIFIED, /* Keep the previous setting. */
-    STATE_DISK_NONE,
-    STATE_DISK_PERSISTENT
+    STATE_DISK_UNSPECIFIED = 0, /* Keep the previous setting. */
+    STATE_DISK_NONE = 1,
+    STATE_DISK_PERSISTENT = 2
 };
 
 /* Generates a struct for each list item (such as command_move) and each command (such as command_worker_lost). */

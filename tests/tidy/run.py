@@ -9,6 +9,7 @@ import subprocess
 import sys
 
 import deployment
+import stored
 import structure
 
 ROOT = pathlib.Path(__file__).resolve().parents[2]
@@ -477,6 +478,7 @@ def main():
     check_machine_paths()
     deployment.check(ROOT, find)
     structure.check(texts, strip_comments, find)
+    stored.check(ROOT, find)
     for finding in sorted(findings):
         print(finding)
     checked = len(paths)

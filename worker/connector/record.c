@@ -12,10 +12,9 @@ struct text output_id_format(struct output_id id, char buffer[OUTPUT_ID_BYTES_MA
 }
 
 static const char *const dead_letter_reasons[] = {
-    NULL,
-    "late",
-    "output_refused",
-#define X(name) name,
+    [1] = "late",
+    [2] = "output_refused",
+#define X(name, code) [code] = (name),
 #include "common/base/reject_reasons.def"
 #undef X
 };

@@ -9,7 +9,7 @@
 #include "common/base/text.h"
 
 /* The guarantee that a `.from` or `.to` clause requests. The values are those of the `qos` argument in VPL. */
-enum delivery { DELIVERY_AT_MOST_ONCE, DELIVERY_AT_LEAST_ONCE, DELIVERY_EXACTLY_ONCE };
+enum delivery { DELIVERY_AT_MOST_ONCE = 0, DELIVERY_AT_LEAST_ONCE = 1, DELIVERY_EXACTLY_ONCE = 2 };
 
 /* Identifies an input within its source. The input log stores it, and only the source's progress_ops interpret it. */
 struct position {

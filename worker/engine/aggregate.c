@@ -13,18 +13,18 @@
 /* A part is one accumulator for one argument. Aggregates share parts. For example, sum(t), avg(t) and stddev(t) all use
  * the same PART_SUM. */
 enum part_kind {
-    PART_COUNT,
-    PART_SUM,
-    PART_SQUARES,
-    PART_MIN,
-    PART_MAX,
-    PART_FIRST,
-    PART_LAST,
-    PART_EMA,
-    PART_PERCENTILE,
-    PART_DISTINCT,
-    PART_WEIGHTED,
-    PART_TOP
+    PART_COUNT = 0,
+    PART_SUM = 1,
+    PART_SQUARES = 2,
+    PART_MIN = 3,
+    PART_MAX = 4,
+    PART_FIRST = 5,
+    PART_LAST = 6,
+    PART_EMA = 7,
+    PART_PERCENTILE = 8,
+    PART_DISTINCT = 9,
+    PART_WEIGHTED = 10,
+    PART_TOP = 11
 };
 struct part {
     enum part_kind kind;
@@ -32,7 +32,7 @@ struct part {
      * time, so they cover different events and cannot share parts. */
     uint64_t call_id;
     uint32_t argument;
-    enum aggregate weighted; /* The aggregate of a PART_WEIGHTED. */
+    enum aggregate weighted; /* The aggregate of a PART_WEIGHTED, otherwise 0. */
     uint32_t output_argument; /* The argument that top() outputs, or PROGRAM_NONE. */
     double number; /* The parameter n of ema() and top(). */
     /* For first() and last() of unordered events, the index of the time among the values, otherwise 0. */
@@ -111,7 +111,7 @@ static uint32_t add_part(struct aggregates *a, enum part_kind kind, const struct
     struct part part = {.kind = kind,
                         .call_id = a->window->kind == PROGRAM_WINDOW_ALL ? aggregate->id : 0,
                         .argument = aggregate->argument,
-                        .weighted = kind == PART_WEIGHTED ? aggregate->kind : AGGREGATE_KINDS,
+                        .weighted = kind == PART_WEIGHTED ? aggregate->kind : 0,
                         .output_argument = aggregate->result_argument,
                         .number = kind == PART_PERCENTILE ? 0 : aggregate->number,
                         .time_argument = a->is_unordered ? a->window->arguments_count : 0,
@@ -780,7 +780,7 @@ void aggregates_results(const struct aggregates *a, const struct retained *recor
 }
 
 /* ---- Updates ---- */
-enum { COLUMN_COUNT = AGGREGATES_COLUMN_MIN, COLUMN_GAPS };
+enum { COLUMN_COUNT = 100, COLUMN_GAPS = 101 };
 
 static uint64_t argument_id(const struct aggregates *a, uint32_t argument)
 {
@@ -793,8 +793,8 @@ void aggregates_describe(const struct aggregates *a, uint32_t area, uint32_t fir
     for (uint32_t i = 0; i < a->window->aggregates_count; i++)
         schema_add(schema, (struct column){a->window->aggregates[i].id, area, .number = i});
     for (const struct part *part = a->parts; part < a->parts + a->parts_count; part++) {
-        uint64_t id = SCHEMA_ID(part->kind, part->kind == PART_WEIGHTED ? part->weighted : 0, part->call_id,
-                                argument_id(a, part->argument), argument_id(a, part->output_argument));
+        uint64_t id = SCHEMA_ID(part->kind, part->weighted, part->call_id, argument_id(a, part->argument),
+                                argument_id(a, part->output_argument));
         schema_add(schema, (struct column){bytes_hash(id, &part->number, sizeof part->number), area,
                                            .at = {first_value + part->value, part->bytes - a->count_offset},
                                            .size = {part_values(part->kind), part_bytes(part->kind)}});

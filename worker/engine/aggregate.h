@@ -81,8 +81,8 @@ void aggregates_weighted_results(const struct aggregates *aggregates, const stru
                                  const struct retained *record, struct weighted_interval window, struct value *results);
 
 /* ---- Updates ---- */
-#define AGGREGATES_COLUMN_MIN 100u /* Smaller column ids are free for the caller. */
-/* Describes a record whose values start at index `first_value` of `area`, and whose raw bytes come first. */
+/* Describes a record whose values start at index `first_value` of `area`, and whose raw bytes come first. Column
+ * ids below 100 are free for the caller. */
 void aggregates_describe(const struct aggregates *aggregates, uint32_t area, uint32_t first_value,
                          struct schema *schema);
 /* Marks the calls that have missed events of a converted record. Running aggregates have no such marks. */

@@ -10,7 +10,7 @@
 #include "worker/engine/store.h"
 
 /* The record that contains a column. Operators can number further areas for records that they nest in values. */
-enum { AREA_HEAD, AREA_ROW, AREA_NESTED };
+enum { AREA_HEAD = 0, AREA_ROW = 1, AREA_NESTED = 2 };
 
 struct column {
     uint64_t id; /* Stable across program versions. A hash, or a small constant of the operator. */

@@ -6,7 +6,7 @@
 #include "worker/engine/sort.h"
 
 const char *const pipeline_reject_reasons[PIPELINE_REJECT_REASONS] = {
-#define X(name) name,
+#define X(name, code) name,
 #include "common/base/reject_reasons.def"
 #undef X
 };

@@ -443,7 +443,7 @@ bool match_loop_is_valid(const struct match_loop *loop, const struct store *stor
 
 /* ---- Updates ---- */
 /* COLUMN_LOG has the number of values per entry. COLUMN_LOGGED has the position of one value in an entry. */
-enum { COLUMN_LOG, COLUMN_LOGGED, COLUMN_RANGES, COLUMN_RECORD };
+enum { COLUMN_LOG = 0, COLUMN_LOGGED = 1, COLUMN_RANGES = 2, COLUMN_RECORD = 3 };
 
 static uint32_t entry_width(const struct match_loop *loop)
 {

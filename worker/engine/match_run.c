@@ -71,7 +71,7 @@ bool match_validate(struct pipeline *p, const struct stage *stage, struct cell *
 }
 
 /* ---- Updates ---- */
-enum { COLUMN_EXTRA };
+enum { COLUMN_EXTRA = 0 };
 
 void match_describe(const struct program *program, const struct stage *stage, struct schema *schema)
 {

@@ -263,9 +263,9 @@ void pipeline_flush(struct pipeline *pipeline);
  * These calls change the pipeline's state, so a standby must receive them too. Make them only between messages. They
  * can produce outputs and change pipeline_due_ms(). */
 enum pipeline_listening {
-    PIPELINE_NOT_LISTENING, /* Messages may exist that the connection cannot receive. */
-    PIPELINE_LISTENING, /* The initial state. */
-    PIPELINE_QUIET, /* The connection is listening and has nothing to deliver. */
+    PIPELINE_NOT_LISTENING = 0, /* Messages may exist that the connection cannot receive. */
+    PIPELINE_LISTENING = 1, /* The initial state. */
+    PIPELINE_QUIET = 2, /* The connection is listening and has nothing to deliver. */
 };
 /* Returns true if the results depend on pipeline_set_listening(). */
 bool pipeline_needs_listening(const struct pipeline *pipeline);

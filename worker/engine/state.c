@@ -20,7 +20,7 @@ static uint64_t partitioning_id_of(const struct pipeline *p, uint32_t replicas)
 }
 
 /* Distinguishes an operator's stage from its helper stages. The last two roles belong to no operator. */
-enum role { ROLE_OPERATOR, ROLE_KEY_CLOCKS, ROLE_REORDER_BUFFER, ROLE_DECODERS, ROLE_POINT_CLOCK };
+enum role { ROLE_OPERATOR = 0, ROLE_KEY_CLOCKS = 1, ROLE_REORDER_BUFFER = 2, ROLE_DECODERS = 3, ROLE_POINT_CLOCK = 4 };
 
 static enum role role_of(const struct stage *stage)
 {

@@ -4,9 +4,9 @@
 #include "worker/engine/pipeline.h"
 
 enum table_scope {
-    TABLES_NONE,
-    TABLES_UNLOADED, /* The loadable tables that have not been loaded yet. */
-    TABLES_LOADABLE, /* All tables that have only stateless operators between them and their sources. */
+    TABLES_NONE = 0,
+    TABLES_UNLOADED = 1, /* The loadable tables that have not been loaded yet. */
+    TABLES_LOADABLE = 2, /* All tables that have only stateless operators between them and their sources. */
 };
 
 struct pipeline_table {

@@ -16,16 +16,17 @@
 #include "worker/engine/work.h"
 
 enum value_kind {
-    VALUE_NULL,
-    VALUE_BOOL,
-    VALUE_INT,
-    VALUE_FLOAT, /* Always finite. */
-    VALUE_STRING, /* Valid UTF-8. */
-    VALUE_TIMESTAMP, /* Milliseconds since the Unix epoch, within the years 1 to 9999. */
-    VALUE_DURATION, /* Milliseconds. */
-    VALUE_ARRAY,
-    VALUE_MAP, /* Preserves insertion order. */
-    VALUE_UNSET, /* Never visible to programs. Marks an empty cache entry, or a number that is still unparsed text. */
+    VALUE_NULL = 0,
+    VALUE_BOOL = 1,
+    VALUE_INT = 2,
+    VALUE_FLOAT = 3, /* Always finite. */
+    VALUE_STRING = 4, /* Valid UTF-8. */
+    VALUE_TIMESTAMP = 5, /* Milliseconds since the Unix epoch, within the years 1 to 9999. */
+    VALUE_DURATION = 6, /* Milliseconds. */
+    VALUE_ARRAY = 7,
+    VALUE_MAP = 8, /* Preserves insertion order. */
+    VALUE_UNSET =
+        9, /* Never visible to programs. Marks an empty cache entry, or a number that is still unparsed text. */
 };
 
 struct value_member;

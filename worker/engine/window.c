@@ -931,7 +931,7 @@ static bool window_validate(struct pipeline *p, const struct stage *stage, struc
 }
 
 /* ---- Updates ---- */
-enum { COLUMN_HEAD, COLUMN_BUFFER, COLUMN_PANE_TIME };
+enum { COLUMN_HEAD = 0, COLUMN_BUFFER = 1, COLUMN_PANE_TIME = 2 };
 
 static uint64_t buffered_id(const struct window *w, uint32_t index)
 {

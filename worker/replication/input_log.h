@@ -18,34 +18,34 @@ _Static_assert(__BYTE_ORDER__ == __ORDER_LITTLE_ENDIAN__, "records, snapshots an
 enum input_kind {
     /* `payload` is a snapshot that replaces the state. Every log starts with this record. `position.offset` is the size
      * of the INPUT_PENDING records after it. The snapshot is incomplete until they have arrived too. */
-    INPUT_STATE,
+    INPUT_STATE = 0,
     /* `payload` is an output that was undelivered at the snapshot, as serialized by the runtime. */
-    INPUT_PENDING,
-    INPUT_MESSAGE,
-    INPUT_CLOCK, /* Advances the clock without an input. */
-    INPUT_EVENT, /* An injected event. `topic` is its type and `payload` contains its fields. */
-    INPUT_ROWS, /* A stored message for lookup tables. `position.offset` is the engine's enum table_scope. */
-    INPUT_TABLE_LOADED, /* `position.offset` is the index of a lookup table that is now complete. */
+    INPUT_PENDING = 1,
+    INPUT_MESSAGE = 2,
+    INPUT_CLOCK = 3, /* Advances the clock without an input. */
+    INPUT_EVENT = 4, /* An injected event. `topic` is its type and `payload` contains its fields. */
+    INPUT_ROWS = 5, /* A stored message for lookup tables. `position.offset` is the engine's enum table_scope. */
+    INPUT_TABLE_LOADED = 6, /* `position.offset` is the index of a lookup table that is now complete. */
     /* The channel's outputs up to `number` are delivered. `payload` is connection.recovery_hint or empty, and
      * `position.offset` is connection.sink_state. */
-    INPUT_SETTLED,
-    INPUT_ACKS_CONFIRMED, /* Only the channel's newest `number` messages can still be redelivered. */
-    INPUT_HASH, /* `number` is the hash of all outputs since the first snapshot. Sent only to standbys. */
-    INPUT_PING, /* Requests an acknowledgement. Sent only to standbys. */
-    INPUT_VERSION, /* `topic` is the new struct state_version. INPUT_STATE carries the version in the same way. */
-    INPUT_SERIES, /* `number` is output_id.series for the outputs of the following records. */
-    INPUT_FENCE, /* `number` is the new value of replication.fence_unchecked. */
-    INPUT_LISTENING, /* `subscription` is the channel's new listening state. */
-    INPUT_RESTART, /* The pipeline was down since the previous record. */
-    INPUT_CLOCK_STEP, /* The wall clock jumped from `position.offset` to `number`. */
-    INPUT_BARRIER, /* `number` and `position.offset` are the fields of the runtime's struct barrier_outcome. */
-    INPUT_ROWS_END, /* Follows the INPUT_ROWS records of a complete load, with the same time and scope. */
-    INPUT_TABLES_STALE, /* The channel's lookup tables may have missed updates. */
-    INPUT_LETTER, /* `payload` is the dead letter of a refused output. It becomes the channel's next output. */
-    INPUT_PROGRESS, /* `payload` replaces the progress of the channel's source. */
+    INPUT_SETTLED = 7,
+    INPUT_ACKS_CONFIRMED = 8, /* Only the channel's newest `number` messages can still be redelivered. */
+    INPUT_HASH = 9, /* `number` is the hash of all outputs since the first snapshot. Sent only to standbys. */
+    INPUT_PING = 10, /* Requests an acknowledgement. Sent only to standbys. */
+    INPUT_VERSION = 11, /* `topic` is the new struct state_version. INPUT_STATE carries the version in the same way. */
+    INPUT_SERIES = 12, /* `number` is output_id.series for the outputs of the following records. */
+    INPUT_FENCE = 13, /* `number` is the new value of replication.fence_unchecked. */
+    INPUT_LISTENING = 14, /* `subscription` is the channel's new listening state. */
+    INPUT_RESTART = 15, /* The pipeline was down since the previous record. */
+    INPUT_CLOCK_STEP = 16, /* The wall clock jumped from `position.offset` to `number`. */
+    INPUT_BARRIER = 17, /* `number` and `position.offset` are the fields of the runtime's struct barrier_outcome. */
+    INPUT_ROWS_END = 18, /* Follows the INPUT_ROWS records of a complete load, with the same time and scope. */
+    INPUT_TABLES_STALE = 19, /* The channel's lookup tables may have missed updates. */
+    INPUT_LETTER = 20, /* `payload` is the dead letter of a refused output. It becomes the channel's next output. */
+    INPUT_PROGRESS = 21, /* `payload` replaces the progress of the channel's source. */
     /* `payload` replaces the channel's staged query result from byte `position.offset` on. `number` is the runtime's
      * enum staging. */
-    INPUT_STAGED,
+    INPUT_STAGED = 22,
 };
 static inline bool input_kind_has_time(enum input_kind kind) /* True for the records that run the engine. */
 {

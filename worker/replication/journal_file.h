@@ -11,13 +11,13 @@
 
 /* A journal is intact only if it proves that it has every acknowledged input. The values are stored on disk. */
 enum journal_verdict {
-    JOURNAL_INTACT,
-    JOURNAL_UNSYNCED, /* The machine restarted, and the journal was neither sealed nor in sync mode. */
-    JOURNAL_ABANDONED, /* The pipeline continued after a failed write or sync. */
-    JOURNAL_DIVERGED, /* The standby that wrote it no longer had the primary's state. */
-    JOURNAL_DAMAGED, /* A block is missing or invalid. */
-    JOURNAL_UNREADABLE, /* Not even the snapshot is usable. */
-    JOURNAL_OTHER_FORMAT,
+    JOURNAL_INTACT = 0,
+    JOURNAL_UNSYNCED = 1, /* The machine restarted, and the journal was neither sealed nor in sync mode. */
+    JOURNAL_ABANDONED = 2, /* The pipeline continued after a failed write or sync. */
+    JOURNAL_DIVERGED = 3, /* The standby that wrote it no longer had the primary's state. */
+    JOURNAL_DAMAGED = 4, /* A block is missing or invalid. */
+    JOURNAL_UNREADABLE = 5, /* Not even the snapshot is usable. */
+    JOURNAL_OTHER_FORMAT = 6,
 };
 const char *journal_verdict_text(enum journal_verdict verdict); /* Describes what may be missing. */
 

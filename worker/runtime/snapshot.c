@@ -8,21 +8,20 @@
 #include "worker/runtime/takeover.h"
 
 enum section_kind {
-    SECTION_ENGINE,
-    SECTION_PENDING_OUTPUTS,
-    SECTION_OUTPUT_ID, /* instance_data.last_output_id. */
-    SECTION_CHANNEL, /* The session id and address, the last output number and the source's progress. */
-    SECTION_FENCE, /* replication.fence_unchecked. */
-    SECTION_MARKER, /* A struct barrier_outcome. */
-    SECTION_RESCALED, /* rescale.completed_to. */
-    SECTION_SUSPENDED, /* A struct suspended_head, then the session id, the topic, the headers and the payload. */
-    SECTION_FENCE_SESSION, /* takeover_fence_session, if the fence is unchecked. */
-    SECTION_STAGED, /* A struct staged_head, then the staged result of a query. See tables.c. */
-    SECTION_KINDS,
+    SECTION_ENGINE = 0,
+    SECTION_PENDING_OUTPUTS = 1,
+    SECTION_OUTPUT_ID = 2, /* instance_data.last_output_id. */
+    SECTION_CHANNEL = 3, /* The session id and address, the last output number and the source's progress. */
+    SECTION_FENCE = 4, /* replication.fence_unchecked. */
+    SECTION_MARKER = 5, /* A struct barrier_outcome. */
+    SECTION_RESCALED = 6, /* rescale.completed_to. */
+    SECTION_SUSPENDED = 7, /* A struct suspended_head, then the session id, the topic, the headers and the payload. */
+    SECTION_FENCE_SESSION = 8, /* takeover_fence_session, if the fence is unchecked. */
+    SECTION_STAGED = 9, /* A struct staged_head, then the staged result of a query. See tables.c. */
 };
 
 /* Increment a section's version when its layout changes. */
-static const uint32_t versions[SECTION_KINDS] = {
+static const uint32_t versions[] = {
     [SECTION_ENGINE] = 1,        [SECTION_PENDING_OUTPUTS] = 1, [SECTION_OUTPUT_ID] = 1, [SECTION_CHANNEL] = 2,
     [SECTION_FENCE] = 1,         [SECTION_MARKER] = 2,          [SECTION_RESCALED] = 1,  [SECTION_SUSPENDED] = 2,
     [SECTION_FENCE_SESSION] = 1, [SECTION_STAGED] = 1,
@@ -235,8 +234,7 @@ static bool read_section(struct instance *instance, enum section_kind kind, stru
         return true;
     case SECTION_ENGINE:
     case SECTION_MARKER:
-    case SECTION_FENCE_SESSION:
-    case SECTION_KINDS: break;
+    case SECTION_FENCE_SESSION: break;
     }
     return true;
 }
@@ -249,7 +247,8 @@ static bool read_sections(struct instance *instance, struct bytes *in, struct ba
     struct bytes body;
     *outcome = (struct barrier_outcome){0};
     if (!bytes_strip_crc(in)) return false;
-    while (bytes_take(in, &head, sizeof head) && head.kind < SECTION_KINDS && head.version == versions[head.kind]) {
+    while (bytes_take(in, &head, sizeof head) && head.kind < ARRAY_COUNT(versions) &&
+           head.version == versions[head.kind]) {
         if (head.kind == SECTION_ENGINE) return head.length == in->length;
         if (!bytes_cut(in, head.length, &body)) return false;
         if (head.kind == SECTION_MARKER && !bytes_take(&body, outcome, sizeof *outcome)) return false;

@@ -172,7 +172,7 @@ static void dump_window(const struct program *p, const struct program_operator *
 {
     static const char *const kinds[] = {"all", "time", "count", "session", "while", "trailing"};
     static const char *const names[] = {
-#define X(name, text, args_min, args_max, keeps_values, signature) text,
+#define X(name, number, text, args_min, args_max, keeps_values, signature) [name] = text,
 #include "common/vpl/aggregates.def"
 #undef X
     };
