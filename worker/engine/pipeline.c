@@ -67,8 +67,8 @@ static void open_stage(struct pipeline *p, struct stage *stage, uint32_t stream,
     *stage = (struct stage){.op = op, .class = class_of(op), .stream = stream, .index = index};
     if (op->kind == OPERATOR_SELECT || op->kind == OPERATOR_EMIT || op->kind == OPERATOR_WINDOW)
         stage->build = build_create(p->program, op);
+    stage->timing = timing_of(op, p->event_time != NULL); /* A lookup without state also needs it, in stage_emit(). */
     if (stage->class == NULL) return;
-    stage->timing = timing_of(op, p->event_time != NULL);
     add_stateful_stage(p, stage);
     /* An update can remove a window's last ordered call while events are waiting, so every window has a buffer. */
     if (p->event_time == NULL || (stage->timing.order != TIMING_ORDERED && op->kind != OPERATOR_WINDOW)) return;
