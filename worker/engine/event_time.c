@@ -194,7 +194,9 @@ void event_time_settle(struct pipeline *p, struct pipeline_result *result)
 {
     struct event_time *time = p->event_time;
     time->must_wait = false;
-    while (!clock_advance(p, p->clock_ms - time->is_behind)) continue;
+    /* Before the first watermark, advancing the clock would start the timer() sources in 1970. */
+    bool has_started = time->target_ms != WATERMARK_NONE || p->clock_ms > 0;
+    while (has_started && !clock_advance(p, p->clock_ms - time->is_behind)) continue;
     if (time->has_rejected_element) input_reject(p, time->reject_reason, p->original.payload, result);
     if (time->is_late) {
         result->is_late = true;
