@@ -231,12 +231,15 @@ static void add_chain_negation(struct checker *c, struct match *match, const str
         match->negations.items[match->negations.count - 1].active = UINT32_MAX;
 }
 
+/* If a step has several limits, the shortest one applies. */
 static void add_within(struct checker *c, const struct op *op, int64_t *within)
 {
+    int64_t limit = 0;
     if (op->args.count != 1 || op->args.items[0].name.text.length > 0)
         check_bad_args(c, op, op->name.at);
     else
-        check_duration(c, op->args.items[0].value, within);
+        check_duration(c, op->args.items[0].value, &limit);
+    if (*within == 0 || limit < *within) *within = limit;
 }
 
 static bool is_rebuilding(const struct op *op)
