@@ -200,10 +200,11 @@ def suite_jobs(suite, build):
                     ("lang", "run.py"),
                     ("random programs", "random_programs.py"),
                     ("equivalent rules", "equivalent_rules.py"),
+                    ("neutral operators", "neutral_operators.py"),
                     ("local time", "local_time.py"),
                     ("SQL pairs", "from_sql.py"),
                 )
-                if script != "equivalent_rules.py" or build == "release"  # Its input is too large for slow builds.
+                if script not in ("equivalent_rules.py", "neutral_operators.py") or build == "release"  # Too slow.
             ]
         case "api":
             return pytest_jobs(suite, build, TESTS.glob("api/*_test.py"))

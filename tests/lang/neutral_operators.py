@@ -1,0 +1,241 @@
+#!/usr/bin/python3
+"""Metamorphic test: an operator that passes every event unchanged must not change the results of a rule.
+
+    tests/lang/neutral_operators.py path/to/perun [--only RULE] [--seed N]
+
+Each neutral operator is inserted at each position of each rule, with arrival time and with event time. The outputs must
+equal those of the original rule, including their times and their order. Every supported operator in
+common/vpl/operator_names.def must be listed in NEUTRAL or in NEVER_NEUTRAL.
+"""
+import argparse
+import collections
+import json
+import pathlib
+import random
+import re
+import subprocess
+import sys
+import tempfile
+
+OPERATOR_TABLE = pathlib.Path(__file__).resolve().parents[2] / "common/vpl/operator_names.def"
+TIMEOUT_S = 600  # Only guards against hangs.
+MINUTE_MS = 60000
+START, START_MS = "2026-03-28T23:00:00Z", 1774738800000  # Midnight in Berlin, before a day of 23 hours.
+VARIANTS_PER_RUN = 25  # Starting a process takes longer than running a variant. A program has at most 256 streams.
+
+# ---- Rules ----
+# Each line declares a stream, and the last one is the result. A space precedes each operator at which the chain can be
+# interrupted. Events have only the fields `id`, `dev` and `v`, and the steps or sides `a`, `b` and `c`.
+SUM = ".aggregate(dev, id: max(id), v: sum(v))"
+TOTAL = ".aggregate(id: max(id), v: [count(), sum(v)])"
+HOURS = f"Hour = R .partition_by(dev) .window(1h){SUM}\n"
+PAIR = ".emit(dev: a.dev, id: [a.id, b.id], v: a.v + (b.v ?? 0))"
+COUNT = ".aggregate(id: last(id), v: count())"
+BERLIN = 'zone: "Europe/Berlin"'
+RULES = {
+    "filter": "S = R .where(v > 3) .emit(id, dev: topic(1), v)",
+    "rollup": f"{HOURS}Half = Hour .partition_by(dev) .window(12h){SUM}\nS = Half .window(1d){TOTAL}",
+    "zones": f"{HOURS}Day = Hour .partition_by(dev) .window(1d, {BERLIN}){SUM}\n"
+    f"S = Day .partition_by(dev) .window(months: 1, {BERLIN}).aggregate(dev, v: collect(v))",
+    "sliding": f"Slide = R .partition_by(dev) .window(2h, sliding: 1h){SUM}\nS = Slide .window(6h, sliding: 3h){TOTAL}",
+    "empty windows": f"Hour = R .partition_by(dev) .window(1h, keep: 3h){SUM}\nS = Hour .window(6h){TOTAL}",
+    "groups": f"Hour = R .window(1h).partition_by(dev){SUM}\nS = Hour .window(4h, align: 1h){TOTAL}",
+    "released events": f"Held = R .partition_by(dev) .window(2h)\nS = Held .window(4h){TOTAL}",
+    "time-weighted": f"{HOURS}S = Hour .partition_by(dev) .window(6h).aggregate(dev, v: time_avg(v))",
+    "sessions": f"Visit = R .partition_by(dev) .window(session: 1h){SUM}\nS = Visit .window(6h){TOTAL}",
+    "counts": f"{HOURS}Three = Hour .partition_by(dev) .window(3){SUM}\nS = Three .window(6h){TOTAL}",
+    "trailing": f"{HOURS}Recent = Hour .partition_by(dev) .window(last: 3h){SUM}\nS = Recent .window(6h){TOTAL}",
+    "running": f"Run = R .partition_by(dev) .window(while: v > 4){SUM}\nS = Run .partition_by(dev) {SUM}",
+    "changes": "S = R .partition_by(dev) .emit(id, dev, v: v - prev(v)) .changed(v > 0) .throttle(2h) .debounce(1h)",
+    "topics": "Hour = R .partition_by(topic(1)) .window(1h).aggregate(id: max(id))\n"
+    "S = Hour .partition_by(topic(1)) .window(6h).aggregate(dev: topic(1), v: count())",
+    "merge": f"{HOURS}Both = merge(Hour, P) .where(v > 1)\nS = Both .window(3h){TOTAL}",
+    "lookup": f"{HOURS}S = P .lookup(Hour, dev).emit(id, dev, v: Hour.v) .window(3h){TOTAL}",
+    "join": f"S = join(stream a = R, stream b = P).on(dev).window(2h) .where(a.v > 1) {PAIR}",
+    "outer join": f"J = join(stream a = R, stream b = P?).on(dev).window(1h) {PAIR}\nS = J .window(6h){COUNT}",
+    "window join": f"{HOURS}Other = P .partition_by(dev) .window(1h){SUM}\n"
+    f"J = join(stream a = Hour, stream b = Other?).on(dev) {PAIR}\nS = J .window(6h){COUNT}",
+    "sequence": f"S = R as a -> P where dev == a.dev as b -> R where dev == a.dev as c.within(4h) {PAIR}",
+    "repetition": "S = P as a -> R+ as b -> P as c.partition_by(dev).within(9h) .emit(dev, id: a.id, v: len(b))",
+    "absence": f"Lost = R as a -> not P.partition_by(dev).within(2h) {PAIR}\nS = Lost .window(6h){COUNT}",
+    "window sequence": f"{HOURS}Rise = Hour as a -> Hour where v > a.v as b.partition_by(dev).within(2h) {PAIR}\n"
+    f"S = Rise .window(6h){COUNT}",
+    "timer": f"Tick = timer(1h) .emit(id: now(), v: 1)\nBoth = merge(Tick, R) .where(v > 0)\nS = Both .window(3h){COUNT}",
+}
+
+# ---- Neutral operators ----
+# In `text`, KEY restores the partition key. `declares` is added to the program. `applies` selects the places.
+Neutral = collections.namedtuple("Neutral", "text declares applies", defaults=("", lambda place: True))
+Place = collections.namedtuple("Place", "rule clock before key")  # `before` is the stream up to this position.
+UNIQUE = "[id, dev, event_time(), a.id, b.id, c.id]"
+ROWS = 'stream Rows = Row.from(mq, topic: "rows/+")'
+SPLIT = "\nstream REST = HEAD KEY"  # Continues the chain in a new stream, which has no partition key.
+
+
+def is_in_order(place):
+    """With event time, an operator that depends on the order of events sorts them and drops the late ones."""
+    return place.clock != "disordered" and not (place.clock == "event time" and place.rule == "released events")
+
+
+def follows(pattern):
+    """Selects the position directly after the head of a stream, if the head matches."""
+    return lambda place: re.search(pattern, place.before) and " ." not in place.before
+
+
+def allows_element_times(place):
+    """A message then moves the watermark after it is processed, which changes the order of timers and events."""
+    return follows("time: ts")(place) and place.rule not in ("lookup", "timer")
+
+
+NEUTRAL = {
+    "where": [Neutral(".where(id == id or true)"), Neutral(".where(prev(id) == 0 or true)", applies=is_in_order)],
+    "filter": [Neutral(".filter(true)")],
+    "having": [Neutral(".having(true)")],
+    "select": [Neutral(".select(*)")],
+    "emit": [Neutral(".emit()"), Neutral(".emit(*, extra: 1).emit(*, extra: null)")],
+    "to": [Neutral('.to(mq, topic: "side")')],
+    "print": [Neutral(".print()")],
+    "log": [Neutral(".log(message: id)")],
+    "tap": [Neutral('.tap(counter: "seen_total", labels: [dev])')],
+    "context": [Neutral(".context(other)")],
+    "partition_by": [Neutral(".partition_by(id) KEY", applies=lambda place: place.key)],
+    "window": [Neutral(".window(1)" + SPLIT, applies=lambda place: is_in_order(place) and place.rule == "filter")],
+    "distinct": [Neutral(f".distinct({UNIQUE})")],
+    "limit": [Neutral(".limit(1000000000)")],
+    "first": [Neutral(f".emit().partition_by({UNIQUE}).first()" + SPLIT)],
+    "changed": [Neutral(f".changed({UNIQUE})", applies=is_in_order)],
+    "lookup": [
+        Neutral(".lookup(File, dev)", 'table File = csv("rows.csv")'),
+        Neutral(".lookup(File, dev).emit(*, row: File.site).emit(*, row: null)", 'table File = json("rows.json")'),
+        Neutral(".lookup(Rows, dev)", ROWS),
+        Neutral(".lookup(Rows, dev).lookup(Rows, dev)", ROWS),  # The second lookup shares the table of the first.
+        Neutral(".lookup(Seen, dev)", "stream Seen = Reading.distinct(dev)"),
+    ],
+    "process": [
+        Neutral(".process(same())", "fn same():\n    emit Same(id, dev, v, a, b, c)", lambda p: "->" not in p.before)
+    ],
+    "unnest": [Neutral(".unnest([{}])"), Neutral(".unnest([{}], time: event_time())", applies=allows_element_times)],
+    "on": [Neutral(".on(true)", applies=follows(r"join\("))],
+    "within": [Neutral(".within(1000d)", applies=follows("->"))],
+    "not": [Neutral(".not(Never)", applies=follows("->"))],
+    "allowed_lateness": [Neutral(".allowed_lateness(0s)", applies=follows(r"ts\)$"))],
+    "watermark": [Neutral(".watermark(0s)", applies=follows(r"ts\)$"))],
+    # These change the structure of the program instead of adding an operator.
+    "stream": [Neutral(SPLIT)],
+    "merge": [
+        Neutral("\nstream Empty = HEAD.where(false)\nstream REST = merge(Empty, HEAD) KEY"),
+        # A join pairs windows only if the compiler can tell that all its inputs are results of windows.
+        Neutral("\nstream REST = merge(HEAD, Never) KEY", applies=lambda place: place.rule != "window join"),
+    ],
+}
+NEVER_NEUTRAL = {
+    "aggregate": "replaces the events",
+    "debounce": "delays events",
+    "throttle": "delays events",
+    "strict": "removes matches",
+    "once": "removes matches",
+}
+
+# ---- Inputs ----
+CLOCKS = {"arrival time": ")", "event time": ", time: ts)", "disordered": ", time: ts).allowed_lateness(40m)"}
+
+
+def write_events(path, seed, is_disordered):
+    """Writes 30 hours of events. Many lie on a window boundary. Some of the disordered ones are late."""
+    generator, events = random.Random(seed), []
+    for number, minutes in enumerate(sorted(generator.sample(range(0, 30 * 60, 10), 90))):
+        time_ms = START_MS + minutes * MINUTE_MS
+        delay_ms = generator.choice([0, 0, 15, 35, 150]) * MINUTE_MS if is_disordered else 0
+        fields = {"id": number, "dev": generator.choice("xy"), "v": generator.randrange(10), "ts": time_ms}
+        events.append((time_ms + delay_ms, f"{generator.choice('rrp')}/{fields['dev']}", json.dumps(fields)))
+    events.append((START_MS, "rows/x", '{"dev":"x","site":1}'))
+    path.write_text("".join(f"@{ms - START_MS}ms >{topic} {payload}\n" for ms, topic, payload in sorted(events)))
+
+
+# ---- Programs ----
+def streams_of(rule, clock):
+    """Returns each stream as a name and a list of its head and operators."""
+    sources = [("R", "Reading", "r"), ("P", "Pulse", "p")]
+    lines = [f'{name} = {kind}.from(mq, topic: "{level}/+"{CLOCKS[clock]}' for name, kind, level in sources]
+    lines = lines[: 1 + bool(re.search(r"\bP\b", RULES[rule]))] + RULES[rule].splitlines()
+    return [(name, re.split(r" (?=\.)", chain)) for name, chain in (line.split(" = ", 1) for line in lines)]
+
+
+def variants_of(rule, clock):
+    """Yields the operator's name and the declarations for each neutral operator at each position."""
+    streams = streams_of(rule, clock)
+    plain = [f"stream {name} = {''.join(chain)}" for name, chain in streams]
+    yield "no operator", "\n".join(plain)
+    for index, (name, chain) in enumerate(streams):
+        for position in range(1, len(chain) + 1):
+            before, after = " ".join(chain[:position]), "".join(chain[position:])
+            key = "".join(re.findall(r"\.partition_by\((?:\w+|topic\(1\))\)", before)[-1:])
+            for operator, neutrals in NEUTRAL.items():
+                for neutral in (n for n in neutrals if n.applies(Place(rule, clock, before, key))):
+                    text = neutral.text.replace(" KEY", key).replace("REST", name).replace("HEAD", "Head")
+                    changed = f"stream {'Head' if 'HEAD' in neutral.text else name} = {before}{text}{after}"
+                    yield operator, "\n".join([neutral.declares, *plain[:index], changed, *plain[index + 1 :]])
+
+
+def simulate(perun, folder, clock, variants):
+    """Runs the variants as one program, in which they share no declaration. Returns the results of each."""
+    program = ['connector mq = mqtt(host: "broker")']
+    for number, variant in enumerate(variants):
+        variant += (
+            f'\nstream Out = S.emit as Result(id, dev, v, at: event_time(), now: now()).to(mq, topic: "{number}")'
+        )
+        names = "|".join(re.findall(r"^(?:stream|table|fn) (\w+)", variant, re.MULTILINE))
+        program.append(re.sub(rf"\b({names})\b", rf"\1_{number}", variant))
+    (folder / "rule.vpl").write_text("\n".join(program) + "\n")
+    command = [perun, "simulate", "-p", folder / "rule.vpl", "-e", folder / f"{clock}.evt", "--topic", "--start", START]
+    process = subprocess.run(command, capture_output=True, text=True, timeout=TIMEOUT_S)
+    if process.returncode != 0:
+        sys.exit("FAILED\n" + process.stderr)
+    results = collections.defaultdict(list)
+    for topic, _, payload in (line.partition("\t") for line in process.stdout.splitlines()):
+        results[topic].append(payload)
+    return [results[str(number)] for number in range(len(variants))]
+
+
+def check_rule(perun, folder, rule, clock):
+    """Yields the operator's name and the outcome for each variant of the rule."""
+    (_, original), *variants = variants_of(rule, clock)
+    (expected,) = simulate(perun, folder, clock, [original])
+    if len(expected) < 2:
+        sys.exit(f"FAILED {rule} with {clock} has too few results: {expected}")
+    for start in range(0, len(variants), VARIANTS_PER_RUN):
+        operators, texts = zip(*variants[start : start + VARIANTS_PER_RUN])
+        for operator, text, actual in zip(operators, texts, simulate(perun, folder, clock, texts)):
+            if actual != expected:
+                pair = next(pair for pair in zip([*expected, None], [*actual, None]) if pair[0] != pair[1])
+                print(f"FAILED {rule} with {clock} and {operator}\n{text}\n  expected {pair[0]}\n  actual   {pair[1]}")
+            yield operator, actual == expected
+
+
+def main():
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("perun")
+    parser.add_argument("--only", choices=RULES)
+    parser.add_argument("--seed", type=int, default=1)
+    options = parser.parse_args()
+    supported = set(re.findall(r'^X\(\w+, "(\w+)", \w+, true', OPERATOR_TABLE.read_text(), re.MULTILINE))
+    if unclassified := supported ^ {*NEUTRAL, *NEVER_NEUTRAL} - {"stream", "merge"}:
+        sys.exit(f"FAILED list these operators in NEUTRAL or NEVER_NEUTRAL, or remove them: {sorted(unclassified)}")
+    outcomes = []
+    with tempfile.TemporaryDirectory() as directory:
+        folder = pathlib.Path(directory)
+        (folder / "rows.csv").write_text("dev,site\nx,1\n")
+        (folder / "rows.json").write_text('[{"dev":"x","site":1}]')
+        for clock in CLOCKS:
+            write_events(folder / f"{clock}.evt", options.seed, clock == "disordered")
+            for rule in [options.only] if options.only else RULES:
+                outcomes += check_rule(options.perun, folder, rule, clock)
+    if not options.only and (unused := set(NEUTRAL) - {operator for operator, _ in outcomes}):
+        sys.exit(f"FAILED these operators apply nowhere: {sorted(unused)}")
+    failed = sum(not is_equal for _, is_equal in outcomes)
+    print(f"{len(outcomes) - failed} passed, {failed} failed")
+    sys.exit(1 if failed else 0)
+
+
+if __name__ == "__main__":
+    main()
