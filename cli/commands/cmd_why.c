@@ -73,6 +73,7 @@ static int simulate_instance(struct client *client, char *const *arguments)
     context.checkpoint = checkpoint.json;
     context.vpl = (struct vpl_options){.bundle = context.vpl.bundle,
                                        .own_shard = context.vpl.own_shard,
+                                       .partition_key = context.partition_key,
                                        .connectors = known.items,
                                        .connectors_count = known.count,
                                        .has_all_connectors = true,

@@ -255,11 +255,6 @@ struct fn_decl {
     uint32_t locals_count;
     /* Name of an event field or built-in that makes the function depend on the current event (see E041), or NULL. */
     const char *reads;
-    /* An emitted field that has the name of the pipeline's partition key but may have a different value, or NULL. */
-    const struct name *key_override;
-    /* Index of the parameter that supplies the value of key_override, or PROGRAM_NONE. The override is harmless if the
-     * caller passes the partition key. */
-    uint32_t key_override_param;
     LIST_OF(struct fn_decl *) calls; /* The functions that this function calls, without duplicates. */
     /* The last function that added this one to its `calls`. Used to avoid duplicates. */
     const struct fn_decl *last_caller;
@@ -361,6 +356,14 @@ struct sink { /* The checked arguments of .to. */
     bool is_retained;
 };
 
+/* How the key of an operator relates to the key that divides the input. Set by check_key_lineage(). */
+struct key_use {
+    bool is_keyed; /* Events with equal keys in this operator always reach the same replica or shard. */
+    uint32_t index; /* The component of the operator's own key that equals the dividing key, or PROGRAM_NONE. */
+    LIST_OF(struct text) holders; /* The expressions that read the dividing key from the operator's input. */
+    struct position lost_at; /* If there are no holders, the place at which the events lose that key. */
+};
+
 struct op {
     enum op_kind kind;
     struct name name; /* The operator name. For `->`, only the position is set. */
@@ -392,6 +395,7 @@ struct op {
     const struct expr *by; /* The deadband of .changed, or NULL. */
     struct expr *group; /* For .aggregate, the key of a .partition_by placed after the window, or NULL. */
     bool has_partition; /* True if .aggregate adds the partition key as a first field named `_partition`. */
+    struct key_use key;
     struct expr *message; /* The message of .log, or NULL. */
     struct expr *data;
     struct state_identity *identity; /* Identifies the state of the operator or of its prev() calls. May be NULL. */
@@ -428,6 +432,7 @@ struct stream_decl {
     /* The checker sets the remaining fields. */
     struct match_list matches; /* Empty unless the stream is a sequence. */
     struct expr *match_key; /* The partition key of the sequence, or NULL. */
+    struct key_use key; /* For a sequence or join. */
     const struct op *strict, *once; /* The .strict() and .once() of the sequence, or NULL. */
     LIST_OF(struct step *) steps; /* Every reference that the stream makes to another stream or an event type. */
     struct {
@@ -492,5 +497,6 @@ struct ast {
     LIST_OF(struct regex_use) regexes;
     LIST_OF(struct metric_use) metrics;
     LIST_OF(struct loop_read) loop_reads;
+    struct program_split_state split_state;
     uint32_t globals_count; /* Number of declared globals, excluding assignments. */
 };

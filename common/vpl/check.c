@@ -329,8 +329,8 @@ void check_run(struct front *front, struct ast *ast)
     check_patterns(&c);
     check_streams(&c);
     check_named_arguments(&c);
-    check_partitioning_end(&c);
     check_shards(&c);
+    check_partition_key(&c);
     check_unknown_connectors(&c);
     free_maps(&c);
 }

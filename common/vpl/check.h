@@ -127,12 +127,11 @@ struct global_call { /* A function call in the initializer of a global. */
     struct position at;
 };
 
-struct keyed_state { /* A stateful operator and the parts of its key. Parts that do not apply are NULL. */
+struct keyed_state { /* A stateful operator whose state is divided among replicas or shards. */
     const char *what;
     struct position at;
-    const struct expr *key, *distinct_value;
-    const struct stream_decl *join;
-    const struct op *lookup;
+    enum { KEYED_BY_PARTITION, KEYED_BY_JOIN, KEYED_BY_LOOKUP } kind;
+    const struct key_use *key;
 };
 
 struct checker {
@@ -160,8 +159,8 @@ struct checker {
     uint64_t regex_cost; /* The sum of regex_compile_cost() over the patterns so far. */
     LIST_OF(struct global_call) global_calls;
     bool has_event_time; /* True if the sources set `time:`. */
-    bool is_stateful; /* True if any operator is stateful. The partition key must then not be redefined. */
-    const struct name *key_override; /* The first field that redefines the pipeline's partition key, or NULL. */
+    bool is_stateful; /* True if the current stream has a stateful operator. */
+    uint32_t lineage_work; /* The work that check_key_lineage() has done so far. */
     LIST_OF(struct keyed_state) keyed_states;
     LIST_OF(struct name) unknown_connectors; /* Undeclared connectors that the cluster must provide. */
 };
@@ -285,16 +284,17 @@ const char *check_aggregate_hint(struct checker *c, struct text name);
 /* Reports E073 and returns true if .aggregate reads `field` outside an aggregate function. */
 bool check_aggregate_field(struct checker *c, const struct scope *scope, struct name field);
 
-/* Reports E101 unless state that is partitioned by `key` is consistent with the way events are distributed among
- * replicas. `what` names the operator. */
-void check_partitioning(struct checker *c, const struct expr *key, struct position at, const char *what);
-void check_partitioning_emit(const struct checker *c, struct fn_decl *function, const struct stmt *emit);
-void check_partitioning_process(struct checker *c, const struct fn_decl *function, const struct expr *call);
-void check_partitioning_end(const struct checker *c);
-void check_partitioning_join(struct checker *c, const struct stream_decl *stream);
+/* These two record a stateful operator for check_partition_key() and check_shards(). They report E101 if events are
+ * distributed round-robin. */
+void check_keyed_state(struct checker *c, struct keyed_state state);
 void check_partitioning_op(struct checker *c, const struct stream_state *state, const struct op *op, bool has_prev);
-/* True if the key of the state includes `field`, which may also be a call such as "topic(1)". */
-bool check_state_has_key(const struct checker *c, const struct keyed_state *state, const char *field);
+#define CHECK_MESSAGE_KEY "message_key()"
+/* Sets the `key` of all streams and operators of a program that has no errors. The argument is the key that divides the
+ * input, such as "ids.dev", "topic(1)" or CHECK_MESSAGE_KEY. Defined in check_key_lineage.c. */
+void check_key_lineage(struct checker *c, const char *key);
+/* Returns advice on how to key `state` by the key of the latest check_key_lineage(). */
+const char *check_key_hint(struct checker *c, const struct keyed_state *state);
+void check_partition_key(struct checker *c); /* Call it after check_shards(), because the emitter uses its lineage. */
 void check_shards(struct checker *c); /* Call it after all streams have been checked. */
 bool check_allows_prev(const struct op *op); /* True if the operator's expressions may call prev(). */
 void check_prev(struct checker *c, const struct scope *scope, struct expr *call);

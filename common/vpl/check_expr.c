@@ -978,18 +978,13 @@ void check_globals(struct checker *c)
 /* Copies the effects of the called functions to `function`. Returns true if anything changed. */
 static bool inherit_callee_effects(struct fn_decl *function)
 {
-    bool has_read = function->reads != NULL, had_emit = function->has_emit,
-         had_override = function->key_override != NULL;
+    bool has_read = function->reads != NULL, had_emit = function->has_emit;
     for (uint32_t i = 0; i < function->calls.count; i++) {
         const struct fn_decl *called = function->calls.items[i];
         if (function->reads == NULL) function->reads = called->reads;
         function->has_emit |= called->has_emit;
-        if (function->key_override != NULL || called->key_override == NULL) continue;
-        function->key_override = called->key_override;
-        function->key_override_param = PROGRAM_NONE; /* Arguments are not tracked through nested calls. */
     }
-    return has_read != (function->reads != NULL) || had_emit != function->has_emit ||
-           had_override != (function->key_override != NULL);
+    return has_read != (function->reads != NULL) || had_emit != function->has_emit;
 }
 
 /* Propagates event reads and emits from callees to their callers until a fixed point is reached. */
@@ -1090,10 +1085,7 @@ static void check_stmt(struct checker *c, struct scope *scope, struct stmt *stmt
     case STMT_EXPR:
         if (stmt->expr != NULL) check_expr(c, scope, stmt->expr);
         return;
-    case STMT_EMIT:
-        (void)check_emit_items(c, scope, stmt);
-        check_partitioning_emit(c, scope->function, stmt);
-        return;
+    case STMT_EMIT: (void)check_emit_items(c, scope, stmt); return;
     case STMT_BREAK:
     case STMT_CONTINUE: return;
     }

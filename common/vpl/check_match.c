@@ -544,7 +544,7 @@ void check_begin_match(struct checker *c, struct stream_state *state)
     }
     check_infer_match_keys(c, stream);
     state->key = stream->match_key;
-    check_partitioning(c, state->key, stream->source_at, "->");
+    check_keyed_state(c, (struct keyed_state){"->", stream->source_at, KEYED_BY_PARTITION, &stream->key});
     state->is_built = true;
     if (!is_pattern) return;
     check_add_step(c, &state->scope, &stream->step); /* The pattern name refers to the whole match. */
@@ -820,5 +820,5 @@ void check_join(struct checker *c, struct stream_state *state)
     }
     if (stream->join.length_ms == 0) stream->join.length_ms = JOIN_WINDOW_DEFAULT_MS;
     number_keys(c, stream);
-    check_partitioning_join(c, stream);
+    check_keyed_state(c, (struct keyed_state){"join", stream->source_at, KEYED_BY_JOIN, &stream->key});
 }

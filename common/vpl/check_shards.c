@@ -4,8 +4,6 @@
 #include "common/catalog/shard.h"
 #include "common/vpl/check.h"
 
-#define MESSAGE_KEY "message_key()"
-
 static struct text shard_at(const struct checker *c, uint32_t i)
 {
     return text_of(c->front->options->shards[i]);
@@ -63,34 +61,39 @@ static const struct difference *find_confused(const struct differences *all, uin
     return NULL;
 }
 
-static bool has_level(struct checker *c, const struct keyed_state *state, int level)
+static const char *level_name(struct checker *c, int level)
 {
-    return check_state_has_key(c, state, front_format(c->front, "topic(%d)", level));
+    return front_format(c->front, "topic(%d)", level);
 }
 
-static const char *key_hint(struct checker *c, const struct keyed_state *state, const char *key)
+/* Adds `levels` to the entry in `keyed` of each stateful operator whose key contains `key`. */
+static void mark_keyed(struct checker *c, const char *key, uint64_t levels, uint64_t *keyed)
 {
-    if (state->join != NULL) return front_format(c->front, "add `%s` to the join condition", key);
-    if (state->lookup != NULL) return front_format(c->front, "add `%s` to the lookup keys", key);
-    return front_format(c->front, "add `%s` to the key, as in `.partition_by([%s, ...])`", key, key);
+    check_key_lineage(c, key);
+    for (uint32_t i = 0; i < c->keyed_states.count; i++)
+        if (c->keyed_states.items[i].key->is_keyed) keyed[i] |= levels;
 }
 
-static void check_topic_key(struct checker *c, const struct keyed_state *state, const struct differences *all)
+static void check_topic_keys(struct checker *c, const struct differences *all)
 {
-    uint64_t keyed = 0;
-    if (check_state_has_key(c, state, "topic()")) return;
+    uint64_t *keyed = arena_zalloc(&c->front->arena, (c->keyed_states.count + 1) * sizeof *keyed);
+    mark_keyed(c, "topic()", UINT64_MAX, keyed);
     for (uint64_t left = all->all_levels; left != 0; left &= left - 1) {
         int level = __builtin_ctzll(left), from_end = level - (int)all->levels_count;
-        if (has_level(c, state, level) || (from_end < 0 && has_level(c, state, from_end)))
-            keyed |= UINT64_C(1) << level;
+        mark_keyed(c, level_name(c, level), UINT64_C(1) << level, keyed);
+        if (from_end < 0) mark_keyed(c, level_name(c, from_end), UINT64_C(1) << level, keyed);
     }
-    const struct difference *pair = find_confused(all, keyed);
-    if (pair == NULL) return;
-    const char *key =
-        pair->levels == 0 ? "topic()" : front_format(c->front, "topic(%d)", __builtin_ctzll(pair->levels));
-    report(c->front, E101, state->at, key_hint(c, state, key),
-           "`%s` is stateful, and its key lacks `%s`, so one key could span the shards \"%.*s\" and \"%.*s\"",
-           state->what, key, TEXT_ARGS(shard_at(c, pair->a)), TEXT_ARGS(shard_at(c, pair->b)));
+    for (uint32_t i = 0, reports = 0; i < c->keyed_states.count && reports < LIMIT_VPL_DIAGNOSTICS_MAX; i++) {
+        const struct keyed_state *state = &c->keyed_states.items[i];
+        const struct difference *pair = keyed[i] == UINT64_MAX ? NULL : find_confused(all, keyed[i]);
+        if (pair == NULL) continue;
+        const char *key = pair->levels == 0 ? "topic()" : level_name(c, __builtin_ctzll(pair->levels));
+        check_key_lineage(c, key); /* The hint depends on this key. */
+        reports++;
+        report(c->front, E101, state->at, check_key_hint(c, state),
+               "`%s` is stateful, and its key lacks `%s`, so one key could span the shards \"%.*s\" and \"%.*s\"",
+               state->what, key, TEXT_ARGS(shard_at(c, pair->a)), TEXT_ARGS(shard_at(c, pair->b)));
+    }
 }
 
 /* ---- Topic filters ---- */
@@ -158,7 +161,7 @@ static void check_filters(struct checker *c, const struct stream_decl *first)
     if (c->front->errors > 0) return;
     for (uint32_t i = 0; i < c->order.count; i++)
         if (reads_events(c->order.items[i])) check_decoder(c, c->order.items[i], &all);
-    for (uint32_t i = 0; i < c->keyed_states.count; i++) check_topic_key(c, &c->keyed_states.items[i], &all);
+    if (c->front->errors == 0) check_topic_keys(c, &all);
 }
 
 static void restrict_source(struct checker *c, struct stream_decl *source, struct text shard)
@@ -196,12 +199,13 @@ static void check_partitions(struct checker *c, const struct stream_decl *first)
     for (uint32_t i = 0; i < c->order.count; i++)
         if (reads_events(c->order.items[i])) check_partition_source(c, c->order.items[i], first);
     if (c->front->errors > 0) return;
+    check_key_lineage(c, CHECK_MESSAGE_KEY);
     for (uint32_t i = 0; i < c->keyed_states.count; i++) {
         const struct keyed_state *state = &c->keyed_states.items[i];
-        if (check_state_has_key(c, state, MESSAGE_KEY)) continue;
-        report(c->front, E101, state->at,
-               front_format(c->front, "%s, or set `shards` to 1", key_hint(c, state, MESSAGE_KEY)),
-               "`%s` is stateful, and its key lacks `" MESSAGE_KEY "`, so one key could span shards", state->what);
+        if (state->key->is_keyed) continue;
+        report(c->front, E101, state->at, front_format(c->front, "%s, or set `shards` to 1", check_key_hint(c, state)),
+               "`%s` is stateful, and its key lacks `" CHECK_MESSAGE_KEY "`, so one key could span shards",
+               state->what);
     }
 }
 

@@ -8,174 +8,39 @@
 /* ==== replicas ======================================================================================================
  */
 
-static bool is_local(const struct expr *expr)
-{
-    return expr->kind == EXPR_NAME && expr->resolved == RESOLVED_LOCAL;
-}
-
-/* True if `expr` reads the field or topic level `field`, directly or from a part such as a join side. */
-static bool is_field(const struct checker *c, const struct expr *expr, const char *field)
-{
-    struct text name = expr_key_name(c->front, expr), part, rest;
-    if (expr->kind == EXPR_NAME && expr->key_component == NULL && !is_local(expr) && expr->resolved != RESOLVED_GLOBAL)
-        name = expr->name;
-    return text_is(name, field) || (text_cut(name, '.', &part, &rest) && text_is(rest, field));
-}
-
-/* True if `key` includes `field`. `_partition` also counts, because it is an upstream key that was already checked. */
-static bool is_part_of_key(const struct checker *c, const struct expr *key, const char *field)
-{
-    if (key == NULL) return false;
-    for (uint32_t i = 0; key->kind == EXPR_ARRAY && i < key->operands.count; i++)
-        if (is_part_of_key(c, key->operands.items[i], field)) return true;
-    return key->kind == EXPR_ERROR || is_field(c, key, field) || is_field(c, key, "_partition");
-}
-
-static void report_partition_mismatch(struct checker *c, struct position at, const char *what, const char *hint)
+static void reject_round_robin(struct checker *c, const struct keyed_state *state)
 {
     const struct vpl_options *options = c->front->options;
-    if (options->partition_key == NULL)
-        report(c->front, E101, at, "set `partition_key` on the pipeline and use the same field in `.partition_by`",
-               "`%s` is stateful, but events are distributed round-robin across %u replicas", what, options->replicas);
-    else
-        report(c->front, E101, at, hint, "`%s` is stateful, but is not keyed by the pipeline's partition key `%s`",
-               what, options->partition_key);
+    if (options->replicas > 1 && options->partition_key == NULL)
+        report(c->front, E101, state->at,
+               "set `partition_key` on the pipeline and use the same field in `.partition_by`",
+               "`%s` is stateful, but events are distributed round-robin across %u replicas", state->what,
+               options->replicas);
 }
 
-/* True if `value` preserves the partition key. Within one partition, `last(key)` and `prev(key)` equal the key. */
-static bool preserves_key(const struct checker *c, const struct expr *value, const char *field)
+void check_keyed_state(struct checker *c, struct keyed_state state)
 {
-    if (value->kind == EXPR_ACCESS && value->operands.items[0]->resolved == RESOLVED_KEY) return true;
-    bool is_stateful_call = value->kind == EXPR_CALL && value->is_given && value->operands.count > 0;
-    return is_part_of_key(c, is_stateful_call ? value->operands.items[0] : value, field);
-}
-
-/* Returns the item that gives the partition key field a different value, or NULL. */
-static const struct arg *find_key_override(const struct checker *c, const struct arg_list *items)
-{
-    const char *field = c->front->options->partition_key;
-    /* A nested key is redefined by replacing its top-level field. */
-    if (field != NULL) field = front_format(c->front, "%.*s", (int)strcspn(field, "."), field);
-    for (uint32_t i = 0; field != NULL && c->front->options->replicas > 1 && i < items->count; i++) {
-        const struct arg *arg = &items->items[i];
-        if (text_is(arg->name.text, field) && arg->value != NULL && !preserves_key(c, arg->value, field)) return arg;
-    }
-    return NULL;
-}
-
-static void check_key_overrides(struct checker *c, const struct arg_list *items)
-{
-    const struct arg *other = find_key_override(c, items);
-    if (other != NULL && c->key_override == NULL) c->key_override = &other->name;
-}
-
-void check_partitioning_emit(const struct checker *c, struct fn_decl *function, const struct stmt *emit)
-{
-    const struct arg *other = find_key_override(c, &emit->items);
-    if (other == NULL) return;
-    bool is_param = is_local(other->value) && other->value->index < function->params.count;
-    uint32_t param = is_param ? other->value->index : PROGRAM_NONE;
-    /* The function's emit statements take the key from different places. */
-    if (function->key_override != NULL && function->key_override_param != param) param = PROGRAM_NONE;
-    function->key_override = &other->name;
-    function->key_override_param = param;
-}
-
-void check_partitioning_process(struct checker *c, const struct fn_decl *function, const struct expr *call)
-{
-    uint32_t param = function->key_override_param;
-    if (function->key_override == NULL || c->key_override != NULL) return;
-    bool is_given = param < call->operands.count &&
-                    is_part_of_key(c, call->operands.items[param], c->front->options->partition_key);
-    if (!is_given) c->key_override = function->key_override;
-}
-
-void check_partitioning_end(const struct checker *c)
-{
-    if (!c->is_stateful || c->key_override == NULL) return;
-    report(c->front, E101, c->key_override->at, "give the field a different name",
-           "this field redefines the pipeline's partition key `%s`", c->front->options->partition_key);
-}
-
-/* Events can only be joined on the same instance, so the field must be a join key on all sides. */
-static bool is_join_key(const struct checker *c, const struct stream_decl *stream, const char *field)
-{
-    uint32_t number = PROGRAM_NONE, sides = 0;
-    for (uint32_t i = 0; i < stream->join.keys.count && sides < stream->branches.count; i++) {
-        const struct join_key *key = &stream->join.keys.items[i];
-        if (key->number != number) sides = 0;
-        number = key->number;
-        sides += key->side == sides && is_field(c, key->field, field);
-    }
-    return sides == stream->branches.count;
-}
-
-bool check_state_has_key(const struct checker *c, const struct keyed_state *state, const char *field)
-{
-    if (state->join != NULL) return is_join_key(c, state->join, field);
-    for (uint32_t i = 0; state->lookup != NULL && i < state->lookup->args.count; i++) {
-        const struct arg *arg = &state->lookup->args.items[i];
-        if (arg->is_key && is_field(c, arg->value, field)) return true;
-    }
-    return is_part_of_key(c, state->key, field) || is_part_of_key(c, state->distinct_value, field);
-}
-
-static void check_keyed_state(struct checker *c, struct keyed_state state)
-{
-    const char *field = c->front->options->partition_key;
     c->is_stateful = true;
     PUSH(c->front, &c->keyed_states, state);
-    if (c->front->options->replicas <= 1 || (field != NULL && check_state_has_key(c, &state, field))) return;
-    report_partition_mismatch(c, state.at, state.what,
-                              state.join != NULL ? "add the partition key to the join condition"
-                              : field != NULL    ? front_format(c->front, "add `.partition_by(%s)`", field)
-                                                 : NULL);
+    reject_round_robin(c, &state);
 }
 
-void check_partitioning(struct checker *c, const struct expr *key, struct position at, const char *what)
+void check_partitioning_op(struct checker *c, const struct stream_state *stream, const struct op *op, bool has_prev)
 {
-    check_keyed_state(c, (struct keyed_state){.what = what, .at = at, .key = key});
-}
-
-void check_partitioning_join(struct checker *c, const struct stream_decl *stream)
-{
-    check_keyed_state(c, (struct keyed_state){.what = "join", .at = stream->source_at, .join = stream});
-}
-
-static void check_partitioning_lookup(struct checker *c, const struct op *op)
-{
-    const char *field = c->front->options->partition_key;
-    if (op->table.kind == PROGRAM_TABLE_FILE) return;
-    c->is_stateful = true;
-    struct keyed_state state = {.what = "lookup", .at = op->name.at, .lookup = op};
-    if (op->table.kind == PROGRAM_TABLE_DERIVED) PUSH(c->front, &c->keyed_states, state);
-    if (op->table.kind == PROGRAM_TABLE_LOADED && field != NULL) return;
-    for (uint32_t i = 0; field != NULL && i < op->args.count; i++)
-        if (text_is(op->args.items[i].name.text, field) && is_field(c, op->args.items[i].value, field)) return;
-    if (c->front->options->replicas > 1)
-        report_partition_mismatch(c, op->name.at, "lookup", "add the partition key to the lookup keys");
-}
-
-void check_partitioning_op(struct checker *c, const struct stream_state *state, const struct op *op, bool has_prev)
-{
-    const char *field = c->front->options->partition_key;
     if (op->info == NULL || op->configures_source) return;
-    if (op->info->id == OP_ID_SELECT || op->info->id == OP_ID_EMIT || op->info->id == OP_ID_AGGREGATE)
-        check_key_overrides(c, &op->args);
+    struct keyed_state state = {.what = op->info->name, .at = op->name.at, .key = &op->key};
     switch (op->info->id) {
-    case OP_ID_DISTINCT: /* The value that .distinct compares is part of its state key. */
-        c->is_stateful = true;
-        if (field != NULL && op->args.count == 0) return;
-        check_keyed_state(c,
-                          (struct keyed_state){.what = op->info->name,
-                                               .at = op->name.at,
-                                               .key = state->key,
-                                               .distinct_value = op->args.count == 0 ? NULL : op->args.items[0].value});
+    case OP_ID_LOOKUP:
+        state.kind = KEYED_BY_LOOKUP;
+        if (op->table.kind == PROGRAM_TABLE_DERIVED) break;
+        if (op->table.kind == PROGRAM_TABLE_FILE) return;
+        c->is_stateful = true; /* Every instance has all rows of a loaded table. */
+        reject_round_robin(c, &state);
         return;
-    case OP_ID_LOOKUP: check_partitioning_lookup(c, op); return;
     case OP_ID_AGGREGATE:
-        if (state->window != NULL) return;
+        if (stream->window != NULL) return;
         break;
+    case OP_ID_DISTINCT:
     case OP_ID_WINDOW:
     case OP_ID_LIMIT:
     case OP_ID_FIRST:
@@ -183,10 +48,43 @@ void check_partitioning_op(struct checker *c, const struct stream_state *state, 
     case OP_ID_DEBOUNCE:
     case OP_ID_THROTTLE: break;
     default:
-        if (has_prev) check_partitioning(c, state->key, op->name.at, "prev");
-        return;
+        if (!has_prev) return;
+        state.what = "prev";
     }
-    check_partitioning(c, state->key, op->name.at, op->info->name);
+    check_keyed_state(c, state);
+}
+
+const char *check_key_hint(struct checker *c, const struct keyed_state *state)
+{
+    const struct key_use *use = state->key;
+    if (state->kind == KEYED_BY_JOIN) return "join on fields that hold this key, unchanged, on all sides";
+    if (use->holders.count == 0)
+        return front_format(c->front,
+                            "the events lose this key on %s; keep it in a field, and add that field to the key",
+                            front_line(c->front, use->lost_at.line > 0 ? use->lost_at : state->at, state->at));
+    struct text holder = use->holders.items[0];
+    if (state->kind == KEYED_BY_LOOKUP)
+        return front_format(c->front, "add `%.*s` to the lookup keys, and keep it unchanged in the rows",
+                            TEXT_ARGS(holder));
+    return front_format(c->front, "use `.partition_by(%.*s)` or `.partition_by([%.*s, ...])`", TEXT_ARGS(holder),
+                        TEXT_ARGS(holder));
+}
+
+void check_partition_key(struct checker *c)
+{
+    const struct vpl_options *options = c->front->options;
+    if (options->partition_key == NULL || c->front->errors > 0) return;
+    check_key_lineage(c, options->partition_key);
+    for (uint32_t i = 0; i < c->keyed_states.count; i++) {
+        const struct keyed_state *state = &c->keyed_states.items[i];
+        if (state->key->is_keyed) continue;
+        if (c->ast->split_state.name == NULL)
+            c->ast->split_state = (struct program_split_state){state->what, state->at.line};
+        if (options->replicas > 1)
+            report(c->front, E101, state->at, check_key_hint(c, state),
+                   "`%s` is stateful, but is not keyed by the pipeline's partition key `%s`", state->what,
+                   options->partition_key);
+    }
 }
 
 /* ==== prev, changed, debounce and throttle ==========================================================================

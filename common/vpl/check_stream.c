@@ -668,7 +668,6 @@ static void check_process(struct checker *c, struct stream_state *state, const s
         state->scope.process = arg->value;
         check_expr(c, &state->scope, arg->value);
         state->scope.process = NULL;
-        if (function != NULL) check_partitioning_process(c, function, arg->value);
         bool emits_nothing = function == NULL ? check_is_function(c, arg->value->name)
                                               : !function->has_emit && !function->has_syntax_error;
         if (emits_nothing)
@@ -869,14 +868,12 @@ static void check_stream(struct checker *c, uint32_t index)
     struct stream_decl *stream = c->ast->streams.items[index];
     if (stream->has_syntax_error) return;
     struct stream_state state = {.stream = stream, .index = index, .scope = {.kind = SCOPE_STREAM}};
-    bool was_stateful = c->is_stateful;
     c->is_stateful = false;
     check_type_uses(c, stream);
     check_source(c, &state);
     check_ops(c, &state);
     check_window_end(c, &state);
     check_table_role(c, stream, c->is_stateful);
-    c->is_stateful |= was_stateful;
     c->infos[index] = (struct stream_info){.shape = state.scope.shape,
                                            .result_key = state.scope.result_key,
                                            .roots = state.is_built ? NULL : state.scope.roots};

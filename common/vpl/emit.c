@@ -265,6 +265,7 @@ struct program *emit_run(struct front *front, const struct ast *ast)
     struct program *program = arena_zalloc(&arena, sizeof *program);
     program->arena = arena;
     program->statements_count = ast->statements_count;
+    program->split_state = ast->split_state;
     struct emitter e = {.front = front, .ast = ast, .program = program};
     copy_zones(program, ast);
     copy_regexes(program, ast);

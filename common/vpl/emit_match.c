@@ -47,7 +47,8 @@ static struct program_key_names name_join_keys(struct emitter *e, const struct s
         else if (key[-1].side != key->side && !text_equal(names[key->number], name))
             names[key->number] = TEXT("");
     }
-    return (struct program_key_names){.items = names, .count = stream->join.keys_count};
+    return (struct program_key_names){
+        .items = names, .count = stream->join.keys_count, .partition_index = stream->key.index};
 }
 
 static const struct program_side *emit_sides(struct emitter *e, const struct stream_decl *stream)
@@ -462,7 +463,7 @@ struct program_operator emit_match(struct emitter *e, const struct stream_decl *
     if (match->key.count > 0) emit_inferred_key(e, stream, match, compiled);
     if (decl->match_key == NULL) return out;
     out.path = emit_path_of(e, decl->match_key);
-    out.key_names = emit_key_names(e, decl->match_key);
+    out.key_names = emit_key_names(e, decl->match_key, &decl->key);
     out.code = emit_expr_code(e, decl->match_key);
     return out;
 }

@@ -339,20 +339,19 @@ static void emit_sink(struct emitter *e, const struct sink *sink, struct program
     if (sink->payload != NULL) out->payload = emit_argument(e, sink->payload);
 }
 
-struct program_key_names emit_key_names(struct emitter *e, const struct expr *key)
+struct program_key_names emit_key_names(struct emitter *e, const struct expr *key, const struct key_use *use)
 {
     bool is_array = key->kind == EXPR_ARRAY;
     uint32_t count = is_array ? key->operands.count : 1;
     struct text *names = arena_alloc(&e->program->arena, (count + 1) * sizeof *names);
     for (uint32_t i = 0; i < count; i++)
         names[i] = emit_text(e, expr_key_name(e->front, is_array ? key->operands.items[i] : key));
-    return (struct program_key_names){names, count, is_array};
+    return (struct program_key_names){names, count, is_array, use->index};
 }
 
 static void emit_value(struct emitter *e, const struct expr *value, struct program_operator *out)
 {
     out->path = emit_path_of(e, value);
-    out->key_names = emit_key_names(e, value);
     out->code = emit_expr_code(e, value);
 }
 
@@ -368,6 +367,9 @@ static struct program_operator emit_unnest(struct emitter *e, const struct strea
     struct program_operator out = {.kind = OPERATOR_UNNEST, .predicate = PROGRAM_NONE};
     e->reads->is_all = true;
     emit_value(e, op->args.items[0].value, &out);
+    struct text *holders = arena_alloc(&e->program->arena, (op->key.holders.count + 1) * sizeof *holders);
+    for (uint32_t i = 0; i < op->key.holders.count; i++) holders[i] = emit_text(e, op->key.holders.items[i]);
+    out.key_names = (struct program_key_names){.items = holders, .count = op->key.holders.count};
     if (op->args.count == 1) return out;
     struct program_element_time time = {.value = emit_time(e, op->args.items[1].value),
                                         .unit = stream->element_source->time_unit,
@@ -431,10 +433,10 @@ static struct program_operator emit_operator(struct emitter *e, const struct str
     case OP_ID_DISTINCT:
         out.kind = op->info->id == OP_ID_DISTINCT ? OPERATOR_DISTINCT : OPERATOR_PARTITION_BY;
         out.is_all = op->args.count == 0;
-        if (out.is_all)
-            e->reads->is_all = true;
-        else
-            emit_value(e, op->args.items[0].value, &out);
+        e->reads->is_all |= out.is_all;
+        if (out.is_all) return out;
+        emit_value(e, op->args.items[0].value, &out);
+        out.key_names = emit_key_names(e, op->args.items[0].value, &op->key);
         return out;
     case OP_ID_UNNEST: return emit_unnest(e, stream, op);
     case OP_ID_TAP: return emit_tap(e, op);

@@ -53,7 +53,6 @@ struct program_operator emit_lookup(struct emitter *e, const struct op *op, uint
     struct program_lookup *lookup = arena_zalloc(&e->program->arena, sizeof *lookup);
     struct program_argument *fields = arena_zalloc(&e->program->arena, op->args.count * sizeof *fields);
     struct program_argument *values = arena_zalloc(&e->program->arena, op->args.count * sizeof *values);
-    struct text *names = arena_zalloc(&e->program->arena, op->args.count * sizeof *names);
     struct path_set *reads = e->reads;
     for (uint32_t i = 0; i < op->args.count; i++) {
         const struct arg *key = &op->args.items[i];
@@ -62,7 +61,6 @@ struct program_operator emit_lookup(struct emitter *e, const struct op *op, uint
         fields[i] = emit_argument(e, key->is_key ? key->value : &field);
         e->reads = reads;
         values[i] = emit_argument(e, key->value);
-        if (text_equal(key->name.text, expr_key_name(e->front, key->value))) names[i] = emit_text(e, key->name.text);
     }
     uint32_t number = table_of(e, op->step.source.text);
     struct table *table = &e->tables.items[number];
@@ -79,7 +77,7 @@ struct program_operator emit_lookup(struct emitter *e, const struct op *op, uint
                                      .path = PROGRAM_NONE,
                                      .predicate = PROGRAM_NONE,
                                      .lookup = lookup,
-                                     .key_names = {.items = names, .count = op->args.count}};
+                                     .key_names = {.count = op->args.count, .partition_index = op->key.index}};
 }
 
 void emit_tables(struct emitter *e)

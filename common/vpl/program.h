@@ -539,6 +539,7 @@ struct program_key_names {
     const struct text *items;
     uint32_t count;
     bool is_array; /* The key is a single array of the components. */
+    uint32_t partition_index; /* The component that equals vpl_options.partition_key, or PROGRAM_NONE. */
 };
 
 struct program_operator {
@@ -569,7 +570,9 @@ struct program_operator {
     const struct program_changed *changed;
     const struct program_join *join;
     const struct program_lookup *lookup;
-    struct program_key_names key_names; /* For .partition_by, .distinct, a sequence, a join or a lookup. */
+    /* For .partition_by, .distinct, a sequence, a join or a lookup. The components of a lookup have no `items`. For
+     * .unnest, these are the fields of the parent event that hold vpl_options.partition_key. */
+    struct program_key_names key_names;
     int64_t number; /* The event count of .limit, or the interval in ms of .debounce, .throttle or timer(). */
 };
 
@@ -692,6 +695,11 @@ struct program_type {
     bool has_from; /* True if a .from reads the type. Otherwise its events can only be injected (W031). */
 };
 
+struct program_split_state { /* A stateful operator that is not keyed by vpl_options.partition_key. */
+    const char *name; /* A static string, or NULL if there is no such operator. */
+    uint32_t line;
+};
+
 struct program {
     const struct instruction *instructions;
     uint32_t instructions_count;
@@ -727,6 +735,7 @@ struct program {
     const struct program_metric *metrics;
     uint32_t metrics_count;
     struct state_manifest manifest;
+    struct program_split_state split_state; /* The first such operator. It is an error with several replicas. */
     bool has_dotted_topics, has_slashed_topics; /* The separators of the sources' topic levels. */
     bool reads_metadata; /* The program needs the headers, keys or retain flags of its inputs. */
     uint32_t statements_count; /* Number of top-level statements, reported by `perun check`. */
@@ -770,7 +779,7 @@ struct vpl_options {
     const struct zone_database *zones; /* Resolves time zones that are not in the bundle. May be NULL. */
     /* 0 means 1. Events are distributed across replicas by partition_key, or round-robin if that is NULL. */
     uint32_t replicas;
-    const char *partition_key;
+    const char *partition_key; /* A pipeline that runs with a partition key must be compiled with it. */
     /* The program must be divisible into these shards (common/catalog/shard.h). */
     char *const *shards;
     uint32_t shards_count;

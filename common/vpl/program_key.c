@@ -1,11 +1,9 @@
 /* Locates the partition key within the state keys of operators. */
 #include "common/vpl/program_key.h"
 
-static bool find_name(const struct program_key_names *names, const char *field, uint32_t *at)
+static bool has_partition_key(const struct program_key_names *names)
 {
-    for (*at = 0; *at < names->count; ++*at)
-        if (names->items[*at].length > 0 && text_is(names->items[*at], field)) return true;
-    return false;
+    return names->partition_index < names->count;
 }
 
 const struct program_key_names *program_key_names(const struct program_stream *stream, uint32_t at)
@@ -20,36 +18,42 @@ const struct program_key_names *program_key_names(const struct program_stream *s
     return &unknown;
 }
 
-bool program_key_position(const struct program_stream *stream, uint32_t at, const char *field,
-                          struct program_key_position *out)
+struct program_key_position program_key_component(const struct program_stream *stream, uint32_t at, uint32_t index)
+{
+    enum operator_kind kind = stream->operators[at].kind;
+    if (kind == OPERATOR_JOIN) return (struct program_key_position){.index = index};
+    bool is_array = program_key_names(stream, at)->is_array;
+    /* The state key of .distinct is the distinct value followed by the key of .partition_by. */
+    return (struct program_key_position){
+        .values_before = kind == OPERATOR_DISTINCT, .is_array = is_array, .index = index, .is_last = !is_array};
+}
+
+bool program_key_position(const struct program_stream *stream, uint32_t at, struct program_key_position *out)
 {
     const struct program_operator *op = &stream->operators[at];
-    *out = (struct program_key_position){.is_last = op->kind == OPERATOR_TIMER, .is_array = op->key_names.is_array};
+    const struct program_key_names *own = &op->key_names, *names = program_key_names(stream, at);
+    *out = (struct program_key_position){
+        .is_last = op->kind == OPERATOR_TIMER, .is_array = own->is_array, .index = own->partition_index};
     switch (op->kind) {
     /* A timer has no key. Like events without a key, it belongs to the first replica. */
     case OPERATOR_TIMER: return true;
-    case OPERATOR_JOIN: return find_name(&op->key_names, field, &out->index);
-    case OPERATOR_LOOKUP:
-        return op->lookup->kind == PROGRAM_TABLE_LOADED || find_name(&op->key_names, field, &out->index);
-    case OPERATOR_DISTINCT: /* The state key is the distinct value followed by the partition key. */
-        if (find_name(&op->key_names, field, &out->index)) return true;
-        out->values_before = 1;
+    case OPERATOR_LOOKUP: return op->lookup->kind == PROGRAM_TABLE_LOADED || has_partition_key(own);
+    case OPERATOR_DISTINCT:
+        if (has_partition_key(own)) return true;
         break;
     default: break;
     }
-    const struct program_key_names *names = program_key_names(stream, at);
-    out->is_array = names->is_array;
-    out->is_last = !names->is_array;
-    return find_name(names, field, &out->index);
+    *out = program_key_component(stream, at, names->partition_index);
+    return has_partition_key(names);
 }
 
-bool program_is_keyed_by(const struct program_stream *stream, const char *field)
+bool program_is_keyed(const struct program_stream *stream)
 {
     struct program_key_position position;
     for (uint32_t i = 0; i < stream->operators_count; i++) {
         bool is_stateful = program_stream_is_stateful(
             &(struct program_stream){.operators = &stream->operators[i], .operators_count = 1});
-        if (is_stateful && !program_key_position(stream, i, field, &position)) return false;
+        if (is_stateful && !program_key_position(stream, i, &position)) return false;
     }
     return true;
 }

@@ -10,12 +10,13 @@ struct program_key_position { /* The position of the partition key field within 
     uint32_t index; /* Index among the components. */
     bool is_last; /* True if the field is encoded as the trailing partition key, and not as one of several values. */
 };
-/* Locates `field` in the state key of the stateful operator at index `at`. Returns false if the key is computed or the
- * position of the field is unknown. */
-bool program_key_position(const struct program_stream *stream, uint32_t at, const char *field,
-                          struct program_key_position *out);
-/* True if `field` can be located in the state key of every stateful operator of the stream. */
-bool program_is_keyed_by(const struct program_stream *stream, const char *field);
+/* Locates vpl_options.partition_key in the state key of the stateful operator at index `at`. Returns false if no
+ * component of the state key equals it. The program must have been compiled with a partition key. */
+bool program_key_position(const struct program_stream *stream, uint32_t at, struct program_key_position *out);
+/* True if program_key_position() succeeds for every stateful operator of the stream. */
+bool program_is_keyed(const struct program_stream *stream);
+/* Locates component `index` of program_key_names() in the state key of the operator at index `at`. */
+struct program_key_position program_key_component(const struct program_stream *stream, uint32_t at, uint32_t index);
 /* Returns the components of the join key or partition key of the operator at index `at`. */
 const struct program_key_names *program_key_names(const struct program_stream *stream, uint32_t at);
 /* Returns the first .from that does more than fill lookup tables, or NULL. Shards divide such sources. */

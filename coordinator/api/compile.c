@@ -300,7 +300,7 @@ static void put_state_changes(const struct loss_report *report, const struct gro
         bool is_loaded_table = old->manifest.operators[i]->is_loaded_table;
         if (old->manifest.operators[i]->is_rebuilt && !is_loaded_table && stream != NULL) continue;
         if (stream == NULL || is_loaded_table || has_same_partitioning(before, next) ||
-            (uses_barrier && program_is_keyed_by(stream, next->partition_key))) {
+            (uses_barrier && program_is_keyed(stream))) {
             if (change->loss != NULL) put_state_message(report, DIAG_WARNING, name, change->successor, change->loss);
             if (change->note != NULL) put_state_message(report, DIAG_INFO, name, change->successor, change->note);
             put_loop_note(report, sequence_of(old, old->manifest.operators[i]), change->successor);

@@ -230,6 +230,13 @@ groups:
         annotations:
           summary: "{{ $labels.group }}/{{ $labels.pipeline }}: no event has a field that a rule uses as a key."
           runbook: docs/operations/runbooks.md#perunkeymissing
+      - alert: PerunStateSplit
+        expr: max by (group, pipeline) (perun_cluster_condition{type="state_split"}) > 0
+        for: 60s
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.group }}/{{ $labels.pipeline }}: a stateful operator is not keyed by the pipeline's partition key."
+          runbook: docs/operations/runbooks.md#perunstatesplit
       - alert: PerunPipelineErrors
         expr: max by (group, pipeline) (perun_cluster_condition{type="evaluation_failed"}) > 0
         for: 0s

@@ -8,8 +8,10 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
 {
     const struct vpl_connector connector = {.name = TEXT("Mq"), .kind = TEXT("mqtt")};
     static const enum vpl_mode modes[] = {VPL_CHECK, VPL_SIMULATE, VPL_RUN, VPL_DEPLOY};
-    struct vpl_options options = {
-        .mode = modes[size % ARRAY_COUNT(modes)], .connectors = &connector, .connectors_count = 1};
+    struct vpl_options options = {.mode = modes[size % ARRAY_COUNT(modes)],
+                                  .connectors = &connector,
+                                  .connectors_count = 1,
+                                  .partition_key = size % 3 == 0 ? "topic(1)" : "dev"};
     struct diag_list why = {0};
     struct program *program = NULL;
     int rc = vpl_compile(&program, text_slice((const char *)data, size), &options, &why);

@@ -218,6 +218,8 @@ OTHER = '\nstream Other = Alarm.from(mq, topic: "plant/+/+/alarm")'
         (SITES, f"In.partition_by(topic(-2)){COUNT}", None),
         (SITES, f"In.partition_by([topic(1), dev]){COUNT}\nstream T = S.partition_by(topic(1)){COUNT}", None),
         (SITES, f"In.partition_by([topic(1), dev]){COUNT}\nstream T = S.partition_by(dev){COUNT}", "lacks `topic(1)`"),
+        (SITES, f"In.emit(site: topic(1)).partition_by(site){COUNT}", None),
+        (SITES, f"In.partition_by(_partition){COUNT}", "lacks `topic(1)`"),
         (SITES, f"In{COUNT}", "lacks `topic(1)`"),
         (SITES, f"In.partition_by(topic(2)){COUNT}", 'could span the shards "plant/a/#" and "plant/b/#"'),
         (LINES, f"In.partition_by(topic(1)){COUNT}", "lacks `topic(2)`"),

@@ -481,7 +481,7 @@ def test_stateful_replicas_must_use_the_partition_key():
         )
         assert refused.status == 422 and refused.json["code"] == "invalid_vpl", refused
         assert [(d["code"], d["line"], d["column"], d["hint"]) for d in refused.json["diagnostics"]] == [
-            ("E101", 3, 19, "add `.partition_by(dev)`")
+            ("E101", 3, 19, "use `.partition_by(dev)` or `.partition_by([dev, ...])`")
         ]
         assert (
             api.post("pipeline-groups?wait=9", {"name": "g", "pipelines": [{**pipeline, "source": KEYED}]}).json[

@@ -64,7 +64,7 @@ struct key_topic *key_topic_create(const struct program *program, const struct p
         topic->separator = separator_of(program, TEXT("/"));
         topic->has_levels |= !is_header;
         topic->components[topic->count].level = level;
-        (void)program_key_position(stream, at, names->items[i].data, &topic->components[topic->count++].position);
+        topic->components[topic->count++].position = program_key_component(stream, at, i);
         if (level < topic->lowest) topic->lowest = level;
         if (level > topic->highest) topic->highest = level;
     }

@@ -19,8 +19,7 @@ uint32_t replica_of_value(struct value value, uint32_t replicas)
 
 bool repartition_is_supported(const struct pipeline *p, const struct stage *stage)
 {
-    return stage_is_replicated(stage) ||
-           program_is_keyed_by(&p->program->streams[stage->stream], p->options.partition_key);
+    return stage_is_replicated(stage) || program_is_keyed(&p->program->streams[stage->stream]);
 }
 
 /* Extracts the value of the partition key from a cell. Returns false if the cell's key is malformed. */
@@ -29,7 +28,7 @@ static bool read_partition_value(struct pipeline *p, const struct stage *stage, 
 {
     struct program_key_position place;
     struct key key = ordering_is_buffer(stage) ? ordering_key(p, cell) : cell_key(&stage->store, cell);
-    (void)program_key_position(&p->program->streams[stage->stream], stage->index, p->options.partition_key, &place);
+    (void)program_key_position(&p->program->streams[stage->stream], stage->index, &place);
     return key_read_at(key, place, out);
 }
 

@@ -93,10 +93,10 @@ static bool assign_time(struct pipeline *p, const struct program_element_time *t
 }
 
 /* Replicas divide whole messages, so the state of an element with another replica's key can be split between them. */
-static void check_partition_key(struct pipeline *p, struct value element)
+static void check_partition_key(struct pipeline *p, struct value element, struct text path)
 {
-    struct text path = text_of(p->options.partition_key), name;
-    if (p->stateful_count == 0 || p->partition_field == PROGRAM_NONE || path.length == 0) return;
+    struct text name;
+    if (p->stateful_count == 0) return;
     uint64_t steps_left = work_suspend(&p->vm.work);
     struct value key = element;
     while (path.length > 0) {
@@ -155,7 +155,8 @@ void unnest_run(struct pipeline *p, struct stage *stage, const struct event *par
         event.lookups = parent->lookups;
         work->mistyped = &stage->mistyped;
         work->is_interrupted = false;
-        if (p->is_partitioned) check_partition_key(p, elements[i]);
+        for (uint32_t k = 0; p->is_partitioned && k < stage->op->key_names.count; k++)
+            check_partition_key(p, elements[i], stage->op->key_names.items[k]);
         if (combine(work, inherited, elements[i], &event))
             run_element(p, stage, &event);
         else

@@ -273,6 +273,11 @@ static void check_fields(struct instance *instance)
         condition_observe(instance, CONDITION_FIELD_MISSPELLED, NULL, "%s", text_builder_cstr(&misspelled));
     if (field_watch_describe(instance->pipeline, false, &missing))
         condition_observe(instance, CONDITION_FIELD_MISSING, NULL, "%s", text_builder_cstr(&missing));
+    const struct program_split_state *split = &instance->program->split_state;
+    if (split->name != NULL && instance->partition_replicas > 1)
+        condition_observe(instance, CONDITION_STATE_SPLIT, NULL,
+                          "`%s` on line %u is not keyed by the partition key `%s`", split->name, split->line,
+                          instance->partition_key);
     field_watch_sample(instance->pipeline);
     value_watch_sample(instance->pipeline);
 }

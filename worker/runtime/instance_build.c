@@ -63,6 +63,7 @@ static int make_program(struct build_context *build)
                                   .connectors_count = spec->connectors_count,
                                   .files = build->spec->files,
                                   .bundle = spec->files,
+                                  .partition_key = spec->partition_key,
                                   .own_shard = spec->shard,
                                   /* A coordinator bundles the rules of all zones, which take precedence. */
                                   .zones = &tzdata,

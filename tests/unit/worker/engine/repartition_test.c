@@ -95,8 +95,10 @@ static struct program *compile(const char *source)
 {
     OWNED(diag_list) why = {0};
     struct program *program = NULL;
-    return vpl_compile(&program, text_of(source), &(struct vpl_options){.mode = VPL_DEPLOY}, &why) == 0 ? program
-                                                                                                        : NULL;
+    return vpl_compile(&program, text_of(source), &(struct vpl_options){.mode = VPL_DEPLOY, .partition_key = "k"},
+                       &why) == 0
+               ? program
+               : NULL;
 }
 
 static void check_matches_single_pipeline(const char *source)
@@ -158,6 +160,12 @@ TEST(rescaled_replicas_match_a_single_pipeline)
         "stream A = In.where(v < 2)\nstream B = In.where(v >= 2)\n"
         "stream T = join(all A, B?).on(k).window(2s).emit(a: A.n, b: B.n)",
         "stream Rows = In.where(v == 0)\nstream T = In.lookup(Rows, k: k).emit(n, row: Rows.n)",
+        "stream T = In.emit(copy: k, k: v, n).partition_by([k, copy]).window(2s).aggregate(sum: sum(n))",
+        "stream T = In.emit(ids: {dev: k}, v).distinct([v, ids.dev])",
+        "stream A = In.where(v < 2).emit(a: k, k: v % 2, n)\nstream B = In.where(v >= 2).emit(b: k, k: v % 2, n)\n"
+        "stream T = join(A, B).on(k and A.a == B.b).window(2s).emit(a: A.n, b: B.n)",
+        "stream Rows = In.partition_by(k).changed(v).emit(row: k, n)\n"
+        "stream T = In.lookup(Rows, row: k).emit(n, row: Rows.n)",
         "stream T = timer(1s).emit(at: now())",
     };
     /* With the last source, many events are behind the watermark and some are late. */
@@ -218,7 +226,7 @@ TEST(streams_not_keyed_by_the_partition_key_are_reset_and_reported_once)
     struct replicas all = {.program = program};
     open_all(&all, 2);
     for (uint32_t n = 0; n < 200; n++) send_input(&all, n);
-    CHECK(!program_is_keyed_by(&program->streams[1], "k") && program_is_keyed_by(&program->streams[2], "k"));
+    CHECK(!program_is_keyed(&program->streams[1]) && program_is_keyed(&program->streams[2]));
     CHECK_INT(rescale(&all, 3), 0);
     CHECK_STR(text_builder_cstr(&all.reset_message), "the update changed the partitioning of A, C");
     text_builder_free(&all.reset_message);
@@ -250,15 +258,13 @@ TEST(snapshot_from_the_wrong_replica_is_rejected)
     program_free(program);
 }
 
-TEST(an_element_with_the_key_of_another_replica_is_reported)
+static void check_element_is_reported(const char *source)
 {
-    OWNED(diag_list) why = {0};
-    struct program *program;
+    struct program *program = compile(source);
     struct pipeline_result result;
-    struct text source = TEXT(SOURCE("") "stream N = In.unnest(s).partition_by(k).aggregate(n: count())\n");
-    INVARIANT(vpl_compile(&program, source, NULL, &why) == 0);
-    struct text messages[] = {TEXT("{\"k\":1,\"s\":[{\"k\":1},{\"v\":2},3]}"),
-                              TEXT("{\"k\":1,\"s\":[{\"k\":2},{\"k\":3},{\"k\":4},{\"k\":5},{\"k\":6}]}")};
+    struct text messages[] = {TEXT("{\"k\":1,\"s\":[{\"k\":1,\"c\":1},{\"v\":2},3]}"),
+                              TEXT("{\"k\":1,\"s\":[{\"k\":2,\"c\":2},{\"k\":3,\"c\":3},{\"k\":4,\"c\":4},"
+                                   "{\"k\":5,\"c\":5},{\"k\":6,\"c\":6}]}")};
     struct replicas all = {.program = program};
     open_all(&all, 2);
     for (uint32_t m = 0; m < ARRAY_COUNT(messages); m++) {
@@ -269,4 +275,10 @@ TEST(an_element_with_the_key_of_another_replica_is_reported)
     CHECK_INT(all.outputs, 8);
     close_all(&all);
     program_free(program);
+}
+
+TEST(an_element_with_the_key_of_another_replica_is_reported)
+{
+    check_element_is_reported(SOURCE("") "stream N = In.unnest(s).partition_by(k).aggregate(n: count())");
+    check_element_is_reported(SOURCE("") "stream N = In.emit(c: k, s).unnest(s).partition_by(c).aggregate(n: count())");
 }
