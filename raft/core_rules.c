@@ -70,6 +70,8 @@ static void accept_offer(struct core_rules *rules)
 bool core_rules_filter_response(struct core_rules *rules, struct raft_message *message)
 {
     struct raft_append_entries_result *result = &message->append_entries_result;
+    if (message->type == RAFT_IO_REQUEST_VOTE_RESULT && message->request_vote_result.term < rules->raft->current_term)
+        message->request_vote_result.term = rules->raft->current_term;
     if (message->type != RAFT_IO_APPEND_ENTRIES_RESULT || result->rejected != 0) return true;
     accept_offer(rules);
     if (result->term != rules->matched_term)

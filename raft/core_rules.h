@@ -13,6 +13,8 @@
  *   libraft would acknowledge them before they are on disk.
  * - A non-voter responds to vote requests. The candidate may already have the entry that promotes this node, and may
  *   need its vote.
+ * - A rejected pre-vote reports the voter's term if that is higher. libraft echoes the candidate's term. A candidate
+ *   with the longest log would never catch up with the term, and no other node can win its vote.
  * - A node starts no election while it installs a snapshot, because it has no usable state.
  * - A node that lost acknowledged entries neither votes nor starts elections until it has received them again. Those
  *   entries may no longer be stored on a majority. */

@@ -296,6 +296,33 @@ TEST(node_votes_once_per_term_during_a_leadership_transfer)
     rig_free(rig);
 }
 
+/* Delivers the last message of `from` to `to`. Each rig is node 1 and sees the other rig as node 2. */
+static void forward(struct rig *from, struct rig *to)
+{
+    struct raft_message message = from->sent;
+    if (message.type == RAFT_IO_REQUEST_VOTE) message.request_vote.candidate_id = 2;
+    receive(to, 2, message);
+}
+
+TEST(node_with_the_longer_log_is_elected_by_a_voter_with_a_higher_term)
+{
+    for (raft_term voter_term = 2; voter_term <= 6; voter_term++) {
+        struct rig *candidate = rig_new(2, 1, 2), *voter = rig_new(voter_term - 1, 0, 0);
+        expire_election_timer(voter); /* The voter votes for itself in voter_term. */
+        raft_set_pre_vote(&candidate->raft, true);
+        for (int round = 0; round < 3 && candidate->raft.state != RAFT_LEADER; round++) {
+            expire_election_timer(candidate);
+            for (int phase = 0; phase < 2 && candidate->raft.state == RAFT_CANDIDATE; phase++) {
+                forward(candidate, voter);
+                forward(voter, candidate);
+            }
+        }
+        CHECK_INT(candidate->raft.state, RAFT_LEADER);
+        rig_free(candidate);
+        rig_free(voter);
+    }
+}
+
 TEST(new_leader_does_not_commit_an_inherited_entry_that_is_still_being_written)
 {
     struct rig *rig = rig_new(2, 0, 0);
