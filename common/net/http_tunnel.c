@@ -43,6 +43,10 @@ void http_tunnel_open(struct http_request *request, void (*done)(void *self, str
     struct connection *c = http_connection_release(hc, &opening_events, opening, &early);
     int fd = c->wsi == NULL ? -1 : fcntl(lws_get_socket_fd(c->wsi), F_DUPFD_CLOEXEC, 0);
     *opening = (struct opening){.tunnel = {.fd = fd, .tls = c->tls}, .done = done, .self = self};
+    bytes_buffer_consume(&c->out, c->out_at);
+    opening->tunnel.unsent = c->out;
+    c->out = (struct bytes_buffer){0};
+    c->out_at = 0;
     c->tls = NULL;
     connection_abort(c);
 }
@@ -50,4 +54,5 @@ void http_tunnel_close(struct http_tunnel tunnel)
 {
     if (tunnel.fd >= 0) (void)close(tunnel.fd);
     tls_free(tunnel.tls);
+    bytes_buffer_free(&tunnel.unsent);
 }

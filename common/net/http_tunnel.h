@@ -9,9 +9,11 @@
 #define HTTP_TUNNEL_RESPONSE(protocol) \
     "HTTP/1.1 101 Switching Protocols\r\nupgrade: " protocol "\r\nconnection: Upgrade\r\n\r\n"
 
-struct http_tunnel { /* Owns the descriptor and the TLS session. */
+struct http_tunnel { /* Owns all members. */
     int fd; /* -1 if the descriptor could not be duplicated. */
     struct tls *tls; /* NULL without TLS. */
+    /* Output that must be written to the socket first, such as TLS session tickets. It is already encrypted. */
+    struct bytes_buffer unsent;
 };
 
 /* True if the request asks for an upgrade to `protocol`. The handler may then open a tunnel or respond normally. */

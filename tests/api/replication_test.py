@@ -1,7 +1,10 @@
 """Tests state replication to a standby (ADR 0013) with real workers, a real broker and scripted coordinators."""
 import json
 import pathlib
+import re
 import shutil
+import socket
+import ssl
 import threading
 import uuid
 
@@ -12,7 +15,7 @@ from tests.harness.broker import LOGINS, Bridge, kind, new_broker
 from tests.harness.cluster import RELAXED_PINGS, binary
 from tests.harness.http import Api
 from tests.harness.load import Sink
-from tests.harness.process import Process, free_port, on_small_disk, wait_until
+from tests.harness.process import ROOT, Process, free_port, on_small_disk, wait_until
 from tests.process.format_test import crc32c
 from tests.process.tls_test import create_ca
 
@@ -334,6 +337,35 @@ def test_replication_uses_tls_if_the_standby_api_does(rig, tmp_path):
     two.run(pipeline, 2, broker)
     traffic.publish(BATCH - 3)
     traffic.check()
+
+
+def test_tunnel_opens_if_the_request_arrives_with_the_tls_handshake(rig, tmp_path):
+    """The standby has not yet sent its session tickets when it detaches the socket."""
+    broker, workers, _ = rig
+    create_ca(tmp_path)
+    two = ManagedWorker(tmp_path, "w-4", ["--tls-cert", tmp_path / "server.crt", "--tls-key", tmp_path / "server.key"])
+    workers.append(two)
+    pipeline = str(uuid.uuid4())
+    assign_standby(pipeline, broker, workers[0], two, 1, f"https://127.0.0.1:{free_port()}")
+    protocol = re.search(r'REPLICATION_PROTOCOL "(.*)"', (ROOT / "worker/replication/input_log.h").read_text())[1]
+    received, unsent = ssl.MemoryBIO(), ssl.MemoryBIO()
+    tls = ssl.create_default_context(cafile=tmp_path / "ca.crt").wrap_bio(received, unsent, server_hostname="127.0.0.1")
+
+    def complete(operation):
+        while True:
+            try:
+                return operation()
+            except ssl.SSLWantReadError:
+                connection.sendall(unsent.read())
+                assert received.write(connection.recv(65536)), "the standby closed the connection"
+
+    with socket.create_connection(("127.0.0.1", two.port), timeout=60) as connection:
+        complete(tls.do_handshake)  # The last handshake message stays in `unsent`.
+        tls.write(
+            f"GET /api/v1/pipelines/{pipeline}/standby?epoch=1&for=2 HTTP/1.1\r\n"
+            f"host: 127.0.0.1\r\nupgrade: {protocol}\r\nconnection: Upgrade\r\n\r\n".encode()
+        )
+        assert complete(tls.read).startswith(b"HTTP/1.1 101 ")
 
 
 def test_standby_writes_a_large_snapshot_to_disk_before_acknowledging(rig, tmp_path):

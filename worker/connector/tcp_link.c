@@ -349,13 +349,14 @@ static struct tcp_link *link_new(uv_loop_t *loop, const struct tcp_link_events *
     INVARIANT(uv_tcp_init(loop, &link->tcp) == 0);
     return link;
 }
-struct tcp_link *tcp_link_adopt(uv_loop_t *loop, int fd, struct tls *tls, const struct tcp_link_events *events,
+struct tcp_link *tcp_link_adopt(uv_loop_t *loop, struct http_tunnel tunnel, const struct tcp_link_events *events,
                                 void *self)
 {
     struct tcp_link *link = link_new(loop, events, self);
-    link->tls = tls;
+    link->tls = tunnel.tls;
+    *(link->tls == NULL ? &link->out : &link->wire) = tunnel.unsent;
     link->is_open = link->is_peer_worker = true;
-    INVARIANT(uv_tcp_open(&link->tcp, fd) == 0);
+    INVARIANT(uv_tcp_open(&link->tcp, tunnel.fd) == 0);
     link_read(link);
     return link;
 }

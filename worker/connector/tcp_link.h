@@ -6,6 +6,7 @@
 #include <uv.h>
 
 #include "common/base/bytes.h"
+#include "common/net/http_tunnel.h"
 #include "common/net/tls.h"
 
 struct tcp_link;
@@ -31,9 +32,9 @@ struct tcp_link_target { /* Borrowed only during tcp_link_open. */
 /* Starts connecting. The result is always reported asynchronously through on_open or on_end. */
 struct tcp_link *tcp_link_open(uv_loop_t *loop, const struct tcp_link_target *target,
                                const struct tcp_link_events *events, void *self);
-/* Takes ownership of an accepted connection from another worker and of its TLS session, if any. on_open is not
+/* Takes ownership of a tunnel from another worker. The first flush sends the tunnel's unsent output. on_open is not
  * called. */
-struct tcp_link *tcp_link_adopt(uv_loop_t *loop, int fd, struct tls *tls, const struct tcp_link_events *events,
+struct tcp_link *tcp_link_adopt(uv_loop_t *loop, struct http_tunnel tunnel, const struct tcp_link_events *events,
                                 void *self);
 bool tcp_link_was_closed(const struct tcp_link *link); /* True if the peer closed the link. Valid in on_end. */
 bool tcp_link_is_open(const struct tcp_link *link); /* True once the TCP handshake has completed. */

@@ -157,7 +157,7 @@ void standby_link_accept(struct standby_link *link, struct http_tunnel tunnel)
     link->rc = 0;
     text_builder_clear(&link->why);
     standby_start(link->replication);
-    link->tcp = tcp_link_adopt(&link->replication->thread->loop, tunnel.fd, tunnel.tls, &tcp_events, link);
+    link->tcp = tcp_link_adopt(&link->replication->thread->loop, tunnel, &tcp_events, link);
     bytes_buffer_append(tcp_link_out(link->tcp), upgrade_response, sizeof upgrade_response - 1);
     tcp_link_flush(link->tcp);
 }
