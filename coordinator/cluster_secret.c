@@ -109,9 +109,10 @@ static int parse(struct cluster_secret *out, struct text content, const char *pa
 static int read_file(struct cluster_secret *out, const char *path, struct text_builder *why)
 {
     OWNED(text_builder) content = {0}, cause = {0};
-    int rc = file_read(open(path, O_RDONLY | O_CLOEXEC), FILE_BYTES_MAX, &content, &cause);
+    int rc = file_load(path, FILE_BYTES_MAX, &content, &cause);
     if (rc != 0)
-        text_append_format(why, "cannot read the cluster secret from %s: %s", path, text_builder_cstr(&cause));
+        text_append_format(why, "--cluster-secret-file: cannot read the cluster secret from %s: %s", path,
+                           text_builder_cstr(&cause));
     else
         rc = parse(out, text_builder_view(&content), path, why);
     if (content.data != NULL) explicit_bzero(content.data, content.length);

@@ -41,7 +41,8 @@ static int append_import(const struct combiner *c, const char *name)
     char *path = input_resolve_path(c->main_path, name);
     bool is_new = true;
     for (size_t i = 0; i < c->map->count; i++) is_new &= !input_is_same_file(c->map->parts[i].path, path);
-    int rc = is_new ? append_file(c, path, name) : 0;
+    int rc = is_new ? input_check_regular(path) : 0;
+    if (is_new && rc == 0) rc = append_file(c, path, name);
     if (c->out->length > 0 && c->out->data[c->out->length - 1] != '\n') text_append_cstr(c->out, "\n");
     free(path);
     return rc;

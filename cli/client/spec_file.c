@@ -51,7 +51,8 @@ static int put_pipeline(struct json_writer *w, const struct json *pipeline, stru
     if (file != NULL) {
         char *resolved = input_resolve_path(path, file);
         OWNED(text_builder) source = {0};
-        rc = imports_read(resolved, &source, add_source(item, json_text_or(pipeline, "name", "")));
+        rc = input_check_regular(resolved);
+        if (rc == 0) rc = imports_read(resolved, &source, add_source(item, json_text_or(pipeline, "name", "")));
         if (rc != 0 && strcmp(resolved, path) != 0)
             fprintf(stderr, "perun: %s: cannot read the source_file of pipeline %s\n", path,
                     json_text_or(pipeline, "name", "?"));

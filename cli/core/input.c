@@ -9,8 +9,19 @@
 int input_read(const char *path, size_t bytes_max, struct text_builder *out)
 {
     OWNED(text_builder) why = {0};
+    struct stat status;
+    /* A device such as /dev/zero is endless, so it never gets a raised limit. */
+    if (bytes_max > INPUT_BYTES_MAX && stat(path, &status) == 0 && S_ISCHR(status.st_mode)) bytes_max = INPUT_BYTES_MAX;
     int rc =
         file_read(strcmp(path, "-") == 0 ? dup(STDIN_FILENO) : open(path, O_RDONLY | O_CLOEXEC), bytes_max, out, &why);
+    if (rc != 0) fprintf(stderr, "perun: cannot read %s: %s\n", path, text_builder_cstr(&why));
+    return rc;
+}
+
+int input_check_regular(const char *path)
+{
+    OWNED(text_builder) why = {0};
+    int rc = file_check_regular(path, &why);
     if (rc != 0) fprintf(stderr, "perun: cannot read %s: %s\n", path, text_builder_cstr(&why));
     return rc;
 }

@@ -8,6 +8,9 @@
 /* Appends the raw contents of a file to *out. The path "-" means stdin. On failure, prints a message and returns an
  * error code. The caller frees *out in either case. */
 MUST_CHECK int input_read(const char *path, size_t bytes_max, struct text_builder *out);
+/* Prints a message and returns ERR_INVALID for a pipe, device or directory. Call it for paths that a file contains.
+ * Only the command line may name a pipe. */
+MUST_CHECK int input_check_regular(const char *path);
 /* Resolves `name` relative to the directory that contains `sibling`. An absolute name is copied unchanged. The caller
  * frees the result. */
 char *input_resolve_path(const char *sibling, const char *name);

@@ -44,11 +44,13 @@ static void skip_rest_of_line(struct lines *lines)
 {
     const char *end = lines->buffer.length == 0 ? NULL : memchr(lines->buffer.data, '\n', lines->buffer.length);
     if (end == NULL) {
+        lines->skipped_bytes += lines->buffer.length;
         lines->buffer.length = 0;
         return;
     }
     drop(&lines->buffer, (size_t)(end + 1 - lines->buffer.data));
     lines->is_in_long_line = false;
+    lines->skipped_bytes = 0;
 }
 
 static int fill(struct lines *lines)
@@ -63,7 +65,10 @@ static int fill(struct lines *lines)
     lines->bytes_read += (uint64_t)count;
     lines->buffer.length += (size_t)count;
     if (lines->is_in_long_line) skip_rest_of_line(lines);
-    return 0;
+    if (lines->skipped_bytes <= LINES_SKIPPED_BYTES_MAX) return 0;
+    fprintf(stderr, "perun: cannot read %s: a line is longer than %u MiB\n", lines->path,
+            LINES_SKIPPED_BYTES_MAX >> 20);
+    return ERR_IO;
 }
 
 /* Returns true if the input appears to start with pretty-printed JSON. Such an event must be the only one in its file,

@@ -9,6 +9,7 @@
 
 #define LINES_BLOCK_BYTES (64u << 10)
 #define LINES_LINE_BYTES_MAX (4u << 20) /* Longer lines are truncated. */
+#define LINES_SKIPPED_BYTES_MAX (64u << 20) /* Reading fails if a truncated line continues for this long. */
 
 struct lines {
     const char *path; /* "-" means stdin. */
@@ -18,6 +19,7 @@ struct lines {
     size_t block_length; /* Length of the block returned last, in bytes. */
     bool is_at_end;
     bool is_in_long_line;
+    uint64_t skipped_bytes; /* Discarded from the current line. */
     uint64_t bytes_read;
     uint64_t bytes_total; /* File size, or 0 if the input is not a regular file. */
 };

@@ -1,7 +1,6 @@
 /* Loads a program and its imports, and compiles them. */
 #include "cli/local/program_file.h"
 
-#include <fcntl.h>
 #include <stdio.h>
 
 #include "cli/core/input.h"
@@ -30,10 +29,9 @@ static const struct vpl_file *open_import(void *self, uint32_t from, struct text
     text_builder_clear(&file->import_error);
     *why = "standard input cannot be imported";
     bool is_loaded = *number < file->files_count, is_stdin = strcmp(resolved, "-") == 0;
-    int rc = is_loaded ? 0
-             : is_stdin
-                 ? ERR_UNSUPPORTED
-                 : file_read(open(resolved, O_RDONLY | O_CLOEXEC), INPUT_BYTES_MAX, &source, &file->import_error);
+    int rc = is_loaded  ? 0
+             : is_stdin ? ERR_UNSUPPORTED
+                        : file_load(resolved, INPUT_BYTES_MAX, &source, &file->import_error);
     if (file->import_error.length > 0) *why = text_builder_cstr(&file->import_error);
     if (rc == 0 && !is_loaded) add_file(file, resolved, &source);
     if (rc == 0) map_put(&file->opened, path, (void *)(uintptr_t)file->files[*number].source.data);

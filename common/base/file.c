@@ -4,7 +4,10 @@
 #include <errno.h>
 #include <fcntl.h>
 #include <stdio.h>
+#include <sys/stat.h>
 #include <unistd.h>
+
+#include "common/base/limits.h"
 
 #define CHUNK_BYTES 16384u
 
@@ -12,7 +15,10 @@ int file_read(int fd, size_t bytes_max, struct text_builder *out, struct text_bu
 {
     size_t begin = out->length;
     ssize_t got = fd;
-    while (got >= 0 && out->length - begin <= bytes_max) {
+    struct stat status;
+    bool is_too_big =
+        fd >= 0 && fstat(fd, &status) == 0 && S_ISREG(status.st_mode) && (uint64_t)status.st_size > bytes_max;
+    while (got >= 0 && !is_too_big) {
         char *at = text_builder_reserve(out, CHUNK_BYTES);
         got = read(fd, at, CHUNK_BYTES);
         if (got < 0 && errno == EINTR)
@@ -21,17 +27,48 @@ int file_read(int fd, size_t bytes_max, struct text_builder *out, struct text_bu
             break;
         at[got] = '\0';
         out->length += (size_t)got;
+        is_too_big = out->length - begin > bytes_max;
     }
     int rc = got >= 0 ? 0 : errno == ENOENT ? ERR_NOT_FOUND : ERR_IO;
     if (rc != 0) text_append_cstr(why, strerror(errno));
     if (fd >= 0) (void)close(fd);
-    if (rc != 0 || out->length - begin <= bytes_max) return rc;
+    if (rc != 0 || !is_too_big) return rc;
     unsigned shift = bytes_max >> 30 > 0 ? 30 : bytes_max >> 20 > 0 ? 20 : 10;
     text_append_format(why, "larger than %zu %s", bytes_max >> shift,
                        shift == 30   ? "GiB"
                        : shift == 20 ? "MiB"
                                      : "KiB");
     return ERR_TOO_BIG;
+}
+
+int file_check_regular(const char *path, struct text_builder *why)
+{
+    struct stat status;
+    if (stat(path, &status) != 0 || S_ISREG(status.st_mode)) return 0;
+    text_append_format(why, "it is a %s, not a regular file",
+                       S_ISDIR(status.st_mode)    ? "directory"
+                       : S_ISFIFO(status.st_mode) ? "pipe"
+                       : S_ISSOCK(status.st_mode) ? "socket"
+                                                  : "device");
+    return ERR_INVALID;
+}
+
+int file_load(const char *path, size_t bytes_max, struct text_builder *out, struct text_builder *why)
+{
+    int rc = file_check_regular(path, why);
+    return rc != 0 ? rc : file_read(open(path, O_RDONLY | O_CLOEXEC | O_NONBLOCK), bytes_max, out, why);
+}
+
+/* Reads the whole file, because some files in /proc report a size of 0 but are endless or block. */
+int file_check_credential(const char *name, const char *path, struct text_builder *why)
+{
+    OWNED(text_builder) content = {0}, cause = {0};
+    if (path == NULL || faccessat(AT_FDCWD, path, R_OK, AT_EACCESS) != 0) return 0;
+    int rc = file_load(path, LIMIT_CREDENTIAL_FILE_BYTES_MAX, &content, &cause);
+    if (content.data != NULL) explicit_bzero(content.data, content.length);
+    if (rc == 0) return 0;
+    text_append_format(why, "%s: cannot read the file: %s", name, text_builder_cstr(&cause));
+    return ERR_INVALID;
 }
 
 bool file_write(int fd, const void *data, size_t length)

@@ -8,6 +8,15 @@
  * failed open is reported too. Returns ERR_NOT_FOUND, ERR_TOO_BIG (above bytes_max) or ERR_IO, with a description in
  * *why. The caller must free *out even on failure. */
 MUST_CHECK int file_read(int fd, size_t bytes_max, struct text_builder *out, struct text_builder *why);
+/* Returns ERR_INVALID with a description in *why if `path` is a directory, pipe, device or socket. Follows symbolic
+ * links. A missing file passes, because opening it fails promptly. */
+MUST_CHECK int file_check_regular(const char *path, struct text_builder *why);
+/* Reads a regular file like file_read. Returns ERR_INVALID for any other type of file, without opening it. */
+MUST_CHECK int file_load(const char *path, size_t bytes_max, struct text_builder *out, struct text_builder *why);
+/* Checks a certificate, key or credentials file before a library reads it without a limit. Returns ERR_INVALID if the
+ * read could block or exceed LIMIT_CREDENTIAL_FILE_BYTES_MAX. The message in *why starts with `name`, the option or
+ * parameter that holds the path. NULL passes, and so does a file that cannot be opened, which the library reports. */
+MUST_CHECK int file_check_credential(const char *name, const char *path, struct text_builder *why);
 /* Writes all bytes, without syncing. Returns false and sets errno on failure. */
 MUST_CHECK bool file_write(int fd, const void *data, size_t length);
 /* Syncs the directory that contains `path`. Returns false and sets errno on failure. */

@@ -93,6 +93,8 @@
 #define LIMIT_CLOCK_AHEAD_MS (24u * 3600u * 1000u)
 #define LIMIT_CONNECTOR_PARAMS_MAX 32u
 #define LIMIT_CONNECTOR_PARAM_BYTES_MAX 4096u
+/* Size of a certificate, key or credentials file. A bundle of all public CAs has about 220 KiB. */
+#define LIMIT_CREDENTIAL_FILE_BYTES_MAX (4u << 20)
 #define LIMIT_LABELS_MAX 32u
 #define LIMIT_UNREACHABLE_CONNECTORS_MAX 100u /* Unreachable connectors tracked per worker. */
 #define LIMIT_CHECKPOINT_BYTES_MAX (11u << 20) /* The base64 encoding must fit into LIMIT_BODY_BATCH_BYTES_MAX. */

@@ -2,7 +2,6 @@
 #include "common/base/tzdata.h"
 
 #include <ctype.h>
-#include <fcntl.h>
 #include <inttypes.h>
 #include <stdlib.h>
 
@@ -26,7 +25,7 @@ static bool read_file(struct text name, struct text_builder *out)
     const char *directory = getenv("TZDIR");
     if (directory == NULL || *directory == '\0') directory = "/usr/share/zoneinfo";
     text_append_format(&path, "%s/%.*s", directory, TEXT_ARGS(name));
-    return file_read(open(text_builder_cstr(&path), O_RDONLY | O_CLOEXEC), LIMIT_TZDATA_FILE_BYTES_MAX, out, &why) == 0;
+    return file_load(text_builder_cstr(&path), LIMIT_TZDATA_FILE_BYTES_MAX, out, &why) == 0;
 }
 
 static uint64_t big_endian(const unsigned char *at, size_t bytes)

@@ -1,7 +1,6 @@
 /* Watches the Kubernetes API for terminated pods. */
 #include "coordinator/sessions/pod_watch.h"
 
-#include <fcntl.h>
 #include <stdlib.h>
 
 #include "common/base/bytes.h"
@@ -125,7 +124,7 @@ static int read_account(const struct pod_watch *watch, const char *name, struct 
 {
     OWNED(text_builder) path = {0}, cause = {0};
     text_append_format(&path, "%s/%s", watch->account, name);
-    int rc = file_read(open(text_builder_cstr(&path), O_RDONLY | O_CLOEXEC), ACCOUNT_BYTES_MAX, out, &cause);
+    int rc = file_load(text_builder_cstr(&path), ACCOUNT_BYTES_MAX, out, &cause);
     if (rc != 0) text_append_format(why, "%s cannot be read: %s", text_builder_cstr(&path), text_builder_cstr(&cause));
     return rc;
 }

@@ -163,7 +163,11 @@ def test_failed_imports_report_the_file_and_the_reason(tmp_path):
     ), result
     result = perun("check", "-", stdin=b'import "none.vpl"\nimport "/"\nimport "%s"\n' % bytes(tmp_path / "large.vpl"))
     reasons = [line.rsplit(b": ", 1)[1] for line in result.stderr.split(b"\n") if b"error E093" in line]
-    assert reasons == [b"No such file or directory", b"Is a directory", b"the file is larger than 64 KiB"], result
+    assert reasons == [
+        b"No such file or directory",
+        b"it is a directory, not a regular file",
+        b"the file is larger than 64 KiB",
+    ], result
 
 
 def test_check_reads_stdin_and_counts_omitted_diagnostics():

@@ -31,9 +31,11 @@ struct connector_params { /* Owns its strings. A zeroed struct is empty. */
 /* Adds a copy of a parameter and resolves secret references. "env:PERUN_SECRET_X" becomes the value of the variable.
  * "file:NAME" becomes the content of that file in secrets_dir, or its path for file parameters such as ca_file.
  * secrets_dir may be NULL or empty. Returns ERR_NOT_FOUND, ERR_FORBIDDEN, ERR_TOO_BIG or ERR_IO with a message in
- * *why. */
+ * *why, or ERR_INVALID if a file is not regular or fails file_check_credential. */
 MUST_CHECK int connector_params_add(struct connector_params *params, struct text name, struct text value,
                                     const char *secrets_dir, struct text_builder *why);
+/* Repeats the check of the file parameters. Call it before a library reads the files for a new connection. */
+MUST_CHECK int connector_params_check_files(const struct connector_params *params, struct text_builder *why);
 /* Reads the `file:` references again, in case a secret was rotated. A value stays if its file cannot be read. */
 void connector_params_reload(struct connector_params *params);
 const char *connector_param(const struct connector_params *params, const char *name, const char *fallback);

@@ -39,7 +39,9 @@ static char *resolve_inside(const char *secrets_dir, const char *path)
 static int read_secret(const char *path, const char *name, char **out, struct text_builder *why)
 {
     OWNED(text_builder) content = {0}, cause = {0};
-    int rc = file_read(open(path, O_RDONLY | O_CLOEXEC | O_NOFOLLOW | O_NONBLOCK), LIMIT_CONNECTOR_PARAM_BYTES_MAX + 2,
+    int rc = file_check_regular(path, &cause);
+    if (rc == 0)
+        rc = file_read(open(path, O_RDONLY | O_CLOEXEC | O_NOFOLLOW | O_NONBLOCK), LIMIT_CONNECTOR_PARAM_BYTES_MAX + 2,
                        &content, &cause);
     while (content.length > 0 && strchr("\r\n", content.data[content.length - 1]) != NULL) content.length--;
     if (rc == 0 && content.length > LIMIT_CONNECTOR_PARAM_BYTES_MAX) rc = ERR_TOO_BIG;
@@ -74,6 +76,10 @@ static int param_from_file(const char *secrets_dir, const char *name, bool is_pa
     free(path);
     return rc;
 }
+static int check_file(const struct connector_param *param, struct text_builder *why)
+{
+    return connector_param_is_file(text_of(param->name)) ? file_check_credential(param->name, param->value, why) : 0;
+}
 int connector_params_add(struct connector_params *params, struct text name, struct text value, const char *secrets_dir,
                          struct text_builder *why)
 {
@@ -84,6 +90,8 @@ int connector_params_add(struct connector_params *params, struct text name, stru
         rc = param_from_environment(given + 4, &resolved, why);
     } else if (text_starts_with(value, "file:")) {
         rc = param_from_file(secrets_dir, given + 5, connector_param_is_file(name), &resolved, why);
+        if (rc != 0 && rc != ERR_NOT_FOUND && rc != ERR_FORBIDDEN)
+            text_append_format(why, " (parameter %.*s)", TEXT_ARGS(name));
     } else if (connector_param_is_masked(value)) {
         text_append_format(
             why,
@@ -103,7 +111,14 @@ int connector_params_add(struct connector_params *params, struct text name, stru
         param->file = mem_strndup(value.data + 5, value.length - 5);
         param->secrets_dir = mem_strdup(secrets_dir);
     }
-    return 0;
+    return check_file(param, why);
+}
+
+int connector_params_check_files(const struct connector_params *params, struct text_builder *why)
+{
+    int rc = 0;
+    for (size_t i = 0; i < params->count && rc == 0; i++) rc = check_file(&params->items[i], why);
+    return rc;
 }
 
 void connector_params_reload(struct connector_params *params)

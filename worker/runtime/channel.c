@@ -77,7 +77,11 @@ static void channel_connect(struct connect_permit *permit)
     }
     channel_enter(channel, CHANNEL_CONNECTING);
     channel->data->slow_at_ms = uv_now(&channel->instance->thread->loop) + SLOW_MS + channel->class->connect_delay_ms;
-    channel->class->connect(channel->data->connection);
+    OWNED(text_builder) why = {0};
+    if (connector_params_check_files(&channel->params, &why) == 0)
+        channel->class->connect(channel->data->connection);
+    else
+        channel_on_ended(channel, CONNECTION_REFUSED, text_builder_cstr(&why));
     arm_timer(channel->instance);
 }
 static void channel_check_slow(struct channel *channel, uint64_t now_ms)

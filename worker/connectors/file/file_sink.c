@@ -111,7 +111,8 @@ static void sink_open_file(struct sink *sink)
     OWNED(text_builder) full = {0};
     if (sink->path[0] != '/') text_append_format(&full, "%s/", sink->queue.base.options.workdir);
     text_append_cstr(&full, sink->path);
-    sink->fd = open(text_builder_cstr(&full), O_WRONLY | O_CREAT | O_APPEND | O_CLOEXEC, 0644);
+    /* Without O_NONBLOCK, a named pipe would block the data thread until a reader opens or drains it. */
+    sink->fd = open(text_builder_cstr(&full), O_WRONLY | O_CREAT | O_APPEND | O_CLOEXEC | O_NONBLOCK, 0644);
     if (sink->fd < 0) sink_fail(sink, errno);
 }
 static void sink_try_connect(struct sink *sink)
@@ -126,7 +127,8 @@ static void sink_try_connect(struct sink *sink)
 static void sink_report_failure(struct sink *sink)
 {
     OWNED(text_builder) reason = {0};
-    text_append_format(&reason, "file %s: %s", sink->path == NULL ? "stdout" : sink->path, strerror(sink->error));
+    text_append_format(&reason, "file %s: %s", sink->path == NULL ? "stdout" : sink->path,
+                       sink->error == ENXIO ? "path is a socket or a pipe without a reader" : strerror(sink->error));
     sink->phase = FILE_IDLE;
     sink_queue_retry(&sink->queue, sink->fd < 0 ? CONNECTION_REFUSED : CONNECTION_BUSY, text_builder_cstr(&reason));
 }

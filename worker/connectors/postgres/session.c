@@ -183,7 +183,8 @@ bool pg_connect(struct pg_session *session)
 {
     OWNED(text_builder) text = {0};
     session->was_reached = false;
-    if (shared_library_load("libpq.so.5", PQ_FUNCTIONS(SHARED_LIBRARY_NAME), &pq, &text) != 0)
+    if (shared_library_load("libpq.so.5", PQ_FUNCTIONS(SHARED_LIBRARY_NAME), &pq, &text) != 0 ||
+        connector_params_check_files(&session->params, &text) != 0)
         return pg_fail(session, "", "%s", text_builder_cstr(&text));
     connector_params_reload(&session->params);
     append_conninfo(&text, session);

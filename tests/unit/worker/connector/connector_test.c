@@ -87,7 +87,7 @@ TEST(file_references_cannot_escape_the_secrets_directory)
         {"file:leads-out", ERR_NOT_FOUND},
         {"file:/etc/passwd", ERR_NOT_FOUND},
         {"file:../secrets-of-others/password", ERR_NOT_FOUND},
-        {"file:sub", ERR_IO},
+        {"file:sub", ERR_INVALID},
     };
     struct connector_params params = {0};
     struct text_builder why = {0};
