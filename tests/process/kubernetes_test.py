@@ -387,13 +387,27 @@ def add_certificate(cluster, name):
     return cert
 
 
-def test_readme_values_give_a_working_cluster_with_tls(chart, make, tmp_path):
+@pytest.mark.parametrize("client_auth", ["none", "required"])
+def test_readme_values_give_a_working_cluster_with_tls(chart, make, tmp_path, client_auth):
     (tmp_path / "values.yaml").write_text(
         re.search(r"```yaml\n(tls:.*?)```", (KUSTOMIZE / "README.md").read_text(), re.S)[1]
     )
     secrets = {("Secret", name): {"data": {}} for name in ("perun-tls", "broker-ca")}
-    cluster = make(chart("-f", tmp_path / "values.yaml", "--set", RELAXED_PINGS) | secrets)
+    cluster = make(
+        chart("-f", tmp_path / "values.yaml", "--set", f"{RELAXED_PINGS},tls.clientAuth={client_auth}") | secrets
+    )
     context = ssl.create_default_context(cafile=add_certificate(cluster, "tls"))
+    if client_auth == "required":
+        context.load_cert_chain(tmp_path / "tls.crt", tmp_path / "tls.key")
+
+    def is_ready(pod):
+        probe = pod.container["readinessProbe"]
+        if client_auth == "none":
+            return call(pod, probe["httpGet"])
+        command = [
+            a.replace("127.0.0.1", pod.address).replace("/tls/", f"{tmp_path}/") for a in probe["exec"]["command"]
+        ]
+        return subprocess.run(command, capture_output=True, timeout=60).returncode == 0
 
     def call(pod, target, body=None):
         url = f"{target['scheme'].lower()}://{pod.address}:{pod.ports[target['port']]}{target['path']}"
@@ -409,9 +423,9 @@ def test_readme_values_give_a_working_cluster_with_tls(chart, make, tmp_path):
     for pod in cluster.pods:
         pod.start()
     for pod in cluster.pods:
-        wait_until(
-            lambda pod=pod: call(pod, pod.container["readinessProbe"]["httpGet"]), what=f"{pod.name} to be ready"
-        )
+        wait_until(lambda pod=pod: is_ready(pod), what=f"{pod.name} to be ready")
+        anonymous = ["curl", "-fsk", f"https://{pod.address}:{pod.ports['http']}/livez"]
+        assert (subprocess.run(anonymous, capture_output=True, timeout=60).returncode == 0) == (client_auth == "none")
         assert ("broker-ca" in pod.disks) == (pod.owner == "perun-worker")
         monitor = cluster.objects["ServiceMonitor", pod.owner]["spec"]
         wanted = monitor["selector"]["matchLabels"].items()

@@ -55,6 +55,7 @@ tls:
   secretName: ""
   issuerRef: {}  # A cert-manager issuer that creates and renews the Secret, such as `{ name: plant-ca, kind: Issuer }`.
   workers: true  # Also use TLS on the workers' own ports. This requires a StatefulSet, whose pods have DNS names.
+  clientAuth: none  # With `required`, coordinators and workers accept only clients with a certificate of the CA (mTLS).
 
 ingress:  # Exposes the API and the dashboard.
   enabled: false

@@ -65,9 +65,19 @@ topologySpreadConstraints:
 {{- end }}
 {{- end }}
 
-{{/* Common container fields. Takes a list of the root context, the component's values and its URL scheme. */}}
+{{/* A probe's action. Takes a list of the root context, the path, the scheme and the port. An httpGet probe cannot
+present a client certificate, so mTLS uses curl. */}}
+{{- define "perun.probe" -}}
+{{- if eq (index . 0).Values.tls.clientAuth "required" -}}
+exec: { command: [curl, -fsSk, --cert, /tls/tls.crt, --key, /tls/tls.key, "https://127.0.0.1:{{ index . 3 }}{{ index . 1 }}"] }
+{{- else -}}
+httpGet: { path: {{ index . 1 }}, port: http, scheme: {{ index . 2 }} }
+{{- end }}
+{{- end }}
+
+{{/* Common container fields. Takes a list of the root context, the component's values, its URL scheme and its port. */}}
 {{- define "perun.container" -}}
-{{- $root := index . 0 }}{{ $role := index . 1 }}{{ $scheme := index . 2 | upper -}}
+{{- $root := index . 0 }}{{ $role := index . 1 }}{{ $scheme := index . 2 | upper }}{{ $port := index . 3 -}}
 image: {{ $root.Values.image.repository }}:{{ $root.Values.image.tag }}
 imagePullPolicy: {{ $root.Values.image.pullPolicy }}
 securityContext:
@@ -77,10 +87,10 @@ securityContext:
 resources:
   {{- toYaml $role.resources | nindent 2 }}
 livenessProbe:
-  httpGet: { path: /livez, port: http, scheme: {{ $scheme }} }
+  {{ include "perun.probe" (list $root "/livez" $scheme $port) }}
   timeoutSeconds: 5
 readinessProbe:
-  httpGet: { path: /readyz, port: http, scheme: {{ $scheme }} }
+  {{ include "perun.probe" (list $root "/readyz" $scheme $port) }}
   periodSeconds: 2
   timeoutSeconds: 2
 {{- end }}

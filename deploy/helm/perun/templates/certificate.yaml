@@ -9,6 +9,9 @@ spec:
   secretName: {{ required "tls.issuerRef requires tls.secretName" .Values.tls.secretName | quote }}
   issuerRef:
     {{- toYaml .Values.tls.issuerRef | nindent 4 }}
+  {{- if eq .Values.tls.clientAuth "required" }}
+  usages: [digital signature, key encipherment, server auth, client auth]
+  {{- end }}
   dnsNames:
     - localhost  # For kubectl port-forward.
     - {{ .Release.Name }}

@@ -61,7 +61,7 @@ spec:
       {{- include "perun.pod" (list . .Values.coordinators "coordinator") | nindent 6 }}
       containers:
         - name: perun
-          {{- include "perun.container" (list . .Values.coordinators $scheme) | nindent 10 }}
+          {{- include "perun.container" (list . .Values.coordinators $scheme 9100) | nindent 10 }}
           args:
             - coordinator
             - --bind=0.0.0.0
@@ -75,6 +75,10 @@ spec:
             - --tls-cert=/tls/tls.crt
             - --tls-key=/tls/tls.key
             {{- end }}
+            {{- if eq .Values.tls.clientAuth "required" }}
+            - --tls-ca-cert=/tls/ca.crt
+            - --tls-client-auth=required
+            {{- end }}
             {{- with .Values.coordinators.settings }}
             {{- include "perun.settings" . | trim | nindent 12 }}
             {{- end }}
@@ -87,7 +91,7 @@ spec:
             - name: PERUN_RAFT_NODE_ID
               valueFrom: { fieldRef: { fieldPath: "metadata.labels['apps.kubernetes.io/pod-index']" } }
             {{- if .Values.tls.secretName }}
-            # Trust the CA without --tls-ca-cert, which would require client certificates from probes and browsers.
+            # Trust the CA for outgoing connections. This does not change whether clients need a certificate.
             - { name: SSL_CERT_FILE, value: /tls/ca.crt }
             {{- end }}
           ports:

@@ -27,6 +27,10 @@ spec:
       tlsConfig:
         serverName: {{ $.Release.Name }}
         ca: { secret: { name: {{ $.Values.tls.secretName | quote }}, key: ca.crt } }
+        {{- if eq $.Values.tls.clientAuth "required" }}
+        cert: { secret: { name: {{ $.Values.tls.secretName | quote }}, key: tls.crt } }
+        keySecret: { name: {{ $.Values.tls.secretName | quote }}, key: tls.key }
+        {{- end }}
       {{- end }}
 {{- end }}
 {{- end }}

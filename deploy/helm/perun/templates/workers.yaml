@@ -3,6 +3,9 @@
 {{- $hasDisk := eq .Values.workers.kind "StatefulSet" -}}
 {{- if and (eq $scheme "https") (not $hasDisk) }}
 {{- fail "the pods of a Deployment have no DNS names for a certificate; use a StatefulSet, or set tls.workers=false" }}
+{{- end }}
+{{- if and (eq .Values.tls.clientAuth "required") (ne $scheme "https") }}
+{{- fail "tls.clientAuth=required needs tls.secretName and tls.workers=true" }}
 {{- end -}}
 apiVersion: v1
 kind: Service
@@ -62,7 +65,7 @@ spec:
       {{- include "perun.pod" (list . .Values.workers "worker") | nindent 6 }}
       containers:
         - name: perun
-          {{- include "perun.container" (list . .Values.workers $scheme) | nindent 10 }}
+          {{- include "perun.container" (list . .Values.workers $scheme 9000) | nindent 10 }}
           args:
             - worker
             - --bind=0.0.0.0
@@ -84,6 +87,7 @@ spec:
             {{- end }}
             {{- if .Values.tls.secretName }}
             - --tls-ca-cert=/tls/ca.crt
+            - --tls-client-auth={{ .Values.tls.clientAuth }}
             {{- end }}
             {{- with .Values.workers.settings }}
             {{- include "perun.settings" . | trim | nindent 12 }}
