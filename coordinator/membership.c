@@ -123,11 +123,9 @@ int join_cluster(struct node_config *config, struct text_builder *why)
         return ERR_INVALID;
     }
     if (config->own_url == NULL) config->own_url = node_config_url(o, (unsigned)o->port);
-    bool has_client_cert = o->tls_client_cert != NULL;
-    int rc = net_loop_open(
-        &loop, &(struct net_loop_options){.tls_ca_file = o->tls_ca_cert,
-                                          .tls_cert_file = has_client_cert ? o->tls_client_cert : o->tls_cert,
-                                          .tls_key_file = has_client_cert ? o->tls_client_key : o->tls_key});
+    const struct tls_files *tls = &config->tls.client;
+    int rc = net_loop_open(&loop, &(struct net_loop_options){
+                                      .tls_ca_file = tls->ca, .tls_cert_file = tls->cert, .tls_key_file = tls->key});
     if (rc != 0) return rc;
     rc = join_with_retries(loop, config, why);
     net_loop_stop(loop);

@@ -323,6 +323,24 @@ static void open_liveness(struct node *node)
                                              .node_silence_ms = 3 * GOSSIP_INTERVAL_MS});
 }
 
+/* Without a cluster secret, anyone can derive the Raft key. A coordinator with mTLS then requires certificates. */
+static struct ssl_ctx_st *member_certificates(void *self, bool is_server)
+{
+    struct node *node = self;
+    if (node->raft_server_tls == NULL || !node->config.secret.is_public) return NULL;
+    return tls_context_current(is_server ? node->raft_server_tls : node->raft_client_tls);
+}
+
+static int open_raft_tls(struct node *node, struct text_builder *why)
+{
+    const struct tls_setup *tls = &node->config.tls;
+    if (tls->server.ca == NULL) return 0;
+    int rc = tls_context_open(&node->raft_client_tls, TLS_CLIENT, &tls->client);
+    if (rc == 0) rc = tls_context_open(&node->raft_server_tls, TLS_SERVER, &tls->server);
+    if (rc != 0) text_append_format(why, "cannot use certificate %s or its key", tls->server.cert);
+    return rc;
+}
+
 static int open_log(struct node *node, struct text_builder *why)
 {
     const struct coordinator_options *o = node->config.options;
@@ -338,6 +356,7 @@ static int open_log(struct node *node, struct text_builder *why)
                            .bind = node->config.raft_bind,
                            .keys = node->config.secret.raft,
                            .keys_count = node->config.secret.count,
+                           .certificates = member_certificates,
                            .directory = o->ephemeral ? NULL : o->data_dir,
                            .heartbeat_ms = (uint32_t)o->raft_heartbeat_ms,
                            .election_ms = (uint32_t)o->raft_election_ms,
@@ -405,7 +424,7 @@ static int open_api(struct node *node, struct text_builder *why)
                                                       .port = (uint16_t)o->port,
                                                       .tls_cert_file = o->tls_cert,
                                                       .tls_key_file = o->tls_key,
-                                                      .tls_client_ca_file = o->tls_ca_cert},
+                                                      .tls_client_ca_file = node->config.tls.server.ca},
                         why);
     if (rc == 0) make_own_url(node);
     return rc;
@@ -415,14 +434,18 @@ static void warn_about_config(const struct node *node)
 {
     const struct coordinator_options *o = node->config.options;
     bool is_loopback = strncmp(o->bind, "127.", 4) == 0 || strcmp(o->bind, "::1") == 0;
-    if (node->backend.keys.count == 0 && !is_loopback)
+    bool is_open = !is_loopback && node->config.tls.server.ca == NULL;
+    if (node->backend.keys.count == 0 && is_open)
         log_event(EVENT_CONFIG_WARNING, "cause=%s",
                   log_quote("no API key is set, so anyone who can reach the port has admin access"));
     if (auth_has_role(&node->backend.keys, API_ROLE_OPERATOR) && !auth_has_role(&node->backend.keys, API_ROLE_WORKER))
         log_event(EVENT_CONFIG_WARNING, "cause=%s",
                   log_quote("no API key has the worker role, so operator keys can register workers and receive "
                             "connector passwords"));
-    if ((node->config.peers_count > 1 || node->config.is_joining) && node->config.secret.is_public && !is_loopback)
+    if (o->tls_ca_cert != NULL && o->tls_cert == NULL && o->tls_client_auth == NULL)
+        log_event(EVENT_CONFIG_WARNING, "cause=%s",
+                  log_quote("--tls-cert is not set, so the API uses no TLS and requires no client certificates"));
+    if ((node->config.peers_count > 1 || node->config.is_joining) && node->config.secret.is_public && is_open)
         log_event(EVENT_CONFIG_WARNING, "cause=%s",
                   log_quote("no cluster secret is set, so anyone who can reach the Raft port can act as a member. "
                             "Set --cluster-secret-file or an API key"));
@@ -453,22 +476,22 @@ static void start_serving(struct node *node)
 int node_open(struct node *node, uint64_t seed, struct text_builder *why)
 {
     const struct coordinator_options *o = node->config.options;
-    bool has_client_cert = o->tls_client_cert != NULL;
+    const struct tls_files *tls = &node->config.tls.client;
     rng_init(&node->rng, seed);
     node->control = control_new();
     node->metrics = metrics_new();
     open_liveness(node);
     int rc = net_loop_open(
-        &node->loop, &(struct net_loop_options){.tls_ca_file = o->tls_ca_cert,
-                                                .tls_cert_file = has_client_cert ? o->tls_client_cert : o->tls_cert,
-                                                .tls_key_file = has_client_cert ? o->tls_client_key : o->tls_key});
+        &node->loop,
+        &(struct net_loop_options){.tls_ca_file = tls->ca, .tls_cert_file = tls->cert, .tls_key_file = tls->key});
     if (rc != 0) {
         text_append_format(why, "the event loop cannot be opened: %s", err_text(rc));
         return rc;
     }
     node_backend_fill(node);
     node->must_check_peer_list = o->raft_peers.count > 0 && !o->ephemeral && replog_stored_id(o->data_dir) != 0;
-    rc = open_log(node, why);
+    rc = open_raft_tls(node, why);
+    if (rc == 0) rc = open_log(node, why);
     if (rc == 0) rc = open_api(node, why);
     if (rc == 0 && o->kubernetes_account != NULL)
         rc = pod_watch_open(&node->pod_watch, node->loop, o->kubernetes_account, on_pod_gone, node, why);
@@ -500,6 +523,8 @@ void node_free(struct node *node)
     ws_hub_free(node->hub);
     gossip_free(node->gossip);
     pod_watch_free(node->pod_watch);
+    tls_context_close(node->raft_server_tls);
+    tls_context_close(node->raft_client_tls);
     api_free(node->api);
     leader_rpc_free(node->leader_rpc);
     auth_keys_free(&node->backend.keys);

@@ -1,8 +1,6 @@
 /* Validates the coordinator's options and derives its configuration. */
 #include "coordinator/node_config.h"
 
-#include <fcntl.h>
-
 #include "common/base/file.h"
 #include "common/base/log.h"
 #include "common/base/mem.h"
@@ -106,9 +104,10 @@ static int read_api_keys(const struct coordinator_options *options, struct auth_
         auth_keys_single(out, text_of(options->api_key));
         return 0;
     }
-    int rc = file_read(open(options->api_keys, O_RDONLY | O_CLOEXEC), KEY_FILE_BYTES_MAX, &file, &cause);
+    int rc = file_load(options->api_keys, KEY_FILE_BYTES_MAX, &file, &cause);
     if (rc != 0)
-        text_append_format(why, "the key file '%s' cannot be read: %s", options->api_keys, text_builder_cstr(&cause));
+        text_append_format(why, "--api-keys: the key file '%s' cannot be read: %s", options->api_keys,
+                           text_builder_cstr(&cause));
     else
         rc = auth_keys_parse(out, text_builder_view(&file), why);
     if (file.data != NULL) explicit_bzero(file.data, file.length);
@@ -162,9 +161,6 @@ static const char *options_problem(const struct coordinator_options *o)
         return "--advertise-address must be a URL such as http://c1:9100";
     if (o->port > UINT16_MAX) return "--port must be from 0 to 65535";
     if (o->rate_limit > LIMIT_RATE_LIMIT_MAX) return "--rate-limit must be at most 1000000";
-    if ((o->tls_cert == NULL) != (o->tls_key == NULL)) return "--tls-cert and --tls-key must be used together";
-    if ((o->tls_client_cert == NULL) != (o->tls_client_key == NULL))
-        return "--tls-client-cert and --tls-client-key must be used together";
     if (o->scaling_min_workers > o->scaling_max_workers || o->scaling_max_workers > LIMIT_WORKERS_MAX)
         return "--scaling-max-workers must be at least --scaling-min-workers and at most 1000";
     if (o->scaling_down_threshold < 0 || o->scaling_up_threshold <= o->scaling_down_threshold)
@@ -196,6 +192,19 @@ static int check_log(const struct coordinator_options *o, struct text_builder *w
     return ERR_INVALID;
 }
 
+static int read_tls(struct node_config *config, struct text_builder *why)
+{
+    const struct coordinator_options *o = config->options;
+    struct tls_options tls = {.cert = o->tls_cert,
+                              .key = o->tls_key,
+                              .ca_cert = o->tls_ca_cert,
+                              .client_cert = o->tls_client_cert,
+                              .client_key = o->tls_client_key,
+                              .client_auth = o->tls_client_auth};
+    if (tls.client_auth == NULL && tls.cert != NULL && tls.ca_cert != NULL) tls.client_auth = "required";
+    return tls_options_resolve(&config->tls, &tls, why);
+}
+
 char *node_config_url(const struct coordinator_options *options, unsigned port)
 {
     struct text_builder url = {0};
@@ -209,6 +218,7 @@ int node_config_read(struct node_config *out, const struct coordinator_options *
     struct node_config config = {.options = options};
     int rc = check_options(options, why);
     if (rc == 0) rc = check_log(options, why);
+    if (rc == 0) rc = read_tls(&config, why);
     if (rc == 0) rc = site_policy_validate(options->allow_host, options->allow_origin, why);
     if (rc == 0) rc = read_peers(&config, why);
     if (rc == 0) rc = read_own_id(&config, why);

@@ -4,6 +4,7 @@
 
 #include "common/base/limits.h"
 #include "common/base/text.h"
+#include "common/net/tls_options.h"
 #include "coordinator/sessions/auth.h"
 #include "coordinator/cluster_secret.h"
 #include "coordinator/node.h"
@@ -28,6 +29,7 @@ struct node_config { /* Free with node_config_free. */
      * set. */
     char *raft_address;
     bool is_joining; /* The node joins an existing cluster instead of bootstrapping a new one. */
+    struct tls_setup tls;
     struct auth_keys keys;
     struct cluster_secret secret;
 };

@@ -40,6 +40,7 @@ struct node {
     struct api *api;
     struct ws_hub *hub;
     struct gossip *gossip;
+    struct tls_context *raft_server_tls, *raft_client_tls; /* NULL without mTLS. */
     struct pod_watch *pod_watch; /* NULL without --kubernetes-account. */
     struct net_timer *tick;
     struct net_timer *drain_timer; /* Polls for unfinished requests during shutdown. */

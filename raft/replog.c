@@ -341,6 +341,8 @@ static void open_transport(struct replog *log, const struct replog_options *o)
         .address = own_address(o),
         .id = log->directory.node,
         .keys_count = o->keys_count,
+        .certificates = o->certificates,
+        .certificates_self = o->machine.self,
         .idle_timeout_ms = o->election_ms * 2 > REPLOG_SILENCE_MS_MIN ? o->election_ms * 2 : REPLOG_SILENCE_MS_MIN,
         .self = log,
         .greet = replog_members_greet,

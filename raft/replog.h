@@ -50,6 +50,11 @@ struct replog_observer {
     void (*on_apply)(void *self, double seconds);
 };
 
+struct ssl_ctx_st;
+/* Returns the borrowed SSL_CTX with the certificate and CA for a new connection. Both sides must then present a
+ * certificate, which replaces the pre-shared key as proof. Returns NULL to use the key. */
+typedef struct ssl_ctx_st *(*replog_certificates_fn)(void *self, bool is_server);
+
 struct replog_options {
     uint32_t id; /* This node's number. */
     /* The known members, including this node. If the directory is empty, the member with the lowest number bootstraps
@@ -62,6 +67,7 @@ struct replog_options {
     /* At least one key. Outgoing connections try the first key first. Incoming connections may use any of them. */
     const struct replog_key *keys;
     unsigned keys_count;
+    replog_certificates_fn certificates; /* Receives machine.self. May be NULL. */
     /* Data directory, which is created if missing and then locked. NULL selects a temporary directory in /dev/shm or
      * /tmp. */
     const char *directory;

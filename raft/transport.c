@@ -78,6 +78,7 @@ struct connection {
     uint64_t since_ms, received_ms, sent_ms;
     uint64_t flushes;
     SSL *tls;
+    bool uses_certificates; /* Certificates authenticate this connection instead of the pre-shared key. */
     uint8_t key_name[8];
     struct bytes_buffer identity; /* The PSK identity sent or received on this connection. */
     struct bytes_buffer in; /* Decrypted input that has not been processed yet. */
@@ -183,7 +184,7 @@ static int on_use_key(SSL *tls, const EVP_MD *digest, const unsigned char **id, 
     return 1;
 }
 
-/* Finds the key that the client named. If *session stays NULL, the handshake fails because there is no certificate. */
+/* Finds the key that the client named. If *session stays NULL, the handshake requires certificates. */
 static int on_find_key(SSL *tls, const unsigned char *id, size_t id_length, SSL_SESSION **session)
 {
     struct connection *c = SSL_get_app_data(tls);
@@ -198,7 +199,7 @@ static int on_find_key(SSL *tls, const unsigned char *id, size_t id_length, SSL_
         c->identity.length = 0;
         bytes_buffer_append(&c->identity, id, id_length);
         memcpy(c->key_name, head.key_name, sizeof c->key_name);
-        *session = tls_key_session(tls, &o->keys[i]);
+        if (!c->uses_certificates) *session = tls_key_session(tls, &o->keys[i]);
         break;
     }
     return 1;
@@ -211,10 +212,21 @@ static BIO *new_bio(void)
     return bio;
 }
 
+static void use_certificates(struct connection *c)
+{
+    const struct transport_options *o = &c->transport->options;
+    SSL_CTX *certificates = o->certificates == NULL ? NULL : o->certificates(o->certificates_self, c->is_inbound);
+    if (certificates == NULL) return;
+    c->uses_certificates = true;
+    INVARIANT(SSL_set_SSL_CTX(c->tls, certificates) != NULL);
+    SSL_set_verify(c->tls, SSL_VERIFY_PEER | SSL_VERIFY_FAIL_IF_NO_PEER_CERT, NULL);
+}
+
 static void begin_tls(struct connection *c)
 {
     c->tls = SSL_new(c->transport->tls);
     INVARIANT(c->tls != NULL);
+    use_certificates(c);
     SSL_set_app_data(c->tls, c);
     SSL_set_bio(c->tls, new_bio(), new_bio());
     if (c->is_inbound)
@@ -660,15 +672,23 @@ static void process_frames(struct connection *c)
         bytes_buffer_consume(&c->in, c->in.length - left.length);
 }
 
-/* Sends the TLS alert and closes the connection. If a peer has rejected all keys, reports a secret mismatch. */
+static void report_mismatch(struct connection *c)
+{
+    report_refusal(
+        c->transport, c->peer,
+        c->uses_certificates
+            ? "mTLS with the peer failed; give all coordinators certificates of the same --tls-ca-cert, "
+              "or the same --cluster-secret-file"
+            : "the peer has a different cluster secret; give all coordinators the same --cluster-secret-file");
+}
+
+/* Sends the TLS alert and closes the connection. If a peer has rejected all keys, reports the mismatch. */
 static void on_handshake_failed(struct connection *c)
 {
     struct transport *t = c->transport;
     ERR_clear_error();
     flush(c);
-    if (!c->is_inbound && ++c->peer->key_index % t->options.keys_count == 0)
-        report_refusal(t, c->peer,
-                       "the peer has a different cluster secret; give all coordinators the same --cluster-secret-file");
+    if (!c->is_inbound && ++c->peer->key_index % t->options.keys_count == 0) report_mismatch(c);
     drop(c);
 }
 
@@ -677,8 +697,9 @@ static void continue_handshake(struct connection *c)
     ERR_clear_error(); /* Errors left by HTTPS connections on this thread would be attributed to this connection. */
     int rc = SSL_do_handshake(c->tls);
     /* A server could ignore the pre-shared key and present any certificate, which OpenSSL would accept. Require a
-     * session that was created from the key. */
-    if (rc == 1 ? SSL_session_reused(c->tls) != 1 : SSL_get_error(c->tls, rc) != SSL_ERROR_WANT_READ) {
+     * session that was created from the key. With certificates, the key proves nothing, so require the opposite. */
+    bool has_used_key = SSL_session_reused(c->tls) == 1;
+    if (rc == 1 ? has_used_key == c->uses_certificates : SSL_get_error(c->tls, rc) != SSL_ERROR_WANT_READ) {
         on_handshake_failed(c);
         return;
     }
@@ -697,6 +718,9 @@ static void read_decrypted(struct connection *c)
         c->in.length += got;
     bool is_intact = SSL_get_error(c->tls, rc) == SSL_ERROR_WANT_READ;
     if (c->in.length > 0) process_frames(c);
+    /* In TLS 1.3, the server rejects a certificate only after the client has completed its handshake. */
+    if (!is_intact && c->uses_certificates && !c->is_inbound && !c->is_closing && c->stage == STAGE_RESPONSE)
+        report_mismatch(c);
     if (!is_intact) drop(c); /* TLS reported an error, for example because data was modified in transit. */
 }
 

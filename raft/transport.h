@@ -7,6 +7,9 @@
  * prove that they have the key before any Raft message is sent. TLS prevents eavesdropping, injection, replay and
  * omission. Messages are also validated before they reach libraft (see message_codec.h).
  *
+ * With certificates, the client still offers the key, because its identity carries the greeting. The server declines
+ * the key, and both sides verify each other's certificate. The handshake transcript authenticates the greeting.
+ *
  * Snapshots are sent in chunks between other messages, so they do not delay heartbeats. */
 #pragma once
 
@@ -40,6 +43,8 @@ struct transport_options {
     /* Outgoing connections try the keys in order. Incoming connections may use any of them. */
     struct replog_key keys[REPLOG_KEYS_MAX];
     unsigned keys_count;
+    replog_certificates_fn certificates; /* May be NULL. */
+    void *certificates_self;
     unsigned idle_timeout_ms; /* A connection is closed after this long without traffic. */
     void *self;
     /* Optional handshake callbacks. `greet` builds an opaque greeting for an outgoing connection. The greeting is not

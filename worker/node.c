@@ -34,14 +34,6 @@ static int usage(const char *problem, const char *value)
     return EXIT_USAGE;
 }
 
-static int check_tls_pairs(const struct worker_options *o)
-{
-    if (is_set(o->tls_cert) != is_set(o->tls_key)) return usage("--tls-cert and --tls-key must be used together", NULL);
-    if (is_set(o->tls_client_cert) != is_set(o->tls_client_key))
-        return usage("--tls-client-cert and --tls-client-key must be used together", NULL);
-    return 0;
-}
-
 static int check_coordinators(const struct worker_options *o)
 {
     OWNED(text_builder) ignored = {0};
@@ -69,8 +61,52 @@ static int check_options(const struct worker_options *o)
         return usage("--advertise-address must be a URL such as http://w1:9000, without a path", o->advertise_address);
     OWNED(text_builder) why = {0};
     if (site_policy_validate(o->allow_host, o->allow_origin, &why) != 0) return usage(text_builder_cstr(&why), NULL);
-    int rc = check_tls_pairs(o);
-    return rc != 0 ? rc : check_coordinators(o);
+    return check_coordinators(o);
+}
+
+static const char *or_null(const char *option)
+{
+    return is_set(option) ? option : NULL;
+}
+
+/* Refuses to start with mTLS settings under which coordinators and other workers could not connect to this worker. */
+static int check_mtls_address(const struct node *node)
+{
+    const struct worker_options *o = node->options;
+    const char *host = strcmp(o->bind, "0.0.0.0") == 0 || strcmp(o->bind, "::") == 0 ? NULL : o->bind;
+    struct url url;
+    if (is_set(o->advertise_address) && url_parse(&url, o->advertise_address, URL_HTTP, NULL) == 0) {
+        if (!url.is_tls) return usage("with mTLS, --advertise-address must begin with https://", o->advertise_address);
+        host = url.host;
+    }
+    if (is_set(o->tls_cert) || tls_is_server_certificate(o->tls_client_cert, host)) return 0;
+    return usage("with mTLS, the worker API needs a server certificate, and --tls-client-cert is not valid as one; "
+                 "set --tls-cert and --tls-key to a certificate for this worker's address",
+                 host);
+}
+
+/* By default, a worker that presents a certificate also requires one. It can therefore join a cluster with mTLS only
+ * if its own API is protected too. */
+static int read_tls(struct node *node)
+{
+    const struct worker_options *o = node->options;
+    OWNED(text_builder) why = {0};
+    struct tls_options tls = {.cert = or_null(o->tls_cert),
+                              .key = or_null(o->tls_key),
+                              .ca_cert = or_null(o->tls_ca_cert),
+                              .client_cert = or_null(o->tls_client_cert),
+                              .client_key = or_null(o->tls_client_key),
+                              .client_auth = or_null(o->tls_client_auth)};
+    bool is_mtls = tls.client_cert != NULL || (o->coordinator.count == 0 && tls.cert != NULL && tls.ca_cert != NULL);
+    if (tls.client_auth == NULL) tls.client_auth = is_mtls ? "required" : "none";
+    is_mtls = strcmp(tls.client_auth, "required") == 0;
+    if (is_mtls && tls.cert == NULL && tls.key == NULL && tls.client_cert != NULL && tls.client_key != NULL) {
+        tls.cert = tls.client_cert;
+        tls.key = tls.client_key;
+    }
+    if (tls_options_resolve(&node->tls, &tls, &why) != 0) return usage(text_builder_cstr(&why), NULL);
+    if (!is_mtls && tls.client_cert == NULL) node->tls.client = (struct tls_files){.ca = tls.ca_cert};
+    return is_mtls ? check_mtls_address(node) : 0;
 }
 
 /* Parses --label values such as "zone=a". */
@@ -104,6 +140,7 @@ static int configure_log(const struct node *node)
 static int read_options(struct node *node)
 {
     int rc = check_options(node->options);
+    if (rc == 0) rc = read_tls(node);
     if (rc == 0) rc = read_labels(node);
     if (rc != 0) return rc;
     char uuid[RNG_UUID_BYTES];
@@ -212,12 +249,8 @@ static void open_metrics(struct node *node)
 
 static int open_loop(struct node *node)
 {
-    const struct worker_options *o = node->options;
-    node->peers = (struct tls_files){.ca = is_set(o->tls_ca_cert) ? o->tls_ca_cert : NULL,
-                                     .cert = is_set(o->tls_client_cert) ? o->tls_client_cert : NULL,
-                                     .key = is_set(o->tls_client_key) ? o->tls_client_key : NULL};
-    struct net_loop_options options = {
-        .tls_ca_file = node->peers.ca, .tls_cert_file = node->peers.cert, .tls_key_file = node->peers.key};
+    const struct tls_files *tls = &node->tls.client;
+    struct net_loop_options options = {.tls_ca_file = tls->ca, .tls_cert_file = tls->cert, .tls_key_file = tls->key};
     int rc = net_loop_open(&node->loop, &options);
     return rc == 0 ? 0 : cannot_start("loop", err_text(rc));
 }
@@ -339,7 +372,7 @@ static int open_host(struct node *node)
         .is_state_synced = node->options->state_sync,
         .link = node->is_standalone ? HOST_LINK_STANDALONE : HOST_LINK_DOWN,
         .silence_ms = (uint32_t)(node->options->ping_interval_ms * node->options->ping_misses),
-        .peers = &node->peers,
+        .peers = &node->tls.client,
         .metrics = node->metrics,
         .events = {
             .self = node, .on_state = node_on_state, .fetch_state = node->is_standalone ? NULL : node_fetch_state}};
@@ -375,8 +408,9 @@ static int open_server(struct node *node, struct http_server **out, uint16_t por
     const struct worker_options *o = node->options;
     struct http_server_options options = {.bind = o->bind,
                                           .port = port,
-                                          .tls_cert_file = is_set(o->tls_cert) ? o->tls_cert : NULL,
-                                          .tls_key_file = is_set(o->tls_key) ? o->tls_key : NULL};
+                                          .tls_cert_file = node->tls.server.cert,
+                                          .tls_key_file = node->tls.server.key,
+                                          .tls_client_ca_file = node->tls.server.ca};
     OWNED(text_builder) why = {0};
     int rc = http_server_open(out, node->loop, &options, handler, &why);
     if (rc != 0) rc = cannot_start("listener", why.length > 0 ? text_builder_cstr(&why) : err_text(rc));
@@ -403,7 +437,7 @@ static void open_agent(struct node *node)
         .advertise_address = o->advertise_address,
         .bind = o->bind,
         .port = http_server_port(node->server),
-        .is_tls = is_set(o->tls_cert),
+        .is_tls = node->tls.server.cert != NULL,
         .labels = node->labels,
         .labels_count = node->labels_count,
         .cpu_cores = cores < 1 ? 1 : (uint32_t)cores,
@@ -430,9 +464,14 @@ static int start_agent_or_standalone(struct node *node)
 
 static void warn_if_unauthenticated(const struct node *node)
 {
-    bool is_loopback =
-        text_starts_with(text_of(node->options->bind), "127.") || strcmp(node->options->bind, "::1") == 0;
-    if (!is_set(node->options->api_key) && !is_loopback)
+    const struct worker_options *o = node->options;
+    bool is_loopback = text_starts_with(text_of(o->bind), "127.") || strcmp(o->bind, "::1") == 0;
+    if (node->tls.server.ca != NULL) return;
+    if (is_set(o->tls_cert) && is_set(o->tls_ca_cert) && !is_set(o->tls_client_auth))
+        log_event(
+            EVENT_CONFIG_WARNING, "cause=%s",
+            log_quote("the worker API requires no client certificates; set --tls-client-auth to required or none"));
+    if (!is_set(o->api_key) && !is_loopback)
         log_event(EVENT_CONFIG_WARNING, "cause=%s",
                   log_quote("--api-key is not set, so every client has admin access"));
 }

@@ -6,7 +6,7 @@
 #include "common/base/map.h"
 #include "common/base/metrics.h"
 #include "common/base/rng.h"
-#include "common/net/tls.h"
+#include "common/net/tls_options.h"
 #include "common/net/http_server.h"
 #include "common/net/loop.h"
 #include "worker/agent/agent.h"
@@ -32,7 +32,7 @@ struct node {
     bool is_standalone;
     struct rng rng;
     struct metrics *metrics;
-    struct tls_files peers; /* TLS files for connections to coordinators and other workers. */
+    struct tls_setup tls;
     struct net_loop *loop;
     int state_dir_fd; /* Holds the lock on --state-dir, or is -1. */
     char *state_dir; /* The directory in use, or NULL if the worker has no disk. */

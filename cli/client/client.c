@@ -8,6 +8,7 @@
 #include "common/base/log.h"
 #include "common/base/mem.h"
 #include "common/base/url.h"
+#include "common/net/tls_options.h"
 
 #define API_PREFIX "/api/v1/cluster"
 #define HEADERS_MAX 3
@@ -42,7 +43,12 @@ static const char *validate_options(const struct client_options *options)
 
 int client_open(struct client *client, const struct client_options *options)
 {
+    OWNED(text_builder) why = {0};
     const char *problem = validate_options(options);
+    struct tls_options tls = {.ca_cert = options->tls_ca_cert,
+                              .client_cert = options->tls_client_cert,
+                              .client_key = options->tls_client_key};
+    if (problem == NULL && tls_options_check_files(&tls, &why) != 0) problem = text_builder_cstr(&why);
     if (problem != NULL) {
         fprintf(stderr, "perun: %s\n", problem);
         return EXIT_USAGE;

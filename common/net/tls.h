@@ -31,6 +31,11 @@ void tls_context_close(struct tls_context *context);
 /* Returns the expiry of the local certificate in Unix milliseconds. Returns 0 if there is no certificate or `context`
  * is NULL. */
 uint64_t tls_context_expires_ms(struct tls_context *context);
+/* Returns the current SSL_CTX, after reloading any changed files. The result is valid until the next call. */
+struct ssl_ctx_st *tls_context_current(struct tls_context *context);
+/* True if clients would accept the certificate in this file from a server at `host`, provided that they trust its CA.
+ * If `host` is NULL, any subject alternative name is enough. */
+bool tls_is_server_certificate(const char *path, const char *host);
 
 /* Creates a client session. The server's certificate must match `host`, a name or an IP address. */
 struct tls *tls_connect(struct tls_context *context, const char *host);

@@ -1,11 +1,13 @@
 /* Loads certificates and keys, and reloads them when the files change. A reload takes effect only if all files are
  * valid. */
 #include <openssl/err.h>
+#include <openssl/x509v3.h>
 #include <pthread.h>
 #include <sys/stat.h>
 #include <time.h>
 
 #include "common/base/clock.h"
+#include "common/base/file.h"
 #include "common/base/log.h"
 #include "common/base/mem.h"
 #include "common/net/tls_internal.h"
@@ -158,11 +160,10 @@ static SSL_CTX *read_files(struct tls_context *context, const char **why)
     SSL_CTX *ssl = SSL_CTX_new(context->role == TLS_SERVER ? TLS_server_method() : TLS_client_method());
     INVARIANT(ssl != NULL);
     for (size_t i = 0; i < ARRAY_COUNT(context->paths); i++) {
-        struct stat file;
+        OWNED(text_builder) ignored = {0};
         context->stamps[i] = stamp_of(context->paths[i]);
-        if (context->paths[i] == NULL || stat(context->paths[i], &file) != 0 || S_ISREG(file.st_mode)) continue;
-        /* Reading a special file could block forever. */
-        *why = "a path refers to a pipe, device or directory instead of a regular file";
+        if (file_check_credential("", context->paths[i], &ignored) == 0) continue;
+        *why = "a file is too large or is not a regular file";
         SSL_CTX_free(ssl);
         return NULL;
     }
@@ -257,4 +258,23 @@ uint64_t tls_context_expires_ms(struct tls_context *context)
     if (context == NULL) return 0;
     (void)tls_context_current(context);
     return context->expires_ms;
+}
+
+static bool has_name(X509 *certificate, const char *host)
+{
+    if (host == NULL) return X509_get_ext_by_NID(certificate, NID_subject_alt_name, -1) >= 0;
+    int match = X509_check_ip_asc(certificate, host, 0); /* Negative if `host` is not an IP address. */
+    return (match >= 0 ? match : X509_check_host(certificate, host, 0, 0, NULL)) == 1;
+}
+
+bool tls_is_server_certificate(const char *path, const char *host)
+{
+    BIO *file = BIO_new_file(path, "r");
+    X509 *certificate = file == NULL ? NULL : PEM_read_bio_X509(file, NULL, refuse_password, NULL);
+    bool is_valid = certificate != NULL && X509_check_purpose(certificate, X509_PURPOSE_SSL_SERVER, 0) == 1 &&
+                    has_name(certificate, host);
+    X509_free(certificate);
+    BIO_free(file);
+    ERR_clear_error();
+    return is_valid;
 }

@@ -5,13 +5,14 @@ import os
 import re
 import shutil
 import subprocess
+import urllib.request
 
 import pytest
 
-from tests.harness.cluster import Cluster, binary
+from tests.harness.cluster import RELAXED_PINGS, Cluster, binary
 from tests.harness.load import Source
 from tests.harness.process import ROOT, Process, free_port, wait_until
-from tests.process.tls_test import folder, sign  # noqa: F401 (folder is a fixture)
+from tests.process.tls_test import client_context, folder, sign  # noqa: F401 (folder is a fixture)
 
 PAGES = [
     ROOT / "README.md",
@@ -312,7 +313,7 @@ def commands(page, title):
     return [
         line.removeprefix("$ ")
         for block in BLOCK.findall(section(page, title))
-        for line in block.splitlines()
+        for line in block.replace("\\\n", "").splitlines()
         if re.match(r"(\$ )?perun ", line)
     ]
 
@@ -401,18 +402,46 @@ def test_cluster_starts_and_grows_as_documented(tmp_path):
         wait_until(lambda: shows("members", r"(?m)^4 +voter +\w+ +HEALTHY"), 60, "the spare to vote")
 
 
-def test_mtls_example_works(folder):  # noqa: F811
+def test_mtls_example_works_through_a_takeover(folder):  # noqa: F811
     for name in ("c1", "w1", "me"):
         sign(folder, name)
     coordinator, worker, client = (
         line.replace("/var/lib/perun", "d1") for line in commands("security", "TLS and mTLS")
     )
     with CommandRunner(folder) as runner:
-        runner.run(coordinator)
+
+        def api(path, body=None):
+            url = f"https://127.0.0.1:{runner.ports['127.0.0.1']}/api/v1/cluster/{path}"
+            request = urllib.request.Request(
+                url, body and json.dumps(body).encode(), {"content-type": "application/json"}
+            )
+            with urllib.request.urlopen(request, context=client_context(folder, folder), timeout=60) as response:
+                return json.load(response)
+
+        def count():
+            return api("pipeline-groups/g/inject", {"event_type": "E"})["worker_response"]["output_events"][0][
+                "fields"
+            ]["n"]
+
+        runner.run(f"{coordinator} {' '.join(RELAXED_PINGS)}")
         runner.daemons[0].wait_line("leader_changed", timeout=60)
-        runner.run(worker)
-        runner.daemons[1].wait_line("identified via WebSocket", timeout=60)
-        wait_until(lambda: " ready " in runner.run(client), 60, "the worker to be registered")
+        for n in (1, 2):
+            runner.run(f"{worker} --worker-id w{n} {' '.join(RELAXED_PINGS)}")
+        wait_until(lambda: runner.run(client).count(" ready ") == 2, 60, "the workers to be registered")
+        api(
+            "pipeline-groups",
+            {"name": "g", "pipelines": [{"name": "p", "source": "stream N = E.aggregate(n: count())"}]},
+        )
+        wait_until(lambda: (api("pipelines/g/p")["standby"] or {}).get("in_sync"), what="replication over mTLS")
+        assert [count(), count()] == [1, 2]
+        primary = api("pipelines/g/p")["worker_id"]
+        runner.daemons[int(primary[1:])].kill()
+        wait_until(
+            lambda: [(p["worker_id"] != primary, p["status"]) for p in api("pipeline-groups/g")["placements"]]
+            == [(True, "Running")],
+            what="the takeover",
+        )
+        assert count() == 3
 
 
 def test_doctor_example_matches_output():

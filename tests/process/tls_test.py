@@ -1,4 +1,6 @@
 """Tests mTLS between coordinators, workers and the CLI, and certificate renewal without a restart."""
+import contextlib
+import http.client
 import json
 import os
 import re
@@ -15,13 +17,15 @@ from tests.harness.process import Process, free_port, wait_until
 from tests.process import coordinators_test
 
 ADDRESS = "subjectAltName=IP:127.0.0.1"
+SERVER = ["--tls-cert", "server.crt", "--tls-key", "server.key", "--tls-ca-cert", "ca.crt"]
+CLIENT = ["--tls-ca-cert", "ca.crt", "--tls-client-cert", "client.crt", "--tls-client-key", "client.key"]
 
 
 def openssl(folder, *argv):
     subprocess.run(["openssl", *map(str, argv)], cwd=folder, check=True, capture_output=True, timeout=60)
 
 
-def sign(folder, name):
+def sign(folder, name, extension=ADDRESS):
     """Issues a new certificate `name` from the test CA and replaces any existing files, as a renewal does."""
     openssl(
         folder,
@@ -38,7 +42,7 @@ def sign(folder, name):
         "-subj",
         f"/CN={name}",
         "-addext",
-        ADDRESS,
+        extension,
     )
     openssl(
         folder,
@@ -91,13 +95,40 @@ def folder(tmp_path):
     return tmp_path
 
 
+def client_context(folder, issuer=None):
+    """Trusts the CA in `folder`, and presents the client certificate in the folder `issuer`, if given."""
+    context = ssl.create_default_context(cafile=folder / "ca.crt")
+    if issuer is not None:
+        context.load_cert_chain(issuer / "client.crt", issuer / "client.key")
+    return context
+
+
+@pytest.fixture
+def foreign(folder):
+    """Returns a folder with the certificates of another CA."""
+    (folder / "foreign").mkdir()
+    create_ca(folder / "foreign")
+    return folder / "foreign"
+
+
+@pytest.fixture
+def start(folder):
+    """Yields a function that starts a daemon with the given arguments."""
+    with contextlib.ExitStack() as stack:
+
+        def daemon(name, *argv):
+            process = Process(name, [binary(), *argv], folder, cwd=folder).start()
+            stack.callback(process.stop)
+            return process
+
+        yield daemon
+
+
 @pytest.fixture
 def group(folder):
     """Starts three coordinators and a worker with mTLS. Yields the coordinator URLs and all processes."""
     ports = [free_port(2) for _ in range(3)]
     urls = [f"https://127.0.0.1:{port}" for port in ports]
-    server = ["--tls-cert", "server.crt", "--tls-key", "server.key", "--tls-ca-cert", "ca.crt"]
-    client = ["--tls-ca-cert", "ca.crt", "--tls-client-cert", "client.crt", "--tls-client-key", "client.key"]
     processes = [
         Process(
             f"c{n + 1}",
@@ -112,7 +143,7 @@ def group(folder):
                 ",".join(urls),
                 "--data-dir",
                 f"d{n + 1}",
-                *server,
+                *SERVER,
                 *RELAXED_PINGS,
             ],
             folder,
@@ -123,7 +154,7 @@ def group(folder):
     processes.append(
         Process(
             "w1",
-            [binary(), "worker", "--port", 0, "--worker-id", "w1", "--coordinator", urls[0], *client, *RELAXED_PINGS],
+            [binary(), "worker", "--port", 0, "--worker-id", "w1", "--coordinator", urls[0], *CLIENT, *RELAXED_PINGS],
             folder,
             cwd=folder,
         )
@@ -158,8 +189,10 @@ def test_mtls_is_required_and_connections_stay_open(folder, group):
     ), refused
     port = re.search(r"port=(\d+)", processes[3].wait_line("listening")).group(1)
 
+    context = client_context(folder, folder)
+
     def heartbeats():
-        with urllib.request.urlopen(f"http://127.0.0.1:{port}/metrics", timeout=10) as response:
+        with urllib.request.urlopen(f"https://127.0.0.1:{port}/metrics", timeout=10, context=context) as response:
             return sum(
                 float(line.split()[-1])
                 for line in response.read().decode().splitlines()
@@ -173,8 +206,7 @@ def test_mtls_is_required_and_connections_stay_open(folder, group):
 def test_renewed_certificates_are_served_without_a_restart(folder, group):
     urls, processes = group
     port = int(urls[0].rsplit(":", 1)[1])
-    context = ssl.create_default_context(cafile=folder / "ca.crt")
-    context.load_cert_chain(folder / "client.crt", folder / "client.key")
+    context = client_context(folder, folder)
 
     def served():
         with socket.create_connection(("127.0.0.1", port), timeout=10) as plain, context.wrap_socket(
@@ -249,3 +281,73 @@ def test_untrusted_peer_certificate_is_logged_once_and_the_leader_is_kept(folder
     finally:
         for process in processes.values():
             process.stop()
+
+
+def is_served(port, context):
+    """True if the port serves its metrics. Without a context, the request uses no TLS."""
+    url = f"{'https' if context else 'http'}://127.0.0.1:{port}/metrics"
+    try:
+        with urllib.request.urlopen(url, timeout=60, context=context) as response:
+            return b"perun_" in response.read()
+    except (OSError, http.client.HTTPException):
+        return False
+
+
+IN_CLUSTER = ["worker", "--coordinator", "https://127.0.0.1:1"]
+
+
+@pytest.mark.parametrize(
+    "argv, is_required",
+    [
+        ([*IN_CLUSTER, *SERVER, *CLIENT], True),
+        ([*IN_CLUSTER, *CLIENT], True),
+        ([*IN_CLUSTER, *SERVER, "--tls-client-auth", "required"], True),
+        ([*IN_CLUSTER, *SERVER], False),
+        ([*IN_CLUSTER, *SERVER, *CLIENT, "--tls-client-auth", "none"], False),
+        (["worker", *SERVER], True),
+        (["coordinator", *SERVER], True),
+        (["coordinator", *SERVER, "--tls-client-auth", "none"], False),
+    ],
+)
+def test_every_port_follows_the_client_auth_setting(folder, foreign, start, argv, is_required):
+    ports = [free_port(2), free_port()] if argv[0] == "worker" else [free_port(2)]
+    start("daemon", *argv, "--port", ports[0], *(["--metrics", "--metrics-port", ports[1]] if ports[1:] else []))
+    for port in ports:
+        wait_until(lambda p=port: is_served(p, client_context(folder, folder)), what="a client with a certificate")
+        assert is_served(port, client_context(folder)) != is_required
+        assert is_served(port, client_context(folder, foreign)) != is_required
+        assert not is_served(port, None)
+
+
+def test_worker_without_mtls_cannot_join_a_cluster_with_mtls(folder, start):
+    port = free_port(2)
+    start("c", "coordinator", "--port", port, *SERVER).wait_line("leader_changed")
+    worker = start("w", "worker", "--port", 0, "--coordinator", f"https://127.0.0.1:{port}", *SERVER)
+    worker.wait_line("the worker API requires no client certificates")
+    worker.wait_line("the peer requires a client certificate")
+
+
+@pytest.mark.parametrize(
+    "extension, flags, fix",
+    [
+        ("extendedKeyUsage=clientAuth", ["--advertise-address", "https://client:9000"], "set --tls-cert"),
+        ("subjectAltName=DNS:elsewhere", [], "set --tls-cert"),
+        (ADDRESS, ["--advertise-address", "http://127.0.0.1:9000"], "must begin with https://"),
+    ],
+)
+def test_worker_with_mtls_does_not_start_if_peers_could_not_connect(folder, start, extension, flags, fix):
+    sign(folder, "client", extension)
+    worker = start("w", *IN_CLUSTER, "--port", 0, *CLIENT, *flags)
+    worker.wait_line(fix)
+    assert worker.wait() == 2
+
+
+@pytest.mark.parametrize("has_certificate", [False, True])
+def test_raft_port_requires_a_certificate_if_there_is_no_cluster_secret(folder, foreign, start, has_certificate):
+    ports = [free_port(2) for _ in range(2)]
+    peers = ["--raft-peers", ",".join(f"https://127.0.0.1:{port}" for port in ports)]
+    untrusted = [*SERVER, "--tls-client-cert", foreign / "client.crt", "--tls-client-key", foreign / "client.key"]
+    start("member", "coordinator", "--port", ports[0], "--raft-node-id", 1, "--data-dir", "d1", *peers, *SERVER)
+    flags = untrusted if has_certificate else []
+    intruder = start("intruder", "coordinator", "--port", ports[1], "--raft-node-id", 2, *peers, *flags)
+    assert ("mTLS" if has_certificate else "cluster secret") in intruder.wait_line("peer_rejected")
