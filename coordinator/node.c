@@ -319,7 +319,7 @@ static void open_liveness(struct node *node)
                                              .silence_ms = (uint32_t)(o->ping_interval_ms * o->ping_misses),
                                              .suspicion_ms = suspicion_ms(o),
                                              .heartbeat_timeout_ms = (uint32_t)seconds_ms(o->heartbeat_timeout),
-                                             .grace_ms = (uint32_t)seconds_ms(o->reconnect_grace),
+                                             .grace_ms = (uint32_t)seconds_ms(node->config.grace_s),
                                              .node_silence_ms = 3 * GOSSIP_INTERVAL_MS});
 }
 

@@ -135,8 +135,6 @@ static const char *times_problem(const struct coordinator_options *o)
     if (o->heartbeat_interval < 0.001 || o->heartbeat_timeout <= o->heartbeat_interval ||
         o->heartbeat_timeout > LIMIT_OPTION_SECONDS_MAX)
         return "--heartbeat-timeout must be greater than --heartbeat-interval, and both must be from 0.001 to 2592000";
-    if (o->reconnect_grace < 0 || o->reconnect_grace > LIMIT_OPTION_SECONDS_MAX)
-        return "--reconnect-grace must be from 0 to 2592000";
     if (o->worker_forget_after < 0 || o->worker_forget_after > LIMIT_OPTION_SECONDS_MAX)
         return "--worker-forget-after must be from 0 to 2592000";
     if (o->worker_remove_after < 0 || o->worker_remove_after > LIMIT_OPTION_SECONDS_MAX)
@@ -183,6 +181,19 @@ static int check_options(const struct coordinator_options *o, struct text_builde
     return ERR_INVALID;
 }
 
+/* A worker leaves a frozen coordinator only after its ping timeout. The default adds the time to reconnect. */
+static int read_grace(struct node_config *config, struct text_builder *why)
+{
+    const struct coordinator_options *o = config->options;
+    double ping_timeout_s = (double)(o->ping_interval_ms * o->ping_misses) / 1000;
+    config->grace_s = (ping_timeout_s < 1 ? 1 : ping_timeout_s) + 2;
+    if (o->reconnect_grace == NULL) return 0;
+    int rc = text_parse_f64(text_of(o->reconnect_grace), &config->grace_s);
+    if (rc == 0 && config->grace_s >= 0 && config->grace_s <= LIMIT_OPTION_SECONDS_MAX) return 0;
+    text_append_cstr(why, "--reconnect-grace must be from 0 to 2592000");
+    return ERR_INVALID;
+}
+
 static int check_log(const struct coordinator_options *o, struct text_builder *why)
 {
     enum log_level level;
@@ -217,6 +228,7 @@ int node_config_read(struct node_config *out, const struct coordinator_options *
 {
     struct node_config config = {.options = options};
     int rc = check_options(options, why);
+    if (rc == 0) rc = read_grace(&config, why);
     if (rc == 0) rc = check_log(options, why);
     if (rc == 0) rc = read_tls(&config, why);
     if (rc == 0) rc = site_policy_validate(options->allow_host, options->allow_origin, why);

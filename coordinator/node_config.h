@@ -30,6 +30,7 @@ struct node_config { /* Free with node_config_free. */
     char *raft_address;
     bool is_joining; /* The node joins an existing cluster instead of bootstrapping a new one. */
     struct tls_setup tls;
+    double grace_s; /* --reconnect-grace or its default. */
     struct auth_keys keys;
     struct cluster_secret secret;
 };

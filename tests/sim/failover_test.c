@@ -1,4 +1,5 @@
 /* Injects one fault per test and checks the resulting event trace. */
+#include "coordinator/node_config.h"
 #include "tests/sim/cluster.h"
 #include "tests/unit/test.h"
 
@@ -284,4 +285,28 @@ TEST(only_worker_keeps_its_epochs_after_a_partition)
     CHECK(sim_now_ms(cluster->sim) - start_ms <= 1000);
     CHECK_INT(epoch_of(cluster, "p0"), 1);
     cluster_free(cluster);
+}
+
+static double grace_s(char *flag, char *value)
+{
+    OWNED(text_builder) why = {0};
+    struct coordinator_options options = {0};
+    struct option_rest rest = {0};
+    struct node_config config;
+    struct option_sources sources = {.argc = 5, .argv = (char *[]){"--ephemeral", "--ping-misses", "80", flag, value}};
+    INVARIANT(options_parse(coordinator_option_table, coordinator_option_count, &options, &sources, &rest, &why) == 0);
+    INVARIANT(node_config_read(&config, &options, &why) == 0);
+    double seconds = config.grace_s;
+    node_config_free(&config);
+    option_rest_free(&rest);
+    options_free(coordinator_option_table, coordinator_option_count, &options);
+    return seconds;
+}
+
+/* A shorter grace period would end before the workers of a frozen coordinator start to reconnect. */
+TEST(default_reconnect_grace_outlasts_the_ping_timeout)
+{
+    CHECK(grace_s("--ping-interval-ms", "100") == 10);
+    CHECK(grace_s("--ping-interval-ms", "10") == 3);
+    CHECK(grace_s("--reconnect-grace", "0") == 0);
 }
