@@ -82,12 +82,23 @@ static void track_leadership(struct node *node)
     }
 }
 
+static void track_contacts(struct node *node)
+{
+    struct replog_peer_status peers[LIMIT_RAFT_NODES_MAX];
+    uint64_t now = clock_monotonic_ms();
+    size_t count = node->backend.peers(node, peers, ARRAY_COUNT(peers));
+    for (size_t i = 0; i < count; i++)
+        if (peers[i].last_contact_ms < now)
+            liveness_node_contact(&node->liveness, peers[i].id, now - peers[i].last_contact_ms);
+}
+
 static void on_wake(void *arg)
 {
     struct node *node = arg;
     node->is_wake_due = false;
     if (node->log == NULL) return;
     track_leadership(node);
+    track_contacts(node);
     liveness_sync(&node->liveness, node->control, clock_monotonic_ms());
     cluster_metrics_process_history(node->api);
     ws_hub_wake(node->hub);
@@ -132,7 +143,7 @@ static void on_pod_gone(void *self, const char *host)
     node_wake(node);
 }
 
-/* Called when a worker session opens or closes. */
+/* Called when a worker session opens or closes, or a probe of a worker fails. */
 static void on_sessions(void *self)
 {
     struct node *node = self;
@@ -320,7 +331,8 @@ static void open_liveness(struct node *node)
                                              .suspicion_ms = suspicion_ms(o),
                                              .heartbeat_timeout_ms = (uint32_t)seconds_ms(o->heartbeat_timeout),
                                              .grace_ms = (uint32_t)seconds_ms(node->config.grace_s),
-                                             .node_silence_ms = 3 * GOSSIP_INTERVAL_MS});
+                                             .node_silence_ms = 3 * GOSSIP_INTERVAL_MS,
+                                             .orphan_ms = (uint32_t)o->raft_election_ms});
 }
 
 /* Without a cluster secret, anyone can derive the Raft key. A coordinator with mTLS then requires certificates. */

@@ -47,10 +47,22 @@ static const struct wire_field revoke_rows[] = {
     {.key = "epoch", WIRE_U64, offsetof(struct ws_revoke, epoch), WIRE_REQUIRED, .min = 1},
     {.key = "undeployed", WIRE_BOOL, offsetof(struct ws_revoke, is_undeployed)},
 };
+static const struct wire_field probe_rows[] = {
+    {.key = "session", WIRE_U64, offsetof(struct ws_probe_peer, session), WIRE_REQUIRED},
+    {.key = "address", WIRE_STRING, offsetof(struct ws_probe_peer, address), WIRE_REQUIRED},
+    {.key = "timeout_ms", WIRE_U32, offsetof(struct ws_probe_peer, timeout_ms), WIRE_REQUIRED, .min = 1},
+};
+static const struct wire_field unreachable_rows[] = {
+    {.key = "session", WIRE_U64, offsetof(struct ws_peer_unreachable, session), WIRE_REQUIRED},
+    {.key = "error", WIRE_TRUNCATED, offsetof(struct ws_peer_unreachable, error), WIRE_ALWAYS_WRITTEN},
+};
 static const struct wire_fields bye_fields = WIRE_FIELDS(ws_bye, bye_rows),
                                 error_fields = WIRE_FIELDS(ws_error, error_rows),
                                 assign_fields = WIRE_FIELDS(ws_assign, assign_rows),
-                                revoke_fields = WIRE_FIELDS(ws_revoke, revoke_rows), no_fields = {0};
+                                revoke_fields = WIRE_FIELDS(ws_revoke, revoke_rows),
+                                probe_fields = WIRE_FIELDS(ws_probe_peer, probe_rows),
+                                unreachable_fields = WIRE_FIELDS(ws_peer_unreachable, unreachable_rows),
+                                no_fields = {0};
 
 /* Returns the field table for a message type. All members of the union in struct ws_frame share one address, so callers
  * can use any member as the base. */
@@ -67,6 +79,8 @@ static const struct wire_fields *fields_of(enum ws_frame_kind kind)
     case WS_FRAME_REVOKE: return &revoke_fields;
     case WS_FRAME_REPORT: return &wire_report_fields;
     case WS_FRAME_HEARTBEAT_ACK: return &wire_released_fields;
+    case WS_FRAME_PROBE_PEER: return &probe_fields;
+    case WS_FRAME_PEER_UNREACHABLE: return &unreachable_fields;
     case WS_FRAME_LIST_COPIES:
     case WS_FRAME_PING:
     case WS_FRAME_PONG:

@@ -35,6 +35,8 @@ enum ws_close {
     X(REVOKE, "Revoke") \
     X(REPORT, "Report") \
     X(LIST_COPIES, "ListCopies") /* Requests a heartbeat, which lists the copies. */ \
+    X(PROBE_PEER, "ProbePeer") \
+    X(PEER_UNREACHABLE, "PeerUnreachable") \
     X(LEAVING, "Leaving")
 
 enum ws_frame_kind {
@@ -63,6 +65,15 @@ struct ws_revoke {
     uint64_t epoch; /* The worker stops instances with this epoch or a lower one. */
     bool is_undeployed; /* The pipeline is no longer deployed, so its broker session may be deleted too. */
 };
+struct ws_probe_peer { /* Asks a worker to check whether another worker is alive. */
+    uint64_t session; /* The other worker's session, which identifies it in the response. */
+    const char *address; /* URL of the other worker's API. */
+    uint32_t timeout_ms;
+};
+struct ws_peer_unreachable { /* The response to a failed probe. A successful probe has no response. */
+    uint64_t session;
+    const char *error;
+};
 
 struct ws_frame {
     enum ws_frame_kind kind;
@@ -77,6 +88,8 @@ struct ws_frame {
         struct ws_assign assign;
         struct ws_revoke revoke;
         struct run_report report;
+        struct ws_probe_peer probe_peer;
+        struct ws_peer_unreachable peer_unreachable;
     };
 };
 

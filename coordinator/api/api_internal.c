@@ -137,6 +137,16 @@ static void record_claims(struct request *req, uint32_t node, uint64_t now)
     free(claims);
 }
 
+static void record_failed_probes(struct request *req, uint64_t now)
+{
+    struct liveness *liveness = req->backend->liveness(req->backend->self);
+    const struct json *list = json_get(req->body, "unreachable");
+    for (const struct json *item = json_first(list); item != NULL; item = json_next(item)) {
+        uint64_t age_ms = json_u64_or(item, "age_ms", UINT64_MAX);
+        if (age_ms < now) liveness_probe_failed(liveness, json_u64_or(item, "session", 0), now - age_ms);
+    }
+}
+
 /* Warns once if a single-node cluster receives gossip from an unknown coordinator. This happens when the coordinator
  * that founded a Raft cluster loses its disk and bootstraps a second cluster on restart. */
 static void check_sender(struct request *req, uint32_t node)
@@ -163,6 +173,7 @@ void api_internal_gossip(struct request *req)
     }
     check_sender(req, (uint32_t)node);
     record_claims(req, (uint32_t)node, now);
+    record_failed_probes(req, now);
     req->backend->wake(req->backend->self);
     request_respond(req, 200, TEXT("{}"));
 }

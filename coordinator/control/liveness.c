@@ -24,10 +24,28 @@ const struct liveness_session *liveness_session(const struct liveness *l, uint64
     return find(l, session);
 }
 
+static uint64_t later(uint64_t a, uint64_t b)
+{
+    return a > b ? a : b;
+}
+
+static bool is_other_node(const struct liveness *l, uint32_t node)
+{
+    return node != 0 && node <= LIMIT_RAFT_NODES_MAX && node != l->options.self;
+}
+
+/* A live coordinator reports the end of its sessions, so each of its messages is a sign of life for them. */
+static uint64_t last_sign_of_life_ms(const struct liveness *l, const struct liveness_session *s)
+{
+    bool is_held_remotely = s->holding == LIVENESS_HELD && is_other_node(l, s->node);
+    return is_held_remotely ? later(s->heard_ms, l->nodes[s->node].contact_ms) : s->heard_ms;
+}
+
 uint64_t liveness_silent_ms(const struct liveness *l, uint64_t session, uint64_t now_ms)
 {
     const struct liveness_session *s = find(l, session);
-    return s == NULL || now_ms < s->heard_ms ? 0 : now_ms - s->heard_ms;
+    uint64_t alive_ms = s == NULL ? now_ms : last_sign_of_life_ms(l, s);
+    return now_ms < alive_ms ? 0 : now_ms - alive_ms;
 }
 
 void liveness_init(struct liveness *l, const struct liveness_options *options)
@@ -185,11 +203,6 @@ enum worker_reason liveness_own_overdue(const struct liveness *l, uint64_t sessi
 
 /* ---- Coordinator events ---- */
 
-static bool is_other_node(const struct liveness *l, uint32_t node)
-{
-    return node != 0 && node <= LIMIT_RAFT_NODES_MAX && node != l->options.self;
-}
-
 static void take_claim(struct liveness *l, uint32_t node, const struct liveness_claim *claim, uint64_t now_ms)
 {
     liveness_opened(l, claim->worker_id, claim->session, node, claim->transport, now_ms);
@@ -204,7 +217,6 @@ void liveness_node_heard(struct liveness *l, uint32_t node, const struct livenes
                          uint64_t now_ms)
 {
     if (!is_other_node(l, node)) return;
-    l->nodes[node] = (struct liveness_node){.heard_ms = now_ms};
     struct map claimed = {0};
     for (uint32_t i = 0; i < claims_count; i++) {
         take_claim(l, node, &claims[i], now_ms);
@@ -212,10 +224,19 @@ void liveness_node_heard(struct liveness *l, uint32_t node, const struct livenes
     }
     MAP_EACH (entry, &l->sessions) {
         struct liveness_session *s = entry->value;
-        if (s->node == node && s->holding == LIVENESS_HELD && map_get(&claimed, key_of(&s->session)) == NULL)
-            set_holding(s, LIVENESS_UNCLAIMED, now_ms);
+        if (s->node != node || s->holding != LIVENESS_HELD || map_get(&claimed, key_of(&s->session)) != NULL) continue;
+        s->heard_ms = last_sign_of_life_ms(l, s);
+        set_holding(s, LIVENESS_UNCLAIMED, now_ms);
     }
     map_free(&claimed);
+    l->nodes[node] = (struct liveness_node){.heard_ms = now_ms, .contact_ms = now_ms};
+}
+
+/* A coordinator that was down may have restarted without its sessions, so only its gossip counts. */
+void liveness_node_contact(struct liveness *l, uint32_t node, uint64_t at_ms)
+{
+    if (is_other_node(l, node) && l->nodes[node].gone_ms == 0)
+        l->nodes[node].contact_ms = later(l->nodes[node].contact_ms, at_ms);
 }
 
 void liveness_node_gone(struct liveness *l, uint32_t node, uint64_t now_ms)
@@ -235,6 +256,42 @@ void liveness_tick(struct liveness *l, uint64_t now_ms)
 bool liveness_node_is_gone(const struct liveness *l, uint32_t node)
 {
     return is_other_node(l, node) && l->nodes[node].gone_ms != 0;
+}
+
+/* ---- Probes of workers whose coordinator is lost ---- */
+
+static bool is_orphaned(const struct liveness *l, const struct liveness_session *s, uint64_t now_ms)
+{
+    if (s->holding == LIVENESS_CLOSED || (s->holding == LIVENESS_HELD && s->node == l->options.self)) return false;
+    return liveness_node_is_gone(l, s->node) || has_elapsed(now_ms, last_sign_of_life_ms(l, s), l->options.orphan_ms);
+}
+
+bool liveness_needs_probe(const struct liveness *l, uint64_t session, uint64_t interval_ms, uint64_t now_ms)
+{
+    const struct liveness_session *s = find(l, session);
+    return s != NULL && is_orphaned(l, s, now_ms) && has_elapsed(now_ms, s->probed_ms, interval_ms);
+}
+
+/* The probe times out when the worker's own coordinator would have given up on it. A probe that starts late still gets
+ * a quarter of that time. */
+uint32_t liveness_begin_probe(struct liveness *l, uint64_t session, uint64_t now_ms)
+{
+    uint64_t limit_ms = l->options.silence_ms, silent_ms = liveness_silent_ms(l, session, now_ms);
+    find(l, session)->probed_ms = now_ms;
+    return (uint32_t)later(silent_ms < limit_ms ? limit_ms - silent_ms : 0, limit_ms / 4);
+}
+
+void liveness_probe_failed(struct liveness *l, uint64_t session, uint64_t at_ms)
+{
+    struct liveness_session *s = find(l, session);
+    if (s != NULL) s->unreachable_ms = later(s->unreachable_ms, at_ms);
+}
+
+/* A failure expires because a later success is not reported. */
+bool liveness_is_unreachable(const struct liveness *l, const struct liveness_session *s, uint64_t now_ms)
+{
+    return s->unreachable_ms > last_sign_of_life_ms(l, s) &&
+           !has_elapsed(now_ms, s->unreachable_ms, l->options.silence_ms) && is_orphaned(l, s, now_ms);
 }
 
 /* ---- Planner interface ---- */
@@ -277,11 +334,6 @@ static uint64_t grace_ms(const struct liveness *l, enum worker_transport transpo
     return transport == TRANSPORT_REST ? l->options.heartbeat_timeout_ms : l->options.grace_ms;
 }
 
-static uint64_t later(uint64_t a, uint64_t b)
-{
-    return a > b ? a : b;
-}
-
 enum worker_reason liveness_loss_cause(const struct liveness *l, const struct worker *worker, uint64_t now_ms)
 {
     const struct liveness_session *s = worker->session == 0 ? NULL : find(l, worker->session);
@@ -291,6 +343,7 @@ enum worker_reason liveness_loss_cause(const struct liveness *l, const struct wo
         s->transport == TRANSPORT_WS && s->holding == LIVENESS_HELD && !liveness_node_is_gone(l, s->node);
     if (s->process_gone_ms > s->heartbeat_ms && !is_connected) return WORKER_REASON_CLOSED;
     if (s->node == l->options.self && s->holding == LIVENESS_HELD) return overdue(l, s, now_ms);
+    if (liveness_is_unreachable(l, s, now_ms)) return WORKER_REASON_COORDINATOR_GONE;
     uint64_t since_ms = later(l->leader_since_ms, s->since_ms);
     /* Use the later time, because the coordinator may have returned and just opened this session. */
     if (liveness_node_is_gone(l, s->node))

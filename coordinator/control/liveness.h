@@ -3,7 +3,10 @@
  *
  * The coordinator that holds a worker's session detects timeouts, closes the session and informs the others. The leader
  * decides on its own only if that coordinator has failed or no coordinator claims the session. The worker is then lost
- * after a grace period, which starts at detection or at the leader's election, whichever is later. */
+ * after a grace period, which starts at detection or at the leader's election, whichever is later.
+ *
+ * The grace period ends early if another worker cannot reach the worker either. This is the indirect probe of SWIM
+ * (Das, Gupta and Motivala, 2002). It tells the loss of a whole machine from the loss of only its coordinator. */
 #pragma once
 
 #include "coordinator/control/state.h"
@@ -16,6 +19,7 @@ struct liveness_options {
     uint32_t heartbeat_timeout_ms; /* Maximum time between heartbeats. Also the grace period for REST workers. */
     uint32_t grace_ms; /* --reconnect-grace */
     uint32_t node_silence_ms; /* A coordinator is considered down after this long without gossip (3 intervals). */
+    uint32_t orphan_ms; /* A worker is probed after this long without a message from it or from its coordinator. */
 };
 
 enum liveness_holding {
@@ -35,6 +39,8 @@ struct liveness_session {
     uint64_t heard_ms; /* Time of the last message of any type on a local session. */
     uint64_t heartbeat_ms; /* Time of the last heartbeat. Taken from gossip for remote sessions. */
     uint64_t process_gone_ms; /* Time of an external report that the process exited, or 0. */
+    uint64_t probed_ms; /* Time at which this coordinator last requested a probe of the worker, or 0. */
+    uint64_t unreachable_ms; /* Time of the last failed probe, or 0. */
     uint64_t events_processed; /* From the last heartbeat. */
     uint32_t pipelines_running;
     bool is_short_of_memory;
@@ -42,6 +48,7 @@ struct liveness_session {
 
 struct liveness_node { /* Liveness of another coordinator. */
     uint64_t heard_ms; /* Time of the last gossip message, or 0. */
+    uint64_t contact_ms; /* Time of the last gossip or Raft message before the coordinator went down, or 0. */
     uint64_t gone_ms; /* Time at which the coordinator was found to be down, or 0. */
 };
 
@@ -96,11 +103,24 @@ struct liveness_claim { /* One session in a gossip message. */
 /* Handles gossip that lists all sessions held by `node`. Sessions that it no longer lists become unclaimed. */
 void liveness_node_heard(struct liveness *l, uint32_t node, const struct liveness_claim *claims, uint32_t claims_count,
                          uint64_t now_ms);
+/* Records the time of a coordinator's last Raft message. These are much more frequent than gossip. */
+void liveness_node_contact(struct liveness *l, uint32_t node, uint64_t at_ms);
 /* Marks a coordinator as down without waiting for the timeout, because its process has exited. */
 void liveness_node_gone(struct liveness *l, uint32_t node, uint64_t now_ms);
 /* Marks coordinators as down if their gossip has timed out. Call on each tick. */
 void liveness_tick(struct liveness *l, uint64_t now_ms);
 bool liveness_node_is_gone(const struct liveness *l, uint32_t node);
+
+/* ---- Probes of workers whose coordinator is lost ---- */
+/* True if the session is orphaned and has not been probed for `interval_ms`. A session is orphaned if it is not known
+ * to be closed, but its coordinator is down, is silent or no longer claims it. */
+bool liveness_needs_probe(const struct liveness *l, uint64_t session, uint64_t interval_ms, uint64_t now_ms);
+/* Records the start of a probe and returns its timeout in milliseconds. The session must be known. */
+uint32_t liveness_begin_probe(struct liveness *l, uint64_t session, uint64_t now_ms);
+/* Records that a probe failed at `at_ms`. Ignores an unknown session. */
+void liveness_probe_failed(struct liveness *l, uint64_t session, uint64_t at_ms);
+/* True if the session is orphaned and a probe has failed recently, with no sign of life since. */
+bool liveness_is_unreachable(const struct liveness *l, const struct liveness_session *s, uint64_t now_ms);
 
 /* ---- Planner interface ---- */
 /* Restarts the grace periods and the timeouts of remote sessions. Call when this node becomes leader. */
@@ -110,7 +130,7 @@ void liveness_reset(struct liveness *l, uint64_t now_ms);
 void liveness_sync(struct liveness *l, const struct control *c, uint64_t now_ms);
 /* Returns the reason why the worker's current session is lost, or WORKER_REASON_NONE if it is alive. */
 enum worker_reason liveness_loss_cause(const struct liveness *l, const struct worker *worker, uint64_t now_ms);
-/* Returns the time since the session's last message, or 0 if unknown. For an open remote session, this is the time
- * since gossip last listed it. */
+/* Returns the time since the session's last sign of life, or 0 if unknown. For an open remote session, this is the last
+ * message of its coordinator. */
 uint64_t liveness_silent_ms(const struct liveness *l, uint64_t session, uint64_t now_ms);
 const struct liveness_session *liveness_session(const struct liveness *l, uint64_t session); /* NULL if unknown */

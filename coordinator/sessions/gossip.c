@@ -1,4 +1,4 @@
-/* Sends the list of connected workers to the other coordinators. */
+/* Sends the lists of connected and unreachable workers to the other coordinators. */
 #include "coordinator/sessions/gossip.h"
 
 #include "common/base/clock.h"
@@ -54,6 +54,20 @@ static void put_sessions(struct json_writer *w, const struct backend *backend, u
     json_end_array(w);
 }
 
+static void put_unreachable(struct json_writer *w, const struct liveness *liveness, uint64_t now)
+{
+    json_field_array(w, "unreachable");
+    MAP_EACH (entry, &liveness->sessions) {
+        const struct liveness_session *session = entry->value;
+        if (!liveness_is_unreachable(liveness, session, now)) continue;
+        json_begin_object(w);
+        json_field_u64(w, "session", session->session);
+        json_field_u64(w, "age_ms", now - session->unreachable_ms);
+        json_end_object(w);
+    }
+    json_end_array(w);
+}
+
 static void write_message(const struct backend *backend, struct text_builder *out)
 {
     struct json_writer w = json_writer_of(out);
@@ -64,6 +78,7 @@ static void write_message(const struct backend *backend, struct text_builder *ou
     json_field_cstr(&w, "version", version_text());
     json_field_u64(&w, "uptime_ms", now - backend->started_ms);
     put_sessions(&w, backend, now);
+    put_unreachable(&w, backend->liveness(backend->self), now);
     json_end_object(&w);
 }
 

@@ -1,7 +1,9 @@
 /* Sends the list of locally connected workers to every other coordinator, once per second and shortly after a session
  * opens or closes. Gossip bypasses the Raft log, and a lost message is replaced by the next one. It also serves as the
  * coordinator's heartbeat, so the much larger per-pipeline data is sent separately (telemetry_share.h). All functions
- * run on the event loop. */
+ * run on the event loop.
+ *
+ * Gossip also lists the workers that failed a probe (see coordinator/control/liveness.h). */
 #pragma once
 
 #include "coordinator/sessions/backend.h"

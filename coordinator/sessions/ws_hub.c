@@ -11,6 +11,7 @@
 #include "coordinator/sessions/ws_join.h"
 
 #define JOIN_RETRY_MS 50u
+#define PROBE_RETRY_MS 50u /* Minimum interval between requests to probe the same worker. */
 /* No assignments are sent while a socket has more unsent data than this. The worker gets the latest assignments when it
  * catches up. */
 #define PUSH_UNSENT_BYTES_MAX 65536u
@@ -427,6 +428,59 @@ static void session_step(struct ws_session *s, uint64_t members, uint64_t now)
                   &(struct ws_desired_sink){.arg = s, .send = send_assignments, .on_oversized = on_too_large});
 }
 
+/* ---- Probing workers whose coordinator is lost ---- */
+static struct ws_session *joined_session(const struct ws_hub *hub, const struct worker *worker)
+{
+    struct ws_session *s = worker == NULL ? NULL : map_get_cstr(&hub->by_worker, worker->id);
+    return s != NULL && s->phase == WS_JOINED ? s : NULL;
+}
+
+/* Returns the local session of a worker that replicates state to or from `worker`, or NULL. Other workers may have no
+ * route to it, so their probes would prove nothing. */
+static struct ws_session *find_prober(const struct ws_hub *hub, const struct worker *worker)
+{
+    LIST_EACH (node, &worker->assigned) {
+        const struct instance *instance = container_of(node, struct instance, current.node);
+        struct ws_session *s = instance->standby.is_in_sync ? joined_session(hub, instance->standby.worker) : NULL;
+        if (s != NULL) return s;
+    }
+    LIST_EACH (node, &worker->standbys) {
+        const struct instance *instance = container_of(node, struct instance, standby.node);
+        struct ws_session *s = instance->standby.is_in_sync ? joined_session(hub, instance->current.worker) : NULL;
+        if (s != NULL) return s;
+    }
+    return NULL;
+}
+
+static void probe_orphans(struct ws_hub *hub, uint64_t now)
+{
+    struct liveness *liveness = liveness_of(hub);
+    MAP_EACH (entry, &backend_control(hub->backend)->workers) {
+        const struct worker *worker = entry->value;
+        if (worker->address == NULL || !liveness_needs_probe(liveness, worker->session, PROBE_RETRY_MS, now)) continue;
+        struct ws_session *prober = find_prober(hub, worker);
+        if (prober == NULL) continue;
+        struct ws_probe_peer probe = {.session = worker->session,
+                                      .address = worker->address,
+                                      .timeout_ms = liveness_begin_probe(liveness, worker->session, now)};
+        session_send(prober, &(struct ws_frame){.kind = WS_FRAME_PROBE_PEER, .probe_peer = probe});
+    }
+}
+
+/* Gossip carries the result to the leader, even if that leader is yet to be elected. */
+static void on_peer_unreachable(struct ws_session *s, const struct ws_peer_unreachable *result)
+{
+    struct liveness *liveness = liveness_of(s->hub);
+    const struct liveness_session *peer = liveness_session(liveness, result->session);
+    uint64_t now = clock_monotonic_ms();
+    if (peer == NULL) return;
+    if (!liveness_is_unreachable(liveness, peer, now))
+        log_event(EVENT_WORKER_PROBE_FAILED, "worker=%s from=%s cause=%s", peer->worker_id, s->worker_id,
+                  log_quote(result->error));
+    liveness_probe_failed(liveness, result->session, now);
+    s->hub->on_change(s->hub->self);
+}
+
 void ws_hub_wake(struct ws_hub *hub)
 {
     uint64_t now = clock_monotonic_ms();
@@ -437,6 +491,7 @@ void ws_hub_wake(struct ws_hub *hub)
         struct ws_session *s = container_of(node, struct ws_session, node);
         if (s->phase == WS_PENDING || s->phase == WS_JOINED) session_step(s, members, now);
     }
+    probe_orphans(hub, now);
     reports_wake(hub->reports, now);
 }
 
@@ -517,9 +572,9 @@ static void rest_check(struct ws_hub *hub, struct rest_session *rest, uint64_t n
 static void request_listing(void *arg, const struct worker *worker)
 {
     const struct ws_hub *hub = arg;
-    struct ws_session *s = map_get_cstr(&hub->by_worker, worker->id);
+    struct ws_session *s = joined_session(hub, worker);
     uint64_t now = clock_monotonic_ms();
-    if (s == NULL || s->phase != WS_JOINED || now - s->listing_requested_ms < hub->ping_interval_ms) return;
+    if (s == NULL || now - s->listing_requested_ms < hub->ping_interval_ms) return;
     s->listing_requested_ms = now;
     session_send(s, &(struct ws_frame){.kind = WS_FRAME_LIST_COPIES});
 }
@@ -596,6 +651,7 @@ static void on_frame(struct ws_session *s, struct ws_frame *frame)
         reports_add(s->hub->reports, s->worker_id, s->session, &frame->report, clock_monotonic_ms());
         s->hub->backend->wake(s->hub->backend->self);
         return;
+    case WS_FRAME_PEER_UNREACHABLE: on_peer_unreachable(s, &frame->peer_unreachable); return;
     case WS_FRAME_LEAVING: drain(s); return;
     default: return;
     }

@@ -21,7 +21,7 @@ struct ws_hub_options {
     uint64_t election_ms; /* The Raft election timeout. */
     uint64_t seed;
     void *self;
-    void (*on_change)(void *self); /* Called when a session opens or closes. */
+    void (*on_change)(void *self); /* Called when a session opens or closes, or a probe fails. */
 };
 
 struct ws_hub *ws_hub_new(const struct ws_hub_options *options);
@@ -34,8 +34,8 @@ bool ws_hub_is_leaderless(const struct ws_hub *hub);
 /* Completes the WebSocket handshake. `key` is the API key from the request header, used if the Identify message has
  * none. */
 void ws_hub_accept(struct ws_hub *hub, struct http_request *http, struct text key);
-/* Registers pending sessions, sends assignments and closes superseded sessions. Call it after applies, after leader
- * changes and on each tick. */
+/* Registers pending sessions, sends assignments, closes superseded sessions and requests probes. Call it after applies,
+ * after leader changes and on each tick. */
 void ws_hub_wake(struct ws_hub *hub);
 void ws_hub_count_reports(const struct ws_hub *hub, struct reports_counts *out);
 uint32_t ws_hub_connections(const struct ws_hub *hub); /* Counts the open, identified WebSocket connections. */

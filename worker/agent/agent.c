@@ -202,6 +202,7 @@ static void perform(struct agent *agent, struct session_effect *effect)
         if (socket != NULL) close_socket(socket, effect->code, effect->text);
         return;
     case SESSION_EFFECT_PROBE: agent_probe(agent, effect->url); return;
+    case SESSION_EFFECT_PROBE_PEER: agent_probe_peer(agent, &effect->frame.probe_peer); return;
     case SESSION_EFFECT_REGISTER: agent_register(agent, effect->url, &effect->frame); return;
     case SESSION_EFFECT_HEARTBEAT: agent_heartbeat(agent, effect->url, &effect->frame); return;
     case SESSION_EFFECT_RUN: start_instance(agent, effect->assignment); return;
@@ -364,6 +365,7 @@ struct agent *agent_open(const struct agent_options *options)
                             .timer_at_ms = UINT64_MAX,
                             .keeps_state = options->keeps_state,
                             .capacity = {.cpu_cores = options->cpu_cores, .max_pipelines = options->max_pipelines}};
+    list_init(&agent->peer_probes);
     copy_labels(agent, options);
     agent->timer = net_timer_start(agent->loop, 0, 0, on_start, agent);
     watch_memory(agent);
@@ -444,7 +446,7 @@ static void agent_free(void *arg)
 void agent_free_if_idle(struct agent *agent)
 {
     if (!agent->is_closing || agent->is_free_scheduled || agent->sockets != NULL || agent->probe != NULL ||
-        agent->call != NULL)
+        agent->call != NULL || !list_is_empty(&agent->peer_probes))
         return;
     agent->is_free_scheduled = true;
     net_loop_defer(agent->loop, agent_free, agent); /* Deferred because agent_step may still be on the call stack. */
@@ -464,5 +466,6 @@ void agent_close(struct agent *agent, void (*done)(void *arg), void *arg)
     }
     if (agent->probe != NULL) http_client_cancel(agent->probe);
     if (agent->call != NULL) http_client_cancel(agent->call);
+    agent_cancel_peer_probes(agent);
     agent_free_if_idle(agent);
 }

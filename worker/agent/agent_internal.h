@@ -1,6 +1,7 @@
 /* State and functions shared by the source files of the agent. */
 #pragma once
 
+#include "common/base/list.h"
 #include "common/net/http_client.h"
 #include "common/net/websocket.h"
 #include "worker/agent/agent.h"
@@ -58,6 +59,7 @@ struct agent {
     uint64_t timer_at_ms;
     struct agent_socket *sockets;
     struct http_client_request *probe;
+    struct list peer_probes; /* The probes of other workers that are in flight. */
     struct http_client_request *call; /* The register or heartbeat request in flight. */
     /* Index of the first pipeline in the next REST heartbeat. Needed when the pipelines do not fit into one message. */
     uint32_t heartbeat_cursor;
@@ -83,6 +85,10 @@ void agent_complete_frame(struct agent *agent, struct ws_frame *frame);
 void agent_probe(struct agent *agent, const char *url);
 void agent_register(struct agent *agent, const char *url, struct ws_frame *frame);
 void agent_heartbeat(struct agent *agent, const char *url, struct ws_frame *frame);
+/* agent_peer.c */
+/* Does nothing if a probe of the same session is in flight. */
+void agent_probe_peer(struct agent *agent, const struct ws_probe_peer *request);
+void agent_cancel_peer_probes(struct agent *agent);
 /* agent_metrics.c */
 void agent_count_report(struct agent *agent, enum run_state state);
 void agent_count_heartbeat(struct agent *agent, const char *transport, const char *result);

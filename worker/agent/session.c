@@ -123,6 +123,9 @@ void session_step(struct session *s, const struct session_event *event, struct s
     case SESSION_REGISTERED: session_rest_registered(s, event); break;
     case SESSION_HEARTBEAT_ANSWERED: session_rest_heartbeat_done(s, event); break;
     case SESSION_PROBED: session_links_probed(s, event->http_status); break;
+    case SESSION_PEER_UNREACHABLE:
+        if (s->current.state == LINK_ACTIVE) session_send(s, &s->current, event->frame);
+        break;
     case SESSION_INSTANCE: session_work_instance(s, event->report, event->needs_confirm); break;
     case SESSION_PULSE:
         s->heartbeat_at_ms = s->now_ms;

@@ -39,6 +39,7 @@ void session_free(struct session *session);
     X(REGISTERED, "registered") /* Registration ended (http_status, error_code, reason, incarnation, welcome). */ \
     X(HEARTBEAT_ANSWERED, "answered") /* A REST heartbeat completed (http_status, response). */ \
     X(PROBED, "probed") /* The probe of the home coordinator completed (http_status). */ \
+    X(PEER_UNREACHABLE, "peer-unreachable") /* A probe of another worker failed (frame). */ \
     X(INSTANCE, "instance") /* An instance changed its status (report, needs_confirm). */ \
     X(PULSE, "pulse") /* Send a heartbeat immediately. */ \
     X(LEAVE, "leave") /* Request migration of this worker's pipelines and their state. */ \
@@ -75,6 +76,7 @@ struct session_event { /* All pointers are borrowed for the duration of session_
     X(SEND, "send") /* Send a message (link, frame). */ \
     X(CLOSE, "close") /* Send Bye and close the socket (link, code, text). */ \
     X(PROBE, "probe") /* GET /readyz, then pass PROBED (url). */ \
+    X(PROBE_PEER, "probe-peer") /* GET another worker's /livez. Pass PEER_UNREACHABLE if that fails (frame). */ \
     X(REGISTER, "register") /* POST the Identify frame, then pass REGISTERED (url, frame). */ \
     X(HEARTBEAT, "heartbeat") /* POST the Heartbeat frame, then pass HEARTBEAT_ANSWERED (url, frame). */ \
     X(RUN, "run") /* Start an instance, then pass INSTANCE (assignment). */ \

@@ -385,6 +385,8 @@ static void on_frame(struct session *s, struct link *link, const struct ws_frame
         return;
     case WS_FRAME_HEARTBEAT_ACK: session_work_release(s, &frame->heartbeat_ack); return;
     case WS_FRAME_LIST_COPIES: s->heartbeat_at_ms = s->now_ms; return;
+    case WS_FRAME_PROBE_PEER: session_emit(s, SESSION_EFFECT_PROBE_PEER)->frame = *frame; return;
+    case WS_FRAME_PEER_UNREACHABLE:
     case WS_FRAME_PONG:
     case WS_FRAME_IDENTIFY:
     case WS_FRAME_HEARTBEAT:

@@ -11,10 +11,12 @@ struct fixture {
 static void fixture_init(struct fixture *s, uint32_t node, enum worker_transport transport)
 {
     *s = (struct fixture){.worker = {.id = "w1", .session = 7, .coordinator = node, .transport = transport}};
-    liveness_init(
-        &s->l,
-        &(struct liveness_options){
-            .self = 1, .silence_ms = 1000, .heartbeat_timeout_ms = 15000, .grace_ms = 3000, .node_silence_ms = 3000});
+    liveness_init(&s->l, &(struct liveness_options){.self = 1,
+                                                    .silence_ms = 1000,
+                                                    .heartbeat_timeout_ms = 15000,
+                                                    .grace_ms = 3000,
+                                                    .node_silence_ms = 3000,
+                                                    .orphan_ms = 300});
     liveness_reset(&s->l, 100);
     liveness_opened(&s->l, "w1", 7, node, transport, 1000);
 }
@@ -69,6 +71,50 @@ TEST(process_exit_notice_is_overridden_by_an_open_socket_or_a_heartbeat)
     CHECK_STR(loss_cause(&s, 1500), "");
     liveness_node_gone(&s.l, 2, 1600);
     CHECK_STR(loss_cause(&s, 1600), "closed");
+    liveness_free(&s.l);
+}
+
+TEST(failed_probe_ends_the_grace_period_only_while_the_coordinator_is_lost)
+{
+    struct fixture s;
+    fixture_init(&s, 2, TRANSPORT_WS);
+    liveness_node_contact(&s.l, 2, 1400);
+    liveness_probe_failed(&s.l, 7, 1500);
+    CHECK_STR(loss_cause(&s, 1500), "");
+    liveness_node_contact(&s.l, 2, 1600);
+    liveness_node_gone(&s.l, 2, 1650);
+    CHECK_STR(loss_cause(&s, 1650), ""); /* The failure predates the last sign of life. */
+    liveness_probe_failed(&s.l, 7, 1660);
+    CHECK_STR(loss_cause(&s, 1660), "coordinator_gone");
+    liveness_reset(&s.l, 1700);
+    CHECK_STR(loss_cause(&s, 1700), "coordinator_gone"); /* A new leader uses the earlier result. */
+    CHECK_STR(loss_cause(&s, 2660), ""); /* The result has expired. */
+    liveness_free(&s.l);
+}
+
+TEST(worker_of_a_silent_coordinator_is_probed_until_its_ping_timeout)
+{
+    struct fixture s;
+    fixture_init(&s, 2, TRANSPORT_WS);
+    liveness_node_contact(&s.l, 2, 2000);
+    CHECK(!liveness_needs_probe(&s.l, 7, 50, 2299));
+    CHECK(liveness_needs_probe(&s.l, 7, 50, 2300));
+    CHECK_INT(liveness_begin_probe(&s.l, 7, 2300), 700);
+    CHECK(!liveness_needs_probe(&s.l, 7, 50, 2349));
+    CHECK_INT(liveness_begin_probe(&s.l, 7, 3100), 250);
+    liveness_free(&s.l);
+}
+
+TEST(restarted_coordinator_is_no_sign_of_life_for_its_previous_sessions)
+{
+    struct fixture s;
+    fixture_init(&s, 2, TRANSPORT_WS);
+    liveness_node_contact(&s.l, 2, 1400);
+    liveness_node_gone(&s.l, 2, 1450);
+    liveness_node_contact(&s.l, 2, 1900);
+    liveness_node_heard(&s.l, 2, NULL, 0, 1950);
+    CHECK_INT(liveness_silent_ms(&s.l, 7, 2000), 600);
+    CHECK(liveness_needs_probe(&s.l, 7, 50, 2000));
     liveness_free(&s.l);
 }
 
