@@ -114,7 +114,7 @@ function phases(n, chosen, done) {
   const half = done[done.length >> 1],
     last = done.at(-1),
     list = [
-      ['Workers assigned', 0, chosen],
+      ['Loss detected', 0, chosen],
       [n === 1 ? 'Pipeline resumed' : 'First resumed', chosen, done[0]],
     ];
   if (n > 3) list.push(['Half resumed', done[0], half]);
@@ -134,7 +134,7 @@ function failover(activity) {
       .map(m => m.after)
       .sort((a, b) => a - b),
     pending = activity.moves.filter(m => !m.end);
-  const chosen = new Date(activity.moves[0].start) - new Date(activity.at),
+  const chosen = Date.parse(activity.moves[0].start) - activity.start,
     span = Math.max(1, done.at(-1) || 0);
   const subject =
     n === 1

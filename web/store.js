@@ -1,6 +1,7 @@
 // The dashboard's copy of the cluster state. When the event stream signals a change, the store refetches the lists of
 // pipelines and workers and notifies the screens.
 import { get, followEvents, addCoordinators } from './api.js';
+import { isSameOutage } from './activity.js';
 import { compareNames } from './dom.js';
 
 export const state = {
@@ -235,17 +236,18 @@ const scheduleConnectorReload = coalesce(() => guarded(loadConnectors));
 // Loads the recent events, going back at least to the last worker loss so that its failover is shown in full. Returns
 // [events, index of the last event].
 async function loadHistory() {
-  const [
-    newest,
-    {
-      events: [loss],
-    },
-  ] = await Promise.all([get('/events?last=600'), get('/events?last=1&kind=worker_lost')]);
-  const first = newest.events.findIndex(e => e.kind === 'worker_lost');
-  if (!loss || first >= 0)
+  const lastOf = async kind => (await get(`/events?last=1&kind=${kind}`)).events[0];
+  const [newest, loss, silence] = await Promise.all([
+    get('/events?last=600'),
+    lastOf('worker_lost'),
+    lastOf('worker_silent'),
+  ]);
+  const start = loss && silence && silence.index < loss.index && isSameOutage(silence, loss) ? silence : loss;
+  const first = newest.events.findIndex(e => e.kind === 'worker_lost' || e.kind === 'worker_silent');
+  if (!start || (first >= 0 && newest.events[first].index <= start.index))
     return [newest.events.filter((e, i) => i >= first || e.detail?.reason !== 'failover'), newest.last_index];
   const events = [];
-  for (let since = loss.index - 1; ; ) {
+  for (let since = start.index - 1; ; ) {
     const page = await get(`/events?limit=1000&since=${since}`);
     events.push(...page.events);
     since = page.next_since;

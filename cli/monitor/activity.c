@@ -67,8 +67,9 @@ void activity_count_failover(void *arg, const struct json *event)
         loss->moved == pipeline_count(loss))
         return;
     loss->moved++;
-    loss->failover_ms =
-        parse_time_ms(json_text_or(event, "at", "")) - parse_time_ms(json_text_or(loss->event, "at", ""));
+    int64_t silent_ms = (int64_t)json_u64_or(json_get(loss->event, "detail"), "silent_ms", 0);
+    int64_t start_ms = parse_time_ms(json_text_or(loss->event, "at", "")) - silent_ms;
+    loss->failover_ms = parse_time_ms(json_text_or(event, "at", "")) - start_ms;
 }
 
 void activity_append_loss(struct text_builder *out, const struct worker_loss *loss)

@@ -16,7 +16,7 @@ void activity_append(struct text_builder *out, const struct json *event);
 struct worker_loss {
     const struct json *event; /* The worker_lost event. Borrowed. */
     uint64_t moved;
-    int64_t failover_ms; /* Time from the loss of the worker to the latest completed failover. */
+    int64_t failover_ms; /* Time from the worker's last sign of life to the latest completed failover. */
 };
 /* Updates a struct worker_loss if `event` is a failover from the lost worker. Call it for each event after the loss. */
 void activity_count_failover(void *loss, const struct json *event);

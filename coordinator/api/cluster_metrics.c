@@ -59,7 +59,7 @@ static struct metric *histogram(struct api *api, const char *name, const char *h
 static struct metric *failover_histogram(struct api *api)
 {
     return histogram(api, NAME("failover_duration_seconds"),
-                     "Time from the loss of a worker until its failover is complete", METRIC_BUCKETS_LONG);
+                     "Time from a lost worker's last sign of life until its failover is complete", METRIC_BUCKETS_LONG);
 }
 
 static struct metric *reconcile_histogram(struct api *api)
@@ -345,8 +345,9 @@ static void count_lost(struct api *api, const struct history_event *event)
 static void count_settled(struct api *api, const struct history_event *event)
 {
     const struct worker *worker = control_worker(backend_control(api->backend), event->subject_id);
-    if (worker != NULL && event->at_ms >= worker->lost_at_ms && worker->lost_at_ms != 0)
-        metric_observe(failover_histogram(api), (double)(event->at_ms - worker->lost_at_ms) / 1000);
+    uint64_t start_ms = worker == NULL ? 0 : worker_outage_start_ms(worker);
+    if (start_ms != 0 && event->at_ms >= start_ms)
+        metric_observe(failover_histogram(api), (double)(event->at_ms - start_ms) / 1000);
 }
 
 static enum event log_event_of(enum subject_type subject, enum history_kind kind)

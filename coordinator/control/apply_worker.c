@@ -299,6 +299,7 @@ int apply_worker_lost(struct change *change, const struct command_worker_lost *c
         return ERR_STALE;
     worker_set_status(change, worker, WORKER_DRAINING, WORKER_REASON_LOST);
     worker->lost_at_ms = change->cmd->at_ms;
+    worker->silent_since_ms = cmd->silent_since_ms;
     worker->lost_cause = cmd->cause;
     worker->superseded_session = worker->session;
     worker->session = 0;

@@ -104,11 +104,12 @@ static void put_waiting(struct json_writer *w, const struct instance **waiting, 
 
 void history_put_failover(struct json_writer *w, const struct control *c, const struct worker *lost)
 {
+    uint64_t start_ms = worker_outage_start_ms(lost);
     /* Maps each pipeline id to a finished migration off the lost worker, preferring a successful one. */
     struct map moves = {0};
     MAP_EACH (entry, &c->migrations) {
         struct migration *move = entry->value;
-        if (move->finished_at_ms < lost->lost_at_ms || !text_is(text_of(move->source_worker), lost->id)) continue;
+        if (move->finished_at_ms < start_ms || !text_is(text_of(move->source_worker), lost->id)) continue;
         const struct migration *other = map_get_cstr(&moves, move->pipeline_id);
         bool is_better = other == NULL || (move->error == NULL &&
                                            (other->error != NULL || move->finished_at_ms > other->finished_at_ms));
@@ -121,7 +122,7 @@ void history_put_failover(struct json_writer *w, const struct control *c, const 
         const struct instance *instance = entry->value;
         const struct migration *move = map_get_cstr(&moves, instance->pipeline_id);
         if (move != NULL && move->error == NULL && instance->current.waiting.error == NULL)
-            after_ms[moved++] = move->finished_at_ms - lost->lost_at_ms;
+            after_ms[moved++] = move->finished_at_ms - start_ms;
         else if (move != NULL ||
                  (instance->current.worker == NULL && text_is(text_of(instance->last_worker), lost->id)))
             waiting[waiting_count++] = instance;

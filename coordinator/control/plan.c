@@ -70,6 +70,7 @@ static void add_loss(struct planner *p, const struct worker *worker, enum worker
     cmd->worker_lost.session = worker->session;
     cmd->worker_lost.cause = cause;
     cmd->worker_lost.silent_ms = liveness_silent_ms(p->in->liveness, worker->session, p->in->now_ms);
+    cmd->worker_lost.silent_since_ms = p->in->wall_ms - cmd->worker_lost.silent_ms;
     /* Include the crash that apply is about to count, so that this failover already separates the suspects. */
     p->pending_ooms = cause == WORKER_REASON_OUT_OF_MEMORY;
     add_failover_moves(p, cmd, worker);

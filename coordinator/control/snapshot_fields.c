@@ -114,6 +114,7 @@ const struct fields *worker_fields(void)
         U64_FIELD(superseded_session),
         U64_FIELD(desired_index),
         U64_FIELD(lost_at_ms),
+        U64_FIELD(silent_since_ms),
         ENUM_FIELD(worker_reason, lost_cause),
         U64_FIELD(joined_at_ms),
         U32_FIELD(flap_count),

@@ -80,6 +80,7 @@ struct worker {
     uint64_t superseded_session; /* The session most recently replaced or lost. */
     uint64_t desired_index; /* Raft index of the last change to the worker's desired set. */
     uint64_t lost_at_ms; /* Time of the last loss, or 0. */
+    uint64_t silent_since_ms; /* Time of the last sign of life before that loss, or 0 if unknown. */
     enum worker_reason lost_cause;
     uint64_t joined_at_ms; /* Time of the last registration, recovery or restart. 0 if unknown. */
     uint32_t flap_count; /* Consecutive losses or restarts within WORKER_STABLE_MS of joining. */
@@ -106,6 +107,8 @@ struct worker {
 bool worker_is_flapping(const struct worker *worker);
 /* True if the worker is disconnected, which means that it is being failed over, unhealthy or dead. */
 bool worker_is_lost(const struct worker *worker);
+/* Returns the wall-clock time from which the outage of a lost worker counts. */
+uint64_t worker_outage_start_ms(const struct worker *worker);
 /* True if the worker's status allows new instances. Capacity is not checked. */
 bool worker_is_ready(const struct worker *worker);
 /* True if the worker has fewer than max_pipelines instances. Standbys are not counted because they can be evicted. */

@@ -10,6 +10,11 @@ void worker_set_status(struct change *change, struct worker *worker, enum worker
     worker->status_since_ms = change->cmd->at_ms;
 }
 
+uint64_t worker_outage_start_ms(const struct worker *worker)
+{
+    return worker->silent_since_ms != 0 ? worker->silent_since_ms : worker->lost_at_ms;
+}
+
 void history_add_worker(struct change *change, enum history_kind kind, const struct worker *worker, const char *why)
 {
     struct text_builder detail = {0};
@@ -20,6 +25,8 @@ void history_add_worker(struct change *change, enum history_kind kind, const str
     json_field_u64(&w, "incarnation", worker->incarnation);
     json_field_u64(&w, "coordinator", worker->coordinator);
     if (kind == HISTORY_WORKER_LOST) json_field_u64(&w, "silent_ms", change->cmd->worker_lost.silent_ms);
+    if (kind == HISTORY_WORKER_SILENT && change->cmd->worker_silent.silent_ms != 0)
+        json_field_u64(&w, "silent_ms", change->cmd->worker_silent.silent_ms);
     if (kind == HISTORY_WORKER_UNHEALTHY) history_put_failover(&w, change->c, worker);
     json_end_object(&w);
     history_add(change, kind, SUBJECT_WORKER, worker->id, why, text_builder_cstr(&detail));

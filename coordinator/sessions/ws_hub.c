@@ -515,6 +515,7 @@ static void session_suspect(struct ws_session *s, uint64_t now)
     command->worker_silent = (struct command_worker_silent){.id = command_text(command, text_of(s->worker_id)),
                                                             .session = s->session,
                                                             .seed = ws_hub_new_session_id(s->hub)};
+    command->worker_silent.silent_ms = liveness_silent_ms(liveness_of(s->hub), s->session, now);
     leader_rpc_propose(s->hub->leader_rpc, command, on_proposed, s);
 }
 

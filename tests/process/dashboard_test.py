@@ -17,6 +17,7 @@ from tests.harness.browser import Page
 from tests.harness.cluster import Cluster
 from tests.harness.load import Source
 from tests.harness.process import ROOT, wait_until
+from tests.process import standby_test, state_test
 from tests.process.conftest import deploy_filters, filter_program
 
 # JavaScript that returns, for each pipeline tile, its text and whether its worker is lost.
@@ -55,6 +56,21 @@ def test_overview_shows_a_worker_failover(cluster, page):
     assert [url for url in page.requests if not url.startswith(tuple(own_urls))] == []
     # Network errors are expected from the killed coordinator.
     assert [p for p in page.problems if p.get("entry", {}).get("source") != "network"] == []
+
+
+def test_outage_of_a_frozen_worker_counts_from_its_last_message(page):
+    """The standby takes over before the worker is declared lost. Both events belong to one failover."""
+    with Cluster(coordinators=1, workers=2, coordinator_flags=["--ping-misses", "25"]) as cluster:
+        state_test.deploy(cluster)
+        standby_test.wait_in_sync(cluster)
+        victim = cluster.worker(state_test.placement_of(cluster)[0])
+        victim.process.freeze()
+        kinds = ("worker_silent", "migration_completed", "worker_lost")
+        silence, move, _ = (cluster.wait_events(kind)[0] for kind in kinds)
+        outage_ms = silence["detail"]["silent_ms"] + move["detail"]["elapsed_ms"]
+        page.open(f"{cluster.coordinators[0].url}/ui")
+        page.wait_text("connection timed out", "#side")
+        assert page.text("#side .loss b") == str(outage_ms) and "until g/p resumed" in page.text("#side")
 
 
 def test_page_opened_after_a_large_failover_shows_all_of_it(page):

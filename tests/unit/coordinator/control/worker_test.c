@@ -518,7 +518,7 @@ TEST(loss_events_include_failover_times_and_waiting_pipelines)
                                                               .lost_at_ms = worker(&w, "w1")->lost_at_ms};
     CHECK_INT(world_apply(&w, settled), 0);
     CHECK_STR(detail_of(&w, HISTORY_WORKER_UNHEALTHY, "\"moved"),
-              "\"moved\":3,\"first_ms\":5,\"median_ms\":10,\"last_ms\":15,\"waiting_count\":2,\"waiting\":[\"g/"
+              "\"moved\":3,\"first_ms\":45,\"median_ms\":50,\"last_ms\":55,\"waiting_count\":2,\"waiting\":[\"g/"
               "p3\",\"g/p4\"]}");
     world_free(&w);
 }
