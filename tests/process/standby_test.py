@@ -77,6 +77,48 @@ def test_state_survives_a_crash_of_the_primary_or_the_standby(qos):
             assert [line for line, before in zip(logged[1:], logged) if line == before] == []
 
 
+def test_loss_of_a_machine_does_not_wait_for_the_reconnect_grace():
+    """A machine is a worker and its coordinator. The grace period outlasts the test."""
+    with Cluster(coordinators=3, workers=3, coordinator_flags=["--reconnect-grace", "3600"]) as cluster:
+        deploy(cluster, PROGRAM.replace(")\n", ", qos: 2)\n"))
+        results = Results(cluster.broker.port, qos=2)
+        source = Source(cluster.broker.port, ["in/0"]).start(RATE // 4)
+
+        def coordinator_of(worker):
+            return cluster.coordinators[cluster.api().get(f"workers/{worker.id}").json["coordinator"] - 1]
+
+        wait_in_sync(cluster)
+        primary = cluster.worker(placement_of(cluster)[0])
+        for signal in ("terminate", "kill"):
+            coordinator = coordinator_of(primary)
+            getattr(coordinator.process, signal)()
+            cluster.wait_leader()
+            wait_until(lambda c=coordinator: coordinator_of(primary) != c, 30, "the primary to reconnect")
+            coordinator.start()
+            cluster.wait_leader()
+        assert cluster.events_of("worker_lost") == cluster.events_of("migration_started") == []
+
+        for count, signal in enumerate(("kill", "freeze"), 1):
+            successor, primary = wait_in_sync(cluster), cluster.worker(placement_of(cluster)[0])
+            wait_until(lambda w=primary: coordinator_of(w) == w.home, 30, "the primary to return to its coordinator")
+            for node in (primary, primary.home):
+                node.process.freeze()  # Neither process may notice the end of the other.
+            for node in (primary, primary.home):
+                getattr(node.process, signal)()
+            cluster.wait_leader()
+            lost, over = (cluster.wait_events(kind, count)[-1] for kind in ("worker_lost", "worker_unhealthy"))
+            assert (lost["subject"]["id"], over["why"]) == (primary.id, "coordinator_gone")
+            assert placement_of(cluster) == (successor, "Running")
+            assert over["detail"]["last_ms"] >= lost["detail"]["silent_ms"] > 0
+            for node in (primary.home, primary):
+                node.process.kill()
+                node.start()
+            cluster.wait_leader()
+        expected = finish(source, results)
+        assert differences(deduplicated_unless_exact(results.results, 2, cluster.broker), expected) == []
+        assert cluster.events_of("state_lost") == []
+
+
 def test_standby_takes_over_when_the_backlog_exceeds_the_input_queue():
     """The broker redelivers 45 MB before it responds to the fence check. No input may be processed before that
     response."""

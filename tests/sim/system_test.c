@@ -304,3 +304,152 @@ TEST(standby_repeats_unacknowledged_releases)
     CHECK(sim_run_until(cluster->sim, is_done, cluster, 90000));
     cluster_free(cluster);
 }
+
+/* ---- Loss of a machine that runs a coordinator and a worker ---- */
+enum loss { LOSS_KILL, LOSS_FREEZE, LOSS_NETWORK, LOSSES };
+struct machine_case {
+    enum loss loss;
+    bool has_primary; /* Otherwise the machine's worker is the standby. */
+    bool has_leader;
+    bool is_shared; /* The other worker of the pair is connected to the machine's coordinator too. */
+    bool is_idle;
+};
+#define MACHINE_CASES (LOSSES * 16u)
+struct machine {
+    struct cluster *cluster;
+    char coordinator[4], worker[4], peer[4];
+    uint64_t results; /* The number of results that has_new_result waits for. */
+};
+
+static struct machine_case machine_case(uint32_t n)
+{
+    return (struct machine_case){(enum loss)(n / 16), n & 1, n & 2, n & 4, n & 8};
+}
+/* A worker continues with the next coordinator, and returns home only after 5 s. */
+static void share_a_coordinator(struct cluster *cluster)
+{
+    uint32_t a = pipeline_of(cluster)->current.worker->coordinator,
+             b = pipeline_of(cluster)->standby.worker->coordinator;
+    char name[] = {'c', (char)('0' + (a % 3 + 1 == b ? a : b)), '\0'};
+    sim_kill(cluster->sim, name);
+    sim_run_ms(cluster->sim, 300);
+    cluster_repair(cluster);
+    INVARIANT(wait_until_settled(cluster));
+}
+/* The broker stores no fence, so every decision is up to the coordinators. */
+static struct machine start_machines(struct machine_case test, uint64_t seed)
+{
+    struct cluster *cluster = cluster_new(&(struct cluster_options){
+        .coordinators = 3, .workers = SYSTEM_WORKERS + 1, .seed = seed, .model = &system_model});
+    struct machine m = {.cluster = cluster};
+    system_broker_set_marks(broker_of(cluster), SYSTEM_REFUSES_MARKS);
+    INVARIANT(sim_run_until_leader(cluster->sim, 5000) != 0);
+    sim_run_ms(cluster->sim, 2000);
+    update(cluster, "");
+    INVARIANT(wait_until_settled(cluster));
+    if (test.is_shared) share_a_coordinator(cluster);
+    const struct instance *instance = pipeline_of(cluster);
+    const struct worker *worker = test.has_primary ? instance->current.worker : instance->standby.worker,
+                        *peer = test.has_primary ? instance->standby.worker : instance->current.worker;
+    uint32_t node = worker->coordinator, leader = test.has_leader ? node : node % 3 + 1;
+    (void)snprintf(m.coordinator, sizeof m.coordinator, "c%u", node % 10);
+    (void)snprintf(m.worker, sizeof m.worker, "%s", worker->id);
+    (void)snprintf(m.peer, sizeof m.peer, "%s", peer->id);
+    if (sim_leader(cluster->sim) != leader) sim_transfer_leadership(cluster->sim, leader);
+    system_broker_set_load(broker_of(cluster), !test.is_idle);
+    sim_run_ms(cluster->sim, 500 + rng_below(sim_rng(cluster->sim), 100));
+    INVARIANT(sim_leader(cluster->sim) == leader && (peer->coordinator == node) == test.is_shared);
+    sim_trace_clear(cluster->sim);
+    return m;
+}
+/* A machine without a network still connects its own processes to each other. */
+static void lose_process(const struct machine *m, enum loss loss, const char *name)
+{
+    static const char *const all[] = {"c1", "c2", "c3", "w1", "w2", "w3", SYSTEM_BROKER};
+    if (loss == LOSS_KILL) sim_kill(m->cluster->sim, name);
+    if (loss == LOSS_FREEZE) sim_hang(m->cluster->sim, name);
+    for (size_t i = 0; loss == LOSS_NETWORK && i < ARRAY_COUNT(all); i++)
+        if (strcmp(all[i], m->coordinator) != 0 && strcmp(all[i], m->worker) != 0)
+            sim_partition(m->cluster->sim, name, all[i]);
+}
+static bool has_new_result(void *arg)
+{
+    const struct machine *m = arg;
+    return system_broker_counts(broker_of(m->cluster)).results >= m->results;
+}
+static bool has_failed_over(void *arg)
+{
+    const struct machine *m = arg;
+    const struct instance *instance = pipeline_of(m->cluster);
+    return instance->status == INSTANCE_RUNNING && strcmp(instance->current.worker->id, m->peer) == 0;
+}
+static bool is_traced(const struct machine *m, const char *part)
+{
+    struct text trace = sim_trace_text(m->cluster->sim);
+    return trace.length > 0 && memmem(trace.data, trace.length, part, strlen(part)) != NULL;
+}
+/* Repairs the cluster, and fails the test unless `is_ok` is set and every input had exactly one result. */
+static void finish_machines(struct machine *m, bool is_ok, uint32_t number)
+{
+    cluster_repair(m->cluster);
+    system_broker_set_load(broker_of(m->cluster), false);
+    if (!is_ok || !wait_until_settled(m->cluster) || !sim_run_until(m->cluster->sim, is_done, m->cluster, 90000) ||
+        pipeline_of(m->cluster)->states_lost > 0)
+        test_fail(__FILE__, __LINE__, "%.*s\ncase %u failed", TEXT_ARGS(sim_trace_text(m->cluster->sim)), number);
+    cluster_free(m->cluster);
+}
+
+/* The reconnect grace is 3 s. An idle pipeline fails over without waiting for an input. */
+TEST(pipeline_continues_soon_after_the_loss_of_a_machine)
+{
+    for (uint32_t n = 0; n < MACHINE_CASES; n++) {
+        struct machine_case test = machine_case(n);
+        struct machine m = start_machines(test, test_setting("SIM_SEED", 1) + n);
+        struct sim *sim = m.cluster->sim;
+        uint64_t fault_ms = sim_now_ms(sim), limit_ms = test.loss == LOSS_KILL ? 300 : 1500;
+        sim_trace(sim, "test", "loses %s and %s", m.coordinator, m.worker);
+        lose_process(&m, test.loss, m.coordinator);
+        lose_process(&m, test.loss, m.worker);
+        bool is_ok = sim_run_until(sim, has_failed_over, &m, limit_ms);
+        system_broker_add_input(broker_of(m.cluster));
+        /* Up to 20 results may have been in flight before the fault. */
+        m.results = system_broker_counts(broker_of(m.cluster)).results + (test.is_idle ? 1 : 21);
+        is_ok = is_ok && sim_run_until(sim, has_new_result, &m, limit_ms) && sim_now_ms(sim) - fault_ms <= limit_ms;
+        /* The recorded outage starts at the last Raft message before the fault. */
+        sim_run_ms(sim, 500);
+        const struct worker *lost = control_worker(cluster_state(m.cluster), m.worker);
+        uint64_t start_ms = worker_outage_start_ms(lost) - SIM_WALL_MS;
+        is_ok = is_ok && worker_is_lost(lost) && start_ms + 300 >= fault_ms && start_ms <= fault_ms + 10;
+        finish_machines(&m, is_ok, n);
+    }
+}
+
+TEST(losing_only_a_coordinator_moves_nothing)
+{
+    for (uint32_t n = 0; n < MACHINE_CASES; n++) {
+        struct machine_case test = machine_case(n);
+        if (test.is_idle) continue;
+        struct machine m = start_machines(test, test_setting("SIM_SEED", 1) + n);
+        lose_process(&m, test.loss, m.coordinator);
+        if (test.loss == LOSS_NETWORK) sim_partition(m.cluster->sim, m.coordinator, m.worker);
+        sim_run_ms(m.cluster->sim, 4000);
+        finish_machines(&m, !is_traced(&m, "migration_") && !is_traced(&m, "standby_") && !is_traced(&m, "worker_"), n);
+    }
+}
+
+/* The standby's coordinator also loses the primary's coordinator and has the primary probed. The leader is in contact
+ * with both machines and ignores the result. */
+TEST(a_broken_link_between_two_machines_does_not_promote_the_standby)
+{
+    struct machine m = start_machines((struct machine_case){.has_primary = true}, 1);
+    struct sim *sim = m.cluster->sim;
+    uint32_t other = control_worker(cluster_state(m.cluster), m.peer)->coordinator,
+             third = 6 - other - (uint32_t)(m.coordinator[1] - '0');
+    if (sim_leader(sim) != third) sim_transfer_leadership(sim, third);
+    sim_run_ms(sim, 500);
+    sim_partition(sim, m.coordinator, (char[]){'c', (char)('0' + other), '\0'});
+    sim_partition(sim, m.worker, m.peer);
+    sim_run_ms(sim, 5000);
+    finish_machines(&m, is_traced(&m, "standby_failed") && !is_traced(&m, "migration_") && !is_traced(&m, "worker_"),
+                    0);
+}
