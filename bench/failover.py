@@ -1,12 +1,15 @@
 """Measures failover and migration at 2,000 events per second while workers are killed, frozen or drained.
 
 This module runs the drills, which account for every event, and converts their results to benchmark rows. Use
-tests/drills/run to see all limits and a histogram."""
+tests/drills/run to see all limits and a histogram. It also measures the loss of a whole machine."""
 import importlib
+import time
 
+from bench import standby
 from tests.drills import report
 from tests.drills.drill import Drill, quantile
 from tests.drills.runner import RUNNERS
+from tests.harness.process import wait_until
 
 SCENARIOS = (
     ("campaign", "w_kill", 300, 20),
@@ -26,6 +29,13 @@ COUNTS = (
     "duplicates per kill, mean",
     "duplicates per pipeline and fault, mean",
     "duplicates per pipeline and fault, max",
+)
+# The signal, the role of the machine's worker, the gate in ms, and the repetitions of a full and a quick run.
+MACHINE_FAULTS = (
+    ("kill", "primary", 300, 40, 4),
+    ("kill", "standby", 300, 40, 4),
+    ("freeze", "primary", 1500, 20, 4),
+    ("freeze", "standby", 1500, 20, 4),
 )
 
 
@@ -74,7 +84,7 @@ def rows_of(drill, prefix):
     return rows
 
 
-def run(quick):
+def drills(quick):
     rows = []
     for scenario, prefix, n, n_quick in SCENARIOS:
         module = importlib.import_module(f"tests.drills.scenarios.{scenario}")
@@ -84,3 +94,48 @@ def run(quick):
         drill.close_counts()
         rows += rows_of(drill, prefix)
     return rows
+
+
+def lose_machine(bench, signal, role, has_leader):
+    """Kills or freezes a worker and its coordinator, and then replaces both. Returns the output pause in ms."""
+    cluster = bench.cluster
+    worker = bench.pair()[role == "standby"]
+    coordinator = cluster.coordinators[cluster.api().get(f"workers/{worker.id}").json["coordinator"] - 1]
+    leader = coordinator if has_leader else next(c for c in cluster.coordinators if c != coordinator)
+
+    def has_transferred():
+        leader.api.post("leader", {"node_id": leader.id})
+        return cluster.leader() == leader
+
+    wait_until(lambda: cluster.leader() == leader or has_transferred(), standby.TIMEOUT_S, "the leadership transfer")
+    bench.load.run_for(0.2)
+    start_time = time.monotonic_ns()
+    for node in (coordinator, worker):
+        node.process.freeze()  # Neither process may notice the end of the other.
+    for node in (coordinator, worker):
+        getattr(node.process, signal)()
+    pause_ms = bench.results_after_ms(start_time)
+    worker.id = f"w{start_time}"  # A worker that crashes repeatedly receives no pipelines for several seconds.
+    for node in (coordinator, worker):
+        node.process.kill()
+        node.start()
+    cluster.wait_leader()
+    return pause_ms
+
+
+def machines(quick):
+    """Measures the output pause of a stateful pipeline. Every second machine that is lost runs the Raft leader."""
+    rows = []
+    with standby.running([standby.TOTAL.format(number=0)], 3, relaxed_timeouts=standby.RELAXED_TIMEOUTS) as bench:
+        bench.load.rate(standby.RATE)
+        for signal, role, gate, n, n_quick in MACHINE_FAULTS:
+            pauses = [lose_machine(bench, signal, role, at % 2 == 0) for at in range(n_quick if quick else n)]
+            rows += standby.quantiles(f"machine.{signal}_{role}.results_after_ms", pauses, "ms", p99=gate)
+        return rows + bench.counts("machine")
+
+
+def run(quick, only=None):
+    parts = {"drills": drills, "machines": machines}
+    if unknown := set(only or ()) - set(parts):
+        raise SystemExit(f"failover: unknown part {', '.join(sorted(unknown))}; choose from {', '.join(parts)}")
+    return [row for name in only or parts for row in parts[name](quick)]

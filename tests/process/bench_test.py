@@ -10,7 +10,11 @@ def test_failover_benchmark_runs(monkeypatch):
     monkeypatch.setattr(
         failover, "SCENARIOS", [(scenario, prefix, n, 1) for scenario, prefix, n, _ in failover.SCENARIOS]
     )
+    monkeypatch.setattr(failover, "MACHINE_FAULTS", [("kill", "primary", 300, 2, 2)])
+    monkeypatch.setattr(standby, "RATE", 200)
+    monkeypatch.setattr(standby, "RELAXED_TIMEOUTS", True)
     rows = {row["name"]: row for row in failover.run(quick=True)}
+    assert rows["machine.kill_primary.results_after_ms.p99"]["n"] == 2 and rows["machine.results_lost"]["value"] == 0
     for prefix in ("w_kill", "w_frozen", "w_drain"):
         assert rows[f"{prefix}.published"]["value"] > 0 and rows[f"{prefix}.lost"]["value"] == 0
 
