@@ -923,6 +923,7 @@ schemas:
   ChangedConnector:
     properties:
       <<: *connector
+      rolled_back: boolean
       rolled_pipelines: {items: string}
       not_running: {items: {properties: {pipeline: string, status: string, error: [string, "null"]}}}
     optional: [description]

@@ -93,8 +93,10 @@ function mountForm(form, types, saved) {
       effect = html`<p class="why">${plural(affected.length, 'pipeline')} will reconnect with the new settings.</p>`;
     if (!form.isConnected || (affected.length && !(await confirm(`Update ${saved.name}?`, effect, 'Update')))) return;
     report('wait', 'Saving …');
-    const [failed] = (await send('PUT', path, connector)).not_running;
-    if (failed) throw new Error(`Saved, but not applied to ${failed.pipeline}: ${failed.error || failed.status}`);
+    const result = await send('PUT', path, connector),
+      [failed] = result.not_running,
+      outcome = result.rolled_back ? 'Not saved, because it failed for' : 'Saved, but not applied to';
+    if (failed) throw new Error(`${outcome} ${failed.pipeline}: ${failed.error || failed.status}`);
     await leave(link('connectors', saved.name));
   };
   const remove = async () => {

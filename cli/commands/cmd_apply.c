@@ -122,7 +122,9 @@ static int apply_connector(struct client *client, const struct spec_item *item, 
     }
     if (client_exit_code(&response) != EXIT_OK) return report_rejection(client, item, &response);
     bool is_retried = json_first(json_get(response.json, "rolled_pipelines")) != NULL;
-    report(client, "connector", item->name, is_update ? "updated" : is_retried ? "retried" : "up to date", &response);
+    const char *outcome = is_update ? "updated" : is_retried ? "retried" : "up to date";
+    if (json_bool_or(response.json, "rolled_back", false)) outcome = "rolled back";
+    report(client, "connector", item->name, outcome, &response);
     spec_item_warn_of_loss(item, response.json);
     return client->options->wait > 0 ? connector_exit_code(client, item, &response) : EXIT_OK;
 }

@@ -108,6 +108,7 @@ static const struct sentence {
     {"group_rolled_back", "Group ", "was rolled back to its last good version"},
     {"connector_created", "Connector ", "was added"},
     {"connector_updated", "Connector ", "was changed"},
+    {"connector_rolled_back", "Connector ", "was rolled back to its previous settings"},
     {"connector_deleted", "Connector ", "was deleted"},
     {"leader_changed", "Coordinator ", "became the leader"},
     {"member_added", "Coordinator ", "joined the cluster"},

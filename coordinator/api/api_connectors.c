@@ -189,6 +189,7 @@ struct connector_update {
     const char **names; /* Names of the affected pipelines, as "group/pipeline". */
     const char **ids; /* Ids of the affected pipelines. */
     uint32_t count;
+    bool is_rolled_back; /* The update failed, and the previous settings are stored again. */
 };
 
 /* Collects the pipelines that the PUT will update. New settings affect every pipeline that uses the connector. If the
@@ -233,6 +234,7 @@ static void respond_updated(struct request *req, const struct connector_update *
     w->out->length--; /* Remove the closing brace to append more fields. */
     text_append_cstr(w->out, ",");
     *w = json_writer_of(w->out);
+    json_field_bool(w, "rolled_back", roll->is_rolled_back);
     json_field_array(w, "rolled_pipelines");
     for (uint32_t i = 0; i < roll->count; i++) json_put_cstr(w, roll->names[i]);
     json_end_array(w);
@@ -246,7 +248,7 @@ static void respond_updated(struct request *req, const struct connector_update *
 
 static bool poll_updated(struct request *req, bool is_late)
 {
-    const struct connector_update *roll = req->state;
+    struct connector_update *roll = req->state;
     const struct control *control = backend_control(req->backend);
     const struct connector *connector = control_connector(control, roll->name);
     if (connector == NULL) {
@@ -266,6 +268,7 @@ static bool poll_updated(struct request *req, bool is_late)
             instance->status == INSTANCE_MIGRATING)
             return false;
     }
+    roll->is_rolled_back = connector->restored_index > roll->index;
     respond_updated(req, roll, &connector->spec);
     return true;
 }

@@ -52,8 +52,7 @@ static void create(struct change *change, struct connector_spec spec)
 /* Updates a connector. Changing only the description does not restart any pipeline. */
 static void update(struct change *change, struct connector *connector, struct connector_spec spec)
 {
-    bool is_same_content =
-        strcmp(connector->spec.type, spec.type) == 0 && labels_equal(&connector->spec.params, &spec.params);
+    bool is_same_content = connector_spec_difference(&connector->spec, &spec) == NULL;
     struct connector_spec old = connector->spec;
     connector->spec = spec;
     connector->updated_at_ms = change->cmd->at_ms;

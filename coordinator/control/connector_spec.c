@@ -277,6 +277,19 @@ void connector_spec_write(struct json_writer *w, const struct connector_spec *sp
     json_end_object(w);
 }
 
+const char *connector_spec_difference(const struct connector_spec *a, const struct connector_spec *b)
+{
+    if (strcmp(a->type, b->type) != 0) return "connector_type";
+    for (uint32_t i = 0; i < a->params.count || i < b->params.count; i++) {
+        if (i == a->params.count) return b->params.items[i].key;
+        if (i == b->params.count) return a->params.items[i].key;
+        const struct label *left = &a->params.items[i], *right = &b->params.items[i];
+        int order = strcmp(left->key, right->key);
+        if (order != 0 || strcmp(left->value, right->value) != 0) return order < 0 ? left->key : right->key;
+    }
+    return NULL;
+}
+
 bool connector_spec_equal(const struct connector_spec *a, const struct connector_spec *b)
 {
     return strcmp(a->type, b->type) == 0 && labels_equal(&a->params, &b->params) &&

@@ -28,5 +28,8 @@ MUST_CHECK int connector_spec_check_references(const struct connector_spec *spec
  * to a worker that uses the connector. */
 void connector_spec_write(struct json_writer *w, const struct connector_spec *spec, bool with_secrets);
 bool connector_spec_equal(const struct connector_spec *a, const struct connector_spec *b);
+/* Returns "connector_type" or the name of a parameter in which the settings differ, or NULL if they are the same. The
+ * description is not compared. The result is borrowed from `a` or `b`. */
+const char *connector_spec_difference(const struct connector_spec *a, const struct connector_spec *b);
 void connector_spec_free(struct connector_spec *spec);
 const struct fields *connector_spec_fields(void);

@@ -12,9 +12,12 @@
 
 /* The newest supported format. Increment it for any change that a released version would apply differently, and enable
  * that change only when control.format has reached the new value. */
-#define CONTROL_FORMAT 8u
+#define CONTROL_FORMAT 9u
 /* The oldest supported format. */
 #define CONTROL_FORMAT_MIN 8u
+
+/* From this format on, a rollback also restores the stored connector. */
+#define CONTROL_FORMAT_RESTORES_CONNECTORS 9u
 
 static inline bool control_format_is_obsolete(uint32_t negotiated)
 {

@@ -1,6 +1,8 @@
 /* Derives the health of an instance. */
 #include "coordinator/control/health.h"
 
+#include <stdio.h>
+
 #include "coordinator/control/state_internal.h"
 
 #define UPDATE_MS 5000u /* A new count or cause of a visible condition is committed at most once per period. */
@@ -100,6 +102,23 @@ static void add_standby(struct instance_health *health, const struct control *c,
         add(health, CONDITION_STANDBY_COPYING, since_ms, NULL);
 }
 
+/* Only the name of the differing parameter is reported, because its value may be a secret. */
+static void add_outdated_connector(struct instance_health *health, const struct control *c,
+                                   const struct instance *instance)
+{
+    if (instance->roll != ROLL_NONE || instance->program == NULL) return;
+    for (uint32_t i = 0; i < instance->program->contents.count; i++) {
+        const struct connector_spec *in_use = &instance->program->contents.items[i];
+        const struct connector *stored = control_connector(c, in_use->name);
+        const char *parameter = stored == NULL ? NULL : connector_spec_difference(in_use, &stored->spec);
+        if (parameter == NULL) continue;
+        snprintf(health->difference, sizeof health->difference,
+                 "connector \"%s\": the pipeline uses an earlier value of \"%s\"", in_use->name, parameter);
+        add(health, CONDITION_CONNECTOR_OUTDATED, instance->group->updated_at_ms, health->difference);
+        return;
+    }
+}
+
 /* A worker cannot distinguish a wrong event type from a rare one. The type is rare if it arrived in an earlier epoch.
  */
 static void excuse_rare_type(struct instance_health *health, const struct instance *instance)
@@ -127,6 +146,7 @@ void health_of_instance(const struct control *c, const struct instance *instance
     if (placement != CONDITION_TYPES)
         add(out, placement, instance->since_ms, reason != NULL ? reason : instance->logged_error);
     add_standby(out, c, instance, wall_ms);
+    add_outdated_connector(out, c, instance);
     for (enum condition_type type = 0; type < CONDITION_TYPES; type++)
         if (out->conditions[type].is_present && condition_defs[type].severity > out->worst)
             out->worst = condition_defs[type].severity;

@@ -15,6 +15,7 @@ struct health_condition { /* The strings are valid until the next apply. */
 struct instance_health {
     enum severity worst;
     struct health_condition conditions[CONDITION_TYPES];
+    char difference[256]; /* Storage for the cause of CONDITION_CONNECTOR_OUTDATED. */
 };
 
 void health_of_instance(const struct control *c, const struct instance *instance, uint64_t wall_ms,

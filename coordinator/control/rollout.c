@@ -13,6 +13,7 @@
 
 #include "common/base/mem.h"
 #include "common/catalog/connector_type.h"
+#include "coordinator/control/format.h"
 #include "coordinator/control/instance_index.h"
 #include "coordinator/control/machine.h"
 #include "coordinator/control/snapshot_fields.h"
@@ -247,6 +248,12 @@ static void pin_connector(struct program_copy *program, const struct connector_s
         connector_list_add(&program->contents, old);
 }
 
+static void pin_connector_in_earlier_programs(struct instance *instance, const struct connector_spec *old)
+{
+    for (uint32_t i = 0; i < instance->previous.count; i++) pin_connector(&instance->previous.items[i], old);
+    pin_connector(instance->current.program, old);
+}
+
 /* A draining instance keeps the settings of its broker sessions. It follows other changes, which may repair its sink.
  */
 static bool follows_while_draining(const struct instance *instance, const struct connector_spec *connector)
@@ -258,8 +265,7 @@ static bool follows_while_draining(const struct instance *instance, const struct
 
 static void connector_changes(struct change *change, struct instance *instance, const struct connector_spec *old)
 {
-    for (uint32_t i = 0; i < instance->previous.count; i++) pin_connector(&instance->previous.items[i], old);
-    pin_connector(instance->current.program, old);
+    pin_connector_in_earlier_programs(instance, old);
     if (is_unstarted(instance) || !program_view_uses(instance_program(instance), old->name)) return;
     update_pin_program(instance);
     connector_list_add(&instance->program->contents, old);
@@ -319,6 +325,49 @@ void rollout_retry_connector(struct change *change, struct group *group, const c
     if (lagging == 0) return;
     (void)base_of(group); /* Capture the rollback target while the instances still have the old settings. */
     rollout_begin(change, group);
+}
+
+/* True if the connector is in use, and every user has been rolled back from its stored settings. */
+static bool is_rejected_by_all_users(const struct control *c, const char *connector)
+{
+    bool has_users = false;
+    MAP_EACH (entry, &c->instances) {
+        const struct instance *instance = entry->value;
+        if (!instance_uses(instance, connector)) continue;
+        if (!instance_has_old_connector(instance, connector) || instance->group->rollout.state == ROLLOUT_ROLLING)
+            return false;
+        has_users = true;
+    }
+    return has_users;
+}
+
+/* Drops the instance's own copy of settings that are now the stored ones. Its assignment does not change. */
+static void unpin_connector(struct instance *instance, const struct connector_spec *stored)
+{
+    if (instance->roll != ROLL_NONE || instance->program == NULL) return;
+    const struct connector_spec *pinned = connector_list_find(&instance->program->contents, stored->name);
+    if (pinned == NULL || connector_spec_difference(pinned, stored) != NULL) return;
+    connector_list_remove(&instance->program->contents, stored->name);
+    if (instance->program->contents.count == 0) update_unpin_program(instance);
+}
+
+/* Stores the settings that a group was rolled back to, so that exports and later deployments do not use the rejected
+ * ones. If other pipelines use the stored settings, they stay, and health reports CONDITION_CONNECTOR_OUTDATED. */
+static void restore_connector(struct change *change, const struct connector_spec *working, const char *reason)
+{
+    struct connector *connector = control_connector(change->c, working->name);
+    if (change->c->format < CONTROL_FORMAT_RESTORES_CONNECTORS || connector == NULL) return;
+    if (connector_spec_difference(&connector->spec, working) == NULL) return;
+    if (!is_rejected_by_all_users(change->c, working->name)) return;
+    MAP_EACH (entry, &change->c->instances) {
+        pin_connector_in_earlier_programs(entry->value, &connector->spec);
+        unpin_connector(entry->value, working);
+    }
+    connector_spec_free(&connector->spec);
+    fields_copy(connector_spec_fields(), &connector->spec, working);
+    connector->updated_at_ms = change->cmd->at_ms;
+    connector->restored_index = change->index;
+    history_add(change, HISTORY_CONNECTOR_ROLLED_BACK, SUBJECT_CONNECTOR, working->name, reason, NULL);
 }
 
 /* ---- Rollback ---- */
@@ -491,6 +540,8 @@ bool rollout_failed(struct change *change, struct instance *instance, const char
     shard_history_update(change, group);
     drain_removed_replicas(change, group);
     add_rollback_event(&rollback);
+    for (uint32_t i = 0; i < rollback.base->contents.count; i++)
+        restore_connector(change, &rollback.base->contents.items[i], group->rollout.error);
     map_free(&rollback.at);
     rollout_base_free(rollback.base);
     return true;

@@ -150,6 +150,7 @@ const struct fields *connector_fields(void)
         U64_FIELD(created_at_ms),
         U64_FIELD(updated_at_ms),
         U64_FIELD(changed_index),
+        U64_FIELD(restored_index),
     };
     static const struct fields table = {list, ARRAY_COUNT(list), sizeof(self)};
     return &table;

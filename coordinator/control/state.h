@@ -120,7 +120,8 @@ struct connector {
     struct connector_spec spec;
     uint64_t created_at_ms;
     uint64_t updated_at_ms;
-    uint64_t changed_index; /* Raft index of the last change to the type or parameters. */
+    uint64_t changed_index; /* Raft index of the last request that changed the type or parameters. */
+    uint64_t restored_index; /* Raft index of the last rollback that restored earlier settings, or 0. */
 };
 
 /* Returns the time of the last recorded failure of `worker` to reach this connector of `instance`, or 0. */

@@ -300,6 +300,13 @@ groups:
         annotations:
           summary: "{{ $labels.group }}/{{ $labels.pipeline }}: an update or migration cannot start."
           runbook: docs/operations/runbooks.md#perunupdateblocked
+      - alert: PerunConnectorOutdated
+        expr: max by (group, pipeline) (perun_cluster_condition{type="connector_outdated"}) > 0
+        for: 60s
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.group }}/{{ $labels.pipeline }}: pipeline uses earlier settings of a connector because a change was rolled back."
+          runbook: docs/operations/runbooks.md#perunconnectoroutdated
       - alert: PerunStateLost
         expr: max by (group, pipeline) (perun_cluster_condition{type="state_lost"}) > 0
         for: 0s

@@ -80,9 +80,11 @@ def test_update_restarts_pipelines_that_use_an_outdated_connector(fresh_cluster,
     group_spec, start = spec("g", source='stream A = B.from(mq, topic: "in")'), worker._start
     assert api.put("pipeline-groups/g", group_spec).status == 201
     settled(api, 1)
+    # The new settings stay stored, because they work for this group.
+    assert api.put("pipeline-groups/h", spec("h", source='stream A = B.from(mq, topic: "h")')).status == 201
     worker._start = (
         lambda a: worker.report(a["pipeline_id"], a["epoch"], "failed", error="no")
-        if "elsewhere" in str(a)
+        if "elsewhere" in str(a) and a["group"] == "g"
         else start(a)
     )
     assert (

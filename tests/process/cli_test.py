@@ -265,7 +265,7 @@ def test_apply_reports_pipelines_that_fail_after_a_connector_update(single):
         return result.returncode, result.stdout, result.stderr
 
     code, output, reason = apply(password="env:PERUN_SECRET_NOT_SET")
-    assert (code, output) == (1, "connector mq: updated\n") and "PERUN_SECRET_NOT_SET" in reason, reason
+    assert (code, output) == (1, "connector mq: rolled back\n") and "PERUN_SECRET_NOT_SET" in reason, reason
     assert (
         reason.startswith("perun: connector mq, pipeline g/p: rolled_back: ")
         and "rolled back to the previous connector settings" in reason

@@ -375,6 +375,28 @@ def misconfigured(rule):
 
 
 @scenario
+def rejected_connector_change(rule):
+    def set_connector(**params):
+        body = {"connector_type": "mqtt", "params": {"host": "127.0.0.1", "port": rule.port, **params}}
+        assert api.put("connectors/hub?wait=0", body).status == 200
+
+    api = rule.cluster.api()
+    created = {"name": "hub", "connector_type": "mqtt", "params": {"host": "127.0.0.1", "port": rule.port}}
+    assert api.post("connectors", created).status == 201
+    rule.deploy(FROM + TO.replace("mq", "hub"))
+    # A pipeline that is already down accepts any settings, so the stored connector is not restored.
+    down = Rule(rule.cluster, "down_before_the_change")
+    down.port = free_port()
+    down.deploy(FROM + TO.replace("mq", "hub"), runs=False)
+    down.expect("connector_down")
+    set_connector(username="env:PERUN_SECRET_NOT_SET")
+    rule.expect("connector_outdated", 'connector "hub": the pipeline uses an earlier value of "username"')
+    assert api.delete(down.path).status == 200
+    set_connector()
+    rule.expect_cleared("connector_outdated")
+
+
+@scenario
 def replaced_broker(rule):
     broker = rule.own_broker("max_qos 1")
     rule.deploy(FROM.replace('in"', 'in", qos: 2') + TO)

@@ -190,28 +190,21 @@ def test_invalid_connector_update_is_rolled_back(cluster):
     pairs = deploy_filters(cluster)
     api = cluster.api()
     params = {"url": "env:PERUN_SECRET_NOT_SET"}
-    response = api.put("connectors/mq?wait=9", {"name": "mq", "connector_type": "mqtt", "params": params})
-    assert response.status == 200 and sorted(response.json["rolled_pipelines"]) == [f"filters/p{n}" for n in range(4)]
-    wait_until(lambda: api.get("pipeline-groups/filters").json["rollout"]["state"] == "rolled_back", 40, "the rollback")
-    wait_until(
-        lambda: api.get("pipeline-groups/filters").json["status"] == "running",
-        10,
-        "the group to run with the old address",
-    )
-    again = api.put("connectors/mq?wait=9", {"name": "mq", "connector_type": "mqtt", "params": params})
-    # Repeating the request retries the update.
-    assert (
-        sorted(again.json["rolled_pipelines"]) == [f"filters/p{n}" for n in range(4)] and again.json["not_running"]
-    ), again
-    update = api.put("pipeline-groups/filters?wait=9", spec_of(pairs, p0=equivalent_program(pairs, 0)))
-    assert update.json["rollout"]["state"] == "rolled_back" and {p["version"] for p in update.json["placements"]} == {
-        1
-    }, update
-    wait_until(
-        lambda: api.get("pipeline-groups/filters").json["status"] == "running",
-        10,
-        "the group to run after the second rollback",
-    )
+    working = api.get("connectors/mq").json
+
+    def group():
+        return api.get("pipeline-groups/filters").json
+
+    def rollbacks():
+        return len(api.get("events?kind=connector_rolled_back").json["events"])
+
+    for attempt in 1, 2:
+        response = api.put("connectors/mq?wait=9", {"name": "mq", "connector_type": "mqtt", "params": params})
+        assert sorted(response.json["rolled_pipelines"]) == [f"filters/p{n}" for n in range(4)], response
+        wait_until(lambda: rollbacks() == attempt and group()["status"] == "running", 40, "the rollback")
+        assert api.get("connectors/mq").json == working
+    assert api.put("pipeline-groups/filters", spec_of(pairs, p0=equivalent_program(pairs, 0))).status == 200
+    wait_until(lambda: (group()["version"], group()["rollout"]["state"]) == (2, "done"), 40, "the later update")
     result = drive(cluster, pairs, 2000)
     assert result["lost"] == [] and result["duplicates"] == []
 

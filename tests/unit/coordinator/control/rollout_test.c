@@ -1,6 +1,8 @@
 /* Tests rolling updates and automatic rollback. */
 #include <stdio.h>
 
+#include "coordinator/control/format.h"
+#include "coordinator/control/health.h"
 #include "tests/unit/coordinator/control/world.h"
 #include "tests/unit/test.h"
 
@@ -223,14 +225,70 @@ TEST(connector_change_is_rolled_out_and_rolled_back_like_an_update)
     world_free(&w);
 }
 
-static void setup_connector_rollback(struct world *w)
+static const char *stored_host(const struct world *w)
+{
+    return label_get(&control_connector(w->control, "mq")->spec.params, "host");
+}
+
+static bool is_connector_outdated(struct world *w, const char *name)
+{
+    struct instance_health health;
+    health_of_instance(w->control, world_instance(w, name), w->wall_ms, &health);
+    return health.conditions[CONDITION_CONNECTOR_OUTDATED].is_present;
+}
+
+/* Starts a connector change for the groups "g" and "h". */
+static void change_shared_connector(struct world *w)
 {
     start(w);
+    CHECK_INT(world_put(w, "{'name':'h','pipelines':[{'name':'q','source':'d'}]}", "mq"), 0);
+    world_settle(w);
     CHECK_INT(world_connector(w, "mq", "b2"), 0);
+}
+
+TEST(stored_connector_is_restored_when_its_last_group_is_rolled_back)
+{
+    struct world w;
+    change_shared_connector(&w);
+    const struct instance *other = control_group(w.control, "h")->instances.items[0];
+    CHECK_INT(report(&w, "p0", RUN_FAILED), 0);
+    CHECK_STR(stored_host(&w), "b2");
+    CHECK_INT(world_report(&w, "w1", "h", "q", other->last_epoch, RUN_FAILED), 0);
+    CHECK_STR(stored_host(&w), "b1");
+    CHECK(strstr(world_events(&w), "connector_rolled_back") != NULL);
+    CHECK(world_survives_snapshot(&w));
+    world_settle(&w);
+    CHECK_STR(world_show(&w, "p1"), "p1 Running w1@1");
+    CHECK(!is_connector_outdated(&w, "p0") && world_instance(&w, "p0")->program == NULL && other->program == NULL);
+    CHECK_INT(world_put(&w, THREE("a2", "b", "c"), "mq"), 0);
+    CHECK_STR(host(&w, "p0"), "b1");
+    CHECK_INT(group(&w)->rollout.total, 1);
+    world_free(&w);
+}
+
+TEST(log_of_an_earlier_format_is_replayed_without_restoring_connectors)
+{
+    struct world w;
+    start(&w);
+    w.control->format = CONTROL_FORMAT_RESTORES_CONNECTORS - 1;
+    CHECK_INT(world_connector(&w, "mq", "b2"), 0);
+    CHECK_INT(report(&w, "p0", RUN_FAILED), 0);
+    CHECK_STR(stored_host(&w), "b2");
+    CHECK(is_connector_outdated(&w, "p0"));
+    world_free(&w);
+}
+
+/* Rolls back group "g", while another group keeps the new settings. */
+static void setup_connector_rollback(struct world *w)
+{
+    change_shared_connector(w);
+    CHECK(!is_connector_outdated(w, "p1"));
     CHECK_INT(report(w, "p0", RUN_FAILED), 0);
     CHECK_STR(state_of(w), "rolled_back");
     world_settle(w);
     CHECK_STR(host(w, "p0"), "b1");
+    CHECK_STR(stored_host(w), "b2");
+    CHECK(is_connector_outdated(w, "p0") && is_connector_outdated(w, "p1"));
 }
 
 TEST(later_rollback_restores_the_connector_settings_that_last_ran)
