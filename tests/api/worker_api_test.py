@@ -261,6 +261,25 @@ def test_logs_route_streams_outputs(worker_api):
     connection.close()
 
 
+def test_slow_log_client_is_told_how_many_outputs_it_missed(worker_api):
+    pipeline_id, batches, event = create(worker_api), 40, {**HOT, "fields": {**HOT["fields"], "text": "x" * 1000}}
+    connection = http.client.HTTPConnection(worker_api.host, worker_api.port, timeout=TIMEOUT_S_MIN)
+    connection.request("GET", f"/api/v1/pipelines/{pipeline_id}/logs")
+    response = connection.getresponse()
+    for _ in range(batches):
+        assert worker_api.post(f"{pipeline_id}/events-batch", {"events": [event] * 500}).status == 200
+    received = skipped = 0
+    while received + skipped < batches * 500:
+        line = response.readline()
+        assert line not in (b"", b":\n"), f"the stream is idle after {received} outputs and {skipped} skipped ones"
+        received += line.startswith(b'data: {"event_type"')
+        skipped += sum(map(int, re.findall(rb"skipped (\d+) events", line)))
+    assert skipped > 0 and received + skipped == batches * 500
+    worker_api.delete(pipeline_id)
+    assert response.read().split() == b'event: error data: {"message":"the pipeline stopped"}'.split()
+    connection.close()
+
+
 def test_stream_count_is_limited(worker_api):
     pipeline_id = create(worker_api)
 
@@ -275,6 +294,7 @@ def test_stream_count_is_limited(worker_api):
     for connection, response in streams:
         response.close()
         connection.close()
+    wait_until(lambda: open_stream()[1].status == 200, what="a free stream")
 
 
 def test_health_of_a_standalone_worker(worker_api):

@@ -244,15 +244,11 @@ static void on_metrics_request(void *self, struct http_request *request)
 }
 static void on_gone(void *self, struct http_request *request)
 {
-    struct worker_api *api = self;
+    (void)self;
     struct call *call = http_request_user(request);
     if (call == NULL) return;
     call->http = NULL;
-    if (call->is_stream) {
-        host_tap_close(call->tap);
-        api->streams--;
-        call_free(call);
-    }
+    if (call->reader != NULL) call_free_stream(call);
 }
 static bool has_valid_key(void *self, struct text key)
 {

@@ -1,4 +1,4 @@
-/* Handlers for event injection, live outputs (server-sent events) and traces. */
+/* Handlers for event injection and traces. */
 #include <inttypes.h>
 
 #include "common/base/mem.h"
@@ -6,8 +6,6 @@
 #include "worker/api/call.h"
 
 #define EVENT_FIELDS "event_type fields"
-#define STREAM_UNSENT_BYTES_MAX (1u << 20)
-#define STREAM_COMMENT_MS 15000u
 
 /* ---- Event injection ---- */
 /* Responds with 400 and returns false if the body contains an unknown field. */
@@ -134,91 +132,6 @@ void worker_api_pipeline_events(struct call *call)
     call_inject(call, events, count, on_events_injected);
     free(ends);
     free(events);
-}
-
-/* ---- Live outputs ---- */
-static void stream_send(struct call *call, const struct text_builder *text)
-{
-    http_stream_send(call->http, text_builder_view(text));
-}
-static void stream_warn(struct call *call)
-{
-    OWNED(text_builder) text = {0};
-    text_append_format(&text, "event: warning\ndata: {\"warning\":\"skipped %" PRIu64 " events\"}\n\n", call->skipped);
-    stream_send(call, &text);
-    call->skipped = 0;
-}
-static void on_output(void *arg, const struct host_output *output)
-{
-    struct call *call = arg;
-    OWNED(text_builder) text = {0};
-    struct json_writer w = json_writer_of(&text);
-    if (http_stream_unsent_bytes(call->http) > STREAM_UNSENT_BYTES_MAX) {
-        call->skipped++;
-        return;
-    }
-    if (call->skipped > 0) stream_warn(call);
-    text_append_cstr(&text, "data: ");
-    json_begin_object(&w);
-    json_field_text(&w, "event_type", output->type);
-    json_field_time(&w, "timestamp", output->timestamp_ms < 0 ? 0 : (uint64_t)output->timestamp_ms);
-    json_field_raw(&w, "data", output->fields);
-    json_end_object(&w);
-    text_append_cstr(&text, "\n\n");
-    stream_send(call, &text);
-}
-static void on_skipped(void *arg, uint64_t outputs)
-{
-    struct call *call = arg;
-    call->skipped += outputs;
-}
-static void stream_close(struct call *call)
-{
-    http_stream_close(call->http);
-    call->http = NULL;
-    call->api->streams--;
-    call_free(call);
-}
-static void on_ended(void *arg, const char *reason)
-{
-    struct call *call = arg;
-    OWNED(text_builder) text = {0};
-    struct json_writer w = json_writer_of(&text);
-    text_append_cstr(&text, "event: error\ndata: ");
-    json_begin_object(&w);
-    json_field_cstr(&w, "message", reason);
-    json_end_object(&w);
-    text_append_cstr(&text, "\n\n");
-    stream_send(call, &text);
-    stream_close(call);
-}
-static void on_comment_timer(void *arg)
-{
-    struct call *call = arg;
-    http_stream_send(call->http, TEXT(":\n\n"));
-}
-void worker_api_pipeline_logs(struct call *call)
-{
-    struct worker_api *api = call->api;
-    struct host_view pipeline;
-    struct host_tap_events events = {
-        .arg = call, .on_output = on_output, .on_skipped = on_skipped, .on_ended = on_ended};
-    if (!call_pipeline(call, &pipeline)) return;
-    if (api->streams >= LIMIT_STREAMS_MAX) {
-        call_fail(call, 503, "overloaded", "the limit of %u open log streams is reached; close a stream and retry",
-                  api->streams);
-        return;
-    }
-    if (host_tap_open(&call->tap, api->backend.host, call->id, &events) != 0) {
-        call_fail(call, 404, "pipeline_not_found", "no pipeline with id %s on this worker", call->id);
-        return;
-    }
-    api->streams++;
-    call->is_stream = true;
-    call_count(call, 200);
-    api_headers_add(&call->headers, "cache-control", "no-store");
-    call->timer = net_timer_start(api->loop, STREAM_COMMENT_MS, STREAM_COMMENT_MS, on_comment_timer, call);
-    http_stream_begin(call->http, call->headers.items, call->headers.count, "text/event-stream");
 }
 
 /* ---- Traces ---- */

@@ -58,10 +58,8 @@ struct call {
     void (*on_state)(struct call *call, bool is_timed_out);
     bool has_pending_callback; /* A backend callback is pending, so the call must not be freed yet. */
     unsigned wait_status;
-    /* Fields for live output streams. */
-    struct host_tap *tap;
-    bool is_stream;
-    uint64_t skipped;
+    char *reader; /* For a live output stream, its owned id in the pipeline's tail. Otherwise NULL. */
+    uint64_t polls, skipped; /* The stream's polls so far, and its skipped outputs that are not reported yet. */
 };
 
 /* Clears the response body and returns a JSON writer for it. Send the body with call_respond_json. */
@@ -73,6 +71,7 @@ void call_fail(struct call *call, unsigned status, const char *code, const char 
 void call_fail_extra(struct call *call, unsigned status, const char *code, const char *extra, const char *message);
 void call_upgraded(struct call *call); /* Completes a call whose connection was upgraded and has a new owner. */
 void call_free(struct call *call);
+void call_free_stream(struct call *call); /* Frees a call that has a `reader`, after its connection has ended. */
 /* Looks up the pipeline named in the path. Responds with 404 and returns false if it is unknown or stopped. */
 bool call_pipeline(struct call *call, struct host_view *out);
 /* Parses a query parameter. Returns false if it is missing or is not a number. */

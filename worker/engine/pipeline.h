@@ -54,7 +54,7 @@ struct pipeline_output { /* Valid only during the callback. */
 
 typedef void (*pipeline_output_fn)(void *self, const struct pipeline_output *output);
 /* Appends the event's fields as a JSON object such as `{"x":1}`, without adding the event type and time. API responses
- * and live taps use this format. Call it only from the callback that received `output`. */
+ * and live outputs use this format. Call it only from the callback that received `output`. */
 void pipeline_output_fields(const struct pipeline_output *output, struct text_builder *out);
 
 /* ---- Tracing ---- */

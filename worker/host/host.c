@@ -115,7 +115,6 @@ static struct pipeline_slot *slot_new(struct host *host, const char *pipeline_id
     slot->phase = SLOT_STOPPED;
     slot->group = mem_strdup("");
     slot->name = mem_strdup("");
-    list_init(&slot->taps);
     slot->tail = tail_create();
     list_init(&slot->stopped);
     for (uint32_t i = 1; i < host->threads_count; i++)
@@ -174,7 +173,6 @@ static void slot_open_next(struct pipeline_slot *slot)
     instance_attach(instance, host->threads[slot->thread_index], host->mailbox);
     host->instances++;
     slot_metrics_create(slot, instance);
-    slot_taps_attach(slot, instance);
     instance->tail = slot->tail;
     slot_trace_resume(slot);
     instance->status.is_paused = slot->is_group_paused;
@@ -260,7 +258,6 @@ static void slot_inherit(struct pipeline_slot *slot)
 }
 static void slot_on_stopped(struct pipeline_slot *slot)
 {
-    slot_taps_end(slot, "the pipeline stopped");
     slot_delete_if_undeployed(slot);
     slot_set_state(slot, slot->phase == SLOT_DRAINED ? RUN_DRAINED : RUN_STOPPED, NULL, NULL, false);
     slot_list_stopped(slot);

@@ -181,7 +181,7 @@ struct host_counts host_totals(struct host *host);
 /* Updates the perun_pipeline_* metrics. Call before rendering them. */
 void host_collect_metrics(struct host *host);
 
-/* ---- Injection, taps and tracing ---- */
+/* ---- Injection and tracing ---- */
 
 /* Injects events and later calls `done` once. Returns ERR_NOT_FOUND for an unknown pipeline and ERR_BUSY if it is not
  * running. `done` is not called in either case. */
@@ -193,19 +193,6 @@ MUST_CHECK int host_inject(struct host *host, const char *pipeline_id, const str
  * are the same as for host_inject. */
 MUST_CHECK int host_take_checkpoint(struct host *host, const char *pipeline_id, const struct bytes *given,
                                     pipeline_checkpoint_fn done, void *arg);
-
-struct host_tap;
-struct host_tap_events { /* Callbacks run on the control loop. */
-    void *arg;
-    void (*on_output)(void *arg, const struct host_output *output);
-    /* Outputs were skipped because the reader is too slow. A tap never blocks the pipeline. */
-    void (*on_skipped)(void *arg, uint64_t outputs);
-    void (*on_ended)(void *arg, const char *reason); /* The pipeline stopped. The tap is freed after this call. */
-};
-/* Opens a tap that receives the pipeline's outputs. Copies *events. Returns ERR_NOT_FOUND for an unknown pipeline. */
-MUST_CHECK int host_tap_open(struct host_tap **out, struct host *host, const char *pipeline_id,
-                             const struct host_tap_events *events);
-void host_tap_close(struct host_tap *tap); /* No callback runs afterwards. Accepts NULL. */
 
 struct host_trace_cursor { /* The position from the previous trace response. Zeroed for the first request. */
     uint64_t epoch, count;

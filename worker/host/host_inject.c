@@ -1,5 +1,5 @@
-/* Event injection, checkpoints and output taps. Requests and results are passed as messages between the control loop
- * and the data thread, so neither blocks. */
+/* Event injection and checkpoints. Requests and results are passed as messages between the control loop and the data
+ * thread, so neither blocks. */
 
 #include "common/base/mem.h"
 #include "worker/host/host_internal.h"
@@ -132,61 +132,4 @@ int host_take_checkpoint(struct host *host, const char *pipeline_id, const struc
     if (given != NULL) bytes_buffer_append(&checkpoint->state, given->data, given->length);
     data_thread_post(instance->thread, &checkpoint->task);
     return 0;
-}
-
-/* ---- Output taps ---- */
-static void slot_count_taps(struct pipeline_slot *slot, int change)
-{
-    if (slot->instance != NULL)
-        atomic_fetch_add_explicit(&slot->instance->shared.taps, (uint32_t)change, memory_order_relaxed);
-}
-int host_tap_open(struct host_tap **out, struct host *host, const char *pipeline_id,
-                  const struct host_tap_events *events)
-{
-    struct pipeline_slot *slot = host_slot(host, pipeline_id);
-    if (slot == NULL || slot_is_stopped(slot)) return ERR_NOT_FOUND;
-    struct host_tap *tap = mem_zalloc(sizeof *tap);
-    tap->slot = slot;
-    tap->events = *events;
-    list_append(&slot->taps, &tap->node);
-    slot_count_taps(slot, 1);
-    *out = tap;
-    return 0;
-}
-void host_tap_close(struct host_tap *tap)
-{
-    if (tap == NULL) return;
-    list_remove(&tap->node);
-    slot_count_taps(tap->slot, -1);
-    free(tap);
-}
-void slot_taps_attach(struct pipeline_slot *slot, struct instance *instance)
-{
-    uint32_t count = 0;
-    LIST_EACH (node, &slot->taps) count++;
-    atomic_store_explicit(&instance->shared.taps, count, memory_order_relaxed);
-}
-void slot_taps_end(struct pipeline_slot *slot, const char *reason)
-{
-    while (!list_is_empty(&slot->taps)) {
-        struct host_tap *tap = container_of(slot->taps.next, struct host_tap, node);
-        list_remove(&tap->node);
-        tap->events.on_ended(tap->events.arg, reason);
-        free(tap);
-    }
-}
-void slot_on_output(struct pipeline_slot *slot, struct instance_report *report)
-{
-    const char *text = text_builder_cstr(&report->text);
-    struct host_output output = {.type = text_slice(text, report->type_bytes),
-                                 .fields =
-                                     text_slice(text + report->type_bytes, report->text.length - report->type_bytes),
-                                 .timestamp_ms = report->timestamp_ms};
-    atomic_fetch_sub_explicit(&report->instance->shared.taps_waiting, 1, memory_order_relaxed);
-    LIST_EACH (node, &slot->taps) {
-        struct host_tap *tap = container_of(node, struct host_tap, node);
-        struct host_tap_events events = tap->events;
-        if (report->number > 0) events.on_skipped(events.arg, report->number);
-        events.on_output(events.arg, &output);
-    }
 }

@@ -23,13 +23,19 @@ int host_tail(struct host *host, const char *pipeline_id, const struct json *req
     struct host_counts counts = {0};
     uint64_t rate = json_u64_or(request, "rate", 0);
     if (slot == NULL) return ERR_NOT_FOUND;
-    json_begin_object(w);
+    struct tail_batch batch;
     int rc = tail_poll(slot->tail,
                        &(struct tail_request){.reader = json_text_or(request, "reader", ""),
                                               .stream = json_text_or(request, "stream", NULL),
                                               .key = json_text_or(request, "key", NULL),
                                               .rate = rate == 0 ? 1 : rate},
-                       w);
+                       &batch);
+    if (rc != 0) return rc;
+    json_begin_object(w);
+    json_field_u64(w, "polls", batch.polls);
+    json_field_u64(w, "skipped", batch.skipped);
+    json_field_text(w, "events", text_builder_view(&batch.events));
+    text_builder_free(&batch.events);
     if (slot->instance != NULL) {
         instance_counts(slot->instance, &counts);
         put_streams(w, slot->instance->program);
@@ -37,7 +43,23 @@ int host_tail(struct host *host, const char *pipeline_id, const struct json *req
     json_field_bool(w, "is_open", slot->instance != NULL);
     json_field_u64(w, "events_out", counts.events_out);
     json_end_object(w);
-    return rc;
+    return 0;
+}
+
+struct host_outputs host_poll_outputs(struct host *host, const char *pipeline_id, const char *reader)
+{
+    const struct pipeline_slot *slot = host_slot(host, pipeline_id);
+    struct tail_request request = {.reader = reader, .format = TAIL_EVENTS, .rate = UINT64_MAX};
+    struct tail_batch batch;
+    if (slot == NULL || tail_poll(slot->tail, &request, &batch) != 0) return (struct host_outputs){.is_stopped = true};
+    return (struct host_outputs){
+        .events = batch.events, .count = batch.outputs, .skipped = batch.skipped, .is_stopped = slot_is_stopped(slot)};
+}
+
+void host_end_outputs(struct host *host, const char *pipeline_id, const char *reader)
+{
+    const struct pipeline_slot *slot = host_slot(host, pipeline_id);
+    if (slot != NULL) tail_drop_reader(slot->tail, reader);
 }
 
 /* ---- State ---- */

@@ -13,6 +13,15 @@ typedef void (*host_reply_fn)(void *arg, struct text json);
 /* Polls a pipeline's outputs and writes the reply to `w`. The pipeline need not be running. Returns ERR_NOT_FOUND for
  * an unknown pipeline, and ERR_FULL if it has too many readers. */
 MUST_CHECK int host_tail(struct host *host, const char *pipeline_id, const struct json *request, struct json_writer *w);
+struct host_outputs {
+    struct text_builder events; /* Server-sent events. The caller frees them. */
+    uint64_t count; /* Number of outputs in `events`. */
+    uint64_t skipped; /* Number of later outputs that did not fit in the buffer. */
+    bool is_stopped; /* The pipeline has stopped, so no further outputs follow. */
+};
+/* Returns the outputs since the last poll of `reader`, without a rate limit. The first poll registers the reader. */
+struct host_outputs host_poll_outputs(struct host *host, const char *pipeline_id, const char *reader);
+void host_end_outputs(struct host *host, const char *pipeline_id, const char *reader); /* Drops the reader. */
 /* Reads one page of a pipeline's state. Returns ERR_NOT_FOUND for an unknown pipeline, and ERR_BUSY if it has no open
  * instance. */
 MUST_CHECK int host_inspect(struct host *host, const char *pipeline_id, const struct json *request, host_reply_fn done,

@@ -149,16 +149,10 @@ struct pipeline_slot {
     bool is_instance_closing;
     struct instance *previous; /* The closed instance, retained until its successor inherits its broker sessions. */
     uint64_t sessions_reported; /* Lost sessions that were already reported under the previous epoch. */
-    struct list taps;
     struct tail *tail;
     struct trace *trace; /* NULL if no trace was requested. See host_trace.c. */
     struct trace *ended_trace; /* The trace of the last instance that closed while being traced. */
     struct slot_metrics metrics;
-};
-struct host_tap {
-    struct list node;
-    struct pipeline_slot *slot;
-    struct host_tap_events events;
 };
 
 static inline struct instance_spec host_instance_spec(const struct host *host, const struct run_assignment *spec)
@@ -290,9 +284,6 @@ void slot_metrics_drop(struct pipeline_slot *slot);
 void host_counts_add(struct host_counts *sum, const struct host_counts *counts);
 
 /* host_inject.c */
-void slot_on_output(struct pipeline_slot *slot, struct instance_report *report);
-void slot_taps_attach(struct pipeline_slot *slot, struct instance *instance);
-void slot_taps_end(struct pipeline_slot *slot, const char *reason);
 /* Gets the running instance. Returns ERR_NOT_FOUND for an unknown pipeline and ERR_BUSY if it is not running. */
 int host_find_running(const struct host *host, const char *pipeline_id, struct instance **out);
 

@@ -195,7 +195,6 @@ void host_on_report(struct thread_task *task)
     case REPORT_SLOW: on_channel_slow(slot, report); break;
     case REPORT_DRAINED: on_drained(slot, report->instance); break;
     case REPORT_RETIRED_FINISHED: on_retired_finished(slot, report); break;
-    case REPORT_OUTPUT: slot_on_output(slot, report); break;
     case REPORT_TRACED_DELIVERY:
     case REPORT_TRACED: slot_on_traced(slot, report); break;
     case REPORT_HAS_STATE: on_has_state(slot, report->instance); break;

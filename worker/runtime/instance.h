@@ -96,8 +96,6 @@ struct dead_letter_target {
 struct instance_shared { /* Any thread. */
     struct shared_counts counts;
     _Atomic uint64_t backpressure_percent, output_age_ms, lag_records; /* As of the last health check. */
-    _Atomic uint32_t taps; /* Number of open output taps. */
-    _Atomic uint32_t taps_waiting; /* Number of REPORT_OUTPUT messages not yet handled. */
     _Atomic uint64_t traced_until_ms; /* Monotonic time at which tracing expires. See trace.h. */
     _Atomic uint32_t traced_count; /* Number of traced pipelines on this thread, including this one. */
 };

@@ -7,8 +7,6 @@
 #include "worker/runtime/tail.h"
 #include "worker/runtime/trace_delivery.h"
 
-#define TAPS_WAITING_MAX 1000u
-
 /* ---- Outputs ---- */
 
 /* No two primaries share a series. Identities therefore stay unique even if the state went back in time, was split by a
@@ -82,23 +80,6 @@ static void instance_capture(struct injection *injection, const struct pipeline_
     pipeline_output_fields(output, &injection->output);
     captured->fields_bytes = injection->output.length - captured->fields_at;
 }
-static void instance_send_to_taps(struct instance *instance, const struct pipeline_output *output)
-{
-    if (atomic_load_explicit(&instance->shared.taps_waiting, memory_order_relaxed) >= TAPS_WAITING_MAX) {
-        instance->data->taps_skipped++;
-        return;
-    }
-    struct instance_report *report = mem_zalloc(sizeof *report); /* This allocation occurs only while a tap is open. */
-    report->kind = REPORT_OUTPUT;
-    report->number = instance->data->taps_skipped;
-    report->timestamp_ms = output->time_ms;
-    report->type_bytes = output->event_type.length;
-    text_append(&report->text, output->event_type);
-    pipeline_output_fields(output, &report->text);
-    instance->data->taps_skipped = 0;
-    atomic_fetch_add_explicit(&instance->shared.taps_waiting, 1, memory_order_relaxed);
-    instance_report(instance, report);
-}
 static void hash_output(struct instance *instance, const struct pipeline_output *output)
 {
     uint64_t hash = key_hash((struct key){.data = output->topic.data, .length = (uint32_t)output->topic.length},
@@ -130,7 +111,6 @@ void instance_on_output(void *self, const struct pipeline_output *output)
         instance_publish(instance, instance->terminal_channel,
                          &(struct connection_publication){.payload = output->payload});
     if (instance->data->injection != NULL) instance_capture(instance->data->injection, output);
-    if (atomic_load_explicit(&instance->shared.taps, memory_order_relaxed) > 0) instance_send_to_taps(instance, output);
 }
 
 void instance_flush(struct instance *instance)

@@ -15,7 +15,6 @@ enum report_kind {
     REPORT_SLOW, /* The channel's connection attempt has had no response for a while. Sets `text`. */
     REPORT_DRAINED, /* All broker sessions of the instance are empty. */
     REPORT_RETIRED_FINISHED, /* The session of a retired channel was drained, adopted or abandoned. */
-    REPORT_OUTPUT, /* An output for the taps. `text` has its type and fields, and `number` counts skipped outputs. */
     /* `text` is a traced input as JSON. `number` is 1 if the input was counted as buffered, but its result was filtered
      * out. */
     REPORT_TRACED,
@@ -49,9 +48,7 @@ struct instance_report {
      * output. */
     bool is_worker_independent;
     uint64_t number;
-    int64_t timestamp_ms;
     struct text_builder text; /* Owned. */
-    size_t type_bytes; /* For REPORT_OUTPUT, the length of the event type at the start of `text`. */
 };
 
 void instance_report(struct instance *instance, struct instance_report *report); /* Takes ownership of the report. */

@@ -238,7 +238,7 @@ struct instance_data {
     struct injection *pending_injection; /* The oldest injection that needs another slice, or NULL. */
     uint64_t consumed; /* Number of inputs so far, including the current one. */
     uint64_t cause; /* Ordinal of the input whose outputs or acknowledgement are being sent. */
-    uint64_t errors_publish, taps_skipped;
+    uint64_t errors_publish;
     /* outputs_refused excludes refused dead letters. refused_lost counts refused dead letters, and refused outputs
      * without a dead letter. */
     uint64_t outputs_refused, refused_lost;

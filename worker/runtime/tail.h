@@ -7,7 +7,6 @@
 #include <pthread.h>
 
 #include "common/base/map.h"
-#include "common/json/value.h"
 #include "worker/runtime/instance.h"
 
 struct tail {
@@ -16,22 +15,33 @@ struct tail {
     struct map readers; /* By reader id. */
 };
 
-struct tail_request { /* The first request of a reader sets its filters and rate. */
+enum tail_format {
+    TAIL_PREVIEWS, /* The events `output` and `refused`, which show the messages for the sinks. */
+    TAIL_EVENTS, /* One unnamed event per output, with its type, time and fields. */
+};
+
+struct tail_request { /* The first request of a reader sets its format, filters and rate. */
     const char *reader;
+    enum tail_format format;
     const char *stream, *key; /* Optional filters. See struct inspect_query. */
     uint64_t rate; /* Outputs per second, averaged over 10 s. At least 1. */
+};
+
+struct tail_batch {
+    struct text_builder events; /* Server-sent events. The caller frees them. */
+    uint64_t outputs; /* Number of outputs in `events`. */
+    uint64_t skipped; /* Number of matching outputs that are not in `events`. */
+    uint64_t polls; /* Number of earlier polls of this reader. */
 };
 
 /* ---- Control loop ---- */
 
 struct tail *tail_create(void);
 void tail_free(struct tail *tail); /* No open instance may use the tail. Accepts NULL. */
-/* Empties the reader's buffer into these fields of the open JSON object:
- * - events: the server-sent events `output` and `refused`, as one string.
- * - skipped: the number of matching outputs that are not in `events`.
- * - polls: the number of earlier polls of this reader. A reader is dropped after a few seconds without a poll.
- * Returns ERR_FULL if there are too many readers. */
-MUST_CHECK int tail_poll(struct tail *tail, const struct tail_request *request, struct json_writer *w);
+/* Empties the reader's buffer into *out. A reader is dropped after a few seconds without a poll. Returns ERR_FULL if
+ * there are too many readers of TAIL_PREVIEWS. The caller limits the number of other readers. */
+MUST_CHECK int tail_poll(struct tail *tail, const struct tail_request *request, struct tail_batch *out);
+void tail_drop_reader(struct tail *tail, const char *reader); /* Ignores an unknown reader. */
 
 /* ---- Data thread ---- */
 

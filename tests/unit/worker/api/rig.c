@@ -73,8 +73,6 @@ static void on_output(void *self, const struct pipeline_output *output)
 static void complete_injection(void *arg)
 {
     struct rig *rig = arg;
-    for (size_t i = 0; rig->tap.arg != NULL && i < rig->injected.outputs_count; i++)
-        rig->tap.on_output(rig->tap.arg, &rig->outputs[i]);
     rig->injected_done(rig->injected_arg, &rig->injected);
 }
 int host_inject(struct host *host, const char *id, const struct host_event *events, size_t count, host_injected_fn done,
@@ -118,19 +116,12 @@ int host_take_checkpoint(struct host *host, const char *id, const struct bytes *
     net_loop_defer(rig->loop, complete_checkpoint, rig);
     return 0;
 }
-int host_tap_open(struct host_tap **out, struct host *host, const char *id, const struct host_tap_events *events)
+struct host_outputs host_poll_outputs(struct host *host UNUSED, const char *id UNUSED, const char *reader UNUSED)
 {
-    struct rig *rig = rig_of(host);
-    if (find(rig, id) == NULL) return ERR_NOT_FOUND;
-    rig->tap = *events;
-    *out = (struct host_tap *)(void *)rig;
-    return 0;
+    return (struct host_outputs){.is_stopped = true};
 }
-void host_tap_close(struct host_tap *tap)
+void host_end_outputs(struct host *host UNUSED, const char *id UNUSED, const char *reader UNUSED)
 {
-    struct rig *rig = (struct rig *)(void *)tap;
-    rig->tap.arg = NULL;
-    rig->is_tap_closed = true;
 }
 int host_accept_replication(struct host *host, const char *pipeline_id, uint64_t epoch, struct http_request *request)
 {

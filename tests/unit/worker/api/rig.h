@@ -28,8 +28,6 @@ struct rig {
     struct worker_status status;
     struct rig_pipeline pipelines[RIG_PIPELINES_MAX];
     uint32_t pipelines_count, capacity;
-    struct host_tap_events tap; /* Callbacks of the open output tap. tap.arg is NULL if no tap is open. */
-    bool is_tap_closed;
     struct host_injection injected; /* Result of the last injection, stored for the deferred callback. */
     struct host_output outputs[8];
     struct text_builder output_texts[8];

@@ -1,4 +1,4 @@
-/* Tests the host against a real broker: event counters, dead letters, injection, output taps and error reports. */
+/* Tests the host against a real broker: event counters, dead letters, injection and error reports. */
 #include <poll.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -141,57 +141,6 @@ TEST_EACH_CLIENT(outputs_of_injected_events_reach_the_sink)
     CHECK_INT(counts.events_matched, 1);
     CHECK_INT(counts.events_filtered, 1);
     peer_close(&out);
-    rig_close(&rig);
-    broker_destroy(&broker);
-}
-
-/* ---- Output taps ---- */
-struct watcher {
-    unsigned outputs, skipped;
-    bool is_ended;
-    char last[64];
-};
-static void on_output(void *arg, const struct host_output *output)
-{
-    struct watcher *watcher = arg;
-    watcher->outputs++;
-    (void)snprintf(watcher->last, sizeof watcher->last, "%.*s %.*s", TEXT_ARGS(output->type),
-                   TEXT_ARGS(output->fields));
-}
-static void on_skipped(void *arg, uint64_t outputs)
-{
-    ((struct watcher *)arg)->skipped += (unsigned)outputs;
-}
-static void on_ended(void *arg, const char *reason)
-{
-    (void)reason;
-    ((struct watcher *)arg)->is_ended = true;
-}
-static bool has_output(struct rig *rig, void *arg)
-{
-    (void)rig;
-    return ((struct watcher *)arg)->outputs == 1;
-}
-TEST(tap_receives_outputs_and_ends_with_the_pipeline)
-{
-    struct broker broker;
-    struct rig rig;
-    struct watcher watcher = {0};
-    struct host_tap_events events = {
-        .arg = &watcher, .on_output = on_output, .on_skipped = on_skipped, .on_ended = on_ended};
-    struct host_tap *tap;
-    broker_start(&broker);
-    rig_open(&rig, HOST_LINK_STANDALONE);
-    CHECK_INT(host_tap_open(&tap, rig.host, "p1", &events), ERR_NOT_FOUND);
-    CHECK_INT(rig_start(&rig, &(struct rig_start){.epoch = 1, .source = FILTER, .broker = &broker}), 0);
-    CHECK_INT(host_tap_open(&tap, rig.host, "p1", &events), 0);
-    CHECK(rig_until_state(&rig, RUN_RUNNING));
-    CHECK(rig_inject(&rig, "p1", "Reading", "{\"n\":60}"));
-    CHECK(rig_until(&rig, has_output, &watcher));
-    CHECK_STR(watcher.last, "Reading {\"n\":60}");
-    CHECK(host_stop(rig.host, "p1", 1, false));
-    CHECK(rig_until_state(&rig, RUN_STOPPED));
-    CHECK(watcher.is_ended);
     rig_close(&rig);
     broker_destroy(&broker);
 }
