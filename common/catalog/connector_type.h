@@ -36,9 +36,6 @@ enum connector_capability {
     CONNECTOR_DEDUPLICATES = 1 << 12, /* The peer discards an output whose identity it has recently stored. */
 };
 
-/* The number of `qos: 2` outputs per input that a stateless pipeline can deliver exactly once. */
-#define CONNECTOR_EXACT_OUTPUTS_MAX 8u
-
 struct connector_type {
     const char *name;
     unsigned capabilities; /* Those that do not depend on parameters. */

@@ -17,27 +17,17 @@ struct search {
     struct guarantee_path current; /* The sink whose sources are being collected. */
     const struct program_sink **visited_for; /* For each stream, the last sink whose search has reached it. */
     uint32_t *pending, pending_count; /* A stack of streams. */
-    uint32_t steps, exact_sinks;
-    bool has_fan_out; /* One input can reach a `qos: 2` sink several times. */
+    uint32_t steps;
+    bool numbers_outputs;
 };
 
 /* ---- Finding the paths ---- */
-
-static void note_fan_out(struct search *s)
-{
-    s->has_fan_out |= s->current.sink->delivery == 2;
-}
 
 static void add_path(struct search *s, const struct program_from *source)
 {
     struct guarantee_paths *paths = s->paths;
     paths->is_truncated |= paths->count == GUARANTEE_PATHS_MAX;
     if (paths->is_truncated) return;
-    for (uint32_t i = paths->count; source != NULL && i > 0 && paths->items[i - 1].sink == s->current.sink; i--) {
-        const struct program_from *other = paths->items[i - 1].source;
-        if (other != NULL && s->program->connectors[source->connector].topics->overlaps(source->topic, other->topic))
-            note_fan_out(s);
-    }
     s->current.source = source;
     paths->items[paths->count++] = s->current;
 }
@@ -50,12 +40,9 @@ static void add_sources_of_type(struct search *s, const struct program_type *typ
     }
 }
 
-static void visit(struct search *s, const struct program_stream *stream, uint32_t operators_count)
+static void visit(struct search *s, const struct program_stream *stream)
 {
-    s->steps += operators_count + stream->inputs_count;
-    for (uint32_t i = 0; i < operators_count; i++)
-        if (stream->operators[i].kind == OPERATOR_PROCESS || stream->operators[i].kind == OPERATOR_UNNEST)
-            note_fan_out(s);
+    s->steps += stream->inputs_count;
     for (uint32_t i = 0; i < stream->inputs_count && !program_is_table_input(stream, i); i++) {
         const struct program_input *input = &stream->inputs[i];
         switch (input->kind) {
@@ -63,10 +50,7 @@ static void visit(struct search *s, const struct program_stream *stream, uint32_
         case PROGRAM_INPUT_TIMER: add_path(s, NULL); break;
         case PROGRAM_INPUT_TYPE: add_sources_of_type(s, &s->program->types[input->type]); break;
         case PROGRAM_INPUT_STREAM:
-            if (s->visited_for[input->stream] == s->current.sink)
-                note_fan_out(s);
-            else
-                s->pending[s->pending_count++] = input->stream;
+            if (s->visited_for[input->stream] != s->current.sink) s->pending[s->pending_count++] = input->stream;
             s->visited_for[input->stream] = s->current.sink;
             break;
         }
@@ -78,12 +62,8 @@ static void add_paths_to(struct search *s, const struct program_stream *stream, 
     s->paths->is_truncated |= s->steps > STEPS_MAX;
     if (s->paths->is_truncated) return;
     s->current = (struct guarantee_path){.stream = stream, .sink = &stream->operators[position].sink};
-    s->exact_sinks += s->current.sink->delivery == 2;
-    visit(s, stream, position);
-    while (s->pending_count > 0) {
-        const struct program_stream *upstream = &s->program->streams[s->pending[--s->pending_count]];
-        visit(s, upstream, upstream->operators_count);
-    }
+    visit(s, stream);
+    while (s->pending_count > 0) visit(s, &s->program->streams[s->pending[--s->pending_count]]);
 }
 
 /* ---- Limits ---- */
@@ -105,7 +85,11 @@ static struct guarantee guarantee_of_from(const struct program_connector *connec
 {
     if (program_connector_has(connector, CONNECTOR_QOS) && (from->format.type->traits & CODEC_SENT_AT_MOST_ONCE))
         return BEST_EFFORT("devices publish this format with QoS 0, so messages can be lost during a failover");
-    return guarantee_of_source(connector, from->delivery);
+    struct guarantee source = guarantee_of_source(connector, from->delivery);
+    /* MQTT 5, section 4.8.2, allows a broker to pass an unacknowledged QoS 1 message to another member. */
+    if (source.level == GUARANTEE_EXACTLY_ONCE && from->share.length > 0 && from->delivery == 1)
+        source.reason = "if the broker redelivers a shared message only to the same client";
+    return source;
 }
 
 static struct guarantee guarantee_of_sink(const struct program_connector *connector, uint8_t delivery)
@@ -123,28 +107,23 @@ static struct guarantee guarantee_of_sink(const struct program_connector *connec
     return exact;
 }
 
-/* A stateless pipeline identifies an output by the packet id of its input (worker/connectors/mqtt/qos2.h). */
-static struct guarantee guarantee_of_stateless(const struct search *s, const struct program_connector *source)
+static struct guarantee guarantee_of_local(const struct search *s, const struct program_connector *source)
 {
-    for (uint32_t i = 0; i < s->paths->count; i++)
-        if (!program_shares_connection(source, &s->program->connectors[s->paths->items[i].sink->connector]))
-            return AT_LEAST_ONCE("the program is stateless and has a sink on another connection than the source");
-    if (s->has_fan_out) return AT_LEAST_ONCE("the program is stateless, and one input can reach a sink several times");
-    if (s->exact_sinks > CONNECTOR_EXACT_OUTPUTS_MAX || s->paths->is_truncated)
-        return AT_LEAST_ONCE("the program is stateless and has too many sinks");
-    return (struct guarantee){GUARANTEE_EXACTLY_ONCE, "for messages that contain one event"};
+    if (s->context.is_stateful || source == NULL) return BEST_EFFORT("perun run keeps no state across a restart");
+    if (program_connector_has(source, CONNECTOR_LOG))
+        return BEST_EFFORT("perun run keeps no position across a restart");
+    if (program_connector_param(source, TEXT("client_id")).length == 0)
+        return BEST_EFFORT("perun run resumes the source's session only if it has a client_id");
+    return AT_LEAST_ONCE("perun run processes unacknowledged inputs again after a restart");
 }
 
 static struct guarantee guarantee_of_program(const struct search *s, const struct program_connector *source)
 {
-    if (s->context.is_stateful || source == NULL)
-        return s->context.is_local ? BEST_EFFORT("perun run keeps no state across a restart") : exact;
-    if (program_connector_has(source, CONNECTOR_LOG))
-        return s->context.is_local ? BEST_EFFORT("perun run keeps no position across a restart")
-                                   : AT_LEAST_ONCE("the program is stateless and resumes at its last commit");
-    if (s->context.is_local && program_connector_param(source, TEXT("client_id")).length == 0)
-        return BEST_EFFORT("perun run resumes the source's session only if it has a client_id");
-    return guarantee_of_stateless(s, source);
+    if (s->context.is_local) return guarantee_of_local(s, source);
+    if (s->context.is_stateful || s->numbers_outputs || source == NULL) return exact;
+    return program_connector_has(source, CONNECTOR_LOG)
+               ? AT_LEAST_ONCE("the program is stateless and resumes at its last commit")
+               : AT_LEAST_ONCE("the program is stateless and processes unacknowledged inputs again");
 }
 
 static struct guarantee guarantee_of_path(const struct search *s, const struct guarantee_path *path)
@@ -162,10 +141,10 @@ static struct guarantee guarantee_of_path(const struct search *s, const struct g
 
 struct guarantee_paths *guarantee_find_paths(const struct program *program, struct guarantee_context context)
 {
-    context.is_stateful |= program_has_sink_with(program, CONNECTOR_NEEDS_IDS);
     context.is_local |= program_has_sink_with(program, CONNECTOR_LOCAL);
     struct search s = {.program = program,
                        .context = context,
+                       .numbers_outputs = program_numbers_outputs(program),
                        .paths = mem_zalloc(sizeof *s.paths),
                        .visited_for = mem_zalloc_array(program->streams_count + 1, sizeof *s.visited_for),
                        .pending = mem_zalloc_array(program->streams_count + 1, sizeof *s.pending)};

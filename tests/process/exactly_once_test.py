@@ -11,20 +11,20 @@ import time
 
 import pytest
 
-from tests.harness.cluster import Broker, binary
-from tests.harness.load import Sink, Source, compare
+from tests.harness.cluster import Broker, Cluster, binary
+from tests.harness.load import Sink, Source
 from tests.harness.process import Process
+from tests.process.state_test import placement_of
 
 DEATHS = int(os.environ.get("DEATHS", "12"))
 SEED = os.environ.get("SEED", "1")
-ROUND = 60  # Events between two kills. By default, Mosquitto queues at most 1,000 messages for an offline client.
-BYTES_MAX = 4000  # More bytes than a worker sends in one round.
+ROUND = 10  # Messages between two kills.
+BATCH = 3  # Events per message.
+BYTES_MAX = 4000  # About as many bytes as a worker sends in one round.
 # Minimum bytes before a kill, by input QoS. Mosquitto loses the ack of a QoS 2 input if the next connection also closes
 # before the handshake resumes (see the delivery guarantees in the documentation).
 BYTES_MIN = {1: 1, 2: 300}
-PAUSE_EVERY = 10  # Drain the backlog after this many kills, so that the broker's queue never fills up.
 TIMEOUT_S = 300  # Generous, because the machine may be busy.
-QUOTA = 20  # Maximum number of in-flight QoS 2 messages that Mosquitto accepts from one client.
 
 
 class CountingProxy:
@@ -81,60 +81,48 @@ class CountingProxy:
 
 @pytest.mark.parametrize("version, inputs", [("3.1.1", 1), ("5", 2)])
 def test_worker_crash_at_any_byte_loses_and_duplicates_nothing(tmp_path, version, inputs):
+    """The rule is stateless, and each message produces several outputs."""
     rng, outputs = random.Random(f"{SEED} {inputs}"), ["out/a", "out/b"]
-    broker = Broker(tmp_path)
-    broker.config.write_text(f"listener {broker.port} 127.0.0.1\nallow_anonymous true\nlog_dest stderr\n")
-    broker.start()
-    proxy = CountingProxy(broker)
-    program = f'connector mq = mqtt(host: "127.0.0.1", port: {proxy.port}, qos: 2, version: "{version}", client_id: "exact")\n'
-    for number, topic in enumerate(outputs):  # Each matching input produces two outputs.
-        program += f'stream S{number} = SensorReading.from(mq, topic: "in").where(temperature > 50.0).to(mq, topic: "{topic}")\n'
-    (tmp_path / "exact.vpl").write_text(program)
-    worker = Process("perun", [binary(), "run", "-f", tmp_path / "exact.vpl"], tmp_path).start()
-    proxy.run(lambda: any("state=running" in line for line in worker.lines))
-    sink, source = Sink(broker.port, outputs, qos=2), Source(broker.port, ["in"], qos=inputs)
-    source.client.max_inflight_messages_set(QUOTA)
+    with Cluster(coordinators=1, workers=1, worker_flags=["--state-dir", tmp_path]) as cluster:
+        proxy, worker, sent = CountingProxy(cluster.broker), cluster.workers[0], 0
+        cluster.add_mqtt_connector(port=str(proxy.port), qos="2", version=version)
+        program = 'stream S = E.from(mq, topic: "in")' + "".join(f'.to(mq, topic: "{topic}")' for topic in outputs)
+        spec = {"name": "g", "pipelines": [{"name": "p", "source": program}]}
+        cluster.api().post("pipeline-groups?wait=0", spec).require_success()
+        proxy.run(lambda: placement_of(cluster)[1] == "Running")
+        sink, source = Sink(cluster.broker.port, outputs, qos=2), Source(cluster.broker.port, ["in"])
 
-    def has_all():
-        return sink.distinct() >= len(outputs) * len(source.expected("in"))
+        def has_all():
+            return sink.distinct() >= len(outputs) * sent
 
-    for death in range(DEATHS):
-        if death % PAUSE_EVERY == 0:
-            proxy.run(has_all)
-        source.publish(ROUND)
-        proxy.run(has_all, rng.randint(BYTES_MIN[inputs], BYTES_MAX))
-        worker.kill()
-        proxy.cut(is_reset=rng.random() < 0.5)
-        worker.start()
-    proxy.run(has_all)
-    proxy.run(lambda: sink.wait_quiet(0.05))
-    source.close()
-    for topic in outputs:
-        result = compare(source, sink, {"in": topic})
-        assert (
-            result["received"] == result["expected"] == DEATHS * ROUND // 2
-            and result["lost"] + result["duplicates"] == []
-        ), (topic, result)
-    worker.kill()
-    sink.close()
-    broker.stop()
+        for _ in range(DEATHS):
+            for first in range(sent, sent + ROUND * BATCH, BATCH):
+                source.client.publish("in", json.dumps([{"seq": first + n} for n in range(BATCH)]), inputs)
+            sent += ROUND * BATCH
+            proxy.run(has_all, rng.randint(BYTES_MIN[inputs], BYTES_MAX))
+            worker.kill()
+            proxy.cut(is_reset=rng.random() < 0.5)
+            worker.start()
+        proxy.run(has_all)
+        proxy.run(lambda: sink.wait_quiet(0.05))
+        assert [list(sink.arrivals[topic]) for topic in outputs] == [list(range(sent))] * len(outputs)
+        assert sink.count == len(outputs) * sent
+        source.close()
+        sink.close()
 
 
-@pytest.mark.parametrize(
-    "operators", ["", ".window(1).aggregate(seq: last(seq), pad: last(pad))"], ids=["stateless", "stateful"]
-)
 @pytest.mark.parametrize(
     "fault, messages, batch, pad_bytes",
     [("kill", 11, 420, 0), ("restart", 40, 1, 60000)],
     ids=["kill-4096-results", "broker-restart-1-MiB"],
 )
 def test_a_backlog_that_fills_the_outbox_during_recovery_is_delivered_once(
-    tmp_path, operators, fault, messages, batch, pad_bytes
+    tmp_path, fault, messages, batch, pad_bytes
 ):
     broker = Broker(tmp_path).start()
     program = (
         f'connector mq = mqtt(host: "127.0.0.1", port: {broker.port}, client_id: "backlog")\n'
-        f'stream S = E.from(mq, topic: "in"){operators}.to(mq, topic: "out", qos: 2)\n'
+        'stream S = E.from(mq, topic: "in").to(mq, topic: "out", qos: 2)\n'
     )
     worker = Process("perun", [binary(), "run", "-c", program], tmp_path).start()
     worker.wait_line("state=running", TIMEOUT_S)

@@ -53,6 +53,7 @@ def wait_status(cluster, status):
 def test_the_second_crash_quarantines_only_the_faulty_pipeline(fault, cause):
     with Cluster(coordinators=1, workers=3, env=faulty_sin(), worker_flags=["--watchdog-timeout", "3"]) as cluster:
         results = deploy(cluster, p=program(".where(sin(x) > 0)"), a=RELAY, b=RELAY, c=RELAY)
+        wait_in_sync(cluster)
         publish(cluster, "in", {"x": fault})
         wait_status(cluster, "Quarantined")
         wait_until(lambda: sum(w.process.is_alive() for w in cluster.workers) == 1, what="two workers to exit")

@@ -96,7 +96,7 @@ def test_dead_letter_survives_a_kill(scene, inputs, outputs):
     scene.publish([10])
     delivered, letters = scene.wait(11)
     assert letters == [1, 3, 5, 7, 9]
-    assert (delivered if outputs == 2 else sorted(set(delivered))) == [0, 2, 4, 6, 8, 10]
+    assert sorted(set(delivered)) == [0, 2, 4, 6, 8, 10]
 
 
 @pytest.mark.parametrize("inputs, outputs", QOS)

@@ -138,12 +138,13 @@ struct connection_options { /* All pointers must stay valid until on_closed. */
     const _Atomic uint32_t *awaits_predecessors; /* See run_assignment. Required if `predecessors` is set. */
     uint64_t epoch;
     bool is_stateful; /* The pipeline skips redelivered inputs, so the connection must resend their outputs. */
+    bool saves_outputs; /* Undelivered outputs are part of a state that outlives the process. */
     /* The program publishes on several connections. While one is down, its inputs stay unacknowledged and other inputs
      * overtake them. */
     bool has_several_sinks;
     bool has_dead_letters; /* An output that the peer refuses becomes a dead letter. */
     bool has_batching_sink; /* A sink of the program has CONNECTOR_BATCHES. */
-    uint32_t exactly_once_sinks; /* Number of exactly-once `.to` operators that publish on this connection. */
+    bool has_exactly_once_sink; /* An exactly-once `.to` publishes on this connection. Implies is_stateful. */
     struct connection_stats *stats;
     const struct connection_events *events;
     void *self; /* First argument of every callback. */
@@ -200,8 +201,8 @@ struct connection { /* The first member of each implementation's struct. */
     /* Unsettled publications, owned by the class. NULL if publications settle immediately. */
     const struct outbox *outbox;
     uint64_t settled; /* Number of publications settled so far, up to the first unsettled one. Valid in on_settled. */
-    /* With awaits_responses, the outbox position before which the peer can no longer refuse a publication. An
-     * exactly-once publication reaches this point before it settles. Valid in on_settled. */
+    /* With awaits_responses, the outbox position before which the peer can no longer refuse a publication. Valid in
+     * on_settled. */
     uint64_t responded;
     /* An opaque value that shortens the recovery of uncommitted outputs, or 0 if unknown. The class maintains it.
      * Before the first connect, the owner may set it to the value from the previous owner's connection. */
@@ -221,9 +222,6 @@ struct connection { /* The first member of each implementation's struct. */
     /* Set by the class in `open`. The owner must delay the acknowledgement of an input until `responded` has passed
      * the input's outputs on this connection. */
     bool awaits_responses;
-    /* The current input is processed, and its acknowledgement waits for no other peer. An owner that delays the
-     * acknowledgement sets this in on_message. */
-    bool is_input_done;
     bool was_reached; /* The latest attempt reached the peer, so a failover would not help. */
     bool has_successor; /* Set before `close` if the next instance will publish the undelivered outputs. */
 };

@@ -1,13 +1,13 @@
 /* Decides when an input can be acknowledged. Its outputs must first be settled by their sinks. The
- * exception is an output on the input's own connection, if the sink orders it before the acknowledgement. If a
- * stateless pipeline has dead letters, that output must at least have a response (connection.awaits_responses). A crash
- * would otherwise lose the dead letter of a refusal.
+ * exception is an output on the input's own connection, if the sink orders it before the acknowledgement. If the
+ * pipeline has dead letters but saves no outputs, that output must at least have a response
+ * (connection.awaits_responses). A crash would otherwise lose the dead letter of a refusal.
  *
  * Inputs are normally acknowledged in arrival order, because out-of-order acknowledgements force the broker to search.
  * While a connection is down, inputs without outputs on that connection may overtake the others.
  *
- * A deferred acknowledgement is a record of 2 + channels_count words. It contains the token, the value that each
- * channel's delivered_mark must reach, and a flag that forbids overtaking. */
+ * A deferred acknowledgement is a record of 1 + channels_count words. It contains the token and the value that each
+ * channel's delivered_mark must reach. */
 
 #include "common/base/mem.h"
 #include "worker/runtime/runtime.h"
@@ -20,13 +20,7 @@ static uint64_t word_at(const uint8_t *words, size_t index)
 }
 static size_t record_bytes(const struct instance *instance)
 {
-    return (2 + (size_t)instance->channels_count) * sizeof(uint64_t);
-}
-
-/* Exactly-once outputs take their ids from consecutive inputs, so no input may overtake one that has such outputs. */
-static bool forbids_overtaking(const struct instance *instance, const uint8_t *record)
-{
-    return word_at(record, 1 + instance->channels_count) != 0;
+    return (1 + (size_t)instance->channels_count) * sizeof(uint64_t);
 }
 
 static bool awaits_responses(const struct channel *source, uint32_t sink)
@@ -77,28 +71,17 @@ bool instance_is_other_channel_down(const struct instance *instance, const struc
 static void channel_defer_ack(struct channel *channel, uint64_t ack, bool is_duplicate)
 {
     const struct instance *instance = channel->instance;
-    bool has_other_peer = false;
     bytes_buffer_append(&channel->data->waiting_acks, &ack, sizeof ack);
     for (uint32_t i = 0; i < instance->channels_count; i++) {
         bool is_needed = must_wait_for(channel, i) &&
                          (is_duplicate || instance->channels[i].data->published_for == instance->data->cause);
         uint64_t needed = is_needed ? published_mark(channel, i) : 0;
-        has_other_peer |= is_needed && instance->channels[i].first != channel->first;
         bytes_buffer_append(&channel->data->waiting_acks, &needed, sizeof needed);
     }
-    bool is_exact = awaits_responses(channel, channel->index) && channel->exactly_once_sinks > 0 && !has_other_peer &&
-                    channel->data->published_for == instance->data->cause;
-    bytes_buffer_append(&channel->data->waiting_acks, &(uint64_t){is_exact}, sizeof(uint64_t));
-    if (is_exact) channel->data->connection->is_input_done = true;
 }
 static bool may_overtake(const struct channel *channel)
 {
-    const struct bytes_buffer *waiting = &channel->data->waiting_acks;
-    if (!instance_is_other_channel_down(channel->instance, channel)) return false;
-    if (!awaits_responses(channel, channel->index) || channel->exactly_once_sinks == 0) return true;
-    for (size_t at = 0; at < waiting->length; at += record_bytes(channel->instance))
-        if (forbids_overtaking(channel->instance, waiting->data + at)) return false;
-    return true;
+    return instance_is_other_channel_down(channel->instance, channel);
 }
 void channel_acknowledge(struct channel *channel, uint64_t ack)
 {
@@ -137,7 +120,7 @@ static void channel_release_acks(struct channel *channel)
             channel->class->source->ack(channel->data->connection, word_at(record, 0));
             continue;
         }
-        if (is_in_order || forbids_overtaking(instance, record)) break;
+        if (is_in_order) break;
         memmove(channel->data->waiting_acks.data + kept, record, length);
         kept += length;
     }

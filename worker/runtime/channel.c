@@ -498,13 +498,14 @@ static int channel_make_connection(struct channel *channel, struct text_builder 
                                          .awaits_predecessors = &instance->awaits_predecessors,
                                          .epoch = instance->epoch,
                                          .is_stateful = instance->is_stateful,
+                                         .saves_outputs = instance->is_stateful && !instance->is_local,
                                          .has_several_sinks = instance->has_several_sinks,
                                          .has_dead_letters = channel->outputs_dead_letter != NULL,
                                          .has_batching_sink =
                                              program_has_sink_with(instance->program, CONNECTOR_BATCHES),
                                          .name = channel->name,
                                          .targets = &channel->targets,
-                                         .exactly_once_sinks = channel->exactly_once_sinks,
+                                         .has_exactly_once_sink = channel->has_exactly_once_sink,
                                          .stats = &channel->shared.stats,
                                          .events = instance->data->channel_events,
                                          .self = channel};

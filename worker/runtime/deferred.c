@@ -58,7 +58,7 @@ void defer_output(const struct channel *channel, const struct connection_publica
 
 void defer_commit(const struct channel *channel, uint64_t number)
 {
-    defer(channel->instance, channel->exactly_once_sinks > 0 ? URGENCY_NOW : URGENCY_NONE,
+    defer(channel->instance, channel->has_exactly_once_sink ? URGENCY_NOW : URGENCY_NONE,
           (struct deferred){.kind = DEFERRED_COMMIT, .channel = channel->index, .number = number});
 }
 

@@ -49,7 +49,7 @@ struct channel { /* One connection of an instance. Connectors with the same conn
     struct connector_params params;
     struct targets targets; /* Empty unless the peer is a database. */
     const struct dead_letter_target *outputs_dead_letter; /* Destination of refused outputs, or NULL. */
-    uint32_t exactly_once_sinks; /* Number of exactly-once `.to` operators that publish on this channel. */
+    bool has_exactly_once_sink; /* An exactly-once `.to` publishes on this channel. */
     /* Hash of the broker whose streams receive this channel's messages. May differ from session.broker for a retired
      * channel. */
     uint32_t origin;
@@ -137,6 +137,7 @@ struct instance {
     bool is_retired; /* The instance only describes a retired version, whose sessions may already be deleted. */
     _Atomic uint32_t awaits_predecessors; /* See run_assignment. The control loop may change it at any time. */
     bool is_load_balanced; /* Replicas use a shared subscription, so gaps in sequence numbers are expected. */
+    bool is_local; /* The instance belongs to `perun run`, which saves no state. */
     bool has_several_sinks; /* The `.to` operators publish on more than one connection. */
     uint32_t terminal_channel; /* The channel that prints terminal streams in local runs, or PROGRAM_NONE. */
     struct channel *channels;
@@ -145,7 +146,7 @@ struct instance {
     struct mailbox *control;
     void (*on_report)(struct thread_task *task);
     struct metric *processing_seconds; /* NULL if metrics are disabled. */
-    bool is_stateful; /* The program has stateful operators, or instance_make_stateful was called. */
+    bool is_stateful; /* The program has state or numbered outputs, or instance_make_stateful was called. */
     bool is_state_dir_missing; /* The pipeline requests a journal, but the worker has no state directory. */
     struct pipeline *pipeline; /* The engine. See pipeline.h for the functions that other threads may call. */
     struct replication *replication;

@@ -85,7 +85,7 @@ static int make_program(struct build_context *build)
         rc = pipeline_create(&build->instance->pipeline, build->instance->program, &pipeline_options, &diagnostics);
     if (rc != 0) why_from_diagnostics(build->why, &diagnostics);
     build->instance->is_stateful = rc == 0 && (pipeline_is_stateful(build->instance->pipeline) ||
-                                               program_has_sink_with(build->instance->program, CONNECTOR_NEEDS_IDS));
+                                               program_numbers_outputs(build->instance->program));
     vpl_connectors_free(connectors, spec->connectors_count);
     return rc;
 }
@@ -209,7 +209,7 @@ static void count_sinks(struct instance *instance)
                                                                                      operator->sink.fields_count);
             if (operator->sink.delivery != DELIVERY_EXACTLY_ONCE) continue;
             for (uint32_t j = first; j < instance->channels_count; j++)
-                instance->channels[j].exactly_once_sinks += instance->channels[j].first == first;
+                instance->channels[j].has_exactly_once_sink |= instance->channels[j].first == first;
         }
 }
 
@@ -476,6 +476,7 @@ static void make_identity(struct instance *instance, const struct instance_spec 
     uint32_t replicas = spec->barrier.phase == RUN_BARRIER_NONE ? spec->replicas : run_barrier_replicas(&spec->barrier);
     if (spec->partition_key != NULL) instance->partition_replicas = replicas > 1 ? replicas : 1;
     instance->epoch = spec->epoch;
+    instance->is_local = from->is_local;
     instance->is_load_balanced = spec->replicas > 1 && spec->partition_key == NULL && spec->shard == NULL;
     text_append_format(&label, "%s%s%s", spec->group, spec->group[0] == '\0' ? "" : "/", spec->name);
     instance->label = text_builder_take(&label);

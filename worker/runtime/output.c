@@ -148,7 +148,7 @@ static struct input_record channel_settled(const struct channel *channel)
 
 void channel_replicate_hint(const struct channel *channel)
 {
-    if (channel->instance->replication->primary == NULL || channel->exactly_once_sinks == 0 ||
+    if (channel->instance->replication->primary == NULL || !channel->has_exactly_once_sink ||
         channel->data->connection == NULL || channel->data->connection->outbox == NULL)
         return;
     struct input_record settled = channel_settled(channel);

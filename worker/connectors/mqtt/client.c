@@ -43,16 +43,9 @@ void client_wake(struct mqtt_client *c)
 }
 
 /* ---- Sending ---- */
-/* Counts the sent outputs that the next output may wait for. A deferred QoS 2 output completes only after the other
- * outputs of its input are sent, so waiting for it would deadlock. */
-static uint32_t client_awaited_outputs(const struct mqtt_client *c)
-{
-    return c->outbox.sent - c->qos2.deferred;
-}
-/* Deferred QoS 2 outputs count against the broker's quota, but not against the `window` parameter. */
 static bool client_has_send_capacity(const struct mqtt_client *c)
 {
-    return c->outbox.sent < c->send_quota || (client_awaited_outputs(c) == 0 && c->outbox.sent < c->qos2.quota);
+    return c->outbox.sent < c->send_quota;
 }
 /* Discards the next unsent output and reports it as refused. */
 static void client_discard(struct mqtt_client *c, const struct outbox_item *item)
@@ -71,11 +64,10 @@ static void client_write_item(struct mqtt_client *c, const struct outbox_item *i
         publish->id = c->free_ids[--c->free_ids_count];
         c->positions[publish->id - 1] = item->position;
     }
-    if (publish->qos == 2)
-        publish->is_duplicate |= qos2_on_sent(&c->qos2, publish->id, mqtt_tag_input(item->tag), item->position);
+    if (publish->qos == 2) qos2_on_sent(&c->qos2, publish->id, item->position);
     mqtt_publish_write(tcp_link_out(c->link), publish, c->is_v5);
     uint64_t position = item->position;
-    mqtt_outbox_sent(&c->outbox, publish->qos == 2 ? publish->id : 0);
+    mqtt_outbox_sent(&c->outbox, publish->qos == 2 && !qos2_is_numbered(publish->id) ? publish->id : 0);
     c->written++;
     if (publish->qos > 0) return;
     outbox_done(&c->outbox, position);
@@ -90,10 +82,15 @@ static void client_widen(struct mqtt_client *c, uint64_t number)
     c->base.sink_state = number + 2 * QOS2_SLOTS;
     qos2_widen(&c->qos2, c->base.sink_state);
 }
+/* Output numbers require a persistent session, or the broker would lose unreleased outputs on disconnect. */
+static bool client_uses_number(const struct mqtt_client *c, uint64_t number)
+{
+    return number > 0 && !c->mqtt.is_clean;
+}
 /* Returns false if a successor could not recover the numbered QoS 2 outputs after this output was sent. */
 static bool client_admit_numbered(struct mqtt_client *c, const struct outbox_item *item)
 {
-    if (c->qos2.outputs == NULL || c->qos2.rows > 0 || item->number == 0 || c->mqtt.is_clean) return true;
+    if (c->qos2.outputs == NULL || !client_uses_number(c, item->number)) return true;
     if (c->qos2.is_recovering || (c->widening_number != 0 && item->number >= c->qos2.wide_from)) return false;
     bool awaits_commit = c->outbox.sent > 0 || c->outbox.settled_number > c->released;
     bool is_ahead =
@@ -102,11 +99,9 @@ static bool client_admit_numbered(struct mqtt_client *c, const struct outbox_ite
     client_widen(c, item->number);
     return false;
 }
-/* The id of a numbered output can change while it is queued, because the window can widen. */
-static uint16_t client_qos2_id(struct mqtt_client *c, const struct outbox_item *item)
+static uint16_t client_qos2_id(const struct mqtt_client *c, const struct outbox_item *item)
 {
-    uint16_t id = mqtt_tag_id(item->tag);
-    return id != 0 && qos2_is_numbered(&c->qos2, id) ? qos2_claim_number(&c->qos2, item->number) : id;
+    return client_uses_number(c, item->number) ? qos2_id_of_number(&c->qos2, item->number) : mqtt_tag_id(item->tag);
 }
 /* Writes or discards an output. Returns false if the output must wait. */
 static bool client_write_publication(struct mqtt_client *c, struct outbox_item *item)
@@ -125,7 +120,7 @@ static bool client_write_publication(struct mqtt_client *c, struct outbox_item *
     if (unsupported != NULL) c->base.options.events->on_downgraded(c->base.options.self, publish.topic, unsupported);
     if (publish.qos == 2 && (publish.id = qos2_sendable(&c->qos2, client_qos2_id(c, item))) == 0) return false;
     enum publish_limits_verdict verdict =
-        publish_limits_check(&c->publish_limits, item, bytes, client_awaited_outputs(c), client_now_ms(c));
+        publish_limits_check(&c->publish_limits, item, bytes, c->outbox.sent, client_now_ms(c));
     if (verdict == PUBLISH_LIMITS_WAIT) return false;
     if (verdict == PUBLISH_LIMITS_DISCARD) {
         client_discard(c, item);
@@ -144,66 +139,23 @@ void client_release(void *self, uint16_t id)
     qos2_on_released(&c->qos2, id);
     mqtt_ack_write(tcp_link_out(c->link), MQTT_PUBREL, id);
 }
-/* Releases an input's QoS 2 outputs in the same write as its final acknowledgement. */
-static void client_complete_input(struct mqtt_client *c, uint16_t id)
-{
-    qos2_complete_input(&c->qos2, id, client_release, c);
-    if (c->is_paused) client_wake(c); /* The client may have been paused at the QoS 2 input limit. */
-}
 static inline void client_write_ack(struct mqtt_client *c, uint16_t id, bool is_qos_2)
 {
     mqtt_ack_write(tcp_link_out(c->link), is_qos_2 ? MQTT_PUBREC : MQTT_PUBACK, id);
     c->acks_unsent++;
     if (c->unacked > 0) c->unacked--;
-    if (c->qos2.rows == 0) return;
-    if (is_qos_2)
-        c->incomplete++;
-    else
-        client_complete_input(c, id);
-}
-/* True if QoS 2 outputs require the acknowledgement of this input to be deferred. See qos2.h. */
-static bool client_must_wait(const struct mqtt_client *c, uint16_t id, bool is_qos_2)
-{
-    return c->qos2.rows > 0 && (c->qos2.is_recovering || (!is_qos_2 && qos2_is_awaited(&c->qos2, id)));
 }
 static void client_release_acks(struct mqtt_client *c)
 {
     size_t done = 0;
     struct waiting_ack ack;
-    /* Only a single input can fill the quota (client_is_at_input_limit), and no queued output then belongs to it. */
-    bool blocks_outbox = c->base.awaits_responses && c->qos2.deferred >= c->qos2.quota;
     while (done < c->waiting_acks.length) {
         memcpy(&ack, c->waiting_acks.data + done, sizeof ack);
-        if ((ack.after > c->written && !blocks_outbox) || client_must_wait(c, ack.id, ack.is_qos_2)) break;
+        if (ack.after > c->written) break;
         client_write_ack(c, ack.id, ack.is_qos_2);
         done += sizeof ack;
     }
     if (done > 0) bytes_buffer_consume(&c->waiting_acks, done);
-}
-static void client_release_completes(struct mqtt_client *c)
-{
-    size_t kept = 0;
-    for (size_t at = 0; at < c->waiting_completes.length; at += sizeof(uint16_t)) {
-        uint16_t id;
-        memcpy(&id, c->waiting_completes.data + at, sizeof id);
-        if (qos2_is_awaited(&c->qos2, id)) {
-            memcpy(c->waiting_completes.data + kept, &id, sizeof id);
-            kept += sizeof id;
-            continue;
-        }
-        client_complete_input(c, id);
-        mqtt_ack_write(tcp_link_out(c->link), MQTT_PUBCOMP, id);
-        if (c->incomplete > 0) c->incomplete--;
-    }
-    c->waiting_completes.length = kept;
-}
-void client_on_released(struct mqtt_client *c, uint16_t id)
-{
-    bytes_buffer_append(&c->waiting_completes, &id, sizeof id);
-    if (!c->qos2.is_recovering) return;
-    c->incomplete++; /* A previous connection sent the PUBREC. */
-    c->settled += mqtt_outbox_drop_withheld(&c->outbox, id);
-    qos2_complete_previous_input(&c->qos2, id, client_release, c);
 }
 static void client_send_waiting(struct mqtt_client *c)
 {
@@ -211,7 +163,6 @@ static void client_send_waiting(struct mqtt_client *c)
     while (client_is_up(c) && !c->base.is_muted && client_has_send_capacity(c) && outbox_peek(&c->outbox, &item))
         if (!client_write_publication(c, &item)) break;
     if (client_is_up(c) && c->waiting_acks.length > 0) client_release_acks(c);
-    if (client_is_up(c) && c->waiting_completes.length > 0 && !c->qos2.is_recovering) client_release_completes(c);
     atomic_store_explicit(&c->base.options.stats->inflight_messages, c->outbox.sent, memory_order_relaxed);
 }
 /* True if QoS 2 recovery needs nothing more from the broker: all redelivered inputs have arrived, and the SUBACK has
@@ -221,19 +172,10 @@ static bool client_is_recovery_due(const struct mqtt_client *c)
     return c->qos2.is_recovering && c->qos2.is_redelivery_done && !client_is_subscription_pending(c) &&
            !c->base.is_muted;
 }
-/* A stateless pipeline must process redelivered inputs before recovery, because they determine the packet ids of its
- * outputs. A stateful pipeline derives the ids from output numbers. */
-static bool client_recovery_needs_inputs(const struct mqtt_client *c)
-{
-    return c->qos2.rows > 0 && !client_is_at_input_limit(c);
-}
 bool client_is_full(const struct connection *connection)
 {
     const struct mqtt_client *c = container_of(connection, const struct mqtt_client, base);
-    /* The outbox cannot drain before recovery, so backpressure on the inputs that recovery needs would deadlock.
-     * The excess is bounded by QOS2_INPUTS_MAX, and by CLIENT_PAUSED_BYTES_MAX for QoS 0 inputs. */
-    if (client_is_recovery_due(c) && client_recovery_needs_inputs(c)) return false;
-    /* Queued outputs do not cause backpressure during recovery, because recovery waits for inputs. */
+    /* Queued outputs do not cause backpressure during recovery, which waits for the end of redelivery. */
     bool is_stuck = c->outbox.waiting > 0 && client_is_up(c) && !c->qos2.is_recovering;
     return is_stuck || c->outbox.waiting >= FULL_PUBLICATIONS || c->outbox.waiting_bytes >= FULL_BYTES ||
            (c->link != NULL && tcp_link_unsent_bytes(c->link) >= FULL_BYTES);
@@ -241,14 +183,11 @@ bool client_is_full(const struct connection *connection)
 static int client_publish(struct connection *connection, const struct connection_publication *publication)
 {
     struct mqtt_client *c = client_of(connection);
-    /* Output numbers require a persistent session, or the broker would lose unreleased outputs on disconnect. */
-    bool has_number = publication->number > 0 && !c->mqtt.is_clean;
-    uint16_t id = publication->delivery < 2 ? 0
-                  : has_number              ? qos2_claim_number(&c->qos2, publication->number)
-                                            : qos2_claim(&c->qos2, c->input, c->is_input_redelivered);
-    int rc = mqtt_outbox_add(&c->outbox, publication, c->input, id);
+    int rc = mqtt_outbox_add(&c->outbox, publication, c->input);
     if (rc != 0) return rc;
-    if (publication->delivery == 2 && !has_number) {
+    /* A QoS 2 output may be inherited from an earlier version of the program. */
+    if (publication->delivery == 2) qos2_open(&c->qos2);
+    if (publication->delivery == 2 && !client_uses_number(c, publication->number)) {
         c->has_unnumbered = true;
         c->base.recovery_hint = 0;
     }
@@ -268,8 +207,7 @@ static void client_ack(struct connection *connection, uint64_t ack)
     uint16_t id = (uint16_t)ack;
     bool is_qos_2 = ack >> 48 == 2;
     if (id == 0 || (uint32_t)(ack >> 16) != c->generation || !client_is_up(c)) return;
-    if (id == c->input) c->base.is_input_done = true;
-    if (c->outbox.waiting > 0 || c->waiting_acks.length > 0 || client_must_wait(c, id, is_qos_2))
+    if (c->outbox.waiting > 0 || c->waiting_acks.length > 0)
         client_ack_later(c, id, is_qos_2);
     else
         client_write_ack(c, id, is_qos_2);
@@ -282,13 +220,10 @@ void client_on_done(struct mqtt_client *c, uint64_t position)
 /* Releases the QoS 2 outputs that a previous connection left at the broker, as soon as they can be identified. */
 static void client_recover(struct mqtt_client *c)
 {
-    if (!client_is_recovery_due(c) || (c->is_paused && client_recovery_needs_inputs(c))) return;
+    if (!client_is_recovery_due(c)) return;
     uint64_t position = 0;
     uint16_t id;
-    while (mqtt_outbox_next_id(&c->outbox, &position, &id)) {
-        uint64_t superseded = qos2_is_numbered(&c->qos2, id) ? UINT64_MAX : qos2_reserve(&c->qos2, id);
-        if (superseded != UINT64_MAX) client_on_done(c, superseded);
-    }
+    while (mqtt_outbox_next_id(&c->outbox, &position, &id)) qos2_reserve(&c->qos2, id);
     uint64_t next_number = outbox_first_number(&c->outbox),
              settled = c->outbox.settled_number > c->released ? c->outbox.settled_number : c->released;
     if (next_number == 0) next_number = settled + 1;
@@ -297,19 +232,17 @@ static void client_recover(struct mqtt_client *c)
         (void)qos2_on_up(&c->qos2, false, c->qos2.quota);
     else
         qos2_recover(&c->qos2, next_number, c->base.recovery_hint, client_release, c);
-    if (c->base.may_reuse_numbers && !c->has_recovered && c->qos2.rows == 0 && c->publish_limits.broker.qos_max == 2)
+    if (c->base.may_reuse_numbers && !c->has_recovered && c->publish_limits.broker.qos_max == 2)
         qos2_clear_ids(&c->qos2, client_release, c);
     c->has_recovered = true;
     qos2_release(&c->qos2, c->released, client_release, c);
-    /* Complete these inputs before sending any output, because their packet ids will be reused. */
-    client_release_completes(c);
 }
 static void client_release_numbers(struct connection *connection, uint64_t number)
 {
     struct mqtt_client *c = client_of(connection);
     c->released = number;
     if (number >= c->widening_number) c->widening_number = 0;
-    if (c->qos2.rows == 0 && c->qos2.wide_from != c->base.sink_state) qos2_widen(&c->qos2, c->base.sink_state);
+    if (c->qos2.wide_from != c->base.sink_state) qos2_widen(&c->qos2, c->base.sink_state);
     if (!client_is_up(c) || c->qos2.is_recovering || c->qos2.outputs == NULL) return;
     qos2_release(&c->qos2, number, client_release, c);
     tcp_link_flush(c->link);
@@ -324,7 +257,7 @@ static bool client_awaits_response(const struct mqtt_client *c, uint32_t ignored
 bool client_is_read_blocked(const struct mqtt_client *c)
 {
     return c->rx.length + c->spill.bytes > CLIENT_PAUSED_BYTES_MAX && !client_awaits_response(c, c->blocked_pings) &&
-           !client_is_full(&c->base) && !client_is_at_input_limit(c);
+           !client_is_full(&c->base);
 }
 static void client_update_deadline(struct mqtt_client *c)
 {
@@ -397,8 +330,7 @@ static void client_drop_link(struct mqtt_client *c)
     c->unacked = c->acks_unsent = 0;
     c->awaiting_since_ms = c->liveness_check_ms = 0;
     c->used_bytes = c->waiting_bytes = 0;
-    c->waiting_acks.length = c->waiting_completes.length = 0;
-    c->incomplete = 0;
+    c->waiting_acks.length = 0;
     c->is_paused = false;
     outbox_rewind(&c->outbox);
     c->base.responded = 0;
@@ -578,8 +510,7 @@ static bool client_update_responded(struct mqtt_client *c)
 {
     uint64_t before = c->base.responded;
     if (!c->base.awaits_responses || !client_is_up(c)) return false;
-    c->base.responded =
-        c->is_v5 ? mqtt_outbox_first_awaited(&c->outbox, &c->qos2, before) : c->outbox.base + c->outbox.next;
+    c->base.responded = c->is_v5 ? mqtt_outbox_first_awaited(&c->outbox, before) : c->outbox.base + c->outbox.next;
     return c->base.responded != before;
 }
 void client_end_batch(struct mqtt_client *c)
@@ -818,8 +749,7 @@ static void client_drain(struct connection *connection)
 static bool client_check_quiet(struct connection *connection)
 {
     struct mqtt_client *c = client_of(connection);
-    if (c->phase != CLIENT_UP || c->is_paused || c->unacked + c->incomplete > 0 || c->quiet_check.responses > 0)
-        return false;
+    if (c->phase != CLIENT_UP || c->is_paused || c->unacked > 0 || c->quiet_check.responses > 0) return false;
     client_ping(c);
     c->quiet_check = (struct client_quiet_check){.responses = c->pings, .inputs = c->inputs};
     client_flush(connection);
@@ -844,6 +774,8 @@ static void client_disconnect(struct connection *connection)
 void client_close_step(struct mqtt_client *c)
 {
     if (c->phase != CLIENT_DRAINING || !outbox_is_empty(&c->outbox) || tcp_link_unsent_bytes(c->link) > 0) return;
+    /* Wait for the commit of received QoS 2 outputs. A successor without QoS 2 outputs would never release them. */
+    if (c->qos2.in_flight > c->qos2.leftovers) return;
     c->phase = CLIENT_DISCONNECTING;
     mqtt_disconnect_write(tcp_link_out(c->link), c->is_v5, c->how == CONNECTION_DELETE_SESSION);
     tcp_link_flush(c->link);
@@ -891,7 +823,6 @@ static void on_timers_closed(uv_handle_t *handle)
     bytes_buffer_free(&c->rx);
     text_builder_free(&c->headers);
     bytes_buffer_free(&c->waiting_acks);
-    bytes_buffer_free(&c->waiting_completes);
     qos2_free(&c->qos2);
     mqtt_options_free(&c->mqtt);
     tls_context_close(c->tls);
@@ -942,13 +873,12 @@ static int client_open(struct connection **out, const struct connection_options 
     c->window = connector_param(options->params, "window", NULL) == NULL ? WINDOW_DEFAULT : c->mqtt.window;
     c->positions = mem_zalloc_array(c->window, sizeof *c->positions);
     c->free_ids = mem_zalloc_array(c->window, sizeof *c->free_ids);
-    if (options->exactly_once_sinks > 0) qos2_open(&c->qos2, options->is_stateful ? 0 : options->exactly_once_sinks);
+    if (options->has_exactly_once_sink) qos2_open(&c->qos2);
     bool has_inflight = connector_param(options->params, "inflight", NULL) != NULL;
-    c->base.awaits_responses = options->has_dead_letters && !options->is_stateful;
+    c->base.awaits_responses = options->has_dead_letters && !options->saves_outputs;
     bool delays_acks = options->is_stateful || options->has_batching_sink || options->has_dead_letters;
     if (options->has_several_sinks && !has_inflight) c->mqtt.inflight = LIMIT_SINK_BACKLOG_MAX;
     if (delays_acks && !has_inflight) c->mqtt.inflight = INFLIGHT_WIDE;
-    if (c->qos2.rows > 0 && (!has_inflight || c->mqtt.inflight > QOS2_INPUTS_MAX)) c->mqtt.inflight = QOS2_INPUTS_MAX;
     c->wake.run = on_wake;
     (void)uv_timer_init(&options->thread->loop, &c->timer);
     (void)uv_timer_init(&options->thread->loop, &c->pace_timer);

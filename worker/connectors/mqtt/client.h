@@ -43,7 +43,7 @@ struct client_response { /* A PUBACK or PUBREC. */
     uint8_t code;
     bool is_puback;
 };
-/* An input acknowledgement that is deferred until the input's outputs are sent or received. See qos2.h. */
+/* An input acknowledgement that is deferred until the input's outputs are sent. */
 struct waiting_ack {
     uint16_t id;
     bool is_qos_2; /* Send PUBREC instead of PUBACK. */
@@ -136,7 +136,6 @@ struct mqtt_client {
      * it settles only with the next response. */
     struct client_response deferred_response;
     uint16_t input; /* Packet id of the input being processed, or 0. */
-    bool is_input_redelivered;
     uint32_t generation; /* Incremented on disconnect to invalidate old acknowledgement tokens. */
     uint64_t released; /* Outputs up to this number may be released with PUBREL. */
     uint64_t widening_number; /* If nonzero, the wide QoS 2 window is not replicated until this output is released. */
@@ -160,9 +159,6 @@ struct mqtt_client {
     size_t used_bytes; /* While paused, the number of processed bytes at the front of rx. */
     size_t waiting_bytes; /* While paused, the offset in rx at which the complete buffered inputs end. */
     struct bytes_buffer waiting_acks; /* Array of struct waiting_ack, oldest first. */
-    uint32_t incomplete; /* QoS 2 inputs between PUBREC and PUBCOMP. */
-    /* Packet ids of QoS 2 inputs whose PUBCOMP is deferred until their outputs are released. */
-    struct bytes_buffer waiting_completes;
     uint32_t settled, failed; /* Not yet reported through on_settled. */
     uint32_t messages; /* Number of inputs in the current batch. */
     struct pace pace; /* Read coalescing. */
@@ -188,15 +184,6 @@ static inline bool client_is_evicting(const struct mqtt_client *c)
 static inline bool client_is_up(const struct mqtt_client *c)
 {
     return c->phase == CLIENT_UP || c->phase == CLIENT_DRAINING;
-}
-/* True if another unfinished input would make the QoS 2 packet ids ambiguous, or could leave no quota for a dead
- * letter. See qos2.h. */
-static inline bool client_is_at_input_limit(const struct mqtt_client *c)
-{
-    uint32_t unfinished = c->unacked + c->incomplete;
-    if (c->qos2.rows == 0 || unfinished == 0) return false;
-    return unfinished >= QOS2_INPUTS_MAX ||
-           (c->base.awaits_responses && c->qos2.claimed + c->qos2.rows >= c->qos2.quota);
 }
 /* True while a SUBACK or UNSUBACK is expected. */
 static inline bool client_is_subscription_pending(const struct mqtt_client *c)
@@ -224,7 +211,6 @@ void client_finish(struct mqtt_client *c);
 void client_ping(struct mqtt_client *c); /* Buffers a PINGREQ without flushing. */
 void client_release(void *self, uint16_t id); /* Buffers the PUBREL of an output. */
 void client_on_done(struct mqtt_client *c, uint64_t position);
-void client_on_released(struct mqtt_client *c, uint16_t id); /* Handles the PUBREL of an input. */
 void client_arm_timer(
     struct mqtt_client *c); /* Arms the timer for the next ping or response deadline while connected. */
 /* Ends a batch of packets. Flushes outputs and acknowledgements in one write, then notifies the owner. */

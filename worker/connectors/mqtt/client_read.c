@@ -154,7 +154,7 @@ static void client_settle(struct mqtt_client *c, struct client_response response
         client_on_done(c, position);
         return;
     }
-    if (is_qos_2 && response.code < 0x80 && qos2_is_numbered(&c->qos2, response.id)) {
+    if (is_qos_2 && response.code < 0x80 && qos2_is_numbered(response.id)) {
         struct outbox_item item;
         outbox_get(&c->outbox, position, &item);
         qos2_on_received_number(&c->qos2, response.id, item.number);
@@ -162,7 +162,7 @@ static void client_settle(struct mqtt_client *c, struct client_response response
         return;
     }
     if (is_qos_2 && response.code < 0x80) {
-        if (qos2_on_received(&c->qos2, response.id)) client_release(c, response.id);
+        client_release(c, response.id);
         return;
     }
     if (response.code >= 0x80) {
@@ -304,11 +304,7 @@ static void client_on_publish(struct mqtt_client *c, const struct mqtt_publish *
             client_requeue_withheld(c);
     }
     c->input = publish->id;
-    c->is_input_redelivered = publish->is_duplicate;
-    c->base.is_input_done = false;
-    uint64_t added = c->added;
     c->base.options.events->on_message(c->base.options.self, &message);
-    if (c->qos2.rows > 0) qos2_on_input_processed(&c->qos2, publish->id, c->added - added, c->base.is_input_done);
     c->input = 0;
     c->messages++;
 }
@@ -359,7 +355,7 @@ static int client_on_packet(struct mqtt_client *c, const struct mqtt_frame *fram
     case MQTT_PUBCOMP:
         if (!is_up || mqtt_ack_read(body, c->is_v5, &id, &code) != 0) return ERR_PROTOCOL;
         if (mqtt_frame_type(frame) == MQTT_PUBREL)
-            client_on_released(c, id);
+            mqtt_ack_write(tcp_link_out(c->link), MQTT_PUBCOMP, id);
         else
             client_on_complete(c, id);
         return 0;
@@ -396,8 +392,7 @@ static bool client_may_process(struct mqtt_client *c, const struct mqtt_frame *f
 {
     if (mqtt_frame_type(frame) != MQTT_PUBLISH) return true;
     bool is_closing = c->phase == CLIENT_DRAINING || c->phase == CLIENT_DISCONNECTING;
-    return client_is_evicting(c) ||
-           (!is_closing && !client_is_at_input_limit(c) && c->base.options.events->can_take(c->base.options.self));
+    return client_is_evicting(c) || (!is_closing && c->base.options.events->can_take(c->base.options.self));
 }
 /* Consumes one packet from *ahead. If it is a complete PUBLISH, passes its payload to on_lookahead. */
 static void client_lookahead(struct mqtt_client *c, struct bytes *ahead)
@@ -489,7 +484,7 @@ void client_check_overflow(struct mqtt_client *c)
 {
     if (c->overflow_error == 0 || c->phase != CLIENT_UP || c->waiting_bytes > c->used_bytes || c->spill.bytes > 0)
         return;
-    if (c->unacked + c->incomplete > 0 || !outbox_is_empty(&c->outbox)) return;
+    if (c->unacked > 0 || !outbox_is_empty(&c->outbox)) return;
     OWNED(text_builder) why = {0};
     text_append_format(&why, "reconnecting because the backlog cannot be buffered on disk (%s); check --state-dir",
                        strerror(c->overflow_error));

@@ -10,12 +10,11 @@ static uint32_t tag_of(uint16_t input, uint16_t id)
 {
     return (uint32_t)input << 16 | id;
 }
-int mqtt_outbox_add(struct outbox *outbox, const struct connection_publication *publication, uint16_t input,
-                    uint16_t id)
+int mqtt_outbox_add(struct outbox *outbox, const struct connection_publication *publication, uint16_t input)
 {
     if (!topic_is_valid(publication->topic)) return ERR_INVALID;
     if (publication->payload.length > LIMIT_PAYLOAD_BYTES_MAX) return ERR_TOO_BIG;
-    outbox_append_tagged(outbox, publication, tag_of(input, id));
+    outbox_append_tagged(outbox, publication, tag_of(input, 0));
     return 0;
 }
 void mqtt_outbox_sent(struct outbox *outbox, uint16_t id)
@@ -54,14 +53,10 @@ bool mqtt_outbox_next_id(const struct outbox *outbox, uint64_t *position, uint16
     }
     return false;
 }
-uint64_t mqtt_outbox_first_awaited(const struct outbox *outbox, const struct qos2 *qos2, uint64_t from)
+uint64_t mqtt_outbox_first_awaited(const struct outbox *outbox, uint64_t from)
 {
     size_t at = from > outbox->base + outbox->head ? (size_t)(from - outbox->base) : outbox->head;
-    for (; at < outbox->next; at += record_at(outbox, at)->length) {
-        const struct outbox_record *record = record_at(outbox, at);
-        const struct qos2_output *output = qos2_output(qos2, mqtt_tag_id(record->tag));
-        if (record_should_send(record) && (output == NULL || output->phase != QOS2_RECEIVED)) break;
-    }
+    while (at < outbox->next && !record_should_send(record_at(outbox, at))) at += record_at(outbox, at)->length;
     return outbox->base + at;
 }
 void mqtt_outbox_withhold(struct outbox *outbox)

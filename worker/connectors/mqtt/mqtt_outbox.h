@@ -2,26 +2,23 @@
 #pragma once
 
 #include "worker/connector/outbox.h"
-#include "worker/connectors/mqtt/qos2.h"
 
 /* Returns the packet id of the input that caused a publication, or 0 if there is no unacknowledged input. */
 static inline uint16_t mqtt_tag_input(uint32_t tag)
 {
     return (uint16_t)(tag >> 16);
 }
-/* Returns a publication's QoS 2 packet id, or 0 if it has none yet. */
+/* Returns the packet id of an unnumbered QoS 2 publication, or 0 if it has none yet. */
 static inline uint16_t mqtt_tag_id(uint32_t tag)
 {
     return (uint16_t)tag;
 }
 
-/* Appends a copy of the publication. `input` is the packet id of the unacknowledged input that caused it, or 0. `id` is
- * its own fixed packet id, or 0 to assign one in mqtt_outbox_sent.
+/* Appends a copy of the publication. `input` is the packet id of the unacknowledged input that caused it, or 0.
  *
  * Returns ERR_TOO_BIG for an oversized payload. Returns ERR_INVALID if the topic is empty, exceeds 65,535 bytes, is not
  * UTF-8, or contains NUL or a wildcard. */
-MUST_CHECK int mqtt_outbox_add(struct outbox *outbox, const struct connection_publication *publication, uint16_t input,
-                               uint16_t id);
+MUST_CHECK int mqtt_outbox_add(struct outbox *outbox, const struct connection_publication *publication, uint16_t input);
 /* Marks the publication from outbox_peek as sent. A nonzero `id` is reused as its packet id after a reconnect. */
 void mqtt_outbox_sent(struct outbox *outbox, uint16_t id);
 /* Records that PUBREL was sent for a QoS 2 publication. The publication is not resent unless the broker loses the
@@ -34,7 +31,7 @@ void mqtt_outbox_requeue_released(struct outbox *outbox);
 bool mqtt_outbox_next_id(const struct outbox *outbox, uint64_t *position, uint16_t *id);
 /* Returns the position of the first publication at or after `from` that needs a PUBACK or PUBREC, or else the end of
  * the outbox. Skips withheld publications. */
-uint64_t mqtt_outbox_first_awaited(const struct outbox *outbox, const struct qos2 *qos2, uint64_t from);
+uint64_t mqtt_outbox_first_awaited(const struct outbox *outbox, uint64_t from);
 /* Withholds the outputs of unacknowledged inputs. Call directly after outbox_rewind if the session was resumed. The
  * broker normally redelivers those inputs, so resending their outputs would create duplicates. A broker that crashed
  * may have lost the inputs, however, so the outputs cannot be dropped yet. */

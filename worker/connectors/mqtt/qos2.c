@@ -5,37 +5,34 @@
 
 #include "common/base/mem.h"
 
-#define WIDE_ROW 3u /* Row 0 and two rows for the narrow window precede the ids of the wide window. */
+/* The ids form rows of QOS2_SLOTS. Row 0 is for unnumbered outputs. Broker sessions contain these ids, so the layout
+ * must not change. */
+#define NARROW_ROW 1u
+#define WIDE_ROW 3u
 
-/* Returns the packet id for a row and slot. Row 0 is for outputs without an input. */
 static uint16_t id_at(uint32_t row, uint32_t slot)
 {
     return (uint16_t)(QOS2_FIRST_ID + row * QOS2_SLOTS + slot);
 }
-static void make_ids(struct qos2 *qos2, uint32_t rows)
+void qos2_open(struct qos2 *qos2)
 {
-    qos2->rows = rows;
+    if (qos2->outputs != NULL) return;
     qos2->received_from = UINT64_MAX;
-    qos2->ids = (rows > 0 ? rows + 1 : WIDE_ROW) * QOS2_SLOTS;
+    qos2->ids = WIDE_ROW * QOS2_SLOTS;
     qos2->outputs = mem_zalloc_array(qos2->ids, sizeof *qos2->outputs);
 }
 static void make_wide_ids(struct qos2 *qos2)
 {
     uint32_t ids = WIDE_ROW * QOS2_SLOTS + 2 * QOS2_WIDE_SLOTS;
-    if (qos2->outputs == NULL) make_ids(qos2, 0);
+    qos2_open(qos2);
     qos2->outputs = mem_realloc_array(qos2->outputs, ids, sizeof *qos2->outputs);
     memset(qos2->outputs + qos2->ids, 0, (ids - qos2->ids) * sizeof *qos2->outputs);
     qos2->ids = ids;
 }
 /* Returns the id of a number within the given window. A number below 0 wraps around to the matching id. */
-static uint16_t id_of_number(const struct qos2 *qos2, uint32_t window, uint64_t number)
+static uint16_t id_of_number(uint32_t window, uint64_t number)
 {
-    return id_at(window == QOS2_SLOTS ? qos2->rows + 1 : WIDE_ROW, (uint32_t)(number & (2 * window - 1)));
-}
-void qos2_open(struct qos2 *qos2, uint32_t outputs)
-{
-    *qos2 = (struct qos2){0};
-    make_ids(qos2, outputs < QOS2_ROWS_MAX ? outputs : QOS2_ROWS_MAX);
+    return id_at(window == QOS2_SLOTS ? NARROW_ROW : WIDE_ROW, (uint32_t)(number & (2 * window - 1)));
 }
 void qos2_free(struct qos2 *qos2)
 {
@@ -54,24 +51,19 @@ bool qos2_on_up(struct qos2 *qos2, bool has_session, uint32_t quota)
 }
 void qos2_on_down(struct qos2 *qos2)
 {
-    qos2->in_flight = qos2->claimed = qos2->deferred = qos2->leftovers = 0;
+    qos2->in_flight = qos2->leftovers = 0;
     qos2->is_recovering = qos2->is_redelivery_done = false;
-    memset(qos2->inputs, 0, sizeof qos2->inputs);
     for (uint32_t i = 0; qos2->outputs != NULL && i < qos2->ids; i++) {
         struct qos2_output *output = &qos2->outputs[i];
-        bool is_to_be_released =
-            output->phase == QOS2_RECEIVED && qos2_is_numbered(qos2, (uint16_t)(QOS2_FIRST_ID + i));
-        if (is_to_be_released || (output->phase == QOS2_RELEASED && output->position != UINT64_MAX))
+        if (output->phase == QOS2_RECEIVED || (output->phase == QOS2_RELEASED && output->position != UINT64_MAX))
             qos2->in_flight++;
         else
             *output = (struct qos2_output){0};
     }
 }
-uint64_t qos2_reserve(struct qos2 *qos2, uint16_t id)
+void qos2_reserve(struct qos2 *qos2, uint16_t id)
 {
-    uint64_t superseded = qos2_on_complete(qos2, id);
     qos2_output(qos2, id)->phase = QOS2_RESERVED;
-    return superseded;
 }
 static void recover_id(const struct qos2 *qos2, uint16_t id, void (*release)(void *self, uint16_t id), void *self)
 {
@@ -88,79 +80,28 @@ static void recover_window(const struct qos2 *qos2, uint32_t window, uint64_t en
 {
     for (uint32_t age = window; age > 0; age--)
         if (unreleased_from == 0 || end >= unreleased_from + age)
-            recover_id(qos2, id_of_number(qos2, window, end - age), release, self);
+            recover_id(qos2, id_of_number(window, end - age), release, self);
 }
 void qos2_recover(struct qos2 *qos2, uint64_t next_number, uint64_t unreleased_from,
                   void (*release)(void *self, uint16_t id), void *self)
 {
-    for (uint16_t id = QOS2_FIRST_ID; unreleased_from == 0 && !qos2_is_numbered(qos2, id); id++)
+    for (uint16_t id = QOS2_FIRST_ID; unreleased_from == 0 && !qos2_is_numbered(id); id++)
         recover_id(qos2, id, release, self);
     bool is_wide = qos2_window(qos2, next_number) == QOS2_WIDE_SLOTS;
-    if (qos2->rows == 0)
-        recover_window(qos2, QOS2_SLOTS, is_wide ? qos2->wide_from : next_number, unreleased_from, release, self);
+    recover_window(qos2, QOS2_SLOTS, is_wide ? qos2->wide_from : next_number, unreleased_from, release, self);
     if (is_wide) recover_window(qos2, QOS2_WIDE_SLOTS, next_number, unreleased_from, release, self);
     qos2->is_recovering = false;
 }
 
-/* ---- Inputs ---- */
-static struct qos2_input *input_find(const struct qos2 *qos2, uint16_t id)
-{
-    const struct qos2_input *input = &qos2->inputs[id % QOS2_SLOTS];
-    return id != 0 && input->id == id ? (struct qos2_input *)(uintptr_t)input : NULL;
-}
-void qos2_on_input_processed(struct qos2 *qos2, uint16_t id, uint64_t outputs, bool is_acknowledged)
-{
-    struct qos2_input *input = input_find(qos2, id);
-    if (input == NULL) return;
-    if (!is_acknowledged || (input->outputs == qos2->quota && outputs > qos2->quota)) input->is_at_least_once = true;
-}
-bool qos2_is_awaited(const struct qos2 *qos2, uint16_t id)
-{
-    const struct qos2_input *input = input_find(qos2, id);
-    return input != NULL && !input->is_at_least_once && input->awaited > 0;
-}
-void qos2_complete_input(struct qos2 *qos2, uint16_t id, void (*release)(void *self, uint16_t id), void *self)
-{
-    struct qos2_input *input = input_find(qos2, id);
-    if (input == NULL) return;
-    for (uint32_t i = 0; i < input->outputs; i++) {
-        uint16_t output = id_at(1 + i, id % QOS2_SLOTS);
-        if (qos2_output(qos2, output)->phase == QOS2_RECEIVED) release(self, output);
-        qos2_output(qos2, output)->input = 0; /* The broker may reuse the input's packet id. */
-    }
-    qos2->claimed -= input->outputs;
-    *input = (struct qos2_input){0};
-}
-void qos2_complete_previous_input(struct qos2 *qos2, uint16_t id, void (*release)(void *self, uint16_t id), void *self)
-{
-    for (uint32_t row = 1; row <= qos2->rows; row++) release(self, id_at(row, id % QOS2_SLOTS));
-}
-
 /* ---- Outputs ---- */
-uint16_t qos2_claim(struct qos2 *qos2, uint16_t id, bool is_redelivered)
+uint16_t qos2_id_of_number(const struct qos2 *qos2, uint64_t number)
 {
-    struct qos2_input *input = &qos2->inputs[id % QOS2_SLOTS];
-    /* The QoS 2 output may be inherited from an earlier version of the program. */
-    if (qos2->outputs == NULL) make_ids(qos2, 0);
-    if (id == 0 || qos2->rows == 0 || (input->id != 0 && input->id != id)) return 0;
-    input->id = id;
-    input->is_redelivered = is_redelivered;
-    if (input->outputs < qos2->rows && input->outputs < qos2->quota) {
-        qos2->claimed++;
-        return id_at(++input->outputs, id % QOS2_SLOTS);
-    }
-    input->is_at_least_once = true;
-    return 0;
-}
-uint16_t qos2_claim_number(struct qos2 *qos2, uint64_t number)
-{
-    if (qos2->outputs == NULL) make_ids(qos2, 0);
-    return id_of_number(qos2, qos2_window(qos2, number), number);
+    return id_of_number(qos2_window(qos2, number), number);
 }
 bool qos2_is_in_window(const struct qos2 *qos2, uint64_t number)
 {
     uint32_t window = qos2_window(qos2, number);
-    return qos2_output(qos2, id_of_number(qos2, window, number - window))->phase == QOS2_FREE;
+    return qos2_output(qos2, id_of_number(window, number - window))->phase == QOS2_FREE;
 }
 void qos2_widen(struct qos2 *qos2, uint64_t from)
 {
@@ -175,7 +116,7 @@ void qos2_clear_wide_ids(struct qos2 *qos2, void (*release)(void *self, uint16_t
 }
 void qos2_clear_ids(struct qos2 *qos2, void (*release)(void *self, uint16_t id), void *self)
 {
-    for (uint16_t id = id_at(1, 0); id < id_at(WIDE_ROW, 0); id++)
+    for (uint16_t id = id_at(NARROW_ROW, 0); id < id_at(WIDE_ROW, 0); id++)
         if (qos2_output(qos2, id)->phase == QOS2_FREE) release(self, id);
     if (qos2->quota > QOS2_SLOTS || qos2->wide_from != 0) qos2_clear_wide_ids(qos2, release, self);
 }
@@ -194,7 +135,7 @@ static void release_range(struct qos2 *qos2, uint64_t first, uint64_t last, void
     uint32_t window = qos2_window(qos2, last);
     if (last - first >= 2 * window) first = last - 2 * window + 1;
     for (uint64_t at = first; at <= last; at++) {
-        uint16_t id = id_of_number(qos2, window, at);
+        uint16_t id = id_of_number(window, at);
         struct qos2_output *output = qos2_output(qos2, id);
         if (output->phase != QOS2_RECEIVED || output->position > last) continue;
         /* The output stops counting against the quota when the broker reads the PUBREL. */
@@ -205,7 +146,7 @@ static void release_range(struct qos2 *qos2, uint64_t first, uint64_t last, void
 }
 void qos2_release(struct qos2 *qos2, uint64_t number, void (*release)(void *self, uint16_t id), void *self)
 {
-    while (qos2->outputs != NULL && qos2->rows == 0 && qos2->received_from <= number) {
+    while (qos2->outputs != NULL && qos2->received_from <= number) {
         uint64_t first = qos2->received_from;
         uint64_t last = first < qos2->wide_from && qos2->wide_from <= number ? qos2->wide_from - 1 : number;
         release_range(qos2, first, last, release, self);
@@ -220,34 +161,14 @@ uint16_t qos2_sendable(const struct qos2 *qos2, uint16_t id)
         if (qos2_output(qos2, id_at(0, slot))->phase == QOS2_FREE) return id_at(0, slot);
     return 0;
 }
-bool qos2_on_sent(struct qos2 *qos2, uint16_t id, uint16_t input_id, uint64_t position)
+void qos2_on_sent(struct qos2 *qos2, uint16_t id, uint64_t position)
 {
-    struct qos2_input *input = id >= id_at(1, 0) ? input_find(qos2, input_id) : NULL;
-    *qos2_output(qos2, id) =
-        (struct qos2_output){.position = position, .input = input == NULL ? 0 : input_id, .phase = QOS2_PUBLISHED};
+    *qos2_output(qos2, id) = (struct qos2_output){.position = position, .phase = QOS2_PUBLISHED};
     qos2->in_flight++;
-    if (input != NULL) input->awaited++;
-    return input != NULL && input->is_redelivered;
-}
-static struct qos2_input *output_on_response(struct qos2 *qos2, const struct qos2_output *output)
-{
-    struct qos2_input *input = input_find(qos2, output->input);
-    if (input != NULL) input->awaited--;
-    return input;
-}
-bool qos2_on_received(struct qos2 *qos2, uint16_t id)
-{
-    struct qos2_output *output = qos2_output(qos2, id);
-    const struct qos2_input *input = output_on_response(qos2, output);
-    output->phase = QOS2_RECEIVED;
-    qos2->deferred++;
-    return input == NULL || input->is_at_least_once;
 }
 void qos2_on_refused(struct qos2 *qos2, uint16_t id)
 {
-    struct qos2_output *output = qos2_output(qos2, id);
-    (void)output_on_response(qos2, output);
-    *output = (struct qos2_output){0};
+    *qos2_output(qos2, id) = (struct qos2_output){0};
     qos2->in_flight--;
 }
 void qos2_on_released(struct qos2 *qos2, uint16_t id)
@@ -257,7 +178,6 @@ void qos2_on_released(struct qos2 *qos2, uint16_t id)
         output->position = UINT64_MAX;
         qos2->leftovers++;
     }
-    if (output->phase == QOS2_RECEIVED) qos2->deferred--;
     output->phase = QOS2_RELEASED;
 }
 uint64_t qos2_on_complete(struct qos2 *qos2, uint16_t id)

@@ -145,7 +145,7 @@ static bool paho_is_full(const struct connection *connection)
 static int paho_publish(struct connection *connection, const struct connection_publication *publication)
 {
     struct paho *paho = paho_of(connection);
-    int rc = mqtt_outbox_add(&paho->outbox, publication, 0, 0);
+    int rc = mqtt_outbox_add(&paho->outbox, publication, 0);
     if (paho_is_full(connection)) paho->was_full = true;
     return rc;
 }

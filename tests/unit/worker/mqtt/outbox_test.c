@@ -12,7 +12,7 @@ static int add(struct outbox *outbox, const char *topic, const char *payload)
     return mqtt_outbox_add(outbox,
                            &(struct connection_publication){
                                .topic = text_of(topic), .payload = bytes_of(payload, strlen(payload)), .delivery = 1},
-                           0, 0);
+                           0);
 }
 static uint64_t send_one(struct outbox *outbox)
 {
@@ -72,7 +72,7 @@ TEST(invalid_topics_and_oversized_payloads_are_rejected)
                   &outbox,
                   &(struct connection_publication){
                       .topic = TEXT("t"), .payload = bytes_of(large.data, LIMIT_PAYLOAD_BYTES_MAX + 1), .delivery = 1},
-                  0, 0),
+                  0),
               ERR_TOO_BIG);
     CHECK(outbox_is_empty(&outbox));
     bytes_buffer_free(&large);
@@ -84,7 +84,7 @@ static int add_for_input(struct outbox *outbox, const char *payload, uint16_t in
     return mqtt_outbox_add(outbox,
                            &(struct connection_publication){
                                .topic = TEXT("t"), .payload = bytes_of(payload, strlen(payload)), .delivery = 1},
-                           input, 0);
+                           input);
 }
 static const char *next_payload(struct outbox *outbox)
 {
@@ -218,22 +218,21 @@ TEST(released_qos2_publication_is_resent_only_after_session_loss)
         CHECK_INT(mqtt_outbox_add(
                       &outbox,
                       &(struct connection_publication){.topic = TEXT("t"), .payload = bytes_of("x", 1), .delivery = 2},
-                      i, i),
+                      i),
                   0);
     for (uint16_t i = 1; i <= 2; i++) {
-        CHECK(outbox_peek(&outbox, &item) && mqtt_tag_id(item.tag) == i && mqtt_tag_input(item.tag) == i);
+        CHECK(outbox_peek(&outbox, &item) && mqtt_tag_id(item.tag) == 0 && mqtt_tag_input(item.tag) == i);
         mqtt_outbox_sent(&outbox, i);
         if (i == 2) mqtt_outbox_released(&outbox, item.position);
     }
     outbox_rewind(&outbox);
     CHECK(outbox.sent == 1 && outbox.waiting == 2);
-    CHECK(mqtt_outbox_next_id(&outbox, &position, &id) && id == 1 && mqtt_outbox_next_id(&outbox, &position, &id) &&
-          id == 3);
+    CHECK(mqtt_outbox_next_id(&outbox, &position, &id) && id == 1);
     CHECK(!mqtt_outbox_next_id(&outbox, &position, &id));
     mqtt_outbox_requeue_released(&outbox);
     CHECK(outbox.sent == 0 && outbox.waiting == 3);
     for (uint16_t i = 1; i <= 3; i++) {
-        CHECK(outbox_peek(&outbox, &item) && mqtt_tag_id(item.tag) == i && item.was_sent == (i < 3));
+        CHECK(outbox_peek(&outbox, &item) && mqtt_tag_id(item.tag) == (i < 3 ? i : 0) && item.was_sent == (i < 3));
         mqtt_outbox_sent(&outbox, i);
         outbox_done(&outbox, item.position);
     }
@@ -256,7 +255,7 @@ TEST(publication_numbers_settle_in_order)
             mqtt_outbox_add(&outbox,
                             &(struct connection_publication){
                                 .topic = TEXT("t"), .payload = bytes_of("x", 1), .delivery = 1, .number = numbers[i]},
-                            0, 0),
+                            0),
             0);
         CHECK(outbox_peek(&outbox, &items[i]));
         outbox_sent(&outbox);

@@ -15,137 +15,61 @@ static void on_release(void *self, uint16_t id)
     released->ids[released->count++] = id;
     qos2_on_released(released->qos2, id);
 }
-static struct qos2 open_connected(uint32_t sinks, bool has_session, uint32_t quota)
+static struct qos2 open_connected(bool has_session, uint32_t quota)
 {
-    struct qos2 qos2;
-    qos2_open(&qos2, sinks);
+    struct qos2 qos2 = {0};
+    qos2_open(&qos2);
     (void)qos2_on_up(&qos2, has_session, quota);
     return qos2;
 }
-/* Sends the next output of `input`. Returns its packet id, or 0 if the output must wait. */
-static uint16_t send(struct qos2 *qos2, uint16_t input, uint64_t position)
+/* Sends an unnumbered output. Returns its packet id, or 0 if the output must wait. */
+static uint16_t send(struct qos2 *qos2, uint64_t position)
 {
-    uint16_t id = qos2_sendable(qos2, qos2_claim(qos2, input, false));
-    if (id != 0) (void)qos2_on_sent(qos2, id, input, position);
+    uint16_t id = qos2_sendable(qos2, 0);
+    if (id != 0) qos2_on_sent(qos2, id, position);
     return id;
 }
 
-TEST(new_owner_derives_the_same_packet_ids)
+TEST(refused_output_frees_its_packet_id)
 {
-    struct qos2 first = open_connected(2, false, 20), next = open_connected(2, true, 20);
-    for (uint16_t input = 65530; input != 20; input++) {
-        uint16_t one = qos2_claim(&first, input, false), two = qos2_claim(&first, input, false);
-        CHECK(input == 0 ? one + two == 0 : one != two && qos2_is_id(one) && qos2_is_id(two));
-        CHECK_INT(qos2_claim(&next, input, true), one);
-        CHECK_INT(qos2_claim(&next, input, true), two);
-    }
-    qos2_free(&first);
-    qos2_free(&next);
-}
-
-TEST(outputs_are_released_with_their_input_after_all_pubrecs)
-{
-    struct qos2 qos2 = open_connected(2, false, 20);
-    struct released released = {.qos2 = &qos2};
-    uint16_t a = send(&qos2, 7, 100), b = send(&qos2, 7, 200);
-    qos2_on_input_processed(&qos2, 7, 1, true);
-    CHECK(qos2_is_awaited(&qos2, 7) && !qos2_is_awaited(&qos2, 8));
-    CHECK(!qos2_on_received(&qos2, a) && qos2_is_awaited(&qos2, 7));
-    CHECK(!qos2_on_received(&qos2, b) && !qos2_is_awaited(&qos2, 7));
-    qos2_complete_input(&qos2, 7, on_release, &released);
-    CHECK(released.count == 2 && released.ids[0] == a && released.ids[1] == b);
-    CHECK_INT(qos2_sendable(&qos2, a), 0); /* The packet id stays in use until PUBCOMP arrives. */
-    CHECK_INT(qos2_on_complete(&qos2, a), 100);
-    CHECK_INT(qos2_sendable(&qos2, a), a);
-    CHECK(qos2_on_complete(&qos2, b) == 200 && qos2_on_complete(&qos2, b) == UINT64_MAX && qos2.in_flight == 0);
-    qos2_free(&qos2);
-}
-
-TEST(refused_output_frees_its_input_and_packet_id)
-{
-    struct qos2 qos2 = open_connected(1, false, 20);
-    uint16_t id = send(&qos2, 7, 100);
+    struct qos2 qos2 = open_connected(false, 20);
+    uint16_t id = send(&qos2, 100);
+    CHECK_INT(qos2_sendable(&qos2, id), 0);
     qos2_on_refused(&qos2, id);
-    CHECK(!qos2_is_awaited(&qos2, 7) && qos2.in_flight == 0 && qos2_sendable(&qos2, id) == id);
+    CHECK(qos2.in_flight == 0 && qos2_sendable(&qos2, id) == id);
     qos2_free(&qos2);
 }
 
-TEST(at_least_once_outputs_are_released_immediately)
+TEST(reconnect_repeats_an_unconfirmed_pubrel_and_keeps_a_reserved_id)
 {
-    struct qos2 qos2 = open_connected(1, false, 20);
-    uint16_t timer = send(&qos2, 0, 1), one = send(&qos2, 7, 2), many = send(&qos2, 7, 3),
-             elsewhere = send(&qos2, 8, 4);
-    qos2_on_input_processed(&qos2, 7, 1, true);
-    qos2_on_input_processed(&qos2, 8, 1, false); /* Input 8 also has outputs on another connection. */
-    CHECK(timer != 0 && one != 0 && many != 0 && elsewhere != 0);
-    CHECK(!qos2_is_awaited(&qos2, 7) && !qos2_is_awaited(&qos2, 8));
-    CHECK(qos2_on_received(&qos2, timer) && qos2_on_received(&qos2, one) && qos2_on_received(&qos2, many) &&
-          qos2_on_received(&qos2, elsewhere));
-    qos2_free(&qos2);
-}
-
-TEST(in_flight_outputs_are_limited_by_the_quota)
-{
-    struct qos2 qos2 = open_connected(1, false, 3);
-    for (uint16_t input = 1; input <= 3; input++) CHECK(send(&qos2, input, input) != 0);
-    CHECK_INT(send(&qos2, 4, 4), 0);
-    qos2_on_refused(&qos2, qos2_sendable(&qos2, 0) == 0 ? QOS2_FIRST_ID + QOS2_SLOTS + 1 : 0);
-    CHECK(qos2_sendable(&qos2, QOS2_FIRST_ID + QOS2_SLOTS + 4) != 0);
-    qos2_free(&qos2);
-}
-
-TEST(recovery_releases_unreserved_ids_before_sending)
-{
-    struct qos2 qos2 = open_connected(1, true, 20);
+    struct qos2 qos2 = open_connected(false, 20);
     struct released released = {.qos2 = &qos2};
-    uint16_t reserved = qos2_claim(&qos2, 7, true);
-    CHECK(qos2.is_recovering && qos2_sendable(&qos2, reserved) == 0);
-    CHECK(qos2_reserve(&qos2, reserved) == UINT64_MAX);
-    qos2_recover(&qos2, 1, 0, on_release, &released);
-    CHECK_INT(released.count, 2 * QOS2_SLOTS - 1);
-    for (uint32_t i = 0; i < released.count; i++) CHECK(released.ids[i] != reserved);
-    CHECK(qos2_sendable(&qos2, reserved) == reserved && qos2.in_flight == 0 && qos2.leftovers == released.count);
-    /* A released packet id cannot be used until PUBCOMP arrives. */
-    CHECK_INT(qos2_sendable(&qos2, QOS2_FIRST_ID + QOS2_SLOTS + 8), 0);
-    CHECK(qos2_on_complete(&qos2, QOS2_FIRST_ID + QOS2_SLOTS + 8) == UINT64_MAX &&
-          qos2_sendable(&qos2, QOS2_FIRST_ID + QOS2_SLOTS + 8) != 0);
-    qos2_free(&qos2);
-}
-
-TEST(unconfirmed_pubrel_is_resent_after_a_reconnect)
-{
-    struct qos2 qos2 = open_connected(1, false, 20);
-    struct released released = {.qos2 = &qos2};
-    uint16_t first = send(&qos2, 7, 100), second = send(&qos2, 8, 200);
-    for (uint16_t input = 7; input <= 8; input++) {
-        (void)qos2_on_received(&qos2, input == 7 ? first : second);
-        qos2_complete_input(&qos2, input, on_release, &released);
-    }
+    uint16_t first = send(&qos2, 100), second = send(&qos2, 200);
+    qos2_on_released(&qos2, first);
     qos2_on_down(&qos2);
-    CHECK(qos2_on_up(&qos2, true, 20) && qos2.in_flight == 2);
-    released.count = 0;
-    /* Input 8 is redelivered because the broker did not read its acknowledgement. */
-    CHECK_INT(qos2_reserve(&qos2, qos2_claim(&qos2, 8, true)), 200);
+    CHECK(qos2_on_up(&qos2, true, 20) && qos2.in_flight == 1 && qos2_sendable(&qos2, second) == 0);
+    qos2_reserve(&qos2, second);
     qos2_recover(&qos2, 1, 0, on_release, &released);
     CHECK_INT(released.count, 2 * QOS2_SLOTS - 1);
-    CHECK(qos2_on_complete(&qos2, first) == 100 && qos2.in_flight == 0);
+    for (uint32_t i = 0; i < released.count; i++) CHECK(released.ids[i] != second);
+    CHECK(qos2_sendable(&qos2, second) == second && qos2_on_complete(&qos2, first) == 100);
     qos2_on_down(&qos2);
     /* The broker lost the session, so no recovery is needed. */
     CHECK(!qos2_on_up(&qos2, false, 20) && qos2_sendable(&qos2, first) == first);
     qos2_free(&qos2);
 }
 
-/* Sends a numbered output, as a stateful pipeline does. Returns its packet id, or 0 if the output must wait. */
+/* Sends a numbered output. Returns its packet id, or 0 if the output must wait. */
 static uint16_t send_number(struct qos2 *qos2, uint64_t number)
 {
     if (!qos2_is_in_window(qos2, number)) return 0;
-    uint16_t id = qos2_sendable(qos2, qos2_claim_number(qos2, number));
-    if (id != 0) (void)qos2_on_sent(qos2, id, 0, number);
+    uint16_t id = qos2_sendable(qos2, qos2_id_of_number(qos2, number));
+    if (id != 0) qos2_on_sent(qos2, id, number);
     return id;
 }
 TEST(numbered_outputs_are_released_in_order_after_replication)
 {
-    struct qos2 qos2 = open_connected(0, false, 1000);
+    struct qos2 qos2 = open_connected(false, 1000);
     struct released released = {.qos2 = &qos2};
     uint16_t ids[QOS2_SLOTS + 1];
     for (uint64_t number = 50; number < 50 + QOS2_SLOTS; number++)
@@ -164,15 +88,15 @@ TEST(numbered_outputs_are_released_in_order_after_replication)
 
 TEST(takeover_releases_earlier_numbers_and_continues_the_sequence)
 {
-    struct qos2 first = open_connected(0, false, 20), next = open_connected(0, true, 20);
+    struct qos2 first = open_connected(false, 20), next = open_connected(true, 20);
     struct released released = {.qos2 = &next};
-    uint16_t previous = send_number(&first, 99), upcoming = qos2_claim_number(&first, 100);
+    uint16_t previous = send_number(&first, 99), upcoming = qos2_id_of_number(&first, 100);
     qos2_recover(&next, 100, 0, on_release, &released);
     CHECK_INT(released.count, 2 * QOS2_SLOTS); /* The ids of unnumbered outputs are released too. */
     CHECK_INT(released.ids[released.count - 1], previous);
     /* Output 100 must wait for the PUBCOMP of the previous output in its slot. */
     CHECK_INT(send_number(&next, 100), 0);
-    (void)qos2_on_complete(&next, qos2_claim_number(&next, 100 - QOS2_SLOTS));
+    (void)qos2_on_complete(&next, qos2_id_of_number(&next, 100 - QOS2_SLOTS));
     CHECK(send_number(&next, 100) == upcoming && upcoming != previous);
     qos2_free(&first);
     qos2_free(&next);
@@ -185,12 +109,12 @@ TEST(recovery_releases_only_the_known_unreleased_range)
         uint32_t releases;
     } cases[] = {{100, 0}, {99, 1}, {97, 3}, {100 - QOS2_SLOTS, QOS2_SLOTS}, {1, QOS2_SLOTS}};
     for (size_t i = 0; i < sizeof cases / sizeof *cases; i++) {
-        struct qos2 next = open_connected(0, true, 20);
+        struct qos2 next = open_connected(true, 20);
         struct released released = {.qos2 = &next};
         qos2_recover(&next, 100, cases[i].from, on_release, &released);
         CHECK_INT(released.count, cases[i].releases);
         for (uint32_t k = 0; k < released.count; k++) {
-            CHECK_INT(released.ids[k], qos2_claim_number(&next, 100 - released.count + k));
+            CHECK_INT(released.ids[k], qos2_id_of_number(&next, 100 - released.count + k));
             CHECK(!qos2_has_completed(&next));
             (void)qos2_on_complete(&next, released.ids[k]);
         }
@@ -202,7 +126,7 @@ TEST(recovery_releases_only_the_known_unreleased_range)
 TEST(wide_window_is_released_and_recovered_in_order_after_the_narrow_one)
 {
     enum { WIDE_FROM = 20, END = WIDE_FROM + QOS2_WIDE_SLOTS, NEXT = 500 };
-    struct qos2 first = open_connected(0, false, 5000), next = open_connected(0, true, 5000);
+    struct qos2 first = open_connected(false, 5000), next = open_connected(true, 5000);
     struct released released = {.qos2 = &first}, recovered = {.qos2 = &next};
     uint16_t ids[END];
     qos2_widen(&first, WIDE_FROM);
