@@ -274,10 +274,9 @@ def test_other_streams_continue_until_1000_inputs_are_pending(fault):
         cold = Sink(cluster.broker.port, ["out/0"])
         source = Source(cluster.broker.port, ["in/0"]).publish(2100)
         source.wait_acked()
-        cold.wait_distinct(999)
+        cold.wait_distinct(500)
         cold.wait_quiet()
-        # The count depends on whether the broker's in-flight limit or the sink's limit is reached first.
-        assert cold.distinct() in (999, 1000)
+        assert cold.distinct() == 500  # Half of the pending inputs are cold.
         if fault == "unreachable":
             server = Server(port)
         server.respond = lambda seq, number: 200

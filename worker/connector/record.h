@@ -17,6 +17,8 @@ struct position {
     uint16_t partition;
 };
 
+#define ACK_NONE UINT64_MAX /* The token of an input that needs no acknowledgement. source_ops.ack ignores it. */
+
 struct connection_message { /* Valid only during the callback. */
     struct text topic;
     struct bytes payload;

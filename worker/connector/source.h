@@ -48,7 +48,7 @@ struct source_ops {
      * matching both lists is missed. At least one list must be non-empty, and the connection must be up. Completes
      * with on_subscribed unless the connection ends, and borrows the filters until then. */
     void (*subscribe)(struct connection *connection, const struct connection_filters *filters);
-    void (*ack)(struct connection *connection, uint64_t ack); /* Acknowledges a processed input, in any order. */
+    void (*ack)(struct connection *connection, uint64_t ack); /* Acknowledges inputs in arrival order. */
     void (*resume)(struct connection *connection); /* Call when can_take is true again. */
     /* True if inputs wait for can_take, or if the peer must wait for acknowledgements. Called once per health
      * check. May be NULL. */

@@ -3,8 +3,9 @@
  * pipeline has dead letters but saves no outputs, that output must at least have a response
  * (connection.awaits_responses). A crash would otherwise lose the dead letter of a refusal.
  *
- * Inputs are normally acknowledged in arrival order, because out-of-order acknowledgements force the broker to search.
- * While a connection is down, inputs without outputs on that connection may overtake the others.
+ * Inputs are acknowledged in arrival order. Otherwise a broker would eventually reuse the id of a waiting input,
+ * and the acknowledgement of the newer input would delete the older one. A sink that confirms nothing therefore stalls
+ * the source once its window is full.
  *
  * A deferred acknowledgement is a record of 1 + channels_count words. It contains the token and the value that each
  * channel's delivered_mark must reach. */
@@ -59,38 +60,33 @@ static bool has_unordered_outputs(const struct channel *channel)
             return true;
     return false;
 }
-bool instance_is_other_channel_down(const struct instance *instance, const struct channel *channel)
-{
-    for (uint32_t i = 0; i < instance->channels_count; i++)
-        if (&instance->channels[i] != channel && !instance->channels[i].is_retired &&
-            instance->channels[i].data->phase != CHANNEL_READY)
-            return true;
-    return false;
-}
-/* Defers an acknowledgement. The outputs of a duplicate are unknown, so it waits for all outputs published so far. */
-static void channel_defer_ack(struct channel *channel, uint64_t ack, bool is_duplicate)
+/* Defers an acknowledgement until the input's outputs are delivered, or with `awaits_all` every output so far. */
+static void channel_defer_ack(struct channel *channel, uint64_t ack, bool awaits_all)
 {
     const struct instance *instance = channel->instance;
-    bytes_buffer_append(&channel->data->waiting_acks, &ack, sizeof ack);
+    struct bytes_buffer *waiting = &channel->data->waiting_acks;
+    /* No window limits the inputs that need no acknowledgement, so consecutive ones share a record. */
+    if (ack == ACK_NONE && waiting->length > 0 &&
+        word_at(waiting->data + waiting->length - record_bytes(instance), 0) == ACK_NONE) {
+        waiting->length -= record_bytes(instance);
+        awaits_all = true;
+    }
+    bytes_buffer_append(waiting, &ack, sizeof ack);
     for (uint32_t i = 0; i < instance->channels_count; i++) {
         bool is_needed = must_wait_for(channel, i) &&
-                         (is_duplicate || instance->channels[i].data->published_for == instance->data->cause);
+                         (awaits_all || instance->channels[i].data->published_for == instance->data->cause);
         uint64_t needed = is_needed ? published_mark(channel, i) : 0;
-        bytes_buffer_append(&channel->data->waiting_acks, &needed, sizeof needed);
+        bytes_buffer_append(waiting, &needed, sizeof needed);
     }
-}
-static bool may_overtake(const struct channel *channel)
-{
-    return instance_is_other_channel_down(channel->instance, channel);
 }
 void channel_acknowledge(struct channel *channel, uint64_t ack)
 {
-    bool may_ack_now = channel->data->waiting_acks.length == 0 || may_overtake(channel);
-    if (may_ack_now && !has_unordered_outputs(channel))
+    if (channel->data->waiting_acks.length == 0 && !has_unordered_outputs(channel))
         channel->class->source->ack(channel->data->connection, ack);
     else
         channel_defer_ack(channel, ack, false);
 }
+/* The outputs of a duplicate are unknown, so it waits for all outputs published so far. */
 void channel_acknowledge_duplicate(struct channel *channel, uint64_t ack)
 {
     const struct instance *instance = channel->instance;
@@ -111,23 +107,12 @@ static bool is_settled(const struct channel *channel, const uint8_t *record)
 }
 static void channel_release_acks(struct channel *channel)
 {
-    const struct instance *instance = channel->instance;
-    size_t length = record_bytes(instance), from = 0, kept = 0;
-    bool is_in_order = !instance_is_other_channel_down(instance, channel);
-    for (; from < channel->data->waiting_acks.length; from += length) {
-        const uint8_t *record = channel->data->waiting_acks.data + from;
-        if (is_settled(channel, record)) {
-            channel->class->source->ack(channel->data->connection, word_at(record, 0));
-            continue;
-        }
-        if (is_in_order) break;
-        memmove(channel->data->waiting_acks.data + kept, record, length);
-        kept += length;
-    }
-    if (from == kept) return;
-    memmove(channel->data->waiting_acks.data + kept, channel->data->waiting_acks.data + from,
-            channel->data->waiting_acks.length - from);
-    channel->data->waiting_acks.length -= from - kept;
+    struct bytes_buffer *waiting = &channel->data->waiting_acks;
+    size_t done = 0;
+    for (; done < waiting->length && is_settled(channel, waiting->data + done); done += record_bytes(channel->instance))
+        channel->class->source->ack(channel->data->connection, word_at(waiting->data + done, 0));
+    if (done == 0) return;
+    bytes_buffer_consume(waiting, done);
     channel->class->sink->flush(channel->data->connection);
 }
 

@@ -97,11 +97,18 @@ static bool has_settled(const struct instance *instance)
            (instance->data->channels_open == 0 || !instance_has_waiting_acks(instance));
 }
 
+static bool is_any_channel_down(const struct instance *instance)
+{
+    for (uint32_t i = 0; i < instance->channels_count; i++)
+        if (!instance->channels[i].is_retired && instance->channels[i].data->phase != CHANNEL_READY) return true;
+    return false;
+}
+
 static void on_settle_timer(uv_timer_t *timer);
 
 static void start_settling(struct instance *instance, enum instance_phase phase)
 {
-    uint64_t timeout_ms = instance_is_other_channel_down(instance, NULL) ? SETTLE_UNREACHABLE_MS : SETTLE_TIMEOUT_MS;
+    uint64_t timeout_ms = is_any_channel_down(instance) ? SETTLE_UNREACHABLE_MS : SETTLE_TIMEOUT_MS;
     instance_enter(instance, phase);
     (void)uv_timer_start(&instance->data->timer, on_settle_timer, timeout_ms, 0);
 }

@@ -307,8 +307,6 @@ void instance_release_acks(struct instance *instance); /* Sends the acknowledgem
 void instance_release_all_acks(struct instance *instance);
 /* Makes the inputs that wait for `refusing` also wait for everything published on `dead_letters` so far. */
 void channel_acks_wait_for(const struct channel *refusing, const struct channel *dead_letters);
-/* True if a current channel other than `channel` is not ready. Pass NULL to check all channels. */
-bool instance_is_other_channel_down(const struct instance *instance, const struct channel *channel);
 bool instance_has_waiting_acks(const struct instance *instance);
 void channel_drop_acks(struct channel *channel); /* Call after a disconnect. The broker will redeliver the inputs. */
 

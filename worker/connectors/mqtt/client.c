@@ -206,7 +206,7 @@ static void client_ack(struct connection *connection, uint64_t ack)
     struct mqtt_client *c = client_of(connection);
     uint16_t id = (uint16_t)ack;
     bool is_qos_2 = ack >> 48 == 2;
-    if (id == 0 || (uint32_t)(ack >> 16) != c->generation || !client_is_up(c)) return;
+    if (ack == ACK_NONE || (uint32_t)(ack >> 16) != c->generation || !client_is_up(c)) return;
     if (c->outbox.waiting > 0 || c->waiting_acks.length > 0)
         client_ack_later(c, id, is_qos_2);
     else

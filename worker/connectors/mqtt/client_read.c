@@ -282,7 +282,8 @@ static void client_on_publish(struct mqtt_client *c, const struct mqtt_publish *
         .topic = publish->topic,
         .payload = publish->payload,
         .received_ns = c->batch_start_ns,
-        .ack = (uint64_t)publish->qos << 48 | (uint64_t)c->generation << 16 | publish->id,
+        .ack =
+            publish->qos == 0 ? ACK_NONE : (uint64_t)publish->qos << 48 | (uint64_t)c->generation << 16 | publish->id,
         .position.offset = publish->id,
         .is_duplicate = publish->is_duplicate,
         .has_new_id = c->has_new_ids,

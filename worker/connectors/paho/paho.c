@@ -421,6 +421,7 @@ static void paho_deliver(struct paho *paho, struct bytes record)
     struct connection_message message = {.topic = text_slice(topic, head.topic_bytes),
                                          .payload = bytes_of(topic + head.topic_bytes, head.payload_bytes),
                                          .headers = text_slice(headers, head.headers_bytes),
+                                         .ack = ACK_NONE,
                                          .received_ns = head.received_ns,
                                          .is_duplicate = head.is_duplicate,
                                          .is_retained = head.is_retained,
