@@ -43,9 +43,19 @@ void client_wake(struct mqtt_client *c)
 }
 
 /* ---- Sending ---- */
+/* True if a sent output awaits a response, or its delivery is not committed yet. */
+static bool client_awaits_commit(const struct mqtt_client *c)
+{
+    return c->outbox.sent > 0 || c->outbox.settled_number > c->released;
+}
+/* QoS 1 and QoS 2 share one send quota (MQTT 5, section 4.9). */
 static bool client_has_send_capacity(const struct mqtt_client *c)
 {
-    return c->outbox.sent < c->send_quota;
+    uint32_t in_flight = c->window - c->free_ids_count + c->qos2.in_flight;
+    /* A new connection can have a lower quota. Unreleased outputs may then fill it while they wait for an earlier
+     * output. They were sent on the previous connection, so the broker does not count them. */
+    bool is_deadlocked = !client_awaits_commit(c) && c->qos2.leftovers == 0;
+    return c->outbox.sent < c->window && (in_flight < c->qos2.quota || is_deadlocked);
 }
 /* Discards the next unsent output and reports it as refused. */
 static void client_discard(struct mqtt_client *c, const struct outbox_item *item)
@@ -76,7 +86,7 @@ static void client_write_item(struct mqtt_client *c, const struct outbox_item *i
 /* Call when the narrow QoS 2 window stalls the output `number`. A previous owner may have sent one more window. */
 static void client_widen(struct mqtt_client *c, uint64_t number)
 {
-    if (c->qos2.wide_from != 0 || c->qos2.quota <= QOS2_SLOTS || c->qos2.in_flight == 0) return;
+    if (c->qos2.wide_from != 0 || c->qos2.quota <= QOS2_SLOTS || c->qos2.in_flight == c->qos2.leftovers) return;
     qos2_clear_wide_ids(&c->qos2, client_release, c);
     c->widening_number = number;
     c->base.sink_state = number + 2 * QOS2_SLOTS;
@@ -92,9 +102,9 @@ static bool client_admit_numbered(struct mqtt_client *c, const struct outbox_ite
 {
     if (c->qos2.outputs == NULL || !client_uses_number(c, item->number)) return true;
     if (c->qos2.is_recovering || (c->widening_number != 0 && item->number >= c->qos2.wide_from)) return false;
-    bool awaits_commit = c->outbox.sent > 0 || c->outbox.settled_number > c->released;
-    bool is_ahead =
-        item->delivery == 2 && awaits_commit && item->number > c->released + qos2_window(&c->qos2, item->number);
+    /* A successor resends the uncommitted QoS 1 outputs too, while the broker still holds the QoS 2 outputs. */
+    uint32_t window = qos2_window(&c->qos2, item->number), limit = window < c->qos2.quota ? window : c->qos2.quota;
+    bool is_ahead = item->delivery == 2 && client_awaits_commit(c) && item->number > c->released + limit;
     if (!is_ahead && qos2_is_in_window(&c->qos2, item->number)) return true;
     client_widen(c, item->number);
     return false;

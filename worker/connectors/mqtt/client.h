@@ -142,7 +142,6 @@ struct mqtt_client {
     bool has_recovered; /* The session contains no QoS 2 outputs of a previous owner. */
     bool has_unnumbered; /* A QoS 2 publication without an output number has been queued. */
     uint32_t window;
-    uint32_t send_quota; /* Maximum number of unacknowledged publications on this connection. */
     struct qos2 qos2;
     uint64_t *positions; /* Outbox positions of QoS 1 publications, indexed by packet id - 1. */
     uint16_t *free_ids;

@@ -12,11 +12,10 @@
 #define BUFFERED_PACKET_BYTES_MAX (LIMIT_PAYLOAD_BYTES_MAX + (128u << 10))
 
 /* ---- Packet handlers ---- */
-static void client_reset_ids(struct mqtt_client *c, uint16_t receive_max)
+static void client_reset_ids(struct mqtt_client *c)
 {
-    c->send_quota = c->window < receive_max ? c->window : receive_max;
     c->free_ids_count = 0;
-    for (uint32_t id = c->send_quota; id >= 1; id--) c->free_ids[c->free_ids_count++] = (uint16_t)id;
+    for (uint32_t id = c->window; id >= 1; id--) c->free_ids[c->free_ids_count++] = (uint16_t)id;
 }
 static void client_on_connack(struct mqtt_client *c, const struct mqtt_connack *connack)
 {
@@ -41,7 +40,7 @@ static void client_on_connack(struct mqtt_client *c, const struct mqtt_connack *
         client_now_ms(c));
     c->has_subscription_ids = connack->has_subscription_ids;
     c->base.delivery_max = connack->qos_max;
-    client_reset_ids(c, connack->receive_max);
+    client_reset_ids(c);
     c->has_recovered |= !connack->has_session;
     if (!connack->has_session) mqtt_outbox_requeue_released(&c->outbox);
     if (connack->has_session && !c->base.options.is_stateful)
@@ -51,7 +50,8 @@ static void client_on_connack(struct mqtt_client *c, const struct mqtt_connack *
     c->added = c->outbox.waiting;
     c->written = c->pinged = 0;
     c->phase = CLIENT_UP;
-    if (qos2_on_up(&c->qos2, connack->has_session, c->is_v5 ? connack->receive_max : QOS2_QUOTA_V3)) client_ping(c);
+    uint32_t quota = c->is_v5 || c->qos2.outputs == NULL ? connack->receive_max : QOS2_QUOTA_V3;
+    if (qos2_on_up(&c->qos2, connack->has_session, quota)) client_ping(c);
     client_arm_timer(c);
     c->base.options.events->on_connected(c->base.options.self, connack->has_session);
 }

@@ -138,7 +138,7 @@ static void release_range(struct qos2 *qos2, uint64_t first, uint64_t last, void
         uint16_t id = id_of_number(window, at);
         struct qos2_output *output = qos2_output(qos2, id);
         if (output->phase != QOS2_RECEIVED || output->position > last) continue;
-        /* The output stops counting against the quota when the broker reads the PUBREL. */
+        /* The output has left the outbox, so its id becomes a leftover. */
         *output = (struct qos2_output){0};
         qos2->in_flight--;
         release(self, id);
@@ -155,7 +155,7 @@ void qos2_release(struct qos2 *qos2, uint64_t number, void (*release)(void *self
 }
 uint16_t qos2_sendable(const struct qos2 *qos2, uint16_t id)
 {
-    if (qos2->is_recovering || qos2->in_flight >= qos2->quota) return 0;
+    if (qos2->is_recovering) return 0;
     if (id != 0) return qos2_output(qos2, id)->phase == QOS2_FREE ? id : 0;
     for (uint32_t slot = 0; slot < QOS2_SLOTS; slot++)
         if (qos2_output(qos2, id_at(0, slot))->phase == QOS2_FREE) return id_at(0, slot);
@@ -177,6 +177,7 @@ void qos2_on_released(struct qos2 *qos2, uint16_t id)
     if (output->phase == QOS2_FREE) {
         output->position = UINT64_MAX;
         qos2->leftovers++;
+        qos2->in_flight++;
     }
     output->phase = QOS2_RELEASED;
 }
@@ -186,9 +187,7 @@ uint64_t qos2_on_complete(struct qos2 *qos2, uint16_t id)
     if (output == NULL || output->phase != QOS2_RELEASED) return UINT64_MAX;
     uint64_t position = output->position;
     *output = (struct qos2_output){0};
-    if (position == UINT64_MAX)
-        qos2->leftovers--;
-    else
-        qos2->in_flight--;
+    if (position == UINT64_MAX) qos2->leftovers--;
+    qos2->in_flight--;
     return position;
 }

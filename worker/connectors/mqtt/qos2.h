@@ -44,8 +44,8 @@ struct qos2 { /* Per-connection state. Stays zeroed if there are no QoS 2 output
     uint32_t ids; /* Length of `outputs`. */
     uint64_t wide_from; /* The first output number that uses the wide window, or 0 if there is none. */
     uint64_t received_from; /* No output with a lower number is in QOS2_RECEIVED. */
-    uint32_t quota; /* Maximum number of QoS 2 publications in flight. */
-    uint32_t in_flight;
+    uint32_t quota; /* Maximum number of publications in flight, for QoS 1 and QoS 2 together. */
+    uint32_t in_flight; /* Ids in use. Each counts against the quota until PUBCOMP. Includes `leftovers`. */
     /* Released ids that await PUBCOMP and have no outbox record, such as those of a previous owner. */
     uint32_t leftovers;
     bool is_recovering; /* The outputs left by the previous connection have not been released yet. */
