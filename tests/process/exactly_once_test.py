@@ -116,9 +116,7 @@ def test_worker_crash_at_any_byte_loses_and_duplicates_nothing(tmp_path, version
     [("kill", 11, 420, 0), ("restart", 40, 1, 60000)],
     ids=["kill-4096-results", "broker-restart-1-MiB"],
 )
-def test_a_backlog_that_fills_the_outbox_during_recovery_is_delivered_once(
-    tmp_path, fault, messages, batch, pad_bytes
-):
+def test_a_backlog_that_fills_the_outbox_during_recovery_is_delivered_once(tmp_path, fault, messages, batch, pad_bytes):
     broker = Broker(tmp_path).start()
     program = (
         f'connector mq = mqtt(host: "127.0.0.1", port: {broker.port}, client_id: "backlog")\n'

@@ -129,15 +129,10 @@ def test_rejected_event_is_dropped_and_counted():
 
 def test_temporary_server_errors_are_retried():
     fault = {5: 503, 6: 503, 7: None, 9: 429}
-    # Delay responses until all inputs are published. During retries, inputs are acked out of order, and Mosquitto then
-    # lets new messages overtake queued ones.
-    published = threading.Event()
-    server = Server(respond=lambda seq, number: published.wait() and fault.get(number, 200))
+    server = Server(respond=lambda seq, number: fault.get(number, 200))
     with Cluster(coordinators=1, workers=1) as cluster:
         deploy(cluster, server)
         source = Source(cluster.broker.port, ["in/0"]).publish(60)
-        source.wait_acked()
-        published.set()
         wait_until(lambda: len(server.accepted()) == 30, 30, "30 accepted events")
         assert server.accepted() == hot(source)
         assert f"http://127.0.0.1:{server.port}" in cluster.workers[0].process.wait_line("503 Service Unavailable")
@@ -262,6 +257,26 @@ def test_inputs_without_http_outputs_are_not_blocked_by_an_unreachable_server():
         cold.close()
         source.close()
         server.stop()
+
+
+def test_waiting_input_stalls_the_source_and_health_names_the_sink():
+    """If later inputs were acknowledged, the broker would eventually reuse the packet id of the waiting one."""
+    server = Server(respond=lambda seq, number: 503)
+    with Cluster(coordinators=1, workers=1) as cluster:
+        deploy(cluster, server, PROGRAM.replace("temperature > 50.0", "seq == 0 or seq == 99"))
+        source = Source(cluster.broker.port, ["in/0"]).publish(1)
+        wait_until(lambda: len(server.bodies) >= 3, 30, "retries")
+        source.publish(99).wait_acked()
+
+        def stalls():
+            return [c for c in cluster.api().get("conditions").json["conditions"] if c["type"] == "stalled"]
+
+        assert "connector hook" in wait_until(stalls, 60, "the stall")[0]["cause"]
+        assert sum(w["events_processed"] for w in cluster.api().get("workers").json["workers"]) == 20  # `inflight`
+        server.respond = lambda seq, number: 200
+        wait_until(lambda: server.accepted() == [0, 99], 60, "the pending outputs")
+        source.close()
+    server.stop()
 
 
 @pytest.mark.parametrize("fault", ["unreachable", 500])

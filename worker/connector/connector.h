@@ -82,7 +82,7 @@ struct connection_events {
     void (*on_connected)(void *self, bool has_session);
     /* The connection ended or an attempt failed. The owner may call connect again. */
     void (*on_ended)(void *self, enum connection_end end, const char *reason);
-    /* `result` is 0 if the broker accepted every filter. */
+    /* `result` is 0 if the broker accepted every filter, and ERR_BUSY if its refusal is temporary. */
     void (*on_subscribed)(void *self, int result, const char *reason);
     /* Called before each on_message. Returning false pauses delivery until source_ops.resume. */
     bool (*can_take)(void *self);
@@ -210,6 +210,10 @@ struct connection { /* The first member of each implementation's struct. */
     /* An opaque value that the class needs after a takeover. The owner stores it in the pipeline's state whenever
      * outputs settle, before it commits them. A new owner restores it before its first commit. */
     uint64_t sink_state;
+    struct connection_refusal { /* Set by the class when the peer refuses an output that will be retried. */
+        const char *reason; /* Static. NULL until the first refusal. */
+        uint64_t at_ms; /* Loop time. */
+    } last_refusal;
     uint64_t not_before_ms; /* Set by the class. The owner starts no connection attempt before this loop time. */
     /* Set by the owner. Buffered messages may be passed to on_lookahead this many messages early. 0 disables
      * lookahead. */

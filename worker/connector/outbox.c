@@ -138,7 +138,8 @@ void outbox_each(const struct outbox *outbox, outbox_visit_fn visit, void *arg)
 {
     for (size_t at = outbox->head; at < outbox->end; at += record_at(outbox, at)->length) {
         struct outbox_item item;
-        if (record_at(outbox, at)->is_done || record_at(outbox, at)->is_received) continue;
+        const struct outbox_record *record = record_at(outbox, at);
+        if ((record->is_done && !record->needs_commit) || record->is_received) continue;
         outbox_get(outbox, outbox->base + at, &item);
         struct connection_publication publication = outbox_publication(&item);
         visit(arg, &publication);

@@ -72,7 +72,8 @@ static inline bool outbox_is_empty(const struct outbox *outbox)
 {
     return outbox->sent == 0 && outbox->waiting == 0;
 }
-/* outbox_each visits the publications that the peer may not have received, oldest first. */
+/* outbox_each visits the publications that the peer may not have received, oldest first. It includes those that
+ * were received after an unsettled one and need a commit, because a successor must resend them to commit them. */
 typedef void (*outbox_visit_fn)(void *arg, const struct connection_publication *publication);
 void outbox_each(const struct outbox *outbox, outbox_visit_fn visit, void *arg);
 /* Passes each publication that the peer may not have received to on_undelivered, then frees the outbox. */

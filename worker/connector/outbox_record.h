@@ -17,6 +17,7 @@ struct outbox_record {
     bool is_done;
     bool is_withheld;
     bool is_moved; /* The record was replaced by a copy at the end of the queue. */
+    bool needs_commit; /* The peer forwards the publication only after sink_ops.commit. */
     bool is_received; /* The peer has the publication, but it is not settled yet. */
 };
 

@@ -481,7 +481,7 @@ void channel_on_subscribed(struct channel *channel, int result, const char *reas
         return;
     }
     channel->class->disconnect(channel->data->connection);
-    channel_on_ended(channel, CONNECTION_REFUSED, reason);
+    channel_on_ended(channel, result == ERR_BUSY ? CONNECTION_BUSY : CONNECTION_REFUSED, reason);
 }
 /* ---- Opening and closing ---- */
 static int channel_make_connection(struct channel *channel, struct text_builder *why)

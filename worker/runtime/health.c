@@ -10,6 +10,8 @@
 #define BEHIND_SAMPLES 9u /* Out of SUSTAINED_CHECKS. */
 #define CAUGHT_UP_SAMPLES 6u
 #define REFUSED_STREAK 3u
+#define THROTTLED_MS 2000u /* A sink counts as throttled for this long after a temporary refusal. */
+#define THROTTLED_CHECKS 5u
 #define INVALID_STREAK 10u
 #define WATERMARK_INPUT_CHECKS 3u /* A single out-of-order event does not indicate a stalled watermark. */
 #define STATE_LIMIT_PERCENT 85u /* New keys are rejected at 90%. */
@@ -95,6 +97,19 @@ static void check_refusals(const struct channel *channel, uint64_t settled)
                           channel->instance->data->health.conditions[CONDITION_OUTPUTS_REJECTED].cause);
 }
 
+static void check_throttling(const struct channel *channel, uint64_t settled)
+{
+    struct channel_health *health = &channel->data->health;
+    const struct connection_refusal *refusal = &channel->data->connection->last_refusal;
+    bool is_throttled =
+        refusal->reason != NULL && uv_now(&channel->instance->thread->loop) - refusal->at_ms < THROTTLED_MS;
+    health->throttled_checks = is_throttled ? health->throttled_checks + 1 : 0;
+    if (health->throttled_checks < THROTTLED_CHECKS) return;
+    condition_observe(channel->instance, settled == 0 ? CONDITION_SINK_FAILING : CONDITION_FALLING_BEHIND,
+                      "check the broker's log, and raise its rate limit or quota or publish fewer outputs",
+                      "connector %s: outputs are refused and retried: %s", channel->name, refusal->reason);
+}
+
 static void check_sink(const struct channel *channel, struct flow *flow)
 {
     struct channel_health *health = &channel->data->health;
@@ -102,6 +117,7 @@ static void check_sink(const struct channel *channel, struct flow *flow)
     uint64_t settled = growth(&health->settled, outbox == NULL ? channel->data->published : outbox->settled);
     flow->settled += settled;
     check_refusals(channel, settled);
+    check_throttling(channel, settled);
     if (health->unsupported_feature != NULL)
         observe_channel(channel, CONDITION_GUARANTEE_WEAKENED, health->unsupported_feature,
                         channel->class->sink->downgraded_fix);

@@ -2,7 +2,7 @@
  *
  * One connection carries a pipeline's inputs and outputs. The client writes an input's PUBACK after the PUBLISH packets
  * of its outputs. The broker reads them in order, so a crash can duplicate an input but cannot lose it. See qos2.h for
- * exactly-once outputs.
+ * exactly-once outputs. Once the broker has refused an output temporarily, the PUBACK also waits for its responses.
  *
  * When a session is resumed, the broker redelivers unacknowledged inputs, and a stateless pipeline regenerates their
  * outputs. The old outputs are resent only if the broker lost their input in a crash.
@@ -16,6 +16,7 @@
 #include "common/base/limits.h"
 #include "common/base/mem.h"
 #include "common/base/topic.h"
+#include "worker/connector/problem.h"
 
 /* The default `inflight` if acknowledgements wait for replication, for a batch or for the responses to outputs. */
 #define INFLIGHT_WIDE 1024u
@@ -155,13 +156,19 @@ static inline void client_write_ack(struct mqtt_client *c, uint16_t id, bool is_
     c->acks_unsent++;
     if (c->unacked > 0) c->unacked--;
 }
+/* Returns the outbox position up to which outputs allow their inputs to be acknowledged. */
+static uint64_t client_ack_position(const struct mqtt_client *c)
+{
+    return c->throttled_from != 0 ? mqtt_outbox_first_awaited(&c->outbox, 0) : c->outbox.base + c->outbox.next;
+}
 static void client_release_acks(struct mqtt_client *c)
 {
+    uint64_t position = client_ack_position(c);
     size_t done = 0;
     struct waiting_ack ack;
     while (done < c->waiting_acks.length) {
         memcpy(&ack, c->waiting_acks.data + done, sizeof ack);
-        if (ack.after > c->written) break;
+        if (ack.after > position) break;
         client_write_ack(c, ack.id, ack.is_qos_2);
         done += sizeof ack;
     }
@@ -170,7 +177,8 @@ static void client_release_acks(struct mqtt_client *c)
 static void client_send_waiting(struct mqtt_client *c)
 {
     struct outbox_item item;
-    while (client_is_up(c) && !c->base.is_muted && client_has_send_capacity(c) && outbox_peek(&c->outbox, &item))
+    while (client_is_up(c) && throttle_admits(&c->throttle, &c->outbox, client_now_ms(c)) && !c->base.is_muted &&
+           client_has_send_capacity(c) && outbox_peek(&c->outbox, &item))
         if (!client_write_publication(c, &item)) break;
     if (client_is_up(c) && c->waiting_acks.length > 0) client_release_acks(c);
     atomic_store_explicit(&c->base.options.stats->inflight_messages, c->outbox.sent, memory_order_relaxed);
@@ -201,14 +209,13 @@ static int client_publish(struct connection *connection, const struct connection
         c->has_unnumbered = true;
         c->base.recovery_hint = 0;
     }
-    c->added++;
     client_send_waiting(c);
     if (client_is_full(connection)) c->was_full = true;
     return 0;
 }
 static void client_ack_later(struct mqtt_client *c, uint16_t id, bool is_qos_2)
 {
-    struct waiting_ack waiting = {.id = id, .is_qos_2 = is_qos_2, .after = c->added};
+    struct waiting_ack waiting = {.id = id, .is_qos_2 = is_qos_2, .after = outbox_end(&c->outbox)};
     bytes_buffer_append(&c->waiting_acks, &waiting, sizeof waiting);
 }
 static void client_ack(struct connection *connection, uint64_t ack)
@@ -217,7 +224,7 @@ static void client_ack(struct connection *connection, uint64_t ack)
     uint16_t id = (uint16_t)ack;
     bool is_qos_2 = ack >> 48 == 2;
     if (ack == ACK_NONE || (uint32_t)(ack >> 16) != c->generation || !client_is_up(c)) return;
-    if (c->outbox.waiting > 0 || c->waiting_acks.length > 0)
+    if (client_ack_position(c) < outbox_end(&c->outbox) || c->waiting_acks.length > 0)
         client_ack_later(c, id, is_qos_2);
     else
         client_write_ack(c, id, is_qos_2);
@@ -343,6 +350,7 @@ static void client_drop_link(struct mqtt_client *c)
     c->waiting_acks.length = 0;
     c->is_paused = false;
     outbox_rewind(&c->outbox);
+    c->throttle.refused = 0;
     c->base.responded = 0;
     qos2_on_down(&c->qos2);
     c->base.recovery_hint = 0; /* The broker may restart with an older state. */
@@ -406,7 +414,8 @@ static void on_link_end(void *self, const char *reason)
     if (c->phase == CLIENT_CONNECTING && c->sent_ms != 0 && !c->has_connack && client_try_other_version(c)) return;
     /* A broker that is shutting down also closes the socket, so a fallback must not outlast an outage. */
     if (c->phase == CLIENT_CONNECTING && c->sent_ms == 0) c->is_v5 = c->mqtt.is_v5;
-    if (was_up && publish_limits_on_disconnect(&c->publish_limits, NULL, client_now_ms(c))) {
+    bool is_throttled = c->throttle.refusing_since_ms != 0;
+    if (was_up && !is_throttled && publish_limits_on_disconnect(&c->publish_limits, NULL, client_now_ms(c))) {
         end_of_link = CONNECTION_PUBLISH_REJECTED;
         reason = PUBLISH_LIMITS_DISCONNECT_REASON;
     }
@@ -450,6 +459,7 @@ void client_arm_timer(struct mqtt_client *c)
     if (c->drain.ping_at_ms != 0 && c->drain.ping_at_ms < c->check_ms) c->check_ms = c->drain.ping_at_ms;
     uint64_t stable_ms = publish_limits_wake_ms(&c->publish_limits);
     if (now_ms < stable_ms && stable_ms < c->check_ms) c->check_ms = stable_ms;
+    if (now_ms < c->throttle.resume_ms && c->throttle.resume_ms < c->check_ms) c->check_ms = c->throttle.resume_ms;
     (void)uv_timer_start(&c->timer, on_timer, timer_wait_ms(c->check_ms, now_ms), 0);
 }
 static void client_drain_ping(struct mqtt_client *c)
@@ -501,8 +511,8 @@ static void client_check_deadlines(struct mqtt_client *c)
         client_ping(c);
         client_flush(&c->base);
     }
-    /* Send the suspect outputs that were waiting for a stable connection. */
-    if (publish_limits_wake_ms(&c->publish_limits) != 0) client_flush(&c->base);
+    /* Send the outputs that were waiting for a stable connection or for the end of a pause. */
+    if (c->outbox.waiting > 0) client_wake(c);
     client_arm_timer(c);
 }
 static void client_check_liveness(struct connection *connection)
@@ -644,7 +654,10 @@ static void on_timer(uv_timer_t *timer)
     case CLIENT_DRAINING:
     case CLIENT_DISCONNECTING:
     case CLIENT_DELETING_SESSION:
-        if (uv_timer_get_repeat(timer) == 0 || ++c->close_ticks == CONNECTION_CLOSE_TICKS) client_finish(c);
+        if (uv_timer_get_repeat(timer) == 0 || ++c->close_ticks == CONNECTION_CLOSE_TICKS)
+            client_finish(c);
+        else if (c->outbox.waiting > 0)
+            client_wake(c); /* A pause after a refusal may have ended. */
         return;
     case CLIENT_IDLE:
     case CLIENT_CLOSED: return;
@@ -824,11 +837,24 @@ static void client_close(struct connection *connection, enum connection_close ho
     client_wake(c);
     (void)uv_timer_start(&c->timer, on_timer, timeout_ms / CONNECTION_CLOSE_TICKS, timeout_ms / CONNECTION_CLOSE_TICKS);
 }
+/* Reports the refused outputs that neither a redelivered input nor the pipeline's state can reproduce. */
+static void client_report_lost(const struct mqtt_client *c)
+{
+    uint32_t count = mqtt_outbox_count_unsettled(&c->outbox, c->throttled_from);
+    if (count == 0 || c->base.options.saves_outputs || c->base.awaits_responses || c->inputs == 0) return;
+    connection_report(&c->base,
+                      (struct connection_problem){
+                          .type = CONDITION_OUTPUTS_LOST,
+                          .count = count,
+                          .cause = "the pipeline stopped before the broker accepted the outputs that it had refused",
+                          .fix = "publish with qos: 2, or set a dead letter topic"});
+}
 static void on_timers_closed(uv_handle_t *handle)
 {
     struct mqtt_client *c = container_of((uv_timer_t *)handle, struct mqtt_client, pace_timer);
     const struct connection_events *events = c->base.options.events;
     void *self = c->base.options.self;
+    client_report_lost(c);
     outbox_close(&c->outbox, events, self);
     bytes_buffer_free(&c->rx);
     text_builder_free(&c->headers);

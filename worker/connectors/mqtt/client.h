@@ -15,6 +15,7 @@
 #include "worker/connectors/mqtt/options.h"
 #include "worker/connectors/mqtt/shared_ops.h"
 #include "worker/connectors/mqtt/pace.h"
+#include "worker/connectors/mqtt/throttle.h"
 
 /* Limit on the input bytes buffered under backpressure. It fits at least 20 maximum-size messages.
  * See client_is_read_blocked. */
@@ -47,7 +48,7 @@ struct client_response { /* A PUBACK or PUBREC. */
 struct waiting_ack {
     uint16_t id;
     bool is_qos_2; /* Send PUBREC instead of PUBACK. */
-    uint64_t after; /* The acknowledgement is due when mqtt_client.written reaches this value. */
+    uint64_t after; /* The outbox position after the input's outputs. */
 };
 /* Detects that the broker session is empty. A broker sends queued messages before it responds to a ping. The session
  * counts as empty after two consecutive pings with no new or unacknowledged input. One ping is not enough, because some
@@ -132,6 +133,10 @@ struct mqtt_client {
     bool has_new_ids; /* The broker appears to assign new packet ids on each connection, as RabbitMQ does. */
     uint32_t acks_unsent; /* Acknowledgements that are buffered but not yet flushed. */
     struct publish_limits publish_limits;
+    struct throttle throttle;
+    /* The end of the sent outputs at the first temporary refusal, or 0. The inputs of earlier outputs may be
+     * acknowledged already. Later inputs are acknowledged only after the broker has accepted their outputs. */
+    uint64_t throttled_from;
     /* The acknowledgement of a rejected or isolated output. The broker may still disconnect because of that output, so
      * it settles only with the next response. */
     struct client_response deferred_response;
@@ -146,7 +151,7 @@ struct mqtt_client {
     uint64_t *positions; /* Outbox positions of QoS 1 publications, indexed by packet id - 1. */
     uint16_t *free_ids;
     uint32_t free_ids_count;
-    uint64_t added, written; /* Publications queued and written since connecting. */
+    uint64_t written; /* Publications written since connecting. */
     uint64_t pinged; /* Value of `written` at the last ping. */
     struct bytes_buffer rx; /* Buffers an incomplete packet, and the oldest inputs while paused. */
     struct text_builder headers; /* The headers of the current input. */

@@ -44,10 +44,9 @@ static void client_on_connack(struct mqtt_client *c, const struct mqtt_connack *
     c->has_recovered |= !connack->has_session;
     if (!connack->has_session) mqtt_outbox_requeue_released(&c->outbox);
     if (connack->has_session && !c->base.options.is_stateful)
-        mqtt_outbox_withhold(&c->outbox);
+        mqtt_outbox_withhold(&c->outbox, c->throttled_from);
     else
         (void)mqtt_outbox_requeue_withheld(&c->outbox);
-    c->added = c->outbox.waiting;
     c->written = c->pinged = 0;
     c->phase = CLIENT_UP;
     uint32_t quota = c->is_v5 || c->qos2.outputs == NULL ? connack->receive_max : QOS2_QUOTA_V3;
@@ -64,8 +63,8 @@ static void client_report_subscribed(struct mqtt_client *c)
         mqtt_append_broker(&reason, &c->mqtt);
         text_append_format(&reason, "subscription refused: %s", mqtt_reason_text(c->refused));
     }
-    c->base.options.events->on_subscribed(c->base.options.self, c->refused == 0 ? 0 : ERR_REFUSED,
-                                          text_builder_cstr(&reason));
+    int result = c->refused == 0 ? 0 : mqtt_is_overload(c->refused) ? ERR_BUSY : ERR_REFUSED;
+    c->base.options.events->on_subscribed(c->base.options.self, result, text_builder_cstr(&reason));
 }
 /* A broker with neither MQTT 5 nor QoS 2 is assumed to be RabbitMQ before 3.13. It accepts a shared subscription, but
  * treats it as an ordinary topic and never delivers messages. */
@@ -143,6 +142,15 @@ static inline uint64_t client_position(const struct mqtt_client *c, uint16_t id)
     const struct qos2_output *output = qos2_output(&c->qos2, id);
     return output == NULL || output->phase != QOS2_PUBLISHED ? UINT64_MAX : output->position;
 }
+static void client_free_id(struct mqtt_client *c, uint16_t id)
+{
+    if (qos2_is_id(id)) {
+        qos2_on_refused(&c->qos2, id);
+        return;
+    }
+    c->positions[id - 1] = UINT64_MAX;
+    c->free_ids[c->free_ids_count++] = id;
+}
 /* Applies a PUBACK or PUBREC. A QoS 1 publication is then complete, while a QoS 2 publication still needs PUBREL. */
 static void client_settle(struct mqtt_client *c, struct client_response response)
 {
@@ -158,7 +166,8 @@ static void client_settle(struct mqtt_client *c, struct client_response response
         struct outbox_item item;
         outbox_get(&c->outbox, position, &item);
         qos2_on_received_number(&c->qos2, response.id, item.number);
-        client_on_done(c, position);
+        mqtt_outbox_received(&c->outbox, position);
+        c->settled++;
         return;
     }
     if (is_qos_2 && response.code < 0x80) {
@@ -175,12 +184,21 @@ static void client_settle(struct mqtt_client *c, struct client_response response
         c->settled++;
     }
     outbox_done(&c->outbox, position);
-    if (is_qos_2) {
-        qos2_on_refused(&c->qos2, response.id);
-        return;
-    }
-    c->positions[response.id - 1] = UINT64_MAX;
-    c->free_ids[c->free_ids_count++] = response.id;
+    client_free_id(c, response.id);
+}
+static void client_throttle(struct mqtt_client *c, uint8_t code)
+{
+    throttle_on_refused(&c->throttle, client_now_ms(c));
+    c->base.last_refusal = (struct connection_refusal){mqtt_reason_text(code), client_now_ms(c)};
+}
+/* Leaves a temporarily refused output in the outbox. A numbered output is resent with the same packet id, so it stays
+ * exactly once even if the broker already has a copy from a previous owner. */
+static void client_retry_later(struct mqtt_client *c, struct client_response response)
+{
+    if (c->throttled_from == 0) c->throttled_from = c->outbox.base + c->outbox.next;
+    client_free_id(c, response.id);
+    client_throttle(c, response.code);
+    if (c->phase == CLIENT_UP) client_arm_timer(c);
 }
 /* Applies the deferred acknowledgement, now that the broker has stayed connected. */
 static void client_settle_deferred(struct mqtt_client *c)
@@ -198,6 +216,11 @@ static int client_on_response(struct mqtt_client *c, struct client_response resp
         response.code = 0; /* The broker already has this retransmitted publication. */
     client_settle_deferred(c);
     bool is_refused = response.code >= 0x80;
+    if (is_refused && !mqtt_is_permanent_refusal(response.code)) {
+        client_retry_later(c, response);
+        return 0;
+    }
+    throttle_on_accepted(&c->throttle, client_now_ms(c));
     if (!is_refused && !c->publish_limits.is_isolated) {
         client_settle(c, response);
         return 0;
@@ -219,7 +242,7 @@ static void client_on_complete(struct mqtt_client *c, uint16_t id)
 /* Requeues the withheld outputs when redelivery has finished. A broker sends all redeliveries before new messages. */
 static void client_requeue_withheld(struct mqtt_client *c)
 {
-    if (c->outbox.withheld > 0) c->added += mqtt_outbox_requeue_withheld(&c->outbox);
+    if (c->outbox.withheld > 0) (void)mqtt_outbox_requeue_withheld(&c->outbox);
 }
 /* MQTT requires a broker to redeliver at the start of a connection. nats-server redelivers on a timer instead. Newer
  * inputs have then been processed, and the dedup window may have been trimmed. */
@@ -311,9 +334,14 @@ static void client_on_publish(struct mqtt_client *c, const struct mqtt_publish *
 }
 static void client_on_disconnect(struct mqtt_client *c, uint8_t code)
 {
+    bool is_throttled = mqtt_is_overload(code) && c->outbox.sent > 0;
+    if (is_throttled) {
+        client_throttle(c, code);
+        c->base.not_before_ms = c->throttle.resume_ms;
+    }
     bool is_publish_rejected =
-        mqtt_is_publication_refusal(code) &&
-        publish_limits_on_disconnect(&c->publish_limits, mqtt_reason_text(code), client_now_ms(c));
+        is_throttled || (mqtt_is_permanent_refusal(code) &&
+                         publish_limits_on_disconnect(&c->publish_limits, mqtt_reason_text(code), client_now_ms(c)));
     client_end(c,
                code == 0x8e          ? CONNECTION_TAKEN_OVER
                : is_publish_rejected ? CONNECTION_PUBLISH_REJECTED

@@ -24,6 +24,11 @@ void mqtt_outbox_sent(struct outbox *outbox, uint16_t id)
     record->tag = tag_of(mqtt_tag_input(record->tag), id);
     outbox_sent(outbox);
 }
+void mqtt_outbox_received(struct outbox *outbox, uint64_t position)
+{
+    record_at(outbox, (size_t)(position - outbox->base))->needs_commit = true;
+    outbox_done(outbox, position);
+}
 void mqtt_outbox_released(struct outbox *outbox, uint64_t position)
 {
     record_at(outbox, (size_t)(position - outbox->base))->is_received = true;
@@ -59,11 +64,19 @@ uint64_t mqtt_outbox_first_awaited(const struct outbox *outbox, uint64_t from)
     while (at < outbox->next && !record_should_send(record_at(outbox, at))) at += record_at(outbox, at)->length;
     return outbox->base + at;
 }
-void mqtt_outbox_withhold(struct outbox *outbox)
+uint32_t mqtt_outbox_count_unsettled(const struct outbox *outbox, uint64_t before_position)
+{
+    uint32_t count = 0;
+    for (size_t at = outbox->head; at < outbox->end && outbox->base + at < before_position;
+         at += record_at(outbox, at)->length)
+        count += !record_at(outbox, at)->is_done;
+    return count;
+}
+void mqtt_outbox_withhold(struct outbox *outbox, uint64_t from)
 {
     for (size_t at = outbox->head; at < outbox->end; at += record_at(outbox, at)->length) {
         struct outbox_record *record = record_at(outbox, at);
-        if (!record_should_send(record) || mqtt_tag_input(record->tag) == 0) continue;
+        if (!record_should_send(record) || mqtt_tag_input(record->tag) == 0 || outbox->base + at < from) continue;
         record->is_withheld = true;
         outbox->withheld++;
         outbox->waiting--;

@@ -21,6 +21,8 @@ static inline uint16_t mqtt_tag_id(uint32_t tag)
 MUST_CHECK int mqtt_outbox_add(struct outbox *outbox, const struct connection_publication *publication, uint16_t input);
 /* Marks the publication from outbox_peek as sent. A nonzero `id` is reused as its packet id after a reconnect. */
 void mqtt_outbox_sent(struct outbox *outbox, uint16_t id);
+/* Settles a numbered QoS 2 publication on PUBREC. */
+void mqtt_outbox_received(struct outbox *outbox, uint64_t position);
 /* Records that PUBREL was sent for a QoS 2 publication. The publication is not resent unless the broker loses the
  * session. */
 void mqtt_outbox_released(struct outbox *outbox, uint64_t position);
@@ -32,10 +34,11 @@ bool mqtt_outbox_next_id(const struct outbox *outbox, uint64_t *position, uint16
 /* Returns the position of the first publication at or after `from` that needs a PUBACK or PUBREC, or else the end of
  * the outbox. Skips withheld publications. */
 uint64_t mqtt_outbox_first_awaited(const struct outbox *outbox, uint64_t from);
-/* Withholds the outputs of unacknowledged inputs. Call directly after outbox_rewind if the session was resumed. The
- * broker normally redelivers those inputs, so resending their outputs would create duplicates. A broker that crashed
- * may have lost the inputs, however, so the outputs cannot be dropped yet. */
-void mqtt_outbox_withhold(struct outbox *outbox);
+uint32_t mqtt_outbox_count_unsettled(const struct outbox *outbox, uint64_t before_position);
+/* Withholds the outputs of inputs, starting at position `from`. Call directly after outbox_rewind if the session was
+ * resumed. The broker normally redelivers those inputs, so resending their outputs would create duplicates. A broker
+ * that crashed may have lost the inputs, however, so the outputs cannot be dropped yet. */
+void mqtt_outbox_withhold(struct outbox *outbox, uint64_t from);
 /* Drops the withheld outputs of a redelivered input and returns their count. */
 uint32_t mqtt_outbox_drop_withheld(struct outbox *outbox, uint16_t input);
 /* Moves all withheld outputs to the end of the queue and returns their count. Call when redelivery has finished. */

@@ -160,6 +160,7 @@ static const struct {
     {0x80, "unspecified error"},
     {0x81, "malformed packet"},
     {0x82, "protocol error"},
+    {0x83, "implementation-specific error"},
     {0x84, "protocol version not accepted"},
     {0x85, "client id rejected"},
     {0x86, "bad user name or password"},
@@ -173,8 +174,10 @@ static const struct {
     {0x8E, "session taken over by another client"},
     {0x8F, "topic filter not accepted"},
     {0x90, "topic not accepted"},
+    {0x91, "packet id in use"},
     {0x93, "receive maximum exceeded"},
     {0x95, "packet too large"},
+    {0x96, "message rate too high"},
     {0x97, "quota exceeded"},
     {0x99, "payload format not accepted"},
     {0x9A, "retained messages not supported"},
@@ -183,6 +186,7 @@ static const struct {
     {0x9C, "use another broker"},
     {0x9D, "broker has moved"},
     {0x9E, "shared subscriptions not supported"},
+    {0x9F, "connection rate exceeded"},
 };
 const char *mqtt_reason_text(int code)
 {
@@ -190,24 +194,19 @@ const char *mqtt_reason_text(int code)
         if (reasons[i].code == code) return reasons[i].text;
     return "refused for an unknown reason";
 }
+bool mqtt_is_overload(int code)
+{
+    return code == 0x89 || code == 0x96 || code == 0x97 || code == 0x9F;
+}
 enum connection_end mqtt_connack_end(int code)
 {
-    switch (code) {
-    case 3:
-    case 0x88:
-    case 0x89:
-    case 0x8B:
-    case 0x97: return CONNECTION_BUSY;
-    default: return CONNECTION_REFUSED;
-    }
+    return code == 3 || code == 0x88 || code == 0x8B || mqtt_is_overload(code) ? CONNECTION_BUSY : CONNECTION_REFUSED;
 }
-bool mqtt_is_publication_refusal(int code)
+bool mqtt_is_permanent_refusal(int code)
 {
     switch (code) {
-    case 0x80:
     case 0x81:
     case 0x82:
-    case 0x83:
     case 0x87:
     case 0x90:
     case 0x95:

@@ -44,5 +44,8 @@ void mqtt_append_broker(struct text_builder *out, const struct mqtt_options *opt
 /* Returns a static description of an MQTT 3.1.1 CONNACK code (1 to 5) or an MQTT 5 reason code (128 and above). */
 const char *mqtt_reason_text(int code);
 enum connection_end mqtt_connack_end(int code); /* Classifies a CONNACK failure as temporary or permanent. */
+bool mqtt_is_overload(int code); /* True if the reason is a rate limit, a quota or a busy broker. */
 bool mqtt_is_version_refusal(int code);
-bool mqtt_is_publication_refusal(int code); /* True if a publication may have caused this DISCONNECT reason. */
+/* True if a reason in PUBACK, PUBREC or DISCONNECT means that the broker will never accept a publication. Any other
+ * refusal must be retried. */
+bool mqtt_is_permanent_refusal(int code);

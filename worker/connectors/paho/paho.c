@@ -9,6 +9,7 @@
 #include "common/base/mem.h"
 #include "worker/connector/tcp_link.h"
 #include "worker/connectors/mqtt/publish_limits.h"
+#include "worker/connectors/mqtt/throttle.h"
 #include "worker/connectors/mqtt/codec.h"
 #include "worker/connectors/mqtt/options.h"
 #include "worker/connectors/mqtt/shared_ops.h"
@@ -42,6 +43,7 @@ struct paho {
     struct tcp_link *diagnosis_link; /* Non-NULL while paho_diagnose_tls is in progress. */
     struct outbox outbox;
     struct publish_limits publish_limits;
+    struct throttle throttle;
     enum paho_phase phase;
     bool is_v5; /* The next attempt uses MQTT 5. */
     bool is_final_connection_up;
@@ -50,7 +52,7 @@ struct paho {
     uint32_t window;
     struct thread_task wake;
     _Atomic bool is_awake; /* A wake-up is already posted. */
-    uv_timer_t timer; /* Shared by the stability delay, the TLS diagnosis, drain checks and the close timeout. */
+    uv_timer_t timer; /* Shared by send delays, the TLS diagnosis, drain checks and the close timeout. */
     char *const *previous; /* Filters to unsubscribe from after subscribing. Borrowed. */
     size_t previous_count;
     uint32_t subscription; /* Subscription identifier of the current filters. */
@@ -123,10 +125,22 @@ static enum paho_send paho_send_one(struct paho *paho, struct outbox_item *item)
     if (sent == PAHO_SEND_NEVER) paho_refused(paho, item, "rejected by the Paho client library");
     return sent;
 }
+static void on_send_timer(uv_timer_t *timer)
+{
+    paho_wake(container_of(timer, struct paho, timer));
+}
+/* Wakes the client at the end of a pause. Any other use of the timer also wakes it. */
+static void paho_await_resume(struct paho *paho)
+{
+    uint64_t now_ms = paho_now_ms(paho);
+    if (paho_can_send(paho) && now_ms < paho->throttle.resume_ms && !uv_is_active((uv_handle_t *)&paho->timer))
+        (void)uv_timer_start(&paho->timer, on_send_timer, paho->throttle.resume_ms - now_ms, 0);
+}
 static void paho_send_waiting(struct paho *paho)
 {
     struct outbox_item item;
-    while (paho_can_send(paho) && paho->outbox.sent < paho->window && outbox_peek(&paho->outbox, &item)) {
+    while (paho_can_send(paho) && throttle_admits(&paho->throttle, &paho->outbox, paho_now_ms(paho)) &&
+           paho->outbox.sent < paho->window && outbox_peek(&paho->outbox, &item)) {
         enum paho_send sent = paho_send_one(paho, &item);
         if (sent == PAHO_SEND_LATER) break;
         outbox_sent(&paho->outbox);
@@ -134,6 +148,7 @@ static void paho_send_waiting(struct paho *paho)
         outbox_done(&paho->outbox, item.position);
         paho->failed++;
     }
+    paho_await_resume(paho);
     paho_set_inflight(paho);
     if (paho->failed > 0) paho_wake(paho);
 }
@@ -165,10 +180,6 @@ static void paho_connect(struct connection *connection)
                                                           .is_v5 = paho->is_v5,
                                                           .is_clean = paho->mqtt.is_clean});
 }
-static void on_stable_timer(uv_timer_t *timer)
-{
-    paho_wake(container_of(timer, struct paho, timer));
-}
 static void paho_link_down(struct paho *paho)
 {
     tcp_link_drop(paho->diagnosis_link);
@@ -177,6 +188,7 @@ static void paho_link_down(struct paho *paho)
     paho_link_destroy(&paho->link);
     if (paho->link.slots != NULL) paho_link_slots_reset(&paho->link);
     outbox_rewind(&paho->outbox);
+    paho->throttle.refused = 0;
     paho_set_inflight(paho);
 }
 static void paho_finish(struct paho *paho)
@@ -225,7 +237,7 @@ static void paho_on_connected(struct paho *paho, const struct paho_event *event)
     paho->has_subscription_ids = event->has_subscription_ids;
     paho->base.delivery_max = event->limits.qos_max;
     if (publish_limits_wake_ms(&paho->publish_limits) != 0)
-        (void)uv_timer_start(&paho->timer, on_stable_timer, PUBLISH_LIMITS_STABLE_MS, 0);
+        (void)uv_timer_start(&paho->timer, on_send_timer, PUBLISH_LIMITS_STABLE_MS, 0);
     paho->base.options.events->on_connected(paho->base.options.self, event->has_session);
 }
 static void paho_append_broker(const struct paho *paho, struct text_builder *out)
@@ -306,12 +318,24 @@ static void paho_on_connect_failed(struct paho *paho, const struct paho_event *e
     else
         paho_end(paho, CONNECTION_UNREACHABLE, event->text[0] != '\0' ? event->text : "not reachable");
 }
+static void paho_throttle(struct paho *paho, int code)
+{
+    throttle_on_refused(&paho->throttle, paho_now_ms(paho));
+    paho->base.last_refusal = (struct connection_refusal){mqtt_reason_text(code), paho_now_ms(paho)};
+}
 static void paho_on_lost(struct paho *paho, const struct paho_event *event)
 {
-    bool may_be_rejection = event->code == 0 || mqtt_is_publication_refusal(event->code);
+    bool is_throttled = mqtt_is_overload(event->code) && paho->outbox.sent > 0;
+    if (is_throttled) {
+        paho_throttle(paho, event->code);
+        paho->base.not_before_ms = paho->throttle.resume_ms;
+    }
+    bool may_be_rejection =
+        event->code == 0 ? paho->throttle.refusing_since_ms == 0 : mqtt_is_permanent_refusal(event->code);
     const char *broker_reason = event->code == 0 ? NULL : mqtt_reason_text(event->code);
     bool is_publish_rejected =
-        may_be_rejection && publish_limits_on_disconnect(&paho->publish_limits, broker_reason, paho_now_ms(paho));
+        is_throttled ||
+        (may_be_rejection && publish_limits_on_disconnect(&paho->publish_limits, broker_reason, paho_now_ms(paho)));
     if (paho->phase == PHASE_DRAINING_OUTPUTS || paho->phase == PHASE_FINAL_CONNECTION) {
         paho_interrupted(paho);
         return;
@@ -346,9 +370,11 @@ static void paho_on_subscribed(struct paho *paho, const struct paho_event *event
     OWNED(text_builder) reason = {0};
     paho_append_broker(paho, &reason);
     text_append_format(&reason, "subscription refused: %s", mqtt_reason_text(event->code));
-    paho->base.options.events->on_subscribed(paho->base.options.self, ERR_REFUSED, text_builder_cstr(&reason));
+    paho->base.options.events->on_subscribed(
+        paho->base.options.self, mqtt_is_overload(event->code) ? ERR_BUSY : ERR_REFUSED, text_builder_cstr(&reason));
 }
-static void paho_on_settled(struct paho *paho, const struct paho_event *event)
+/* Handles the response to a publication. Returns false if the publication will be retried. */
+static bool paho_on_response(struct paho *paho, const struct paho_event *event)
 {
     uint64_t position = paho_link_slot_release(&paho->link, event->slot);
     struct outbox_item item;
@@ -356,11 +382,17 @@ static void paho_on_settled(struct paho *paho, const struct paho_event *event)
     publish_limits_on_survived(&paho->publish_limits);
     /* Paho cannot ping on demand, so treat the last outstanding acknowledgement as a PINGRESP. */
     if (paho->outbox.sent == 1) publish_limits_on_pingresp(&paho->publish_limits);
+    if (event->kind == PAHO_PUBLISH_FAILED && !mqtt_is_permanent_refusal(event->code)) {
+        paho_throttle(paho, event->code);
+        return false;
+    }
+    throttle_on_accepted(&paho->throttle, paho_now_ms(paho));
     if (event->kind == PAHO_PUBLISH_FAILED) {
         paho_refused(paho, &item, mqtt_reason_text(event->code));
         publish_limits_on_refused(&paho->publish_limits, &item, mqtt_reason_text(event->code));
     }
     outbox_done(&paho->outbox, position);
+    return true;
 }
 static void paho_on_ping_response(struct paho *paho)
 {
@@ -386,7 +418,7 @@ static void paho_on_event(struct paho *paho, const struct paho_event *event, uin
             paho_on_lost(paho, &(struct paho_event){.kind = PAHO_LOST});
             return;
         }
-        paho_on_settled(paho, event);
+        if (!paho_on_response(paho, event)) return;
         if (event->kind == PAHO_PUBLISHED)
             ++*published;
         else
