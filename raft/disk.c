@@ -203,6 +203,10 @@ int disk_quarantine(const struct disk *disk, const char *name, const char *probl
     char new_name[64];
     disk_append_problem(problems, name, problem);
     (void)snprintf(new_name, sizeof new_name, "bad-%s", name);
+    for (int number = 2, file; (file = disk->open(disk->self, new_name, false)) >= 0; number++) {
+        disk->close(disk->self, file);
+        (void)snprintf(new_name, sizeof new_name, "bad-%s.%d", name, number);
+    }
     int rc = disk->rename(disk->self, name, new_name);
     return rc == 0 ? 0 : disk_error(problems, "rename", name, rc);
 }

@@ -41,7 +41,7 @@ void disk_close(struct disk *disk);
 int disk_error(struct text_builder *why, const char *action, const char *name, int error);
 /* Appends "NAME PROBLEM" to a semicolon-separated list of problems. */
 void disk_append_problem(struct text_builder *problems, const char *name, const char *problem);
-/* Renames an unusable file to bad-NAME and adds it to *problems. Returns 0 or ERR_IO. */
+/* Renames an unusable file to bad-NAME or the first unused bad-NAME.N. Adds it to *problems. Returns 0 or ERR_IO. */
 MUST_CHECK int disk_quarantine(const struct disk *disk, const char *name, const char *problem,
                                struct text_builder *problems);
 

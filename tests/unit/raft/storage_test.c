@@ -553,6 +553,21 @@ static void check_corruption_repaired(struct node *node, const char *name, long 
     CHECK(cluster_wait_equal(cluster));
 }
 
+TEST(quarantined_file_does_not_replace_an_earlier_one)
+{
+    char directory[] = "/tmp/perun-disk-XXXXXX";
+    OWNED(text_builder) problems = {0};
+    struct disk disk;
+    CHECK(mkdtemp(directory) != NULL && disk_open(&disk, directory, &problems) == 0);
+    for (int i = 0; i < 2; i++) {
+        disk.close(disk.self, disk.open(disk.self, "log-1", true));
+        CHECK_INT(disk_quarantine(&disk, "log-1", "is damaged", &problems), 0);
+    }
+    CHECK(disk.remove(disk.self, "bad-log-1") == 0 && disk.remove(disk.self, "bad-log-1.2") == 0);
+    disk_close(&disk);
+    CHECK_INT(rmdir(directory), 0);
+}
+
 TEST(bit_flip_in_a_closed_log_file_or_snapshot_is_detected_and_repaired)
 {
     struct cluster cluster;
