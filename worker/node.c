@@ -316,6 +316,14 @@ static int lock_default_state_dir(struct node *node, struct text_builder *path)
     return 0;
 }
 
+/* True if the worker's default folder exists or cannot be checked, so that it may contain journals. */
+static bool may_have_state(const struct node *node, const char *folder)
+{
+    OWNED(text_builder) parent = {0};
+    text_append_format(&parent, "%s/perun-state", node->options->workdir);
+    return access(text_builder_cstr(&parent), F_OK) == 0 && (access(folder, F_OK) == 0 || errno == EACCES);
+}
+
 static int open_state_dir(struct node *node)
 {
     const char *given = node->options->state_dir;
@@ -327,6 +335,11 @@ static int open_state_dir(struct node *node)
                           ? "the directory is in use by another worker; give each worker its own --state-dir"
                           : strerror(error);
     if (is_set(given)) return cannot_start(given, why);
+    if (error != EWOULDBLOCK && may_have_state(node, text_builder_cstr(&message))) {
+        OWNED(text_builder) cause = {0};
+        text_append_format(&cause, "%s; let the worker's user read and write the directory, or set --state-dir", why);
+        return cannot_start(text_builder_cstr(&message), text_builder_cstr(&cause));
+    }
     text_append_format(&message, ": %s; pipeline state is kept only in memory until --state-dir is set", why);
     log_event(EVENT_CONFIG_WARNING, "cause=%s", log_quote(text_builder_cstr(&message)));
     return 0;

@@ -132,13 +132,10 @@ int standalone_start(void *self, const char *id, const char *name, struct defini
         if (pipeline == NULL) return ERR_NOT_FOUND;
         definition_free(&pipeline->definition);
         pipeline->definition = definition_take(definition);
-        /* The state of a quarantined pipeline is only on disk. */
-        struct run_origin origin = {0};
-        if (pipeline->crashes >= QUARANTINE_CRASHES) origin = (struct run_origin){.epoch = pipeline->epoch};
         pipeline->crashes = 0;
         pipeline->epoch++;
         if (id_out != NULL) snprintf(id_out, RNG_UUID_BYTES, "%s", id);
-        rc = start_from(node, pipeline, &origin);
+        rc = start(node, pipeline);
     }
     save(node);
     return rc;

@@ -59,6 +59,9 @@ struct run_copy {
     bool is_intact; /* The copy has every input that its worker acknowledged. */
     bool is_on_disk;
     bool is_changing; /* The pipeline is still stopping, so the other fields are not final. */
+    /* Why the worker cannot read a copy that may be intact, with the file and the fix. The version is then 0. Optional.
+     */
+    const char *obstacle;
 };
 /* Identifies an instance by its group and its display name. The result is exact as a JSON number. */
 static inline uint64_t run_name_hash(const char *group, const char *name)
@@ -77,11 +80,12 @@ enum run_claim {
     RUN_CLAIM_READY = 1, /* The worker has stored its own copy and waits to be named primary. */
     RUN_CLAIM_PROCESSING = 2, /* A sink is failing, but all sources are connected, so the state can change. */
     /* The remaining values accompany RUN_STALE. */
-    RUN_CLAIM_FENCED =
-        3, /* The copy comes from a standby, has never run, and may lack inputs of the previous primary. */
+    /* The copy comes from a standby, has never run, and may lack inputs of the previous primary. */
+    RUN_CLAIM_FENCED = 3,
     RUN_CLAIM_NO_COPY = 4, /* The copy is missing or damaged, or could not be downloaded. */
     RUN_CLAIM_BEFORE_BARRIER = 5, /* The replica was interrupted before it stored its copy at the rescale barrier. */
     RUN_CLAIM_NO_SHARE = 6, /* Another replica's copy at the rescale barrier could not be downloaded. */
+    RUN_CLAIM_UNREADABLE = 7, /* The copy may be intact, but cannot be read now. The error is run_copy.obstacle. */
 };
 
 /* The standby, a second worker that replicates the pipeline's state and takes over if the primary fails. */

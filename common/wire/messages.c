@@ -20,7 +20,7 @@ static const struct wire_field report_rows[] = {
     {.key = "is_stateful", WIRE_BOOL, AT(run_report, is_stateful)},
     {.key = "has_state", WIRE_BOOL, AT(run_report, has_state)},
     {.key = "state_lost", WIRE_TRUNCATED, AT(run_report, state_lost)},
-    {.key = "claim", WIRE_U32, AT(run_report, claim), .max = RUN_CLAIM_NO_SHARE},
+    {.key = "claim", WIRE_U32, AT(run_report, claim), .max = RUN_CLAIM_UNREADABLE},
     {.key = "previous_running", WIRE_BOOL, AT(run_report, is_previous_running)},
     {.key = "standby", WIRE_U64, AT(run_report, standby)},
     {.key = "standby_lost", WIRE_U64, AT(run_report, standby_lost)},
@@ -344,6 +344,7 @@ static const struct wire_field copy_rows[] = {
     {.key = "intact", WIRE_BOOL, AT(run_copy, is_intact)},
     {.key = "on_disk", WIRE_BOOL, AT(run_copy, is_on_disk)},
     {.key = "changing", WIRE_BOOL, AT(run_copy, is_changing)},
+    {.key = "obstacle", WIRE_TRUNCATED, AT(run_copy, obstacle)},
 };
 static const struct wire_fields copy_fields = WIRE_FIELDS(run_copy, copy_rows);
 

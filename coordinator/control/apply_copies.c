@@ -50,6 +50,10 @@ void copies_declined(struct change *change, struct instance *instance, const str
         history_add_instance(change, HISTORY_STANDBY_FAILED, instance, why);
         holders_revert_promotion(instance);
         fail_unplaced(change, instance, why);
+    } else if (is_primary && report->claim == RUN_CLAIM_UNREADABLE) {
+        history_add_error(change, HISTORY_PLACEMENT_FAILED, instance, why);
+        holders_note_unreadable(instance, worker, report->epoch, why);
+        fail_unplaced(change, instance, why);
     } else if (report->claim == RUN_CLAIM_BEFORE_BARRIER) {
         instance->copies.is_before_barrier = true;
         rollout_postpone(change, instance);
@@ -79,6 +83,11 @@ static void record_listing(struct change *change, struct instance *instance, con
                             .generation = item->generation,
                             .epoch = item->epoch,
                             .is_intact = item->is_intact};
+    if (item->obstacle != NULL) {
+        *holder = (struct holder){
+            .worker = holder->worker, .is_on_disk = true, .is_listed = true, .obstacle = mem_strdup(item->obstacle)};
+        return;
+    }
     if (item->epoch == 0) {
         holders_remove(change, instance, holder);
         return;
@@ -118,14 +127,17 @@ int apply_copies_listed(struct change *change, const struct command_copies_liste
 static void reset(struct change *change, struct instance *instance, const struct copies_wait *wait)
 {
     OWNED(text_builder) why = {0};
-    const struct holder *best = holders_reset(change, instance);
-    if (wait->missing > 0)
+    if (wait->unreadable != NULL)
+        copies_wait_describe_obstacle(wait, &why);
+    else if (wait->missing > 0)
         text_append_format(&why, "workers that may have the state did not return (%s)",
                            text_builder_cstr(&wait->names));
     else if (instance->copies.damage != NULL)
         text_append_cstr(&why, instance->copies.damage);
     else
         text_append_cstr(&why, "no worker has a copy of the state that is known to be complete");
+    if (wait->unreadable != NULL) text_append_cstr(&why, "; the file is kept as ID.journal.aside-N");
+    const struct holder *best = holders_reset(change, instance);
     if (best == NULL)
         text_append_cstr(&why, "; the pipeline restarts with empty state");
     else

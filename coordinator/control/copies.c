@@ -21,6 +21,12 @@ const struct worker *control_connected_worker(const struct control *c, const cha
     return worker == NULL || worker_is_lost(worker) ? NULL : worker;
 }
 
+const struct worker *copies_reachable_worker(const struct control *c, const struct instance *instance, const char *id)
+{
+    const struct holder *holder = copies_holder(instance, id);
+    return holder != NULL && holder->obstacle != NULL ? NULL : control_connected_worker(c, id);
+}
+
 bool instance_is_on_disk_of(const struct instance *instance, const struct worker *worker)
 {
     const char *disk = instance_spec_for_move(instance)->state_disk;
@@ -36,8 +42,8 @@ bool copies_are_needed(const struct instance *instance)
 
 const struct worker *copies_source(const struct control *c, const struct instance *instance)
 {
-    const struct worker *primary = control_connected_worker(c, instance->copies.primary.worker);
-    return primary != NULL ? primary : control_connected_worker(c, instance->copies.standby.worker);
+    const struct worker *primary = copies_reachable_worker(c, instance, instance->copies.primary.worker);
+    return primary != NULL ? primary : copies_reachable_worker(c, instance, instance->copies.standby.worker);
 }
 
 bool copies_are_unreachable(const struct control *c, const struct instance *instance)
@@ -65,7 +71,7 @@ const struct holder *copies_restored_primary(const struct control *c, const stru
     if (copies->restored_from == NULL) return NULL;
     for (uint32_t i = 0; i < copies->holders.count; i++) {
         const struct holder *holder = &copies->holders.items[i];
-        if (!holder->is_listed || control_connected_worker(c, holder->worker) == NULL) return NULL;
+        if (!holder->is_listed || copies_reachable_worker(c, instance, holder->worker) == NULL) return NULL;
         if (holder->epoch > newest) newest = holder->epoch;
     }
     for (uint32_t i = 0; i < copies->holders.count; i++) {
@@ -113,6 +119,15 @@ static void add_missing(struct copies_wait *wait, const char *worker_id, bool is
     wait->has_missing_disk |= is_on_disk;
 }
 
+static void add_unreadable(struct copies_wait *wait, const struct copies *copies, const struct holder *holder)
+{
+    wait->has_missing_disk = true;
+    if (wait->is_unreadable_in_sync) return;
+    wait->unreadable = holder;
+    wait->is_unreadable_in_sync =
+        copy_role_is(&copies->primary, holder->worker) || copy_role_is(&copies->standby, holder->worker);
+}
+
 static void add_missing_shares(const struct control *c, const struct instance *instance, struct copies_wait *wait)
 {
     for (uint32_t i = 0; i < instance->group->instances.count; i++) {
@@ -130,6 +145,8 @@ struct copies_wait copies_wait_of(const struct control *c, const struct instance
         const struct holder *holder = &instance->copies.holders.items[i];
         if (control_connected_worker(c, holder->worker) == NULL)
             add_missing(&wait, holder->worker, holder->is_on_disk);
+        else if (holder->obstacle != NULL)
+            add_unreadable(&wait, &instance->copies, holder);
         else
             wait.unlisted += !holder->is_listed;
     }
@@ -144,11 +161,21 @@ struct copies_wait copies_wait_of(const struct control *c, const struct instance
 
 bool copies_wait_is_over(const struct copies_wait *wait)
 {
-    return wait->missing + wait->unlisted == 0 && !wait->expects_unknown;
+    return wait->missing + wait->unlisted == 0 && wait->unreadable == NULL && !wait->expects_unknown;
+}
+
+void copies_wait_describe_obstacle(const struct copies_wait *wait, struct text_builder *out)
+{
+    text_append_format(out, "worker %s cannot read %s", wait->unreadable->worker, wait->unreadable->obstacle);
 }
 
 void copies_wait_describe(const struct copies_wait *wait, struct text_builder *out)
 {
+    if (wait->unreadable != NULL) {
+        copies_wait_describe_obstacle(wait, out);
+        if (wait->missing == 0) return;
+        text_append_cstr(out, "; also ");
+    }
     if (wait->missing > 0)
         text_append_format(out, "waiting for workers that may have the pipeline's state: %s",
                            text_builder_cstr(&wait->names));
@@ -182,7 +209,7 @@ bool copies_listing_is_new(const struct instance *instance, const struct worker 
     const struct holder *holder = copies_holder(instance, worker->id);
     if (holder == NULL) return copy->epoch != 0;
     return !holder->is_listed || holder->epoch != copy->epoch || holder->index != copy->index ||
-           holder->replicas != copy->replicas;
+           holder->replicas != copy->replicas || !text_equal(text_of(holder->obstacle), text_of(copy->obstacle));
 }
 
 /* Another cluster has no record of the pipeline, so only the cluster that assigned it can tell that it was deleted. */

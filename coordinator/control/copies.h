@@ -11,12 +11,14 @@ bool copy_role_is(const struct copy_role *role, const char *worker_id);
 struct holder *copies_holder(const struct instance *instance, const char *worker_id); /* NULL if it is not a holder. */
 /* Returns the worker with this id if it is connected, otherwise NULL. Accepts NULL. */
 const struct worker *control_connected_worker(const struct control *c, const char *id);
+/* Like control_connected_worker, but also returns NULL if the worker cannot read its copy of the instance's state. */
+const struct worker *copies_reachable_worker(const struct control *c, const struct instance *instance, const char *id);
 /* True if `worker` would store this instance's state on disk as primary or standby. */
 bool instance_is_on_disk_of(const struct instance *instance, const struct worker *worker);
 
 /* True if the next start needs a copy. False for a stateless or new pipeline, and after a reset without a copy. */
 bool copies_are_needed(const struct instance *instance);
-/* Returns a connected worker with an in-sync copy, preferring the primary, or NULL. */
+/* Returns a connected worker with a readable in-sync copy, preferring the primary, or NULL. */
 const struct worker *copies_source(const struct control *c, const struct instance *instance);
 /* True if the instance needs a copy and no in-sync copy is reachable. */
 bool copies_are_unreachable(const struct control *c, const struct instance *instance);
@@ -28,6 +30,8 @@ struct copies_wait { /* The reasons why an instance cannot start. */
     bool is_needed;
     uint32_t missing; /* Disconnected workers that may have a copy. */
     uint32_t unlisted; /* Connected holders that have not described their copies yet. */
+    const struct holder *unreadable; /* A connected holder that cannot read its copy, or NULL. */
+    bool is_unreadable_in_sync; /* That holder is the primary or the standby. */
     bool expects_unknown; /* After a restore, a worker that the backup does not list may have a newer copy. */
     bool has_missing_disk;
     struct text_builder names; /* The ids of the missing workers, separated by commas. */
@@ -35,6 +39,8 @@ struct copies_wait { /* The reasons why an instance cannot start. */
 struct copies_wait copies_wait_of(const struct control *c, const struct instance *instance);
 bool copies_wait_is_over(const struct copies_wait *wait); /* True if no further copy is expected. */
 void copies_wait_describe(const struct copies_wait *wait, struct text_builder *out);
+/* Describes wait->unreadable, which must not be NULL. */
+void copies_wait_describe_obstacle(const struct copies_wait *wait, struct text_builder *out);
 void copies_wait_free(struct copies_wait *wait);
 
 /* True if a report at `epoch` may make `worker` the primary, which it is not yet. */

@@ -29,6 +29,7 @@ struct holder *holders_add(struct instance *instance, const struct worker *worke
     }
     holder->is_on_disk = instance_is_on_disk_of(instance, worker);
     holder->is_listed = false;
+    mem_free_at(&holder->obstacle);
     return holder;
 }
 
@@ -44,6 +45,7 @@ void holders_remove(struct change *change, struct instance *instance, struct hol
 {
     holders_demote(change, instance, holder->worker);
     free(holder->worker);
+    free(holder->obstacle);
     const struct holder *last = &instance->copies.holders.items[--instance->copies.holders.count];
     memmove(holder, holder + 1, (size_t)(last - holder) * sizeof *holder);
 }
@@ -133,13 +135,23 @@ void holders_revert_promotion(struct instance *instance)
     set_role(&copies->previous, NULL, 0);
 }
 
+void holders_note_unreadable(struct instance *instance, const struct worker *worker, uint64_t epoch, const char *why)
+{
+    struct copies *copies = &instance->copies;
+    mem_replace(&holders_add(instance, worker)->obstacle, why);
+    /* A standby that declines its first assignment has not run, so the previous primary's copy is still in sync. */
+    if (epoch != copies->promoted_epoch || copies->previous.worker == NULL) return;
+    set_role(&copies->standby, worker->id, copies->primary.epoch);
+    holders_revert_promotion(instance);
+}
+
 /* ---- Resets ---- */
 
 const struct holder *holders_reset(struct change *change, struct instance *instance)
 {
     struct copies *copies = &instance->copies;
     for (uint32_t i = copies->holders.count; i > 0; i--)
-        if (control_connected_worker(change->c, copies->holders.items[i - 1].worker) == NULL)
+        if (copies_reachable_worker(change->c, instance, copies->holders.items[i - 1].worker) == NULL)
             holders_remove(change, instance, &copies->holders.items[i - 1]);
     const struct holder *best = NULL;
     for (uint32_t i = 0; i < copies->holders.count; i++) {

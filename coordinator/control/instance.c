@@ -200,7 +200,10 @@ void instance_assign(struct change *change, struct instance *instance, struct wo
     uint64_t epoch =
         standby_stays(instance, target, reason) ? ++instance->last_epoch : instance_next_epoch(change, instance);
     const struct worker *source = copies_source(change->c, instance);
-    if (source != NULL && !copy_role_is(&instance->copies.primary, source->id)) holders_promote_standby(instance);
+    if (source != NULL && !copy_role_is(&instance->copies.primary, source->id)) {
+        holders_promote_standby(instance);
+        instance->copies.promoted_epoch = epoch;
+    }
     holders_forget_listings(instance);
     instance->assigned_at_ms = change->cmd->at_ms;
     health_on_assigned(instance, instance->program != NULL || instance->version == instance->group->version,

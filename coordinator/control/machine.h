@@ -179,6 +179,8 @@ void holders_confirm_standby(struct change *change, struct instance *instance);
 void holders_drop_standby(struct change *change, struct instance *instance);
 void holders_promote_standby(struct instance *instance); /* Names the confirmed standby primary, if there is one. */
 void holders_revert_promotion(struct instance *instance); /* Names the previous primary again, if there is one. */
+/* Records that the primary has declined the assignment at `epoch` because it cannot read its copy. */
+void holders_note_unreadable(struct instance *instance, const struct worker *worker, uint64_t epoch, const char *why);
 /* Names a holder primary, in the generation of the copy that it has listed. */
 void holders_continue_from(struct instance *instance, const struct holder *holder);
 /* Ends the generation. Returns the holder of the newest reachable copy, which starts the next one, or NULL. */

@@ -9,6 +9,8 @@ static uint64_t wait_limit_ms(const struct planner *p, const struct instance *in
     const struct spec *spec = instance->group->spec;
     uint64_t limit_ms = p->in->policy->state_wait_ms;
     if (!wait->has_missing_disk && limit_ms > DISKLESS_WAIT_MS) limit_ms = DISKLESS_WAIT_MS;
+    /* The default limit is for workers that may never return. This worker is connected, and its copy exists. */
+    if (wait->is_unreadable_in_sync) limit_ms = UINT64_MAX;
     /* The active version applies at once, because a waiting instance cannot be updated. */
     for (uint32_t i = 0; i < spec->pipelines.count; i++) {
         const struct spec_pipeline *pipeline = &spec->pipelines.items[i];

@@ -213,7 +213,7 @@ static const struct fields *holder_fields(void)
     typedef struct holder self;
     static const struct field list[] = {
         TEXT_FIELD(worker), BOOL_FIELD(is_on_disk), BOOL_FIELD(is_listed), U64_FIELD(held_epoch), U64_FIELD(epoch),
-        U64_FIELD(index),   U64_FIELD(generation),  BOOL_FIELD(is_intact), U32_FIELD(replicas),
+        U64_FIELD(index),   U64_FIELD(generation),  BOOL_FIELD(is_intact), U32_FIELD(replicas),   TEXT_FIELD(obstacle),
     };
     static const struct fields table = {list, ARRAY_COUNT(list), sizeof(self)};
     return &table;
@@ -254,7 +254,8 @@ static const struct fields *condition_fields(void)
         U64_FIELD(copies.previous.epoch), TEXT_FIELD(copies.barrier_holder), \
         LIST_FIELD(holder_fields, copies.holders), U64_FIELD(copies.released_in_memory), \
         U64_FIELD(copies.released_on_disk), TEXT_FIELD(copies.damage), BOOL_FIELD(copies.lacks_share), \
-        BOOL_FIELD(copies.is_before_barrier), TEXT_FIELD(copies.restored_from), BOOL_FIELD(copies.had_one_worker)
+        BOOL_FIELD(copies.is_before_barrier), TEXT_FIELD(copies.restored_from), BOOL_FIELD(copies.had_one_worker), \
+        U64_FIELD(copies.promoted_epoch)
 
 #define SHARD_FIELDS \
     TEXT_FIELD(shard), TEXT_FIELD(predecessors), U64_FIELD(sharded_ms), TEXT_FIELD(removed_shards), \
@@ -329,6 +330,7 @@ const struct fields *instance_fields(void)
         {"standby_seq", FIELD_U64, offsetof(self, standby.seq), NULL, NULL},
         {"standby_in_sync", FIELD_BOOL, offsetof(self, standby.is_in_sync), NULL, NULL},
         {"standby_since_ms", FIELD_U64, offsetof(self, standby.since_ms), NULL, NULL},
+        {"standby_lost_at_ms", FIELD_U64, offsetof(self, standby.lost_at_ms), NULL, NULL},
         {"standby_error", FIELD_TEXT, offsetof(self, standby.error), NULL, NULL},
         {"standby_failed_workers", FIELD_TEXTS, offsetof(self, standby.failed_workers), NULL, NULL},
         {"standby_failures", FIELD_U32, offsetof(self, standby.failures), NULL, NULL},

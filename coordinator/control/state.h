@@ -156,6 +156,7 @@ struct standby {
     uint64_t seq; /* Sequence number of the latest report. */
     bool is_in_sync; /* The standby has the state behind every published output. */
     uint64_t since_ms; /* Time at which the standby was assigned, reached sync or was dropped. */
+    uint64_t lost_at_ms; /* Time at which the last in-sync standby was dropped or promoted. */
     struct list node; /* Node in worker.standbys. */
     char *error; /* Why the last standby was dropped, or NULL. Cleared when a new one is in sync. */
     struct text_list failed_workers; /* Workers to avoid for the next standby. The latest failure is last. */
@@ -178,6 +179,7 @@ struct holder { /* A worker that may have a copy of an instance's state. */
     uint64_t held_epoch, generation, epoch, index; /* See struct run_copy. */
     uint32_t replicas;
     bool is_intact;
+    char *obstacle; /* Why the worker cannot read its copy, or NULL. The copy keeps its role but is unreachable. */
 };
 
 struct copy_role {
@@ -192,6 +194,7 @@ struct copies {
     struct copy_role primary;
     struct copy_role standby; /* The confirmed standby, which may have stopped since. */
     struct copy_role previous; /* The primary before the latest promotion of a standby. */
+    uint64_t promoted_epoch; /* The assignment for which a stopped standby was last promoted. */
     struct {
         struct holder *items;
         uint32_t count;

@@ -47,17 +47,18 @@ struct command *listings_command(const struct control *control, const struct wor
         if (command == NULL) command = command_for(worker, node);
         struct command_copies_listed *listed = &command->copies_listed;
         bool has_other_id = copy->epoch != 0 && strcmp(copy->pipeline_id, instance->pipeline_id) != 0;
-        listed->copies.items[listed->copies.count++] =
-            (struct command_listing){.pipeline_id = command_text(command, text_of(instance->pipeline_id)),
-                                     .after_epoch = instance->last_epoch,
-                                     .held_epoch = copy->held_epoch,
-                                     .generation = copy->generation,
-                                     .epoch = copy->epoch,
-                                     .index = copy->index,
-                                     .replicas = copy->replicas,
-                                     .copy_id = has_other_id ? command_text(command, text_of(copy->pipeline_id)) : NULL,
-                                     .is_intact = copy->is_intact,
-                                     .is_on_disk = copy->is_on_disk};
+        listed->copies.items[listed->copies.count++] = (struct command_listing){
+            .pipeline_id = command_text(command, text_of(instance->pipeline_id)),
+            .after_epoch = instance->last_epoch,
+            .held_epoch = copy->held_epoch,
+            .generation = copy->generation,
+            .epoch = copy->epoch,
+            .index = copy->index,
+            .replicas = copy->replicas,
+            .copy_id = has_other_id ? command_text(command, text_of(copy->pipeline_id)) : NULL,
+            .obstacle = copy->obstacle == NULL ? NULL : command_text(command, text_of(copy->obstacle)),
+            .is_intact = copy->is_intact,
+            .is_on_disk = copy->is_on_disk};
         if (listed->copies.count == WIRE_COPIES_MAX) break;
     }
     return command;

@@ -1,5 +1,6 @@
 """A pipeline continues from a complete copy of its state, waits for one, or reports the loss (ADR 16)."""
 import contextlib
+import shutil
 import subprocess
 
 import pytest
@@ -61,6 +62,11 @@ def cli(cluster, *words):
     return subprocess.run(argv, capture_output=True, text=True, check=False).stdout
 
 
+def kill_all(cluster):
+    for node in [*cluster.coordinators, *cluster.workers]:
+        node.kill()
+
+
 def journals(cluster):
     return sorted(path.parent.name for path in cluster.folder.glob("perun-state/*/*.journal"))
 
@@ -69,8 +75,7 @@ def journals(cluster):
 def test_either_copy_suffices_after_everything_crashed(returning):
     with Cluster(coordinators=1, workers=2) as cluster:
         total, workers = Sum(cluster), pair(cluster)
-        for node in [*cluster.coordinators, *workers]:
-            node.kill()
+        kill_all(cluster)
         cluster.coordinators[0].start()
         workers[returning].start()
         total.check()
@@ -141,6 +146,106 @@ def test_journal_is_replayed_with_its_own_program_and_has_no_secrets():
         update(cluster, source + '\nstream Other = SensorReading.where(seq < 0).to(mq, topic: "other")')
         cluster.workers[0].start()
         total.check()
+
+
+def block(cluster, worker, fault):
+    """Makes the stopped worker's journal unreadable, even for root. Returns the path and a function that undoes it."""
+    journal = next(cluster.folder.glob(f"perun-state/{worker.id}/*.journal"))
+    content = journal.read_bytes()
+    journal.unlink()
+    if fault == "directory":  # Opening succeeds, and reading fails.
+        journal.mkdir()
+    elif fault == "loop":  # Opening fails.
+        journal.symlink_to(journal.name)
+    else:
+        journal.write_bytes(content[:8] + b"\x63" + content[9:])
+
+    def undo():
+        """Never leaves the name unused, which would mean that the journal was removed."""
+        worker.process.freeze()
+        (journal.rmdir if fault == "directory" else journal.unlink)()
+        journal.write_bytes(content)
+        worker.process.thaw()
+
+    return journal, undo
+
+
+@pytest.mark.parametrize(
+    "fault, reason", [("directory", "Is a directory"), ("format", "the journal was written by an")]
+)
+def test_pipeline_waits_until_its_journal_is_readable(fault, reason):
+    with Cluster(coordinators=1, workers=1, coordinator_flags=["--state-wait", "0"]) as cluster:
+        total, (worker,) = Sum(cluster), cluster.workers
+        worker.process.terminate()
+        journal, undo = block(cluster, worker, fault)
+        worker.start()
+        wait_for_doctor(cluster, f"worker w1 cannot read {journal}: {reason}")
+        undo()
+        total.check()
+        assert list(journal.parent.glob("*.aside-*")) == []
+
+
+def test_release_sets_unreadable_journals_aside():
+    with Cluster(coordinators=1, workers=1) as cluster:
+        total, (worker,), contents = Sum(cluster), cluster.workers, []
+        for losses in (1, 2):
+            worker.process.terminate()
+            journal, _ = block(cluster, worker, "format")
+            contents.append(journal.read_bytes())
+            worker.start()
+            wait_until(lambda: "cannot read" in (placement_field(cluster, "error")["p"] or ""), what="the wait")
+            wait_until(lambda: placement_of(cluster)[1] == "WaitingForState", what="the wait")
+            cli(cluster, "release", "g", "p")
+            total.feed()
+            assert len(cluster.wait_events("state_lost", losses)) == losses
+        total.source.close()
+        total.results.close()
+        assert total.results.results["out/fives"][-1]["sum"] == sum(range(20, 30))
+        assert [path.read_bytes() for path in sorted(journal.parent.glob("*.aside-*"))] == contents
+
+
+@pytest.mark.parametrize("blocked", [0, 1], ids=["primary", "standby"])
+def test_other_copy_replaces_an_unreadable_journal(blocked):
+    with Cluster(coordinators=1, workers=2) as cluster:
+        total, workers = Sum(cluster), pair(cluster)
+        kill_all(cluster)
+        journal, _ = block(cluster, workers[blocked], "loop")
+        cluster.coordinators[0].start()
+        workers[blocked].start()
+        wait_for_doctor(cluster, f"cannot read {journal}")
+        workers[1 - blocked].start()
+        total.check()
+        assert wait_in_sync(cluster) == workers[blocked].id
+        assert f"{journal}.aside-1" in workers[blocked].process.wait_line(" journal_set_aside ")
+
+
+def test_standbys_journal_is_replayed_without_the_secrets_of_its_program(tmp_path):
+    with Cluster(coordinators=1, workers=2, worker_flags=["--secrets-dir", tmp_path]) as cluster:
+        url = f"mqtt://127.0.0.1:{cluster.broker.port}"
+        for name, secret in {"url": url, "user": "u", "password": "p"}.items():
+            (tmp_path / name).write_text(secret)
+        inline = 'connector own = mqtt(url: "file:url", username: "file:user", password: "file:password")\n'
+        total = Sum(cluster, inline + PROGRAM.replace("(mq,", "(own,"))
+        _, standby = pair(cluster)
+        total.feed()
+        kill_all(cluster)
+        for name in ("url", "user", "password"):
+            (tmp_path / name).rename(tmp_path / f"new-{name}")
+        cluster.coordinators[0].start()
+        wait_until(lambda: placement_of(cluster)[1] == "WaitingForState", what="the pipeline to wait")
+        update(cluster, inline.replace("file:", "file:new-") + PROGRAM.replace("(mq,", "(own,"))
+        standby.start()
+        total.check()
+
+
+def test_worker_does_not_start_without_its_default_state_directory():
+    with Cluster(coordinators=1, workers=1) as cluster:
+        (worker,), folder = cluster.workers, cluster.folder / "perun-state" / "w1"
+        worker.process.terminate()
+        shutil.rmtree(folder)
+        folder.touch()
+        assert f"{folder}" in worker.process.start().wait_line("read and write the directory")
+        assert worker.process.wait() == 1
 
 
 def test_holder_that_may_not_run_the_pipeline_passes_on_its_journal():

@@ -254,10 +254,35 @@ def test_journal_damage_is_logged(tmp_path, damage, why):
         source.publish(10).close()
         assert results.wait_distinct(2)
         standalone.stop_worker()
-        damage(next((tmp_path / "state").glob("*.journal")))
+        journal = next((tmp_path / "state").glob("*.journal"))
+        damage(journal)
+        kept = [journal.read_bytes()] if damage is corrupt else []
         standalone.start()
+        assert [path.read_bytes() for path in journal.parent.glob("*.aside-*")] == kept
         assert f'cause="{why}"' in standalone.worker.wait_line(" state_lost ")
         results.close()
+
+
+@pytest.mark.parametrize("is_reloaded", [False, True])
+def test_standalone_worker_waits_until_its_journal_is_readable(tmp_path, is_reloaded):
+    with Standalone(tmp_path) as standalone:
+        results, source = Results(standalone.broker.port), Source(standalone.broker.port, ["in/0"]).publish(13)
+        assert results.wait_distinct(2)
+        standalone.stop_worker(is_killed=False)
+        journal = next((tmp_path / "state").glob("*.journal"))
+        journal.rename(tmp_path / "original")
+        journal.symlink_to(journal.name)
+        standalone.worker, standalone.api = standalone._process()
+        assert f"{journal}: Too many levels" in standalone.worker.wait_line("state=failed")
+        if is_reloaded:
+            program = f'connector mq = mqtt(host: "127.0.0.1", port: {standalone.broker.port})\n{PROGRAM}# edited\n'
+            assert standalone.api.post(f"{journal.stem}/reload", {"source": program}).status == 200
+            standalone.worker.wait_line("epoch=2 state=failed")
+        (tmp_path / "original").replace(journal)
+        standalone.wait_running()
+        expected = finish(source, results)
+        assert differences(results.results, expected) == []
+        assert [line for line in standalone.worker.lines if " state_lost " in line] == []
 
 
 def test_journal_of_a_graceful_stop_is_intact_after_a_reboot(tmp_path):

@@ -3,6 +3,7 @@
 
 #include "common/base/clock.h"
 #include "common/base/limits.h"
+#include "common/base/log.h"
 #include "common/base/mem.h"
 #include "worker/host/copy_program.h"
 #include "worker/replication/journal_file.h"
@@ -47,16 +48,18 @@ void stored_copy_set(struct stored_copy *copy, struct savepoint *savepoint)
     copy->saved_ms = clock_monotonic_ms();
 }
 
-void stored_copy_reject(struct stored_copy *copy, const char *why)
+void stored_copy_set_obstacle(struct stored_copy *copy, const char *obstacle)
 {
-    savepoint_release(&copy->savepoint);
-    mem_replace(&copy->problem, why);
-    copy->journal.epoch = 0;
+    if (obstacle != NULL && !text_is(text_of(copy->obstacle), obstacle))
+        log_event(EVENT_JOURNAL_UNREADABLE, "id=%s cause=%s", copy->pipeline_id, log_quote(obstacle));
+    mem_replace(&copy->obstacle, obstacle);
+    if (obstacle != NULL) copy->journal = (struct run_copy){.is_on_disk = true};
 }
 
-static void note_journal(struct stored_copy *copy, const struct journal_info *info)
+static void note_journal(const struct copy_store *store, struct stored_copy *copy, const struct journal_info *info)
 {
     const struct journal_status *status = &info->status;
+    OWNED(text_builder) obstacle = {0};
     OWNED(arena) arena = {0};
     struct run_assignment assignment;
     bool has_program = copy_program_read(&assignment, &arena, bytes_buffer_view(&info->program));
@@ -72,18 +75,55 @@ static void note_journal(struct stored_copy *copy, const struct journal_info *in
                                       .is_intact = status->verdict == JOURNAL_INTACT,
                                       .is_on_disk = true};
     mem_replace(&copy->problem, copy->journal.is_intact ? NULL : journal_verdict_text(status->verdict));
+    copy->is_damaged = status->verdict == JOURNAL_DAMAGED || status->verdict == JOURNAL_UNREADABLE;
+    bool has_obstacle =
+        journal_describe_obstacle(&obstacle, store->state_dir, copy->name, status->verdict, info->error);
+    stored_copy_set_obstacle(copy, has_obstacle ? text_builder_cstr(&obstacle) : NULL);
     copy->is_journal_known = true;
+}
+
+static void note_no_journal(struct stored_copy *copy)
+{
+    copy->journal = (struct run_copy){0};
+    copy->is_damaged = false;
+    stored_copy_set_obstacle(copy, NULL);
+    copy->is_journal_known = true;
+}
+
+static void refresh(const struct copy_store *store, struct stored_copy *copy)
+{
+    OWNED(journal_info) info = {0};
+    if (copy->is_journal_known) return;
+    if (store->state_dir != NULL && journal_stat(store->state_dir, copy->name, &info))
+        note_journal(store, copy, &info);
+    else
+        note_no_journal(copy);
+}
+
+bool copy_store_protect(const struct copy_store *store, struct stored_copy *copy)
+{
+    if (copy == NULL || store->state_dir == NULL) return true;
+    refresh(store, copy);
+    if (!copy->is_damaged && copy->obstacle == NULL) return true;
+    if (!journal_set_aside(store->state_dir, copy->name, copy->obstacle != NULL ? copy->obstacle : copy->problem))
+        return false;
+    note_no_journal(copy);
+    return true;
+}
+
+void copy_store_reject(const struct copy_store *store, struct stored_copy *copy, const char *why)
+{
+    note_no_journal(copy);
+    savepoint_release(&copy->savepoint);
+    mem_replace(&copy->problem, why);
+    copy->is_damaged = true;
+    (void)!copy_store_protect(store, copy); /* After a failure, the next writer tries again. */
 }
 
 struct run_copy copy_store_describe(const struct copy_store *store, struct stored_copy *copy)
 {
     if (copy == NULL) return (struct run_copy){0};
-    if (!copy->is_journal_known) {
-        OWNED(journal_info) info = {0};
-        copy->journal = (struct run_copy){0};
-        copy->is_journal_known = true;
-        if (store->state_dir != NULL && journal_stat(store->state_dir, copy->name, &info)) note_journal(copy, &info);
-    }
+    refresh(store, copy);
     if (copy->savepoint != NULL && savepoint_head(copy->savepoint)->held_epoch < copy->journal.held_epoch)
         savepoint_release(&copy->savepoint);
     struct run_copy result = copy->savepoint != NULL ? savepoint_describe(copy->savepoint) : copy->journal;
@@ -93,6 +133,7 @@ struct run_copy copy_store_describe(const struct copy_store *store, struct store
     result.pipeline_id = copy->pipeline_id;
     result.cluster_id = copy->cluster_id;
     result.is_on_disk = copy->journal.is_on_disk;
+    result.obstacle = copy->savepoint != NULL ? NULL : copy->obstacle;
     return result;
 }
 
@@ -111,12 +152,13 @@ static void stored_copy_free(struct stored_copy *copy)
     free(copy->pipeline_id);
     free(copy->cluster_id);
     free(copy->problem);
+    free(copy->obstacle);
     free(copy);
 }
 
 void copy_store_delete(struct copy_store *store, struct stored_copy *copy)
 {
-    if (copy == NULL) return;
+    if (copy == NULL || !copy_store_protect(store, copy)) return;
     if (store->state_dir != NULL) journal_remove(store->state_dir, copy->name);
     stored_copy_free(map_remove_cstr(&store->copies, copy->name));
 }
@@ -126,16 +168,17 @@ static void on_journal(void *store, const char *name, const struct journal_info 
     const char *suffix = strstr(name, BARRIER_SUFFIX);
     char *pipeline_id = mem_strndup(name, suffix == NULL ? strlen(name) : (size_t)(suffix - name));
     if (text_is_name(text_of(pipeline_id), LIMIT_NAME_BYTES_MAX))
-        note_journal(copy_store_touch(store, pipeline_id, suffix == NULL ? COPY_LATEST : COPY_AT_BARRIER, NULL), info);
+        note_journal(store, copy_store_touch(store, pipeline_id, suffix == NULL ? COPY_LATEST : COPY_AT_BARRIER, NULL),
+                     info);
     free(pipeline_id);
 }
 
-void copy_store_open(struct copy_store *store, const char *state_dir)
+bool copy_store_open(struct copy_store *store, const char *state_dir)
 {
     *store = (struct copy_store){.state_dir = state_dir};
-    if (state_dir == NULL) return;
+    if (state_dir == NULL) return true;
     journal_remove_unfinished(state_dir);
-    (void)journal_list(state_dir, on_journal, store);
+    return journal_list(state_dir, on_journal, store);
 }
 
 void copy_store_free(struct copy_store *store)

@@ -19,7 +19,10 @@ struct stored_copy {
     bool is_reading; /* A job is turning the journal into a savepoint. */
     bool is_journal_known; /* `journal` is up to date. */
     struct run_copy journal; /* Zeroed if there is none. */
-    char *problem; /* Why the copy is unreadable or not intact, or NULL. */
+    char *problem; /* Why the copy is damaged or not intact, or NULL. */
+    bool is_damaged; /* The journal must be set aside instead of replaced. */
+    char *obstacle; /* Why the journal cannot be read now, although it may be intact. Otherwise NULL. */
+    uint64_t retry_at_ms; /* Monotonic time of the next attempt to read a journal with an obstacle. */
 };
 
 struct copy_store {
@@ -27,7 +30,8 @@ struct copy_store {
     struct map copies; /* Maps names to struct stored_copy. */
 };
 
-void copy_store_open(struct copy_store *store, const char *state_dir); /* Finds the journals. */
+/* Finds the journals. Returns false and sets errno if the directory cannot be read. Free the store in either case. */
+MUST_CHECK bool copy_store_open(struct copy_store *store, const char *state_dir);
 void copy_store_free(struct copy_store *store);
 void copy_store_name(struct text_builder *out, const char *pipeline_id, enum copy_kind kind);
 struct stored_copy *copy_store_find(const struct copy_store *store, const char *pipeline_id, enum copy_kind kind);
@@ -36,10 +40,16 @@ struct stored_copy *copy_store_touch(struct copy_store *store, const char *pipel
                                      const char *cluster_id);
 /* Retains `savepoint` in place of the current one. NULL only releases that. */
 void stored_copy_set(struct stored_copy *copy, struct savepoint *savepoint);
-/* Makes the copy count as unreadable until it is replaced or the worker restarts. */
-void stored_copy_reject(struct stored_copy *copy, const char *why);
+/* Records why the journal cannot be read now, and logs a new reason. NULL clears it. */
+void stored_copy_set_obstacle(struct stored_copy *copy, const char *obstacle);
+/* Discards a copy that has no usable state, and sets its journal aside. */
+void copy_store_reject(const struct copy_store *store, struct stored_copy *copy, const char *why);
+/* Call before anything replaces or deletes the journal, which must not be open. Sets it aside if it is damaged or
+ * cannot be read. Returns false and sets errno if that fails, and the file must then stay. Accepts NULL. */
+MUST_CHECK bool copy_store_protect(const struct copy_store *store, struct stored_copy *copy);
 /* Describes the newer of the savepoint and the journal, which must not be open. Accepts NULL. */
 struct run_copy copy_store_describe(const struct copy_store *store, struct stored_copy *copy);
 /* Frees a savepoint that is old and that the journal duplicates. Call after copy_store_describe. */
 void stored_copy_trim(struct stored_copy *copy);
-void copy_store_delete(struct copy_store *store, struct stored_copy *copy); /* Accepts NULL. */
+void copy_store_delete(struct copy_store *store,
+                       struct stored_copy *copy); /* Calls copy_store_protect. Accepts NULL. */

@@ -1,12 +1,16 @@
 /* The lifecycle of the host and its pipeline slots. A slot has at most one open instance. Its successor waits until the
  * old connections are closed, because both instances use the same session ids. */
 
+#include <errno.h>
+
 #include "common/base/clock.h"
 #include "common/base/limits.h"
 #include "common/base/log.h"
 #include "common/base/mem.h"
 #include "worker/host/host_internal.h"
 #include "worker/runtime/tail.h"
+
+#define JOURNAL_RETRY_MS 1000u
 
 static const struct host_callbacks callbacks;
 
@@ -58,6 +62,27 @@ static int host_start_threads(struct host *host, uint32_t count)
     }
     return 0;
 }
+/* Starts to read each idle journal that has an obstacle. */
+static void on_journal_timer(uv_timer_t *timer)
+{
+    struct host *host = container_of(timer, struct host, journal_timer);
+    MAP_EACH (entry, &host->copies.copies) {
+        const struct stored_copy *copy = entry->value;
+        if (copy->obstacle == NULL || copy->savepoint != NULL || clock_monotonic_ms() < copy->retry_at_ms) continue;
+        (void)host_stop(host, copy->pipeline_id, 0, false); /* Creates the slot if there is none. */
+        struct pipeline_slot *slot = host_slot(host, copy->pipeline_id);
+        bool is_idle = slot_is_stopped(slot) || slot->restore.phase == RESTORE_READING;
+        if (is_idle && slot->instance == NULL && slot->state_jobs == 0) slot_read_journal(slot, copy->kind);
+    }
+}
+/* A journal that is not found would be replaced, so the worker must not start with an incomplete list. */
+static int host_find_copies(struct host *host)
+{
+    if (copy_store_open(&host->copies, host->state_dir)) return 0;
+    const char *cause = strerror(errno);
+    log_event(EVENT_START_FAILED, "part=%s cause=%s", host->state_dir, log_quote(cause));
+    return ERR_IO;
+}
 int host_open(struct host **out, uv_loop_t *control_loop, const struct host_options *options)
 {
     struct host *host = mem_zalloc(sizeof *host);
@@ -67,7 +92,6 @@ int host_open(struct host **out, uv_loop_t *control_loop, const struct host_opti
     host->workdir = mem_strdup(options->workdir == NULL ? "." : options->workdir);
     host->secrets_dir = mem_strdup(options->secrets_dir == NULL ? "" : options->secrets_dir);
     host->state_dir = options->state_dir == NULL ? NULL : mem_strdup(options->state_dir);
-    copy_store_open(&host->copies, host->state_dir);
     host->is_state_synced = options->is_state_synced;
     host->is_local = options->is_local;
     host->files = options->files;
@@ -78,7 +102,8 @@ int host_open(struct host **out, uv_loop_t *control_loop, const struct host_opti
     host->events = options->events;
     list_init(&host->stopped);
     list_init(&host->conditions_queue);
-    int rc = host_start_threads(host, options->threads == 0 ? 1 : options->threads);
+    int rc = host_find_copies(host);
+    if (rc == 0) rc = host_start_threads(host, options->threads == 0 ? 1 : options->threads);
     for (uint32_t i = 0; i < host->threads_count; i++) host->threads[i]->watches_drops = options->watches_drops;
     if (rc == 0) rc = mailbox_open(&host->mailbox, control_loop, thread_task_run, host);
     if (rc != 0) {
@@ -86,6 +111,9 @@ int host_open(struct host **out, uv_loop_t *control_loop, const struct host_opti
         return rc;
     }
     host_builder_open(host);
+    (void)uv_timer_init(control_loop, &host->journal_timer);
+    if (host->state_dir != NULL)
+        (void)uv_timer_start(&host->journal_timer, on_journal_timer, JOURNAL_RETRY_MS, JOURNAL_RETRY_MS);
     *out = host;
     return 0;
 }
@@ -462,13 +490,18 @@ static void on_builder_closed(struct host *host)
     host_free(host);
     if (done != NULL) done(done_arg);
 }
+static void on_journal_timer_closed(uv_handle_t *handle)
+{
+    host_builder_close(container_of((uv_timer_t *)(void *)handle, struct host, journal_timer), on_builder_closed);
+}
 static void on_mailbox_closed(void *arg)
 {
-    host_builder_close(arg, on_builder_closed);
+    uv_close((uv_handle_t *)&((struct host *)arg)->journal_timer, on_journal_timer_closed);
 }
 void host_close(struct host *host, void (*done)(void *arg), void *arg)
 {
     host->is_closing = true;
+    (void)uv_timer_stop(&host->journal_timer);
     host->on_closed = done;
     host->on_closed_arg = arg;
     MAP_EACH (at, &host->slots) {

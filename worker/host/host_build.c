@@ -88,6 +88,8 @@ static void on_build(uv_work_t *work)
     struct replication *replication = job->built->replication;
     replication->copy.generation = job->spec.origin.generation;
     if (job->spec.is_standby) instance_make_stateful(job->built);
+    /* Session ids can depend on references, which a replay may be unable to resolve. */
+    if (job->spec.previous_count == 0) job->spec.sessions = job->built->sessions;
     if (replication->state_dir != NULL) copy_program_write(&replication->copy.program, &job->spec);
 }
 static void job_end(struct build_job *job)

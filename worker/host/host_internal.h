@@ -68,6 +68,7 @@ struct host {
     size_t views_capacity;
     struct host_builder builder;
     struct copy_store copies;
+    uv_timer_t journal_timer; /* Retries the journals that cannot be read. */
     uint32_t jobs; /* Queued or running asynchronous jobs, which delay host_close. */
     uint32_t connector_attempts; /* Connector tests and samples in progress. */
     uint32_t instances; /* Number of open instances. */
@@ -233,6 +234,7 @@ struct state_job { /* Work on a copy of the state, which would block the control
     struct instance *instance;
     struct savepoint *savepoint; /* Released after `done`. */
     enum copy_kind kind;
+    uint64_t started_ms; /* Monotonic time at which a replay was requested. */
     bool is_claim;
     void (*on_saved)(struct pipeline_slot *slot);
     struct text_builder why;

@@ -1,6 +1,8 @@
 /* Gives the next instance the copy of the state that its assignment names (docs/internals/adr/0016). enum restore_phase
  * lists the steps. In a cluster, a worker that cannot get that copy declines, and the coordinators decide what follows.
- * A standalone worker continues with whatever it has and reports any loss. */
+ * A standalone worker waits for a journal that it cannot read. Otherwise it continues with whatever it has and reports
+ * any loss. */
+#include <errno.h>
 #include <inttypes.h>
 
 #include "common/base/log.h"
@@ -42,9 +44,21 @@ static void record_loss(struct pipeline_slot *slot, const char *why)
               log_quote(why));
 }
 
+/* Returns false if the pipeline must not start, because it would replace a journal that could not be set aside. */
+static bool protect_journal(struct pipeline_slot *slot)
+{
+    OWNED(text_builder) why = {0};
+    if (copy_store_protect(&slot->host->copies, slot_copy(slot, COPY_LATEST))) return true;
+    (void)journal_describe_obstacle(&why, slot->host->state_dir, slot->pipeline_id, JOURNAL_IO_ERROR, errno);
+    slot->restore.phase = RESTORE_DECLINED;
+    slot_set_state(slot, RUN_FAILED, text_builder_cstr(&why), NULL, false);
+    return false;
+}
+
 /* An empty state needs no stored copy. The instance connects first, and only its inputs wait for the claim. */
 static void start_empty(struct pipeline_slot *slot)
 {
+    if (!protect_journal(slot)) return;
     slot->next->replication->copy.generation = slot->epoch;
     slot->next->handoff.is_state_new = true;
     slot->next->handoff.input_gate = is_standalone(slot) ? GATE_OPEN : GATE_CLOSED;
@@ -129,7 +143,7 @@ static void on_downloaded(struct state_job *job)
 static void locate(struct pipeline_slot *slot)
 {
     const struct stored_copy *copy = slot_copy(slot, COPY_LATEST);
-    bool is_standalone_update = is_standalone(slot) && copy != NULL && copy->savepoint != NULL;
+    bool is_standalone_update = is_standalone(slot) && copy != NULL;
     bool was_stateful = is_standalone(slot) ? copy != NULL : slot->origin.epoch != 0;
     if (!slot->next->is_stateful && !was_stateful)
         slot->restore.phase = RESTORE_DONE;
@@ -143,22 +157,31 @@ static void locate(struct pipeline_slot *slot)
         on_no_copy(slot, "the worker that has the state is unavailable");
 }
 
-static void read_own(struct pipeline_slot *slot)
+/* Returns false if a standalone worker must wait until its journal is readable. */
+static bool read_own(struct pipeline_slot *slot)
 {
     struct stored_copy *copy = slot_copy(slot, COPY_LATEST);
     struct run_copy own = copy_store_describe(&slot->host->copies, copy);
     struct run_origin wanted = {.epoch = slot->origin.is_local ? slot->origin.epoch : 0,
                                 .generation = slot->origin.generation};
-    if (copy == NULL || !run_copy_matches(&own, &wanted)) {
+    if (own.obstacle != NULL && is_standalone(slot)) {
+        slot_set_state(slot, RUN_FAILED, own.obstacle, NULL, false);
+        return false;
+    }
+    if (own.obstacle != NULL) {
+        slot_decline(slot, RUN_CLAIM_UNREADABLE, own.obstacle);
+    } else if (copy == NULL || !run_copy_matches(&own, &wanted)) {
         on_no_copy(slot, copy != NULL && copy->problem != NULL ? copy->problem
                                                                : "the worker has no current copy of the state");
     } else if (copy->savepoint == NULL) {
         slot_read_journal(slot, COPY_LATEST);
     } else {
-        if (!own.is_intact && is_standalone(slot)) record_loss(slot, copy->problem);
+        if (!own.is_intact && is_standalone(slot))
+            record_loss(slot, journal_verdict_text(savepoint_head(copy->savepoint)->verdict));
         slot->restore.savepoint = savepoint_retain(copy->savepoint);
         slot->restore.phase = RESTORE_LOADING;
     }
+    return true;
 }
 
 /* ---- Loading and claiming ---- */
@@ -191,7 +214,8 @@ static void on_loaded(struct state_job *job)
     struct pipeline_slot *slot = job->slot;
     struct stored_copy *own = slot_copy(slot, COPY_LATEST);
     if (job->rc == 0 && job->is_claim) stored_copy_set(slot_touch_copy(slot, COPY_LATEST), job->savepoint);
-    if (job->rc != 0 && own != NULL && own->savepoint == job->savepoint) stored_copy_reject(own, unreadable);
+    if (job->rc != 0 && own != NULL && own->savepoint == job->savepoint)
+        copy_store_reject(&slot->host->copies, own, unreadable);
     return_next(job);
     if (!is_current(job)) return;
     if (job->rc != 0) {
@@ -217,6 +241,7 @@ static void load(struct pipeline_slot *slot)
         slot->restore.phase = RESTORE_DONE;
         return;
     }
+    if (!protect_journal(slot)) return;
     struct savepoint_head *head = savepoint_head(slot->restore.savepoint);
     slot->next->handoff.skips_engine_state = head->version.epoch < slot->origin.cleared_before;
     struct state_job *job = lend_next(slot, slot->restore.savepoint, load_savepoint, on_loaded);
@@ -355,7 +380,9 @@ bool slot_awaits_state(struct pipeline_slot *slot)
     while (slot->state_jobs == 0) {
         switch (slot->restore.phase) {
         case RESTORE_LOCATING: locate(slot); break;
-        case RESTORE_READING: read_own(slot); break;
+        case RESTORE_READING:
+            if (!read_own(slot)) return true;
+            break;
         case RESTORE_LOADING: load(slot); break;
         case RESTORE_CLAIMING:
             if (!is_standalone(slot) && !run_origin_is_primary(&slot->origin)) return true;

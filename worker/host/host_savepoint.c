@@ -2,12 +2,15 @@
  * exactly the inputs that were acknowledged to the broker. Stopping never deletes it (docs/internals/adr/0016). */
 #include <inttypes.h>
 
+#include "common/base/clock.h"
 #include "common/base/log.h"
 #include "common/base/mem.h"
 #include "worker/host/host_internal.h"
 #include "worker/replication/journal.h"
 #include "worker/replication/standby.h"
 #include "worker/replication/standby_link.h"
+
+#define RETRY_FACTOR 10u /* A failed replay is repeated after this multiple of its duration at the earliest. */
 
 struct stored_copy *slot_copy(const struct pipeline_slot *slot, enum copy_kind kind)
 {
@@ -152,24 +155,32 @@ static void read_journal(struct state_job *job)
 {
     OWNED(text_builder) name = {0};
     copy_store_name(&name, job->slot->pipeline_id, job->kind);
-    job->savepoint = savepoint_read(host_instance_spec(job->slot->host, NULL), text_builder_cstr(&name), &job->why);
+    job->rc =
+        savepoint_read(&job->savepoint, host_instance_spec(job->slot->host, NULL), text_builder_cstr(&name), &job->why);
 }
 
 static void on_journal_read(struct state_job *job)
 {
+    const struct copy_store *store = &job->slot->host->copies;
     struct stored_copy *copy = slot_copy(job->slot, job->kind);
+    uint64_t now_ms = clock_monotonic_ms();
     copy->is_reading = false;
-    if (job->why.length > 0) mem_replace(&copy->problem, text_builder_cstr(&job->why));
-    if (job->savepoint != NULL)
+    if (job->rc == 0) {
+        copy->is_journal_known = false;
         stored_copy_set(copy, job->savepoint);
-    else
-        stored_copy_reject(copy, text_builder_cstr(&job->why));
+    } else if (job->rc == ERR_CORRUPT) {
+        copy_store_reject(store, copy, text_builder_cstr(&job->why));
+    } else {
+        stored_copy_set_obstacle(copy, text_builder_cstr(&job->why));
+        copy->retry_at_ms = now_ms + RETRY_FACTOR * (now_ms - job->started_ms);
+    }
 }
 
 void slot_read_journal(struct pipeline_slot *slot, enum copy_kind kind)
 {
     struct state_job *job = state_job_new(slot, read_journal, on_journal_read);
     job->kind = kind;
+    job->started_ms = clock_monotonic_ms();
     slot_copy(slot, kind)->is_reading = true;
     state_job_start(job);
 }

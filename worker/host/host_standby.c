@@ -222,7 +222,10 @@ int host_accept_replication(struct host *host, const char *pipeline_id, uint64_t
     if (host->is_closing || slot->phase != SLOT_PAUSED || slot->next == NULL || slot->state != RUN_PREPARED ||
         slot->state_jobs > 0)
         return ERR_BUSY;
-    if (slot->standby_session == NULL) slot->standby_session = standby_session_new(slot);
+    if (slot->standby_session == NULL) {
+        if (!copy_store_protect(&host->copies, slot_copy(slot, COPY_LATEST))) return ERR_BUSY;
+        slot->standby_session = standby_session_new(slot);
+    }
     slot->standby_session->openings++;
     http_tunnel_open(request, on_tunnel, slot->standby_session);
     return 0;

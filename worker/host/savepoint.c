@@ -93,29 +93,60 @@ struct savepoint *savepoint_take(struct instance *instance)
 
 /* ---- Files ---- */
 
+/* Returns a synced file that is not installed yet. */
+static struct journal_file *store(const struct savepoint *savepoint, const struct run_assignment *owner,
+                                  const char *state_dir, const char *name)
+{
+    const struct savepoint_head *head = savepoint_head(savepoint);
+    OWNED(bytes_buffer) program = {0};
+    copy_program_write(&program, &(struct run_assignment){.cluster_id = owner->cluster_id,
+                                                          .group = owner->group,
+                                                          .name = owner->name,
+                                                          .replicas = savepoint_describe(savepoint).replicas,
+                                                          .barrier.id = head->rescale_id});
+    struct journal_status status = {.generation = head->generation,
+                                    .held_epoch = head->held_epoch,
+                                    .version = head->version,
+                                    .is_synced = true,
+                                    .verdict = head->verdict};
+    struct journal_file *file = journal_file_new(state_dir, name, &status, bytes_buffer_view(&program));
+    journal_file_store(file, bytes_buffer_view(&savepoint->bytes));
+    return file;
+}
+
+static void install(struct journal_file *file, const char *label, const char *state_dir)
+{
+    if (!journal_file_install(file, true))
+        log_event(EVENT_JOURNAL_FAILED, "pipeline=%s directory=%s cause=%s fix=%s", log_quote(label),
+                  log_quote(state_dir), log_quote(strerror(errno)),
+                  log_quote("free disk space or repair the disk; this copy is kept only in memory"));
+}
+
 void savepoint_write(const struct savepoint *savepoint, const struct instance *instance, const char *name)
 {
     const struct replication *replication = instance->replication;
-    const struct savepoint_head *head = savepoint_head(savepoint);
     OWNED(arena) arena = {0};
-    OWNED(bytes_buffer) program = {0};
     struct run_assignment assignment;
     if (replication->state_dir == NULL) return;
     INVARIANT(copy_program_read(&assignment, &arena, bytes_buffer_view(&replication->copy.program)));
-    copy_program_write(&program, &(struct run_assignment){.cluster_id = assignment.cluster_id,
-                                                          .group = instance->group,
-                                                          .name = instance->name,
-                                                          .replicas = savepoint_describe(savepoint).replicas,
-                                                          .barrier.id = head->rescale_id});
-    struct journal_status status = {
-        .generation = head->generation, .held_epoch = head->held_epoch, .version = head->version, .is_synced = true};
-    struct journal_file *file = journal_file_new(replication->state_dir, name, &status, bytes_buffer_view(&program));
-    journal_file_store(file, bytes_buffer_view(&savepoint->bytes));
-    if (!journal_file_install(file, true))
-        log_event(EVENT_JOURNAL_FAILED, "pipeline=%s directory=%s cause=%s fix=%s", log_quote(instance->label),
-                  log_quote(replication->state_dir), log_quote(strerror(errno)),
-                  log_quote("free disk space or repair the disk; this copy is kept only in memory"));
+    struct journal_file *file = store(savepoint, &assignment, replication->state_dir, name);
+    install(file, instance->label, replication->state_dir);
     journal_file_free(file);
+}
+
+struct reading {
+    const char *state_dir, *name;
+    struct run_assignment assignment;
+    struct savepoint *savepoint;
+    enum journal_verdict verdict;
+    int error; /* The errno for JOURNAL_IO_ERROR. */
+    struct text_builder refusal; /* Why a program or a block with a valid checksum cannot be used. */
+};
+
+static void reading_free(struct reading *r)
+{
+    savepoint_release(&r->savepoint);
+    text_builder_free(&r->refusal);
 }
 
 static bool append_block(void *bytes, struct bytes block)
@@ -124,42 +155,76 @@ static bool append_block(void *bytes, struct bytes block)
     return true;
 }
 
-static struct savepoint *read_stored(const char *state_dir, const char *name)
+static void read_stored(struct reading *r)
 {
     struct bytes_buffer bytes = {0};
     struct journal_status status;
-    (void)journal_scan(state_dir, name, append_block, &bytes, &status);
-    return savepoint_adopt(&bytes);
+    (void)journal_scan(r->state_dir, r->name, append_block, &bytes, &status);
+    r->error = errno;
+    r->verdict = status.verdict;
+    r->savepoint = savepoint_adopt(&bytes);
 }
 
-static struct savepoint *replay(const struct instance_spec *spec, struct text_builder *why)
+static void replay(struct reading *r, struct instance_spec spec)
 {
     struct instance *instance;
-    if (instance_create_inheriting(&instance, spec, why) != 0) return NULL;
+    spec.spec = &r->assignment;
+    spec.is_replay = true;
+    if (instance_create_inheriting(&instance, &spec, &r->refusal) != 0) return;
     instance_make_stateful(instance);
-    bool is_read = journal_read(instance->replication, spec->state_dir, why) == 0;
-    struct savepoint *savepoint = is_read ? savepoint_take(instance) : NULL;
+    int rc = journal_read(instance->replication, r->state_dir, &r->verdict, &r->refusal);
+    r->error = errno;
+    if (rc == 0) r->savepoint = savepoint_take(instance);
+    if (rc == ERR_UNSUPPORTED && r->refusal.length == 0) text_append_cstr(&r->refusal, "a record is incomplete");
     instance_free(instance);
-    return savepoint;
 }
 
-struct savepoint *savepoint_read(struct instance_spec environment, const char *name, struct text_builder *why)
+/* Sets the damaged journal aside, and stores the savepoint in its place. */
+static void salvage(struct reading *r)
+{
+    savepoint_head(r->savepoint)->verdict = JOURNAL_SALVAGED;
+    struct journal_file *file = store(r->savepoint, &r->assignment, r->state_dir, r->name);
+    if (journal_set_aside(r->state_dir, r->name, journal_verdict_text(r->verdict))) {
+        install(file, r->assignment.name, r->state_dir);
+    } else {
+        r->error = errno;
+        r->verdict = JOURNAL_IO_ERROR;
+    }
+    journal_file_free(file);
+}
+
+int savepoint_read(struct savepoint **out, struct instance_spec environment, const char *name, struct text_builder *why)
 {
     OWNED(arena) arena = {0};
     OWNED(journal_info) info = {0};
-    struct run_assignment assignment;
-    struct savepoint *savepoint = NULL;
-    environment.spec = &assignment;
-    if (journal_stat(environment.state_dir, name, &info) &&
-        copy_program_read(&assignment, &arena, bytes_buffer_view(&info.program)))
-        savepoint = assignment.source == NULL ? read_stored(environment.state_dir, name) : replay(&environment, why);
-    if (savepoint == NULL) {
-        if (why->length == 0) text_append_cstr(why, journal_verdict_text(JOURNAL_UNREADABLE));
-        return NULL;
+    if (!journal_stat(environment.state_dir, name, &info)) {
+        text_append_cstr(why, "the journal was removed");
+        return ERR_CORRUPT;
     }
-    struct savepoint_head *head = savepoint_head(savepoint);
-    head->generation = info.status.generation;
-    head->verdict =
-        (uint16_t)(info.status.verdict == JOURNAL_INTACT && why->length > 0 ? JOURNAL_DAMAGED : info.status.verdict);
-    return savepoint;
+    OWNED(reading) r = {
+        .state_dir = environment.state_dir, .name = name, .verdict = info.status.verdict, .error = info.error};
+    bool has_program = info.program.length > 0;
+    if (has_program && !copy_program_read(&r.assignment, &arena, bytes_buffer_view(&info.program)))
+        r.verdict = JOURNAL_OTHER_FORMAT;
+    else if (has_program && r.assignment.source == NULL)
+        read_stored(&r);
+    else if (has_program)
+        replay(&r, environment);
+    if (r.savepoint != NULL) {
+        savepoint_head(r.savepoint)->generation = info.status.generation;
+        savepoint_head(r.savepoint)->verdict = (uint16_t)r.verdict;
+        if (r.verdict == JOURNAL_DAMAGED) salvage(&r);
+    }
+    if (journal_describe_obstacle(why, r.state_dir, name, r.verdict, r.error)) return ERR_IO;
+    if (r.refusal.length > 0) {
+        (void)journal_path(why, r.state_dir, name);
+        text_append_format(
+            why, ": the replay failed (%s); restore what its program needs, or run the version of perun that wrote it",
+            text_builder_cstr(&r.refusal));
+        return ERR_UNSUPPORTED;
+    }
+    text_append_cstr(why, journal_verdict_text(r.savepoint != NULL ? r.verdict : JOURNAL_UNREADABLE));
+    if (r.savepoint == NULL) return ERR_CORRUPT;
+    *out = savepoint_retain(r.savepoint);
+    return 0;
 }

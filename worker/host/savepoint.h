@@ -38,5 +38,8 @@ struct savepoint *savepoint_take(struct instance *instance);
  * is not stored on disk. */
 void savepoint_write(const struct savepoint *savepoint, const struct instance *instance, const char *name);
 /* Reads the journal called `name`, replaying it with the program that wrote it. `environment` supplies everything but
- * the assignment. Returns NULL and sets *why if the journal is unusable. */
-struct savepoint *savepoint_read(struct instance_spec environment, const char *name, struct text_builder *why);
+ * the assignment. *why stays empty only if the journal is intact. If it is damaged after its snapshot, the file is set
+ * aside and the usable part takes its place. Returns ERR_CORRUPT if the journal is missing or has no usable part.
+ * Any other error means that the journal may be intact, and *why then names the file, the reason and the fix. */
+MUST_CHECK int savepoint_read(struct savepoint **out, struct instance_spec environment, const char *name,
+                              struct text_builder *why);

@@ -358,31 +358,31 @@ void journal_finish(struct replication *replication, void (*done)(void *arg), vo
 struct replay {
     struct replication *replication;
     struct text_builder *why;
-    bool has_snapshot;
-    int rc;
+    bool has_snapshot, is_refused;
 };
 static bool replay_block(void *arg, struct bytes records)
 {
     struct replay *replay = arg;
     uint64_t applied;
     if (!replay->has_snapshot) standby_start(replay->replication);
-    replay->rc = standby_apply(replay->replication, records, &applied, replay->why);
-    bool is_applied = replay->rc == 0 && applied > 0 && !standby_has_partial_record(replay->replication);
-    replay->has_snapshot |= is_applied;
-    return is_applied;
+    int rc = standby_apply(replay->replication, records, &applied, replay->why);
+    replay->is_refused = rc != 0 || applied == 0 || standby_has_partial_record(replay->replication);
+    replay->has_snapshot = true;
+    return !replay->is_refused;
 }
-int journal_read(struct replication *replication, const char *state_dir, struct text_builder *why)
+int journal_read(struct replication *replication, const char *state_dir, enum journal_verdict *verdict,
+                 struct text_builder *why)
 {
     struct replay replay = {.replication = replication, .why = why};
     struct journal_status status;
-    if (!journal_scan(state_dir, replication->pipeline_id, replay_block, &replay, &status)) return ERR_NOT_FOUND;
-    if (replay.has_snapshot && status.verdict == JOURNAL_INTACT) return 0;
-    /* A journal of another format or another program is not damaged. */
-    if (status.held_epoch != 0 && replay.rc != ERR_CONFLICT) {
-        status.version = replay.has_snapshot ? replication->copy.version : (struct state_version){0};
-        if (!replay.has_snapshot) status.verdict = JOURNAL_UNREADABLE;
+    (void)journal_scan(state_dir, replication->pipeline_id, replay_block, &replay, &status);
+    *verdict = status.verdict;
+    if (*verdict == JOURNAL_IO_ERROR) return ERR_IO;
+    if (replay.is_refused) return ERR_UNSUPPORTED;
+    if (!replay.has_snapshot) return ERR_CORRUPT;
+    /* After a power failure or a failed write, the status may name inputs that the file does not have. */
+    status.version = replication->copy.version;
+    if (*verdict != JOURNAL_INTACT && *verdict != JOURNAL_DAMAGED)
         (void)journal_set_status(state_dir, replication->pipeline_id, &status);
-    }
-    if (why->length == 0) text_append_cstr(why, journal_verdict_text(status.verdict));
-    return replay.has_snapshot ? 0 : ERR_CORRUPT;
+    return 0;
 }

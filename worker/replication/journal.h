@@ -39,7 +39,8 @@ struct journal_file *journal_prepare(const struct replication *replication);
 /* Durably replaces the journal with a sealed snapshot. Does nothing if the pipeline needs no journal. Logs a failure
  * and returns ERR_IO. */
 MUST_CHECK int journal_write(const struct replication *replication);
-/* Replays the journal, which must belong to the same program, and restores the state's version. Returns ERR_NOT_FOUND
- * if there is no journal and ERR_CORRUPT if it is unusable. On success, *why stays empty only if the journal is intact.
- * Any damage is recorded in the file, so that journal_stat reports it from then on. */
-MUST_CHECK int journal_read(struct replication *replication, const char *state_dir, struct text_builder *why);
+/* Replays the journal and restores the state's version. Always sets *verdict, and leaves a damaged file unchanged.
+ * Returns ERR_CORRUPT if there is no valid snapshot. Returns ERR_UNSUPPORTED and sets *why if this program or this
+ * version of perun refuses a block with a valid checksum. Sets errno for JOURNAL_IO_ERROR, and then returns ERR_IO. */
+MUST_CHECK int journal_read(struct replication *replication, const char *state_dir, enum journal_verdict *verdict,
+                            struct text_builder *why);

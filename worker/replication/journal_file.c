@@ -10,12 +10,14 @@
 #include <unistd.h>
 
 #include "common/base/file.h"
+#include "common/base/log.h"
 #include "common/base/mem.h"
 
 #define MAGIC UINT64_C(0x4c4e4a4e55524550) /* "PERUNJNL" */
 #define FORMAT 1u
 #define SUFFIX ".journal"
 #define TEMP_SUFFIX ".new-"
+#define ASIDE_SUFFIX ".aside-"
 #define BOOT_BYTES 48u
 
 struct preamble {
@@ -40,25 +42,44 @@ const char *journal_verdict_text(enum journal_verdict verdict)
     case JOURNAL_UNSYNCED: return "the machine restarted; up to 1 s of inputs may be missing";
     case JOURNAL_ABANDONED: return "the journal could not be written; the inputs after the failure are missing";
     case JOURNAL_DIVERGED: return "the standby had diverged from the primary";
+    case JOURNAL_SALVAGED:
     case JOURNAL_DAMAGED: return "the journal is damaged; the inputs after the damaged block are missing";
     case JOURNAL_UNREADABLE: break;
     case JOURNAL_OTHER_FORMAT: return "the journal was written by an incompatible version of perun";
+    case JOURNAL_IO_ERROR: return "the journal cannot be read";
     }
     return "the journal is damaged";
 }
-static const char *path_of(struct text_builder *path, const char *state_dir, const char *pipeline_id)
+const char *journal_path(struct text_builder *out, const char *state_dir, const char *pipeline_id)
 {
-    text_append_format(path, "%s/%s" SUFFIX, state_dir, pipeline_id);
-    return text_builder_cstr(path);
+    text_append_format(out, "%s/%s" SUFFIX, state_dir, pipeline_id);
+    return text_builder_cstr(out);
 }
-static struct preamble current_preamble(void)
+bool journal_describe_obstacle(struct text_builder *out, const char *state_dir, const char *pipeline_id,
+                               enum journal_verdict verdict, int error)
 {
-    struct preamble preamble = {.magic = MAGIC, .format = FORMAT};
+    if (verdict != JOURNAL_IO_ERROR && verdict != JOURNAL_OTHER_FORMAT) return false;
+    const char *fix = error == EACCES || error == EPERM
+                          ? "let the worker's user read and write the file and its directory"
+                      : error == EMFILE || error == ENFILE ? "raise the limit on open files"
+                      : error == ENOMEM                    ? "give the worker more memory"
+                                                           : "check the file and its disk";
+    (void)journal_path(out, state_dir, pipeline_id);
+    if (verdict == JOURNAL_IO_ERROR)
+        text_append_format(out, ": %s; %s", strerror(error), fix);
+    else
+        text_append_format(out, ": %s; run the version that wrote it", journal_verdict_text(verdict));
+    return true;
+}
+/* Fails only for a temporary lack of resources, which must not make a journal pass for one of an earlier boot. */
+static bool current_preamble(struct preamble *out)
+{
+    *out = (struct preamble){.magic = MAGIC, .format = FORMAT};
     FILE *file = fopen("/proc/sys/kernel/random/boot_id", "re");
-    if (file == NULL) return preamble;
-    (void)!fread(preamble.boot, 1, BOOT_BYTES - 1, file);
+    if (file == NULL) return errno != EMFILE && errno != ENFILE && errno != ENOMEM;
+    (void)!fread(out->boot, 1, BOOT_BYTES - 1, file);
     (void)fclose(file);
-    return preamble;
+    return true;
 }
 static struct block_head head_of(struct bytes content)
 {
@@ -82,13 +103,17 @@ struct journal_file *journal_file_new(const char *state_dir, const char *pipelin
 {
     struct journal_file *file = mem_zalloc(sizeof *file);
     *file = (struct journal_file){.status = *status, .fd = -1};
-    (void)path_of(&file->path, state_dir, pipeline_id);
+    (void)journal_path(&file->path, state_dir, pipeline_id);
     bytes_buffer_append(&file->program, program.data, program.length);
     return file;
 }
 void journal_file_store(struct journal_file *file, struct bytes snapshot)
 {
-    struct preamble preamble = current_preamble();
+    struct preamble preamble;
+    if (!current_preamble(&preamble)) {
+        file->error = errno;
+        return;
+    }
     file->snapshot_bytes = file->status.committed_bytes = sizeof preamble + sizeof(struct status_block) +
                                                           2 * sizeof(struct block_head) + file->program.length +
                                                           snapshot.length;
@@ -154,31 +179,44 @@ void journal_file_free(struct journal_file *file)
 struct reader {
     FILE *file;
     uint64_t offset, size;
+    int error; /* The errno of a failed system call, or 0. */
 };
 static void reader_free(struct reader *reader)
 {
     if (reader->file != NULL) (void)fclose(reader->file);
+    errno = reader->error;
+}
+static bool read_exactly(struct reader *reader, void *out, size_t length)
+{
+    if (fread(out, length, 1, reader->file) == 1) return true;
+    if (ferror(reader->file)) reader->error = errno != 0 ? errno : EIO;
+    return false;
 }
 static bool read_block(struct reader *reader, struct bytes_buffer *content)
 {
     struct block_head head;
     content->length = 0;
-    if (fread(&head, sizeof head, 1, reader->file) != 1 || reader->offset + sizeof head + head.length > reader->size)
+    if (!read_exactly(reader, &head, sizeof head) || reader->offset + sizeof head + head.length > reader->size)
         return false;
-    if (head.length > 0 && fread(bytes_buffer_reserve(content, head.length), head.length, 1, reader->file) != 1)
-        return false;
+    if (head.length > 0 && !read_exactly(reader, bytes_buffer_reserve(content, head.length), head.length)) return false;
     if (head_of(bytes_of(content->data, head.length)).crc != head.crc) return false;
     content->length = head.length;
     reader->offset += sizeof head + head.length;
     return true;
 }
-static enum journal_verdict judge(const struct preamble *preamble, const struct journal_status *status, uint64_t size)
+static enum journal_verdict judge(const struct preamble *preamble, const struct preamble *now,
+                                  const struct journal_status *status, uint64_t size)
 {
-    struct preamble now = current_preamble();
-    bool is_same_boot = now.boot[0] != '\0' && memcmp(now.boot, preamble->boot, BOOT_BYTES) == 0;
+    bool is_same_boot = now->boot[0] != '\0' && memcmp(now->boot, preamble->boot, BOOT_BYTES) == 0;
     if (status->verdict != JOURNAL_INTACT) return status->verdict;
     if (!status->is_synced && !is_same_boot) return JOURNAL_UNSYNCED;
     return size < status->committed_bytes ? JOURNAL_DAMAGED : JOURNAL_INTACT;
+}
+static int fail_with(struct reader *reader, int error, struct journal_info *out)
+{
+    out->status.verdict = JOURNAL_IO_ERROR;
+    out->error = reader->error = error;
+    return ERR_IO;
 }
 /* Reads everything before the snapshot, and always sets *out. Returns ERR_NOT_FOUND, ERR_IO or ERR_CORRUPT if the
  * snapshot cannot be reached. */
@@ -186,19 +224,20 @@ static int reader_open(struct reader *reader, const char *state_dir, const char 
 {
     OWNED(text_builder) path = {0};
     struct stat file_info;
-    struct preamble preamble;
+    struct preamble preamble, now;
     struct status_block block;
     *out = (struct journal_info){.status.verdict = JOURNAL_UNREADABLE};
-    reader->file = fopen(path_of(&path, state_dir, pipeline_id), "rbe");
-    if (reader->file == NULL) return errno == ENOENT ? ERR_NOT_FOUND : ERR_IO;
-    if (fstat(fileno(reader->file), &file_info) != 0) return ERR_IO;
+    if (stat(journal_path(&path, state_dir, pipeline_id), &file_info) != 0)
+        return errno == ENOENT ? ERR_NOT_FOUND : fail_with(reader, errno, out);
+    if (!current_preamble(&now) || (reader->file = fopen(text_builder_cstr(&path), "rbe")) == NULL)
+        return fail_with(reader, errno, out);
     reader->size = (uint64_t)file_info.st_size;
     reader->offset = sizeof preamble + sizeof block;
-    bool is_journal = fread(&preamble, sizeof preamble, 1, reader->file) == 1 && preamble.magic == MAGIC;
+    bool is_journal = read_exactly(reader, &preamble, sizeof preamble) && preamble.magic == MAGIC;
     if (is_journal && preamble.format != FORMAT) out->status.verdict = JOURNAL_OTHER_FORMAT;
-    if (!is_journal || preamble.format != FORMAT || fread(&block, sizeof block, 1, reader->file) != 1 ||
+    if (!is_journal || preamble.format != FORMAT || !read_exactly(reader, &block, sizeof block) ||
         !read_block(reader, &out->program))
-        return ferror(reader->file) ? ERR_IO : ERR_CORRUPT;
+        return reader->error != 0 ? fail_with(reader, reader->error, out) : ERR_CORRUPT;
     struct block_head expected = head_of(bytes_of(&block.status, sizeof block.status));
     if (block.head.length != expected.length || block.head.crc != expected.crc) {
         /* The records may still be usable. With the lowest version, any other copy is preferred. */
@@ -206,7 +245,7 @@ static int reader_open(struct reader *reader, const char *state_dir, const char 
         return 0;
     }
     out->status = block.status;
-    out->status.verdict = judge(&preamble, &block.status, reader->size);
+    out->status.verdict = judge(&preamble, &now, &block.status, reader->size);
     return 0;
 }
 void journal_info_free(struct journal_info *info)
@@ -229,27 +268,41 @@ bool journal_scan(const char *state_dir, const char *pipeline_id, bool (*apply)(
     if (rc != 0) return rc != ERR_NOT_FOUND;
     bool is_applied = true;
     while (is_applied && read_block(&reader, &content)) is_applied = apply(arg, bytes_buffer_view(&content));
-    bool is_complete = is_applied && reader.offset >= out->committed_bytes && !ferror(reader.file);
+    bool is_complete = is_applied && reader.offset >= out->committed_bytes;
     if (!is_complete && out->verdict == JOURNAL_INTACT) out->verdict = JOURNAL_DAMAGED;
+    if (reader.error != 0) out->verdict = JOURNAL_IO_ERROR;
     return true;
 }
 
 /* ---- The state directory ---- */
+static void log_set_aside(const char *path, const char *cause)
+{
+    struct stat file_info = {0};
+    (void)stat(path, &file_info);
+    log_event(EVENT_JOURNAL_SET_ASIDE, "file=%s bytes=%lld cause=%s", log_quote(path), (long long)file_info.st_size,
+              log_quote(cause));
+}
 bool journal_list(const char *state_dir,
                   void (*fn)(void *arg, const char *pipeline_id, const struct journal_info *info), void *arg)
 {
     DIR *directory = opendir(state_dir);
     if (directory == NULL) return false;
-    for (const struct dirent *entry; (entry = readdir(directory)) != NULL;) {
-        OWNED(text_builder) id = {0};
+    for (const struct dirent *entry; errno = 0, (entry = readdir(directory)) != NULL;) {
+        OWNED(text_builder) id = {0}, path = {0};
         OWNED(journal_info) info = {0};
         const char *suffix = strrchr(entry->d_name, '.');
+        if (strstr(entry->d_name, SUFFIX ASIDE_SUFFIX) != NULL) {
+            text_append_format(&path, "%s/%s", state_dir, entry->d_name);
+            log_set_aside(text_builder_cstr(&path), "the file was set aside before this start");
+        }
         if (suffix == NULL || strcmp(suffix, SUFFIX) != 0) continue;
         text_append(&id, text_slice(entry->d_name, (size_t)(suffix - entry->d_name)));
         if (journal_stat(state_dir, text_builder_cstr(&id), &info)) fn(arg, text_builder_cstr(&id), &info);
     }
+    int error = errno;
     (void)closedir(directory);
-    return true;
+    errno = error;
+    return error == 0;
 }
 bool journal_set_status(const char *state_dir, const char *pipeline_id, const struct journal_status *status)
 {
@@ -266,13 +319,36 @@ bool journal_mark(const char *state_dir, const char *pipeline_id, enum journal_v
     int rc = reader_open(&reader, state_dir, pipeline_id, &info);
     if (rc != 0 || info.status.verdict == verdict) return rc != ERR_IO;
     info.status.verdict = verdict;
-    return journal_set_status(state_dir, pipeline_id, &info.status);
+    if (journal_set_status(state_dir, pipeline_id, &info.status)) return true;
+    reader.error = errno;
+    return false;
 }
 void journal_remove(const char *state_dir, const char *pipeline_id)
 {
     OWNED(text_builder) path = {0};
     /* Without the sync, a power failure could bring back a sealed but outdated journal. */
-    if (unlink(path_of(&path, state_dir, pipeline_id)) == 0) (void)!file_sync_parent_directory(path.data);
+    if (unlink(journal_path(&path, state_dir, pipeline_id)) == 0) (void)!file_sync_parent_directory(path.data);
+}
+bool journal_set_aside(const char *state_dir, const char *pipeline_id, const char *cause)
+{
+    OWNED(text_builder) path = {0}, aside = {0};
+    const char *from = journal_path(&path, state_dir, pipeline_id);
+    struct stat existing;
+    uint32_t number = 0;
+    do { /* The lock on the state directory ensures that the name stays unused. */
+        text_builder_clear(&aside);
+        text_append_format(&aside, "%s" ASIDE_SUFFIX "%u", from, ++number);
+    } while (lstat(text_builder_cstr(&aside), &existing) == 0);
+    if (errno == ENOENT && rename(from, text_builder_cstr(&aside)) == 0) {
+        (void)!file_sync_parent_directory(from);
+        log_set_aside(text_builder_cstr(&aside), cause);
+        return true;
+    }
+    int error = errno;
+    if (error != ENOENT)
+        log_event(EVENT_JOURNAL_NOT_SET_ASIDE, "file=%s cause=%s", log_quote(from), log_quote(strerror(error)));
+    errno = error;
+    return error == ENOENT;
 }
 void journal_remove_unfinished(const char *state_dir)
 {

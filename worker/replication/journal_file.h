@@ -18,8 +18,15 @@ enum journal_verdict {
     JOURNAL_DAMAGED = 4, /* A block is missing or invalid. */
     JOURNAL_UNREADABLE = 5, /* Not even the snapshot is usable. */
     JOURNAL_OTHER_FORMAT = 6,
+    JOURNAL_IO_ERROR = 7, /* A system call failed, so the content is unknown. Never stored. */
+    JOURNAL_SALVAGED = 8, /* The usable part of a damaged journal that was set aside. */
 };
 const char *journal_verdict_text(enum journal_verdict verdict); /* Describes what may be missing. */
+/* Appends the file, the reason and the fix if the verdict means that the journal may be intact but cannot be read now.
+ * Returns false for any other verdict. `error` is the errno that accompanies JOURNAL_IO_ERROR. */
+bool journal_describe_obstacle(struct text_builder *out, const char *state_dir, const char *pipeline_id,
+                               enum journal_verdict verdict, int error);
+const char *journal_path(struct text_builder *out, const char *state_dir, const char *pipeline_id); /* Returns *out. */
 
 struct journal_status {
     uint64_t generation;
@@ -35,16 +42,18 @@ struct journal_status {
 struct journal_info {
     struct journal_status status;
     struct bytes_buffer program; /* The bytes of state_copy.program. */
+    int error; /* The errno for JOURNAL_IO_ERROR. */
 };
 void journal_info_free(struct journal_info *info);
 /* Reads only the status and the program, so damage inside a later block shows only after a replay has found it. Returns
  * false if there is no journal. The caller must free *out. */
 bool journal_stat(const char *state_dir, const char *pipeline_id, struct journal_info *out);
-/* Calls `fn` with the result of journal_stat for each journal. Returns false if the directory cannot be read. */
+/* Calls `fn` with the result of journal_stat for each journal, and logs the files that were set aside. Returns false
+ * and sets errno if the directory cannot be read. */
 bool journal_list(const char *state_dir,
                   void (*fn)(void *arg, const char *pipeline_id, const struct journal_info *info), void *arg);
 /* Passes the snapshot and each later block to `apply` until that returns false. Returns false if there is no journal.
- */
+ * Sets errno if the verdict is JOURNAL_IO_ERROR. */
 bool journal_scan(const char *state_dir, const char *pipeline_id, bool (*apply)(void *arg, struct bytes records),
                   void *arg, struct journal_status *out);
 
@@ -54,6 +63,9 @@ bool journal_set_status(const char *state_dir, const char *pipeline_id, const st
 /* Durably ends a journal's claim to be intact. Succeeds if there is no journal. */
 MUST_CHECK bool journal_mark(const char *state_dir, const char *pipeline_id, enum journal_verdict verdict);
 void journal_remove(const char *state_dir, const char *pipeline_id);
+/* Durably renames the journal to the first unused name ID.journal.aside-N, and logs the outcome with `cause`. perun
+ * never changes or deletes such a file. Succeeds if there is no journal. Sets errno on failure. */
+MUST_CHECK bool journal_set_aside(const char *state_dir, const char *pipeline_id, const char *cause);
 void journal_remove_unfinished(const char *state_dir); /* Removes the temporary files that a crash left behind. */
 
 /* ---- Writing. The functions return false and set errno on failure. ---- */

@@ -147,6 +147,7 @@ struct instance {
     void (*on_report)(struct thread_task *task);
     struct metric *processing_seconds; /* NULL if metrics are disabled. */
     bool is_stateful; /* The program has state or numbered outputs, or instance_make_stateful was called. */
+    bool has_placeholders; /* A replay could not resolve a reference, so a session's address may be wrong. */
     bool is_state_dir_missing; /* The pipeline requests a journal, but the worker has no state directory. */
     struct pipeline *pipeline; /* The engine. See pipeline.h for the functions that other threads may call. */
     struct replication *replication;
@@ -169,6 +170,7 @@ struct instance_spec {
     const struct tls_files *peers; /* Borrowed for the lifetime of the instance. */
     const struct vpl_files *files;
     bool is_local;
+    bool is_replay; /* The instance never connects, so a reference that cannot be resolved is not an error. */
 };
 /* Compiles the program, resolves parameters and assigns connectors to channels. The caller owns *out. On error, *why
  * contains a message. */

@@ -135,14 +135,25 @@ static uint32_t channel_find(const struct instance *instance, const struct conne
             return i;
     return PROGRAM_NONE;
 }
+/* The placeholder differs for each reference, and is valid wherever a reference can determine the channel layout. */
+static int add_param(const struct build_context *build, struct connector_params *params,
+                     const struct program_param *param)
+{
+    OWNED(text_builder) placeholder = {0};
+    int rc = connector_params_add(params, param->name, param->value, build->spec->secrets_dir, build->why);
+    if (rc == 0 || !build->spec->is_replay) return rc;
+    build->instance->has_placeholders = true;
+    text_append_format(&placeholder, "ws://%08x.invalid", bytes_crc32c(0, param->value.data, param->value.length));
+    text_builder_clear(build->why);
+    return connector_params_add(params, param->name, text_builder_view(&placeholder), NULL, build->why);
+}
 static int make_channel(struct build_context *build, struct text name, struct text type,
                         const struct program_param *params, uint32_t params_count, uint32_t *out)
 {
     struct connector_params resolved = {0};
     int rc = 0;
     text_append_format(build->why, "connector %.*s: ", TEXT_ARGS(name));
-    for (uint32_t i = 0; i < params_count && rc == 0; i++)
-        rc = connector_params_add(&resolved, params[i].name, params[i].value, build->spec->secrets_dir, build->why);
+    for (uint32_t i = 0; i < params_count && rc == 0; i++) rc = add_param(build, &resolved, &params[i]);
     const struct connection_class *class = connector_class_find(type, connector_param(&resolved, "client", NULL));
     if (rc == 0 && class == NULL && connector_class_find(type, NULL) != NULL) {
         text_append_cstr(build->why,

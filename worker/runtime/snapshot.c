@@ -156,6 +156,17 @@ static bool load_progress(const struct channel *channel, struct bytes saved)
     return channel->data->progress == NULL || channel->class->source->progress->load(channel->data->progress, saved);
 }
 
+/* Gives the saved address to the first channel that has this session id and no saved data yet. */
+static void adopt_address(const struct instance *instance, struct text session_id, uint32_t address)
+{
+    for (uint32_t i = 0; i < instance->channels_count; i++) {
+        struct channel_data *data = instance->channels[i].data;
+        if (data->has_own_snapshot || !text_is(session_id, data->session.id)) continue;
+        data->session.address = address;
+        return;
+    }
+}
+
 /* Skips a session that this version of the pipeline does not use. If no current channel has the saved address,
  * the session may continue at any new address. */
 static bool read_channel(struct instance *instance, struct bytes body)
@@ -168,6 +179,8 @@ static bool read_channel(struct instance *instance, struct bytes body)
         !bytes_take(&body, &sink_state, sizeof sink_state))
         return false;
     struct text session_id = text_slice((const char *)id.data, length);
+    if (instance->has_placeholders && instance_find_session(instance, session_id, address) == NULL)
+        adopt_address(instance, session_id, address);
     const struct channel *owner = instance_find_session(instance, session_id, address);
     if (owner != NULL) owner->data->has_own_snapshot = true;
     for (uint32_t i = 0; i < instance->channels_count; i++) {

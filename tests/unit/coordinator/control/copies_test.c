@@ -98,6 +98,36 @@ TEST(restarted_standby_starts_unless_the_primary_has_reported_its_loss)
     finish(&w, 0);
 }
 
+/* Neither worker can read its copy. */
+static void block_pair(struct world *w)
+{
+    const struct instance *instance = start_pair(w, true);
+    CHECK(world_join(w, "w1", 2) == 0 && world_claim(w, RUN_CLAIM_UNREADABLE) == 0);
+    CHECK_PLANNED(w, "p0 Deploying w2@4");
+    CHECK_INT(world_claim(w, RUN_CLAIM_UNREADABLE), 0);
+    CHECK_INT(world_list(w, "w1", (struct command_listing){.obstacle = "p0.journal: Permission denied"}), 0);
+    CHECK_PLANNED(w, "p0 WaitingForState -@4");
+    CHECK_STR(instance->error, "worker w1 cannot read p0.journal: Permission denied");
+}
+
+TEST(unreadable_copies_stay_in_sync_and_outlast_the_default_wait)
+{
+    struct world w;
+    block_pair(&w);
+    world_advance(&w, 3600000);
+    CHECK_PLANNED(&w, "p0 WaitingForState -@4");
+    CHECK(world_survives_snapshot(&w));
+    struct command_listing of_primary = {.held_epoch = 1, .generation = 1, .epoch = 1, .is_intact = true};
+    CHECK_INT(world_list(&w, "w1", of_primary), 0);
+    CHECK_PLANNED(&w, "p0 Deploying w1@5");
+    finish(&w, 0);
+    block_pair(&w);
+    of_primary.held_epoch = 2;
+    CHECK_INT(world_list(&w, "w2", of_primary), 0);
+    CHECK_PLANNED(&w, "p0 Deploying w2@5");
+    finish(&w, 0);
+}
+
 TEST(damaged_primary_falls_back_to_the_standby_and_then_to_the_newest_copy)
 {
     struct world w;
