@@ -8,6 +8,8 @@
 #define UPDATE_MS 5000u /* A new count or cause of a visible condition is committed at most once per period. */
 #define START_GRACE_MS 10000u
 #define STANDBY_GRACE_MS 3000u
+#define SYNC_GRACE_MS 15000u /* Time without an in-sync standby, over all attempts, that degrades a pipeline. */
+#define SYNC_FIX "check the network between the workers, and the load and the log of the standby's worker"
 
 /* ---- Records ---- */
 
@@ -92,14 +94,23 @@ static void add_standby(struct instance_health *health, const struct control *c,
                         uint64_t wall_ms)
 {
     const struct standby *standby = &instance->standby;
+    struct health_condition *missing = &health->conditions[CONDITION_STANDBY_MISSING];
+    const char *reported = missing->is_present ? missing->cause : NULL; /* The primary reports why a sync fails. */
+    missing->is_present = false;
     if (!instance_is_stateful(instance) || !instance_is_processing(instance) || standby->is_in_sync) return;
     uint64_t since_ms = standby->since_ms > instance->since_ms ? standby->since_ms : instance->since_ms;
-    if (standby->worker == NULL && (c->workers.count < 2 || wall_ms >= since_ms + STANDBY_GRACE_MS))
+    uint64_t alone_ms = standby->lost_at_ms > instance->since_ms ? standby->lost_at_ms : instance->since_ms;
+    if (standby->worker == NULL && (c->workers.count < 2 || wall_ms >= since_ms + STANDBY_GRACE_MS)) {
         add(health, CONDITION_STANDBY_MISSING, since_ms, instance_standby_obstacle(c, instance));
-    else if (standby->failures > 2)
+    } else if (standby->failures > 2 && reported == NULL) {
         add(health, CONDITION_STANDBY_MISSING, since_ms, standby->error);
-    else
+    } else if (reported != NULL || wall_ms >= alone_ms + SYNC_GRACE_MS) {
+        const char *cause = reported != NULL ? reported : standby->error;
+        add(health, CONDITION_STANDBY_MISSING, alone_ms, cause != NULL ? cause : "the standby is not in sync yet");
+        missing->fix = SYNC_FIX;
+    } else {
         add(health, CONDITION_STANDBY_COPYING, since_ms, NULL);
+    }
 }
 
 /* Only the name of the differing parameter is reported, because its value may be a secret. */

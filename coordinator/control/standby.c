@@ -62,6 +62,7 @@ void standby_release(struct change *change, struct instance *instance)
     standby->worker = NULL;
     standby->epoch = standby->seq = 0;
     standby->since_ms = change->cmd->at_ms;
+    if (standby->is_in_sync) standby->lost_at_ms = change->cmd->at_ms;
     standby->is_in_sync = false;
     standby_update_wanted(change->c, instance);
 }

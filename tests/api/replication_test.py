@@ -574,6 +574,31 @@ def test_pipeline_keeps_running_when_the_standby_has_an_incompatible_version(rig
     assert series(one, "standby_in_sync") == [0]
 
 
+def test_distant_standby_gets_in_sync_while_inputs_keep_arriving(rig, tampered):
+    (broker, (one, two), traffic), (pipeline, link, url) = rig, tampered
+    is_in_sync = threading.Event()
+
+    def publish():
+        while not is_in_sync.wait(0.05):
+            traffic.publish()
+
+    def delay(acks):
+        is_in_sync.wait(0.5)  # About 1,000 records stay unacknowledged.
+        return acks
+
+    link.from_target = delay
+    publisher = threading.Thread(target=publish)
+    publisher.start()
+    try:
+        attach_standby(pipeline, broker, one, two, 1, url)
+    finally:
+        is_in_sync.set()
+        publisher.join()
+    one.process.kill()
+    two.assign(pipeline, 2, broker)
+    traffic.check()
+
+
 def test_truncated_record_is_discarded(rig, tampered):
     (broker, (one, two), traffic), (pipeline, link, url) = rig, tampered
     attach_standby(pipeline, broker, one, two, 1, url)

@@ -23,6 +23,9 @@
 #define LOAD_BYTES_PER_MS 2000u /* The slowest rate at which a standby is expected to load and store a snapshot. */
 #define LOST_CHECK_MS 5000u /* Interval between attempts to continue without a lost standby. */
 #define CAUGHT_UP_RECORDS 256u /* A standby that lags by fewer records is considered caught up. */
+/* The longest expected wait of outputs for a joining standby, in addition to silence_ms, which covers the latency. */
+#define JOIN_WAIT_MS 2000u
+#define TOO_SLOW "the standby cannot keep up with the input rate"
 #define LARGE_SNAPSHOTS_MAX 2u /* Concurrent transfers per thread. Each needs a second copy of the state in memory. */
 #define CHUNK_BYTES (256u << 10) /* Large snapshots are sent in chunks, so that other pipelines can run in between. */
 #define BATCH_MS 5u /* Maximum delay for records that no output depends on. */
@@ -33,6 +36,12 @@
 /* Inputs pause while more than this is queued for a standby that has caught up. */
 #define UNSENT_BYTES_MAX (4u << 20)
 #define LAG_BYTES_MAX (64u << 20) /* With more lag than this, a new snapshot is cheaper. */
+
+/* A new standby catches up in rounds. Each round covers the records that it lacked at the end of the previous one. */
+struct sync_round {
+    uint64_t from, to; /* Values of `acked` and `sent` at the start. The round ends when `acked` reaches `to`. */
+    uint64_t started_ms; /* Loop time. */
+};
 
 struct primary {
     struct replication *replication;
@@ -52,7 +61,9 @@ struct primary {
     struct bytes_buffer in; /* A partial handshake response or acknowledgement. */
     size_t scanned;
     uint64_t sent, acked; /* Number of records sent to the standby and applied by it. */
-    uint64_t joined_at; /* Value of `sent` when deferring started. */
+    struct sync_round round;
+    char *sync_problem; /* See primary_sync_problem. */
+    bool has_connect_problem; /* The next successful handshake ends sync_problem. */
     uint64_t acked_at_check; /* Value of `acked` when the timeout started. */
     /* Record count and send time of the current latency sample. `timed` is 0 if there is no sample. */
     uint64_t timed, timed_ns;
@@ -93,6 +104,11 @@ enum replication_phase primary_phase(const struct replication *replication)
 uint64_t primary_standby_epoch(const struct replication *replication)
 {
     return replication->primary == NULL ? 0 : replication->primary->epoch;
+}
+
+const char *primary_sync_problem(const struct replication *replication)
+{
+    return replication->primary == NULL ? NULL : replication->primary->sync_problem;
 }
 
 uint64_t primary_acked(const struct replication *replication)
@@ -201,6 +217,8 @@ static void fail_link(struct primary *p, const char *why)
         replication_notify(p->replication, PRIMARY_LOST);
         return;
     }
+    mem_replace(&p->sync_problem, why);
+    p->has_connect_problem = p->phase == REPLICATION_CONNECTING;
     p->phase = REPLICATION_WAITING;
     release_deferred(p, UINT64_MAX);
     uint32_t doublings = p->failures > 7 ? 7 : p->failures;
@@ -249,17 +267,49 @@ static void on_silence_timer(uv_timer_t *timer)
 }
 
 /* ---- Acknowledgements from the standby ---- */
+static void start_round(struct primary *p, uint64_t now_ms)
+{
+    p->round = (struct sync_round){.from = p->acked, .to = p->sent, .started_ms = now_ms};
+}
+/* Starts the last round, during which outputs wait for the standby. */
+static void start_joining(struct primary *p, uint64_t now_ms)
+{
+    p->phase = REPLICATION_JOINING;
+    start_round(p, now_ms);
+    (void)uv_timer_stop(&p->timer);
+    arm_timeout(p);
+}
+/* Another round shortens the wait of the outputs only while the lag shrinks. It never shrinks below the records that
+ * are in flight on the network. */
+static void end_round(struct primary *p, uint64_t now_ms)
+{
+    uint64_t lag = p->sent - p->acked, applied = p->acked - p->round.from;
+    bool may_shrink = p->round.to == 0 || lag < applied - applied / 4;
+    uint64_t expected_wait_ms = (now_ms - p->round.started_ms) * lag / applied;
+    if (!may_shrink && expected_wait_ms <= JOIN_WAIT_MS + p->silence_ms)
+        start_joining(p, now_ms);
+    else
+        start_round(p, now_ms);
+}
 static void advance_phase(struct primary *p)
 {
-    if (p->phase == REPLICATION_COPYING && p->acked > 0 && p->sent - p->acked < CAUGHT_UP_RECORDS) {
-        p->phase = REPLICATION_JOINING;
-        p->joined_at = p->sent;
-        (void)uv_timer_stop(&p->timer);
-        arm_timeout(p);
+    uint64_t now_ms = uv_now(&p->replication->thread->loop);
+    if (p->phase == REPLICATION_COPYING && p->acked > 0) {
+        bool has_lag_grown = p->round.to != 0 && p->sent - p->acked >= p->round.to - p->round.from;
+        if (has_lag_grown && p->sync_problem == NULL) p->sync_problem = mem_strdup(TOO_SLOW);
+        if (p->sent - p->acked < CAUGHT_UP_RECORDS)
+            start_joining(p, now_ms);
+        else if (p->acked >= p->round.to)
+            end_round(p, now_ms);
     }
-    if (p->phase != REPLICATION_JOINING || p->acked < p->joined_at) return;
+    if (p->phase != REPLICATION_JOINING) return;
+    if (p->acked < p->round.to) {
+        if (now_ms - p->round.started_ms > 2 * ((uint64_t)JOIN_WAIT_MS + p->silence_ms)) fail_link(p, TOO_SLOW);
+        return;
+    }
     p->phase = REPLICATION_IN_SYNC;
     p->failures = 0;
+    mem_free_at(&p->sync_problem);
     replication_notify(p->replication, PRIMARY_IN_SYNC);
 }
 static void on_diverged(struct primary *p, const char *why)
@@ -354,6 +404,8 @@ static void start_snapshot(struct primary *p)
     p->sent = 1;
     p->acked = p->hash = p->replication->outputs_hash = 0;
     p->snapshot_bytes = 0;
+    p->round = (struct sync_round){0};
+    if (p->has_connect_problem) mem_free_at(&p->sync_problem);
     p->snapshot =
         fork_snapshot_begin(p->replication, &(struct fork_snapshot_events){.self = p, .done = on_snapshot_done});
     if (p->snapshot == NULL) send_inline_snapshot(p);
@@ -470,7 +522,7 @@ void primary_flush(struct replication *replication)
     struct primary *p = replication->primary;
     if (!is_replicating(p)) return;
     if (p->backlog.length > LAG_BYTES_MAX) {
-        fail_link(p, "the standby cannot keep up with the input rate");
+        fail_link(p, TOO_SLOW);
         return;
     }
     if (tcp_link_out(p->link)->length == 0) return;
@@ -479,7 +531,7 @@ void primary_flush(struct replication *replication)
     else if (!uv_is_active((uv_handle_t *)&p->write_timer))
         (void)uv_timer_start(&p->write_timer, on_batch_timer, BATCH_MS, 0);
     if (p->phase == REPLICATION_COPYING && tcp_link_unsent_bytes(p->link) > LAG_BYTES_MAX + p->snapshot_bytes)
-        fail_link(p, "the standby cannot keep up with the input rate");
+        fail_link(p, TOO_SLOW);
 }
 
 /* ---- Lifecycle ---- */
@@ -507,6 +559,7 @@ void primary_configure(struct replication *replication, const struct standby_con
     p->silence_ms = config->silence_ms;
     p->failures = 0;
     p->is_refusal_logged = false;
+    mem_free_at(&p->sync_problem);
     mem_replace(&p->url, config->standby.url);
     release_deferred(p, UINT64_MAX);
     if (epoch != 0) connect_to_standby(p);
@@ -517,6 +570,7 @@ static void on_closed(uv_handle_t *handle)
     tls_context_close(p->tls);
     bytes_buffer_free(&p->in);
     free(p->url);
+    free(p->sync_problem);
     free(p);
 }
 static void on_write_timer_closed(uv_handle_t *handle)

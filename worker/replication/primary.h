@@ -38,6 +38,8 @@ void primary_stop_batching(struct replication *replication);
 void primary_close(struct replication *replication);
 enum replication_phase primary_phase(const struct replication *replication);
 uint64_t primary_standby_epoch(const struct replication *replication); /* 0 without a standby. */
+/* Why the assigned standby has not reached sync so far, or NULL if no reason is known. */
+const char *primary_sync_problem(const struct replication *replication);
 bool primary_has_unacked(const struct replication *replication); /* True if an acknowledgement is expected. */
 uint64_t primary_sent(const struct replication *replication); /* The number of records so far. */
 /* True if the primary should wait for its standby, which has applied fewer than `records` or has too much left to read.

@@ -354,6 +354,9 @@ static void check_state(struct instance *instance)
     if (error != 0)
         condition_observe(instance, CONDITION_JOURNAL_FAILED, NULL, "%s (worker %s)", strerror(error),
                           instance->worker_id);
+    const char *sync_problem = primary_sync_problem(instance->replication);
+    if (sync_problem != NULL)
+        condition_observe(instance, CONDITION_STANDBY_MISSING, NULL, "the standby is not in sync: %s", sync_problem);
     if (pipeline_memory_bytes(pipeline) * 100 >= pipeline_budget_bytes(pipeline) * STATE_LIMIT_PERCENT)
         condition_observe(instance, CONDITION_STATE_AT_LIMIT, NULL, "the budget is %" PRIu64 " bytes",
                           pipeline_budget_bytes(pipeline));

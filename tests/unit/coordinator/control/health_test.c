@@ -66,6 +66,24 @@ TEST(a_failover_retains_losses_and_briefly_other_conditions)
     world_free(&w);
 }
 
+TEST(standby_that_does_not_reach_sync_degrades_the_pipeline_across_attempts)
+{
+    struct world w;
+    CHECK(start(&w) && world_report_primary(&w, "p0", 0, 0) == 0 && world_run(&w) > 0);
+    const struct standby *standby = &world_instance(&w, "p0")->standby;
+    world_advance(&w, 14000);
+    CHECK(world_join(&w, standby->worker->id, 2) == 0 && !condition(&w, CONDITION_STANDBY_MISSING).is_present);
+    world_advance(&w, 1000);
+    CHECK(condition(&w, CONDITION_STANDBY_MISSING).is_present);
+    (void)world_run(&w);
+    CHECK(standby->worker != NULL && condition(&w, CONDITION_STANDBY_MISSING).is_present);
+    CHECK_INT(world_report_primary(&w, "p0", standby->epoch, 0), 0);
+    CHECK(!condition(&w, CONDITION_STANDBY_MISSING).is_present);
+    CHECK(world_join(&w, standby->worker->id, 3) == 0 && !condition(&w, CONDITION_STANDBY_MISSING).is_present);
+    CHECK(world_survives_snapshot(&w));
+    world_free(&w);
+}
+
 TEST(counts_are_committed_periodically_and_only_from_the_owner)
 {
     struct world w;
