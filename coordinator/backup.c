@@ -242,9 +242,6 @@ static int refuse_obsolete(uint32_t format, struct text_builder *why)
 
 static int read_state(struct control *control, struct bytes state, struct text_builder *why)
 {
-    struct format_scan scan = {0};
-    format_scan_snapshot(&scan, state);
-    if (scan.is_obsolete) return refuse_obsolete(scan.format, why);
     if (control_restore(control, state) == 0) return 0;
     return refuse(ERR_CORRUPT, why,
                   "the checksum is valid, but the state cannot be read. This is a bug. Keep the file for the report");

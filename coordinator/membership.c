@@ -11,7 +11,6 @@
 #include "common/json/value.h"
 #include "common/net/api.h"
 #include "common/net/http_client.h"
-#include "coordinator/control/format.h"
 
 #define JOIN_TIMEOUT_MS 5000u
 #define RETRY_DELAY_MS 500u
@@ -138,8 +137,7 @@ int coordinator_recover(const char *data_dir, const char *raft_address, bool is_
 {
     OWNED(text_builder) damage = {0}, why = {0};
     uint64_t index = 0, term = 0;
-    if (check_stored_format(data_dir, &why) != 0 ||
-        replog_recover(data_dir, is_loss_accepted ? raft_address : NULL, &index, &term, &damage, &why) != 0) {
+    if (replog_recover(data_dir, is_loss_accepted ? raft_address : NULL, &index, &term, &damage, &why) != 0) {
         fprintf(stderr, "perun coordinator recover: %s\n", text_builder_cstr(&why));
         return 1;
     }
@@ -162,24 +160,4 @@ int coordinator_recover(const char *data_dir, const char *raft_address, bool is_
            "  3. Stop all other coordinators. Empty their data directories before restarting them.\n"
            "  4. Run this command again on the chosen coordinator with --accept-loss.\n");
     return 2;
-}
-
-/* ---- The format of the data directory ---- */
-
-static void on_stored(void *scan, bool is_snapshot, struct bytes data)
-{
-    if (is_snapshot)
-        format_scan_snapshot(scan, data);
-    else
-        format_scan_command(scan, data);
-}
-
-int check_stored_format(const char *data_dir, struct text_builder *why)
-{
-    struct format_scan scan = {0};
-    replog_inspect(data_dir, on_stored, &scan);
-    if (!scan.is_obsolete) return 0;
-    text_append_format(why, "data directory %s was written by an older perun (format %u, oldest supported: %u). %s",
-                       data_dir, scan.format, CONTROL_FORMAT_MIN, REPLOG_OBSOLETE_ADVICE);
-    return ERR_OBSOLETE;
 }

@@ -582,8 +582,7 @@ int coordinator_main(const struct coordinator_options *options)
     configure_log(&node.config);
     raise_priority();
     log_event(EVENT_STARTED, "role=coordinator version=%s commit=%s", version_text(), version_commit());
-    int rc = options->ephemeral ? 0 : check_stored_format(options->data_dir, &why);
-    if (rc == 0 && options->join.count > 0) rc = join_cluster(&node.config, &why);
+    int rc = options->join.count > 0 ? join_cluster(&node.config, &why) : 0;
     if (rc != 0) {
         node_config_free(&node.config);
         return fail_start(&why, 1);

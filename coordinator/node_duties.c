@@ -26,15 +26,13 @@ static void put_own_member(struct node *node)
     const struct member *known = control_member(node->control, node->config.id);
     const char *raft_address = node->config.raft_address;
     bool is_known = known != NULL && is_same(known->address, node->backend.own_url) &&
-                    is_same(known->version, version_text()) && is_same(known->raft_address, raft_address) &&
-                    known->format == CONTROL_FORMAT;
+                    is_same(known->version, version_text()) && is_same(known->raft_address, raft_address);
     if (is_known || node->is_member_put_in_flight || node->control->cluster_id == NULL) return;
     struct command *command = command_new(COMMAND_MEMBER_PUT, clock_wall_ms(), node->config.id);
     command->member_put.node_id = node->config.id;
     command->member_put.address = command_text(command, text_of(node->backend.own_url));
     command->member_put.raft_address = command_text(command, text_of(raft_address));
     command->member_put.version = command_text(command, text_of(version_text()));
-    command->member_put.format = CONTROL_FORMAT;
     node->is_member_put_in_flight = true;
     leader_rpc_propose(node->leader_rpc, command, on_member_put, node);
 }
@@ -173,12 +171,12 @@ void node_duties(struct node *node)
         warn_about_peer_list(node);
     }
     if (status.role == REPLOG_LEADER && node->duties_in_flight == 0) {
+        propose_duty(node, plan_format(node->control, clock_wall_ms(), node->config.id));
         propose_duty(node, cluster_created(node));
         propose_duty(node, leader_changed(node, &status));
         for (uint32_t i = 0; i < node->config.peers_count; i++)
             propose_duty(node, founder_put(node, &status, &node->config.peers[i]));
         propose_duty(node, scaling_seeded(node));
-        propose_duty(node, plan_format(node->control, clock_wall_ms(), node->config.id));
         propose_duty(node, plan_retention(node->control, clock_wall_ms(), node->config.id));
         propose_duty(node, node_state_check_next(node));
     }

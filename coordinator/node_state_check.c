@@ -19,7 +19,7 @@ static void compare(struct node *node)
     if (own->value != check->leader_hash) log_event(EVENT_STATE_DIVERGED, "index=%" PRIu64, own->index);
 }
 
-/* Hashes the state as it was just before the marker was applied. All perun versions must agree on this. */
+/* Hashes the state as it was just before the marker was applied. */
 static uint64_t hash_before_mark(struct control *control)
 {
     uint64_t at_ms = control->applied_at_ms;
@@ -72,7 +72,9 @@ static void begin_hash(struct node *node, uint64_t index)
 
 void node_state_check_applied(struct node *node, uint64_t index)
 {
-    if (node->control->check.index == index && !node->hash.is_in_progress) begin_hash(node, index);
+    /* The leader's hash in a log of an older format covers the snapshot fields of that format. */
+    bool is_comparable = node->control->format == CONTROL_FORMAT;
+    if (is_comparable && node->control->check.index == index && !node->hash.is_in_progress) begin_hash(node, index);
     compare(node);
 }
 

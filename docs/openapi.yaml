@@ -182,7 +182,7 @@ coordinator:
     summary: Register a worker over REST
     request: {wire: identity, required: [address, capacity]}
     responses: {201: {wire: welcome, properties: {worker_id: string, status: {const: registered}}}}
-    errors: [stale_incarnation, worker_in_use, worker_deleted, not_leader, outcome_unknown]
+    errors: [stale_incarnation, incompatible_version, worker_in_use, worker_deleted, not_leader, outcome_unknown]
   worker_heartbeat:
     summary: Send a worker heartbeat over REST
     request: {wire: heartbeat}

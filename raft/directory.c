@@ -271,23 +271,6 @@ static void remove_unfinished_recovery(const struct directory *d)
     free(staging_path);
 }
 
-static bool has_entry(const struct directory *d, const char *name)
-{
-    char *path = path_join(d->path, name);
-    bool exists = access(path, F_OK) == 0;
-    free(path);
-    return exists;
-}
-
-/* Rejects the obsolete layout, which had libraft's own files in `log`. Call this before creating the lock file. */
-static int check_layout(const struct directory *d, struct text_builder *why)
-{
-    if (!has_entry(d, "node") || !has_entry(d, "log") || has_entry(d, "raft")) return 0;
-    text_append_format(why, "data directory %s was written by an older perun (unsupported disk layout). %s", d->path,
-                       REPLOG_OBSOLETE_ADVICE);
-    return ERR_OBSOLETE;
-}
-
 static int make_ephemeral(struct directory *d, struct text_builder *why)
 {
     static const char *const roots[] = {"/dev/shm", "/tmp"};
@@ -309,7 +292,6 @@ int directory_open(struct directory *d, const char *path, uint32_t id, struct te
     mem_replace(&d->path, path);
     int rc = path == NULL ? make_ephemeral(d, why) : make_directory(path, why);
     if (rc == 0) d->log_path = path_join(d->path, "raft");
-    if (rc == 0) rc = check_layout(d, why);
     if (rc == 0) rc = lock(d, why);
     if (rc == 0) rc = claim(d, id, why);
     if (rc == 0) remove_unfinished_recovery(d);
@@ -346,7 +328,6 @@ int replog_recover(const char *path, const char *address, uint64_t *index, uint6
     char *staging_path = path_join(path, "raft.new");
     int rc = read_marker(&d, why);
     if (rc == ERR_NOT_FOUND) text_append_format(why, "%s is not the data directory of a coordinator", path);
-    if (rc == 0) rc = check_layout(&d, why);
     if (rc == 0) rc = lock(&d, why);
     if (rc == 0 && address != NULL) rc = archive_log(&d, staging_path, why);
     if (rc == 0)
@@ -374,31 +355,6 @@ int replog_create(const char *path, uint32_t id, struct bytes state, uint64_t in
     if (rc == 0) rc = directory_mark_used(&d, why);
     directory_close(&d);
     return rc;
-}
-
-static void visit_and_free(struct log_loaded *log, replog_visit_fn visit, void *arg)
-{
-    const struct raft_snapshot *snapshot = log->snapshot;
-    if (snapshot != NULL) visit(arg, true, bytes_of(snapshot->bufs[0].base, snapshot->bufs[0].len));
-    for (size_t i = 0; i < log->entries_count; i++) {
-        const struct raft_entry *entry = &log->entries[i];
-        struct bytes command;
-        bool is_replayed = entry->type == RAFT_COMMAND && (snapshot == NULL || log->start_index + i > snapshot->index);
-        if (is_replayed && machine_glue_decode(&entry->buf, &command) == 0) visit(arg, false, command);
-        raft_free(entry->buf.base);
-    }
-    raft_free(log->entries);
-    snapshot_files_free(log->snapshot);
-}
-
-void replog_inspect(const char *path, replog_visit_fn visit, void *arg)
-{
-    OWNED(text_builder) ignored = {0};
-    struct log_loaded log = {0};
-    struct log_position last;
-    char *log_path = path_join(path, "raft");
-    if (load_read_only(log_path, &log, &last, &ignored, &ignored) == 0) visit_and_free(&log, visit, arg);
-    free(log_path);
 }
 
 uint32_t replog_stored_id(const char *path)

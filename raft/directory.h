@@ -26,8 +26,7 @@ struct directory { /* A zeroed struct is closed. */
  * appends a message to *why and returns ERR_IO or one of:
  * - ERR_BUSY: another process holds the lock.
  * - ERR_CONFLICT: the directory belongs to another node or contains unrelated files.
- * - ERR_CORRUPT: the node marker is damaged.
- * - ERR_OBSOLETE: the directory has an older layout. It was not modified. */
+ * - ERR_CORRUPT: the node marker is damaged. */
 MUST_CHECK int directory_open(struct directory *directory, const char *path, uint32_t id, struct text_builder *why);
 /* Records that the log is in use. From then on, an empty log is treated as data loss. Returns 0 or ERR_IO. */
 MUST_CHECK int directory_mark_used(struct directory *directory, struct text_builder *why);

@@ -19,7 +19,8 @@ void machine_glue_encode(struct bytes command, struct raft_buffer *out)
     *out = (struct raft_buffer){.base = entry, .len = length};
 }
 
-int machine_glue_decode(const struct raft_buffer *entry, struct bytes *command)
+/* Extracts the command, which points into the entry. Returns 0 or ERR_CORRUPT. */
+static int decode(const struct raft_buffer *entry, struct bytes *command)
 {
     const uint8_t *at = entry->base;
     uint64_t length = 0;
@@ -34,7 +35,7 @@ static int glue_apply(struct raft_fsm *fsm, const struct raft_buffer *buffer, vo
 {
     struct machine_glue *glue = container_of(fsm, struct machine_glue, fsm);
     struct bytes command;
-    if (glue->failure != 0 || machine_glue_decode(buffer, &command) != 0) {
+    if (glue->failure != 0 || decode(buffer, &command) != 0) {
         if (glue->failure == 0) glue->failure = ERR_CORRUPT;
         return RAFT_CORRUPT; /* No later entry is applied either. */
     }

@@ -25,7 +25,5 @@ void machine_glue_init(struct machine_glue *glue, const struct raft *raft, const
                        const struct replog_observer *observer);
 /* Encodes a command for raft_apply. out->base is allocated with raft_malloc. */
 void machine_glue_encode(struct bytes command, struct raft_buffer *out);
-/* Extracts the command, which points into the entry. Returns 0 or ERR_CORRUPT. */
-MUST_CHECK int machine_glue_decode(const struct raft_buffer *entry, struct bytes *command);
 /* Converts the `result` pointer passed to raft_apply_cb into the state machine's result code. */
 int machine_glue_result(void *result);

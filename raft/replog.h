@@ -134,7 +134,7 @@ void replog_transfer(struct replog *log, uint32_t to_id, uint32_t timeout_ms, re
  * rejoin with empty directories.
  *
  * `address` is the node's Raft address, or NULL for a dry run. Sets *index and *term to the last entry and describes
- * any lost acknowledged entries in *damage. Returns 0, ERR_BUSY, ERR_NOT_FOUND, ERR_OBSOLETE, ERR_CORRUPT or ERR_IO. */
+ * any lost acknowledged entries in *damage. Returns 0, ERR_BUSY, ERR_NOT_FOUND, ERR_CORRUPT or ERR_IO. */
 MUST_CHECK int replog_recover(const char *directory, const char *address, uint64_t *index, uint64_t *term,
                               struct text_builder *damage, struct text_builder *why);
 /* Initializes an empty or missing directory as a single-node cluster for node `id`. `state` is the output of
@@ -142,12 +142,6 @@ MUST_CHECK int replog_recover(const char *directory, const char *address, uint64
  * is not empty. */
 MUST_CHECK int replog_create(const char *directory, uint32_t id, struct bytes state, uint64_t index,
                              struct text_builder *why);
-/* Visits the newest snapshot in `directory`, then each command after it, without modifying or locking the directory.
- * `data` is borrowed for the call. If the log is missing or unreadable, nothing is visited; replog_open reports why. */
-typedef void (*replog_visit_fn)(void *arg, bool is_snapshot, struct bytes data);
-void replog_inspect(const char *directory, replog_visit_fn visit, void *arg);
-/* The end of every error message about an obsolete data directory. */
-#define REPLOG_OBSOLETE_ADVICE "It was not modified. Use the version that wrote it, or start with an empty --data-dir"
 /* Returns the number of the node that owns `directory`, or 0 if it is unused or not a data directory. */
 uint32_t replog_stored_id(const char *directory);
 

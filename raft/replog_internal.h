@@ -135,7 +135,7 @@ void replog_members_step(struct replog *log);
 void replog_members_greet(void *log, struct bytes_buffer *greeting);
 bool replog_members_on_greeting(void *log, raft_id peer, const char *address, struct bytes greeting,
                                 struct bytes_buffer *response);
-void replog_members_on_response(void *log, raft_id peer, struct bytes response);
+const char *replog_members_on_response(void *log, raft_id peer, struct bytes response);
 /* Returns the Raft id for a node number, or 0 if the node is not a member. */
 raft_id replog_member_id(const struct replog *log, uint32_t number);
 

@@ -6,11 +6,13 @@
 
 #include "common/base/log.h"
 #include "common/base/mem.h"
+#include "common/base/version.h"
 #include "raft/member_change.h"
 #include "raft/replog_internal.h"
 
 struct greeting {
     uint8_t is_blank; /* The sender does not belong to any cluster yet. */
+    uint8_t format; /* CONTROL_FORMAT. */
 };
 
 static bool is_blank(const struct replog *log)
@@ -36,7 +38,7 @@ raft_id replog_member_id(const struct replog *log, uint32_t number)
 
 void replog_members_greet(void *self, struct bytes_buffer *greeting)
 {
-    struct greeting own = {.is_blank = is_blank(self)};
+    struct greeting own = {.is_blank = is_blank(self), .format = CONTROL_FORMAT};
     bytes_buffer_append(greeting, &own, sizeof own);
 }
 
@@ -50,6 +52,13 @@ static void record_greeting(struct replog *log, raft_id peer, const struct greet
     replog_arm(log, uv_now(log->loop)); /* The greeting may unblock the bootstrap or a membership change. */
 }
 
+/* Returns NULL, or the reason why the two coordinators cannot work together. Both sides log that reason. */
+static const char *read_greeting(struct bytes in, struct greeting *out)
+{
+    if (bytes_take(&in, out, sizeof *out) && out->format == CONTROL_FORMAT) return NULL;
+    return "the coordinators run incompatible versions of perun. " VERSION_MISMATCH_ADVICE;
+}
+
 static bool is_known(const struct replog *log, uint32_t number)
 {
     return is_blank(log) || log->wanted[number].is_wanted || server_of(log, number) != NULL;
@@ -61,8 +70,11 @@ bool replog_members_on_greeting(void *self, raft_id peer, const char *address, s
     struct replog *log = self;
     struct greeting theirs = {0};
     uint32_t number = transport_number(peer);
-    char why[120] = "";
-    if (number == 0 || number > LIMIT_RAFT_NODES_MAX || !bytes_take(&greeting, &theirs, sizeof theirs))
+    const char *mismatch = read_greeting(greeting, &theirs);
+    char why[200] = "";
+    if (mismatch != NULL)
+        (void)snprintf(why, sizeof why, "%s", mismatch);
+    else if (number == 0 || number > LIMIT_RAFT_NODES_MAX)
         (void)snprintf(why, sizeof why, "coordinator ids must be between 1 and %u", LIMIT_RAFT_NODES_MAX);
     else if (log->wanted[number].is_removed)
         (void)snprintf(why, sizeof why, "coordinator %u was removed from the cluster; stop it", number);
@@ -83,10 +95,12 @@ bool replog_members_on_greeting(void *self, raft_id peer, const char *address, s
     return true;
 }
 
-void replog_members_on_response(void *self, raft_id peer, struct bytes response)
+const char *replog_members_on_response(void *self, raft_id peer, struct bytes response)
 {
     struct greeting theirs;
-    if (bytes_take(&response, &theirs, sizeof theirs)) record_greeting(self, peer, &theirs);
+    const char *mismatch = read_greeting(response, &theirs);
+    if (mismatch == NULL) record_greeting(self, peer, &theirs);
+    return mismatch;
 }
 
 /* ---- Bootstrap ---- */

@@ -594,13 +594,17 @@ static int on_greeting_response(struct connection *c, struct bytes response)
     struct peer *peer = c->peer;
     if (!bytes_take(&response, &c->id, sizeof c->id) || transport_number(c->id) != transport_number(peer->id))
         return ERR_PROTOCOL;
+    const char *why = t->options.on_response == NULL ? NULL : t->options.on_response(t->options.self, c->id, response);
+    if (why != NULL) {
+        report_refusal(t, peer, why);
+        return ERR_REFUSED;
+    }
     c->stage = STAGE_OPEN;
     peer->id = c->id;
     peer->pause_ms = RETRY_MIN_MS;
     peer->is_suspect = false;
     peer->refused_since_ms = 0;
     mem_free_at(&peer->refusal);
-    if (t->options.on_response != NULL) t->options.on_response(t->options.self, c->id, response);
     t->options.on_link(t->options.self, c->id, true);
     return 0;
 }

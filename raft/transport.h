@@ -49,11 +49,12 @@ struct transport_options {
     void *self;
     /* Optional handshake callbacks. `greet` builds an opaque greeting for an outgoing connection. The greeting is not
      * encrypted. on_greeting handles a peer's greeting and may add the peer. To reject the peer, it writes the reason
-     * to `response` and returns false. on_response receives the peer's response before on_link is called. */
+     * to `response` and returns false. on_response receives the peer's response before on_link is called. It
+     * returns NULL, or the reason for rejecting the peer. */
     void (*greet)(void *self, struct bytes_buffer *greeting);
     bool (*on_greeting)(void *self, raft_id peer, const char *address, struct bytes greeting,
                         struct bytes_buffer *response);
-    void (*on_response)(void *self, raft_id peer, struct bytes response);
+    const char *(*on_response)(void *self, raft_id peer, struct bytes response);
     /* Receives a message and takes ownership of its payload. server_id is the sender's full, authenticated Raft id.
      * server_address is borrowed. */
     void (*on_message)(void *self, struct raft_message *message);

@@ -32,7 +32,7 @@ export function versions(s) {
     `${version} on ${names.slice(0, 4).join(', ')}${names.length > 4 ? ` and ${names.length - 4} more` : ''}`;
   return nodesByVersion.size > 1
     ? `${nodesByVersion.size} versions are running: ${[...nodesByVersion].map(format).join('; ')}. ` +
-        'New features become available once all nodes are upgraded.'
+        'Install the same version on all nodes.'
     : '';
 }
 

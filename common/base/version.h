@@ -1,5 +1,12 @@
 /* The version of this build, taken from project() in CMakeLists.txt. The returned strings are static. */
 #pragma once
 
+/* The format of commands, control snapshots and all messages between nodes. Nodes work together only if their formats
+ * are equal. Increment it for any change that a released version would apply or read differently. See
+ * docs/internals/saved-state.md. */
+#define CONTROL_FORMAT 9u
+#define VERSION_MISMATCH_ADVICE \
+    "Stop all coordinators and workers, install the same version on each, and start them again"
+
 const char *version_text(void); /* For example "0.2.0". */
 const char *version_commit(void); /* The short Git hash, or "unknown". */

@@ -15,6 +15,7 @@ struct wire_identity {
     const char *api_key; /* Empty if the key was sent in a handshake header. */
     const char *address; /* URL of the worker's API. Optional over WebSocket. */
     const char *version; /* May be NULL. */
+    uint32_t format; /* The worker's CONTROL_FORMAT, or 0 if not provided. */
     uint64_t incarnation; /* Wall-clock time of process start in milliseconds, or 0 if not provided. */
     bool has_capacity;
     struct wire_capacity capacity;

@@ -190,8 +190,9 @@ static const struct worker *worker_of_heartbeat(struct request *req, const struc
     const char *id = req->args[0];
     const struct worker *worker = control_worker(control, id);
     const struct removed_worker *removed = control_removed_worker(control, id);
-    if (worker != NULL) return worker;
-    if (removed != NULL && heartbeat->incarnation <= removed->incarnation)
+    /* A REST session outlasts a restart of the coordinators. A worker of another format must register again. */
+    if (worker != NULL && (text_of(worker->version).length == 0 || heartbeat->format == CONTROL_FORMAT)) return worker;
+    if (worker == NULL && removed != NULL && heartbeat->incarnation <= removed->incarnation)
         request_fail(req, 410, "worker_deleted", "Worker '%s' was deleted", id);
     else
         request_fail(req, 404, "worker_not_found", "Worker '%s' is not registered. Register again", id);

@@ -75,7 +75,6 @@ static int apply_member_put(struct change *change, const struct command_member_p
     mem_replace(&member->address, cmd->address);
     mem_replace(&member->raft_address, cmd->raft_address);
     mem_replace(&member->version, cmd->version);
-    member->format = cmd->format;
     if (is_new) add_node_event(change, HISTORY_MEMBER_ADDED, SUBJECT_MEMBER, id, "");
     return 0;
 }

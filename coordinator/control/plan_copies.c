@@ -3,6 +3,7 @@
 
 #define DISKLESS_WAIT_MS 15000u /* Without a disk, only a worker that is disconnected but alive can have a copy. */
 #define LISTING_MS 10000u /* Time allowed for a connected worker to list its copies. */
+#define INCOMPATIBLE_MS 60000u /* Covers the retries of a rejected worker, and its restart with the new version. */
 
 static uint64_t wait_limit_ms(const struct planner *p, const struct instance *instance, const struct copies_wait *wait)
 {
@@ -38,13 +39,20 @@ static bool expects_listing(const struct planner *p, const struct instance *inst
     return false;
 }
 
+/* A worker of another version is rejected, but it still has its state. */
+static bool is_upgrade_unfinished(const struct planner *p)
+{
+    uint64_t rejected_ms = p->in->liveness->incompatible_ms;
+    return rejected_ms != 0 && p->in->now_ms < rejected_ms + INCOMPATIBLE_MS;
+}
+
 /* Time counts only while there is a leader and a worker that could run the instance. Otherwise the first worker to
  * return after an outage of the whole cluster would reset every pipeline. */
 static bool is_expired(const struct planner *p, const struct instance *instance, const struct copies_wait *wait)
 {
     uint64_t limit_ms = wait_limit_ms(p, instance, wait);
     if (instance->status != INSTANCE_WAITING_FOR_STATE || !has_lasted(p, instance->since_ms, limit_ms)) return false;
-    if (copies_await_first_replica(instance)) return false;
+    if (copies_await_first_replica(instance) || is_upgrade_unfinished(p)) return false;
     if (p->in->now_ms - p->in->liveness->leader_since_ms < limit_ms || expects_listing(p, instance)) return false;
     MAP_EACH (entry, &p->in->control->workers) {
         const struct worker *worker = entry->value;

@@ -112,12 +112,9 @@ struct command *plan_retention(const struct control *c, uint64_t wall_ms, uint32
 
 struct command *plan_format(const struct control *c, uint64_t wall_ms, uint32_t node)
 {
-    uint32_t common = CONTROL_FORMAT;
-    for (uint32_t i = 0; i < c->members_count; i++)
-        if (c->members[i].format < common) common = c->members[i].format;
-    if (c->members_count == 0 || common <= c->format || control_format_is_obsolete(common)) return NULL;
+    if (c->format >= CONTROL_FORMAT) return NULL;
     struct command *cmd = command_new(COMMAND_FORMAT_RAISED, wall_ms, node);
-    cmd->format_raised.format = common;
+    cmd->format_raised.format = CONTROL_FORMAT;
     return cmd;
 }
 

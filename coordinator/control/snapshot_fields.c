@@ -72,8 +72,7 @@ const struct fields *member_fields(void)
 {
     typedef struct member self;
     static const struct field list[] = {
-        U32_FIELD(node_id),       U32_FIELD(format),   TEXT_FIELD(address),
-        TEXT_FIELD(raft_address), TEXT_FIELD(version), BOOL_FIELD(is_spare),
+        U32_FIELD(node_id), TEXT_FIELD(address), TEXT_FIELD(raft_address), TEXT_FIELD(version), BOOL_FIELD(is_spare),
     };
     static const struct fields table = {list, ARRAY_COUNT(list), sizeof(self)};
     return &table;

@@ -373,7 +373,6 @@ struct history_event {
 
 struct member {
     uint32_t node_id;
-    uint32_t format; /* Newest format that the member supports, or 0 if not announced. */
     char *address; /* API URL, such as "http://c1:9100". */
     char *raft_address; /* NULL if the member has no Raft port. */
     char *version;
@@ -407,7 +406,7 @@ struct state_check {
 
 struct control {
     char *cluster_id; /* NULL before CLUSTER_CREATED */
-    uint32_t format; /* The negotiated format (see format.h), or 0 before negotiation. */
+    uint32_t format; /* See format.h. */
     uint64_t applied_index; /* Index of the last command, even if it was rejected. */
     uint64_t applied_at_ms; /* Timestamp of the last command. */
     uint32_t leader_node; /* Set by LEADER_CHANGED. */

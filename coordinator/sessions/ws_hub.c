@@ -261,7 +261,10 @@ const char *ws_hub_refusal(const struct ws_hub *hub, const struct wire_identity 
                                  .liveness = liveness_of(hub),
                                  .wall_ms = clock_wall_ms(),
                                  .now_ms = clock_monotonic_ms()};
-    return join_refusal(identity, &facts, why);
+    const char *code = join_refusal(identity, &facts, why);
+    if (text_is(text_of(code), "incompatible_version") && control_worker(facts.control, identity->worker_id) != NULL)
+        liveness_of(hub)->incompatible_ms = facts.now_ms;
+    return code;
 }
 
 /* Returns true if the worker may join. Otherwise sends an error and closes the connection, except that an invalid

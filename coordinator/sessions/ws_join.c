@@ -45,6 +45,12 @@ const char *join_refusal(const struct wire_identity *identity, const struct join
     const char *code = auth_worker_refusal(context->keys, text_of(identity->api_key), id,
                                            worker == NULL ? NULL : worker->api_key, why);
     if (code != NULL) return code;
+    if (identity->format != 0 && identity->format != CONTROL_FORMAT) {
+        text_append_format(why, "worker %s runs %s version of perun than the coordinator (format %u, not %u). %s", id,
+                           identity->format < CONTROL_FORMAT ? "an older" : "a newer", identity->format, CONTROL_FORMAT,
+                           VERSION_MISMATCH_ADVICE);
+        return "incompatible_version";
+    }
     if (is_clock_ahead(identity, context, worker, &clock_ms)) {
         text_append_format(why,
                            "the start time (incarnation) of worker %s is %" PRIu64

@@ -332,7 +332,7 @@ def test_coordinator_survives_mutated_worker_messages(pair):
             "address": "http://127.0.0.1:1",
             "incarnation": 7,
             "labels": {"a": "b"},
-            "version": "1",
+            "release": "1",
             "capacity": {"cpu_cores": 1, "pipelines_running": 0, "max_pipelines": 0},
             "running": [{"pipeline_id": "p", "epoch": 1, "state": "running"}],
         },

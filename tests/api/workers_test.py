@@ -31,7 +31,7 @@ def quick():
 def test_register_returns_the_worker_settings(fresh_cluster):
     coordinator = fresh_cluster.coordinators[0]
     response = coordinator.api.post(
-        "workers/register", registration("w-7", labels={"zone": "a"}, version="9.9", incarnation=5)
+        "workers/register", registration("w-7", labels={"zone": "a"}, release="9.9", incarnation=5)
     )
     assert response.status == 201 and response.headers["location"] == "/api/v1/cluster/workers/w-7"
     body = response.json

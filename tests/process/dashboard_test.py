@@ -184,7 +184,7 @@ def test_cluster_screen_shows_fault_tolerance_and_versions(page):
             "address": "http://127.0.0.1:9",
             "api_key": "",
             "capacity": capacity,
-            "version": "0.0.1",
+            "release": "0.0.1",
         }
         assert cluster.api().post("workers/register", late).status == 201
         page.wait_text("2 versions are running", ".verdict")

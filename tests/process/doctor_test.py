@@ -188,7 +188,7 @@ def test_two_coordinators_and_an_older_rest_worker_are_reported():
             "worker_id": "former",
             "address": f"http://127.0.0.1:{free_port()}",
             "api_key": "",
-            "version": "0.0.1",
+            "release": "0.0.1",
             "capacity": {"cpu_cores": 1, "pipelines_running": 0, "max_pipelines": 9},
         }
         assert cluster.api().post("workers/register", old_worker).status == 201

@@ -78,12 +78,6 @@ int replog_recover(const char *path, const char *address, uint64_t *index, uint6
     UNREACHABLE(); /* The simulation does not test disaster recovery. */
 }
 
-void replog_inspect(const char *path, replog_visit_fn visit, void *arg)
-{
-    (void)path, (void)visit, (void)arg;
-    UNREACHABLE();
-}
-
 int replog_create(const char *path, uint32_t id, struct bytes state, uint64_t index, struct text_builder *why)
 {
     (void)path, (void)id, (void)state, (void)index, (void)why;

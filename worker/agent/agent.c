@@ -4,6 +4,7 @@
 #include "common/base/log.h"
 #include "common/base/mem.h"
 #include "common/base/url.h"
+#include "common/base/version.h"
 
 #define HANDOVER_POLL_MS 20u
 /* Stop waiting after this long without progress, which usually means that no other worker is available. */
@@ -298,6 +299,7 @@ void agent_complete_frame(struct agent *agent, struct ws_frame *frame)
         agent->work.fill_heartbeat(agent->work.self, &agent->out, &counters);
         frame->identify.address = address_of(agent);
         frame->identify.version = agent->version;
+        frame->identify.format = CONTROL_FORMAT;
         frame->identify.has_labels = true;
         frame->identify.labels = agent->labels;
         frame->identify.labels_count = agent->labels_count;

@@ -8,10 +8,12 @@
 
 #include "common/base/bytes.h"
 #include "common/base/text.h"
+#include "common/base/version.h"
 #include "worker/connector/record.h"
 
-/* The HTTP Upgrade token. Increment the number when the record format changes. */
-#define REPLICATION_PROTOCOL "perun-standby-5"
+/* The HTTP Upgrade token. */
+#define REPLICATION_PROTOCOL "perun-standby-9"
+_Static_assert(CONTROL_FORMAT == 9, "the number in REPLICATION_PROTOCOL is CONTROL_FORMAT");
 
 _Static_assert(__BYTE_ORDER__ == __ORDER_LITTLE_ENDIAN__, "records, snapshots and journals are little-endian");
 

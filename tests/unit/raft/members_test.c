@@ -4,6 +4,7 @@
 
 #include "common/base/mem.h"
 #include "raft/member_change.h"
+#include "raft/transport.h"
 #include "tests/unit/raft/cluster.h"
 #include "tests/unit/test.h"
 
@@ -193,4 +194,77 @@ TEST(membership_changes_run_one_at_a_time_in_priority_order)
     views[2].is_blank = false;
     views[1].is_removed = true;
     check_step(views, MEMBER_STEP_TRANSFER, 1);
+}
+
+/* ---- A coordinator of 0.2, whose greeting has no format and which accepts any greeting ---- */
+struct old_peer {
+    unsigned greetings, links;
+    bool is_refused, is_closed;
+};
+
+static void old_greet(void *self UNUSED, struct bytes_buffer *greeting)
+{
+    bytes_buffer_append(greeting, &(uint8_t){1}, 1);
+}
+
+static bool old_on_greeting(void *self, raft_id peer UNUSED, const char *address UNUSED, struct bytes greeting UNUSED,
+                            struct bytes_buffer *response)
+{
+    ((struct old_peer *)self)->greetings++;
+    old_greet(self, response);
+    return true;
+}
+
+static void old_on_link(void *self, raft_id peer UNUSED, bool is_up)
+{
+    ((struct old_peer *)self)->links += is_up;
+}
+
+static void old_on_gone(void *self UNUSED, raft_id peer UNUSED)
+{
+}
+
+static void old_on_refused(void *self, raft_id peer UNUSED, const char *why)
+{
+    ((struct old_peer *)self)->is_refused = strstr(why, "incompatible versions") != NULL;
+}
+
+static void old_on_closed(void *self)
+{
+    ((struct old_peer *)self)->is_closed = true;
+}
+
+static bool is_set(void *flag)
+{
+    return *(bool *)flag;
+}
+
+TEST(a_coordinator_of_another_format_is_rejected_in_both_directions)
+{
+    struct cluster cluster;
+    struct old_peer old = {0};
+    OWNED(text_builder) why = {0};
+    cluster_init(&cluster, 2);
+    struct transport *transport = transport_open(&(struct transport_options){.loop = &cluster.loop,
+                                                                             .bind = cluster.nodes[1].address,
+                                                                             .address = cluster.nodes[1].address,
+                                                                             .id = 2,
+                                                                             .keys = {cluster_key},
+                                                                             .keys_count = 1,
+                                                                             .idle_timeout_ms = TEST_TIMEOUT_MS,
+                                                                             .self = &old,
+                                                                             .greet = old_greet,
+                                                                             .on_greeting = old_on_greeting,
+                                                                             .on_link = old_on_link,
+                                                                             .on_gone = old_on_gone,
+                                                                             .on_refused = old_on_refused});
+    CHECK_INT(transport_listen(transport, &why), 0);
+    transport_add_peer(transport, 1, cluster.nodes[0].address);
+    CHECK_INT(node_open(&cluster.nodes[0], NULL), 0);
+    CHECK(cluster_wait(&cluster, is_set, &old.is_refused));
+    /* Node 1 would have bootstrapped the cluster if it had accepted the response to its own greeting. */
+    CHECK(old.greetings > 0 && old.links == 0 && voters_of(&cluster.nodes[0]) == 0);
+    transport_close(transport, old_on_closed, &old);
+    CHECK(cluster_wait(&cluster, is_set, &old.is_closed));
+    cluster_free(&cluster);
 }

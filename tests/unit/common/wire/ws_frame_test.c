@@ -36,8 +36,8 @@ TEST(every_message_type_round_trips)
 {
     CHECK_ROUND_TRIP("{\"type\":\"Identify\",\"worker_id\":\"w-7\",\"api_key\":\"k\",\"incarnation\":1767225600123,"
                      "\"address\":\"http://10.0.0.7:9000\","
-                     "\"labels\":{\"zone\":\"a\"},\"version\":\"1.0.0\",\"capacity\":{\"cpu_cores\":8,\"pipelines_"
-                     "running\":1,\"max_pipelines\":100},"
+                     "\"labels\":{\"zone\":\"a\"},\"version\":9,\"release\":\"1.0.0\","
+                     "\"capacity\":{\"cpu_cores\":8,\"pipelines_running\":1,\"max_pipelines\":100},"
                      "\"running\":[{\"pipeline_id\":\"77ab\",\"epoch\":4,\"state\":\"running\"}]}");
     CHECK_ROUND_TRIP("{\"type\":\"Identify\",\"worker_id\":\"w-7\",\"api_key\":\"\"}");
     CHECK_ROUND_TRIP(

@@ -90,24 +90,11 @@ TEST(newer_formats_and_unknown_commands_are_unsupported)
     world_free(&w);
 }
 
-static int announce(struct world *w, uint32_t node_id, uint32_t format)
-{
-    struct command *cmd = world_command(w, COMMAND_MEMBER_PUT);
-    cmd->member_put = (struct command_member_put){.node_id = node_id, .address = "http://c", .format = format};
-    return world_apply(w, cmd);
-}
-
-TEST(the_format_is_raised_only_when_all_members_support_it)
+TEST(a_leader_raises_the_format_without_waiting_for_the_other_members)
 {
     struct world w;
     world_init(&w);
-    w.control->format = 0;
-    CHECK(plan_format(w.control, w.wall_ms, 1) == NULL);
-    CHECK(announce(&w, 1, CONTROL_FORMAT) == 0 && announce(&w, 2, 0) == 0);
-    CHECK(plan_format(w.control, w.wall_ms, 1) == NULL);
-    CHECK_INT(announce(&w, 2, CONTROL_FORMAT_MIN - 1), 0);
-    CHECK(plan_format(w.control, w.wall_ms, 1) == NULL);
-    CHECK_INT(announce(&w, 2, CONTROL_FORMAT + 1), 0);
+    w.control->format = CONTROL_FORMAT_MIN;
     CHECK_INT(world_apply(&w, plan_format(w.control, w.wall_ms, 1)), 0);
     CHECK_INT(w.control->format, CONTROL_FORMAT);
     CHECK(plan_format(w.control, w.wall_ms, 1) == NULL);

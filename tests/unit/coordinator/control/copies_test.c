@@ -71,6 +71,15 @@ TEST(wait_counts_only_with_a_leader_and_a_worker)
     check_wait(&w, 120000);
 }
 
+TEST(wait_does_not_expire_while_workers_of_another_version_are_rejected)
+{
+    struct world w;
+    (void)lose_pair(&w, true);
+    world_advance(&w, 120000);
+    w.liveness.incompatible_ms = w.now_ms;
+    check_wait(&w, 60000);
+}
+
 TEST(primary_that_reconnects_continues_at_its_epoch)
 {
     struct world w;
