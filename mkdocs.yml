@@ -103,6 +103,7 @@ nav:
       - internals/architecture.md
       - internals/control-protocol.md
       - internals/compatibility.md
+      - internals/saved-state.md
       - Decision records:
           - internals/adr/README.md
           - internals/adr/0001-one-binary.md
