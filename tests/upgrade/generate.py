@@ -21,9 +21,9 @@ KEYS, FACTOR, INT32 = 6, 7, 3
 BEFORE, QUEUED, AFTER = range(0, 15), range(15, 30), range(30, 48)
 
 
-def rule(name, operators, payload, topic="in/+", sink="mq", qos=2):
-    source = f'R.from(mq, topic: "{topic}", qos: {qos})'
-    return f'stream S = {source}{operators}.to({sink}, topic: "out/{name}", qos: {qos}, payload: {payload})\n'
+def rule(name, operators, payload, topic="in/+", source="mq", sink="mq", qos=2):
+    head = f'R.from({source}, topic: "{topic}", qos: {qos})'
+    return f'stream S = {head}{operators}.to({sink}, topic: "out/{name}", qos: {qos}, payload: {payload})\n'
 
 
 TOTAL = ".aggregate(n: last(n), total: sum(n))"
@@ -39,6 +39,7 @@ PIPELINES = {
     "sharded": {"source": rule("sharded", ".partition_by(topic(1))" + TOTAL, "[n, total]"), "shards": ["in/0", "in/1"]},
     "shared": {"source": rule("shared", "", "[n]", qos=1), "replicas": 2},
     "pending": {"source": rule("pending", TOTAL, "[n, total]", sink="sink")},
+    "redelivered": {"source": rule("redelivered", TOTAL, "[n, total]", source="bridge", qos=1)},
     "log": {
         "source": f'stream S = R.from(log, topic: "log.>"){TOTAL}.to(mq, topic: "out/log", qos: 2, payload: [n, total])\n'
     },
@@ -83,7 +84,7 @@ def outputs(numbers):
         out["out/sharded"].append([n, sum(range(n % 2, n + 1, 2))])
         out["out/shared"].append([n])
         out["out/sparkplug"].append([n, "level"])
-        for name in "pending", "log", "paused":
+        for name in "pending", "redelivered", "log", "paused":
             out[f"out/{name}"].append([n, sum(range(n + 1))])
     return out
 
@@ -91,8 +92,8 @@ def outputs(numbers):
 def run_and_stop(cluster, backup):
     """Leaves the cluster stopped with its brokers running. Returns the content of cluster.json."""
     api = cluster.start().api()
-    for name, broker in zip(("mq", "sink"), cluster.brokers):
-        cluster.add_mqtt_connector(name, url=f"mqtt://{broker.host}:{broker.port}")
+    for name, server in zip(("mq", "sink", "bridge"), [*cluster.brokers, cluster.bridge]):
+        cluster.add_mqtt_connector(name, url=f"mqtt://127.0.0.1:{server.port}")
     with nats.Client(cluster.nats.port) as log:
         log.api("STREAM.CREATE.log", name="log", subjects=["log.>"])
     params = {"servers": f"nats://127.0.0.1:{cluster.nats.port}"}
@@ -111,7 +112,9 @@ def run_and_stop(cluster, backup):
 
     wait_until(standbys_are_in_sync, 60, "the standbys")
     api.post("pipeline-groups/paused/pause").require_success()
-    # The last inputs stay queued for the paused group. Their outputs for the stopped sink stay pending.
+    # The last inputs stay queued for the paused group. Their outputs for the stopped sink stay pending, and the
+    # acks that pass the bridge are lost.
+    cluster.bridge.to_target = lambda _: b""
     client.clients.pop().disconnect()
     cluster.brokers[1].process.terminate()
     client.publish(inputs(BEFORE[-3:]))
@@ -121,6 +124,7 @@ def run_and_stop(cluster, backup):
     perun("backup", "save", backup, "--force", "--server", cluster.peer_urls[0], "--api-key", cluster.key)
     cluster.shut_down()
     client.close()
+    cluster.bridge.to_target = bytes
     cluster.brokers[1].start()
     pending = json.dumps(late["out/pending"][-1], separators=(",", ":")).encode()
     assert any(pending in journal.read_bytes() for journal in cluster.folder.glob("*/*.journal"))

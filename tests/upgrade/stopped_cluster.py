@@ -13,12 +13,13 @@ from paho.mqtt.packettypes import PacketTypes
 from paho.mqtt.properties import Properties
 
 from tests.harness import nats
-from tests.harness.cluster import Broker, Cluster, Coordinator, Worker, binary
+from tests.harness.broker import Bridge, Broker
+from tests.harness.cluster import Cluster, Coordinator, Worker, binary
 from tests.harness.load import new_client
 from tests.harness.process import wait_until
 
 # The data directories contain these ports. They lie between those of free_port() and the ephemeral range.
-BROKER_PORT, SINK_PORT, NATS_PORT = 31200, 31201, 31202
+BROKER_PORT, SINK_PORT, NATS_PORT, BRIDGE_PORT = 31200, 31201, 31202, 31203
 COORDINATOR_PORTS, WORKER_PORTS = (31210, 31220, 31230), (31241, 31242, 31243)
 CLIENT_CHUNK = 6  # The type of a session in mosquitto.db.
 
@@ -46,6 +47,8 @@ class FixedCluster(Cluster):
             Broker(folder, port, "connection_messages true\nlog_type all\n", name)
             for name, port in (("broker", BROKER_PORT), ("sink", SINK_PORT))
         ]
+        self.bridge = Bridge(BROKER_PORT)
+        self.bridge.port = BRIDGE_PORT
         self.nats = nats.Server(folder, settings="", port=NATS_PORT)
         self.coordinators = [Coordinator(self, n + 1, port, flags) for n, port in enumerate(COORDINATOR_PORTS)]
         self.peer_urls = [c.url for c in self.coordinators]
@@ -55,10 +58,12 @@ class FixedCluster(Cluster):
     def __enter__(self):
         for server in *self.brokers, self.nats:
             server.start()
+        self.bridge.open()
         return self
 
     def stop(self):
         super().stop()
+        self.bridge.cut()
         for server in *self.brokers, self.nats:
             server.stop()
 
