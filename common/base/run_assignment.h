@@ -59,8 +59,8 @@ struct run_copy {
     bool is_intact; /* The copy has every input that its worker acknowledged. */
     bool is_on_disk;
     bool is_changing; /* The pipeline is still stopping, so the other fields are not final. */
-    /* Why the worker cannot read a copy that may be intact, with the file and the fix. The version is then 0. Optional.
-     */
+    /* Why the worker cannot read a copy that may be intact, with the file and the fix. The version is then 0. NULL if
+     * the copy is readable. */
     const char *obstacle;
 };
 /* Identifies an instance by its group and its display name. The result is exact as a JSON number. */

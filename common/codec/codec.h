@@ -87,15 +87,16 @@ struct codec_type {
     unsigned traits; /* A set of enum codec_trait. */
 };
 
-enum codec_id { /* Indexes into codec_types. */
-                CODEC_JSON = 0,
-                CODEC_VALUE = 1,
-                CODEC_BYTES = 2,
-                CODEC_CBOR = 3,
-                CODEC_MSGPACK = 4,
-                CODEC_PROTOBUF = 5,
-                CODEC_SPARKPLUG = 6,
-                CODEC_INFLUX = 7,
+/* Indexes into codec_types. */
+enum codec_id {
+    CODEC_JSON = 0,
+    CODEC_VALUE = 1,
+    CODEC_BYTES = 2,
+    CODEC_CBOR = 3,
+    CODEC_MSGPACK = 4,
+    CODEC_PROTOBUF = 5,
+    CODEC_SPARKPLUG = 6,
+    CODEC_INFLUX = 7,
 };
 extern const struct codec_type codec_types[];
 extern const uint32_t codec_types_count;

@@ -14,8 +14,8 @@ enum state_member_kind {
     /* A computed field of the events that the operator stores. The operator is reset if the definition changes, but not
      * if the field is added or removed. */
     STATE_FIELD = 1,
-    STATE_OVERRIDE =
-        2, /* A field that replaces an input field, as in `t: t / 10`. Adding or removing it is a change. */
+    /* A field that replaces an input field, as in `t: t / 10`. Adding or removing it is a change. */
+    STATE_OVERRIDE = 2,
 };
 struct state_member {
     uint64_t key; /* Hash of the call, or of the field's name. */

@@ -25,8 +25,8 @@ enum value_kind {
     VALUE_DURATION = 6, /* Milliseconds. */
     VALUE_ARRAY = 7,
     VALUE_MAP = 8, /* Preserves insertion order. */
-    VALUE_UNSET =
-        9, /* Never visible to programs. Marks an empty cache entry, or a number that is still unparsed text. */
+    /* Never visible to programs. Marks an empty cache entry, or a number that is still unparsed text. */
+    VALUE_UNSET = 9,
 };
 
 struct value_member;

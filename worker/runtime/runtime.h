@@ -112,11 +112,8 @@ struct suspended_input { /* A message that needs another slice. It is part of th
     bool needs_ack; /* False if another instance received the message. */
 };
 
-enum staging {
-    STAGED_NONE = 0,
-    STAGED_PARTIAL = 1,
-    STAGED_COMPLETE = 2
-}; /* How much of a query's new result is in the state. */
+/* How much of a query's new result is in the state. */
+enum staging { STAGED_NONE = 0, STAGED_PARTIAL = 1, STAGED_COMPLETE = 2 };
 
 struct table_load { /* The loading of table rows from one channel. See tables.c. */
     /* Inputs are paused in all phases after LOAD_POSTPONED. */
