@@ -159,7 +159,7 @@ static void mark_operators(struct walk *walk, uint32_t index, uint32_t first, co
 {
     const struct program_stream *stream = &walk->p->program->streams[index];
     for (uint32_t i = first; i < stream->operators_count; i++) {
-        struct stage *stage = &walk->p->stages[index][i];
+        struct stage *stage = &walk->p->stages.by_stream[index][i];
         if (stage->op->kind == OPERATOR_PARTITION_BY) key = NULL;
         if (stage->class == NULL || stage->op->kind == OPERATOR_LOOKUP) continue;
         if (!is_keyed_by_partition(stage->op)) key = NULL;
@@ -174,7 +174,7 @@ static void mark_feed(struct walk *walk, struct program_feed feed, int64_t lost_
     const struct program_stream *stream = &walk->p->program->streams[feed.stream];
     uint32_t entry = stream->inputs[feed.input].entry_operator;
     if (program_is_table_input(stream, feed.input))
-        (void)mark_stage(&walk->p->stages[feed.stream][entry], NULL, lost_ms);
+        (void)mark_stage(&walk->p->stages.by_stream[feed.stream][entry], NULL, lost_ms);
     else
         mark_operators(walk, feed.stream, entry, NULL, lost_ms);
 }
@@ -195,7 +195,7 @@ static void record_loss(struct pipeline *p, struct stage *stage, const struct ke
     /* A match of a .once() pattern ends the runs of all alternatives. The others are downstream of the first. */
     if (stage->op->kind == OPERATOR_MATCH && stage->op->match->is_once && stage->index > 0) {
         lost_ms = affected_until_ms(stage, lost_ms);
-        stage = p->stages[stage->stream];
+        stage = p->stages.by_stream[stage->stream];
     }
     mark_downstream(p, stage, key, mark_stage(stage, key, lost_ms));
 }
@@ -204,9 +204,9 @@ static void reject(struct pipeline *p, struct stage *stage, struct key key, int6
 {
     stage->store.rejected++;
     stage->is_incomplete = true;
-    p->dropped++;
-    p->drop = (struct work_fault){"the state budget is exhausted", stage->stream};
-    p->drop_path = PROGRAM_NONE;
+    p->outcome.dropped++;
+    p->outcome.drop = (struct work_fault){"the state budget is exhausted", stage->stream};
+    p->outcome.drop_path = PROGRAM_NONE;
     record_loss(p, stage, &key, lost_ms);
 }
 void stage_reject(struct pipeline *p, struct stage *stage, struct key key)
@@ -245,7 +245,7 @@ __attribute__((noinline)) void stage_mark_event(struct pipeline *p, const struct
 {
     struct walk walk;
     p->vm.work.is_interrupted = false;
-    if (p->stateful_count == 0) return;
+    if (p->stages.stateful_count == 0) return;
     bool has_key = key_is_set(key) && stage->op->kind != OPERATOR_PARTITION_BY;
     begin_walk(&walk, p);
     mark_operators(&walk, stage->stream, stage->index + 1, has_key ? &key : NULL, p->vm.now_ms);
@@ -255,15 +255,15 @@ __attribute__((noinline)) void budget_mark_input(struct pipeline *p, uint32_t st
 {
     struct walk walk;
     p->vm.work.is_interrupted = false;
-    if (p->stateful_count == 0) return;
+    if (p->stages.stateful_count == 0) return;
     begin_walk(&walk, p);
     mark_feed(&walk, (struct program_feed){.stream = stream, .input = input}, p->vm.now_ms);
 }
 
 void budget_mark_forced(struct pipeline *p, int64_t to_ms)
 {
-    for (uint32_t i = 0; i < p->stateful_count; i++) {
-        struct stage *stage = p->stateful_stages[i];
+    for (uint32_t i = 0; i < p->stages.stateful_count; i++) {
+        struct stage *stage = p->stages.stateful[i];
         if (store_due_ms(&stage->store) > to_ms) continue;
         if (ordering_is_buffer(stage)) record_loss(p, stage->owner, NULL, uncounted_until_ms(stage->owner, to_ms));
         if (stage->owner != NULL || !(stage->timing.is_time_window || stage->timing.measures_silence)) continue;
@@ -299,7 +299,7 @@ void stage_propagate_marks(struct pipeline *p, const struct stage *stage)
     int64_t until_ms = losses->all_until_ms;
     for (uint32_t i = 0; i < LOSSES_SLOTS; i++) until_ms = clock_later(until_ms, losses->until_ms[i]);
     /* Permanent marks do not move, and they are already recorded downstream. */
-    if (until_ms > p->clock_ms && until_ms != FOREVER_MS) mark_downstream(p, stage, NULL, until_ms);
+    if (until_ms > p->scheduler.clock_ms && until_ms != FOREVER_MS) mark_downstream(p, stage, NULL, until_ms);
 }
 
 /* ---- Selecting cells ---- */

@@ -193,7 +193,7 @@ static int convert_store(const struct conversion *c, struct bytes *in)
 }
 int conversion_read(struct pipeline *p, struct stage *stage, struct bytes *in)
 {
-    struct conversion c = {.p = p, .stage = stage, .now_ms = clock_earlier(p->clock_ms, stage->paused_ms)};
+    struct conversion c = {.p = p, .stage = stage, .now_ms = clock_earlier(p->scheduler.clock_ms, stage->paused_ms)};
     int rc = ERR_CORRUPT;
     if (read_schema(&c.old, in)) {
         bool is_same = memcmp(&c.old.header, &stage->schema.header, sizeof c.old.header) == 0 &&

@@ -24,13 +24,13 @@ void event_time_open(struct pipeline *p)
     struct watermark *w = &p->watermark;
     bool is_timed = false;
     w->is_capped = !p->options.is_replay;
-    for (uint32_t i = 0; i < p->sources_count; i++) {
-        const struct program_from *from = p->sources[i].from;
-        p->sources[i].time_field = PROGRAM_NONE;
+    for (uint32_t i = 0; i < p->routes.sources_count; i++) {
+        const struct program_from *from = p->routes.sources[i].from;
+        p->routes.sources[i].time_field = PROGRAM_NONE;
         if (from->time.code.count == 0) continue;
         const struct program_path *path = from->time.path == PROGRAM_NONE ? NULL : &p->program->paths[from->time.path];
         if (path != NULL && path->segments_count == 1 && from->time_unit == PROGRAM_TIME_MS)
-            p->sources[i].time_field = path->field;
+            p->routes.sources[i].time_field = path->field;
         is_timed = true;
         w->lateness_ms = clock_later(w->lateness_ms, from->lateness_ms);
         w->idle_ms = clock_later(w->idle_ms, from->idle_ms);
@@ -48,7 +48,7 @@ static void advance_to(struct pipeline *p, int64_t watermark_ms)
     struct event_time *time = p->event_time;
     int64_t target_ms = clock_later(time->target_ms, watermark_ms);
     if (UNLIKELY(target_ms == WATERMARK_NONE)) return;
-    time->target_ms = clock_later(target_ms, p->clock_ms);
+    time->target_ms = clock_later(target_ms, p->scheduler.clock_ms);
     time->is_behind = !clock_advance(p, time->target_ms);
 }
 
@@ -64,8 +64,8 @@ static int64_t next_release_ms(struct pipeline *p)
     int64_t next_ms = STORE_NEVER, past_ms = p->event_time->newest_ms;
     uint64_t pending_bytes = 0;
     if (p->watermark.is_capped) past_ms = clock_earlier(past_ms, p->watermark.wall_ms);
-    for (uint32_t i = 0; i < p->schedule_count; i++) {
-        struct stage *stage = p->schedule[i];
+    for (uint32_t i = 0; i < p->scheduler.stages_count; i++) {
+        struct stage *stage = p->scheduler.stages[i];
         int64_t due_ms = store_due_ms(&stage->store);
         if (!ordering_is_buffer(stage) && (stage->timing.order != TIMING_PANES || due_ms > past_ms)) continue;
         pending_bytes += stage->store.pool.logical_bytes;
@@ -87,14 +87,14 @@ static void force_watermark(struct pipeline *p)
 void pipeline_drain_reorder_buffer(struct pipeline *p)
 {
     struct event_time *time = p->event_time;
-    while (time != NULL && (time->is_behind || p->clock_ms < time->newest_ms)) advance_to(p, time->newest_ms);
+    while (time != NULL && (time->is_behind || p->scheduler.clock_ms < time->newest_ms)) advance_to(p, time->newest_ms);
 }
 
 void event_time_reset(struct pipeline *p)
 {
     pipeline_flush(p);
-    for (uint32_t i = 0; i < p->schedule_count; i++) {
-        struct stage *stage = p->schedule[i];
+    for (uint32_t i = 0; i < p->scheduler.stages_count; i++) {
+        struct stage *stage = p->scheduler.stages[i];
         for (uint32_t k = 0; k < stage->store.cells_used; k++) {
             struct cell *cell = stage->store.cells[k];
             if (cell != NULL && (cell->due_ms != STORE_NEVER || stage->owner != NULL))
@@ -104,7 +104,7 @@ void event_time_reset(struct pipeline *p)
     for (uint32_t i = 0; i < p->watermark.connections_count; i++)
         p->watermark.connections[i].newest_ms = WATERMARK_NONE;
     p->event_time->target_ms = WATERMARK_NONE;
-    p->event_time->newest_ms = p->clock_ms = p->due_ms = 0;
+    p->event_time->newest_ms = p->scheduler.clock_ms = p->scheduler.due_ms = 0;
 }
 
 /* ---- Inputs ---- */
@@ -114,10 +114,10 @@ __attribute__((noinline)) static bool read_time_slow(struct pipeline *p, const s
     if (from->time.path == PROGRAM_NONE)
         stream_clear_cache(p);
     else
-        p->cache[from->time.path].kind = VALUE_UNSET;
-    p->vm.now_ms = p->original.time_ms = (int64_t)p->counters.last_event_ms;
-    struct value field = stage_read(p, &p->original, &from->time.code, from->time.path);
-    return time_field_read(field, from->time_unit, text_builder_view(&p->matched_topic), problems, time_ms);
+        p->scanner.cache[from->time.path].kind = VALUE_UNSET;
+    p->vm.now_ms = p->input.original.time_ms = (int64_t)p->counters.last_event_ms;
+    struct value field = stage_read(p, &p->input.original, &from->time.code, from->time.path);
+    return time_field_read(field, from->time_unit, text_builder_view(&p->matched.topic), problems, time_ms);
 }
 /* Reads the event's timestamp, with a fast path for a top-level field in milliseconds. Returns false if there is no
  * valid timestamp. */
@@ -125,7 +125,7 @@ static inline bool read_time(struct pipeline *p, const struct source *source, st
                              int64_t *time_ms)
 {
     uint64_t ms;
-    const struct scan_value *field = source->time_field == PROGRAM_NONE ? NULL : &p->values[source->time_field];
+    const struct scan_value *field = source->time_field == PROGRAM_NONE ? NULL : &p->scanner.values[source->time_field];
     bool is_ms = field != NULL && field->kind == SCAN_NUMBER && number_read_digits(field->text, &ms);
     if (UNLIKELY(!is_ms || !time_is_plausible((int64_t)ms))) return read_time_slow(p, source->from, problems, time_ms);
     *time_ms = (int64_t)ms;
@@ -167,7 +167,7 @@ bool event_time_admit(struct pipeline *p, const struct source *source, struct te
         return false;
     }
     if (UNLIKELY(is_too_far_ahead(p, source->from, time_ms))) {
-        time_field_record_ahead(p->options.time_problems, text_builder_view(&p->matched_topic), time_ms,
+        time_field_record_ahead(p->options.time_problems, text_builder_view(&p->matched.topic), time_ms,
                                 (int64_t)p->counters.last_event_ms);
         input_reject(p, PIPELINE_REJECTED_AHEAD, payload, result);
         return false;
@@ -176,7 +176,7 @@ bool event_time_admit(struct pipeline *p, const struct source *source, struct te
     p->vm.now_ms = time_ms;
     if (LIKELY(!p->event_time->is_behind)) return true;
     /* An injected event or an element of a batch cannot be passed again, so it overtakes the remaining timers. */
-    result->is_postponed = !p->event_time->is_unsettled && p->matched_route != PIPELINE_INJECTED;
+    result->is_postponed = !p->event_time->is_unsettled && p->matched.route != PIPELINE_INJECTED;
     if (!result->is_postponed) p->event_time->is_unsettled = p->event_time->must_wait = true;
     return !result->is_postponed;
 }
@@ -184,7 +184,7 @@ bool event_time_admit(struct pipeline *p, const struct source *source, struct te
 void event_time_report_late(struct pipeline *p, struct stage *stage)
 {
     counter_add(&stage->events_late, 1);
-    p->counters.last_late_by_ms = (uint64_t)(p->clock_ms - stage->now_ms);
+    p->counters.last_late_by_ms = (uint64_t)(p->scheduler.clock_ms - stage->now_ms);
     p->event_time->is_late = p->event_time->is_unsettled = true;
 }
 
@@ -195,13 +195,13 @@ void event_time_settle(struct pipeline *p, struct pipeline_result *result)
     struct event_time *time = p->event_time;
     time->must_wait = false;
     /* Before the first watermark, advancing the clock would start the timer() sources in 1970. */
-    bool has_started = time->target_ms != WATERMARK_NONE || p->clock_ms > 0;
-    while (has_started && !clock_advance(p, p->clock_ms - time->is_behind)) continue;
-    if (time->has_rejected_element) input_reject(p, time->reject_reason, p->original.payload, result);
+    bool has_started = time->target_ms != WATERMARK_NONE || p->scheduler.clock_ms > 0;
+    while (has_started && !clock_advance(p, p->scheduler.clock_ms - time->is_behind)) continue;
+    if (time->has_rejected_element) input_reject(p, time->reject_reason, p->input.original.payload, result);
     if (time->is_late) {
         result->is_late = true;
         p->counters.events_late++;
-        input_set_dead_letter(p, p->original.payload, result);
+        input_set_dead_letter(p, p->input.original.payload, result);
     }
     if (!result->has_more && !time->is_behind) event_time_advance(p);
     force_watermark(p);

@@ -92,7 +92,7 @@ void field_watch_sample(struct pipeline *p)
     if (rows->count < p->program->tables_count) watch_tables(rows, p->program);
     for (uint32_t i = 0; i < rows->count; i++)
         rows->tables[i].samples_left = rows->tables[i].count > 0 ? SAMPLES_PER_PERIOD : 0;
-    for (struct source *source = p->sources; source < p->sources + p->sources_count; source++) {
+    for (struct source *source = p->routes.sources; source < p->routes.sources + p->routes.sources_count; source++) {
         struct field_watch *watch = &source->canonical->field_watch;
         if (!source->field_watch.is_started && source->from == &p->program->streams[source->stream].inputs[0].from)
             watch_stream(watch, p->program, source->stream);
@@ -188,7 +188,7 @@ static void examine(const struct pipeline *p, struct field_watch *watch, struct 
 
 void field_watch_examine(struct pipeline *p, struct source *source)
 {
-    examine(p, &source->field_watch, p->original.scan.body, p->values);
+    examine(p, &source->field_watch, p->input.original.scan.body, p->scanner.values);
 }
 
 void field_watch_offer_row(struct pipeline *p, uint32_t table, const struct value *row)
@@ -221,8 +221,8 @@ static bool describe(const struct field_watch *watch, bool is_table, bool is_mis
 
 bool field_watch_describe(const struct pipeline *p, bool is_misspelled, struct text_builder *out)
 {
-    for (uint32_t i = 0; i < p->sources_count; i++)
-        if (describe(&p->sources[i].field_watch, false, is_misspelled, out)) return true;
+    for (uint32_t i = 0; i < p->routes.sources_count; i++)
+        if (describe(&p->routes.sources[i].field_watch, false, is_misspelled, out)) return true;
     for (uint32_t i = 0; i < p->row_watches.count; i++)
         if (describe(&p->row_watches.tables[i], true, is_misspelled, out)) return true;
     return false;
@@ -236,7 +236,7 @@ static void watch_free(struct field_watch *watch)
 
 void field_watch_close(struct pipeline *p)
 {
-    for (uint32_t i = 0; i < p->sources_count; i++) watch_free(&p->sources[i].field_watch);
+    for (uint32_t i = 0; i < p->routes.sources_count; i++) watch_free(&p->routes.sources[i].field_watch);
     for (uint32_t i = 0; i < p->row_watches.count; i++) watch_free(&p->row_watches.tables[i]);
     free(p->row_watches.tables);
     text_builder_free(&p->row_watches.json);

@@ -14,7 +14,8 @@ struct format { /* Shared by the sources that decode a message in the same way. 
 /* Call this after the sources have been collected. */
 void formats_open(struct pipeline *p);
 void formats_close(struct pipeline *p);
-/* Decodes the current message into p->decoded. A reply of the codec is published only if `may_publish` is set. */
+/* Decodes the current message into p->formats.decoded. A reply of the codec is published only if `may_publish` is set.
+ */
 void formats_decode(struct pipeline *p, uint32_t format, struct text payload, bool may_publish);
 
 bool formats_are_stateful(const struct pipeline *p);

@@ -42,7 +42,7 @@ static bool prev_on_event(struct pipeline *p, struct stage *stage, const struct 
 {
     const struct program_prev *program = stage->op->prev;
     const struct history *history = stage->context;
-    struct cell *cell = stage_admit(p, stage, p->key);
+    struct cell *cell = stage_admit(p, stage, p->current.key);
     if (cell == NULL) return false;
     uint64_t *seen = cell_bytes(&stage->store, cell);
     struct value *now = history->given + program->refs_count;
@@ -172,7 +172,7 @@ static bool changed_on_event(struct pipeline *p, struct stage *stage, const stru
 {
     const struct program_changed *changed = stage->op->changed;
     struct work *work = &p->vm.work;
-    struct cell *cell = stage_admit(p, stage, p->key);
+    struct cell *cell = stage_admit(p, stage, p->current.key);
     if (cell == NULL) return false;
     struct forwarded *forwarded = cell_bytes(&stage->store, cell);
     uint32_t count = changed->values_count;
@@ -243,7 +243,7 @@ static bool distinct_on_event(struct pipeline *p, struct stage *stage, const str
     struct value v = op->is_all ? present_fields(work, event) : stage_read(p, event, &op->code, op->path);
     stage->key.length = 0;
     key_append(work, &stage->key, v);
-    bytes_buffer_append(&stage->key, p->key.data, p->key.length);
+    bytes_buffer_append(&stage->key, p->current.key.data, p->current.key.length);
     struct key seen = {.data = (const char *)stage->key.data, .length = (uint32_t)stage->key.length};
     uint32_t count = stage->store.count;
     struct cell *cell = stage_admit(p, stage, seen);
@@ -268,7 +268,7 @@ static void limit_open(struct stage *stage, struct store_layout *layout)
 }
 static bool limit_on_event(struct pipeline *p, struct stage *stage, const struct event *event)
 {
-    struct cell *cell = stage_admit(p, stage, p->key);
+    struct cell *cell = stage_admit(p, stage, p->current.key);
     if (cell == NULL) return false;
     int64_t *forwarded = cell_bytes(&stage->store, cell);
     (void)event;
@@ -317,7 +317,7 @@ static void pending_inspect(struct cell_view *view)
 
 static bool debounce_on_event(struct pipeline *p, struct stage *stage, const struct event *event)
 {
-    struct cell *cell = stage_admit(p, stage, p->key);
+    struct cell *cell = stage_admit(p, stage, p->current.key);
     if (cell == NULL) return false;
     retained_event_set(p, stage, cell->head, event);
     stage_set_due(p, stage, cell, stage->now_ms + stage->op->number);
@@ -341,7 +341,7 @@ const struct operator_class debounce_class = {.open = pending_open,
  * interval. */
 static bool throttle_on_event(struct pipeline *p, struct stage *stage, const struct event *event)
 {
-    struct cell *cell = stage_admit(p, stage, p->key);
+    struct cell *cell = stage_admit(p, stage, p->current.key);
     if (cell == NULL) return false;
     if (cell->due_ms != STORE_NEVER) {
         retained_event_set(p, stage, cell->head, event);

@@ -19,24 +19,24 @@ static inline void catch_up(struct pipeline *p, uint64_t now_ms)
 
 static inline void begin_input(struct pipeline *p, uint64_t now_ms, struct pipeline_result *result)
 {
-    int64_t *wall_ms = p->event_time == NULL ? &p->clock_ms : &p->watermark.wall_ms;
+    int64_t *wall_ms = p->event_time == NULL ? &p->scheduler.clock_ms : &p->watermark.wall_ms;
     *wall_ms = clock_later(*wall_ms, (int64_t)now_ms);
-    p->vm.now_ms = p->clock_ms;
+    p->vm.now_ms = p->scheduler.clock_ms;
     work_begin(&p->vm.work);
-    p->event_number = p->vm.work.input_number << PIPELINE_ELEMENT_BITS;
-    p->outputs = 0;
-    p->dropped = 0;
-    p->is_buffered = false;
+    p->current.number = p->vm.work.input_number << PIPELINE_ELEMENT_BITS;
+    p->outcome.outputs = 0;
+    p->outcome.dropped = 0;
+    p->outcome.is_buffered = false;
     p->counters.last_event_ms = (uint64_t)*wall_ms;
     *result = (struct pipeline_result){.outcome = PIPELINE_UNROUTED};
 }
 
 static inline void end_input(struct pipeline *p, struct pipeline_result *result)
 {
-    result->outputs = p->outputs;
+    result->outputs = p->outcome.outputs;
     evaluation_end(p);
     if (UNLIKELY(result->is_postponed)) return;
-    if (p->event_time != NULL && UNLIKELY(p->event_time->is_unsettled || p->due_ms <= p->clock_ms))
+    if (p->event_time != NULL && UNLIKELY(p->event_time->is_unsettled || p->scheduler.due_ms <= p->scheduler.clock_ms))
         event_time_settle(p, result);
     p->counters.events_in++;
     p->counters.events_by_outcome[result->outcome]++;
@@ -47,8 +47,8 @@ static inline void end_input(struct pipeline *p, struct pipeline_result *result)
 static void end_decoded_input(struct pipeline *p, struct pipeline_result *result)
 {
     end_input(p, result);
-    p->event_format = FORMAT_NATIVE;
-    p->event_raw = (struct bytes){0};
+    p->input.format = FORMAT_NATIVE;
+    p->input.raw = (struct bytes){0};
 }
 
 /* Postpones the watermark until the last event of the message has been delivered. */
@@ -60,19 +60,19 @@ static void mark_as_batch(struct pipeline *p)
 /* The previous match is reused because consecutive messages often have the same topic. */
 static inline bool input_match(struct pipeline *p, uint32_t route, struct text topic)
 {
-    bool is_same = route == p->matched_route && text_equal_short(topic, text_builder_view(&p->matched_topic));
+    bool is_same = route == p->matched.route && text_equal_short(topic, text_builder_view(&p->matched.topic));
     if (UNLIKELY(!is_same)) routes_mark_sources(p, route, topic);
-    return p->has_matched;
+    return p->matched.has_sources;
 }
 
 static struct value read_partition_key(struct pipeline *p)
 {
-    struct text topic = text_builder_view(&p->matched_topic), name;
-    if (p->partition_field == PROGRAM_NONE)
-        return p->partition_level == PARTITION_WHOLE_TOPIC ? key_topic_whole(topic)
-                                                           : key_topic_level(p->program, topic, p->partition_level);
-    struct scan_value value = p->values[p->partition_field];
-    for (struct text path = p->partition_path; path.length > 0;) {
+    struct text topic = text_builder_view(&p->matched.topic), name;
+    if (p->partition.field == PROGRAM_NONE)
+        return p->partition.level == PARTITION_WHOLE_TOPIC ? key_topic_whole(topic)
+                                                           : key_topic_level(p->program, topic, p->partition.level);
+    struct scan_value value = p->scanner.values[p->partition.field];
+    for (struct text path = p->partition.path; path.length > 0;) {
         if (value.kind != SCAN_OBJECT) return value_null();
         (void)text_cut(path, '.', &name, &path);
         value = scan_member(value.text, name);
@@ -82,12 +82,13 @@ static struct value read_partition_key(struct pipeline *p)
 
 __attribute__((noinline)) static bool owns_partition(struct pipeline *p, bool is_event)
 {
-    if (p->options.partition_key == NULL || (p->matched_route == PIPELINE_INJECTED && !p->options.is_inject_broadcast))
+    if (p->options.partition_key == NULL || (p->matched.route == PIPELINE_INJECTED && !p->options.is_inject_broadcast))
         return true;
     if (!is_event) return p->options.replica == 0;
     struct value value = read_partition_key(p);
     if (replica_of_value(value, p->options.replicas) == p->options.replica) return true;
-    return p->alternate_replicas > 0 && replica_of_value(value, p->alternate_replicas) == p->options.replica;
+    return p->partition.alternate_replicas > 0 &&
+           replica_of_value(value, p->partition.alternate_replicas) == p->options.replica;
 }
 
 static void skip_for_other_replica(struct pipeline *p, struct pipeline_result *result)
@@ -107,10 +108,10 @@ void input_reject(struct pipeline *p, uint32_t reason, struct text payload, stru
 
 void input_set_dead_letter(const struct pipeline *p, struct text payload, struct pipeline_result *result)
 {
-    result->rejected = p->event_raw.data != NULL ? p->event_raw : bytes_of(payload.data, payload.length);
-    for (uint32_t i = 0; i < p->sources_count; i++) {
-        const struct program_from *from = p->sources[i].from;
-        if (!p->sources[i].is_matched || from->dead_letter.length == 0) continue;
+    result->rejected = p->input.raw.data != NULL ? p->input.raw : bytes_of(payload.data, payload.length);
+    for (uint32_t i = 0; i < p->routes.sources_count; i++) {
+        const struct program_from *from = p->routes.sources[i].from;
+        if (!p->routes.sources[i].is_matched || from->dead_letter.length == 0) continue;
         result->dead_letter_topic = from->dead_letter;
         result->dead_letter_connector = from->connector;
         return;
@@ -119,7 +120,7 @@ void input_set_dead_letter(const struct pipeline *p, struct text payload, struct
 
 static void reject(struct pipeline *p, enum scan_status status, struct text payload, struct pipeline_result *result)
 {
-    if (p->is_partitioned && !owns_partition(p, false))
+    if (p->partition.is_active && !owns_partition(p, false))
         skip_for_other_replica(p, result);
     else
         input_reject(p, status - SCAN_MALFORMED, payload, result);
@@ -128,14 +129,14 @@ static void reject(struct pipeline *p, enum scan_status status, struct text payl
 __attribute__((noinline)) static struct type_route *search_type_route(struct pipeline *p, struct text type)
 {
     for (uint32_t i = 0; i < p->program->types_count; i++)
-        if (text_equal(p->type_routes[i].type, type)) return p->last_type_route = &p->type_routes[i];
+        if (text_equal(p->routes.types[i].type, type)) return p->input.last_type_route = &p->routes.types[i];
     return NULL;
 }
 
 static inline struct type_route *find_type_route(struct pipeline *p, struct text type)
 {
-    return LIKELY(p->last_type_route != NULL && text_equal_short(p->last_type_route->type, type))
-               ? p->last_type_route
+    return LIKELY(p->input.last_type_route != NULL && text_equal_short(p->input.last_type_route->type, type))
+               ? p->input.last_type_route
                : search_type_route(p, type);
 }
 
@@ -149,19 +150,19 @@ static inline bool deliver_to(struct pipeline *p, const struct event *event, con
 {
     if (UNLIKELY(!feed_matches(feed))) return false;
     stream_begin(p, feed->stream);
-    p->input = feed->input_index;
+    p->current.input = feed->input_index;
     if (UNLIKELY(feed->input != NULL) && !stream_input_accepts(p, feed->stream, feed->input, event)) {
         if (p->options.on_reason != NULL) reason_report_branch(p, feed->stream, feed->input, event);
         return true;
     }
     p->vm.event = event;
     if (feed->where != NULL) {
-        p->vm.work.mistyped = &p->stages[feed->stream]->mistyped;
+        p->vm.work.mistyped = &p->stages.by_stream[feed->stream]->mistyped;
         p->vm.work.is_interrupted = false;
         bool is_true = predicate_is_true(p->predicates, &p->vm, feed->where);
-        stage_check_event(p, p->stages[feed->stream]);
+        stage_check_event(p, p->stages.by_stream[feed->stream]);
         if (!is_true) return true;
-        counter_add(&p->stages[feed->stream]->events_out, 1);
+        counter_add(&p->stages.by_stream[feed->stream]->events_out, 1);
     }
     stream_run(p, feed->stream, feed->first_operator, event);
     return true;
@@ -194,9 +195,9 @@ static inline void determine_outcome(struct pipeline *p, bool is_routed, uint64_
 {
     uint64_t faults = p->vm.work.faults - faults_before;
     if (is_routed)
-        result->outcome = p->outputs > 0 || p->is_buffered ? PIPELINE_PASSED
-                          : faults + p->dropped > 0        ? PIPELINE_FAILED
-                                                           : PIPELINE_FILTERED;
+        result->outcome = p->outcome.outputs > 0 || p->outcome.is_buffered ? PIPELINE_PASSED
+                          : faults + p->outcome.dropped > 0                ? PIPELINE_FAILED
+                                                                           : PIPELINE_FILTERED;
     if (is_routed && result->outcome == PIPELINE_FAILED) result->reason = reason_format_failure(p, faults > 0);
 }
 
@@ -208,9 +209,10 @@ __attribute__((noinline)) static void record_mismatch(struct pipeline *p, struct
 {
     const struct program_from *from = source->from;
     struct mismatch *mismatch = &source->mismatch;
-    if (p->matched_route == PIPELINE_INJECTED || source->format != p->event_format) return;
-    struct text type = p->original.scan.type.text;
-    if (from->typing == PROGRAM_TYPING_BY_FIELD) type = p->values[p->program->paths[from->type_path].field].text;
+    if (p->matched.route == PIPELINE_INJECTED || source->format != p->input.format) return;
+    struct text type = p->input.original.scan.type.text;
+    if (from->typing == PROGRAM_TYPING_BY_FIELD)
+        type = p->scanner.values[p->program->paths[from->type_path].field].text;
     const struct type_route *route = find_type_route(p, type);
     bool is_routed = false;
     for (uint32_t i = 0; route != NULL && i < route->feeds_count; i++) is_routed |= feed_matches(&route->feeds[i]);
@@ -219,7 +221,7 @@ __attribute__((noinline)) static void record_mismatch(struct pipeline *p, struct
     memcpy(mismatch->type, type.data, mismatch->type_length);
     mismatch->is_routed = is_routed;
     mismatch->state = MISMATCH_FOUND;
-    p->has_mismatch = true;
+    p->input.has_mismatch = true;
 }
 
 static inline void count_at_source(struct pipeline *p, struct source *source, bool is_accepted)
@@ -227,7 +229,7 @@ static inline void count_at_source(struct pipeline *p, struct source *source, bo
     if (LIKELY(is_accepted)) {
         counter_add(&source->events_out, 1);
         if (UNLIKELY(source->field_watch.samples_left > 0)) field_watch_examine(p, source);
-        value_watch_offer(p, &source->value_watch, &p->original);
+        value_watch_offer(p, &source->value_watch, &p->input.original);
     } else if (source->mismatch.state == MISMATCH_WATCHING) {
         record_mismatch(p, source);
     }
@@ -236,9 +238,9 @@ static inline void count_at_source(struct pipeline *p, struct source *source, bo
 static inline void count_input(struct pipeline *p, struct type_route *route)
 {
     counter_add(&route->events, 1);
-    for (struct source **source = p->distinct_sources, **end = source + p->distinct_sources_count; source != end;
+    for (struct source **source = p->matched.sources, **end = source + p->matched.sources_count; source != end;
          source++)
-        count_at_source(p, *source, &p->type_routes[(*source)->type] == route);
+        count_at_source(p, *source, &p->routes.types[(*source)->type] == route);
 }
 
 static inline void deliver(struct pipeline *p, struct event *event, struct type_route *route,
@@ -281,7 +283,7 @@ __attribute__((noinline)) static bool has_event_type(struct text source, const s
 
 static struct message_type read_message_type(struct pipeline *p, struct text source)
 {
-    const struct scan_value *type = &p->original.scan.type;
+    const struct scan_value *type = &p->input.original.scan.type;
     if (type->kind == SCAN_MISSING) return (struct message_type){.is_explicit = false};
     struct type_route *route = find_type_route(p, type_text(p, type));
     return (struct message_type){.is_explicit = route != NULL || has_event_type(source, type), .route = route};
@@ -293,33 +295,34 @@ static struct type_route *type_route_for(struct pipeline *p, const struct source
                                          const struct message_type *message_type)
 {
     const struct program_from *from = source->from;
-    struct type_route *default_type = &p->type_routes[source->type];
+    struct type_route *default_type = &p->routes.types[source->type];
     if (from->typing == PROGRAM_TYPING_NONE) return default_type;
     if (from->typing == PROGRAM_TYPING_DEFAULT) return message_type->is_explicit ? message_type->route : default_type;
-    const struct scan_value *member = &p->values[p->program->paths[from->type_path].field];
+    const struct scan_value *member = &p->scanner.values[p->program->paths[from->type_path].field];
     return is_name(member) ? find_type_route(p, type_text(p, member)) : default_type;
 }
 
 static void resolve_source_types(struct pipeline *p, const struct message_type *message_type)
 {
-    for (uint32_t i = 0; i < p->program->types_count; i++) p->type_routes[i].is_matched = false;
-    for (uint32_t i = 0; i < p->sources_count; i++) {
-        struct source *source = &p->sources[i];
-        bool is_eligible = source->is_matched && source->format == p->event_format;
+    for (uint32_t i = 0; i < p->program->types_count; i++) p->routes.types[i].is_matched = false;
+    for (uint32_t i = 0; i < p->routes.sources_count; i++) {
+        struct source *source = &p->routes.sources[i];
+        bool is_eligible = source->is_matched && source->format == p->input.format;
         struct type_route *route = is_eligible ? type_route_for(p, source, message_type) : NULL;
-        source->is_accepting = route == &p->type_routes[source->type];
+        source->is_accepting = route == &p->routes.types[source->type];
         if (LIKELY(route != NULL)) route->is_matched = true;
     }
-    for (uint32_t i = 0; i < p->sources_count; i++) {
-        struct type_route *route = p->sources[i].has_earlier_copy && p->sources[i].format == p->event_format
-                                       ? type_route_for(p, &p->sources[i], message_type)
-                                       : NULL;
+    for (uint32_t i = 0; i < p->routes.sources_count; i++) {
+        struct type_route *route =
+            p->routes.sources[i].has_earlier_copy && p->routes.sources[i].format == p->input.format
+                ? type_route_for(p, &p->routes.sources[i], message_type)
+                : NULL;
         if (LIKELY(route != NULL)) route->is_matched = false;
     }
     for (uint32_t i = 0; i < p->program->types_count; i++)
-        counter_add(&p->type_routes[i].events, p->type_routes[i].is_matched);
-    for (uint32_t i = 0; i < p->distinct_sources_count; i++)
-        count_at_source(p, p->distinct_sources[i], p->distinct_sources[i]->is_accepting);
+        counter_add(&p->routes.types[i].events, p->routes.types[i].is_matched);
+    for (uint32_t i = 0; i < p->matched.sources_count; i++)
+        count_at_source(p, p->matched.sources[i], p->matched.sources[i]->is_accepting);
 }
 
 /* Delivers a message whose type depends on the source. Each accepting stream receives it as the type that the stream
@@ -327,14 +330,14 @@ static void resolve_source_types(struct pipeline *p, const struct message_type *
 __attribute__((noinline)) static void deliver_to_each(struct pipeline *p, const struct message_type *message_type,
                                                       struct pipeline_result *result)
 {
-    struct event *event = &p->original;
+    struct event *event = &p->input.original;
     uint64_t faults = p->vm.work.faults;
     bool is_routed = false;
     resolve_source_types(p, message_type);
-    for (const struct feed *feed = p->feeds, *end = feed + p->feeds_count; feed < end; feed++) {
-        const struct type_route *route = &p->type_routes[feed->type];
+    for (const struct feed *feed = p->routes.feeds, *end = feed + p->routes.feeds_count; feed < end; feed++) {
+        const struct type_route *route = &p->routes.types[feed->type];
         if (feed->source == NULL ? !route->is_matched : !feed->source->is_accepting) continue;
-        if (p->rows_only != TABLES_NONE && !tables_need_input(p, feed->stream, feed->input_index)) continue;
+        if (p->input.rows_only != TABLES_NONE && !tables_need_input(p, feed->stream, feed->input_index)) continue;
         event->type = route->type;
         is_routed |= deliver_to(p, event, feed);
     }
@@ -345,8 +348,8 @@ __attribute__((noinline)) static void deliver_to_each(struct pipeline *p, const 
  * type. */
 __attribute__((noinline)) static void read_flat(struct pipeline *p, struct text source)
 {
-    struct scan_event *scan = &p->original.scan;
-    enum scan_status status = scan_fields(p->keys, source, &scan->body, p->values);
+    struct scan_event *scan = &p->input.original.scan;
+    enum scan_status status = scan_fields(p->scanner.keys, source, &scan->body, p->scanner.values);
     INVARIANT(status == SCAN_OK); /* The same text has already been scanned successfully. */
     scan->timestamp.kind = SCAN_MISSING;
     scan->is_envelope = false;
@@ -356,30 +359,30 @@ __attribute__((noinline)) static void resolve_type_and_deliver(struct pipeline *
                                                                struct pipeline_result *result)
 {
     struct message_type message_type = read_message_type(p, source);
-    if (!message_type.is_explicit && p->original.scan.is_envelope) read_flat(p, source);
-    struct type_route *route = message_type.is_explicit ? message_type.route : p->default_type_route;
-    if (p->has_source_rules || (route == NULL && !message_type.is_explicit))
+    if (!message_type.is_explicit && p->input.original.scan.is_envelope) read_flat(p, source);
+    struct type_route *route = message_type.is_explicit ? message_type.route : p->matched.default_type_route;
+    if (p->matched.has_source_rules || (route == NULL && !message_type.is_explicit))
         deliver_to_each(p, &message_type, result);
     else if (LIKELY(route != NULL))
-        deliver(p, &p->original, route, result);
+        deliver(p, &p->input.original, route, result);
     else
-        for (uint32_t i = 0; i < p->distinct_sources_count; i++) count_at_source(p, p->distinct_sources[i], false);
+        for (uint32_t i = 0; i < p->matched.sources_count; i++) count_at_source(p, p->matched.sources[i], false);
     if (route == NULL && message_type.is_explicit && result->outcome == PIPELINE_UNROUTED)
-        result->unknown_type = p->original.scan.type.text;
+        result->unknown_type = p->input.original.scan.type.text;
 }
 
 /* Fast type lookup for a message that names a known type and has no per-source rules. Returns NULL in all other
  * cases. */
 static inline struct type_route *find_type_route_fast(struct pipeline *p)
 {
-    const struct scan_value *type = &p->original.scan.type;
-    return type->kind == SCAN_STRING && !p->has_source_rules ? find_type_route(p, type->text) : NULL;
+    const struct scan_value *type = &p->input.original.scan.type;
+    return type->kind == SCAN_STRING && !p->matched.has_source_rules ? find_type_route(p, type->text) : NULL;
 }
 
 /* ---- Parsing payloads ---- */
 static void read_sequence_number(const struct pipeline *p, struct pipeline_result *result)
 {
-    const struct scan_value *value = &p->values[p->sequence_field];
+    const struct scan_value *value = &p->scanner.values[p->matched.sequence_field];
     bool is_integer =
         value->kind == SCAN_NUMBER && text_parse_u64(value->text, PIPELINE_SEQUENCE_MAX, &result->sequence_number) == 0;
     result->sequence_status = is_integer ? PIPELINE_SEQUENCE_FOUND : PIPELINE_SEQUENCE_MISSING;
@@ -403,7 +406,7 @@ static bool is_earlier(const void *a, const void *b)
 
 static bool read_element_time(struct pipeline *p, struct text json, int64_t *time_ms)
 {
-    if (scan_event(p->keys, json, &p->original.scan, p->values) != SCAN_OK) return false;
+    if (scan_event(p->scanner.keys, json, &p->input.original.scan, p->scanner.values) != SCAN_OK) return false;
     const struct source *source = timing_source(p, &(struct arrival){.json = json, .payload = json});
     return source != NULL && event_time_peek(p, source, time_ms);
 }
@@ -413,12 +416,12 @@ static bool read_element_time(struct pipeline *p, struct text json, int64_t *tim
 static void sort_elements(struct pipeline *p)
 {
     struct work *work = &p->vm.work;
-    size_t count = p->pending_events.elements_count;
+    size_t count = p->input.pending.elements_count;
     if (p->event_time == NULL || count < 2) return;
     struct work_mark mark = work_mark(work);
     int64_t time_ms, previous_ms = INT64_MIN;
-    void *scratch = bytes_buffer_reserve(&p->elements, p->elements.length);
-    struct element *items = (void *)p->elements.data;
+    void *scratch = bytes_buffer_reserve(&p->input.elements, p->input.elements.length);
+    struct element *items = (void *)p->input.elements.data;
     work_grant(work, LIMIT_EVALUATION_STEPS_MAX);
     for (size_t i = 0; i < count; i++) {
         if (read_element_time(p, items[i].json, &time_ms)) previous_ms = time_ms;
@@ -427,13 +430,13 @@ static void sort_elements(struct pipeline *p)
     }
     sort_stable(items, scratch, count, sizeof *items, is_earlier);
     work_grant(work, LIMIT_EVALUATION_STEPS_MAX);
-    p->vm.now_ms = p->clock_ms;
+    p->vm.now_ms = p->scheduler.clock_ms;
 }
 
 static const struct element *take_element(struct pipeline *p)
 {
-    const struct element *end = (const void *)(p->elements.data + p->elements.length);
-    return end - p->pending_events.elements_count--;
+    const struct element *end = (const void *)(p->input.elements.data + p->input.elements.length);
+    return end - p->input.pending.elements_count--;
 }
 
 /* Returns an index into pipeline_reject_reasons. */
@@ -445,14 +448,14 @@ static uint32_t reason_of(enum codec_status status)
 
 static void read_decoded(struct pipeline *p, const struct element *element, struct pipeline_result *result)
 {
-    struct text json = element->json,
-                payload = text_slice((const char *)p->decoded->payload.data, p->decoded->payload.length);
-    p->event_raw = element->item->raw;
+    struct text json = element->json, payload = text_slice((const char *)p->formats.decoded->payload.data,
+                                                           p->formats.decoded->payload.length);
+    p->input.raw = element->item->raw;
     if (element->item->status == CODEC_OK) {
-        bool is_wrapper = p->formats[p->event_format].from->format.type->traits & CODEC_WRAPS;
+        bool is_wrapper = p->formats.items[p->input.format].from->format.type->traits & CODEC_WRAPS;
         if (!is_wrapper) result->decoded = &element->json;
         read_original_noinline(p, json, is_wrapper ? payload : json, result);
-    } else if (p->is_partitioned && !owns_partition(p, false)) {
+    } else if (p->partition.is_active && !owns_partition(p, false)) {
         skip_for_other_replica(p, result);
     } else {
         input_reject(p, reason_of(element->item->status), payload, result);
@@ -463,7 +466,7 @@ static void read_decoded(struct pipeline *p, const struct element *element, stru
 static void read_element(struct pipeline *p, struct pipeline_result *result)
 {
     const struct element *element = take_element(p);
-    bool has_more = p->pending_events.elements_count > 0 || p->pending_events.has_next_format;
+    bool has_more = p->input.pending.elements_count > 0 || p->input.pending.has_next_format;
     if (has_more || element->item == NULL) mark_as_batch(p);
     if (element->item == NULL)
         read_original_noinline(p, element->json, element->json, result);
@@ -479,14 +482,14 @@ static enum scan_status open_array(struct pipeline *p, struct text source)
     struct scan_value root, element;
     uint32_t count = 0;
     if (scan_document(source, &root) != SCAN_OK || root.kind != SCAN_ARRAY) return SCAN_NOT_OBJECT;
-    p->elements.length = 0;
+    p->input.elements.length = 0;
     for (struct scan_cursor cursor = scan_cursor_of(root.text); scan_next_element(&cursor, &element); count++) {
         if (element.kind != SCAN_OBJECT) return SCAN_NOT_OBJECT;
         if (count == LIMIT_PAYLOAD_EVENTS_MAX) return SCAN_TOO_LARGE;
-        bytes_buffer_append(&p->elements, &(struct element){.json = element.text}, sizeof(struct element));
+        bytes_buffer_append(&p->input.elements, &(struct element){.json = element.text}, sizeof(struct element));
     }
-    p->pending_events.format = FORMAT_NATIVE;
-    p->pending_events.elements_count = count;
+    p->input.pending.format = FORMAT_NATIVE;
+    p->input.pending.elements_count = count;
     return SCAN_OK;
 }
 
@@ -502,7 +505,7 @@ __attribute__((noinline)) static void read_non_object(struct pipeline *p, enum s
     }
     if (status == SCAN_NOT_OBJECT) status = open_array(p, source);
     if (status == SCAN_OK) sort_elements(p);
-    if (status == SCAN_OK && p->pending_events.elements_count > 0)
+    if (status == SCAN_OK && p->input.pending.elements_count > 0)
         read_element(p, result);
     else if (status == SCAN_OK)
         result->outcome = PIPELINE_FILTERED; /* The array is empty. */
@@ -514,11 +517,11 @@ __attribute__((noinline)) static void read_non_object(struct pipeline *p, enum s
 static inline void run_original(struct pipeline *p, struct type_route *route, struct text source, struct text payload,
                                 int64_t time_ms, struct pipeline_result *result)
 {
-    p->original.time_ms = time_ms;
-    p->original.payload = payload;
+    p->input.original.time_ms = time_ms;
+    p->input.original.payload = payload;
     stream_clear_cache(p);
     if (LIKELY(route != NULL))
-        deliver(p, &p->original, route, result);
+        deliver(p, &p->input.original, route, result);
     else
         resolve_type_and_deliver(p, source, result);
 }
@@ -527,7 +530,7 @@ static inline void run_original(struct pipeline *p, struct type_route *route, st
 __attribute__((noinline)) static void run_injected(struct pipeline *p, struct text type, int64_t time_ms,
                                                    struct pipeline_result *result)
 {
-    struct event event = p->original;
+    struct event event = p->input.original;
     struct type_route *route = find_type_route(p, type);
     event.kind = EVENT_INJECTED;
     event.time_ms = time_ms;
@@ -550,9 +553,9 @@ __attribute__((noinline)) static void input_run(struct pipeline *p, const struct
 
 static enum scan_status scan_injected(struct pipeline *p, struct text fields)
 {
-    p->original.scan.timestamp.kind = SCAN_MISSING;
-    p->original.scan.is_envelope = false;
-    return scan_fields(p->keys, fields, &p->original.scan.body, p->values);
+    p->input.original.scan.timestamp.kind = SCAN_MISSING;
+    p->input.original.scan.is_envelope = false;
+    return scan_fields(p->scanner.keys, fields, &p->input.original.scan.body, p->scanner.values);
 }
 
 /* Returns the first source that accepts the event, whose `time:` expression applies, or NULL if there is none. */
@@ -564,13 +567,13 @@ __attribute__((noinline)) static struct source *timing_source(struct pipeline *p
         message_type.route = find_type_route(p, arrival->type);
     else
         message_type = read_message_type(p, arrival->json);
-    if (!message_type.is_explicit && p->original.scan.is_envelope) read_flat(p, arrival->json);
-    for (uint32_t i = 0; i < p->distinct_sources_count; i++) {
-        struct source *source = p->distinct_sources[i];
-        bool is_eligible = is_injected || source->format == p->event_format;
+    if (!message_type.is_explicit && p->input.original.scan.is_envelope) read_flat(p, arrival->json);
+    for (uint32_t i = 0; i < p->matched.sources_count; i++) {
+        struct source *source = p->matched.sources[i];
+        bool is_eligible = is_injected || source->format == p->input.format;
         if (is_eligible && !source->from->is_table_only &&
             (is_injected ? message_type.route : type_route_for(p, source, &message_type)) ==
-                &p->type_routes[source->type])
+                &p->routes.types[source->type])
             return source;
     }
     return NULL;
@@ -586,8 +589,9 @@ __attribute__((noinline)) static void process_with_event_time(struct pipeline *p
                                                               struct pipeline_result *result)
 {
     struct type_route *route = arrival->type.length > 0 ? NULL : find_type_route_fast(p);
-    bool all_accept = route != NULL && route == p->default_type_route && !p->distinct_sources[0]->from->is_table_only;
-    struct source *source = all_accept ? p->distinct_sources[0] : timing_source(p, arrival);
+    bool all_accept =
+        route != NULL && route == p->matched.default_type_route && !p->matched.sources[0]->from->is_table_only;
+    struct source *source = all_accept ? p->matched.sources[0] : timing_source(p, arrival);
     if (LIKELY(source != NULL) && !event_time_admit(p, source, arrival->payload, result)) return;
     if (LIKELY(route != NULL))
         run_original(p, route, arrival->json, arrival->payload, p->vm.now_ms, result);
@@ -600,18 +604,18 @@ __attribute__((noinline)) static void deliver_rows(struct pipeline *p, enum tabl
                                                    int64_t time_ms)
 {
     bool feeds_table = false;
-    for (uint32_t i = 0; i < p->sources_count; i++)
-        feeds_table |= p->sources[i].is_matched && p->sources[i].from->feeds_table;
+    for (uint32_t i = 0; i < p->routes.sources_count; i++)
+        feeds_table |= p->routes.sources[i].is_matched && p->routes.sources[i].from->feeds_table;
     if (!feeds_table) return;
     struct message_type message_type = read_message_type(p, source);
     struct pipeline_result ignored;
-    if (!message_type.is_explicit && p->original.scan.is_envelope) read_flat(p, source);
-    p->vm.now_ms = p->original.time_ms = time_ms;
-    p->original.payload = source;
+    if (!message_type.is_explicit && p->input.original.scan.is_envelope) read_flat(p, source);
+    p->vm.now_ms = p->input.original.time_ms = time_ms;
+    p->input.original.payload = source;
     stream_clear_cache(p);
-    p->rows_only = scope;
+    p->input.rows_only = scope;
     deliver_to_each(p, &message_type, &ignored);
-    p->rows_only = TABLES_NONE;
+    p->input.rows_only = TABLES_NONE;
 }
 
 /* Scans and processes one event. The source text is parsed, and the payload is published if the event is
@@ -619,15 +623,15 @@ __attribute__((noinline)) static void deliver_rows(struct pipeline *p, enum tabl
 __attribute__((always_inline)) static inline void read_original(struct pipeline *p, struct text source,
                                                                 struct text payload, struct pipeline_result *result)
 {
-    enum scan_status status = scan_event(p->keys, source, &p->original.scan, p->values);
+    enum scan_status status = scan_event(p->scanner.keys, source, &p->input.original.scan, p->scanner.values);
     if (UNLIKELY(status != SCAN_OK)) {
         read_non_object(p, status, source, payload, result);
         return;
     }
-    if (UNLIKELY(p->sequence_field != PROGRAM_NONE)) read_sequence_number(p, result);
-    if (UNLIKELY(p->is_partitioned) && !owns_partition(p, true)) {
+    if (UNLIKELY(p->matched.sequence_field != PROGRAM_NONE)) read_sequence_number(p, result);
+    if (UNLIKELY(p->partition.is_active) && !owns_partition(p, true)) {
         if (p->event_time != NULL) observe_event_time(p, &(struct arrival){.json = source, .payload = payload});
-        if (p->tables_count > 0) deliver_rows(p, TABLES_LOADABLE, source, p->vm.now_ms);
+        if (p->tables.count > 0) deliver_rows(p, TABLES_LOADABLE, source, p->vm.now_ms);
         skip_for_other_replica(p, result);
         return;
     }
@@ -654,17 +658,17 @@ static bool reads_deletion(const struct source *source)
 
 static bool has_tombstones(const struct pipeline *p)
 {
-    return p->matched_route != PIPELINE_INJECTED && p->distinct_sources_count > 0 &&
-           p->distinct_sources[0]->from->has_keys;
+    return p->matched.route != PIPELINE_INJECTED && p->matched.sources_count > 0 &&
+           p->matched.sources[0]->from->has_keys;
 }
 
 /* Returns the first format from `first` on in which a source reads the pending message, or PROGRAM_NONE. */
 static uint32_t next_format(struct pipeline *p, uint32_t first)
 {
-    bool is_deletion = p->pending_events.payload.length == 0 && (has_tombstones(p) || tables_match_message(p));
+    bool is_deletion = p->input.pending.payload.length == 0 && (has_tombstones(p) || tables_match_message(p));
     uint32_t next = PROGRAM_NONE;
-    for (uint32_t i = 0; i < p->distinct_sources_count; i++) {
-        const struct source *source = p->distinct_sources[i];
+    for (uint32_t i = 0; i < p->matched.sources_count; i++) {
+        const struct source *source = p->matched.sources[i];
         if (source->format >= first && source->format < next && (!is_deletion || reads_deletion(source)))
             next = source->format;
     }
@@ -673,35 +677,35 @@ static uint32_t next_format(struct pipeline *p, uint32_t first)
 
 static void select_format(struct pipeline *p, uint32_t format)
 {
-    p->event_format = p->pending_events.format = format;
-    p->pending_events.has_next_format = next_format(p, format + 1) != PROGRAM_NONE;
+    p->input.format = p->input.pending.format = format;
+    p->input.pending.has_next_format = next_format(p, format + 1) != PROGRAM_NONE;
 }
 
-/* Decodes a payload in p->event_format and prepares to read its elements. */
+/* Decodes a payload in p->input.format and prepares to read its elements. */
 static void open_decoded(struct pipeline *p, struct text payload, bool may_publish)
 {
-    const struct codec_output *out = p->decoded;
-    formats_decode(p, p->event_format, payload, may_publish);
-    p->elements.length = 0;
-    struct element *elements = (void *)bytes_buffer_reserve(&p->elements, out->count * sizeof *elements);
+    const struct codec_output *out = p->formats.decoded;
+    formats_decode(p, p->input.format, payload, may_publish);
+    p->input.elements.length = 0;
+    struct element *elements = (void *)bytes_buffer_reserve(&p->input.elements, out->count * sizeof *elements);
     for (uint32_t i = 0; i < out->count; i++) {
         const struct codec_item *item = &out->items[i];
         elements[i] = (struct element){.json = text_slice(out->json.data + item->offset, item->length), .item = item};
     }
-    p->elements.length = out->count * sizeof *elements;
-    p->pending_events.elements_count = out->count;
+    p->input.elements.length = out->count * sizeof *elements;
+    p->input.pending.elements_count = out->count;
 }
 
 /* Processes the first event of the pending message in one format. */
 static void read_format(struct pipeline *p, uint32_t format, struct pipeline_result *result)
 {
-    struct pending_events *pending = &p->pending_events;
+    struct pending_events *pending = &p->input.pending;
     select_format(p, format);
     if (pending->has_next_format) mark_as_batch(p);
     if (format == FORMAT_NATIVE) {
         read_original_noinline(p, pending->payload, pending->payload, result);
     } else {
-        open_decoded(p, pending->payload, !p->is_partitioned || owns_partition(p, false));
+        open_decoded(p, pending->payload, !p->partition.is_active || owns_partition(p, false));
         sort_elements(p);
         if (pending->elements_count > 0)
             read_element(p, result);
@@ -715,8 +719,8 @@ static void read_format(struct pipeline *p, uint32_t format, struct pipeline_res
 __attribute__((noinline)) static void read_with_source_rules(struct pipeline *p, struct text payload,
                                                              struct pipeline_result *result)
 {
-    p->pending_events = (struct pending_events){.payload = payload};
-    uint32_t format = p->distinct_sources_count == 0 ? FORMAT_NATIVE : next_format(p, FORMAT_NATIVE);
+    p->input.pending = (struct pending_events){.payload = payload};
+    uint32_t format = p->matched.sources_count == 0 ? FORMAT_NATIVE : next_format(p, FORMAT_NATIVE);
     if (format != PROGRAM_NONE)
         read_format(p, format, result);
     else
@@ -733,7 +737,7 @@ void pipeline_input(struct pipeline *p, uint32_t route, struct text topic, struc
     begin_input(p, now_ms, result);
     if (route == PIPELINE_INJECTED) topic = text_slice(NULL, 0);
     if (LIKELY(input_match(p, route, topic))) {
-        if (UNLIKELY(p->has_source_rules || source.length == 0)) {
+        if (UNLIKELY(p->matched.has_source_rules || source.length == 0)) {
             read_with_source_rules(p, source, result);
             return;
         }
@@ -750,31 +754,31 @@ void pipeline_next(struct pipeline *p, struct pipeline_result *result)
     begin_input(p, p->counters.last_event_ms, result);
     mark_as_batch(p);
     p->vm.work.output_bytes_left = output_bytes_left;
-    p->event_format = p->pending_events.format;
-    if (p->pending_events.elements_count > 0)
+    p->input.format = p->input.pending.format;
+    if (p->input.pending.elements_count > 0)
         read_element(p, result);
     else
-        read_format(p, next_format(p, p->event_format + 1), result);
+        read_format(p, next_format(p, p->input.format + 1), result);
     end_decoded_input(p, result);
 }
 
 static uint32_t bookmark_id(const struct pipeline *p, uint32_t format)
 {
-    return (uint32_t)p->formats[format].id | 1;
+    return (uint32_t)p->formats.items[format].id | 1;
 }
 
 struct pipeline_bookmark pipeline_suspend(struct pipeline *p)
 {
-    struct pipeline_bookmark bookmark = {p->vm.work.output_bytes_left, p->pending_events.elements_count,
-                                         bookmark_id(p, p->pending_events.format)};
-    p->pending_events = (struct pending_events){0};
+    struct pipeline_bookmark bookmark = {p->vm.work.output_bytes_left, p->input.pending.elements_count,
+                                         bookmark_id(p, p->input.pending.format)};
+    p->input.pending = (struct pending_events){0};
     return bookmark;
 }
 
 bool pipeline_seek(struct pipeline *p, uint32_t route, struct text topic, struct bytes payload, uint64_t now_ms,
                    struct pipeline_bookmark bookmark)
 {
-    struct pending_events *pending = &p->pending_events;
+    struct pending_events *pending = &p->input.pending;
     struct text source = text_slice((const char *)payload.data, payload.length);
     if (!input_match(p, route, topic)) return false;
     *pending = (struct pending_events){.payload = source};
@@ -789,7 +793,7 @@ bool pipeline_seek(struct pipeline *p, uint32_t route, struct text topic, struct
     else
         (void)open_array(p, source);
     sort_elements(p);
-    p->event_format = FORMAT_NATIVE;
+    p->input.format = FORMAT_NATIVE;
     if (pending->elements_count > bookmark.elements_left) pending->elements_count = bookmark.elements_left;
     p->vm.work.output_bytes_left = bookmark.output_bytes_left;
     return pending->elements_count > 0 || pending->has_next_format;
@@ -798,8 +802,8 @@ bool pipeline_seek(struct pipeline *p, uint32_t route, struct text topic, struct
 void pipeline_set_replicas(struct pipeline *p, uint32_t replicas)
 {
     p->options.replicas = replicas & UINT8_MAX;
-    p->alternate_replicas = replicas >> 8;
-    p->is_partitioned = replicas > 1 || (replicas == 1 && p->options.replica > 0);
+    p->partition.alternate_replicas = replicas >> 8;
+    p->partition.is_active = replicas > 1 || (replicas == 1 && p->options.replica > 0);
 }
 
 void pipeline_inject(struct pipeline *p, struct text event_type, struct bytes fields, uint64_t now_ms,
@@ -810,12 +814,12 @@ void pipeline_inject(struct pipeline *p, struct text event_type, struct bytes fi
     struct arrival arrival = {.json = fields.length == 0 ? TEXT("{}")
                                                          : text_slice((const char *)fields.data, fields.length),
                               .type = event_type};
-    p->original.payload = arrival.payload = arrival.json;
+    p->input.original.payload = arrival.payload = arrival.json;
     (void)input_match(p, PIPELINE_INJECTED, text_slice(NULL, 0));
     enum scan_status status = scan_injected(p, arrival.json);
     if (UNLIKELY(status != SCAN_OK))
         reject(p, status, arrival.json, result);
-    else if (p->is_partitioned && !owns_partition(p, true))
+    else if (p->partition.is_active && !owns_partition(p, true))
         skip_for_other_replica(p, result);
     else if (p->event_time != NULL)
         process_with_event_time(p, &arrival, result);
@@ -827,25 +831,25 @@ void pipeline_inject(struct pipeline *p, struct text event_type, struct bytes fi
 /* ---- Loading table rows ---- */
 static enum scan_status load_object(struct pipeline *p, enum table_scope scope, struct text source, uint64_t now_ms)
 {
-    enum scan_status status = scan_event(p->keys, source, &p->original.scan, p->values);
+    enum scan_status status = scan_event(p->scanner.keys, source, &p->input.original.scan, p->scanner.values);
     work_begin(&p->vm.work);
     if (status == SCAN_OK) deliver_rows(p, scope, source, (int64_t)now_ms);
     evaluation_end(p);
     return status;
 }
 
-/* Loads the rows of a payload in p->event_format. Returns the status of the last invalid row. */
+/* Loads the rows of a payload in p->input.format. Returns the status of the last invalid row. */
 static enum codec_status load_objects(struct pipeline *p, enum table_scope scope, struct text source, uint64_t now_ms)
 {
     enum codec_status result = CODEC_OK;
-    if (p->event_format != FORMAT_NATIVE) {
+    if (p->input.format != FORMAT_NATIVE) {
         open_decoded(p, source, false);
     } else {
         if (text_starts_with(source, BYTE_ORDER_MARK)) source = text_slice(source.data + 3, source.length - 3);
         enum scan_status status = load_object(p, scope, source, now_ms);
         if (status != SCAN_NOT_OBJECT || (status = open_array(p, source)) != SCAN_OK) return (enum codec_status)status;
     }
-    while (p->pending_events.elements_count > 0) {
+    while (p->input.pending.elements_count > 0) {
         const struct element *element = take_element(p);
         enum codec_status status = element->item == NULL ? CODEC_OK : element->item->status;
         if (status == CODEC_OK) status = (enum codec_status)load_object(p, scope, element->json, now_ms);
@@ -856,7 +860,8 @@ static enum codec_status load_objects(struct pipeline *p, enum table_scope scope
 
 static bool feeds_table_in(const struct pipeline *p, uint32_t format)
 {
-    for (const struct source *source = p->sources; source < p->sources + p->sources_count; source++)
+    for (const struct source *source = p->routes.sources; source < p->routes.sources + p->routes.sources_count;
+         source++)
         if (source->is_matched && source->from->feeds_table && source->format == format) return true;
     return false;
 }
@@ -871,18 +876,18 @@ const char *pipeline_load_rows(struct pipeline *p, enum table_scope scope, uint3
         tables_load_deletion(p, scope);
         return NULL;
     }
-    p->load_ms = (int64_t)now_ms;
-    for (p->event_format = 0; p->event_format < p->formats_count; p->event_format++)
-        if (feeds_table_in(p, p->event_format)) status = load_objects(p, scope, source, now_ms);
-    p->event_format = FORMAT_NATIVE;
-    p->pending_events = (struct pending_events){0};
-    p->load_ms = 0;
+    p->input.load_ms = (int64_t)now_ms;
+    for (p->input.format = 0; p->input.format < p->formats.count; p->input.format++)
+        if (feeds_table_in(p, p->input.format)) status = load_objects(p, scope, source, now_ms);
+    p->input.format = FORMAT_NATIVE;
+    p->input.pending = (struct pending_events){0};
+    p->input.load_ms = 0;
     return status == CODEC_OK ? NULL : pipeline_reject_reasons[reason_of(status)];
 }
 
 void pipeline_set_metadata(struct pipeline *p, const struct metadata *metadata)
 {
-    p->vm.metadata = p->metadata = metadata;
+    p->vm.metadata = p->input.metadata = metadata;
 }
 
 void pipeline_batch_end(struct pipeline *p)

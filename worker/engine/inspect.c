@@ -66,11 +66,12 @@ static struct value decode_key(struct pipeline *p, const struct stage *stage, co
 /* Returns the selected stages, followed by NULL. The caller frees the array. */
 static struct stage **select_stages(struct pipeline *p, const struct inspect_query *query)
 {
-    struct stage **stages = mem_zalloc_array(p->stateful_count + p->tables_count + 1, sizeof(void *)), **end = stages;
+    struct stage **stages = mem_zalloc_array(p->stages.stateful_count + p->tables.count + 1, sizeof(void *)),
+                 **end = stages;
     for (uint32_t s = 0; s < p->program->streams_count; s++) {
         if (query->stream != NULL && !text_is(p->program->streams[s].name, query->stream)) continue;
         for (uint32_t i = 0; i < p->program->streams[s].operators_count; i++) {
-            struct stage *stage = &p->stages[s][i];
+            struct stage *stage = &p->stages.by_stream[s][i];
             bool is_file = stage->class == NULL && stage->store.count > 0;
             if (query->skips_replicated && (is_file || stage_is_replicated(stage))) continue;
             if (stage->ordering != NULL) *end++ = &stage->ordering->buffer;
@@ -173,7 +174,7 @@ enum inspect_progress inspect_entries(struct pipeline *p, struct inspect_query *
     struct vm live = p->vm;
     struct stage **stages = select_stages(p, query);
     p->vm.work = (struct work){.stream = WORK_NO_STREAM};
-    p->vm.now_ms = clock_later(p->clock_ms, p->event_time == NULL ? (int64_t)now_ms : p->clock_ms);
+    p->vm.now_ms = clock_later(p->scheduler.clock_ms, p->event_time == NULL ? (int64_t)now_ms : p->scheduler.clock_ms);
     p->vm.on_print = NULL;
     enum inspect_progress progress = walk(p, stages, query, w);
     work_free(&p->vm.work);
@@ -195,7 +196,7 @@ static struct value output_key(struct work *scratch, const struct pipeline_outpu
     *scratch = (struct work){.stream = WORK_NO_STREAM, .steps_left = UINT64_MAX};
     if (context == NULL) return value_null();
     struct pipeline *p = context->p;
-    if (key_is_set(p->key) || p->options.partition_key == NULL) return key_value(scratch, p->key);
+    if (key_is_set(p->current.key) || p->options.partition_key == NULL) return key_value(scratch, p->current.key);
     uint32_t count;
     uint64_t steps_left = work_suspend(&p->vm.work);
     const struct value_member *fields = event_fields(&p->vm.work, context->event, &count);
@@ -220,5 +221,5 @@ bool inspect_output_has_key(const struct pipeline_output *output, const char *ke
 
 bool inspect_output_is_timed(const struct pipeline_output *output)
 {
-    return output->event != NULL && ((const struct output_context *)output->event)->p->timers_firing > 0;
+    return output->event != NULL && ((const struct output_context *)output->event)->p->scheduler.timers_firing > 0;
 }

@@ -104,16 +104,16 @@ static void store_event(struct pipeline *p, struct stage *stage, struct cell *ce
                         bool is_row)
 {
     const struct program_join *join = stage->op->join;
-    struct side *side = (struct side *)cell_bytes(&stage->store, cell) + p->input;
+    struct side *side = (struct side *)cell_bytes(&stage->store, cell) + p->current.input;
     struct stored_event *stored = is_row ? push_row(stage, cell, side) : &side->latest;
     struct retained *values = is_row ? cell_row(&stage->store, cell, cell->rows_count - 1) : cell->head;
     *stored = (struct stored_event){.expires_ms = stage->now_ms + join->length_ms,
-                                    .side = (uint16_t)p->input,
-                                    .is_unmatched = join->is_outer && p->input == 0};
-    uint32_t input = p->input;
+                                    .side = (uint16_t)p->current.input,
+                                    .is_unmatched = join->is_outer && p->current.input == 0};
+    uint32_t input = p->current.input;
     for (const struct program_capture *at = join->captures, *end = at + join->captures_count; at < end; at++, values++)
         if (at->step == input) capture_store(p, &stage->store.pool, values, event, at);
-    p->is_buffered = true;
+    p->outcome.is_buffered = true;
 }
 
 /* ---- Emitting results ---- */
@@ -161,7 +161,7 @@ static bool emit_combinations(struct pipeline *p, struct stage *stage, struct ce
     struct side *side = (struct side *)cell_bytes(&stage->store, cell) + at;
     struct work_mark mark = work_mark(&p->vm.work);
     bool has_result = false;
-    for (uint32_t row = at == p->input ? side->last_row : side->first_row;;) {
+    for (uint32_t row = at == p->current.input ? side->last_row : side->first_row;;) {
         struct stored_event *stored = row == 0 ? &side->latest : row_event(stage, cell, row - 1);
         const struct retained *result =
             select_event(stage, at, row == 0 ? cell->head : cell_row(&stage->store, cell, row - 1));
@@ -205,14 +205,15 @@ static bool join_on_event(struct pipeline *p, struct stage *stage, const struct 
     const struct program_join *join = stage->op->join;
     /* On event time, join_read_key() has already read the key. It passes events without one only for an outer join. */
     bool can_match =
-        (stage->ordering != NULL && !join->is_outer) || read_join_key(p, stage, &join->sides[p->input], event);
-    if (!can_match && !(join->is_outer && p->input == 0)) return false;
+        (stage->ordering != NULL && !join->is_outer) || read_join_key(p, stage, &join->sides[p->current.input], event);
+    if (!can_match && !(join->is_outer && p->current.input == 0)) return false;
     struct cell *cell = stage_admit(p, stage, key_of_stage(stage));
     if (cell == NULL) return false;
     struct side *sides = cell_bytes(&stage->store, cell);
     for (uint32_t i = 0; i < join->sides_count && cell->due_ms == STORE_NEVER; i++)
         sides[i].latest.expires_ms = NO_EVENT;
-    bool is_row = join->sides[p->input].keeps_all || !can_match; /* Events without a key do not replace each other. */
+    bool is_row =
+        join->sides[p->current.input].keeps_all || !can_match; /* Events without a key do not replace each other. */
     bool is_complete = !is_row || stage_may_grow(p, stage, cell);
     if (is_complete) store_event(p, stage, cell, event, is_row);
     for (uint32_t i = 0; i < join->sides_count; i++)
@@ -240,9 +241,9 @@ static void join_on_timer(struct pipeline *p, struct stage *stage, struct cell *
 
 static bool join_read_key(struct pipeline *p, struct stage *stage, const struct event *event, struct key *key)
 {
-    bool can_match = read_join_key(p, stage, &stage->op->join->sides[p->input], event);
+    bool can_match = read_join_key(p, stage, &stage->op->join->sides[p->current.input], event);
     *key = key_of_stage(stage);
-    return can_match || (stage->op->join->is_outer && p->input == 0);
+    return can_match || (stage->op->join->is_outer && p->current.input == 0);
 }
 static void join_shift(struct pipeline *p, struct stage *stage, struct cell *cell, int64_t by_ms)
 {

@@ -22,7 +22,7 @@ struct row_origin { /* The raw bytes of a row's cell. */
 struct table {
     struct stage *stage; /* The first lookup, whose store holds the rows. */
     const struct program_lookup *lookup;
-    bool *has_source; /* Indexed like pipeline.sources. */
+    bool *has_source; /* Indexed like pipeline.routes.sources. */
     struct topic_index topics;
     struct budget file_budget; /* A file does not count against the state budget. */
 };
@@ -79,11 +79,11 @@ void lookup_run(struct pipeline *p, struct stage *stage, const struct event *eve
     }
     if (UNLIKELY(stage->value_watch.lookup != NULL))
         value_watch_examine_lookup(&stage->value_watch, &table->stage->store, key, cell != NULL);
-    if (UNLIKELY(p->vm.work.is_interrupted)) stage_mark_result(p, stage, p->key);
+    if (UNLIKELY(p->vm.work.is_interrupted)) stage_mark_result(p, stage, p->current.key);
     struct event with_row = *event;
     with_row.lookups = &found;
     counter_add(&stage->events_in, 1);
-    stage_emit(p, stage, p->key, &with_row);
+    stage_emit(p, stage, p->current.key, &with_row);
 }
 
 /* ---- Writing and deleting rows ---- */
@@ -106,9 +106,9 @@ static uint64_t source_id_of(const struct pipeline *p, const struct source *sour
 static struct text row_address(const struct pipeline *p, const struct table *table, struct text topic)
 {
     bool has_keys = false;
-    for (uint32_t i = 0; i < p->sources_count; i++)
-        has_keys |=
-            table->has_source[i] && p->sources[i].from->has_keys && text_equal(p->sources[i].from->topic, topic);
+    for (uint32_t i = 0; i < p->routes.sources_count; i++)
+        has_keys |= table->has_source[i] && p->routes.sources[i].from->has_keys &&
+                    text_equal(p->routes.sources[i].from->topic, topic);
     if (!has_keys) return topic;
     struct scan_value headers, key = {.kind = SCAN_MISSING};
     if (p->vm.metadata != NULL && p->vm.metadata->headers.length > 0 &&
@@ -129,20 +129,21 @@ static void record_origin(struct pipeline *p, const struct table *table, struct 
     struct row_origin *origin = cell_bytes(&table->stage->store, cell);
     struct value topic = retained_get(&cell->head[ROW_TOPIC], &p->vm.work);
     if (topic.kind != VALUE_STRING || !text_equal(value_text(topic), address)) origin->source_id = 0;
-    if (p->load_ms != 0) origin->load_ms = p->load_ms;
-    bool is_stored = p->load_ms != 0 || (p->metadata != NULL && p->metadata->is_retained);
-    for (uint32_t i = 0; is_stored && i < p->sources_count; i++)
-        if (table->has_source[i] && p->sources[i].is_matched) origin->source_id = source_id_of(p, &p->sources[i]);
+    if (p->input.load_ms != 0) origin->load_ms = p->input.load_ms;
+    bool is_stored = p->input.load_ms != 0 || (p->input.metadata != NULL && p->input.metadata->is_retained);
+    for (uint32_t i = 0; is_stored && i < p->routes.sources_count; i++)
+        if (table->has_source[i] && p->routes.sources[i].is_matched)
+            origin->source_id = source_id_of(p, &p->routes.sources[i]);
 }
 
 /* Returns the `time:` of the current message, because rows can bypass the event-time clock. */
 static int64_t row_time_ms(struct pipeline *p, const struct table *table, int64_t fallback_ms)
 {
-    for (uint32_t i = 0; table->lookup->kind == PROGRAM_TABLE_LOADED && i < p->sources_count; i++) {
-        const struct program_from *from = p->sources[i].from;
+    for (uint32_t i = 0; table->lookup->kind == PROGRAM_TABLE_LOADED && i < p->routes.sources_count; i++) {
+        const struct program_from *from = p->routes.sources[i].from;
         int64_t ms;
-        if (!table->has_source[i] || !p->sources[i].is_matched || from->row_time.code.count == 0) continue;
-        struct value time = stage_read(p, &p->original, &from->row_time.code, from->row_time.path);
+        if (!table->has_source[i] || !p->routes.sources[i].is_matched || from->row_time.code.count == 0) continue;
+        struct value time = stage_read(p, &p->input.original, &from->row_time.code, from->row_time.path);
         if (time_field_read(time, from->time_unit, TEXT(""), NULL, &ms)) return ms;
     }
     return fallback_ms;
@@ -192,28 +193,28 @@ const struct operator_class lookup_class = {
 
 static bool matches_message(const struct pipeline *p, const struct table *table)
 {
-    for (uint32_t i = 0; i < p->sources_count; i++)
-        if (table->has_source[i] && p->sources[i].is_matched) return true;
+    for (uint32_t i = 0; i < p->routes.sources_count; i++)
+        if (table->has_source[i] && p->routes.sources[i].is_matched) return true;
     return false;
 }
 
 bool tables_match_message(const struct pipeline *p)
 {
-    for (uint32_t i = 0; p->matched_route != PIPELINE_INJECTED && i < p->tables_count; i++)
-        if (matches_message(p, &p->tables[i])) return true;
+    for (uint32_t i = 0; p->matched.route != PIPELINE_INJECTED && i < p->tables.count; i++)
+        if (matches_message(p, &p->tables.items[i])) return true;
     return false;
 }
 
 static void delete_rows(struct pipeline *p, struct table *table)
 {
     if (!matches_message(p, table)) return;
-    struct text address = row_address(p, table, text_builder_view(&p->matched_topic));
+    struct text address = row_address(p, table, text_builder_view(&p->matched.topic));
     topic_index_delete(&table->topics, &table->stage->store, &p->vm.work, address);
 }
 
 void tables_delete_topic(struct pipeline *p)
 {
-    for (uint32_t i = 0; i < p->tables_count; i++) delete_rows(p, &p->tables[i]);
+    for (uint32_t i = 0; i < p->tables.count; i++) delete_rows(p, &p->tables.items[i]);
 }
 
 /* ---- Loading ---- */
@@ -226,15 +227,16 @@ static bool is_in_scope(const struct table *table, enum table_scope scope)
 
 void tables_load_deletion(struct pipeline *p, enum table_scope scope)
 {
-    for (uint32_t i = 0; i < p->tables_count; i++)
-        if (is_in_scope(&p->tables[i], scope)) delete_rows(p, &p->tables[i]);
+    for (uint32_t i = 0; i < p->tables.count; i++)
+        if (is_in_scope(&p->tables.items[i], scope)) delete_rows(p, &p->tables.items[i]);
 }
 
 bool tables_need_input(const struct pipeline *p, uint32_t stream, uint32_t input)
 {
     const struct program_stream *definition = &p->program->streams[stream];
     if (!program_is_table_input(definition, input)) return definition->feeds_table;
-    return is_in_scope(p->stages[stream][definition->inputs[input].entry_operator].context, p->rows_only);
+    return is_in_scope(p->stages.by_stream[stream][definition->inputs[input].entry_operator].context,
+                       p->input.rows_only);
 }
 
 uint32_t table_rows_count(struct store *store)
@@ -244,40 +246,40 @@ uint32_t table_rows_count(struct store *store)
 
 uint32_t pipeline_tables_count(const struct pipeline *p)
 {
-    return p->tables_count;
+    return p->tables.count;
 }
 
 struct pipeline_table pipeline_table(const struct pipeline *p, uint32_t table)
 {
-    return (struct pipeline_table){p->tables[table].lookup->table->name,
-                                   table_rows_count(&p->tables[table].stage->store)};
+    return (struct pipeline_table){p->tables.items[table].lookup->table->name,
+                                   table_rows_count(&p->tables.items[table].stage->store)};
 }
 
 bool tables_have_rows_of(const struct pipeline *p, uint32_t source)
 {
-    for (uint32_t i = 0; i < p->tables_count; i++)
-        if (p->tables[i].has_source[source] && pipeline_table(p, i).rows > 0) return true;
+    for (uint32_t i = 0; i < p->tables.count; i++)
+        if (p->tables.items[i].has_source[source] && pipeline_table(p, i).rows > 0) return true;
     return false;
 }
 
 bool pipeline_table_reads(const struct pipeline *p, uint32_t table, enum table_scope scope, uint32_t route)
 {
-    for (uint32_t i = 0; i < p->sources_count; i++)
-        if (p->tables[table].has_source[i] && p->sources[i].route == route)
-            return is_in_scope(&p->tables[table], scope);
+    for (uint32_t i = 0; i < p->routes.sources_count; i++)
+        if (p->tables.items[table].has_source[i] && p->routes.sources[i].route == route)
+            return is_in_scope(&p->tables.items[table], scope);
     return false;
 }
 
 struct text *pipeline_table_filters(const struct pipeline *p, enum table_scope scope, uint32_t route, uint32_t *count)
 {
-    struct text *filters = mem_zalloc_array(p->sources_count + 1, sizeof *filters);
+    struct text *filters = mem_zalloc_array(p->routes.sources_count + 1, sizeof *filters);
     *count = 0;
-    for (uint32_t i = 0; i < p->sources_count; i++) {
+    for (uint32_t i = 0; i < p->routes.sources_count; i++) {
         bool is_needed = false;
-        for (uint32_t k = 0; k < p->tables_count; k++)
-            is_needed |= p->tables[k].has_source[i] && is_in_scope(&p->tables[k], scope);
-        for (uint32_t k = 0; k < *count; k++) is_needed &= !text_equal(filters[k], p->sources[i].from->topic);
-        if (is_needed && p->sources[i].route == route) filters[(*count)++] = p->sources[i].from->topic;
+        for (uint32_t k = 0; k < p->tables.count; k++)
+            is_needed |= p->tables.items[k].has_source[i] && is_in_scope(&p->tables.items[k], scope);
+        for (uint32_t k = 0; k < *count; k++) is_needed &= !text_equal(filters[k], p->routes.sources[i].from->topic);
+        if (is_needed && p->routes.sources[i].route == route) filters[(*count)++] = p->routes.sources[i].from->topic;
     }
     return filters;
 }
@@ -300,11 +302,12 @@ static uint64_t sweep_source(struct store *store, struct row_origin loaded, bool
 uint64_t pipeline_sweep_rows(struct pipeline *p, enum table_scope scope, uint32_t route, uint64_t load_ms)
 {
     uint64_t deleted = 0;
-    for (uint32_t i = 0; i < p->sources_count; i++) {
-        struct row_origin loaded = {source_id_of(p, &p->sources[i]), (int64_t)load_ms};
-        for (uint32_t k = 0; p->sources[i].route == route && k < p->tables_count; k++)
-            if (p->tables[k].has_source[i] && is_in_scope(&p->tables[k], scope))
-                deleted += sweep_source(&p->tables[k].stage->store, loaded, p->sources[i].from->query.length > 0);
+    for (uint32_t i = 0; i < p->routes.sources_count; i++) {
+        struct row_origin loaded = {source_id_of(p, &p->routes.sources[i]), (int64_t)load_ms};
+        for (uint32_t k = 0; p->routes.sources[i].route == route && k < p->tables.count; k++)
+            if (p->tables.items[k].has_source[i] && is_in_scope(&p->tables.items[k], scope))
+                deleted +=
+                    sweep_source(&p->tables.items[k].stage->store, loaded, p->routes.sources[i].from->query.length > 0);
     }
     return deleted;
 }
@@ -313,8 +316,8 @@ static bool is_row_subscribed(struct pipeline *p, const struct table *table, con
 {
     struct value topic = retained_get(&cell->head[ROW_TOPIC], &p->vm.work);
     if (topic.kind != VALUE_STRING || topic.count == 0) return true; /* The row was injected. */
-    for (uint32_t i = 0; i < p->sources_count; i++) {
-        const struct program_from *from = p->sources[i].from;
+    for (uint32_t i = 0; i < p->routes.sources_count; i++) {
+        const struct program_from *from = p->routes.sources[i].from;
         if (table->has_source[i] &&
             p->program->connectors[from->connector].topics->matches(from->topic, value_text(topic)))
             return true;
@@ -342,8 +345,8 @@ void table_unload(struct pipeline *p, struct stage *stage)
 bool pipeline_mark_stale(struct pipeline *p, uint32_t route)
 {
     bool has_changed = false;
-    for (uint32_t i = 0; i < p->tables_count; i++) {
-        struct store *store = &p->tables[i].stage->store;
+    for (uint32_t i = 0; i < p->tables.count; i++) {
+        struct store *store = &p->tables.items[i].stage->store;
         struct cell *mark = pipeline_table_reads(p, i, TABLES_LOADABLE, route) ? store_find(store, LOADED_KEY) : NULL;
         has_changed |= mark != NULL;
         if (mark != NULL) store_remove(store, mark);
@@ -353,8 +356,8 @@ bool pipeline_mark_stale(struct pipeline *p, uint32_t route)
 
 bool pipeline_mark_loaded(struct pipeline *p, uint32_t table)
 {
-    if (table >= p->tables_count || !is_in_scope(&p->tables[table], TABLES_LOADABLE)) return false;
-    (void)store_get_or_create(&p->tables[table].stage->store, LOADED_KEY);
+    if (table >= p->tables.count || !is_in_scope(&p->tables.items[table], TABLES_LOADABLE)) return false;
+    (void)store_get_or_create(&p->tables.items[table].stage->store, LOADED_KEY);
     return true;
 }
 
@@ -364,9 +367,9 @@ bool pipeline_mark_loaded(struct pipeline *p, uint32_t table)
 static void find_sources(const struct pipeline *p, struct table *table, struct program_feed feed, bool *is_visited)
 {
     const struct program_input *input = &p->program->streams[feed.stream].inputs[feed.input];
-    for (uint32_t i = 0; i < p->sources_count; i++)
-        table->has_source[i] |=
-            input->kind == PROGRAM_INPUT_TYPE ? p->sources[i].type == input->type : p->sources[i].from == &input->from;
+    for (uint32_t i = 0; i < p->routes.sources_count; i++)
+        table->has_source[i] |= input->kind == PROGRAM_INPUT_TYPE ? p->routes.sources[i].type == input->type
+                                                                  : p->routes.sources[i].from == &input->from;
     if (input->kind != PROGRAM_INPUT_STREAM || is_visited[input->stream]) return;
     const struct program_stream *upstream = &p->program->streams[input->stream];
     is_visited[input->stream] = true;
@@ -397,11 +400,12 @@ static void index_file(struct pipeline *p, struct table *table)
 static struct table *table_of(struct pipeline *p, struct stage *stage)
 {
     const struct program_lookup *lookup = stage->op->lookup;
-    for (uint32_t i = 0; i < p->tables_count; i++)
-        if (p->tables[i].lookup->table == lookup->table && p->tables[i].lookup->id == lookup->id) return &p->tables[i];
-    struct table *table = &p->tables[p->tables_count++];
+    for (uint32_t i = 0; i < p->tables.count; i++)
+        if (p->tables.items[i].lookup->table == lookup->table && p->tables.items[i].lookup->id == lookup->id)
+            return &p->tables.items[i];
+    struct table *table = &p->tables.items[p->tables.count++];
     *table = (struct table){
-        .stage = stage, .lookup = lookup, .has_source = mem_zalloc_array(p->sources_count + 1, sizeof(bool))};
+        .stage = stage, .lookup = lookup, .has_source = mem_zalloc_array(p->routes.sources_count + 1, sizeof(bool))};
     if (lookup->kind == PROGRAM_TABLE_FILE)
         index_file(p, table);
     else
@@ -416,19 +420,20 @@ void tables_open(struct pipeline *p)
     for (uint32_t s = 0; s < p->program->streams_count; s++)
         for (uint32_t i = 0; i < streams[s].operators_count; i++) lookups += streams[s].operators[i].lookup != NULL;
     if (lookups == 0) return;
-    p->tables = mem_zalloc_array(lookups, sizeof *p->tables);
+    p->tables.items = mem_zalloc_array(lookups, sizeof *p->tables.items);
     for (uint32_t s = 0; s < p->program->streams_count; s++)
         for (uint32_t i = 0; i < streams[s].operators_count; i++)
-            if (streams[s].operators[i].lookup != NULL) p->stages[s][i].context = table_of(p, &p->stages[s][i]);
+            if (streams[s].operators[i].lookup != NULL)
+                p->stages.by_stream[s][i].context = table_of(p, &p->stages.by_stream[s][i]);
 }
 
 void tables_close(struct pipeline *p)
 {
-    for (uint32_t i = 0; i < p->tables_count; i++) {
-        struct table *table = &p->tables[i];
+    for (uint32_t i = 0; i < p->tables.count; i++) {
+        struct table *table = &p->tables.items[i];
         if (table->lookup->kind == PROGRAM_TABLE_FILE) store_free(&table->stage->store);
         topic_index_free(&table->topics);
         free(table->has_source);
     }
-    free(p->tables);
+    free(p->tables.items);
 }

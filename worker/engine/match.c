@@ -144,7 +144,7 @@ __attribute__((noinline)) static void record_last_event(const struct offer *offe
                                                         struct run *run)
 {
     extra_of(run)->last_ms = offer->stage->now_ms;
-    extra_of(run)->input_number = offer->p->event_number;
+    extra_of(run)->input_number = offer->p->current.number;
     extra_of(run)->has_skipped = false;
     update_deadline(m, run);
 }
@@ -421,7 +421,7 @@ __attribute__((always_inline)) static inline void advance(struct offer *offer, s
                                                           uint32_t step)
 {
     const struct match *m = offer->stage->context;
-    offer->p->is_buffered = true;
+    offer->p->outcome.is_buffered = true;
     capture(offer, m, row, run, step);
     if (LIKELY(m->has_simple_end)) {
         run->is_matched = m->step_plans[step].is_match;
@@ -434,7 +434,7 @@ __attribute__((always_inline)) static inline void advance(struct offer *offer, s
 /* Returns true if the event is a copy of the run's last event that arrives through another stream input. */
 static bool is_copy(const struct offer *offer, const struct run *run)
 {
-    return run->input != offer->input && extra_of(run)->input_number == offer->p->event_number;
+    return run->input != offer->input && extra_of(run)->input_number == offer->p->current.number;
 }
 /* Handles an event that a run of a strict pattern did not capture. The run may still capture a copy of the event, so
  * it ends only at the next event. A complete run of an absence pattern continues to wait. */
@@ -445,7 +445,7 @@ static void skip_strictly(const struct offer *offer, const struct retained *row,
     for (uint32_t i = 0; i < m->program->steps_count; i++) is_step_source |= m->program->steps[i].input == offer->input;
     if (is_step_source && !extra_of(run)->has_skipped) {
         extra_of(run)->has_skipped = true;
-        extra_of(run)->input_number = offer->p->event_number;
+        extra_of(run)->input_number = offer->p->current.number;
         run->input = (uint16_t)offer->input;
         if (m->program->inputs_count > 1) return;
     }
@@ -501,7 +501,7 @@ static const struct run *add_run(struct offer *offer, struct cell *cell, uint32_
     if (UNLIKELY(m->has_extra))
         *extra_of(run) =
             (struct run_extra){.first_ms = offer->stage->now_ms,
-                               .age = (m->program->is_once ? offer->p->event_number : ++store->tick) & INT64_MAX};
+                               .age = (m->program->is_once ? offer->p->current.number : ++store->tick) & INT64_MAX};
     memset(run->last_step, NO_STEP, sizeof run->last_step);
     advance(offer, row, run, step);
     return run;
@@ -569,7 +569,7 @@ static bool is_run_finished(const void *run)
 /* Returns the plan of the first alternative, which holds the data that all alternatives share. */
 static struct match *first_alternative(const struct pipeline *p, const struct stage *stage)
 {
-    return p->stages[stage->stream][0].context;
+    return p->stages.by_stream[stage->stream][0].context;
 }
 /* Adds the matched runs in the given range to the list of completed runs. Returns false if there are none. */
 static bool defer_matches(const struct offer *offer, uint32_t first, uint32_t end)
@@ -628,7 +628,8 @@ __attribute__((noinline)) static void finish_runs(const struct offer *offer, uin
 }
 static bool is_alternative(const struct pipeline *p, uint32_t stream, uint32_t index)
 {
-    return index < p->program->streams[stream].operators_count && p->stages[stream][index].op->kind == OPERATOR_MATCH;
+    return index < p->program->streams[stream].operators_count &&
+           p->stages.by_stream[stream][index].op->kind == OPERATOR_MATCH;
 }
 static struct key last_match_key(const struct match *m)
 {
@@ -645,7 +646,7 @@ static bool finish_once(struct pipeline *p, const struct stage *stage)
     bytes_buffer_append(&m->last_match.key, key.data, key.length);
     emit_deferred(p, m, 1);
     for (uint32_t i = 0; is_alternative(p, stage->stream, i); i++) {
-        struct store *store = &p->stages[stage->stream][i].store;
+        struct store *store = &p->stages.by_stream[stage->stream][i].store;
         struct cell *cell = store_find(store, last_match_key(m));
         if (cell != NULL) store_remove(store, cell);
     }
@@ -854,7 +855,7 @@ static void offer_event(struct pipeline *p, struct stage *stage, const struct ev
 {
     const struct match *m = stage->context;
     const struct program_match *program = m->program;
-    struct offer offer = {.p = p, .stage = stage, .event = event, .input = p->input};
+    struct offer offer = {.p = p, .stage = stage, .event = event, .input = p->current.input};
     const struct program_argument *lookup = program->key_count > 0 ? program->input_keys[offer.input] : NULL;
     struct key key = key_at(&offer, lookup);
     if (m->affects_runs[offer.input]) offer.cell = stage_find(p, stage, key);
@@ -878,7 +879,7 @@ static void offer_event(struct pipeline *p, struct stage *stage, const struct ev
 __attribute__((noinline)) static void offer_once(struct pipeline *p, struct stage *first, const struct event *event)
 {
     struct match *m = first->context;
-    bool is_same_input = m->last_match.input_number == p->event_number && m->last_match.input != p->input;
+    bool is_same_input = m->last_match.input_number == p->current.number && m->last_match.input != p->current.input;
     if (is_same_input &&
         key_equal(last_match_key(m), key_at(&(struct offer){.p = p, .stage = first, .event = event}, NULL)))
         return;
@@ -890,8 +891,8 @@ __attribute__((noinline)) static void offer_once(struct pipeline *p, struct stag
     }
     for (uint32_t i = 0; is_alternative(p, first->stream, i); i++) offer_event(p, &first[i], event);
     if (!finish_once(p, first)) return;
-    m->last_match.input_number = p->event_number;
-    m->last_match.input = p->input;
+    m->last_match.input_number = p->current.number;
+    m->last_match.input = p->current.input;
 }
 
 /* ---- Keys that change between steps ---- */
@@ -956,7 +957,7 @@ __attribute__((noinline)) static void offer_by_step(struct pipeline *p, struct s
 {
     const struct program_match *program = stage->op->match;
     struct match *first = first_alternative(p, stage);
-    struct offer offer = {.p = p, .stage = stage, .event = event, .input = p->input};
+    struct offer offer = {.p = p, .stage = stage, .event = event, .input = p->current.input};
     if (may_be_negated(&offer, UINT32_MAX)) negate_all_cells(&offer);
     for (uint32_t step = program->steps_count - 1; step > 0; step--) {
         if (!step_may_accept(&offer, &program->steps[step], step)) continue;
@@ -996,8 +997,8 @@ static bool match_read_key(struct pipeline *p, struct stage *stage, const struct
         *key = key_of(&p->vm.work, &stage->key, stage_read(p, event, &stage->op->code, stage->op->path));
         return true;
     }
-    const struct program_argument *components = program->key_count > 0 ? program->input_keys[p->input] : NULL;
-    if (components == NULL && program->steps[0].input == p->input) components = program->key;
+    const struct program_argument *components = program->key_count > 0 ? program->input_keys[p->current.input] : NULL;
+    if (components == NULL && program->steps[0].input == p->current.input) components = program->key;
     *key = key_at(&(struct offer){.p = p, .stage = stage, .event = event}, components);
     return true;
 }

@@ -16,7 +16,7 @@ struct run { /* The progress of a partial match. Most events need only these fie
 };
 struct run_extra { /* Follows struct run in memory if match.has_extra is set. */
     int64_t first_ms, last_ms;
-    uint64_t input_number; /* The pipeline.event_number of the run's last event. */
+    uint64_t input_number; /* The pipeline.current.number of the run's last event. */
     /* Orders runs by their start. It is a store tick, or an input number in a .once() pattern, whose alternatives have
      * separate stores. */
     uint64_t age : 63;

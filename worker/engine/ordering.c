@@ -62,7 +62,7 @@ static bool clocks_validate(struct pipeline *p, const struct stage *stage, struc
 {
     const struct key_clock *clock = cell_bytes(&stage->store, cell);
     return clock->newest_ms >= CLOCK_MS_MIN && clock->newest_ms <= clock->reached_ms &&
-           clock->reached_ms <= p->clock_ms;
+           clock->reached_ms <= p->scheduler.clock_ms;
 }
 static const struct operator_class clocks_class = {.open = clocks_open,
                                                    .on_timer = clocks_on_timer,
@@ -73,7 +73,7 @@ static const struct operator_class clocks_class = {.open = clocks_open,
 enum { WAITING_KEY = RETAINED_EVENT_VALUES, WAITING_VALUES }; /* The key's bytes follow the retained event. */
 struct waiting {
     uint64_t arrival; /* Orders events with equal times across all reorder buffers. */
-    uint64_t event_number; /* See pipeline.event_number. */
+    uint64_t event_number; /* See pipeline.current.number. */
     uint32_t input;
     uint32_t key_extra_length;
 };
@@ -102,8 +102,8 @@ __attribute__((noinline)) static void buffer_event(struct pipeline *p, struct st
     retained_set(&buffer->store.pool, &cell->head[WAITING_KEY], &p->vm.work,
                  value_string(text_slice(key.data, key.length + key.extra_length)));
     *(struct waiting *)cell_bytes(&buffer->store, cell) = (struct waiting){.arrival = p->event_time->arrivals++,
-                                                                           .event_number = p->event_number,
-                                                                           .input = p->input,
+                                                                           .event_number = p->current.number,
+                                                                           .input = p->current.input,
                                                                            .key_extra_length = key.extra_length};
     stage_set_due(p, buffer, cell, p->vm.now_ms);
     event_time_note_pending(p, p->vm.now_ms);
@@ -119,8 +119,8 @@ static void buffer_open(struct stage *stage, struct store_layout *layout)
 static void buffer_on_timer(struct pipeline *p, struct stage *stage, struct cell *cell, int64_t due_ms)
 {
     (void)due_ms;
-    p->input = waiting_of(cell)->input;
-    p->event_number = waiting_of(cell)->event_number;
+    p->current.input = waiting_of(cell)->input;
+    p->current.number = waiting_of(cell)->event_number;
     retained_event_deliver(p, stage->owner, ordering_key(p, cell), cell->head, stage_resume);
     store_remove(&stage->store, cell);
 }
@@ -165,13 +165,13 @@ __attribute__((noinline)) static bool admit_past_event(struct pipeline *p, struc
 {
     int64_t time_ms = p->vm.now_ms;
     bool is_in_order = (clock == NULL || time_ms >= clock->reached_ms) && !is_behind_wildcard(stage, key, time_ms);
-    if (is_in_order && timeout_end(stage, time_ms) > p->clock_ms) return true;
+    if (is_in_order && timeout_end(stage, time_ms) > p->scheduler.clock_ms) return true;
     event_time_report_late(p, stage);
     if (!stage->timing.accepts_late || (clock != NULL && time_ms < clock->newest_ms)) {
         counter_add(&stage->events_in, 1);
         return false;
     }
-    stage->now_ms = p->clock_ms;
+    stage->now_ms = p->scheduler.clock_ms;
     return true;
 }
 
@@ -180,18 +180,18 @@ bool ordering_admit(struct pipeline *p, struct stage *stage, const struct event 
     struct store *store = &stage->ordering->clocks.store;
     int64_t time_ms = p->vm.now_ms;
     if (stage->class->read_key == NULL) {
-        stage->ordered_key = p->key;
+        stage->ordered_key = p->current.key;
     } else if (!stage->class->read_key(p, stage, event, &stage->ordered_key)) {
         counter_add(&stage->events_in, 1);
         return false;
     }
     struct key key = stage->ordered_key;
-    if (UNLIKELY(time_ms > p->clock_ms || p->event_time->must_wait)) {
+    if (UNLIKELY(time_ms > p->scheduler.clock_ms || p->event_time->must_wait)) {
         buffer_event(p, &stage->ordering->buffer, key, event);
         return false;
     }
     struct cell *cell = store_find(store, key);
-    if (UNLIKELY(time_ms < p->clock_ms) &&
+    if (UNLIKELY(time_ms < p->scheduler.clock_ms) &&
         !admit_past_event(p, stage, key, cell == NULL ? NULL : cell_bytes(store, cell)))
         return false;
     if (UNLIKELY(cell == NULL) && (cell = create_clock(p, store, key)) == NULL) return true;

@@ -56,9 +56,9 @@ static void add_stateful_stage(struct pipeline *p, struct stage *stage)
     stage->paused_ms = STORE_NEVER;
     if (stage->class->open != NULL) stage->class->open(stage, &layout);
     store_init(&stage->store, &layout, p->options.seed);
-    if (stage->class->start != NULL) p->due_ms = 0;
-    p->stateful_stages = mem_realloc_array(p->stateful_stages, p->stateful_count + 1, sizeof(struct stage *));
-    p->stateful_stages[p->stateful_count++] = stage;
+    if (stage->class->start != NULL) p->scheduler.due_ms = 0;
+    p->stages.stateful = mem_realloc_array(p->stages.stateful, p->stages.stateful_count + 1, sizeof(struct stage *));
+    p->stages.stateful[p->stages.stateful_count++] = stage;
 }
 
 static void open_stage(struct pipeline *p, struct stage *stage, uint32_t stream, uint32_t index)
@@ -80,15 +80,15 @@ static void open_stage(struct pipeline *p, struct stage *stage, uint32_t stream,
 static void open_stages(struct pipeline *p)
 {
     const struct program *program = p->program;
-    p->due_ms = STORE_NEVER;
-    p->stages = mem_zalloc_array(program->streams_count + 1, sizeof *p->stages);
+    p->scheduler.due_ms = STORE_NEVER;
+    p->stages.by_stream = mem_zalloc_array(program->streams_count + 1, sizeof *p->stages.by_stream);
     for (uint32_t s = 0; s < program->streams_count; s++) {
         uint32_t count = program->streams[s].operators_count;
-        p->stages[s] = mem_zalloc_array(count + 1, sizeof **p->stages);
-        for (uint32_t i = 0; i < count; i++) open_stage(p, &p->stages[s][i], s, i);
+        p->stages.by_stream[s] = mem_zalloc_array(count + 1, sizeof **p->stages.by_stream);
+        for (uint32_t i = 0; i < count; i++) open_stage(p, &p->stages.by_stream[s][i], s, i);
     }
-    p->emits = mem_zalloc_array(program->emits_count + 1, sizeof *p->emits);
-    for (uint32_t i = 0; i < program->emits_count; i++) p->emits[i] = build_create(program, &program->emits[i]);
+    p->stages.emits = mem_zalloc_array(program->emits_count + 1, sizeof *p->stages.emits);
+    for (uint32_t i = 0; i < program->emits_count; i++) p->stages.emits[i] = build_create(program, &program->emits[i]);
     scheduler_open(p);
 }
 
@@ -111,17 +111,16 @@ static void close_stage(struct stage *stage)
 
 static void close_stages(struct pipeline *p)
 {
-    for (uint32_t s = 0; p->stages != NULL && s < p->program->streams_count; s++) {
-        for (uint32_t i = 0; p->stages[s] != NULL && i < p->program->streams[s].operators_count; i++)
-            close_stage(&p->stages[s][i]);
-        free(p->stages[s]);
+    for (uint32_t s = 0; p->stages.by_stream != NULL && s < p->program->streams_count; s++) {
+        for (uint32_t i = 0; p->stages.by_stream[s] != NULL && i < p->program->streams[s].operators_count; i++)
+            close_stage(&p->stages.by_stream[s][i]);
+        free(p->stages.by_stream[s]);
     }
-    free(p->stages);
-    free(p->stateful_stages);
-    for (uint32_t i = 0; p->emits != NULL && i < p->program->emits_count; i++) build_free(p->emits[i]);
-    free(p->emits);
-    free(p->schedule);
-    free(p->stream_order);
+    free(p->stages.by_stream);
+    free(p->stages.stateful);
+    for (uint32_t i = 0; p->stages.emits != NULL && i < p->program->emits_count; i++) build_free(p->stages.emits[i]);
+    free(p->stages.emits);
+    scheduler_close(p);
     free(p->event_time);
 }
 
@@ -129,20 +128,21 @@ static void close_stages(struct pipeline *p)
 static void add_paths(struct pipeline *p)
 {
     const struct program *program = p->program;
-    uint32_t count = 0, fields = scan_keys_count(p->keys), nested = 0;
+    uint32_t count = 0, fields = scan_keys_count(p->scanner.keys), nested = 0;
     for (uint32_t i = 0; i < program->paths_count; i++) nested += program->paths[i].segments_count > 1;
     if (nested > 0)
-        p->scan_paths = mem_zalloc_array(nested < SCAN_PATHS_MAX ? nested : SCAN_PATHS_MAX, sizeof *p->scan_paths);
-    p->nested = mem_zalloc_array(program->paths_count + 1, sizeof *p->nested);
+        p->scanner.paths =
+            mem_zalloc_array(nested < SCAN_PATHS_MAX ? nested : SCAN_PATHS_MAX, sizeof *p->scanner.paths);
+    p->scanner.nested = mem_zalloc_array(program->paths_count + 1, sizeof *p->scanner.nested);
     for (uint32_t i = 0; i < program->paths_count; i++) {
         const struct program_path *path = &program->paths[i];
-        p->nested[i] = PROGRAM_NONE;
+        p->scanner.nested[i] = PROGRAM_NONE;
         if (path->segments_count == 1 || count == SCAN_PATHS_MAX) continue;
-        p->scan_paths[count] = (struct scan_path){
+        p->scanner.paths[count] = (struct scan_path){
             .field = path->field, .segments = path->segments, .segments_count = path->segments_count};
-        p->nested[i] = fields + count++;
+        p->scanner.nested[i] = fields + count++;
     }
-    if (count > 0) scan_keys_add_paths(p->keys, p->scan_paths, count);
+    if (count > 0) scan_keys_add_paths(p->scanner.keys, p->scanner.paths, count);
 }
 
 /* Registers the fields that the scanner extracts. These are the fields that the program reads, plus the partition
@@ -151,18 +151,18 @@ static void create_keys(struct pipeline *p)
 {
     const struct program *program = p->program;
     struct text key = text_of(p->options.partition_key == NULL ? "" : p->options.partition_key);
-    bool is_topic = partition_parse_topic(key, &p->partition_level);
-    (void)text_cut(key, '.', &key, &p->partition_path);
+    bool is_topic = partition_parse_topic(key, &p->partition.level);
+    (void)text_cut(key, '.', &key, &p->partition.path);
     struct text *names = mem_zalloc_array(program->fields_count + 1, sizeof *names);
     uint32_t at = 0;
     for (uint32_t i = 0; i < program->fields_count; i++) names[i] = program->fields[i];
     while (at < program->fields_count && !text_equal(names[at], key)) at++;
     names[at] = key;
-    p->partition_field = is_topic ? PROGRAM_NONE : at;
+    p->partition.field = is_topic ? PROGRAM_NONE : at;
     bool has_key = p->options.partition_key != NULL && !is_topic;
-    p->keys = scan_keys_create(names, program->fields_count + (has_key && at == program->fields_count));
+    p->scanner.keys = scan_keys_create(names, program->fields_count + (has_key && at == program->fields_count));
     add_paths(p);
-    p->values = mem_zalloc_array(scan_keys_count(p->keys) + 1, sizeof *p->values);
+    p->scanner.values = mem_zalloc_array(scan_keys_count(p->scanner.keys) + 1, sizeof *p->scanner.values);
     free(names);
 }
 
@@ -176,7 +176,7 @@ int pipeline_create(struct pipeline **out, const struct program *program, const 
     if (p->options.log_lines_per_s_max == 0) p->options.log_lines_per_s_max = LIMIT_LOG_LINES_PER_S;
     pipeline_set_replicas(p, options->replicas);
     vm_init(&p->vm, program);
-    p->vm.topic = &p->matched_topic;
+    p->vm.topic = &p->matched.topic;
     if (!load_globals(p, why)) {
         pipeline_free(p);
         return ERR_INVALID;
@@ -188,7 +188,7 @@ int pipeline_create(struct pipeline **out, const struct program *program, const 
     p->vm.self = p;
     p->predicates = predicate_set_create(&p->vm);
     create_keys(p);
-    p->cache = mem_zalloc(stream_cache_bytes(program));
+    p->scanner.cache = mem_zalloc(stream_cache_bytes(program));
     routes_open(p);
     event_time_open(p);
     open_stages(p);
@@ -196,7 +196,8 @@ int pipeline_create(struct pipeline **out, const struct program *program, const 
     state_open(p);
     stats_open(p);
     rule_metrics_open(p);
-    p->original = (struct event){.kind = EVENT_ORIGINAL, .values = p->values, .nested = p->nested, .cache = p->cache};
+    p->input.original = (struct event){
+        .kind = EVENT_ORIGINAL, .values = p->scanner.values, .nested = p->scanner.nested, .cache = p->scanner.cache};
     *out = p;
     return 0;
 }
@@ -211,21 +212,16 @@ void pipeline_free(struct pipeline *p)
     close_stages(p);
     vm_free(&p->vm);
     predicate_set_free(p->predicates);
-    scan_keys_free(p->keys);
+    scan_keys_free(p->scanner.keys);
     prefetch_free(&p->prefetch);
-    free(p->stats_entries);
-    free(p->merges);
-    free(p->scan_paths);
-    free(p->nested);
-    free(p->values);
-    free(p->cache);
-    bytes_buffer_free(&p->elements);
-    text_builder_free(&p->payload);
-    text_builder_free(&p->topic);
-    text_builder_free(&p->output_headers);
-    bytes_buffer_free(&p->output_key);
+    stats_close(p);
+    free(p->scanner.paths);
+    free(p->scanner.nested);
+    free(p->scanner.values);
+    free(p->scanner.cache);
+    bytes_buffer_free(&p->input.elements);
+    output_writer_free(&p->output);
     text_builder_free(&p->retained_topic);
-    encoding_free(&p->encoding);
     text_builder_free(&p->failure);
     free(p);
 }

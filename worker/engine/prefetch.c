@@ -30,11 +30,11 @@ bool pipeline_should_prefetch(struct pipeline *p)
     struct prefetch *prefetch = &p->prefetch;
     const struct stage *largest = NULL;
     uint32_t max_cells = PREFETCH_CELLS_MIN;
-    for (uint32_t i = 0; i < p->stateful_count; i++) {
-        if (p->stateful_stages[i]->owner != NULL) continue;
-        if (p->stateful_stages[i]->store.count < max_cells || field_of_key(p, p->stateful_stages[i]).length == 0)
+    for (uint32_t i = 0; i < p->stages.stateful_count; i++) {
+        if (p->stages.stateful[i]->owner != NULL) continue;
+        if (p->stages.stateful[i]->store.count < max_cells || field_of_key(p, p->stages.stateful[i]).length == 0)
             continue;
-        largest = p->stateful_stages[i];
+        largest = p->stages.stateful[i];
         max_cells = largest->store.count;
     }
     prefetch->store = largest == NULL ? NULL : &largest->store;

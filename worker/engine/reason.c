@@ -125,7 +125,7 @@ void reason_report_branch(struct pipeline *p, uint32_t stream, const struct prog
 static void append_buffered(const struct pipeline *p, struct stage *stage, struct text_builder *out)
 {
     char until[CLOCK_RFC3339_BYTES];
-    const struct cell *cell = stage->op->kind == OPERATOR_WINDOW ? store_find(&stage->store, p->key) : NULL;
+    const struct cell *cell = stage->op->kind == OPERATOR_WINDOW ? store_find(&stage->store, p->current.key) : NULL;
     if (cell == NULL || cell->due_ms > CLOCK_MS_MAX || cell->due_ms < 0) {
         text_append_format(out, "%s is waiting for more events", stage->op->display_name);
         return;
@@ -146,7 +146,7 @@ void reason_report_stage(const struct pipeline *p, struct stage *stage, uint64_t
     bool is_row = stage->op->kind == OPERATOR_LOOKUP;
     if (is_row || stage->events_out > events_out_before) return;
     OWNED(text_builder) text = {0};
-    if (p->is_buffered)
+    if (p->outcome.is_buffered)
         append_buffered(p, stage, &text);
     else if (stage->op->kind == OPERATOR_MATCH)
         text_append_cstr(&text, "the event does not start or advance the sequence");
@@ -154,9 +154,9 @@ void reason_report_stage(const struct pipeline *p, struct stage *stage, uint64_t
         text_append_format(&text, "dropped by `%s`", stage->op->display_name);
     report(p, stage->stream,
            &(struct pipeline_reason){.line = stage->op->line,
-                                     .is_buffered = p->is_buffered,
+                                     .is_buffered = p->outcome.is_buffered,
                                      .text = text_builder_view(&text),
-                                     .rule = text_of(p->is_buffered ? stage->op->display_name : "")});
+                                     .rule = text_of(p->outcome.is_buffered ? stage->op->display_name : "")});
 }
 
 void reason_report_waiting(const struct pipeline *p, const struct stage *stage)
@@ -172,7 +172,7 @@ void reason_report_waiting(const struct pipeline *p, const struct stage *stage)
 
 const char *reason_format_failure(struct pipeline *p, bool is_fault)
 {
-    struct work_fault failure = is_fault ? p->vm.work.fault : p->drop;
+    struct work_fault failure = is_fault ? p->vm.work.fault : p->outcome.drop;
     struct text_builder *out = &p->failure;
     text_builder_clear(out);
     if (failure.stream != WORK_NO_STREAM) {
@@ -180,9 +180,9 @@ const char *reason_format_failure(struct pipeline *p, bool is_fault)
         text_append_cstr(out, ": ");
     }
     text_append_cstr(out, failure.cause);
-    if (!is_fault && p->drop_path != PROGRAM_NONE) {
+    if (!is_fault && p->outcome.drop_path != PROGRAM_NONE) {
         text_append_cstr(out, ": ");
-        field_watch_append_path(out, &p->program->paths[p->drop_path]);
+        field_watch_append_path(out, &p->program->paths[p->outcome.drop_path]);
     }
     return text_builder_cstr(out);
 }

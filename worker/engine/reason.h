@@ -6,8 +6,8 @@
 
 void reason_report_condition(struct pipeline *p, uint32_t stream, const struct program_operator *op,
                              const struct event *event);
-/* Reports an event that `stage` did not forward. p->is_buffered indicates whether the stage stored it. Reports nothing
- * if the stage emitted other events in response. */
+/* Reports an event that `stage` did not forward. p->outcome.is_buffered indicates whether the stage stored it. Reports
+ * nothing if the stage emitted other events in response. */
 void reason_report_stage(const struct pipeline *p, struct stage *stage, uint64_t events_out_before);
 /* Reports one reason for each merge branch that reads `input`. */
 void reason_report_branch(struct pipeline *p, uint32_t stream, const struct program_input *input,

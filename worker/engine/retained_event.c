@@ -59,7 +59,7 @@ void retained_event_set(struct pipeline *p, struct stage *stage, struct retained
 {
     struct pool *pool = &stage->store.pool;
     struct work *work = &p->vm.work;
-    p->is_buffered = true;
+    p->outcome.is_buffered = true;
     /* Storing an event is free, so that it cannot affect the program's results. */
     uint64_t steps_left = work_suspend(work);
     retained_set(pool, &values[RETAINED_EVENT_TEXT], work, text_of_event(work, event));
@@ -79,24 +79,24 @@ static bool read_original(struct pipeline *p, const struct retained *values, str
     struct text source = event->payload;
     if (retained->kind == VALUE_STRING) source = value_text(retained_get(retained, &p->vm.work));
     if (text_starts_with(source, "\xef\xbb\xbf")) source = text_slice(source.data + 3, source.length - 3);
-    enum scan_status status = scan_event(p->keys, source, &event->scan, found);
+    enum scan_status status = scan_event(p->scanner.keys, source, &event->scan, found);
     if (status == SCAN_OK && event->scan.is_envelope && retained->kind != VALUE_NULL) {
         event->scan.is_envelope = false;
         event->scan.timestamp.kind = SCAN_MISSING;
-        status = scan_fields(p->keys, source, &event->scan.body, found);
+        status = scan_fields(p->scanner.keys, source, &event->scan.body, found);
     }
     return status == SCAN_OK;
 }
 static bool read_scanned(struct pipeline *p, const struct retained *values, struct event *event)
 {
     struct work *work = &p->vm.work;
-    struct scan_value *found = work_alloc_uncharged(work, (scan_keys_count(p->keys) + 1) * sizeof *found);
+    struct scan_value *found = work_alloc_uncharged(work, (scan_keys_count(p->scanner.keys) + 1) * sizeof *found);
     struct value *cache = work_alloc_uncharged(work, stream_cache_bytes(p->program));
     struct value text = retained_get(&values[RETAINED_EVENT_TEXT], work);
     if (found == NULL || cache == NULL) return false;
     for (uint32_t i = 0; i < p->program->paths_count; i++) cache[i].kind = VALUE_UNSET;
     event->values = found;
-    event->nested = p->nested;
+    event->nested = p->scanner.nested;
     event->cache = cache;
     if (text.kind == VALUE_STRING) {
         event->kind = EVENT_ORIGINAL;
@@ -105,7 +105,7 @@ static bool read_scanned(struct pipeline *p, const struct retained *values, stru
     }
     event->kind = EVENT_INJECTED;
     event->scan.timestamp.kind = SCAN_MISSING;
-    return scan_fields(p->keys, text.source->text, &event->scan.body, found) == SCAN_OK;
+    return scan_fields(p->scanner.keys, text.source->text, &event->scan.body, found) == SCAN_OK;
 }
 static const struct program_table *find_table(const struct program *program, struct value name)
 {
@@ -197,12 +197,12 @@ void retained_event_deliver(struct pipeline *p, struct stage *stage, struct key 
     struct text_builder event_topic = {.data = (char *)(uintptr_t)topic.data, .length = topic.length};
     const struct text_builder *topic_before = p->vm.topic;
     const struct metadata *metadata_before = p->vm.metadata;
-    struct value *cache_before = p->cache;
+    struct value *cache_before = p->scanner.cache;
     p->vm.topic = &event_topic;
     p->vm.metadata = &metadata;
-    if (event.kind != EVENT_BUILT) p->cache = event.cache;
+    if (event.kind != EVENT_BUILT) p->scanner.cache = event.cache;
     deliver(p, stage, key, &event);
-    p->cache = cache_before;
+    p->scanner.cache = cache_before;
     p->vm.topic = topic_before;
     p->vm.metadata = metadata_before;
 }

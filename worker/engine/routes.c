@@ -23,35 +23,35 @@ static bool is_same_source(const struct source *a, const struct source *b)
 
 static void add_source(struct pipeline *p, uint32_t stream, const struct program_input *input)
 {
-    struct source *source = &p->sources[p->sources_count++];
+    struct source *source = &p->routes.sources[p->routes.sources_count++];
     uint32_t i = 0;
     *source = (struct source){.from = &input->from,
                               .stream = stream,
                               .type = input->type,
                               .id = source_id(p->program, &input->from),
                               .route = input->from.connector};
-    while (i < p->distinct_sources_count && !is_same_source(p->distinct_sources[i], source)) i++;
-    if (i == p->distinct_sources_count) p->distinct_sources[p->distinct_sources_count++] = source;
-    source->canonical = p->distinct_sources[i];
+    while (i < p->matched.sources_count && !is_same_source(p->matched.sources[i], source)) i++;
+    if (i == p->matched.sources_count) p->matched.sources[p->matched.sources_count++] = source;
+    source->canonical = p->matched.sources[i];
 }
 
 static void collect_sources(struct pipeline *p)
 {
     const struct program *program = p->program;
     uint32_t inputs = 0;
-    p->inputs_first = mem_zalloc_array(program->streams_count + 1, sizeof *p->inputs_first);
+    p->routes.inputs_first = mem_zalloc_array(program->streams_count + 1, sizeof *p->routes.inputs_first);
     for (uint32_t s = 0; s < program->streams_count; s++) {
-        p->inputs_first[s] = inputs;
+        p->routes.inputs_first[s] = inputs;
         inputs += program->streams[s].inputs_count;
     }
-    p->source_of_input = mem_zalloc_array(inputs + 1, sizeof *p->source_of_input);
-    p->sources = mem_zalloc_array(inputs + 1, sizeof *p->sources);
-    p->distinct_sources = mem_zalloc_array(inputs + 1, sizeof(struct source *));
+    p->routes.source_of_input = mem_zalloc_array(inputs + 1, sizeof *p->routes.source_of_input);
+    p->routes.sources = mem_zalloc_array(inputs + 1, sizeof *p->routes.sources);
+    p->matched.sources = mem_zalloc_array(inputs + 1, sizeof(struct source *));
     for (uint32_t s = 0; s < program->streams_count; s++) {
         for (uint32_t i = 0; i < program->streams[s].inputs_count; i++) {
             const struct program_input *input = &program->streams[s].inputs[i];
             bool is_from = input->kind == PROGRAM_INPUT_FROM;
-            p->source_of_input[p->inputs_first[s] + i] = is_from ? p->sources_count : PROGRAM_NONE;
+            p->routes.source_of_input[p->routes.inputs_first[s] + i] = is_from ? p->routes.sources_count : PROGRAM_NONE;
             if (is_from) add_source(p, s, input);
         }
     }
@@ -71,13 +71,13 @@ static struct feed feed_of(const struct pipeline *p, const struct program_feed *
 {
     const struct program_stream *stream = &p->program->streams[from->stream];
     const struct program_input *input = &stream->inputs[from->input];
-    uint32_t source = p->source_of_input[p->inputs_first[from->stream] + from->input];
+    uint32_t source = p->routes.source_of_input[p->routes.inputs_first[from->stream] + from->input];
     bool is_where = routes_tests_first_condition(p, from->stream, from->input);
     return (struct feed){.stream = from->stream,
                          .input_index = from->input,
                          .first_operator = input->entry_operator + is_where,
                          .type = input->type,
-                         .source = source == PROGRAM_NONE ? NULL : &p->sources[source],
+                         .source = source == PROGRAM_NONE ? NULL : &p->routes.sources[source],
                          .input = input->code.count > 0 ? input : NULL,
                          .where = is_where ? predicate_get(p->predicates, stream->operators[0].predicate) : NULL};
 }
@@ -87,23 +87,23 @@ static void collect_feeds(struct pipeline *p)
     const struct program *program = p->program;
     uint32_t inputs = 0;
     for (uint32_t s = 0; s < program->streams_count; s++) inputs += program->streams[s].inputs_count;
-    p->feeds = mem_zalloc_array(inputs + 1, sizeof *p->feeds);
+    p->routes.feeds = mem_zalloc_array(inputs + 1, sizeof *p->routes.feeds);
     for (uint32_t s = 0; s < program->streams_count; s++)
         for (uint32_t i = 0; i < program->streams[s].inputs_count; i++) {
             struct program_feed feed = {.stream = s, .input = program_input_at(&program->streams[s], i)};
             enum program_input_kind kind = program->streams[s].inputs[feed.input].kind;
             if (kind == PROGRAM_INPUT_FROM || kind == PROGRAM_INPUT_TYPE)
-                p->feeds[p->feeds_count++] = feed_of(p, &feed);
+                p->routes.feeds[p->routes.feeds_count++] = feed_of(p, &feed);
         }
 }
 
 static void collect_type_routes(struct pipeline *p)
 {
     const struct program *program = p->program;
-    p->type_routes = mem_zalloc_array(program->types_count + 1, sizeof *p->type_routes);
+    p->routes.types = mem_zalloc_array(program->types_count + 1, sizeof *p->routes.types);
     for (uint32_t t = 0; t < program->types_count; t++) {
         const struct program_type *type = &program->types[t];
-        struct type_route *route = &p->type_routes[t];
+        struct type_route *route = &p->routes.types[t];
         *route = (struct type_route){.type = type->name, .feeds_count = type->feeds_count};
         route->feeds = mem_zalloc_array(type->feeds_count + 1, sizeof *route->feeds);
         for (uint32_t i = 0; i < type->feeds_count; i++) route->feeds[i] = feed_of(p, &type->feeds[i]);
@@ -115,20 +115,20 @@ void routes_close(struct pipeline *p)
 {
     field_watch_close(p);
     value_watch_close(p);
-    free(p->sources);
+    free(p->routes.sources);
     free(p->watermark.connections);
-    free(p->distinct_sources);
-    free(p->source_of_input);
-    free(p->inputs_first);
-    free(p->subscriptions);
-    free(p->origins);
-    free(p->feeds);
-    text_builder_free(&p->matched_topic);
-    for (uint32_t i = 0; p->type_routes != NULL && i < p->program->types_count; i++) {
-        free(p->type_routes[i].feeds);
-        feed_index_free(p->type_routes[i].index);
+    free(p->matched.sources);
+    free(p->routes.source_of_input);
+    free(p->routes.inputs_first);
+    free(p->routes.subscriptions);
+    free(p->routes.origins);
+    free(p->routes.feeds);
+    text_builder_free(&p->matched.topic);
+    for (uint32_t i = 0; p->routes.types != NULL && i < p->program->types_count; i++) {
+        free(p->routes.types[i].feeds);
+        feed_index_free(p->routes.types[i].index);
     }
-    free(p->type_routes);
+    free(p->routes.types);
 }
 
 /* ---- Subscriptions ---- */
@@ -139,25 +139,25 @@ static const struct topic_syntax *topics_of(const struct pipeline *p, const stru
 
 const struct program_subscription *pipeline_subscriptions(const struct pipeline *p, uint32_t *count)
 {
-    *count = p->subscriptions_count;
-    return p->subscriptions;
+    *count = p->routes.subscriptions_count;
+    return p->routes.subscriptions;
 }
 
 void pipeline_set_route(struct pipeline *p, uint32_t subscription, uint32_t route, uint32_t broker)
 {
-    for (uint32_t i = 0; i < p->sources_count; i++) {
-        if (!program_subscription_covers(&p->subscriptions[subscription], p->sources[i].from)) continue;
-        p->sources[i].route = route;
-        p->sources[i].broker = broker;
+    for (uint32_t i = 0; i < p->routes.sources_count; i++) {
+        if (!program_subscription_covers(&p->routes.subscriptions[subscription], p->routes.sources[i].from)) continue;
+        p->routes.sources[i].route = route;
+        p->routes.sources[i].broker = broker;
     }
-    p->has_routes = true;
+    p->routes.is_explicit = true;
     wall_clock_map_connections(p);
 }
 
 void pipeline_set_previous_route(struct pipeline *p, uint32_t route, struct text filter, uint32_t previous_route)
 {
-    for (uint32_t i = 0; i < p->sources_count; i++) {
-        struct source *source = &p->sources[i];
+    for (uint32_t i = 0; i < p->routes.sources_count; i++) {
+        struct source *source = &p->routes.sources[i];
         bool is_known = source->previous_routes_count > 0 && source->previous_route == previous_route;
         if (source->route != route || is_known || !topics_of(p, source)->covers(filter, source->from->topic)) continue;
         source->previous_route = previous_route;
@@ -172,8 +172,8 @@ static uint64_t route_bit(uint32_t route)
 
 static struct source *source_of(const struct pipeline *p, const struct program_from *from)
 {
-    for (uint32_t i = 0; i < p->sources_count; i++)
-        if (p->sources[i].from == from) return &p->sources[i];
+    for (uint32_t i = 0; i < p->routes.sources_count; i++)
+        if (p->routes.sources[i].from == from) return &p->routes.sources[i];
     UNREACHABLE();
 }
 
@@ -189,15 +189,16 @@ void pipeline_include_route(struct pipeline *p, const struct program_from *from,
 
 void pipeline_set_origins(struct pipeline *p, const uint32_t *origins, uint32_t count)
 {
-    p->origins = memcpy(mem_realloc_array(p->origins, count + 1, sizeof *origins), origins, count * sizeof *origins);
-    p->origins_count = count;
+    p->routes.origins =
+        memcpy(mem_realloc_array(p->routes.origins, count + 1, sizeof *origins), origins, count * sizeof *origins);
+    p->routes.origins_count = count;
 }
 
 bool pipeline_is_subscribed(const struct pipeline *p, uint32_t connector, struct text topic)
 {
-    for (uint32_t i = 0; i < p->subscriptions_count; i++)
-        if (p->subscriptions[i].connector == connector &&
-            p->subscriptions[i].topics->matches(p->subscriptions[i].filter, topic))
+    for (uint32_t i = 0; i < p->routes.subscriptions_count; i++)
+        if (p->routes.subscriptions[i].connector == connector &&
+            p->routes.subscriptions[i].topics->matches(p->routes.subscriptions[i].filter, topic))
             return true;
     return false;
 }
@@ -206,7 +207,7 @@ void routes_open(struct pipeline *p)
 {
     collect_sources(p);
     wall_clock_map_connections(p);
-    p->subscriptions = program_subscriptions(p->program, &p->subscriptions_count);
+    p->routes.subscriptions = program_subscriptions(p->program, &p->routes.subscriptions_count);
     formats_open(p);
     collect_type_routes(p);
     collect_feeds(p);
@@ -217,9 +218,9 @@ void routes_open(struct pipeline *p)
 /* Returns the sequence number field of the first matched source that has one, or PROGRAM_NONE. */
 static uint32_t sequence_field(const struct pipeline *p)
 {
-    for (uint32_t i = 0; i < p->sources_count; i++)
-        if (p->sources[i].is_matched && p->sources[i].from->sequence_path != PROGRAM_NONE)
-            return p->program->paths[p->sources[i].from->sequence_path].field;
+    for (uint32_t i = 0; i < p->routes.sources_count; i++)
+        if (p->routes.sources[i].is_matched && p->routes.sources[i].from->sequence_path != PROGRAM_NONE)
+            return p->program->paths[p->routes.sources[i].from->sequence_path].field;
     return PROGRAM_NONE;
 }
 
@@ -229,22 +230,23 @@ static void find_default_type(struct pipeline *p)
 {
     uint32_t type = PROGRAM_NONE;
     bool has_single_type = true;
-    p->has_source_rules = false;
-    p->distinct_sources_count = 0;
-    for (uint32_t i = 0; i < p->sources_count; i++) {
-        struct source *source = &p->sources[i];
+    p->matched.has_source_rules = false;
+    p->matched.sources_count = 0;
+    for (uint32_t i = 0; i < p->routes.sources_count; i++) {
+        struct source *source = &p->routes.sources[i];
         /* An injected message is text, so it takes the place of the decoded event. */
-        bool is_decoded = p->matched_route == PIPELINE_INJECTED &&
+        bool is_decoded = p->matched.route == PIPELINE_INJECTED &&
                           (source->from->format.type != &codec_types[CODEC_VALUE] || source->from->format.is_gzip);
         source->format = is_decoded ? FORMAT_NATIVE : source->declared_format;
         if (!source->is_matched) continue;
         if (source->canonical == source || !source->canonical->is_matched)
-            p->distinct_sources[p->distinct_sources_count++] = source;
-        p->has_source_rules |= source->from->typing != PROGRAM_TYPING_DEFAULT || source->format != FORMAT_NATIVE;
+            p->matched.sources[p->matched.sources_count++] = source;
+        p->matched.has_source_rules |=
+            source->from->typing != PROGRAM_TYPING_DEFAULT || source->format != FORMAT_NATIVE;
         has_single_type &= type == PROGRAM_NONE || type == source->type;
         type = source->type;
     }
-    p->default_type_route = has_single_type && type != PROGRAM_NONE ? &p->type_routes[type] : NULL;
+    p->matched.default_type_route = has_single_type && type != PROGRAM_NONE ? &p->routes.types[type] : NULL;
 }
 
 /* Returns true if the source gets its copy of a message queued for the previous program version from a different
@@ -257,7 +259,7 @@ static bool has_copy_on_previous_route(const struct source *source, uint32_t rou
 
 static bool has_other_origin(const struct pipeline *p, const struct source *source, uint32_t route)
 {
-    return route < p->origins_count && p->origins[route] != p->origins[source->route];
+    return route < p->routes.origins_count && p->routes.origins[route] != p->routes.origins[source->route];
 }
 
 static bool accepts_leftovers(const struct pipeline *p, const struct source *source, uint32_t route)
@@ -277,8 +279,8 @@ bool pipeline_reads_route(const struct pipeline *p, const struct program_from *f
 static bool mark_sources_of(struct pipeline *p, uint32_t route, struct text topic, bool is_leftover)
 {
     bool has_matched = false;
-    for (uint32_t i = 0; i < p->sources_count; i++) {
-        struct source *source = &p->sources[i];
+    for (uint32_t i = 0; i < p->routes.sources_count; i++) {
+        struct source *source = &p->routes.sources[i];
         bool is_eligible = is_leftover ? accepts_leftovers(p, source, route) : source->route == route;
         source->is_matched = is_eligible && topics_of(p, source)->matches(source->from->topic, topic);
         has_matched |= source->is_matched;
@@ -291,28 +293,29 @@ static bool mark_sources_of(struct pipeline *p, uint32_t route, struct text topi
 static void mark_earlier_copies(struct pipeline *p, uint32_t route, struct text topic)
 {
     uint32_t broker = PROGRAM_NONE;
-    for (uint32_t i = 0; i < p->sources_count; i++)
-        if (p->sources[i].is_matched && p->sources[i].route == route) broker = p->sources[i].broker;
-    for (uint32_t i = 0; i < p->sources_count; i++) {
-        struct source *source = &p->sources[i];
+    for (uint32_t i = 0; i < p->routes.sources_count; i++)
+        if (p->routes.sources[i].is_matched && p->routes.sources[i].route == route)
+            broker = p->routes.sources[i].broker;
+    for (uint32_t i = 0; i < p->routes.sources_count; i++) {
+        struct source *source = &p->routes.sources[i];
         bool has_copy = broker == PROGRAM_NONE
                             ? has_copy_on_previous_route(source, route) && !has_other_origin(p, source, route)
                             : source->broker == broker && source->route < route;
         source->has_earlier_copy = has_copy && topics_of(p, source)->matches(source->from->topic, topic);
-        p->has_source_rules |= source->has_earlier_copy;
+        p->matched.has_source_rules |= source->has_earlier_copy;
     }
 }
 
 void routes_mark_sources(struct pipeline *p, uint32_t route, struct text topic)
 {
     bool is_injected = route == PIPELINE_INJECTED;
-    for (uint32_t i = 0; is_injected && i < p->sources_count; i++) p->sources[i].is_matched = true;
-    p->has_matched = is_injected || mark_sources_of(p, route, topic, false) ||
-                     (p->has_routes && mark_sources_of(p, route, topic, true));
-    p->sequence_field = is_injected ? PROGRAM_NONE : sequence_field(p);
-    p->matched_route = route;
-    text_builder_clear(&p->matched_topic);
-    text_append(&p->matched_topic, topic);
+    for (uint32_t i = 0; is_injected && i < p->routes.sources_count; i++) p->routes.sources[i].is_matched = true;
+    p->matched.has_sources = is_injected || mark_sources_of(p, route, topic, false) ||
+                             (p->routes.is_explicit && mark_sources_of(p, route, topic, true));
+    p->matched.sequence_field = is_injected ? PROGRAM_NONE : sequence_field(p);
+    p->matched.route = route;
+    text_builder_clear(&p->matched.topic);
+    text_append(&p->matched.topic, topic);
     find_default_type(p);
-    if (p->has_routes) mark_earlier_copies(p, route, topic);
+    if (p->routes.is_explicit) mark_earlier_copies(p, route, topic);
 }

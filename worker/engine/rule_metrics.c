@@ -100,7 +100,7 @@ static void append_label(struct text_builder *out, struct text name, struct text
     text_append_char(out, '"');
 }
 
-/* Writes the event's labels to p->payload. Returns false if a value is too long. */
+/* Writes the event's labels to p->output.payload. Returns false if a value is too long. */
 static bool render_labels(struct pipeline *p, const struct program_operator *op, const struct event *event)
 {
     struct text_builder *text = &p->vm.work.text;
@@ -108,13 +108,13 @@ static bool render_labels(struct pipeline *p, const struct program_operator *op,
     struct value values[LIMIT_TAP_LABELS_MAX];
     for (uint32_t i = 0; i < op->items_count; i++)
         values[i] = stage_read(p, event, &op->items[i].code, op->items[i].path);
-    text_builder_clear(&p->payload);
+    text_builder_clear(&p->output.payload);
     for (uint32_t i = 0; i < op->items_count; i++) {
         text_builder_clear(text);
         if (!value_is_null(values[i]) && !value_append_text(text, values[i], LIMIT_TAP_LABEL_BYTES_MAX)) return false;
-        append_label(&p->payload, op->items[i].name, text_builder_view(text));
+        append_label(&p->output.payload, op->items[i].name, text_builder_view(text));
     }
-    if (p->is_incomplete) append_label(&p->payload, TEXT("incomplete"), TEXT("true"));
+    if (p->current.is_incomplete) append_label(&p->output.payload, TEXT("incomplete"), TEXT("true"));
     return true;
 }
 
@@ -141,10 +141,11 @@ void rule_metrics_update(struct pipeline *p, const struct program_operator *op, 
     struct rule_metric *metric = &p->metrics[op->metric];
     bool is_gauge = p->program->metrics[op->metric].is_gauge;
     double sample = 1;
-    if (p->rows_only != TABLES_NONE) return;
+    if (p->input.rows_only != TABLES_NONE) return;
     if (op->code.count > 0 && !to_sample(&p->vm.work, stage_read(p, event, &op->code, op->path), is_gauge, &sample))
         return;
-    if (render_labels(p, op, event) && record_labeled(metric, text_builder_cstr(&p->payload), is_gauge, sample)) return;
+    if (render_labels(p, op, event) && record_labeled(metric, text_builder_cstr(&p->output.payload), is_gauge, sample))
+        return;
     counter_add(&metric->overflows, 1);
     if (is_gauge) return;
     if (metric->overflow == NULL) metric->overflow = append_series(metric, ",overflow=\"true\"", 0);

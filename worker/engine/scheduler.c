@@ -21,14 +21,22 @@ static struct stage *stage_of_rank(struct stage *stage, enum rank rank)
 
 void scheduler_open(struct pipeline *p)
 {
-    p->window_end_ms = STORE_NEVER;
-    p->stream_order = program_stream_order(p->program);
-    p->schedule = mem_zalloc_array(p->stateful_count + 1, sizeof(struct stage *));
+    p->current.window_end_ms = STORE_NEVER;
+    p->scheduler.stream_order = program_stream_order(p->program);
+    p->scheduler.stages = mem_zalloc_array(p->stages.stateful_count + 1, sizeof(struct stage *));
     for (enum rank rank = 0; rank < RANKS; rank++)
-        for (const uint32_t *s = p->stream_order; s < p->stream_order + p->program->streams_count; s++)
+        for (const uint32_t *s = p->scheduler.stream_order; s < p->scheduler.stream_order + p->program->streams_count;
+             s++)
             for (uint32_t i = 0; i < p->program->streams[*s].operators_count; i++)
-                if ((p->schedule[p->schedule_count] = stage_of_rank(&p->stages[*s][i], rank)) != NULL)
-                    p->schedule_count++;
+                if ((p->scheduler.stages[p->scheduler.stages_count] =
+                         stage_of_rank(&p->stages.by_stream[*s][i], rank)) != NULL)
+                    p->scheduler.stages_count++;
+}
+
+void scheduler_close(struct pipeline *p)
+{
+    free(p->scheduler.stages);
+    free(p->scheduler.stream_order);
 }
 
 /* ---- Advancing the clock ---- */
@@ -44,8 +52,8 @@ static struct stage *next_due(const struct pipeline *p, int64_t *due_ms)
 {
     struct stage *next = NULL;
     int64_t next_ms = STORE_NEVER;
-    for (uint32_t i = 0; i < p->schedule_count; i++) {
-        struct stage *stage = p->schedule[i];
+    for (uint32_t i = 0; i < p->scheduler.stages_count; i++) {
+        struct stage *stage = p->scheduler.stages[i];
         if (stage->store.count == 0 && !needs_start(stage)) continue;
         if (stage->store.count > 0 && !store_may_be_due(&stage->store, next_ms)) continue;
         int64_t due = stage->store.count == 0 ? 0 : store_due_ms(&stage->store);
@@ -66,7 +74,7 @@ static const struct text_builder timer_empty_topic = {0};
 static void begin_timer_evaluation(struct pipeline *p, struct stage *stage)
 {
     work_begin(&p->vm.work);
-    p->event_number = p->vm.work.input_number << PIPELINE_ELEMENT_BITS;
+    p->current.number = p->vm.work.input_number << PIPELINE_ELEMENT_BITS;
     stream_begin(p, stage->stream);
     p->vm.work.mistyped = stage->owner != NULL ? &stage->owner->mistyped : &stage->mistyped;
     p->vm.topic = &timer_empty_topic;
@@ -84,8 +92,8 @@ static inline void select_cell(struct pipeline *p, struct stage *stage, struct c
 static void end_timer_evaluation(struct pipeline *p)
 {
     evaluation_end(p);
-    p->vm.topic = &p->matched_topic;
-    p->vm.metadata = p->metadata;
+    p->vm.topic = &p->matched.topic;
+    p->vm.metadata = p->input.metadata;
 }
 
 /* A timer is due after the clock only if a clock step closes its window early. */
@@ -93,15 +101,15 @@ static inline void fire(struct pipeline *p, struct stage *stage, int64_t due_ms)
 {
     struct cell *cell = store_pop_due(&stage->store, due_ms);
     stage->now_ms = due_ms;
-    p->vm.now_ms = clock_earlier(due_ms, p->clock_ms);
-    p->window_end_ms = stage->timing.emits_windows ? due_ms : STORE_NEVER;
+    p->vm.now_ms = clock_earlier(due_ms, p->scheduler.clock_ms);
+    p->current.window_end_ms = stage->timing.emits_windows ? due_ms : STORE_NEVER;
     if (stage->ordering != NULL && stage->timing.order == TIMING_ORDERED) ordering_on_timer(p, stage, cell, due_ms);
     select_cell(p, stage, cell);
-    p->timers_firing++;
+    p->scheduler.timers_firing++;
     stage->class->on_timer(p, stage, cell, due_ms);
-    p->timers_firing--;
+    p->scheduler.timers_firing--;
     stage_check_interrupt(p, stage);
-    p->window_end_ms = STORE_NEVER;
+    p->current.window_end_ms = STORE_NEVER;
 }
 
 void clock_fire(struct pipeline *p, struct stage *stage, int64_t due_ms)
@@ -113,12 +121,12 @@ void clock_fire(struct pipeline *p, struct stage *stage, int64_t due_ms)
 
 void clock_fire_before_event(struct pipeline *p, struct stage *stage)
 {
-    struct key key = p->key;
-    uint32_t input = p->input;
+    struct key key = p->current.key;
+    uint32_t input = p->current.input;
     const struct text_builder *topic = p->vm.topic;
     const struct metadata *metadata = p->vm.metadata;
     struct work_mark mark = work_mark(&p->vm.work);
-    int64_t due_ms, event_ms = p->vm.now_ms, stage_ms = stage->now_ms, window_end_ms = p->window_end_ms;
+    int64_t due_ms, event_ms = p->vm.now_ms, stage_ms = stage->now_ms, window_end_ms = p->current.window_end_ms;
     p->vm.topic = &timer_empty_topic;
     p->vm.metadata = NULL;
     while ((due_ms = store_due_ms(&stage->store)) <= stage_ms) {
@@ -127,11 +135,11 @@ void clock_fire_before_event(struct pipeline *p, struct stage *stage)
     }
     p->vm.topic = topic;
     p->vm.metadata = metadata;
-    p->key = key;
-    p->input = input;
+    p->current.key = key;
+    p->current.input = input;
     p->vm.now_ms = event_ms;
     stage->now_ms = stage_ms;
-    p->window_end_ms = window_end_ms;
+    p->current.window_end_ms = window_end_ms;
 }
 
 bool pipeline_is_behind(const struct pipeline *p)
@@ -150,8 +158,8 @@ int64_t pipeline_due_ms(const struct pipeline *p)
     if (pipeline_is_behind(p)) return 0;
     (void)next_due(p, &due_ms);
     if (p->event_time != NULL) due_ms = watermark_reaches_at(&p->watermark, due_ms);
-    for (uint32_t i = 0; i < p->stateful_count && p->review_ms < due_ms; i++)
-        if (pool_has_spare(&p->stateful_stages[i]->store.pool)) due_ms = p->review_ms;
+    for (uint32_t i = 0; i < p->stages.stateful_count && p->scheduler.review_ms < due_ms; i++)
+        if (pool_has_spare(&p->stages.stateful[i]->store.pool)) due_ms = p->scheduler.review_ms;
     return due_ms;
 }
 
@@ -162,7 +170,8 @@ struct pipeline_time_progress pipeline_time_progress(const struct pipeline *p)
     (void)next_due(p, &due_ms);
     struct pipeline_time_progress progress = {.watermark_ms = p->event_time->target_ms,
                                               .is_overdue = due_ms < p->watermark.wall_ms - p->watermark.lateness_ms};
-    for (const struct source *source = p->sources; source < p->sources + p->sources_count; source++) {
+    for (const struct source *source = p->routes.sources; source < p->routes.sources + p->routes.sources_count;
+         source++) {
         if (source->from->time.code.count == 0) continue;
         progress.events += source->canonical->events_out;
         /* The watermark stands still on purpose after an outage. */
@@ -180,14 +189,15 @@ static bool fire_due_timers(struct pipeline *p, int64_t to_ms)
                                : outputs_of(p) + p->options.outputs_per_advance;
     uint64_t steps_max =
         p->options.steps_per_advance == 0 ? UINT64_MAX : pipeline_steps(p) + p->options.steps_per_advance;
-    while (p->due_ms <= to_ms && (stage = next_due(p, &p->due_ms)) != NULL && p->due_ms <= to_ms) {
-        int64_t due_ms = p->due_ms;
+    while (p->scheduler.due_ms <= to_ms && (stage = next_due(p, &p->scheduler.due_ms)) != NULL &&
+           p->scheduler.due_ms <= to_ms) {
+        int64_t due_ms = p->scheduler.due_ms;
         if (outputs_of(p) >= outputs_max || pipeline_steps(p) >= steps_max) return false;
         if (needs_start(stage)) {
             stage->class->start(p, stage, to_ms);
             continue;
         }
-        p->clock_ms = clock_later(p->clock_ms, due_ms);
+        p->scheduler.clock_ms = clock_later(p->scheduler.clock_ms, due_ms);
         clock_fire(p, stage, due_ms);
     }
     return true;
@@ -198,36 +208,36 @@ __attribute__((noinline)) static bool fire_apart_from_input(struct pipeline *p, 
 {
     struct work *work = &p->vm.work;
     uint64_t output_bytes_left = work->output_bytes_left, input_number = work->input_number;
-    p->advance_target_ms = to_ms;
+    p->scheduler.target_ms = to_ms;
     bool has_reached = fire_due_timers(p, to_ms);
     if (work->input_number == input_number) return has_reached;
     work_begin(work);
     work->output_bytes_left = output_bytes_left;
-    p->event_number = work->input_number << PIPELINE_ELEMENT_BITS;
-    p->outputs = p->dropped = 0;
-    p->is_buffered = false;
+    p->current.number = work->input_number << PIPELINE_ELEMENT_BITS;
+    p->outcome.outputs = p->outcome.dropped = 0;
+    p->outcome.is_buffered = false;
     return has_reached;
 }
 
 bool clock_advance(struct pipeline *p, int64_t to_ms)
 {
-    if (UNLIKELY(p->due_ms <= to_ms) && !fire_apart_from_input(p, to_ms)) return false;
-    p->clock_ms = clock_later(p->clock_ms, to_ms);
+    if (UNLIKELY(p->scheduler.due_ms <= to_ms) && !fire_apart_from_input(p, to_ms)) return false;
+    p->scheduler.clock_ms = clock_later(p->scheduler.clock_ms, to_ms);
     return true;
 }
 
 static void review_memory(struct pipeline *p, int64_t now_ms)
 {
-    for (uint32_t i = 0; i < p->stateful_count; i++) pool_review(&p->stateful_stages[i]->store.pool);
-    p->review_ms = now_ms + REVIEW_MS;
+    for (uint32_t i = 0; i < p->stages.stateful_count; i++) pool_review(&p->stages.stateful[i]->store.pool);
+    p->scheduler.review_ms = now_ms + REVIEW_MS;
 }
 
 void pipeline_advance(struct pipeline *p, uint64_t now_ms)
 {
-    if ((int64_t)now_ms >= p->review_ms) review_memory(p, (int64_t)now_ms);
+    if ((int64_t)now_ms >= p->scheduler.review_ms) review_memory(p, (int64_t)now_ms);
     p->watermark.wall_ms = clock_later(p->watermark.wall_ms, (int64_t)now_ms);
     if (p->event_time == NULL)
-        (void)clock_advance(p, clock_later(p->clock_ms, (int64_t)now_ms));
+        (void)clock_advance(p, clock_later(p->scheduler.clock_ms, (int64_t)now_ms));
     else
         event_time_advance(p);
 }
@@ -236,7 +246,7 @@ bool pipeline_catch_up(struct pipeline *p, uint64_t now_ms)
 {
     if (LIKELY(!clock_may_be_due(p, now_ms))) return true;
     pipeline_advance(p, now_ms);
-    return p->event_time == NULL ? (int64_t)now_ms < p->due_ms : !p->event_time->is_behind;
+    return p->event_time == NULL ? (int64_t)now_ms < p->scheduler.due_ms : !p->event_time->is_behind;
 }
 
 uint64_t pipeline_steps(const struct pipeline *p)
@@ -247,8 +257,8 @@ uint64_t pipeline_steps(const struct pipeline *p)
 /* Stops the timer() sources after the last event. They would otherwise fire forever. */
 static void stop_timer_sources(struct pipeline *p)
 {
-    for (uint32_t i = 0; i < p->stateful_count; i++) {
-        struct stage *stage = p->stateful_stages[i];
+    for (uint32_t i = 0; i < p->stages.stateful_count; i++) {
+        struct stage *stage = p->stages.stateful[i];
         if (stage->class->start != NULL)
             cell_set_due(&stage->store, store_get_or_create(&stage->store, (struct key){0}), STORE_NEVER);
     }
@@ -279,13 +289,13 @@ static bool has_no_pending_results(const struct program_operator *op)
 static void flush_stages(struct pipeline *p, uint32_t count)
 {
     for (uint32_t i = 0; i < count; i++) {
-        struct stage *stage = p->stateful_stages[i];
+        struct stage *stage = p->stages.stateful[i];
         if (stage->class->flush == NULL || stage->store.count == 0 || has_no_pending_results(stage->op)) continue;
         uint32_t cells_count = stage->store.count;
         struct cell **cells = store_cells_by_age(&stage->store);
         for (uint32_t j = 0; j < cells_count; j++) {
             begin_timer_evaluation(p, stage);
-            stage->now_ms = p->vm.now_ms = p->clock_ms;
+            stage->now_ms = p->vm.now_ms = p->scheduler.clock_ms;
             select_cell(p, stage, cells[j]);
             stage->class->flush(p, stage, cells[j]);
             stage_check_interrupt(p, stage);
@@ -300,10 +310,10 @@ static void flush_stages(struct pipeline *p, uint32_t count)
 void pipeline_flush(struct pipeline *p)
 {
     pipeline_drain_reorder_buffer(p);
-    flush_stages(p, p->stateful_count);
+    flush_stages(p, p->stages.stateful_count);
     /* Sliding count windows and trailing windows end last. */
-    for (uint32_t i = 0; i < p->stateful_count; i++) {
-        struct stage *stage = p->stateful_stages[i];
+    for (uint32_t i = 0; i < p->stages.stateful_count; i++) {
+        struct stage *stage = p->stages.stateful[i];
         if (stage->class != &window_class || stage->op->window->slide == 0) continue;
         for (uint32_t k = 0; k < stage->store.cells_used; k++)
             if (stage->store.cells[k] != NULL) store_remove(&stage->store, stage->store.cells[k]);

@@ -29,22 +29,22 @@ static enum role role_of(const struct stage *stage)
 
 void state_open(struct pipeline *p)
 {
-    p->partitioning_id = partitioning_id_of(p, p->options.replicas);
-    for (uint32_t i = 0; i < p->stateful_count; i++) schema_open(p->program, p->stateful_stages[i]);
+    p->snapshots.partitioning_id = partitioning_id_of(p, p->options.replicas);
+    for (uint32_t i = 0; i < p->stages.stateful_count; i++) schema_open(p->program, p->stages.stateful[i]);
 }
 
 /* ---- Writing snapshots ---- */
 bool pipeline_is_stateful(const struct pipeline *p)
 {
     /* Unlike an arrival time, an event time can recur after a restart, so the point clock must survive. */
-    return p->stateful_count > 0 || formats_are_stateful(p) ||
+    return p->stages.stateful_count > 0 || formats_are_stateful(p) ||
            (p->event_time != NULL && encoding_uses_clock(p->program));
 }
 
 bool pipeline_has_state(const struct pipeline *p)
 {
-    for (uint32_t i = 0; i < p->stateful_count; i++)
-        if (!store_is_empty(&p->stateful_stages[i]->store)) return true;
+    for (uint32_t i = 0; i < p->stages.stateful_count; i++)
+        if (!store_is_empty(&p->stages.stateful[i]->store)) return true;
     return formats_have_state(p);
 }
 
@@ -92,12 +92,12 @@ void pipeline_write_state(const struct pipeline *p, struct bytes_buffer *out)
     size_t begin = out->length;
     bytes_buffer_append(out, &(uint64_t){STATE_MAGIC}, sizeof(uint64_t));
     wall_clock_write(p, out);
-    bytes_buffer_append(out, &p->partitioning_id, sizeof p->partitioning_id);
+    bytes_buffer_append(out, &p->snapshots.partitioning_id, sizeof p->snapshots.partitioning_id);
     state_manifest_write(&p->program->manifest, out);
-    for (uint32_t i = 0; i < p->stateful_count; i++)
-        if (!store_is_empty(&p->stateful_stages[i]->store)) write_section(p->stateful_stages[i], out);
+    for (uint32_t i = 0; i < p->stages.stateful_count; i++)
+        if (!store_is_empty(&p->stages.stateful[i]->store)) write_section(p->stages.stateful[i], out);
     if (formats_are_stateful(p)) write_decoders(p, out);
-    write_point_clock(&p->encoding.clock, out);
+    write_point_clock(&p->output.encoding.clock, out);
     bytes_buffer_append_crc(out, begin);
 }
 
@@ -118,7 +118,8 @@ static bool is_due_time_valid(const struct pipeline *p, const struct stage *stag
 {
     if (due_ms == STORE_NEVER) return true;
     return stage->class->on_timer != NULL &&
-           due_ms >= (stage->class->start != NULL ? CLOCK_MS_MIN : clock_earlier(p->clock_ms, stage->paused_ms)) &&
+           due_ms >=
+               (stage->class->start != NULL ? CLOCK_MS_MIN : clock_earlier(p->scheduler.clock_ms, stage->paused_ms)) &&
            due_ms <= DUE_MS_MAX;
 }
 static bool is_stage_valid(struct pipeline *p, const struct stage *stage)
@@ -152,7 +153,7 @@ static int import_stage_share(struct pipeline *p, struct stage *stage, int64_t p
     store_init(&stage->store, &imported.layout, imported.seed);
     int rc = read_store(p, stage, paused_ms, content);
     /* The replicas may have paused at different times, so each share's pause ends at the clock of its snapshot. */
-    if (rc == 0 && stage_is_paused(stage)) wall_clock_shift_stage(p, stage, p->clock_ms - paused_ms);
+    if (rc == 0 && stage_is_paused(stage)) wall_clock_shift_stage(p, stage, p->scheduler.clock_ms - paused_ms);
     stage->paused_ms = STORE_NEVER;
     if (rc == 0) rc = repartition_write(p, stage, &imported, from, &owned);
     store_free(&stage->store);
@@ -211,12 +212,13 @@ static struct stage *successor_of(const struct pipeline *p, const struct snapsho
 {
     const struct state_identity *identity = snapshot->changes[section.identity].successor;
     /* Repartitioning needs the stored keys, which may not fit an edited operator. */
-    if (identity == NULL && section.role == ROLE_REORDER_BUFFER && snapshot->partitioning_id == p->partitioning_id)
+    if (identity == NULL && section.role == ROLE_REORDER_BUFFER &&
+        snapshot->partitioning_id == p->snapshots.partitioning_id)
         identity = snapshot->changes[section.identity].replacement;
     if (section.role != ROLE_OPERATOR && !snapshot->keeps_clock) return NULL;
-    for (uint32_t i = 0; i < p->stateful_count; i++)
-        if (p->stateful_stages[i]->op->identity == identity && role_of(p->stateful_stages[i]) == section.role)
-            return p->stateful_stages[i];
+    for (uint32_t i = 0; i < p->stages.stateful_count; i++)
+        if (p->stages.stateful[i]->op->identity == identity && role_of(p->stages.stateful[i]) == section.role)
+            return p->stages.stateful[i];
     return NULL;
 }
 
@@ -240,9 +242,9 @@ static int read_section(struct pipeline *p, struct snapshot *snapshot, const str
     const struct state_identity *old = snapshot->manifest.operators[section.identity];
     enum state_effect effect = snapshot->changes[section.identity].effect;
     struct stage *stage = successor_of(p, snapshot, section);
-    bool is_repartitioned =
-        stage != NULL && !stage_is_replicated(stage) &&
-        (from != NULL ? !repartition_is_supported(p, stage) : snapshot->partitioning_id != p->partitioning_id);
+    bool is_repartitioned = stage != NULL && !stage_is_replicated(stage) &&
+                            (from != NULL ? !repartition_is_supported(p, stage)
+                                          : snapshot->partitioning_id != p->snapshots.partitioning_id);
     int rc = stage == NULL || is_repartitioned ? ERR_TYPE
              : from != NULL                    ? import_stage_share(p, stage, section.paused_ms, content, *from)
                                                : read_store(p, stage, section.paused_ms, content);
@@ -260,20 +262,20 @@ static int read_section(struct pipeline *p, struct snapshot *snapshot, const str
 static int read_sections(struct pipeline *p, struct snapshot *snapshot, const struct pipeline_share *from,
                          struct text_builder *reset_reason)
 {
-    int64_t clock_ms = p->clock_ms;
+    int64_t clock_ms = p->scheduler.clock_ms;
     int rc = 0;
-    p->vm.now_ms = p->clock_ms = snapshot->clocks.header.clock_ms;
+    p->vm.now_ms = p->scheduler.clock_ms = snapshot->clocks.header.clock_ms;
     while (rc == 0 && snapshot->sections.length > 0) rc = read_section(p, snapshot, from, reset_reason);
     if (rc != 0) pipeline_clear_state(p);
-    if (rc != 0 || !snapshot->keeps_clock) p->vm.now_ms = p->clock_ms = clock_ms;
+    if (rc != 0 || !snapshot->keeps_clock) p->vm.now_ms = p->scheduler.clock_ms = clock_ms;
     return rc;
 }
 
 void pipeline_clear_state(struct pipeline *p)
 {
     formats_read_state(p, (struct bytes){0});
-    for (uint32_t i = 0; i < p->stateful_count; i++) {
-        struct store *store = &p->stateful_stages[i]->store;
+    for (uint32_t i = 0; i < p->stages.stateful_count; i++) {
+        struct store *store = &p->stages.stateful[i]->store;
         struct store_layout layout = store->layout;
         uint64_t seed = store->seed;
         store_free(store);
@@ -285,8 +287,8 @@ static int restore(struct pipeline *p, struct bytes state, struct snapshot *snap
 {
     if (!open_snapshot(p, state, snapshot)) return ERR_CORRUPT;
     int rc = read_sections(p, snapshot, NULL, reset_reason);
-    point_clock_free(&p->encoding.clock);
-    point_clock_merge(&p->encoding.clock, snapshot->point_clock);
+    point_clock_free(&p->output.encoding.clock);
+    point_clock_merge(&p->output.encoding.clock, snapshot->point_clock);
     if (rc == 0 && snapshot->keeps_clock) wall_clock_restore(p, &snapshot->clocks);
     wall_clock_update_pauses(p);
     return rc;
@@ -312,28 +314,28 @@ int pipeline_replace_state(struct pipeline *p, struct bytes state)
     struct {
         struct store store;
         int64_t paused_ms;
-    } *before = mem_zalloc_array(p->stateful_count + 1, sizeof *before);
+    } *before = mem_zalloc_array(p->stages.stateful_count + 1, sizeof *before);
     OWNED(bytes_buffer) written_clocks = {0};
     OWNED(bytes_buffer) decoders = {0};
-    struct point_clock point_clock = p->encoding.clock;
-    p->encoding.clock = (struct point_clock){0};
+    struct point_clock point_clock = p->output.encoding.clock;
+    p->output.encoding.clock = (struct point_clock){0};
     wall_clock_write(p, &written_clocks);
     formats_write_state(p, &decoders);
-    for (uint32_t i = 0; i < p->stateful_count; i++) {
-        before[i].store = p->stateful_stages[i]->store;
-        before[i].paused_ms = p->stateful_stages[i]->paused_ms;
-        store_init(&p->stateful_stages[i]->store, &before[i].store.layout, before[i].store.seed);
+    for (uint32_t i = 0; i < p->stages.stateful_count; i++) {
+        before[i].store = p->stages.stateful[i]->store;
+        before[i].paused_ms = p->stages.stateful[i]->paused_ms;
+        store_init(&p->stages.stateful[i]->store, &before[i].store.layout, before[i].store.seed);
     }
     int rc = read_whole_state(p, state);
-    for (uint32_t i = 0; i < p->stateful_count; i++) {
-        store_free(rc == 0 ? &before[i].store : &p->stateful_stages[i]->store);
+    for (uint32_t i = 0; i < p->stages.stateful_count; i++) {
+        store_free(rc == 0 ? &before[i].store : &p->stages.stateful[i]->store);
         if (rc == 0) continue;
-        p->stateful_stages[i]->store = before[i].store;
-        p->stateful_stages[i]->paused_ms = before[i].paused_ms;
+        p->stages.stateful[i]->store = before[i].store;
+        p->stages.stateful[i]->paused_ms = before[i].paused_ms;
     }
     free(before);
-    point_clock_free(rc == 0 ? &point_clock : &p->encoding.clock);
-    if (rc != 0) p->encoding.clock = point_clock;
+    point_clock_free(rc == 0 ? &point_clock : &p->output.encoding.clock);
+    if (rc != 0) p->output.encoding.clock = point_clock;
     if (rc != 0) formats_read_state(p, bytes_buffer_view(&decoders));
     struct bytes in = bytes_buffer_view(&written_clocks);
     struct saved_clocks clocks;
@@ -348,16 +350,16 @@ int pipeline_import_share(struct pipeline *p, struct bytes state, struct pipelin
                           struct text_builder *reset_reason)
 {
     OWNED(snapshot) snapshot = {0};
-    int64_t earliest_ms = pipeline_has_state(p) ? p->clock_ms : INT64_MAX;
+    int64_t earliest_ms = pipeline_has_state(p) ? p->scheduler.clock_ms : INT64_MAX;
     int rc = !open_snapshot(p, state, &snapshot) ? ERR_CORRUPT
              : snapshot.partitioning_id != partitioning_id_of(p, from.replicas)
                  ? ERR_CONFLICT
                  : read_sections(p, &snapshot, &from, reset_reason);
     if (rc != 0) pipeline_clear_state(p);
-    if (rc == 0) point_clock_merge(&p->encoding.clock, snapshot.point_clock);
+    if (rc == 0) point_clock_merge(&p->output.encoding.clock, snapshot.point_clock);
     if (rc != 0 || !snapshot.keeps_clock) return rc;
     wall_clock_merge(p, &snapshot.clocks);
-    p->clock_ms = clock_earlier(p->clock_ms, earliest_ms);
+    p->scheduler.clock_ms = clock_earlier(p->scheduler.clock_ms, earliest_ms);
     return 0;
 }
 
@@ -367,7 +369,7 @@ void pipeline_finish_import(struct pipeline *p)
     struct pipeline_options options = p->options;
     p->options.outputs_per_advance = p->options.steps_per_advance = 0;
     wall_clock_update_pauses(p);
-    if (p->imported_clock_ms > 0) (void)clock_advance(p, p->imported_clock_ms);
+    if (p->snapshots.imported_clock_ms > 0) (void)clock_advance(p, p->snapshots.imported_clock_ms);
     p->options = options;
-    p->imported_clock_ms = 0;
+    p->snapshots.imported_clock_ms = 0;
 }

@@ -38,25 +38,31 @@ void stats_open(struct pipeline *p)
     const struct program *program = p->program;
     uint32_t capacity = 0;
     for (uint32_t s = 0; s < program->streams_count; s++) capacity += 2 + program->streams[s].operators_count;
-    p->merges = mem_zalloc_array(program->streams_count + 1, sizeof *p->merges);
-    p->stats_entries = mem_zalloc_array(capacity + 1, sizeof *p->stats_entries);
+    p->stats.merges = mem_zalloc_array(program->streams_count + 1, sizeof *p->stats.merges);
+    p->stats.entries = mem_zalloc_array(capacity + 1, sizeof *p->stats.entries);
     for (uint32_t s = 0; s < program->streams_count; s++) {
         if (has_source(&program->streams[s]))
-            p->stats_entries[p->stats_entries_count++] = (struct stats_entry){.stream = s};
+            p->stats.entries[p->stats.entries_count++] = (struct stats_entry){.stream = s};
         if (has_branches(&program->streams[s]))
-            p->stats_entries[p->stats_entries_count++] = (struct stats_entry){.stream = s, .is_merge = true};
+            p->stats.entries[p->stats.entries_count++] = (struct stats_entry){.stream = s, .is_merge = true};
         for (uint32_t i = 0; i < program->streams[s].operators_count; i++) {
-            struct stage *stage = &p->stages[s][i];
+            struct stage *stage = &p->stages.by_stream[s][i];
             stage->counts_passing = !has_stats(stage) && mistyped_is_possible(program, stage->op);
             if (has_stats(stage) || stage->counts_passing)
-                p->stats_entries[p->stats_entries_count++] = (struct stats_entry){.stream = s, .stage = stage};
+                p->stats.entries[p->stats.entries_count++] = (struct stats_entry){.stream = s, .stage = stage};
         }
     }
 }
 
+void stats_close(struct pipeline *p)
+{
+    free(p->stats.entries);
+    free(p->stats.merges);
+}
+
 uint32_t pipeline_operators_count(const struct pipeline *p)
 {
-    return p->stats_entries_count;
+    return p->stats.entries_count;
 }
 
 /* ---- Functions for the pipeline's thread ---- */
@@ -70,31 +76,31 @@ void pipeline_reset_counters(struct pipeline *p)
     p->counters = (struct pipeline_counters){.last_event_ms = p->counters.last_event_ms};
     p->vm.work.faults = p->vm.work.mistyped_total = 0;
     rule_metrics_reset_counters(p);
-    for (uint32_t i = 0; i < p->stats_entries_count; i++) {
-        struct stage *stage = p->stats_entries[i].stage;
+    for (uint32_t i = 0; i < p->stats.entries_count; i++) {
+        struct stage *stage = p->stats.entries[i].stage;
         if (stage != NULL)
             stage->events_in = stage->events_out = stage->events_late = stage->mistyped.count = stage->store.rejected =
                 0;
     }
-    for (uint32_t i = 0; i < p->sources_count; i++) p->sources[i].events_out = 0;
-    for (uint32_t i = 0; i < p->sources_count; i++) p->sources[i].mismatch = (struct mismatch){0};
-    for (uint32_t i = 0; i < p->program->types_count; i++) p->type_routes[i].events = 0;
+    for (uint32_t i = 0; i < p->routes.sources_count; i++) p->routes.sources[i].events_out = 0;
+    for (uint32_t i = 0; i < p->routes.sources_count; i++) p->routes.sources[i].mismatch = (struct mismatch){0};
+    for (uint32_t i = 0; i < p->program->types_count; i++) p->routes.types[i].events = 0;
     for (uint32_t i = 0; i < p->program->streams_count; i++)
-        p->merges[i].events_in = p->merges[i].events_out = p->merges[i].mistyped.count = 0;
+        p->stats.merges[i].events_in = p->stats.merges[i].events_out = p->stats.merges[i].mistyped.count = 0;
 }
 
 static struct pipeline_mismatch mismatch_of(const struct pipeline *p, const struct source *source)
 {
     return (struct pipeline_mismatch){.stream = p->program->streams[source->stream].name,
                                       .filter = source->from->topic,
-                                      .expected = p->type_routes[source->type].type,
+                                      .expected = p->routes.types[source->type].type,
                                       .received = {source->mismatch.type, source->mismatch.type_length}};
 }
 
 bool pipeline_next_unused_source(const struct pipeline *p, uint32_t *at, struct pipeline_mismatch *out)
 {
-    while (*at < p->sources_count) {
-        const struct source *source = &p->sources[(*at)++];
+    while (*at < p->routes.sources_count) {
+        const struct source *source = &p->routes.sources[(*at)++];
         if (source->canonical != source || source->events_out > 0 || tables_have_rows_of(p, *at - 1)) continue;
         *out = mismatch_of(p, source);
         if (source->mismatch.is_routed) out->received = (struct text){0};
@@ -105,23 +111,23 @@ bool pipeline_next_unused_source(const struct pipeline *p, uint32_t *at, struct 
 
 bool pipeline_next_mismatch(struct pipeline *p, struct pipeline_mismatch *out)
 {
-    for (uint32_t i = 0; p->has_mismatch && i < p->sources_count; i++) {
-        struct source *source = &p->sources[i];
+    for (uint32_t i = 0; p->input.has_mismatch && i < p->routes.sources_count; i++) {
+        struct source *source = &p->routes.sources[i];
         if (source->mismatch.state != MISMATCH_FOUND) continue;
         source->mismatch.state = MISMATCH_DONE;
         if (source->events_out > 0) continue;
         *out = mismatch_of(p, source);
         return true;
     }
-    p->has_mismatch = false;
+    p->input.has_mismatch = false;
     return false;
 }
 
 uint64_t pipeline_measure(struct pipeline *p)
 {
     uint64_t rejected = 0;
-    for (uint32_t i = 0; i < p->stateful_count; i++) {
-        struct stage *stage = p->stateful_stages[i];
+    for (uint32_t i = 0; i < p->stages.stateful_count; i++) {
+        struct stage *stage = p->stages.stateful[i];
         uint32_t partitions = stage->class == &lookup_class ? table_rows_count(&stage->store) : stage->store.count;
         atomic_store_explicit(&stage->partitions, partitions, memory_order_relaxed);
         atomic_store_explicit(&stage->bytes, stage->store.pool.logical_bytes, memory_order_relaxed);
@@ -149,8 +155,8 @@ static uint64_t counter_load(const _Atomic uint64_t *number)
 
 static const struct source *source_of(const struct pipeline *p, uint32_t stream, uint32_t input)
 {
-    uint32_t source = p->source_of_input[p->inputs_first[stream] + input];
-    return source == PROGRAM_NONE ? NULL : p->sources[source].canonical;
+    uint32_t source = p->routes.source_of_input[p->routes.inputs_first[stream] + input];
+    return source == PROGRAM_NONE ? NULL : p->routes.sources[source].canonical;
 }
 
 static void add_mistyped(const struct mistyped *mistyped, struct pipeline_operator *out)
@@ -177,7 +183,7 @@ static void add_stage(const struct pipeline *p, const struct stage *stage, struc
         const struct source *source = source_of(p, stage->stream, i);
         if (routes_tests_first_condition(p, stage->stream, i))
             out->events_in +=
-                counter_load(source == NULL ? &p->type_routes[stream->inputs[i].type].events : &source->events_out);
+                counter_load(source == NULL ? &p->routes.types[stream->inputs[i].type].events : &source->events_out);
     }
 }
 
@@ -193,14 +199,14 @@ static void add_sources(const struct pipeline *p, const struct stats_entry *stat
 
 struct pipeline_operator pipeline_operator(const struct pipeline *p, uint32_t index)
 {
-    const struct stats_entry *stats_entry = &p->stats_entries[index];
+    const struct stats_entry *stats_entry = &p->stats.entries[index];
     struct pipeline_operator operator= {.stream = p->program->streams[stats_entry->stream].name, .name = "from"};
     operator.line = p->program->streams[stats_entry->stream].line;
     if (stats_entry->is_merge) {
         operator.name = "merge";
-        add_mistyped(&p->merges[stats_entry->stream].mistyped, &operator);
-        operator.events_out = counter_load(&p->merges[stats_entry->stream].events_out);
-        operator.events_in = counter_load(&p->merges[stats_entry->stream].events_in);
+        add_mistyped(&p->stats.merges[stats_entry->stream].mistyped, &operator);
+        operator.events_out = counter_load(&p->stats.merges[stats_entry->stream].events_out);
+        operator.events_in = counter_load(&p->stats.merges[stats_entry->stream].events_in);
     } else if (stats_entry->stage == NULL) {
         add_sources(p, stats_entry, &operator);
     } else {

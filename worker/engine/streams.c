@@ -24,13 +24,13 @@ static inline void begin_output(struct pipeline_output *output, enum pipeline_ou
 
 static void deliver_output(struct pipeline *p, struct pipeline_output *output, const struct event *event)
 {
-    struct output_context context = {.p = p, .event = event, .is_incomplete = p->is_incomplete};
+    struct output_context context = {.p = p, .event = event, .is_incomplete = p->current.is_incomplete};
     output->stream = p->program->streams[p->vm.work.stream].name;
     output->event = &context;
     output->event_type = event->type;
     output->time_ms = event->time_ms;
-    output->is_original = event->kind == EVENT_ORIGINAL && !p->is_incomplete;
-    p->outputs++;
+    output->is_original = event->kind == EVENT_ORIGINAL && !p->current.is_incomplete;
+    p->outcome.outputs++;
     if (LIKELY(p->options.on_output != NULL)) p->options.on_output(p->options.self, output);
 }
 
@@ -61,10 +61,11 @@ static bool write_payload(struct pipeline *p, const struct event *event, struct 
         *payload = bytes_of(event->payload.data, event->payload.length);
         return true;
     }
-    text_builder_clear(&p->payload);
-    if (!event_append_json(&p->vm.work, event, &p->payload) || p->payload.length > LIMIT_PAYLOAD_BYTES_MAX)
+    text_builder_clear(&p->output.payload);
+    if (!event_append_json(&p->vm.work, event, &p->output.payload) ||
+        p->output.payload.length > LIMIT_PAYLOAD_BYTES_MAX)
         return false;
-    *payload = bytes_of(p->payload.data, p->payload.length);
+    *payload = bytes_of(p->output.payload.data, p->output.payload.length);
     return true;
 }
 
@@ -82,11 +83,11 @@ __attribute__((noinline)) static void append_nulls(struct pipeline *p, const str
 {
     for (uint32_t i = 0; event->kind == EVENT_BUILT && event->captures == NULL && i < sink->fields_count; i++) {
         if (has_value(event, sink->fields[i])) continue;
-        p->payload.data[p->payload.length - 1] = ',';
-        struct json_writer writer = json_writer_of(&p->payload);
+        p->output.payload.data[p->output.payload.length - 1] = ',';
+        struct json_writer writer = json_writer_of(&p->output.payload);
         json_put_text(&writer, sink->fields[i]);
-        text_append_cstr(&p->payload, ":null}");
-        *payload = bytes_of(p->payload.data, p->payload.length);
+        text_append_cstr(&p->output.payload, ":null}");
+        *payload = bytes_of(p->output.payload.data, p->output.payload.length);
     }
 }
 
@@ -95,24 +96,24 @@ __attribute__((noinline)) static void append_nulls(struct pipeline *p, const str
 static bool write_value(struct pipeline *p, const struct event *event, const struct program_sink *sink,
                         struct bytes *payload)
 {
-    /* Evaluate before clearing p->payload, because print() in the expression uses the same buffer. */
+    /* Evaluate before clearing p->output.payload, because print() in the expression uses the same buffer. */
     struct value v = stage_read(p, event, &sink->payload.code, sink->payload.path);
     struct value_text_limits limits = {.depth = VALUE_DEPTH_MAX, .length = LIMIT_PAYLOAD_BYTES_MAX};
-    text_builder_clear(&p->payload);
+    text_builder_clear(&p->output.payload);
     if (v.kind == VALUE_STRING && sink->format == CODEC_JSON)
-        text_append(&p->payload, value_text(v));
-    else if (!value_append_json(&p->payload, v, limits))
+        text_append(&p->output.payload, value_text(v));
+    else if (!value_append_json(&p->output.payload, v, limits))
         return false;
-    *payload = bytes_of(text_builder_cstr(&p->payload), p->payload.length);
+    *payload = bytes_of(text_builder_cstr(&p->output.payload), p->output.payload.length);
     return payload->length <= LIMIT_PAYLOAD_BYTES_MAX;
 }
 
 /* Records why an output was dropped. Always returns false. */
 static bool drop_output(struct pipeline *p, const char *cause, uint32_t path)
 {
-    p->dropped++;
-    p->drop = (struct work_fault){cause, p->vm.work.stream};
-    p->drop_path = path;
+    p->outcome.dropped++;
+    p->outcome.drop = (struct work_fault){cause, p->vm.work.stream};
+    p->outcome.drop_path = path;
     return false;
 }
 
@@ -125,13 +126,13 @@ __attribute__((noinline)) static bool mark_incomplete(struct pipeline *p, struct
         p->counters.outputs_dropped_incomplete++;
         return drop_output(p, "the result is incomplete, and only a JSON object can be marked as such", PROGRAM_NONE);
     }
-    if (text.data != p->payload.data) {
-        text_builder_clear(&p->payload);
-        text_append(&p->payload, text);
+    if (text.data != p->output.payload.data) {
+        text_builder_clear(&p->output.payload);
+        text_append(&p->output.payload, text);
     }
-    p->payload.length = (size_t)(found.text.data - text.data) + found.text.length;
-    append_incomplete(&p->payload);
-    *payload = bytes_of(p->payload.data, p->payload.length);
+    p->output.payload.length = (size_t)(found.text.data - text.data) + found.text.length;
+    append_incomplete(&p->output.payload);
+    *payload = bytes_of(p->output.payload.data, p->output.payload.length);
     return true;
 }
 
@@ -139,7 +140,7 @@ __attribute__((noinline)) static bool mark_incomplete(struct pipeline *p, struct
  * because outputs stay in memory until the sinks accept them. */
 static bool finish_payload(struct pipeline *p, bool is_written, struct bytes *payload)
 {
-    if (UNLIKELY(p->is_incomplete) && is_written && !mark_incomplete(p, payload)) return false;
+    if (UNLIKELY(p->current.is_incomplete) && is_written && !mark_incomplete(p, payload)) return false;
     if (LIKELY(is_written && work_charge_output(&p->vm.work, p->program->streams_count, payload->length))) return true;
     p->counters.outputs_dropped_size++;
     return drop_output(p, "output is too large", PROGRAM_NONE);
@@ -149,7 +150,7 @@ static bool append_piece(struct pipeline *p, const struct event *event, const st
                          const struct program_piece *piece)
 {
     if (piece->code.count == 0) {
-        text_append(&p->topic, piece->literal);
+        text_append(&p->output.topic, piece->literal);
         return true;
     }
     struct value v = stage_read(p, event, &piece->code, piece->path);
@@ -159,7 +160,7 @@ static bool append_piece(struct pipeline *p, const struct event *event, const st
     text_builder_clear(&p->vm.work.text);
     if (!value_append_text(&p->vm.work.text, v, UINT16_MAX))
         return drop_output(p, "a value in the output topic is too long", piece->path);
-    syntax->append_level(&p->topic, text_builder_view(&p->vm.work.text));
+    syntax->append_level(&p->output.topic, text_builder_view(&p->vm.work.text));
     return true;
 }
 
@@ -175,10 +176,10 @@ static bool write_topic(struct pipeline *p, const struct event *event, const str
         return true;
     }
     const struct topic_syntax *syntax = p->program->connectors[sink->connector].topics;
-    text_builder_clear(&p->topic);
+    text_builder_clear(&p->output.topic);
     for (uint32_t i = 0; i < sink->pieces_count; i++)
         if (!append_piece(p, event, syntax, &sink->pieces[i])) return false;
-    *topic = text_builder_view(&p->topic);
+    *topic = text_builder_view(&p->output.topic);
     return syntax->is_valid(*topic) || drop_output(p, "output topic is invalid or too long", PROGRAM_NONE);
 }
 
@@ -187,9 +188,9 @@ __attribute__((noinline)) static struct output_traits keyed_traits(struct pipeli
                                                                    const struct program_sink *sink, struct text topic)
 {
     struct output_traits traits = {.has_computed_topic = sink->pieces_count > 1};
-    struct key key = p->key;
+    struct key key = p->current.key;
     if (sink->key.code.count > 0)
-        key = key_of(&p->vm.work, &p->output_key, stage_read(p, event, &sink->key.code, sink->key.path));
+        key = key_of(&p->vm.work, &p->output.key, stage_read(p, event, &sink->key.code, sink->key.path));
     else if (traits.has_computed_topic)
         key = (struct key){.data = topic.data, .length = (uint32_t)topic.length};
     if (key_is_set(key))
@@ -223,8 +224,8 @@ static bool add_header(struct pipeline *p, struct text name, struct value v)
     if (v.kind == VALUE_NULL) return true;
     text_builder_clear(text);
     if (!value_append_text(text, v, UINT16_MAX)) return false;
-    json_object_add_text(&p->output_headers, name, text_builder_view(text));
-    return p->output_headers.length <= UINT16_MAX;
+    json_object_add_text(&p->output.headers, name, text_builder_view(text));
+    return p->output.headers.length <= UINT16_MAX;
 }
 
 /* The key of a record is the `key` argument, else the partition key. */
@@ -235,16 +236,16 @@ __attribute__((noinline)) static bool write_headers(struct pipeline *p, const st
     struct value map = read_optional(p, event, &sink->headers, value_null());
     if (map.kind != VALUE_NULL && map.kind != VALUE_MAP)
         return drop_output(p, "the headers of the output are not a map", sink->headers.path);
-    text_builder_clear(&p->output_headers);
+    text_builder_clear(&p->output.headers);
     bool fits = true;
     uint32_t count = 0;
     const struct value_member *members = map.kind == VALUE_MAP ? value_members(work, map, &count) : NULL;
     for (uint32_t i = 0; fits && i < count; i++) fits = add_header(p, members[i].key, members[i].value);
     if (fits && sink->is_keyed)
-        fits = add_header(
-            p, TEXT(METADATA_KEY),
-            read_optional(p, event, &sink->key, key_is_set(p->key) ? key_value(work, p->key) : value_null()));
-    *headers = text_builder_view(&p->output_headers);
+        fits = add_header(p, TEXT(METADATA_KEY),
+                          read_optional(p, event, &sink->key,
+                                        key_is_set(p->current.key) ? key_value(work, p->current.key) : value_null()));
+    *headers = text_builder_view(&p->output.headers);
     return (fits && work_charge_output(work, p->program->streams_count, headers->length)) ||
            drop_output(p, "the key and headers of the output are too large", PROGRAM_NONE);
 }
@@ -255,9 +256,9 @@ static bool write_codec_input(struct pipeline *p, const struct event *event, con
 {
     if (sink->payload.code.count > 0) return write_value(p, event, sink, json);
     if (!(codec_types[sink->format].traits & CODEC_WRITES_POINTS)) return write_payload(p, event, json);
-    text_builder_clear(&p->payload);
-    bool is_written = event_append_fields(&p->vm.work, event, &p->payload);
-    *json = bytes_of(p->payload.data, p->payload.length);
+    text_builder_clear(&p->output.payload);
+    bool is_written = event_append_fields(&p->vm.work, event, &p->output.payload);
+    *json = bytes_of(p->output.payload.data, p->output.payload.length);
     return is_written;
 }
 
@@ -268,9 +269,9 @@ __attribute__((noinline)) static void publish_encoded(struct pipeline *p, const 
     point.measurement = read_optional(p, event, &sink->measurement, value_string(event->type));
     point.time = read_optional(p, event, &sink->time, value_timestamp(event->time_ms));
     if (!finish_payload(p, write_codec_input(p, event, sink, &output->payload), &output->payload)) return;
-    if (!encoding_run(&p->encoding, sink, &point, &output->payload)) {
+    if (!encoding_run(&p->output.encoding, sink, &point, &output->payload)) {
         p->counters.outputs_dropped_format++;
-        (void)drop_output(p, text_builder_cstr(&p->encoding.error), PROGRAM_NONE);
+        (void)drop_output(p, text_builder_cstr(&p->output.encoding.error), PROGRAM_NONE);
         report_invalid_output(p, event, output);
         return;
     }
@@ -283,7 +284,7 @@ __attribute__((noinline)) static void run_to(struct pipeline *p, const struct ev
                                              const struct program_sink *sink)
 {
     struct pipeline_output output;
-    if (UNLIKELY(p->rows_only != TABLES_NONE)) return;
+    if (UNLIKELY(p->input.rows_only != TABLES_NONE)) return;
     begin_output(&output, PIPELINE_OUTPUT_PUBLISH, sink->connector);
     output.delivery = sink->delivery;
     output.retain = sink->is_retained;
@@ -318,14 +319,14 @@ __attribute__((noinline)) static void run_terminal(struct pipeline *p, const str
 /* ---- Log lines ---- */
 static bool may_write_line(struct pipeline *p)
 {
-    uint64_t second = (uint64_t)(p->event_time == NULL ? p->clock_ms : p->watermark.wall_ms) / 1000;
-    if (p->rows_only != TABLES_NONE) return false;
-    if (second != p->lines_second) {
-        p->lines_second = second;
-        p->lines_count = 0;
+    uint64_t second = (uint64_t)(p->event_time == NULL ? p->scheduler.clock_ms : p->watermark.wall_ms) / 1000;
+    if (p->input.rows_only != TABLES_NONE) return false;
+    if (second != p->output.lines_second) {
+        p->output.lines_second = second;
+        p->output.lines_count = 0;
     }
-    if (p->lines_count < p->options.log_lines_per_s_max) {
-        p->lines_count++;
+    if (p->output.lines_count < p->options.log_lines_per_s_max) {
+        p->output.lines_count++;
         return p->options.on_output != NULL;
     }
     p->counters.lines_dropped++;
@@ -334,19 +335,19 @@ static bool may_write_line(struct pipeline *p)
 
 static void begin_line(struct pipeline *p, const char *prefix)
 {
-    text_builder_clear(&p->payload);
-    text_append_cstr(&p->payload, prefix);
+    text_builder_clear(&p->output.payload);
+    text_append_cstr(&p->output.payload, prefix);
     if (p->vm.work.stream != WORK_NO_STREAM) {
-        text_append_char(&p->payload, ' ');
-        text_append(&p->payload, p->program->streams[p->vm.work.stream].name);
+        text_append_char(&p->output.payload, ' ');
+        text_append(&p->output.payload, p->program->streams[p->vm.work.stream].name);
     }
-    text_append_char(&p->payload, ':');
+    text_append_char(&p->output.payload, ':');
 }
 
 static void append_word(struct pipeline *p, struct value v)
 {
-    text_append_char(&p->payload, ' ');
-    (void)value_append_text(&p->payload, v, LIMIT_PAYLOAD_BYTES_MAX);
+    text_append_char(&p->output.payload, ' ');
+    (void)value_append_text(&p->output.payload, v, LIMIT_PAYLOAD_BYTES_MAX);
 }
 
 static void deliver_line(struct pipeline *p, enum pipeline_level level)
@@ -354,7 +355,7 @@ static void deliver_line(struct pipeline *p, enum pipeline_level level)
     struct pipeline_output output = {.kind = PIPELINE_OUTPUT_LINE,
                                      .level = level,
                                      .connector = PROGRAM_NONE,
-                                     .payload = bytes_of(p->payload.data, p->payload.length)};
+                                     .payload = bytes_of(p->output.payload.data, p->output.payload.length)};
     if (p->vm.work.stream != WORK_NO_STREAM) output.stream = p->program->streams[p->vm.work.stream].name;
     p->options.on_output(p->options.self, &output);
 }
@@ -380,8 +381,8 @@ __attribute__((noinline)) static void run_print(struct pipeline *p, const struct
     begin_line(p, "print");
     for (uint32_t i = 0; i < op->items_count; i++) append_word(p, words[i]);
     if (op->items_count == 0) {
-        text_append_char(&p->payload, ' ');
-        (void)event_append_json(&p->vm.work, event, &p->payload);
+        text_append_char(&p->output.payload, ' ');
+        (void)event_append_json(&p->vm.work, event, &p->output.payload);
     }
     deliver_line(p, PIPELINE_INFO);
 }
@@ -439,13 +440,13 @@ __attribute__((noinline)) bool stream_input_accepts(struct pipeline *p, uint32_t
                                                     const struct program_input *input, const struct event *event)
 {
     if (input->code.count == 0) return true;
-    value_watch_offer(p, &p->merges[stream].value_watch, event);
-    p->vm.work.mistyped = &p->merges[stream].mistyped;
+    value_watch_offer(p, &p->stats.merges[stream].value_watch, event);
+    p->vm.work.mistyped = &p->stats.merges[stream].mistyped;
     p->vm.work.is_interrupted = false;
     bool is_accepted = is_condition_true(p, event, &input->code, input->predicate);
-    if (UNLIKELY(p->vm.work.is_interrupted)) budget_mark_input(p, stream, p->input);
-    counter_add(&p->merges[stream].events_in, 1);
-    counter_add(&p->merges[stream].events_out, is_accepted);
+    if (UNLIKELY(p->vm.work.is_interrupted)) budget_mark_input(p, stream, p->current.input);
+    counter_add(&p->stats.merges[stream].events_in, 1);
+    counter_add(&p->stats.merges[stream].events_out, is_accepted);
     return is_accepted;
 }
 
@@ -459,15 +460,15 @@ void stream_emit(void *pipeline, uint32_t emit, const struct value *values)
 {
     struct pipeline *p = pipeline;
     struct emission *result =
-        p->emitted == LIMIT_PROCESS_EVENTS_MAX ? NULL : work_alloc_uncharged(&p->vm.work, sizeof *result);
-    if (result == NULL || !build_run_values(p->emits[emit], &p->vm, values, &result->event)) {
+        p->current.emitted == LIMIT_PROCESS_EVENTS_MAX ? NULL : work_alloc_uncharged(&p->vm.work, sizeof *result);
+    if (result == NULL || !build_run_values(p->stages.emits[emit], &p->vm, values, &result->event)) {
         work_fault(&p->vm.work, "`.process` exceeded the limit on the number or size of emitted events");
         return;
     }
     result->next = NULL;
-    *p->emitted_end = result;
-    p->emitted_end = &result->next;
-    p->emitted++;
+    *p->current.emitted_end = result;
+    p->current.emitted_end = &result->next;
+    p->current.emitted++;
 }
 
 /* Calls the function and runs each emitted event through the rest of the stream. Raising the arena floor protects the
@@ -478,18 +479,18 @@ __attribute__((noinline)) static void run_process(struct pipeline *p, uint32_t s
     struct work *work = &p->vm.work;
     struct work_mark floor = work->floor;
     struct emission *first = NULL;
-    struct key key = p->key;
-    p->emitted_end = &first;
-    p->emitted = 0;
+    struct key key = p->current.key;
+    p->current.emitted_end = &first;
+    p->current.emitted = 0;
     (void)stage_read(p, event, &p->program->streams[stream].operators[at].code, PROGRAM_NONE);
-    stage_check_event(p, &p->stages[stream][at]);
+    stage_check_event(p, &p->stages.by_stream[stream][at]);
     work->floor = work_mark(work);
-    counter_add(&p->stages[stream][at].events_in, 1);
-    counter_add(&p->stages[stream][at].events_out, p->emitted);
+    counter_add(&p->stages.by_stream[stream][at].events_in, 1);
+    counter_add(&p->stages.by_stream[stream][at].events_out, p->current.emitted);
     for (const struct emission *result = first; result != NULL; result = result->next) {
         stream_begin(p, stream);
         work_refill(work);
-        p->key = key;
+        p->current.key = key;
         stream_run(p, stream, at + 1, &result->event);
     }
     work->floor = floor;
@@ -510,8 +511,8 @@ static inline void run_consumer(struct pipeline *p, uint32_t index, uint32_t fir
 {
     const struct program_stream *stream = &p->program->streams[index];
     if (first < stream->operators_count && stream->operators[first].kind == OPERATOR_WHERE) {
-        stage_enter(p, &p->stages[index][first], event);
-        if (!run_where(p, index, &p->stages[index][first], &stream->operators[first], event)) return;
+        stage_enter(p, &p->stages.by_stream[index][first], event);
+        if (!run_where(p, index, &p->stages.by_stream[index][first], &stream->operators[first], event)) return;
         first++;
     }
     stream_run(p, index, first, event);
@@ -526,9 +527,9 @@ __attribute__((noinline)) static void deliver_to_consumers(struct pipeline *p, c
     for (const struct program_feed *feed = stream->consumers, *end = feed + stream->consumers_count; feed < end;
          feed++) {
         const struct program_input *input = &p->program->streams[feed->stream].inputs[feed->input];
-        if (UNLIKELY(p->rows_only != TABLES_NONE) && !tables_need_input(p, feed->stream, feed->input)) continue;
+        if (UNLIKELY(p->input.rows_only != TABLES_NONE) && !tables_need_input(p, feed->stream, feed->input)) continue;
         stream_begin(p, feed->stream);
-        p->input = feed->input;
+        p->current.input = feed->input;
         if (!work_charge(work, WORK_STEPS_PER_DELIVERY))
             budget_mark_input(p, feed->stream, feed->input);
         else if (LIKELY(input->code.count == 0) || stream_input_accepts(p, feed->stream, input, event))
@@ -547,23 +548,23 @@ void stage_emit(struct pipeline *p, struct stage *stage, struct key key, const s
     work->floor = work_mark(work);
     stage_check_interrupt(p, stage);
     counter_add(&stage->events_out, 1);
-    uint32_t input = p->input;
-    p->key = key;
+    uint32_t input = p->current.input;
+    p->current.key = key;
     work_refill_buffered(work);
     /* The event's original input is unknown here. Input 0 is safe because it never carries lookup rows. */
-    p->input = 0;
-    bool was_incomplete = p->is_incomplete;
+    p->current.input = 0;
+    bool was_incomplete = p->current.is_incomplete;
     /* A lookup forwards the current event. The other operators emit from their state. */
-    p->is_incomplete = stage->is_incomplete || (UNLIKELY(was_incomplete) && stage->op->kind == OPERATOR_LOOKUP);
-    int64_t window_end_ms = p->window_end_ms;
-    if (!stage->timing.forwards_window) p->window_end_ms = STORE_NEVER;
+    p->current.is_incomplete = stage->is_incomplete || (UNLIKELY(was_incomplete) && stage->op->kind == OPERATOR_LOOKUP);
+    int64_t window_end_ms = p->current.window_end_ms;
+    if (!stage->timing.forwards_window) p->current.window_end_ms = STORE_NEVER;
     stream_run(p, stage->stream, stage->index + 1, event);
-    p->window_end_ms = window_end_ms;
-    p->is_incomplete = was_incomplete;
+    p->current.window_end_ms = window_end_ms;
+    p->current.is_incomplete = was_incomplete;
     stream_begin(p, stage->stream);
     work->is_interrupted = false;
     work->mistyped = &stage->mistyped;
-    p->input = input;
+    p->current.input = input;
     work->floor = floor;
 }
 
@@ -572,7 +573,8 @@ void stage_emit(struct pipeline *p, struct stage *stage, struct key key, const s
 static inline bool stage_prepare(struct pipeline *p, struct stage *stage, const struct event *event)
 {
     stage->now_ms = p->vm.now_ms;
-    if (UNLIKELY(p->window_end_ms != STORE_NEVER) && stage->timing.takes_windows) stage->now_ms = p->window_end_ms - 1;
+    if (UNLIKELY(p->current.window_end_ms != STORE_NEVER) && stage->timing.takes_windows)
+        stage->now_ms = p->current.window_end_ms - 1;
     if (stage->timing.order != TIMING_ORDERED) return true;
     if (UNLIKELY(stage_is_paused(stage))) {
         /* A snapshot omits an empty stage, so the start of its pause must not matter. */
@@ -597,8 +599,8 @@ __attribute__((always_inline)) static inline bool stage_process(struct pipeline 
     bool is_row = stage->op->kind == OPERATOR_LOOKUP;
     counter_add(&stage->events_in, !is_row); /* Lookup rows are never forwarded, so they are not counted. */
     uint64_t events_out = stage->events_out;
-    bool was_buffered = p->is_buffered;
-    p->is_buffered = false;
+    bool was_buffered = p->outcome.is_buffered;
+    p->outcome.is_buffered = false;
     size_t state_bytes = stage->store.pool.logical_bytes;
     stage->selected = PROGRAM_NONE;
     stage->is_incomplete = false;
@@ -607,22 +609,22 @@ __attribute__((always_inline)) static inline bool stage_process(struct pipeline 
     if (UNLIKELY(budget_is_full(&p->budget)) && stage->store.pool.logical_bytes > state_bytes && stage_shed(p, stage))
         is_passed = false;
     if (UNLIKELY(p->options.on_reason != NULL && !is_passed)) reason_report_stage(p, stage, events_out);
-    p->is_buffered |= was_buffered;
-    p->is_incomplete |= is_passed && stage->is_incomplete;
+    p->outcome.is_buffered |= was_buffered;
+    p->current.is_incomplete |= is_passed && stage->is_incomplete;
     if (is_passed) counter_add(&stage->events_out, 1);
     return is_passed;
 }
 
 void stage_resume(struct pipeline *p, struct stage *stage, struct key key, const struct event *event)
 {
-    p->key = key;
+    p->current.key = key;
     if (stage_process(p, stage, event)) stream_run(p, stage->stream, stage->index + 1, event);
-    p->is_incomplete = false;
+    p->current.is_incomplete = false;
 }
 
 __attribute__((noinline)) static void run_lookup(struct pipeline *p, struct stage *stage, const struct event *event)
 {
-    if (p->input == stage->op->lookup->input)
+    if (p->current.input == stage->op->lookup->input)
         (void)stage_process(p, stage, event);
     else
         lookup_run(p, stage, event);
@@ -638,7 +640,7 @@ __attribute__((noinline)) static void run_operators(struct pipeline *p, uint32_t
                                                     const struct event *event)
 {
     const struct program_stream *stream = &p->program->streams[index];
-    struct stage *stages = p->stages[index];
+    struct stage *stages = p->stages.by_stream[index];
     struct event built[2]; /* Used alternately, because each built event is derived from the previous one. */
     for (uint32_t i = first; i < stream->operators_count; i++) {
         const struct program_operator *op = &stream->operators[i];
@@ -663,7 +665,7 @@ __attribute__((noinline)) static void run_operators(struct pipeline *p, uint32_t
         case OPERATOR_LOG: run_log(p, event, &op->log); break;
         case OPERATOR_TAP: rule_metrics_update(p, op, event); break;
         case OPERATOR_PARTITION_BY:
-            p->key = key_of(&p->vm.work, &stages[i].key, stage_read(p, event, &op->code, op->path));
+            p->current.key = key_of(&p->vm.work, &stages[i].key, stage_read(p, event, &op->code, op->path));
             stage_check_event(p, &stages[i]);
             break;
         case OPERATOR_WINDOW:
@@ -695,14 +697,23 @@ void stream_run(struct pipeline *p, uint32_t index, uint32_t first, const struct
 {
     const struct program_stream *stream = &p->program->streams[index];
     if (first + 1 == stream->operators_count && stream->operators[first].kind == OPERATOR_TO) {
-        stage_enter(p, &p->stages[index][first], event);
+        stage_enter(p, &p->stages.by_stream[index][first], event);
         run_to(p, event, &stream->operators[first++].sink);
     }
     if (first >= stream->operators_count) {
         run_end(p, stream, event);
         return;
     }
-    bool was_incomplete = p->is_incomplete;
+    bool was_incomplete = p->current.is_incomplete;
     run_operators(p, index, first, event);
-    p->is_incomplete = was_incomplete;
+    p->current.is_incomplete = was_incomplete;
+}
+
+void output_writer_free(struct output_writer *output)
+{
+    text_builder_free(&output->payload);
+    text_builder_free(&output->topic);
+    text_builder_free(&output->headers);
+    bytes_buffer_free(&output->key);
+    encoding_free(&output->encoding);
 }

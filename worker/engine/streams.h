@@ -89,12 +89,12 @@ struct output_context { /* The target of pipeline_output.event. */
     bool is_incomplete;
 };
 
-#define FORMAT_NATIVE 0u /* The index of uncompressed JSON in pipeline.formats. */
+#define FORMAT_NATIVE 0u /* The index of uncompressed JSON in pipeline.formats.items. */
 
 struct pending_events { /* The unprocessed events of a message that contains several or needs decoding. */
     struct text payload;
-    uint32_t format; /* The format of pipeline.elements. */
-    uint32_t elements_count; /* The number of unprocessed entries at the end of pipeline.elements. */
+    uint32_t format; /* The format of pipeline.input.elements. */
+    uint32_t elements_count; /* The number of unprocessed entries at the end of pipeline.input.elements. */
     bool has_next_format; /* Other matched sources read the message in a later format. */
 };
 
@@ -127,118 +127,196 @@ struct arrival { /* A received event in raw form. */
 
 #define PIPELINE_ELEMENT_BITS 19u /* Enough for all elements of the largest payload. */
 
-struct pipeline {
-    const struct program *program; /* Borrowed from the caller. */
-    struct pipeline_options options;
-    struct vm vm;
-    struct predicate_set *predicates;
-    struct pipeline_counters counters;
-    struct budget budget;
-    bool is_incomplete; /* The current event is derived from state that may have missed an event. */
-    /* Input processing. */
+/* ---- The parts of a pipeline ----
+ * The comment on each part names the module that maintains it. Other modules of the engine access it directly, because
+ * most parts are on the hot path. */
+
+/* streams.c: the context of the event that is passing through the operators. */
+struct current_event {
+    struct key key; /* The partition key. The length is 0 if there is none. */
+    /* Identifies the input or timer that caused the event. The low bits number the elements of .unnest. */
+    uint64_t number;
+    int64_t window_end_ms; /* If the event is the result of a time window, its end. Otherwise STORE_NEVER. */
+    struct emission **emitted_end; /* Tail of the list of events emitted by the running `.process`. */
+    uint32_t emitted; /* Number of events emitted by the running `.process`. */
+    uint32_t input; /* Index of the stream input that delivered the event. */
+    bool is_incomplete; /* The event is derived from state that may have missed an event. */
+};
+
+/* streams.c: what the current input has produced so far. */
+struct input_outcome {
+    uint32_t outputs; /* Number of outputs produced. */
+    uint32_t dropped; /* Number of outputs dropped. */
+    bool is_buffered; /* An operator has stored the input and may produce a result from it later. */
+    uint32_t drop_path; /* The path whose value caused the last output to be dropped, or PROGRAM_NONE. */
+    struct work_fault drop; /* The reason for the most recently dropped output. */
+};
+
+/* streams.c: scratch buffers and encoder state for outputs and log lines. */
+struct output_writer {
+    struct text_builder payload; /* An output payload or a log line. */
+    struct text_builder topic;
+    struct text_builder headers;
+    struct bytes_buffer key; /* The ordering key of an output. */
+    struct encoding encoding;
+    uint64_t lines_second; /* The second to which lines_count applies, for rate-limiting log lines. */
+    uint32_t lines_count;
+};
+
+/* pipeline.c: the fields that the program reads, and the buffers that receive them for each input. */
+struct field_scanner {
     struct scan_keys *keys; /* The fields to scan for, which are program->fields and the partition key. */
-    uint32_t
-        partition_field; /* Index of the partition key's top-level field in `values`, or PROGRAM_NONE for a topic. */
-    struct text partition_path; /* The rest of a nested partition key, such as "dev" for "ids.dev". */
-    int32_t partition_level; /* See partition_parse_topic(). */
-    bool is_partitioned; /* Some events may belong to other replicas. */
-    uint32_t alternate_replicas; /* A second replica count under which this replica also accepts events, or 0. */
-    struct scan_path *scan_paths; /* The nested paths that the scanner resolves. */
+    struct scan_path *paths; /* The nested paths that the scanner resolves. */
     uint32_t *nested; /* For each nested path, its index in `values`, or PROGRAM_NONE. */
     struct scan_value *values; /* Scan results for the current input. Top-level fields precede nested paths. */
     struct value *cache; /* Decoded values of the current input, indexed by path. */
-    struct source *sources; /* One entry per `.from`, in declaration order. */
-    uint32_t sources_count;
-    uint32_t *source_of_input; /* Maps inputs_first[stream] + input to an index into `sources`, or to PROGRAM_NONE. */
-    uint32_t *inputs_first;
-    struct text_builder matched_topic; /* The topic and route for which source.is_matched was last computed. */
-    uint32_t matched_route;
-    bool has_routes; /* pipeline_set_route() has been called. */
+};
+
+/* pipeline.c: the runtime instances of the operators. */
+struct stage_set {
+    struct stage **by_stream; /* Indexed by stream, then by operator. */
+    struct stage **stateful; /* The stateful stages in program order, each followed by its helper stages. */
+    uint32_t stateful_count;
+    struct build **emits; /* One builder per entry of program->emits. */
+};
+
+/* input.c: selects the events that belong to this replica. */
+struct partition_filter {
+    bool is_active; /* Some events may belong to other replicas. */
+    uint32_t alternate_replicas; /* A second replica count under which this replica also accepts events, or 0. */
+    uint32_t field; /* Index of the partition key's top-level field in scanner.values, or PROGRAM_NONE for a topic. */
+    int32_t level; /* See partition_parse_topic(). */
+    struct text path; /* The rest of a nested partition key, such as "dev" for "ids.dev". */
+};
+
+/* input.c: the message that is being processed. */
+struct input_reader {
+    struct event original; /* The current input event. An injected event uses a copy. */
+    struct type_route *last_type_route; /* Caches the last type lookup. May be NULL. */
+    const struct metadata *metadata; /* See pipeline_set_metadata(). */
+    /* Unless this is TABLES_NONE, the current event only updates these tables and produces no output. */
+    enum table_scope rows_only;
+    uint32_t format; /* The format of the event that is being delivered. FORMAT_NATIVE between inputs. */
+    struct bytes raw; /* If `data` is set, the bytes from which that event was decoded. */
+    struct pending_events pending;
+    struct bytes_buffer elements; /* The events of the message, as an array of struct element. */
+    int64_t load_ms; /* The time of the load during pipeline_load_rows(), otherwise 0. */
+    bool has_mismatch; /* A source may be in state MISMATCH_FOUND. */
+};
+
+/* routes.c: the sources that match a topic and route. It is computed again when either changes. */
+struct route_match {
+    struct text_builder topic;
+    uint32_t route;
     uint32_t sequence_field; /* Index of the sequence number field of the matched sources, or PROGRAM_NONE. */
-    bool has_matched; /* At least one source matches the current message. */
+    /* The matched sources without duplicates, in declaration order. Events are counted at these sources. */
+    struct source **sources;
+    uint32_t sources_count;
+    bool has_sources; /* At least one source matches. */
     /* A matched source uses `type:` or `format:`, or another source gets an earlier copy of the message. */
     bool has_source_rules;
     /* Used for a message without an explicit type. NULL if the matched sources have different types. */
     struct type_route *default_type_route;
-    /* The matched sources without duplicates, in declaration order. Events are counted at these sources. */
-    struct source **distinct_sources;
-    uint32_t distinct_sources_count;
-    struct pending_events pending_events;
-    struct bytes_buffer elements; /* The events of the current message, as an array of struct element. See input.c. */
-    struct format *formats; /* See formats.h. */
-    uint32_t formats_count;
-    uint32_t event_format; /* The format of the event that is being delivered. FORMAT_NATIVE between inputs. */
-    struct bytes event_raw; /* If `data` is set, the bytes from which that event was decoded. */
-    struct codec_output *decoded;
-    struct event original; /* The current input event. An injected event uses a copy. */
-    struct program_subscription *subscriptions;
-    uint32_t subscriptions_count;
-    struct type_route *type_routes; /* Indexed like program->types. */
+};
+
+/* routes.c: the paths from subscriptions to sources, and from sources and event types to streams. */
+struct route_table {
+    struct type_route *types; /* Indexed like program->types. */
     struct feed *feeds; /* All stream inputs that read from a source or an event type, in declaration order. */
     uint32_t feeds_count;
-    struct type_route *last_type_route; /* Caches the last type lookup. May be NULL. */
-    struct stage **stages; /* Indexed by stream, then by operator. */
-    struct stage **stateful_stages; /* The stateful stages in program order, each followed by its helper stages. */
-    uint32_t stateful_count;
-    struct stage **schedule; /* The stages that have timers, in the order in which simultaneous timers fire. */
-    uint32_t schedule_count;
+    uint32_t sources_count;
+    struct source *sources; /* One entry per `.from`, in declaration order. */
+    uint32_t *source_of_input; /* Maps inputs_first[stream] + input to an index into `sources`, or to PROGRAM_NONE. */
+    uint32_t *inputs_first;
+    struct program_subscription *subscriptions;
+    uint32_t subscriptions_count;
+    uint32_t origins_count;
+    uint32_t *origins; /* Origin id of each route. See pipeline_set_origins(). */
+    bool is_explicit; /* pipeline_set_route() has been called. */
+};
+
+/* scheduler.c: the program clock and the timers. */
+struct scheduler {
+    /* The program clock, up to which timers have fired. It follows the watermark or the wall clock. Operators use the
+     * time of the current event or timer instead, which is vm.now_ms. */
+    int64_t clock_ms;
+    int64_t due_ms; /* Lower bound for the time of the next timer. */
+    int64_t target_ms; /* Target time of the current clock_advance(). */
+    int64_t review_ms; /* Wall-clock time of the next pool_review(). Not included in snapshots. */
+    struct stage **stages; /* The stages that have timers, in the order in which simultaneous timers fire. */
+    uint32_t stages_count;
+    uint32_t timers_firing; /* Number of nested timer callbacks in progress. */
     uint32_t *stream_order; /* See program_stream_order(). */
-    struct stats_entry *stats_entries; /* The operators that report statistics, in program order. */
-    uint32_t stats_entries_count;
-    struct rule_metric *metrics; /* Indexed like program->metrics. */
+};
+
+/* formats.c: the decoders of the sources. */
+struct format_set {
+    struct format *items; /* See formats.h. */
+    uint32_t count;
+    struct codec_output *decoded;
+};
+
+/* lookup.c: the lookup tables, in the order of their first lookups. */
+struct table_set {
+    struct table *items;
+    uint32_t count;
+};
+
+/* stats.c: the statistics that are not stored in a stage or a source. */
+struct operator_stats {
+    struct stats_entry *entries; /* The operators that report statistics, in program order. */
+    uint32_t entries_count;
     /* For each stream, the events tested and accepted by its merge conditions. */
     struct merge_counters {
         struct mistyped mistyped;
         struct value_watch value_watch;
         _Atomic uint64_t events_in, events_out;
     } * merges;
+};
+
+/* state.c: the context for writing and importing snapshots. */
+struct snapshot_context {
     uint64_t partitioning_id; /* Hash of the partition key name and the replica count. */
-    struct table *tables; /* The lookup tables, in the order of their first lookups. */
-    uint32_t tables_count;
-    /* Unless this is TABLES_NONE, the current event only updates these tables and produces no output. */
-    enum table_scope rows_only;
-    int64_t load_ms; /* The time of the load during pipeline_load_rows(), otherwise 0. */
-    const struct metadata *metadata; /* See pipeline_set_metadata(). */
-    /* The program clock, up to which timers have fired. It follows the watermark or the wall clock. Operators use the
-     * time of the current event or timer instead, which is vm.now_ms. */
-    int64_t clock_ms;
-    int64_t window_end_ms; /* If the current event is the result of a time window, its end. Otherwise STORE_NEVER. */
-    /* Identifies the input or timer that caused the current event. The low bits number the elements of .unnest. */
-    uint64_t event_number;
-    struct watermark watermark; /* With processing time, only the wall clock and the listening states are used. */
-    int64_t due_ms; /* Lower bound for the time of the next timer. */
-    int64_t review_ms; /* Wall-clock time of the next pool_review(). Not included in snapshots. */
     int64_t imported_clock_ms; /* The latest clock among the snapshots imported during a rescale, or 0. */
-    uint32_t timers_firing; /* Number of nested timer callbacks in progress. */
-    int64_t advance_target_ms; /* Target time of the current clock_advance(). */
+};
+
+/* value_watch.c: the checks for keys and comparisons that never match. */
+struct value_watches {
+    struct value_check *checks; /* Owned. */
+    bool is_active;
+};
+
+struct pipeline {
+    const struct program *program; /* Borrowed from the caller. */
+    struct pipeline_options options;
+    /* Used for every event. */
+    struct vm vm;
+    struct predicate_set *predicates;
+    struct pipeline_counters counters;
+    struct budget budget;
+    struct field_scanner scanner;
+    struct partition_filter partition;
+    struct route_match matched;
+    struct input_reader input;
+    struct route_table routes;
+    struct stage_set stages;
+    struct current_event current;
+    struct input_outcome outcome;
+    struct scheduler scheduler;
     struct event_time *event_time; /* NULL if the pipeline uses arrival time. */
-    struct key key; /* Partition key of the current event. The length is 0 if there is none. */
-    struct build **emits; /* One builder per entry of program->emits. */
-    struct emission **emitted_end; /* Tail of the list of events emitted by the running `.process`. */
-    uint32_t emitted; /* Number of events emitted by the running `.process`. */
-    uint32_t input; /* Index of the stream input that delivered the current event. */
+    struct watermark watermark; /* With processing time, only the wall clock and the listening states are used. */
     struct prefetch prefetch;
-    /* Output processing. */
-    struct text_builder payload; /* Scratch buffer for output payloads and log lines. */
-    struct text_builder topic; /* Scratch buffer for output topics. */
-    struct encoding encoding;
-    struct text_builder output_headers;
-    struct bytes_buffer output_key; /* Scratch buffer for the ordering key of an output. */
-    struct text_builder retained_topic; /* Scratch buffer for RETAINED_EVENT_TOPIC. */
-    uint32_t outputs; /* Number of outputs produced by the current input. */
-    uint32_t dropped; /* Number of outputs dropped for the current input. */
-    bool is_buffered; /* An operator has stored the current input and may produce a result from it later. */
-    uint64_t lines_second; /* The second to which lines_count applies, for rate-limiting log lines. */
-    uint32_t lines_count;
-    struct work_fault drop; /* The reason for the most recently dropped output. */
-    uint32_t drop_path; /* The path whose value caused the output to be dropped, or PROGRAM_NONE. */
-    struct text_builder failure; /* Buffer for the pipeline_result.reason of a failed input. */
-    uint32_t *origins; /* Origin id of each route. See pipeline_set_origins(). */
-    uint32_t origins_count;
-    bool has_mismatch; /* A source may be in state MISMATCH_FOUND. */
+    struct output_writer output;
+    /* Used only by some programs, or between events. */
+    struct format_set formats;
+    struct table_set tables;
+    struct operator_stats stats;
+    struct rule_metric *metrics; /* Indexed like program->metrics. */
+    struct snapshot_context snapshots;
     struct row_watches row_watches;
-    struct value_check *value_checks; /* Owned. See value_watch.h. */
-    bool is_watching_values;
+    struct value_watches value_watches;
+    struct text_builder retained_topic; /* Scratch buffer for RETAINED_EVENT_TOPIC. */
+    struct text_builder failure; /* Buffer for the pipeline_result.reason of a failed input. */
 };
 
 /* Detects a source that accepts no messages because they have another event type. The state only moves forward until
@@ -256,7 +334,7 @@ struct source {
     const struct program_from *from;
     uint32_t stream;
     uint32_t type;
-    uint32_t declared_format; /* Index into pipeline.formats. */
+    uint32_t declared_format; /* Index into pipeline.formats.items. */
     uint32_t format; /* The format of the current message, if the source matches it. */
     uint32_t time_field; /* Index of the field if `time:` is a top-level field, otherwise PROGRAM_NONE. */
     uint64_t id; /* Hash of the subscription. Stable across program versions. */
@@ -310,6 +388,7 @@ static inline void counter_add(_Atomic uint64_t *number, uint64_t amount)
     atomic_store_explicit(number, atomic_load_explicit(number, memory_order_relaxed) + amount, memory_order_relaxed);
 }
 void stats_open(struct pipeline *p);
+void stats_close(struct pipeline *p);
 
 /* ---- rule_metrics.c ---- */
 void rule_metrics_open(struct pipeline *p);
@@ -335,7 +414,7 @@ void tables_open(struct pipeline *p); /* Call after the stages are created. */
 void tables_close(struct pipeline *p);
 /* Attaches the matching row to the event and runs the rest of the stream. */
 void lookup_run(struct pipeline *p, struct stage *stage, const struct event *event);
-/* Returns true if the stream input leads to a table within p->rows_only. */
+/* Returns true if the stream input leads to a table within p->input.rows_only. */
 bool tables_need_input(const struct pipeline *p, uint32_t stream, uint32_t input);
 bool tables_match_message(const struct pipeline *p); /* True if a source of the current message feeds a table. */
 /* Deletes the rows that were last written from the current message's topic. */
@@ -378,7 +457,7 @@ static inline void stream_begin(struct pipeline *p, uint32_t stream)
 {
     if (UNLIKELY(p->vm.work.steps_left != p->vm.work.steps_untouched)) stream_switch(p, stream);
     p->vm.work.stream = stream;
-    p->key.length = 0;
+    p->current.key.length = 0;
 }
 /* Marks the stage's results if a limit has interrupted it. Call it after updating state and before building a result.
  * work.is_interrupted must be cleared whenever control passes to an operator. */
@@ -389,7 +468,7 @@ static inline void stage_check_interrupt(struct pipeline *p, struct stage *stage
 /* The equivalent for a stateless operator. Call it before the operator passes on or drops the current event. */
 static inline void stage_check_event(struct pipeline *p, const struct stage *stage)
 {
-    if (UNLIKELY(p->vm.work.is_interrupted)) stage_mark_event(p, stage, p->key);
+    if (UNLIKELY(p->vm.work.is_interrupted)) stage_mark_event(p, stage, p->current.key);
 }
 /* Cleans up after an input or a timer has been processed. */
 static inline void evaluation_end(struct pipeline *p)
@@ -401,7 +480,7 @@ static inline void evaluation_end(struct pipeline *p)
     if (UNLIKELY(p->vm.work.bytes_used > WORK_RECLAIM_BYTES)) work_batch_end(&p->vm.work);
 }
 #define PIPELINE_CACHE_STEP 4u /* The value cache is cleared in groups of this many entries. */
-/* Returns the size required for any array that is used as pipeline.cache. */
+/* Returns the size required for any array that is used as pipeline.scanner.cache. */
 static inline size_t stream_cache_bytes(const struct program *program)
 {
     return (program->paths_count / PIPELINE_CACHE_STEP + 1) * PIPELINE_CACHE_STEP * sizeof(struct value);
@@ -409,7 +488,7 @@ static inline size_t stream_cache_bytes(const struct program *program)
 /* Invalidates the decoded values of the current input. */
 static inline void stream_clear_cache(struct pipeline *p)
 {
-    struct value *v = p->cache, *end = v + p->program->paths_count;
+    struct value *v = p->scanner.cache, *end = v + p->program->paths_count;
     do v[0].kind = v[1].kind = v[2].kind = v[3].kind = VALUE_UNSET;
     while ((v += PIPELINE_CACHE_STEP) < end);
 }
@@ -422,7 +501,7 @@ void stage_emit(struct pipeline *p, struct stage *stage, struct key key, const s
 static inline void stage_set_due(struct pipeline *p, struct stage *stage, struct cell *cell, int64_t due_ms)
 {
     cell_set_due(&stage->store, cell, due_ms);
-    if (due_ms < p->due_ms) p->due_ms = due_ms;
+    if (due_ms < p->scheduler.due_ms) p->scheduler.due_ms = due_ms;
 }
 static inline bool stage_is_paused(const struct stage *stage)
 {
@@ -433,10 +512,12 @@ void stage_resume(struct pipeline *p, struct stage *stage, struct key key, const
 
 /* ---- scheduler.c ---- */
 void scheduler_open(struct pipeline *p);
+void scheduler_close(struct pipeline *p);
 /* Returns false if an input at wall-clock time `now_ms` certainly needs no pipeline_advance() first. */
 static inline bool clock_may_be_due(const struct pipeline *p, uint64_t now_ms)
 {
-    return p->event_time == NULL ? (int64_t)now_ms >= p->due_ms : p->watermark.follows_wall || p->event_time->is_behind;
+    return p->event_time == NULL ? (int64_t)now_ms >= p->scheduler.due_ms
+                                 : p->watermark.follows_wall || p->event_time->is_behind;
 }
 /* Advances the program clock to `to_ms` and fires the due timers in order, each at its scheduled time. Returns false if
  * it paused at outputs_per_advance or steps_per_advance. */
@@ -475,6 +556,7 @@ struct key window_result_key(const struct stage *stage, const struct cell *cell)
 int64_t window_start_of(const struct stage *stage, int64_t end_ms); /* For a tumbling or sliding time window. */
 
 /* ---- streams.c ---- */
+void output_writer_free(struct output_writer *output);
 /* Returns true if the event satisfies the merge condition of `input`. */
 bool stream_input_accepts(struct pipeline *p, uint32_t stream, const struct program_input *input,
                           const struct event *event);

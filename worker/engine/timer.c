@@ -12,10 +12,10 @@ static void timer_source_fire(struct pipeline *p, struct stage *stage, struct ce
 {
     struct event event = {.kind = EVENT_BUILT, .type = stage->op->type, .time_ms = due_ms};
     const struct period *period = &stage->op->period;
-    int64_t later_periods = (p->advance_target_ms - due_ms) / stage->op->number;
+    int64_t later_periods = (p->scheduler.target_ms - due_ms) / stage->op->number;
     if (later_periods >= LIMIT_TIMER_EVENTS_MAX) {
         p->counters.timer_periods_skipped += (uint64_t)later_periods;
-        stage_set_due(p, stage, cell, period_start(period, period_end(period, p->advance_target_ms), 1));
+        stage_set_due(p, stage, cell, period_start(period, period_end(period, p->scheduler.target_ms), 1));
         return;
     }
     stage_set_due(p, stage, cell, period_end(period, due_ms));

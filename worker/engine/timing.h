@@ -24,7 +24,7 @@ struct timing {
     bool has_wildcard_key; /* An event with the empty key affects all keys. */
     bool measures_silence; /* With processing time, the timers pause while a source is not listening. */
     bool accepts_late; /* A late event is reported but still processed, unless its key has seen a newer event. */
-    bool forwards_window; /* The outputs keep pipeline.window_end_ms, so that rollups assign them to that window. */
+    bool forwards_window; /* The outputs keep current.window_end_ms, so that rollups assign them to that window. */
 };
 
 struct timing timing_of(const struct program_operator *op, bool is_event_time);

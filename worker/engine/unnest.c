@@ -88,7 +88,7 @@ static bool assign_time(struct pipeline *p, const struct program_element_time *t
         return reject_element(p, PIPELINE_REJECTED_AHEAD);
     }
     p->vm.now_ms = event->time_ms;
-    p->window_end_ms = STORE_NEVER;
+    p->current.window_end_ms = STORE_NEVER;
     return true;
 }
 
@@ -96,7 +96,7 @@ static bool assign_time(struct pipeline *p, const struct program_element_time *t
 static void check_partition_key(struct pipeline *p, struct value element, struct text path)
 {
     struct text name;
-    if (p->stateful_count == 0) return;
+    if (p->stages.stateful_count == 0) return;
     uint64_t steps_left = work_suspend(&p->vm.work);
     struct value key = element;
     while (path.length > 0) {
@@ -105,14 +105,16 @@ static void check_partition_key(struct pipeline *p, struct value element, struct
     }
     work_resume(&p->vm.work, steps_left);
     if (value_is_null(key) || replica_of_value(key, p->options.replicas) == p->options.replica) return;
-    if (p->alternate_replicas > 0 && replica_of_value(key, p->alternate_replicas) == p->options.replica) return;
+    if (p->partition.alternate_replicas > 0 &&
+        replica_of_value(key, p->partition.alternate_replicas) == p->options.replica)
+        return;
     mistyped_count(&p->vm.work, "an element has the partition_key of another replica, which can split its state, "
                                 "so partition by a field of the whole message or use one replica");
 }
 
 static void run_element(struct pipeline *p, struct stage *stage, struct event *event)
 {
-    int64_t now_ms = p->vm.now_ms, window_end_ms = p->window_end_ms;
+    int64_t now_ms = p->vm.now_ms, window_end_ms = p->current.window_end_ms;
     bool has_time = stage->op->element_time == NULL || assign_time(p, stage->op->element_time, event);
     stage_check_event(p, stage);
     if (!has_time) {
@@ -122,7 +124,7 @@ static void run_element(struct pipeline *p, struct stage *stage, struct event *e
     counter_add(&stage->events_out, 1);
     stream_run(p, stage->stream, stage->index + 1, event);
     p->vm.now_ms = now_ms;
-    p->window_end_ms = window_end_ms;
+    p->current.window_end_ms = window_end_ms;
 }
 
 void unnest_run(struct pipeline *p, struct stage *stage, const struct event *parent)
@@ -135,27 +137,27 @@ void unnest_run(struct pipeline *p, struct stage *stage, const struct event *par
         if (!value_is_null(array)) mistyped_count(work, "unnest requires an array");
         return;
     }
-    uint32_t count, input = p->input;
+    uint32_t count, input = p->current.input;
     const struct value *elements = value_items(work, array, &count);
     struct fields inherited = inherited_fields(p, stage->op, parent);
     stage_check_event(p, stage);
-    struct key key = p->key;
-    uint64_t event_number = p->event_number;
+    struct key key = p->current.key;
+    uint64_t event_number = p->current.number;
     struct work_mark floor = work->floor;
     work->floor = work_mark(work); /* Protects the elements while temporary data is freed between them. */
     for (uint32_t i = 0; i < count; i++) {
         struct event event;
         stream_begin(p, stage->stream);
         work_refill(work);
-        p->key = key;
-        p->input = input;
-        p->event_number++; /* Sequences must treat the elements as different events. */
+        p->current.key = key;
+        p->current.input = input;
+        p->current.number++; /* Sequences must treat the elements as different events. */
         event_init(&event, parent->type, parent->time_ms);
         event.has_parts = parent->kind == EVENT_BUILT && parent->has_parts;
         event.lookups = parent->lookups;
         work->mistyped = &stage->mistyped;
         work->is_interrupted = false;
-        for (uint32_t k = 0; p->is_partitioned && k < stage->op->key_names.count; k++)
+        for (uint32_t k = 0; p->partition.is_active && k < stage->op->key_names.count; k++)
             check_partition_key(p, elements[i], stage->op->key_names.items[k]);
         if (combine(work, inherited, elements[i], &event))
             run_element(p, stage, &event);
@@ -164,5 +166,5 @@ void unnest_run(struct pipeline *p, struct stage *stage, const struct event *par
     }
     work->floor = floor;
     /* An enclosing .unnest continues the numbering. */
-    if (event_number % (1u << PIPELINE_ELEMENT_BITS) == 0) p->event_number = event_number;
+    if (event_number % (1u << PIPELINE_ELEMENT_BITS) == 0) p->current.number = event_number;
 }

@@ -97,12 +97,12 @@ static struct value_check *check_at(struct pipeline *p, struct site site, enum v
     }
     check = mem_alloc(sizeof *check);
     *check = (struct value_check){.next = site.watch->checks,
-                                  .next_of_pipeline = p->value_checks,
+                                  .next_of_pipeline = p->value_watches.checks,
                                   .site = site,
                                   .problem = problem,
                                   .path = path,
                                   .correct = CLASS_OTHER};
-    return site.watch->checks = p->value_checks = check;
+    return site.watch->checks = p->value_watches.checks = check;
 }
 
 /* True if the instruction can supply a default for a missing field. */
@@ -188,9 +188,11 @@ static void watch_sequence(struct pipeline *p, struct site site, const struct pr
 static void watch_lookup(struct pipeline *p, struct site site, const struct program_lookup *lookup)
 {
     struct value_check *check = mem_alloc(sizeof *check);
-    *check = (struct value_check){
-        .next_of_pipeline = p->value_checks, .site = site, .problem = VALUE_MISTYPED, .table = lookup->table->name};
-    site.watch->lookup = p->value_checks = check;
+    *check = (struct value_check){.next_of_pipeline = p->value_watches.checks,
+                                  .site = site,
+                                  .problem = VALUE_MISTYPED,
+                                  .table = lookup->table->name};
+    site.watch->lookup = p->value_watches.checks = check;
 }
 
 static void watch_operator(struct pipeline *p, struct site site, const struct program_operator *op)
@@ -213,9 +215,9 @@ static void watch_input(struct pipeline *p, uint32_t index, uint32_t input)
 {
     const struct program_stream *stream = &p->program->streams[index];
     const struct program_input *in = &stream->inputs[input];
-    watch_equalities(p, (struct site){&p->merges[index].value_watch, stream, stream->line, input}, in->code);
+    watch_equalities(p, (struct site){&p->stats.merges[index].value_watch, stream, stream->line, input}, in->code);
     if (!routes_tests_first_condition(p, index, input)) return;
-    for (struct source *source = p->sources; source < p->sources + p->sources_count; source++)
+    for (struct source *source = p->routes.sources; source < p->routes.sources + p->routes.sources_count; source++)
         if (source->from == &in->from || (in->kind == PROGRAM_INPUT_TYPE && source->type == in->type))
             watch_operator(
                 p, (struct site){&source->canonical->value_watch, stream, stream->operators->line, PROGRAM_NONE},
@@ -230,7 +232,7 @@ static void watch_program(struct pipeline *p)
         for (uint32_t i = 0; i < stream->operators_count; i++) {
             const struct program_operator *op = &stream->operators[i];
             /* Only the first alternative of a sequence sees nothing but inputs. */
-            struct stage *stage = &p->stages[s][op->kind == OPERATOR_MATCH ? 0 : i];
+            struct stage *stage = &p->stages.by_stream[s][op->kind == OPERATOR_MATCH ? 0 : i];
             watch_operator(p, (struct site){&stage->value_watch, stream, op->line, PROGRAM_NONE}, op);
         }
     }
@@ -240,9 +242,9 @@ static void watch_program(struct pipeline *p)
 
 void value_watch_sample(struct pipeline *p)
 {
-    if (!p->is_watching_values) watch_program(p);
-    p->is_watching_values = true;
-    for (struct value_check *check = p->value_checks; check != NULL; check = check->next_of_pipeline)
+    if (!p->value_watches.is_active) watch_program(p);
+    p->value_watches.is_active = true;
+    for (struct value_check *check = p->value_watches.checks; check != NULL; check = check->next_of_pipeline)
         if (check->site.watch->checks != NULL) check->site.watch->samples_left = SAMPLES_PER_PERIOD;
 }
 
@@ -268,7 +270,7 @@ void value_watch_examine(const struct pipeline *p, struct value_watch *watch, co
 {
     bool lacks_key = false;
     for (struct value_check **link = &watch->checks, *check; (check = *link) != NULL;) {
-        if ((check->site.input == PROGRAM_NONE || check->site.input == p->input) && !run_check(check, event)) {
+        if ((check->site.input == PROGRAM_NONE || check->site.input == p->current.input) && !run_check(check, event)) {
             *link = check->next;
             continue;
         }
@@ -313,7 +315,7 @@ static const char *class_name(unsigned classes)
 bool value_watch_describe(const struct pipeline *p, enum value_problem problem, struct text_builder *out)
 {
     const struct value_check *first = NULL;
-    for (const struct value_check *check = p->value_checks; check != NULL; check = check->next_of_pipeline)
+    for (const struct value_check *check = p->value_watches.checks; check != NULL; check = check->next_of_pipeline)
         if (check->problem == problem && check->wrong_count >= WRONG_VALUES_MIN) first = check;
     if (first == NULL) return false;
     const struct site *site = &first->site;
@@ -341,7 +343,7 @@ bool value_watch_describe(const struct pipeline *p, enum value_problem problem, 
 
 void value_watch_close(struct pipeline *p)
 {
-    for (struct value_check *check = p->value_checks, *next; check != NULL; check = next) {
+    for (struct value_check *check = p->value_watches.checks, *next; check != NULL; check = next) {
         next = check->next_of_pipeline;
         free(check);
     }

@@ -29,5 +29,5 @@ MUST_CHECK bool wall_clock_read(struct bytes *in, struct saved_clocks *out);
 void wall_clock_restore(struct pipeline *p, const struct saved_clocks *saved);
 /* Sets stage->paused_ms from a snapshot. Returns false if the value is invalid. */
 MUST_CHECK bool wall_clock_restore_pause(const struct pipeline *p, struct stage *stage, int64_t paused_ms);
-/* Raises the pipeline's clocks to those of another replica, except for p->clock_ms. */
+/* Raises the pipeline's clocks to those of another replica, except for p->scheduler.clock_ms. */
 void wall_clock_merge(struct pipeline *p, const struct saved_clocks *saved);

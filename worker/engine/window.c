@@ -648,7 +648,7 @@ static bool emits_empty(const struct pipeline *p, const struct stage *stage, str
 {
     int64_t keep = stage->op->window->keep;
     return UNLIKELY(keep > 0) && end - head_of(stage, cell)->last_ms <= keep &&
-           end <= clock_later(p->clock_ms, p->advance_target_ms);
+           end <= clock_later(p->scheduler.clock_ms, p->scheduler.target_ms);
 }
 /* Emits the window of a cell without groups. Returns a lower bound for the end of its next window, or STORE_NEVER. */
 static int64_t close_window(struct pipeline *p, struct stage *stage, struct cell *cell, int64_t end)
@@ -800,7 +800,7 @@ static void advance_while_window(struct pipeline *p, struct stage *stage, struct
 /* Reports an event whose first window has closed. Returns the end of its first open window, or STORE_NEVER. */
 __attribute__((noinline)) static int64_t report_late(struct pipeline *p, struct stage *stage)
 {
-    int64_t end = period_end(stage->timing.period, p->clock_ms);
+    int64_t end = period_end(stage->timing.period, p->scheduler.clock_ms);
     event_time_report_late(p, stage);
     return window_start(stage->context, end) <= stage->now_ms ? end : STORE_NEVER;
 }
@@ -809,12 +809,13 @@ static void add_unordered(struct pipeline *p, struct stage *stage, const struct 
     struct window *w = stage->context;
     int64_t end = boundary_after(w, stage->now_ms), due_ms = end;
     /* The result of an upstream window arrives just before the windows with the same end close. */
-    if (UNLIKELY(end <= p->clock_ms) && p->window_end_ms == STORE_NEVER) due_ms = report_late(p, stage);
-    struct cell *cell = UNLIKELY(due_ms == STORE_NEVER) ? NULL : stage_admit(p, stage, p->key);
+    if (UNLIKELY(end <= p->scheduler.clock_ms) && p->current.window_end_ms == STORE_NEVER)
+        due_ms = report_late(p, stage);
+    struct cell *cell = UNLIKELY(due_ms == STORE_NEVER) ? NULL : stage_admit(p, stage, p->current.key);
     if (cell == NULL) return;
-    p->is_buffered = true;
+    p->outcome.is_buffered = true;
     if (due_ms < cell->due_ms) stage_set_due(p, stage, cell, due_ms);
-    if (UNLIKELY(stage->now_ms > p->clock_ms)) event_time_note_pending(p, stage->now_ms);
+    if (UNLIKELY(stage->now_ms > p->scheduler.clock_ms)) event_time_note_pending(p, stage->now_ms);
     if (UNLIKELY(w->aggregates == NULL)) {
         buffer_event(p, stage, cell, event);
         return;
@@ -823,7 +824,7 @@ static void add_unordered(struct pipeline *p, struct stage *stage, const struct 
     if (has_group(w)) cell = get_or_create_group(p, stage, cell, w->values[w->program->arguments_count + 1]);
     if (cell == NULL || (w->grows_per_event && !stage_may_grow(p, stage, cell))) return;
     /* The head can hold the current window once no earlier window is open, unless the window already has a pane. */
-    if (w->adds_to_head && w->last_pane.start < p->clock_ms && first_end(stage, cell) != end)
+    if (w->adds_to_head && w->last_pane.start < p->scheduler.clock_ms && first_end(stage, cell) != end)
         add_to_record(p, stage, cell, record_of(w, cell));
     else
         add_to_pane(p, stage, cell, end);
@@ -836,10 +837,10 @@ static bool window_on_event(struct pipeline *p, struct stage *stage, const struc
         add_unordered(p, stage, event);
         return false;
     }
-    struct cell *cell = stage_admit(p, stage, p->key);
+    struct cell *cell = stage_admit(p, stage, p->current.key);
     if (cell == NULL) return false;
     int64_t now_ms = stage->now_ms;
-    p->is_buffered = true;
+    p->outcome.is_buffered = true;
     if (cell->rows_count > 0) store_prefetch(last_row(stage, cell));
     if (w->has_head) {
         head_of(stage, cell)->last_ms = now_ms;
