@@ -82,8 +82,7 @@ void expr_visit(struct expr *expr, bool (*visit)(void *self, struct expr *expr),
 
 bool expr_reads_metadata(const struct expr *expr)
 {
-    return expr->kind == EXPR_CALL && (expr->builtin == BUILTIN_HEADER || expr->builtin == BUILTIN_HEADERS ||
-                                       expr->builtin == BUILTIN_MESSAGE_KEY || expr->builtin == BUILTIN_IS_RETAINED);
+    return expr->kind == EXPR_CALL && builtin_has(expr->builtin, FN_METADATA);
 }
 
 /* ---- Key names ---- */

@@ -30,11 +30,23 @@ enum vpl_kind kind_of_constant(enum constant_kind kind)
 enum vpl_kind kind_of_builtin(enum builtin builtin)
 {
     static const enum vpl_kind kinds[BUILTIN_COUNT] = {
-#define X(name, text, args_min, args_max, kind, signature) KIND_##kind,
+#define X(name, text, args_min, args_max, result, ...) KIND_##result,
 #include "common/vpl/builtins.def"
 #undef X
     };
     return kinds[builtin];
+}
+
+bool kind_is_one_of(enum vpl_kind kind, uint32_t types)
+{
+    static const uint32_t type_of[] = {[KIND_BOOL] = ARG_BOOL,
+                                       [KIND_NUMBER] = ARG_NUMBER,
+                                       [KIND_STRING] = ARG_STRING,
+                                       [KIND_TIMESTAMP] = ARG_TIMESTAMP,
+                                       [KIND_DURATION] = ARG_DURATION,
+                                       [KIND_ARRAY] = ARG_ARRAY,
+                                       [KIND_MAP] = ARG_MAP};
+    return (type_of[kind] & types) != 0;
 }
 
 /* The valid arithmetic operations in which at least one operand is not a number. */

@@ -25,6 +25,8 @@ enum vpl_kind {
 const char *kind_name(enum vpl_kind kind);
 enum vpl_kind kind_of_constant(enum constant_kind kind);
 enum vpl_kind kind_of_builtin(enum builtin builtin);
+/* `types` is a set of enum argument_type. False for KIND_UNKNOWN and KIND_NULL. */
+bool kind_is_one_of(enum vpl_kind kind, uint32_t types);
 /* Returns the result type of the arithmetic operation `a opcode b`. Sets *is_possible to false if the result is always
  * null. */
 enum vpl_kind kind_of_arithmetic(enum opcode opcode, enum vpl_kind a, enum vpl_kind b, bool *is_possible);

@@ -305,13 +305,13 @@ void check_loop_condition(struct checker *c, const struct scope *scope, const st
  */
 
 /* ---- Function calls ---- */
-struct builtin_info {
+struct builtin_name {
     const char *name;
     enum builtin builtin;
 };
 
-static const struct builtin_info names[] = {
-#define X(name, text, args_min, args_max, kind, signature) {text, name},
+static const struct builtin_name names[] = {
+#define X(name, text, ...) {text, name},
 #include "common/vpl/builtins.def"
 #undef X
 #define X(name, text) {text, name},
@@ -319,18 +319,7 @@ static const struct builtin_info names[] = {
 #undef X
 };
 
-static const struct {
-    uint32_t args_min;
-    uint32_t args_max;
-    const char *signature;
-} signatures[BUILTIN_COUNT] = {
-#define X(name, text, args_min, args_max, kind, signature) \
-    {args_min, args_max == 255 ? UINT32_MAX : args_max, signature},
-#include "common/vpl/builtins.def"
-#undef X
-};
-
-static const struct builtin_info *find_builtin(struct text name)
+static const struct builtin_name *find_builtin(struct text name)
 {
     for (uint32_t i = 0; i < ARRAY_COUNT(names); i++)
         if (text_is(name, names[i].name)) return &names[i];
@@ -401,9 +390,7 @@ static void unknown_function(struct checker *c, const struct expr *call)
 
 static void check_reading_input(struct checker *c, struct scope *scope, const struct expr *call)
 {
-    if (call->builtin != BUILTIN_NOW && call->builtin != BUILTIN_EVENT_TIME && call->builtin != BUILTIN_TOPIC &&
-        !expr_reads_metadata(call))
-        return;
+    if (!builtin_has(call->builtin, FN_READS_INPUT)) return;
     if (scope->kind == SCOPE_GLOBAL)
         report(c->front, E041, call->at, NULL, "a global cannot call `%.*s()`", TEXT_ARGS(call->name));
     if (scope->function != NULL && scope->function->reads == NULL)
@@ -429,28 +416,26 @@ static enum vpl_kind check_call(struct checker *c, struct scope *scope, struct e
     struct fn_decl *function = map_get(&c->functions, call->name);
     if (function != NULL) return check_function_call(c, scope, call, function);
     if (check_loop_aggregate(c, scope, call)) return KIND_UNKNOWN;
-    const struct builtin_info *builtin = find_builtin(call->name);
+    const struct builtin_name *builtin = find_builtin(call->name);
     if (builtin == NULL) {
         unknown_function(c, call);
         return KIND_UNKNOWN;
     }
     call->builtin = builtin->builtin;
-    if (call->operands.count < signatures[call->builtin].args_min ||
-        call->operands.count > signatures[call->builtin].args_max)
-        report_argument_count(c, call, signatures[call->builtin].args_min, signatures[call->builtin].args_max,
-                              signatures[call->builtin].signature);
+    const struct builtin_info *info = &builtin_infos[call->builtin];
+    if (call->operands.count < info->args_min || call->operands.count > info->args_max)
+        report_argument_count(c, call, info->args_min, info->args_max, info->signature);
     else
         check_builtin_arguments(c, call, first);
     check_time_call(c, call);
     check_regex_call(c, call);
     check_reading_input(c, scope, call);
-    if (call->builtin == BUILTIN_PREV || call->builtin == BUILTIN_LATEST) check_prev(c, scope, call);
-    bool may_be_key =
-        call->builtin == BUILTIN_TOPIC || call->builtin == BUILTIN_HEADER || call->builtin == BUILTIN_MESSAGE_KEY;
+    if (builtin_has(call->builtin, FN_HISTORY)) check_prev(c, scope, call);
+    bool may_be_key = builtin_has(call->builtin, FN_KEY);
     if (may_be_key && scope->kind == SCOPE_STREAM && call->operands.count == 1)
         (void)check_fold(c, call->operands.items[0], &(struct constant){0});
     if (may_be_key && scope->is_join_condition) return KIND_UNKNOWN;
-    if (call->builtin == BUILTIN_ABS && (first == KIND_NUMBER || first == KIND_DURATION)) return first;
+    if (builtin_has(call->builtin, FN_KEEPS_TYPE) && kind_is_one_of(first, info->params[0])) return first;
     return kind_of_builtin(call->builtin);
 }
 

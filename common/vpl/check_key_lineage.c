@@ -144,8 +144,7 @@ static struct paths trace_call(struct tracer *t, const struct context *in, const
 {
     if (!call->is_given)
         return in->event->has_message ? trace_message_call(t, expr_key_name(t->c->front, call)) : (struct paths){0};
-    if (in->aggregated == NULL || (call->index != AGGREGATE_FIRST && call->index != AGGREGATE_LAST))
-        return (struct paths){0};
+    if (in->aggregated == NULL || !aggregate_has(call->index, AGG_PICKS)) return (struct paths){0};
     return trace(t, &(struct context){.event = in->aggregated}, call->operands.items[0]);
 }
 

@@ -8,17 +8,6 @@
 #include "common/vpl/check.h"
 #include "common/vpl/step_expr.h"
 
-static const struct loop_aggregate {
-    const char *name;
-    enum aggregate kind;
-    bool accepts_arrays; /* The aggregate is useful for values that are arrays. */
-} loop_aggregates[] = {
-    {"count", AGGREGATE_COUNT, true},     {"sum", AGGREGATE_SUM, false},       {"avg", AGGREGATE_AVG, false},
-    {"min", AGGREGATE_MIN, false},        {"max", AGGREGATE_MAX, false},       {"first", AGGREGATE_FIRST, true},
-    {"last", AGGREGATE_LAST, true},       {"stddev", AGGREGATE_STDDEV, false}, {"variance", AGGREGATE_VARIANCE, false},
-    {"collect", AGGREGATE_COLLECT, true},
-};
-
 /* ---- Naming pseudo-fields ---- */
 
 struct structure {
@@ -104,17 +93,16 @@ static void replace_by_pseudo_field(struct checker *c, struct expr *call, enum a
 
 bool check_loop_aggregate(struct checker *c, const struct scope *scope, struct expr *call)
 {
-    const struct loop_aggregate *found = NULL;
+    enum aggregate kind;
     struct loop_search loop = {.scope = scope};
-    for (uint32_t i = 0; i < ARRAY_COUNT(loop_aggregates); i++)
-        if (text_is(call->name, loop_aggregates[i].name)) found = &loop_aggregates[i];
-    if (found == NULL || call->operands.count != 1) return false;
+    if (!aggregate_find(call->name, &kind) || !aggregate_has(kind, AGG_STEPS) || call->operands.count != 1)
+        return false;
     struct expr *argument = call->operands.items[0];
     expr_visit(argument, find_loop, &loop);
-    if (loop.name == NULL || (argument->kind == EXPR_ARRAY && !found->accepts_arrays)) return false;
-    if (argument == loop.name && found->kind == AGGREGATE_COUNT) call->name = TEXT("len");
+    if (loop.name == NULL || (argument->kind == EXPR_ARRAY && !aggregate_has(kind, AGG_STEP_ARRAYS))) return false;
+    if (argument == loop.name && kind == AGGREGATE_COUNT) call->name = TEXT("len");
     if (step_expr_reads_only_fields(c->ast, argument, loop.name->name)) {
-        replace_by_pseudo_field(c, call, found->kind, loop.name);
+        replace_by_pseudo_field(c, call, kind, loop.name);
         return true;
     }
     bool is_arithmetic = argument->kind == EXPR_CHAIN && argument->links.items[0].opcode != OP_COALESCE;
@@ -136,7 +124,7 @@ void check_loop_can_start(struct checker *c, const struct step *step, const stru
         if (operand->kind != EXPR_ACCESS || !step_expr_reads_step(operand, step->alias.text)) continue;
         const struct loop_read *read = step_expr_find_loop_read(c->ast, operand->suffixes.items[0].name.text);
         if (read == NULL || read->argument == NULL) continue;
-        if (read->aggregate != AGGREGATE_COUNT && read->aggregate != AGGREGATE_SUM)
+        if (!aggregate_has(read->aggregate, AGG_ZERO_IF_EMPTY))
             report(c->front, W035, operand->at, "supply a default with `??`, as in `v >= (max(b.v) ?? v)`",
                    "this aggregate is null until `%.*s` has an event, so the step cannot match its first event",
                    TEXT_ARGS(step->alias.text));

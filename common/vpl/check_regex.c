@@ -46,9 +46,10 @@ static void check_group(struct checker *c, const struct expr *call)
 void check_regex_call(struct checker *c, struct expr *call)
 {
     struct constant pattern;
-    if (!builtin_takes_regex(call->builtin) || call->operands.count < 2) return;
-    struct position at = call->operands.items[1]->at;
-    if (!check_call_constant(c, call, 1, &pattern) || pattern.kind != CONSTANT_STRING) {
+    uint32_t index = builtin_find_param(call->builtin, ARG_REGEX);
+    if (index >= call->operands.count) return;
+    struct position at = call->operands.items[index]->at;
+    if (!check_call_constant(c, call, index, &pattern) || pattern.kind != CONSTANT_STRING) {
         report(c->front, E066, at, "the pattern is the second argument, as in `matches(s, \"^[0-9]+$\")`",
                "regular expression must be a constant string");
         return;

@@ -380,19 +380,6 @@ static void check_window(struct checker *c, struct stream_state *state, struct o
 
 /* ---- Aggregates ---- */
 
-static const struct {
-    const char *name;
-    uint32_t args_min;
-    uint32_t args_max;
-    bool keeps_values;
-    const char *signature;
-} aggregates[] = {
-#define X(name, number, text, args_min, args_max, keeps_values, signature) \
-    [name] = {text, args_min, args_max, keeps_values, "usage: " signature},
-#include "common/vpl/aggregates.def"
-#undef X
-};
-
 /* Checks the constant argument of percentile (0 to 100), or of ema and top (1 to LIMIT_EXPRESSION_ELEMENTS_MAX). */
 static void check_constant_arg(struct checker *c, struct expr *arg, uint32_t index)
 {
@@ -407,33 +394,34 @@ static void check_constant_arg(struct checker *c, struct expr *arg, uint32_t ind
     }
     if (is_valid) return;
     const char *range = is_percentile ? "0 to 100" : front_format(c->front, "1 to %u", LIMIT_EXPRESSION_ELEMENTS_MAX);
-    report(c->front, E072, arg->at, aggregates[index].signature, "argument must be a constant from %s", range);
+    report(c->front, E072, arg->at, aggregate_infos[index].usage, "argument must be a constant from %s", range);
 }
 
 static void check_arguments(struct checker *c, struct scope *scope, struct expr *call, uint32_t index)
 {
-    uint32_t count = call->operands.count, constant = index == AGGREGATE_TOP ? 0 : 1;
-    if (count < aggregates[index].args_min) {
-        report(c->front, E071, call->at, aggregates[index].signature, "missing argument for `%.*s`",
-               TEXT_ARGS(call->name));
+    const struct aggregate_info *info = &aggregate_infos[index];
+    bool has_constant = aggregate_has(index, AGG_CONSTANT_FIRST | AGG_CONSTANT_SECOND);
+    uint32_t count = call->operands.count, constant = aggregate_has(index, AGG_CONSTANT_FIRST) ? 0 : 1;
+    if (count < info->args_min) {
+        report(c->front, E071, call->at, info->usage, "missing argument for `%.*s`", TEXT_ARGS(call->name));
         return;
     }
-    if (count > aggregates[index].args_max) {
-        report(c->front, E051, call->at, aggregates[index].signature, "`%.*s` takes %u argument%s, but the call has %u",
-               TEXT_ARGS(call->name), aggregates[index].args_max, aggregates[index].args_max == 1 ? "" : "s", count);
+    if (count > info->args_max) {
+        report(c->front, E051, call->at, info->usage, "`%.*s` takes %u argument%s, but the call has %u",
+               TEXT_ARGS(call->name), info->args_max, info->args_max == 1 ? "" : "s", count);
         return;
     }
-    if (aggregates[index].keeps_values && !scope->has_window)
+    if (aggregate_has(index, AGG_KEEPS_VALUES) && !scope->has_window)
         report(c->front, E071, call->at, "add `.window(...)` before `.aggregate`",
                "`%.*s` requires a window because it stores its input values", TEXT_ARGS(call->name));
-    if (aggregate_is_time_weighted((enum aggregate)index) && scope->has_group)
+    if (aggregate_has(index, AGG_TIME_WEIGHTED) && scope->has_group)
         report(c->front, E023, call->at, "move `.partition_by` before `.window`",
                "`%.*s` requires a separate window for each key", TEXT_ARGS(call->name));
     scope->is_aggregate = false;
     for (uint32_t i = 0; i < count; i++)
-        if (aggregates[index].args_min < 2 || i != constant) check_expr(c, scope, call->operands.items[i]);
+        if (!has_constant || i != constant) check_expr(c, scope, call->operands.items[i]);
     scope->is_aggregate = true;
-    if (aggregates[index].args_min == 2) check_constant_arg(c, call->operands.items[constant], index);
+    if (has_constant) check_constant_arg(c, call->operands.items[constant], index);
 }
 
 /* Rewrites count(distinct(x)) to count_distinct(x). */
@@ -452,16 +440,16 @@ bool check_aggregate_call(struct checker *c, struct scope *scope, struct expr *c
     bool is_plain = call->operands.count == 2 && (text_is(call->name, "min") || text_is(call->name, "max"));
     if (!scope->is_aggregate || is_plain || map_get(&c->functions, call->name) != NULL) return false;
     read_distinct(call);
-    for (uint32_t i = 0; i < ARRAY_COUNT(aggregates); i++) {
-        if (!text_is(call->name, aggregates[i].name)) continue;
-        check_arguments(c, scope, call, i);
+    enum aggregate kind;
+    if (aggregate_find(call->name, &kind)) {
+        check_arguments(c, scope, call, kind);
         call->is_given = true;
-        call->index = i;
+        call->index = kind;
         return true;
     }
     if (check_is_function(c, call->name)) return false;
     struct suggest suggest = suggest_start(c->front, call->name);
-    for (uint32_t i = 0; i < ARRAY_COUNT(aggregates); i++) suggest_offer(&suggest, text_of(aggregates[i].name));
+    for (uint32_t i = 0; i < aggregate_infos_count; i++) suggest_offer(&suggest, text_of(aggregate_infos[i].name));
     const char *equivalent = suggest_equivalent(FOREIGN_AGGREGATE, call->name);
     report(c->front, E070, call->at, equivalent != NULL ? equivalent : suggest_hint(c->front, &suggest, NULL),
            "unknown aggregate function `%.*s`", TEXT_ARGS(call->name));
@@ -470,10 +458,10 @@ bool check_aggregate_call(struct checker *c, struct scope *scope, struct expr *c
 
 const char *check_aggregate_hint(struct checker *c, struct text name)
 {
-    for (uint32_t i = 0; i < ARRAY_COUNT(aggregates); i++)
-        if (text_is(name, aggregates[i].name))
+    for (uint32_t i = 0; i < aggregate_infos_count; i++)
+        if (text_is(name, aggregate_infos[i].name))
             return front_format(c->front, "write `.window(1m).aggregate(y: %s(...))`, then use the field `y`",
-                                aggregates[i].name);
+                                aggregate_infos[i].name);
     return NULL;
 }
 

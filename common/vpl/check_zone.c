@@ -95,15 +95,9 @@ static void check_pattern(struct checker *c, const struct expr *call, const char
 void check_time_call(struct checker *c, const struct expr *call)
 {
     struct constant zone;
-    uint32_t zone_index = 2;
-    switch (call->builtin) {
-    case BUILTIN_TIMESTAMP:
-    case BUILTIN_HOUR:
-    case BUILTIN_WEEKDAY:
-    case BUILTIN_DATE: zone_index = 1; break;
-    case BUILTIN_FORMAT_TIME: check_pattern(c, call, TIME_PATTERN_FORMATTED); break;
-    case BUILTIN_PARSE_TIME: check_pattern(c, call, TIME_PATTERN_PARSED); break;
-    default: return;
-    }
+    uint32_t zone_index = builtin_find_param(call->builtin, ARG_ZONE);
+    if (call->builtin == BUILTIN_FORMAT_TIME) check_pattern(c, call, TIME_PATTERN_FORMATTED);
+    if (call->builtin == BUILTIN_PARSE_TIME) check_pattern(c, call, TIME_PATTERN_PARSED);
+    if (zone_index >= call->operands.count) return;
     if (check_call_constant(c, call, zone_index, &zone)) (void)resolve_zone(c, call->operands.items[zone_index]);
 }

@@ -280,7 +280,7 @@ static void emit_call(struct emitter *e, const struct expr *expr)
     if (emit_length(e, expr)) return;
     struct expr regex = {.kind = EXPR_LITERAL, .literal = {.kind = CONSTANT_INT, .integer = expr->index}};
     for (uint32_t i = 0; i < count; i++)
-        emit_expr(e, i == 1 && builtin_takes_regex(expr->builtin) ? &regex : expr->operands.items[i]);
+        emit_expr(e, i == builtin_find_param(expr->builtin, ARG_REGEX) ? &regex : expr->operands.items[i]);
     if (expr->builtin != BUILTIN_COUNT) {
         e->program->reads_metadata |= expr_reads_metadata(expr);
         emit_op(e, OP_BUILTIN, expr->builtin, count, 1 - (int32_t)count);

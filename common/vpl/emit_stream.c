@@ -24,11 +24,11 @@ static struct program_aggregate aggregate_of(struct emitter *e, struct program_w
     struct program_aggregate aggregate = {
         .kind = (enum aggregate)call->index, .id = call->id, .argument = PROGRAM_NONE, .result_argument = PROGRAM_NONE};
     struct expr *const *args = call->operands.items;
-    bool is_top = aggregate.kind == AGGREGATE_TOP;
-    if (call->operands.count > is_top) aggregate.argument = add_argument(e, window, arguments, args[is_top]);
-    if (is_top && call->operands.count == 3) aggregate.result_argument = add_argument(e, window, arguments, args[2]);
-    if (is_top || aggregate.kind == AGGREGATE_PERCENTILE || aggregate.kind == AGGREGATE_EMA) {
-        const struct constant *number = &args[!is_top]->literal;
+    uint32_t value = aggregate_has(aggregate.kind, AGG_CONSTANT_FIRST) ? 1 : 0; /* The position of the value. */
+    if (call->operands.count > value) aggregate.argument = add_argument(e, window, arguments, args[value]);
+    if (call->operands.count == 3) aggregate.result_argument = add_argument(e, window, arguments, args[2]);
+    if (aggregate_has(aggregate.kind, AGG_CONSTANT_FIRST | AGG_CONSTANT_SECOND)) {
+        const struct constant *number = &args[1 - value]->literal;
         aggregate.number = number->kind == CONSTANT_INT ? (double)number->integer : number->number;
     }
     return aggregate;
@@ -44,7 +44,7 @@ static void emit_aggregates(struct emitter *e, const struct op *op, struct progr
     for (uint32_t i = 0; i < calls.count; i++) {
         struct expr *call = calls.items[i];
         aggregates[i] = aggregate_of(e, window, arguments, call);
-        window->is_time_weighted |= aggregate_is_time_weighted(aggregates[i].kind);
+        window->is_time_weighted |= aggregate_has(aggregates[i].kind, AGG_TIME_WEIGHTED);
         call->index = i + 1;
     }
     window->arguments = arguments;

@@ -120,8 +120,7 @@ static bool collect_call(void *self, struct expr *expr)
 {
     struct calls *calls = self;
     if (expr->kind != EXPR_CALL || !expr->is_given) return true;
-    if (calls->has_fixed_bounds && (expr->index == AGGREGATE_WINDOW_START || expr->index == AGGREGATE_WINDOW_END))
-        return true;
+    if (calls->has_fixed_bounds && aggregate_has(expr->index, AGG_BOUND)) return true;
     uint64_t key = expr->id;
     /* All prev() calls with the same argument share one history, regardless of how far they look back. */
     if (calls->op->info->id != OP_ID_AGGREGATE) {

@@ -275,10 +275,10 @@ static uint64_t hash_chain(const struct expr *chain)
 static uint64_t hash_call(const struct walk *walk, const struct expr *call, uint64_t arguments)
 {
     uint64_t id = lineage_mix(arguments, lineage_name(call->name));
-    bool is_timed = aggregate_is_time_weighted(call->index) || call->index == AGGREGATE_WINDOW_START;
+    bool is_timed = aggregate_has(call->index, AGG_TIME_WEIGHTED) || call->index == AGGREGATE_WINDOW_START;
     if (call->is_given) return lineage_mix(id, walk->scope->state + (is_timed ? walk->scope->time : 0));
     if (call->builtin == BUILTIN_COUNT) return hash_function(walk, call, arguments);
-    return call->builtin == BUILTIN_NOW ? lineage_mix(id, walk->scope->time) : id;
+    return builtin_has(call->builtin, FN_CLOCK) ? lineage_mix(id, walk->scope->time) : id;
 }
 static uint64_t hash_node(const struct walk *walk, const struct expr *expr)
 {

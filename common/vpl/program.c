@@ -198,16 +198,6 @@ const char *opcode_name(enum opcode opcode)
     return names[opcode];
 }
 
-const char *builtin_name(enum builtin builtin)
-{
-    static const char *const names[BUILTIN_COUNT] = {
-#define X(name, text, args_min, args_max, kind, signature) text,
-#include "common/vpl/builtins.def"
-#undef X
-    };
-    return names[builtin];
-}
-
 const struct zone *program_zone_find(const struct program *program, struct text name)
 {
     for (uint32_t i = 0; i < program->zones_count; i++)

@@ -16,6 +16,7 @@
 #include "common/base/text.h"
 #include "common/catalog/connector_type.h"
 #include "common/codec/codec.h"
+#include "common/vpl/function.h"
 #include "common/vpl/state_manifest.h"
 
 #define PROGRAM_NONE UINT32_MAX
@@ -45,19 +46,6 @@ enum operand_kind {
     OPERAND_LOOP, /* a: flag, b: first of 3 local slots */
     OPERAND_LOOP_JUMP /* a: absolute index into instructions, b: first of 3 local slots */
 };
-
-enum builtin {
-#define X(name, text, args_min, args_max, kind, signature) name,
-#include "common/vpl/builtins.def"
-#undef X
-    BUILTIN_COUNT
-};
-
-/* True if the second argument is a regular expression. Bytecode passes it as an index into program.regexes. */
-static inline bool builtin_takes_regex(uint32_t builtin)
-{
-    return builtin == BUILTIN_MATCHES || builtin == BUILTIN_EXTRACT;
-}
 
 struct instruction {
     uint16_t opcode; /* enum opcode */
@@ -253,17 +241,6 @@ struct program_metric { /* A Prometheus metric that one or more .tap operators u
 };
 
 /* ---- Windows and aggregates ---- */
-enum aggregate {
-#define X(name, number, text, args_min, args_max, keeps_values, signature) name = (number),
-#include "common/vpl/aggregates.def"
-#undef X
-};
-
-/* True for the aggregates that carry the latest value of a key from one window into the next. */
-static inline bool aggregate_is_time_weighted(enum aggregate kind)
-{
-    return kind >= AGGREGATE_TIME_AVG && kind <= AGGREGATE_INCREASE;
-}
 /* An aggregate function call. OP_GIVEN reads the result of aggregate i at index i + 1, and the partition key at index
  * 0. */
 struct program_aggregate {
@@ -839,7 +816,6 @@ bool program_subscription_covers(const struct program_subscription *subscription
 void program_append_type_fix(struct text_builder *out, struct text stream, struct text type);
 
 const char *opcode_name(enum opcode opcode);
-const char *builtin_name(enum builtin builtin);
 
 /* Formats diagnostics for a terminal, each with its source line and a caret, followed by the number of omitted
  * diagnostics. `files` is indexed by diag.file. */

@@ -54,8 +54,7 @@ bool step_expr_reads_step(struct expr *expr, struct text name)
 static bool is_impure_call(const struct ast *ast, const struct expr *expr)
 {
     if (is_builtin(expr, BUILTIN_COUNT)) return expr->is_given || ast->functions.items[expr->index]->reads != NULL;
-    return expr->is_given || is_builtin(expr, BUILTIN_NOW) || is_builtin(expr, BUILTIN_EVENT_TIME) ||
-           is_builtin(expr, BUILTIN_TOPIC) || expr_reads_metadata(expr) || is_builtin(expr, BUILTIN_PRINT);
+    return expr->is_given || (expr->kind == EXPR_CALL && builtin_has(expr->builtin, FN_READS_INPUT | FN_EFFECT));
 }
 
 static bool find_event(void *self, struct expr *expr)
@@ -161,7 +160,7 @@ static bool find_empty_case(void *self, struct expr *expr)
     const struct text *field = field_of_step(expr, search->name);
     const struct loop_read *read = field == NULL ? NULL : step_expr_find_loop_read(search->ast, *field);
     bool has_default =
-        is_chain_of(expr, OP_COALESCE) || is_builtin(expr, BUILTIN_COALESCE) || is_builtin(expr, BUILTIN_IF_NULL);
+        is_chain_of(expr, OP_COALESCE) || (expr->kind == EXPR_CALL && builtin_has(expr->builtin, FN_DEFAULTS));
     bool is_null_test = expr->kind == EXPR_IS_NULL || is_builtin(expr, BUILTIN_IS_NULL);
     search->is_found |= read != NULL && read->argument != NULL;
     for (uint32_t i = 0; i < expr->operands.count; i++) {

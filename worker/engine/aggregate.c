@@ -138,7 +138,7 @@ static uint32_t add_parts(struct aggregates *a, const struct program_aggregate *
     struct program_aggregate of_time = {
         .id = aggregate->id, .argument = a->window->arguments_count, .result_argument = PROGRAM_NONE};
     if (needs_values(a->window, aggregate)) return PROGRAM_NONE;
-    if (aggregate_is_time_weighted(aggregate->kind)) return add_part(a, PART_WEIGHTED, aggregate);
+    if (aggregate_has(aggregate->kind, AGG_TIME_WEIGHTED)) return add_part(a, PART_WEIGHTED, aggregate);
     switch (aggregate->kind) {
     case AGGREGATE_COUNT:
         if (aggregate->argument != PROGRAM_NONE) return add_part(a, PART_COUNT, aggregate);
@@ -258,7 +258,7 @@ void aggregates_weighted_results(const struct aggregates *a, const struct retain
                                  struct weighted_interval window, struct value *results)
 {
     for (uint32_t i = 0; i < a->window->aggregates_count; i++) {
-        if (!aggregate_is_time_weighted(a->window->aggregates[i].kind)) continue;
+        if (!aggregate_has(a->window->aggregates[i].kind, AGG_TIME_WEIGHTED)) continue;
         const struct part *part = &a->parts[a->part_of[i]];
         results[i] =
             weighted_result(part->weighted, &weighted_of(part, head)->latest, &weighted_of(part, record)->span, window);

@@ -38,7 +38,7 @@ static void append_part(const struct program *program, const struct program_sube
 {
     const struct instruction *last = &program->instructions[part->start + part->count - 1];
     struct text name = text_of(opcode_name((enum opcode)last->opcode));
-    if (last->opcode == OP_BUILTIN) name = text_of(builtin_name((enum builtin)last->a));
+    if (last->opcode == OP_BUILTIN) name = text_of(builtin_infos[last->a].name);
     if (last->opcode == OP_CALL) name = program->functions[last->a].name;
     if (last->opcode == OP_GLOBAL) name = program->globals[last->a].name;
     text_append_format(out, "`%.*s` at %u:%u evaluates to null", TEXT_ARGS(name), part->line, part->column);

@@ -106,7 +106,7 @@ BUILTIN(BUILTIN_PREV)
 struct value builtin_call(struct vm *vm, enum builtin builtin, const struct value *args, uint32_t args_count)
 {
     static struct value (*const builtins[BUILTIN_COUNT])(struct vm * vm, const struct value *args, uint32_t count) = {
-#define X(name, text, args_min, args_max, kind, signature) run_##name,
+#define X(name, ...) run_##name,
 #include "common/vpl/builtins.def"
 #undef X
     };

@@ -9,6 +9,6 @@
 #define BUILTIN(name) \
     struct value run_##name(UNUSED struct vm *vm, UNUSED const struct value *args, UNUSED uint32_t count)
 
-#define X(name, text, args_min, args_max, kind, signature) BUILTIN(name);
+#define X(name, ...) BUILTIN(name);
 #include "common/vpl/builtins.def"
 #undef X

@@ -4,11 +4,10 @@
 #include "common/json/number.h"
 
 #define TYPE(kind) (1u << (kind))
-#define NUMBERS (TYPE(VALUE_INT) | TYPE(VALUE_FLOAT))
-#define INTS TYPE(VALUE_INT)
-#define STRINGS TYPE(VALUE_STRING)
-#define DURATIONS TYPE(VALUE_DURATION)
-#define TIMESTAMPS TYPE(VALUE_TIMESTAMP)
+#define SAME_TYPE(name) (ARG_##name == TYPE(VALUE_##name))
+_Static_assert(SAME_TYPE(BOOL) && SAME_TYPE(INT) && SAME_TYPE(FLOAT) && SAME_TYPE(STRING) && SAME_TYPE(TIMESTAMP) &&
+                   SAME_TYPE(DURATION) && SAME_TYPE(ARRAY) && SAME_TYPE(MAP),
+               "enum argument_type must follow enum value_kind");
 #define ALL_TYPES UINT32_MAX
 /* Longer strings are not examined, because the check is not charged to the step budget. */
 #define QUOTED_BYTES_MAX 64u
@@ -48,19 +47,24 @@ void mistyped_count_comparison(struct work *work, struct value a, struct value b
 static const struct {
     uint32_t left, right;
 } operand_types[OP_COUNT][4] = {
-    [OP_ADD] = {{NUMBERS, NUMBERS}, {STRINGS, STRINGS}, {DURATIONS, DURATIONS | TIMESTAMPS}, {TIMESTAMPS, DURATIONS}},
-    [OP_SUBTRACT] = {{NUMBERS, NUMBERS}, {DURATIONS, DURATIONS}, {TIMESTAMPS, DURATIONS | TIMESTAMPS}},
-    [OP_MULTIPLY] = {{NUMBERS, NUMBERS | DURATIONS}, {DURATIONS, NUMBERS}},
-    [OP_DIVIDE] = {{NUMBERS, NUMBERS}, {DURATIONS, NUMBERS | DURATIONS}},
-    [OP_REMAINDER] = {{NUMBERS, NUMBERS}, {DURATIONS, DURATIONS}},
-    [OP_POWER] = {{NUMBERS, NUMBERS}},
-    [OP_NEGATE] = {{NUMBERS, NUMBERS}, {DURATIONS, DURATIONS}},
-    [OP_BIT_OR] = {{INTS, INTS}},
-    [OP_BIT_XOR] = {{INTS, INTS}},
-    [OP_BIT_AND] = {{INTS, INTS}},
-    [OP_BIT_NOT] = {{INTS, INTS}},
-    [OP_SHIFT_LEFT] = {{INTS, INTS}},
-    [OP_SHIFT_RIGHT] = {{INTS, INTS}},
+    [OP_ADD] = {{ARG_NUMBER, ARG_NUMBER},
+                {ARG_STRING, ARG_STRING},
+                {ARG_DURATION, ARG_DURATION | ARG_TIMESTAMP},
+                {ARG_TIMESTAMP, ARG_DURATION}},
+    [OP_SUBTRACT] = {{ARG_NUMBER, ARG_NUMBER},
+                     {ARG_DURATION, ARG_DURATION},
+                     {ARG_TIMESTAMP, ARG_DURATION | ARG_TIMESTAMP}},
+    [OP_MULTIPLY] = {{ARG_NUMBER, ARG_NUMBER | ARG_DURATION}, {ARG_DURATION, ARG_NUMBER}},
+    [OP_DIVIDE] = {{ARG_NUMBER, ARG_NUMBER}, {ARG_DURATION, ARG_NUMBER | ARG_DURATION}},
+    [OP_REMAINDER] = {{ARG_NUMBER, ARG_NUMBER}, {ARG_DURATION, ARG_DURATION}},
+    [OP_POWER] = {{ARG_NUMBER, ARG_NUMBER}},
+    [OP_NEGATE] = {{ARG_NUMBER, ARG_NUMBER}, {ARG_DURATION, ARG_DURATION}},
+    [OP_BIT_OR] = {{ARG_INT, ARG_INT}},
+    [OP_BIT_XOR] = {{ARG_INT, ARG_INT}},
+    [OP_BIT_AND] = {{ARG_INT, ARG_INT}},
+    [OP_BIT_NOT] = {{ARG_INT, ARG_INT}},
+    [OP_SHIFT_LEFT] = {{ARG_INT, ARG_INT}},
+    [OP_SHIFT_RIGHT] = {{ARG_INT, ARG_INT}},
 };
 
 void mistyped_count_arithmetic(struct work *work, uint16_t opcode, struct value a, struct value b)
@@ -68,7 +72,7 @@ void mistyped_count_arithmetic(struct work *work, uint16_t opcode, struct value 
     if (value_is_null(a) || value_is_null(b) || work_is_exhausted(work)) return;
     for (size_t i = 0; i < ARRAY_COUNT(operand_types[opcode]); i++)
         if ((operand_types[opcode][i].left & TYPE(a.kind)) && (operand_types[opcode][i].right & TYPE(b.kind))) return;
-    if (operand_types[opcode][0].left == INTS)
+    if (operand_types[opcode][0].left == ARG_INT)
         mistyped_count(work, "a bitwise operator requires integers, so convert the value with to_int()");
     else if (is_quoted_number(a) || is_quoted_number(b))
         mistyped_count(work, QUOTED_FIX);
@@ -78,46 +82,15 @@ void mistyped_count_arithmetic(struct work *work, uint16_t opcode, struct value 
         mistyped_count(work, "an arithmetic operator does not support the type, so convert or filter the value");
 }
 
-/* The supported types of each parameter. Parameters without types are not checked. */
-static const uint32_t parameter_types[BUILTIN_COUNT][3] = {
-    [BUILTIN_ABS] = {NUMBERS | DURATIONS},
-    [BUILTIN_DIV] = {NUMBERS | DURATIONS, NUMBERS | DURATIONS},
-    [BUILTIN_POW] = {NUMBERS, NUMBERS},
-    [BUILTIN_ATAN2] = {NUMBERS, NUMBERS},
-    [BUILTIN_SQRT] = {NUMBERS},
-    [BUILTIN_EXP] = {NUMBERS},
-    [BUILTIN_LOG] = {NUMBERS},
-    [BUILTIN_LOG10] = {NUMBERS},
-    [BUILTIN_SIN] = {NUMBERS},
-    [BUILTIN_COS] = {NUMBERS},
-    [BUILTIN_TAN] = {NUMBERS},
-    [BUILTIN_ASIN] = {NUMBERS},
-    [BUILTIN_ACOS] = {NUMBERS},
-    [BUILTIN_ATAN] = {NUMBERS},
-    [BUILTIN_FLOOR] = {NUMBERS},
-    [BUILTIN_CEIL] = {NUMBERS},
-    [BUILTIN_ROUND] = {NUMBERS, INTS},
-    [BUILTIN_LOWER] = {STRINGS},
-    [BUILTIN_UPPER] = {STRINGS},
-    [BUILTIN_TRIM] = {STRINGS},
-    [BUILTIN_STARTS_WITH] = {STRINGS, STRINGS},
-    [BUILTIN_ENDS_WITH] = {STRINGS, STRINGS},
-    [BUILTIN_FROM_HEX] = {STRINGS},
-    [BUILTIN_FROM_BASE64] = {STRINGS},
-    [BUILTIN_UNPACK] = {TYPE(VALUE_ARRAY), INTS, STRINGS},
-    [BUILTIN_SPLIT] = {STRINGS, STRINGS},
-    [BUILTIN_REPLACE] = {STRINGS, STRINGS, STRINGS},
-    [BUILTIN_SUBSTRING] = {STRINGS, INTS, INTS},
-};
-
 void mistyped_count_call(struct work *work, enum builtin builtin, const struct value *args, uint32_t args_count)
 {
-    for (uint32_t i = 0; i < args_count && i < ARRAY_COUNT(parameter_types[builtin]); i++) {
-        uint32_t usable = parameter_types[builtin][i];
-        if (usable == 0 || value_is_null(args[i]) || (usable & TYPE(args[i].kind)) != 0) continue;
-        if (usable == STRINGS)
+    if (!builtin_has(builtin, FN_STRICT)) return;
+    for (uint32_t i = 0; i < args_count && i < BUILTIN_TYPED_PARAMS_MAX; i++) {
+        uint32_t usable = builtin_infos[builtin].params[i];
+        if (usable == ARG_ANY || value_is_null(args[i]) || (usable & TYPE(args[i].kind)) != 0) continue;
+        if (usable == ARG_STRING)
             mistyped_count(work, "a function requires a string, so convert the value with to_string()");
-        else if (usable == TYPE(VALUE_ARRAY))
+        else if (usable == ARG_BYTES)
             mistyped_count(work, "unpack() requires bytes, so convert the value with from_hex() or from_base64()");
         else
             mistyped_count(work, "a function requires a number, so convert the value with to_float() or to_int()");
@@ -127,23 +100,7 @@ void mistyped_count_call(struct work *work, enum builtin builtin, const struct v
 /* ---- Aggregates ---- */
 static uint32_t usable_types(enum aggregate kind)
 {
-    switch (kind) {
-    case AGGREGATE_SUM:
-    case AGGREGATE_AVG:
-    case AGGREGATE_MEDIAN:
-    case AGGREGATE_PERCENTILE: return NUMBERS | TYPE(VALUE_DURATION);
-    case AGGREGATE_MIN:
-    case AGGREGATE_MAX:
-    case AGGREGATE_TOP: return NUMBERS | TYPE(VALUE_DURATION) | TYPE(VALUE_TIMESTAMP) | TYPE(VALUE_STRING);
-    case AGGREGATE_STDDEV:
-    case AGGREGATE_VARIANCE:
-    case AGGREGATE_EMA:
-    case AGGREGATE_TIME_AVG:
-    case AGGREGATE_INTEGRAL:
-    case AGGREGATE_INCREASE: return NUMBERS;
-    case AGGREGATE_DURATION_WHERE: return TYPE(VALUE_BOOL);
-    default: return ALL_TYPES;
-    }
+    return aggregate_infos[kind].value_types == ARG_ANY ? ALL_TYPES : aggregate_infos[kind].value_types;
 }
 
 struct argument_types argument_types_of(const struct program_window *window, uint32_t argument)
@@ -164,24 +121,17 @@ void mistyped_check_slow(struct work *work, struct argument_types *types, struct
         mistyped_count(work, TYPE_FIX);
     } else if (value_is_number(v)) {
         count_values(work, types->uncounted, TYPE_FIX);
-        types->usable = types->verified = NUMBERS | TYPE(VALUE_NULL);
+        types->usable = types->verified = ARG_NUMBER | TYPE(VALUE_NULL);
     } else {
         types->uncounted++;
     }
 }
 
 /* ---- Stateless operators ---- */
-static bool has_zone_argument(const struct instruction *call)
-{
-    bool is_date = call->a == BUILTIN_TIMESTAMP || call->a == BUILTIN_HOUR || call->a == BUILTIN_WEEKDAY ||
-                   call->a == BUILTIN_DATE;
-    return is_date ? call->b == 2 : call->b == 3 && (call->a == BUILTIN_FORMAT_TIME || call->a == BUILTIN_PARSE_TIME);
-}
-
 static bool can_count_call(const struct instruction *call)
 {
-    bool compares = call->a == BUILTIN_MIN || call->a == BUILTIN_MAX || call->a == BUILTIN_CLAMP;
-    return compares || parameter_types[call->a][0] != 0 || builtin_takes_regex(call->a) || has_zone_argument(call);
+    return builtin_has(call->a, FN_STRICT | FN_COMPARES) || builtin_find_param(call->a, ARG_REGEX) < call->b ||
+           builtin_find_param(call->a, ARG_ZONE) < call->b;
 }
 
 static bool can_count(const struct program *program, struct program_code code)

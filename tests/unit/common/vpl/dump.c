@@ -70,7 +70,7 @@ static void dump_operands(const struct program *p, const struct instruction *in,
     case OPERAND_GLOBAL: text_append(out, p->globals[in->a].name); return;
     case OPERAND_JUMP: text_append_format(out, "%u", in->a - start); return;
     case OPERAND_FUNCTION: text_append(out, p->functions[in->a].name); return;
-    case OPERAND_BUILTIN: text_append_format(out, "%s %u", builtin_name(in->a), in->b); return;
+    case OPERAND_BUILTIN: text_append_format(out, "%s %u", builtin_infos[in->a].name, in->b); return;
     case OPERAND_EMIT:
         text_append_format(out, "%.*s", TEXT_ARGS(p->emits[in->a].type));
         for (uint32_t i = 0; i < p->emits[in->a].items_count; i++)
@@ -171,11 +171,6 @@ static void dump_sink(const struct program *p, const struct program_sink *sink, 
 static void dump_window(const struct program *p, const struct program_operator *op, struct text_builder *out)
 {
     static const char *const kinds[] = {"all", "time", "count", "session", "while", "trailing"};
-    static const char *const names[] = {
-#define X(name, number, text, args_min, args_max, keeps_values, signature) [name] = text,
-#include "common/vpl/aggregates.def"
-#undef X
-    };
     const struct program_window *window = op->window;
     text_append_format(out, " %s %" PRId64 " slide %" PRId64 " offset %" PRId64 "%s keep %" PRId64 "\n",
                        kinds[window->kind], window->length, window->slide, window->period.offset_ms,
@@ -187,7 +182,7 @@ static void dump_window(const struct program *p, const struct program_operator *
         dump_code(p, window->arguments[i].code, out);
     }
     for (uint32_t i = 0; i < window->aggregates_count; i++)
-        text_append_format(out, "   given %u: %s %d %d %g\n", i + 1, names[window->aggregates[i].kind],
+        text_append_format(out, "   given %u: %s %d %d %g\n", i + 1, aggregate_infos[window->aggregates[i].kind].name,
                            (int)window->aggregates[i].argument, (int)window->aggregates[i].result_argument,
                            window->aggregates[i].number);
     if (window->has_aggregate) dump_items(p, op, out);
