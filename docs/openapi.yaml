@@ -1106,7 +1106,20 @@ schemas:
       name: string
       source: boolean
       requires_one_of: {items: string}
-      params: {items: {properties: {name: string, kind: {enum: [text, number, choice, user, secret]}, expected: string}}}
+      params: {items: CatalogParam}
+  CatalogParam:
+    properties:
+      name: string
+      kind: {enum: [text, number, choice, user, secret]}
+      expected: string
+      help: string
+      default: string
+      default_note: string
+      multiline: boolean
+      min: integer
+      max: integer
+      choices: {items: string}
+    optional: [default, default_note, multiline, min, max, choices]
   Trial:
     properties:
       valid: boolean

@@ -1,5 +1,5 @@
 // Connector form. Creates, tests, edits and deletes a connector. The types and fields come from GET /connector-types.
-import { html, icon, render, plural, options, link, segments, capitalized, $ } from './dom.js';
+import { html, icon, render, plural, options, link, segments, $ } from './dom.js';
 import { get, send } from './api.js';
 import { BROWSABLE } from './samples.js';
 import { loadConnectors } from './store.js';
@@ -10,20 +10,26 @@ const COMMON = ['host', 'port', 'url', 'database', 'username', 'password', 'toke
 
 export const title = ([name]) => (name ? `Connector ${name}` : 'New connector');
 
-function control({ name, kind, expected }, value = '') {
-  if (kind === 'choice') {
-    const choices = new Set([...expected.split(/, | or /), value].filter(Boolean));
-    return html`<select data-param="${name}"><option value="">default</option>${options([...choices], value)}</select>`;
+function control({ name, kind, choices, multiline, default: fallback }, value = '') {
+  if (choices) {
+    const shown = new Set([...choices, value].filter(Boolean));
+    return html`<select data-param="${name}"><option value="">default${fallback ? ` (${fallback})` : ''}</option>
+      ${options([...shown], value)}</select>`;
   }
-  if (expected.includes('per line')) return html`<textarea data-param="${name}" spellcheck="false">${value}</textarea>`;
-  return html`<input data-param="${name}" value="${value}" spellcheck="false"
+  if (multiline) return html`<textarea data-param="${name}" spellcheck="false">${value}</textarea>`;
+  return html`<input data-param="${name}" value="${value}" placeholder="${fallback ?? ''}" spellcheck="false"
     ${kind === 'secret' ? html`type="password" autocomplete="new-password"` : ''}
     ${kind === 'number' ? html`inputmode="numeric"` : ''}>`;
 }
 
-function hint({ kind, expected }) {
-  if (expected === 'a string') return kind === 'secret' ? 'A value, env:PERUN_SECRET_NAME or file:NAME' : '';
-  return kind === 'choice' ? '' : capitalized(expected.replaceAll('`', ''));
+function hint({ kind, help, min, max, default_note: note }) {
+  const sentences = [
+    help,
+    kind === 'number' && `From ${min} to ${max}.`,
+    note && `Default: ${note}.`,
+    kind === 'secret' && 'A value, env:PERUN_SECRET_NAME or file:NAME.',
+  ];
+  return sentences.filter(Boolean).join(' ').replaceAll('`', '');
 }
 
 function paramFields(type, values) {
@@ -44,7 +50,7 @@ function paramFields(type, values) {
 function mountForm(form, types, saved) {
   // The catalog omits the types that a cluster cannot use, but such a connector can still be stored and deleted.
   if (saved && !types.some(t => t.name === saved.connector_type)) {
-    const params = Object.keys(saved.params).map(name => ({ name, expected: 'a string' }));
+    const params = Object.keys(saved.params).map(name => ({ name }));
     types.push({ name: saved.connector_type, requires_one_of: [], params });
   }
   const fixed = saved ? html`disabled` : '',

@@ -4,8 +4,18 @@
 #include "common/base/topic.h"
 #include "common/base/url.h"
 
+#define ANY .noun = NULL
+#define NAMED(text) .noun = text
+#define LINES(text) .noun = text, .is_multiline = true
+#define RANGE(text, low, high) .noun = text, .min = low, .max = high
+#define ONE_OF(...) .choices = ((const char *const[]){__VA_ARGS__, NULL})
+#define BOOLEAN ONE_OF("true", "false")
+#define NONE .default_value = NULL
+#define VALUE(text) .default_value = text
+#define DERIVED(text) .default_note = text
+
 static const struct connector_rule rules[] = {
-#define X(type, name, value, min, max, expected) {type, name, CONNECTOR_##value, min, max, expected},
+#define X(type, name, kind, allowed, fallback, text) {type, name, CONNECTOR_##kind, allowed, fallback, .help = text},
 #include "common/catalog/connector_params.def"
 #undef X
 };
@@ -20,6 +30,12 @@ const struct connector_rule *connector_rule_find(struct text type, struct text n
 const struct connector_rule *connector_rule_at(size_t index)
 {
     return index < ARRAY_COUNT(rules) ? &rules[index] : NULL;
+}
+
+const char *connector_param_default(const char *type, const char *name)
+{
+    const struct connector_rule *rule = connector_rule_find(text_of(type), text_of(name));
+    return rule == NULL ? NULL : rule->default_value;
 }
 
 struct text connector_param_canonical(struct text type, struct text name)
@@ -42,6 +58,50 @@ struct nearest connector_rule_nearest(struct text type, struct text name)
     return nearest;
 }
 
+/* ---- Descriptions of valid values ---- */
+
+static void append_choices(struct text_builder *out, const char *const *choices)
+{
+    for (const char *const *at = choices; *at != NULL; at++)
+        text_append_format(out, "%s%s", at == choices ? "" : at[1] == NULL ? " or " : ", ", *at);
+}
+
+static void append_range(struct text_builder *out, const struct connector_rule *rule)
+{
+    unsigned long long min = rule->min, max = rule->max;
+    if (max == min + 2)
+        text_append_format(out, "%llu, %llu or %llu", min, min + 1, max);
+    else
+        text_append_format(out, "%s from %llu to %llu", rule->noun, min, max);
+}
+
+static const char *noun_of(enum connector_value kind)
+{
+    switch (kind) {
+    case CONNECTOR_LIST: return "a comma-separated string, or in VPL an array of strings";
+    case CONNECTOR_FILE: return "a file name";
+    case CONNECTOR_PATH: return "a path that begins with /";
+    case CONNECTOR_RELATIVE: return "a path relative to the worker's --workdir, without `..`";
+    case CONNECTOR_HOST: return "a host name or address";
+    case CONNECTOR_TOPIC: return "a topic without the wildcards `+` and `#`";
+    case CONNECTOR_URL: return "an http or https URL without credentials";
+    case CONNECTOR_BROKER:
+        return "an mqtt://, mqtts://, ws:// or wss:// URL with [user:password@]host[:port] (put IPv6 addresses in "
+               "brackets)";
+    default: return "a string";
+    }
+}
+
+void connector_rule_append_expected(struct text_builder *out, const struct connector_rule *rule)
+{
+    if (rule->value == CONNECTOR_CHOICE)
+        append_choices(out, rule->choices);
+    else if (rule->value == CONNECTOR_NUMBER)
+        append_range(out, rule);
+    else
+        text_append_cstr(out, rule->noun != NULL ? rule->noun : noun_of(rule->value));
+}
+
 /* ---- Individual values ---- */
 
 static bool is_number(struct text value, uint64_t min, uint64_t max)
@@ -50,15 +110,10 @@ static bool is_number(struct text value, uint64_t min, uint64_t max)
     return text_parse_u64(value, max, &number) == 0 && number >= min;
 }
 
-/* True if `value` is one of the choices in a phrase such as "POST, PUT or PATCH". */
-static bool is_choice(struct text value, struct text words)
+static bool is_choice(struct text value, const char *const *choices)
 {
-    struct text word;
-    for (bool has_more = true; has_more;) {
-        has_more = text_cut(words, ' ', &word, &words);
-        if (text_ends_with(word, ",")) word.length--;
-        if (!text_is(word, "or") && text_equal(word, value)) return true;
-    }
+    for (; *choices != NULL; choices++)
+        if (text_is(value, *choices)) return true;
     return false;
 }
 
@@ -126,7 +181,7 @@ bool connector_rule_allows(const struct connector_rule *rule, struct text value)
     case CONNECTOR_USER:
     case CONNECTOR_FILE: return true;
     case CONNECTOR_NUMBER: return is_number(value, rule->min, rule->max);
-    case CONNECTOR_CHOICE: return is_choice(value, text_of(rule->expected));
+    case CONNECTOR_CHOICE: return is_choice(value, rule->choices);
     case CONNECTOR_PATH: return text_starts_with(value, "/");
     case CONNECTOR_RELATIVE: return is_relative_path(value);
     case CONNECTOR_HOST: return is_host(value);

@@ -25,17 +25,26 @@ enum connector_value {
     CONNECTOR_BROKER
 };
 
+/* One row of connector_params.def. */
 struct connector_rule {
     const char *type, *name;
     enum connector_value value;
-    uint64_t min, max;
-    /* Describes valid values in error messages. For CONNECTOR_CHOICE, it also defines the choices. */
-    const char *expected;
+    uint64_t min, max; /* The range of a CONNECTOR_NUMBER. */
+    const char *const *choices; /* The values of a CONNECTOR_CHOICE, followed by NULL. Otherwise NULL. */
+    const char *noun; /* Names a value in error messages. If NULL, the name follows from `value`. */
+    bool is_multiline;
+    const char *default_value; /* NULL unless the default is a constant. */
+    const char *default_note; /* Describes a default that the connector computes. May be NULL. */
+    const char *help;
 };
 
 /* Returns the rule for a parameter, or NULL if the connector type has no such parameter. */
 const struct connector_rule *connector_rule_find(struct text type, struct text name);
 const struct connector_rule *connector_rule_at(size_t index); /* Returns NULL after the last rule. */
+/* Returns the constant default of a parameter, or NULL if there is none or the type has no such parameter. */
+const char *connector_param_default(const char *type, const char *name);
+/* Appends a description of the valid values that can follow "must be", such as "a port from 1 to 65535". */
+void connector_rule_append_expected(struct text_builder *out, const struct connector_rule *rule);
 /* Resolves an alias that VPL source may use for a parameter. Returns any other name unchanged. */
 struct text connector_param_canonical(struct text type, struct text name);
 bool connector_param_is_file(struct text name); /* True if this parameter holds a file name in any connector type. */

@@ -84,7 +84,7 @@ static bool check_param_qos(struct checker *c, const struct arg *arg, uint8_t *o
 static uint8_t check_default_qos(const struct checker *c, uint32_t use)
 {
     struct text qos;
-    if (!check_use_param(c, use, "qos", &qos)) return 1;
+    if (!check_use_param(c, use, "qos", &qos)) qos = text_of(connector_param_default("mqtt", "qos"));
     return text_is(qos, "2") ? 2 : !text_is(qos, "0");
 }
 
@@ -269,7 +269,9 @@ static void check_param(struct checker *c, const struct connector_decl *connecto
                " and uses no constants",
                "parameter `%.*s` contains the mask \"***\" instead of a secret", TEXT_ARGS(name));
     } else if (problem != NULL || !satisfies_rule(c, arg, rule)) {
-        const char *hint = front_format(c->front, "must be %s", problem != NULL ? problem : rule->expected);
+        OWNED(text_builder) expected = {0};
+        connector_rule_append_expected(&expected, rule);
+        const char *hint = front_format(c->front, "must be %s", problem != NULL ? problem : expected.data);
         report(c->front, E034, arg->value->at, hint, "invalid value for parameter `%.*s`", TEXT_ARGS(name));
     }
 }

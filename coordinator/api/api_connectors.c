@@ -60,6 +60,30 @@ static const char *param_kind(enum connector_value value)
     return value == CONNECTOR_CHOICE ? "choice" : "text";
 }
 
+static void put_param(struct json_writer *w, const struct connector_rule *rule)
+{
+    OWNED(text_builder) expected = {0};
+    connector_rule_append_expected(&expected, rule);
+    json_begin_object(w);
+    json_field_cstr(w, "name", rule->name);
+    json_field_cstr(w, "kind", param_kind(rule->value));
+    json_field_cstr(w, "expected", text_builder_cstr(&expected));
+    json_field_cstr(w, "help", rule->help);
+    if (rule->default_value != NULL) json_field_cstr(w, "default", rule->default_value);
+    if (rule->default_note != NULL) json_field_cstr(w, "default_note", rule->default_note);
+    if (rule->is_multiline) json_field_bool(w, "multiline", true);
+    if (rule->value == CONNECTOR_NUMBER) {
+        json_field_u64(w, "min", rule->min);
+        json_field_u64(w, "max", rule->max);
+    }
+    if (rule->choices != NULL) {
+        json_field_array(w, "choices");
+        for (const char *const *choice = rule->choices; *choice != NULL; choice++) json_put_cstr(w, *choice);
+        json_end_array(w);
+    }
+    json_end_object(w);
+}
+
 static void put_type(struct json_writer *w, const struct connector_type *type)
 {
     const struct connector_rule *rule;
@@ -70,14 +94,8 @@ static void put_type(struct json_writer *w, const struct connector_type *type)
     for (const char *const *name = type->required; name != NULL && *name != NULL; name++) json_put_cstr(w, *name);
     json_end_array(w);
     json_field_array(w, "params");
-    for (size_t i = 0; (rule = connector_rule_at(i)) != NULL; i++) {
-        if (strcmp(rule->type, type->name) != 0) continue;
-        json_begin_object(w);
-        json_field_cstr(w, "name", rule->name);
-        json_field_cstr(w, "kind", param_kind(rule->value));
-        json_field_cstr(w, "expected", rule->expected);
-        json_end_object(w);
-    }
+    for (size_t i = 0; (rule = connector_rule_at(i)) != NULL; i++)
+        if (strcmp(rule->type, type->name) == 0) put_param(w, rule);
     json_end_array(w);
     json_end_object(w);
 }

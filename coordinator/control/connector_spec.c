@@ -179,7 +179,8 @@ static int check_param(const char *type, const struct label *param, struct text_
     if (rule != NULL && problem == NULL && connector_rule_allows(rule, text_of(param->value))) return 0;
     text_builder_clear(why);
     if (rule != NULL) {
-        text_append_format(why, "params.%s must be %s", param->key, problem != NULL ? problem : rule->expected);
+        text_append_format(why, "params.%s must be %s", param->key, problem != NULL ? problem : "");
+        if (problem == NULL) connector_rule_append_expected(why, rule);
     } else {
         struct nearest nearest = connector_rule_nearest(text_of(type), text_of(param->key));
         text_append_format(why, "params.%s is not a parameter of %s connectors", param->key, type);

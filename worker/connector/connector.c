@@ -14,6 +14,17 @@ const char *connector_param(const struct connector_params *params, const char *n
         if (strcmp(params->items[i].name, name) == 0) return params->items[i].value;
     return fallback;
 }
+const char *connector_param_or_default(const struct connector_params *params, const char *type, const char *name)
+{
+    return connector_param(params, name, connector_param_default(type, name));
+}
+uint32_t connector_param_number(const struct connector_params *params, const char *type, const char *name)
+{
+    uint64_t number;
+    if (text_parse_u64(text_of(connector_param(params, name, "")), INT32_MAX, &number) != 0)
+        INVARIANT(text_parse_u64(text_of(connector_param_default(type, name)), INT32_MAX, &number) == 0);
+    return (uint32_t)number;
+}
 static bool param_get(const void *params, const char *name, struct text *value)
 {
     const char *found = connector_param(params, name, NULL);
@@ -28,27 +39,27 @@ int connector_params_check_conflicts(const struct connector_params *params, cons
     text_append_format(why, "parameter %s must be %s", clash.name, clash.expected);
     return ERR_INVALID;
 }
-int connector_param_u32(const struct connector_params *params, const char *name, uint32_t fallback, uint32_t min,
-                        uint32_t max, uint32_t *out, struct text_builder *why)
+int connector_param_u32(const struct connector_params *params, const char *type, const char *name, uint32_t *out,
+                        struct text_builder *why)
 {
-    const char *value = connector_param(params, name, NULL);
-    uint64_t number = fallback;
-    if (value != NULL && (text_parse_u64(text_of(value), max, &number) != 0 || number < min)) {
-        text_append_format(why, "parameter %s must be a number from %u to %u", name, min, max);
+    const struct connector_rule *rule = connector_rule_find(text_of(type), text_of(name));
+    INVARIANT(rule != NULL && rule->value == CONNECTOR_NUMBER);
+    const char *value = connector_param(params, name, rule->default_value);
+    uint64_t number;
+    if (value == NULL) return 0;
+    if (text_parse_u64(text_of(value), rule->max, &number) != 0 || number < rule->min) {
+        text_append_format(why, "parameter %s must be a number from %u to %u", name, (unsigned)rule->min,
+                           (unsigned)rule->max);
         return ERR_INVALID;
     }
     *out = (uint32_t)number;
     return 0;
 }
-int connector_param_bool(const struct connector_params *params, const char *name, bool fallback, bool *out,
+int connector_param_bool(const struct connector_params *params, const char *type, const char *name, bool *out,
                          struct text_builder *why)
 {
     static const char *const words[] = {"false", "true", "0", "1", "no", "yes"};
-    const char *value = connector_param(params, name, NULL);
-    if (value == NULL) {
-        *out = fallback;
-        return 0;
-    }
+    const char *value = connector_param_or_default(params, type, name);
     for (size_t i = 0; i < ARRAY_COUNT(words); i++) {
         if (!text_equal_ignore_case(text_of(value), text_of(words[i]))) continue;
         *out = i % 2 == 1;

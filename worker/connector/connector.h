@@ -38,17 +38,23 @@ MUST_CHECK int connector_params_add(struct connector_params *params, struct text
 MUST_CHECK int connector_params_check_files(const struct connector_params *params, struct text_builder *why);
 /* Reads the `file:` references again, in case a secret was rotated. A value stays if its file cannot be read. */
 void connector_params_reload(struct connector_params *params);
+/* Returns the value, or `fallback` if it is not set. For a parameter with a constant default, this only tests whether
+ * the user has set it. */
 const char *connector_param(const struct connector_params *params, const char *name, const char *fallback);
+/* Returns the value, or else the constant default that the catalog has for this connector type, or else NULL. */
+const char *connector_param_or_default(const struct connector_params *params, const char *type, const char *name);
+/* Returns a validated number that has a constant default. A value that is not a number also yields the default. */
+uint32_t connector_param_number(const struct connector_params *params, const char *type, const char *name);
 /* Returns ERR_INVALID if two parameters conflict. The check includes values that were resolved from secrets. */
 MUST_CHECK int connector_params_check_conflicts(const struct connector_params *params, const char *type,
                                                 struct text_builder *why);
-/* Reads an integer parameter, or `fallback` if it is missing. Returns ERR_INVALID with a message in *why if the value
- * is not a number from min to max. */
-MUST_CHECK int connector_param_u32(const struct connector_params *params, const char *name, uint32_t fallback,
-                                   uint32_t min, uint32_t max, uint32_t *out, struct text_builder *why);
-/* Reads a boolean parameter. Accepts "true", "false", "1", "0", "yes" and "no". */
-MUST_CHECK int connector_param_bool(const struct connector_params *params, const char *name, bool fallback, bool *out,
-                                    struct text_builder *why);
+/* Reads a number or its constant default. Leaves *out unchanged if there is neither. Returns ERR_INVALID with a
+ * message in *why if the value is not in the catalog's range. */
+MUST_CHECK int connector_param_u32(const struct connector_params *params, const char *type, const char *name,
+                                   uint32_t *out, struct text_builder *why);
+/* Reads a boolean or its constant default. Accepts "true", "false", "1", "0", "yes" and "no". */
+MUST_CHECK int connector_param_bool(const struct connector_params *params, const char *type, const char *name,
+                                    bool *out, struct text_builder *why);
 bool connector_params_equal(const struct connector_params *a, const struct connector_params *b,
                             const char *const *ignored);
 struct connector_params connector_params_copy(const struct connector_params *params);

@@ -4,7 +4,6 @@
 #include "common/base/mem.h"
 #include "common/catalog/nats_syntax.h"
 
-#define TIMEOUT_MS_DEFAULT 5000u
 #define CONSUMER_END "~" /* A session id starts with the name of its consumer. */
 
 /* ---- Sessions ---- */
@@ -108,13 +107,11 @@ void log_job_open(struct log_job *job, uv_loop_t *loop, const struct connection_
                   const struct connector_params *params, const char *session_id)
 {
     static const struct job_thread_ops ops = {work, disconnect, on_done, on_closed};
-    uint64_t timeout_ms;
-    if (text_parse_u64(text_of(connector_param(params, "timeout_ms", "")), UINT32_MAX, &timeout_ms) != 0)
-        timeout_ms = TIMEOUT_MS_DEFAULT;
+    job->type = class->type;
     job->client.driver = class->log;
     job->client.params = connector_params_copy(params);
     job->client.consumer = mem_strndup(session_id, strcspn(session_id, CONSUMER_END));
-    job->client.timeout_ms = (uint32_t)timeout_ms;
+    job->client.timeout_ms = connector_param_number(params, class->type, "timeout_ms");
     job_thread_open(&job->thread, loop, &ops);
 }
 

@@ -11,6 +11,7 @@ struct log_job { /* The owner sets the callbacks, `self` and the client's role. 
     void (*on_done)(void *self, const char *error);
     void (*free)(struct log_job *job); /* Frees the enclosing struct after job_thread_close. */
     void *self;
+    const char *type; /* The connector type. */
 };
 
 void log_job_open(struct log_job *job, uv_loop_t *loop, const struct connection_class *class,

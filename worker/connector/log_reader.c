@@ -110,7 +110,8 @@ void log_partition_add(struct log_partition *partition, const struct log_record 
 
 static bool stops_at_loss(const struct log_reader *reader)
 {
-    return strcmp(connector_param(&reader->job.client.params, "on_data_loss", ""), "continue") != 0;
+    const char *choice = connector_param_or_default(&reader->job.client.params, reader->job.type, "on_data_loss");
+    return strcmp(choice, "continue") != 0;
 }
 
 void log_partition_skip_removed(struct log_partition *partition, uint64_t end)

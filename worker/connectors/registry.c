@@ -1,6 +1,7 @@
 /* The only list of connector implementations. */
 #include "worker/connectors/registry.h"
 
+#include "common/catalog/connector_params.h"
 #include "worker/connectors/file/file_sink.h"
 #include "worker/connectors/http/http_sink.h"
 #include "worker/connectors/kafka/kafka.h"
@@ -31,6 +32,8 @@ static const struct connection_class *const classes[] = {
 
 const struct connection_class *connector_class_find(struct text type, const char *client)
 {
+    const struct connector_rule *rule = connector_rule_find(type, TEXT("client"));
+    if (client == NULL && rule != NULL) client = rule->default_value;
     for (size_t i = 0; i < ARRAY_COUNT(classes); i++)
         if (text_is(type, classes[i]->type) && (client == NULL || strcmp(client, classes[i]->client) == 0))
             return classes[i];

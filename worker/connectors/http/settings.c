@@ -7,10 +7,6 @@
 #include "common/base/url.h"
 #include "common/catalog/http_syntax.h"
 
-#define TIMEOUT_MS_DEFAULT 5000u
-#define TIMEOUT_MS_MAX 600000u
-#define BATCH_MAX 10000u
-#define PARALLEL_MAX 128u
 #define MASKED_BYTES_MIN 8u /* Shorter values are likely to be ordinary words, such as a database name. */
 
 static bool append_origin(struct text_builder *out, const char *prefix, const char *source)
@@ -69,15 +65,13 @@ int http_settings_init(struct http_settings *out, const struct connector_params 
     int rc = connector_params_check_conflicts(params, "http", why);
     if (rc == 0) rc = check_url(params, "url", why);
     if (rc == 0 && connector_param(params, "proxy", NULL) != NULL) rc = check_url(params, "proxy", why);
-    if (rc == 0)
-        rc =
-            connector_param_u32(params, "timeout_ms", TIMEOUT_MS_DEFAULT, 1, TIMEOUT_MS_MAX, &settings.timeout_ms, why);
-    if (rc == 0) rc = connector_param_u32(params, "batch", 1, 1, BATCH_MAX, &settings.batch, why);
-    if (rc == 0) rc = connector_param_u32(params, "parallel", 1, 1, PARALLEL_MAX, &settings.parallel, why);
+    if (rc == 0) rc = connector_param_u32(params, "http", "timeout_ms", &settings.timeout_ms, why);
+    if (rc == 0) rc = connector_param_u32(params, "http", "batch", &settings.batch, why);
+    if (rc == 0) rc = connector_param_u32(params, "http", "parallel", &settings.parallel, why);
     if (rc == 0) rc = transfers_load(why);
     if (rc != 0) return rc;
     settings.params = connector_params_copy(params);
-    settings.sends_json_lines = strcmp(connector_param(params, "batch_format", ""), "lines") == 0;
+    settings.sends_json_lines = strcmp(connector_param_or_default(params, "http", "batch_format"), "lines") == 0;
     read_headers(&settings);
     *out = settings;
     return 0;
@@ -102,7 +96,6 @@ void http_settings_apply(const struct http_settings *settings, const struct tran
         const char *fallback;
     } strings[] = {
         {"url", CURLOPT_URL, NULL},
-        {"method", CURLOPT_CUSTOMREQUEST, NULL},
         {"username", CURLOPT_USERNAME, NULL},
         {"password", CURLOPT_PASSWORD, NULL},
         {"cert_file", CURLOPT_SSLCERT, NULL},
@@ -115,6 +108,8 @@ void http_settings_apply(const struct http_settings *settings, const struct tran
     for (size_t i = 0; i < ARRAY_COUNT(strings); i++)
         libcurl.curl_easy_setopt(handle, strings[i].option,
                                  connector_param(&settings->params, strings[i].param, strings[i].fallback));
+    libcurl.curl_easy_setopt(handle, CURLOPT_CUSTOMREQUEST,
+                             connector_param_or_default(&settings->params, "http", "method"));
     const char *ca_file = connector_param(&settings->params, "ca_file", getenv("SSL_CERT_FILE"));
     if (ca_file != NULL) libcurl.curl_easy_setopt(handle, CURLOPT_CAINFO, ca_file);
     /* A CA directory would widen the trust of ca_file, and make libcurl parse the CA bundle for every connection. */

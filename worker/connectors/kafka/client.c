@@ -97,7 +97,7 @@ bool kafka_should_retry(const struct kafka *kafka, rd_kafka_resp_err_t error, ui
 
 static const char *security_protocol(const struct connector_params *params)
 {
-    bool is_tls = strcmp(connector_param(params, "tls", ""), "true") == 0 ||
+    bool is_tls = strcmp(connector_param_or_default(params, "kafka", "tls"), "true") == 0 ||
                   connector_param(params, "ca_file", NULL) != NULL ||
                   connector_param(params, "cert_file", NULL) != NULL;
     const char *implied = is_tls ? "SSL" : "PLAINTEXT";
@@ -122,21 +122,22 @@ static void on_delivery(rd_kafka_t *handle UNUSED, const rd_kafka_message_t *mes
 rd_kafka_t *kafka_open_handle(struct kafka *kafka, rd_kafka_type_t type, const struct kafka_setting *settings)
 {
     const struct connector_params *params = &kafka->client->params;
-    const struct kafka_setting common[] = {{"bootstrap.servers", connector_param(params, "brokers", "")},
-                                           {"client.id", connector_param(params, "client_id", "perun")},
-                                           {"security.protocol", security_protocol(params)},
-                                           {"sasl.mechanism", connector_param(params, "sasl_mechanism", "PLAIN")},
-                                           {"sasl.username", connector_param(params, "username", NULL)},
-                                           {"sasl.password", connector_param(params, "password", NULL)},
-                                           {"ssl.ca.location", connector_param(params, "ca_file", NULL)},
-                                           {"ssl.certificate.location", connector_param(params, "cert_file", NULL)},
-                                           {"ssl.key.location", connector_param(params, "key_file", NULL)},
-                                           {"ssl.endpoint.identification.algorithm", "https"},
-                                           {"socket.nagle.disable", "true"},
-                                           {"socket.keepalive.enable", "true"},
-                                           {"reconnect.backoff.max.ms", "1000"},
-                                           {"topic.metadata.refresh.interval.ms", "30000"},
-                                           {0}};
+    const struct kafka_setting common[] = {
+        {"bootstrap.servers", connector_param(params, "brokers", "")},
+        {"client.id", connector_param_or_default(params, "kafka", "client_id")},
+        {"security.protocol", security_protocol(params)},
+        {"sasl.mechanism", connector_param_or_default(params, "kafka", "sasl_mechanism")},
+        {"sasl.username", connector_param(params, "username", NULL)},
+        {"sasl.password", connector_param(params, "password", NULL)},
+        {"ssl.ca.location", connector_param(params, "ca_file", NULL)},
+        {"ssl.certificate.location", connector_param(params, "cert_file", NULL)},
+        {"ssl.key.location", connector_param(params, "key_file", NULL)},
+        {"ssl.endpoint.identification.algorithm", "https"},
+        {"socket.nagle.disable", "true"},
+        {"socket.keepalive.enable", "true"},
+        {"reconnect.backoff.max.ms", "1000"},
+        {"topic.metadata.refresh.interval.ms", "30000"},
+        {0}};
     char why[512];
     rd_kafka_conf_t *conf = rd.rd_kafka_conf_new();
     rd.rd_kafka_conf_set_opaque(conf, kafka);
@@ -157,7 +158,7 @@ static rd_kafka_t *open_producer(struct kafka *kafka)
     const struct kafka_setting settings[] = {
         {"enable.idempotence", "true"}, /* Implies acks=all. */
         {"partitioner", "murmur2_random"}, /* The default of the Java client. */
-        {"compression.type", connector_param(&kafka->client->params, "compression", NULL)},
+        {"compression.type", connector_param_or_default(&kafka->client->params, "kafka", "compression")},
         {"linger.ms", "10000"},
         {"message.max.bytes", "100000000"},
         {"retries", "10"}, /* A lasting error must be reported with its cause instead of as a timeout. */

@@ -14,7 +14,8 @@ static const char *topic_of(const char *name, uint32_t route)
 
 static const char *unsupported_reason(const struct source_session *session, const struct connector_params *params)
 {
-    if (strcmp(connector_param(params, "client", ""), "paho") == 0) return "the input connector uses `client: paho`";
+    if (strcmp(connector_param_or_default(params, "mqtt", "client"), "paho") == 0)
+        return "the input connector uses `client: paho`";
     for (uint32_t i = 0; i < session->filters_count; i++) {
         if (session->filters[i].delivery == DELIVERY_AT_MOST_ONCE || !session->is_persistent)
             return "an input uses `qos: 0` or `clean: true`";

@@ -4,7 +4,7 @@
 #include "common/base/mem.h"
 #include "common/base/url.h"
 
-#define TIMEOUT_MS_MAX 600000u
+#define INFLIGHT_DEFAULT 20u /* The native client raises it for some programs. */
 #define WINDOW_DEFAULT 64u /* Larger windows are slower, because Paho searches its lists for each message. */
 
 /* Parses scheme://[user[:password]@]host[:port][/path], where the scheme is mqtt, mqtts, ws or wss. */
@@ -69,45 +69,41 @@ static uint16_t default_port(const struct mqtt_options *o)
 static int read_port(struct mqtt_options *o, const struct connector_params *params, uint16_t url_port,
                      struct text_builder *why)
 {
-    uint32_t port;
-    int rc = connector_param_u32(params, "port", url_port == 0 ? default_port(o) : url_port, 1, 65535, &port, why);
+    uint32_t port = url_port == 0 ? default_port(o) : url_port;
+    int rc = connector_param_u32(params, "mqtt", "port", &port, why);
     if (rc == 0) o->port = (uint16_t)port;
     return rc;
 }
 static int read_version(struct mqtt_options *o, const struct connector_params *params, struct text_builder *why)
 {
-    const char *version = connector_param(params, "version", "5");
+    const char *version = connector_param_or_default(params, "mqtt", "version");
     o->is_v5 = strcmp(version, "5") == 0 || strcmp(version, "5.0") == 0;
     if (o->is_v5 || strcmp(version, "3.1.1") == 0 || strcmp(version, "4") == 0) return 0;
     text_append_cstr(why, "parameter version must be 5 or 3.1.1");
     return ERR_INVALID;
 }
-static int read_timeouts(struct mqtt_options *o, const struct connector_params *params, struct text_builder *why)
-{
-    int rc = connector_param_u32(params, "silence_ms", 1500, 0, TIMEOUT_MS_MAX, &o->silence_ms, why);
-    if (rc == 0)
-        rc =
-            connector_param_u32(params, "response_timeout_ms", 5000, 100, TIMEOUT_MS_MAX, &o->response_timeout_ms, why);
-    return rc;
-}
 int mqtt_options_read(struct mqtt_options *out, const struct connector_params *params, struct text_builder *why)
 {
     struct mqtt_options o = {.ca_file = connector_param(params, "ca_file", connector_param(params, "ca", NULL)),
                              .cert_file = connector_param(params, "cert_file", NULL),
-                             .key_file = connector_param(params, "key_file", NULL)};
+                             .key_file = connector_param(params, "key_file", NULL),
+                             .window = WINDOW_DEFAULT,
+                             .inflight = INFLIGHT_DEFAULT};
     uint16_t url_port = 0;
     int rc = read_address(&o, params, &url_port, why);
     bool implies_tls = o.is_tls || o.ca_file != NULL || o.cert_file != NULL || o.key_file != NULL;
-    if (rc == 0) rc = connector_param_bool(params, "tls", implies_tls, &o.is_tls, why);
+    if (rc == 0) rc = connector_param_bool(params, "mqtt", "tls", &o.is_tls, why);
+    o.is_tls |= implies_tls; /* An explicit `false` is reported as a conflict below. */
     if (rc == 0) rc = read_websocket(&o, params, why);
     if (rc == 0) rc = read_port(&o, params, url_port, why);
     if (rc == 0) rc = read_version(&o, params, why);
-    if (rc == 0) rc = connector_param_bool(params, "clean", false, &o.is_clean, why);
-    if (rc == 0) rc = connector_param_u32(params, "keepalive", 60, 1, 65535, &o.keepalive_s, why);
-    if (rc == 0) rc = read_timeouts(&o, params, why);
-    if (rc == 0) rc = connector_param_u32(params, "session_expiry", 3600, 1, UINT32_MAX - 1, &o.session_expiry_s, why);
-    if (rc == 0) rc = connector_param_u32(params, "window", WINDOW_DEFAULT, 1, 1000, &o.window, why);
-    if (rc == 0) rc = connector_param_u32(params, "inflight", 20, 1, 65535, &o.inflight, why);
+    if (rc == 0) rc = connector_param_bool(params, "mqtt", "clean", &o.is_clean, why);
+    if (rc == 0) rc = connector_param_u32(params, "mqtt", "keepalive", &o.keepalive_s, why);
+    if (rc == 0) rc = connector_param_u32(params, "mqtt", "silence_ms", &o.silence_ms, why);
+    if (rc == 0) rc = connector_param_u32(params, "mqtt", "response_timeout_ms", &o.response_timeout_ms, why);
+    if (rc == 0) rc = connector_param_u32(params, "mqtt", "session_expiry", &o.session_expiry_s, why);
+    if (rc == 0) rc = connector_param_u32(params, "mqtt", "window", &o.window, why);
+    if (rc == 0) rc = connector_param_u32(params, "mqtt", "inflight", &o.inflight, why);
     if (rc == 0) rc = connector_params_check_conflicts(params, "mqtt", why);
     if (rc != 0) {
         mqtt_options_free(&o);

@@ -40,7 +40,7 @@ static bool has_persistent_session(const struct session_request *request)
     bool is_clean = false, has_acknowledged = false;
     for (uint32_t i = 0; i < request->session->filters_count; i++)
         has_acknowledged |= request->session->filters[i].delivery > 0;
-    bool is_known = connector_param_bool(request->params, "clean", false, &is_clean, &why) == 0;
+    bool is_known = connector_param_bool(request->params, "mqtt", "clean", &is_clean, &why) == 0;
     return has_acknowledged && is_known && !is_clean;
 }
 
@@ -61,10 +61,10 @@ static void identify(const struct session_request *requests, uint32_t count, con
         struct source_session *session = requests[i].session;
         if (session == NULL) continue;
         struct text_builder id = {0};
-        const char *prefix = connector_param(requests[i].params, "client_id", NULL);
-        bool is_given = prefix != NULL && is_local;
+        const char *prefix = connector_param_or_default(requests[i].params, "mqtt", "client_id");
+        bool is_given = is_local && connector_param(requests[i].params, "client_id", NULL) != NULL;
         bool needs_suffix = !is_given || count_with_prefix(requests, count, prefix) > 1;
-        text_append_cstr(&id, prefix == NULL ? "perun" : prefix);
+        text_append_cstr(&id, prefix);
         if (!is_given) text_append_format(&id, "-%s", pipeline_id);
         if (needs_suffix && session->filters_count == 0) text_append_format(&id, "-to-%s", requests[i].connector);
         if (needs_suffix && session->tag != 0) text_append_format(&id, "-%08x", session->tag);

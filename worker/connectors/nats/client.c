@@ -77,7 +77,8 @@ static natsStatus set_tls(natsOptions *options, const struct connector_params *p
 {
     const char *ca = connector_param(params, "ca_file", NULL), *cert = connector_param(params, "cert_file", NULL),
                *name = connector_param(params, "server_name", NULL);
-    bool is_tls = ca != NULL || cert != NULL || name != NULL || strcmp(connector_param(params, "tls", ""), "true") == 0;
+    bool is_tls = ca != NULL || cert != NULL || name != NULL ||
+                  strcmp(connector_param_or_default(params, "nats", "tls"), "true") == 0;
     (void)nats_servers_are_valid(text_of(connector_param(params, "servers", "")), &is_tls);
     natsStatus status = libnats.natsOptions_SetSecure(options, is_tls);
     if (status == NATS_OK && ca != NULL) status = libnats.natsOptions_LoadCATrustedCertificates(options, ca);

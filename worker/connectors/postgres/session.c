@@ -10,7 +10,6 @@
 #include "common/base/restricted.h"
 #include "common/base/shared_library.h"
 
-#define TIMEOUT_DEFAULT_MS 30000u
 #define CONNECT_TIMEOUT_MS_MAX 10000u
 #define TIMEOUT_MARGIN_MS 500u /* Lets the server report its statement timeout first. */
 #define MESSAGE_BYTES_MAX 400u
@@ -31,15 +30,13 @@ static struct {
 void pg_session_init(struct pg_session *session, const struct connector_params *params, const struct targets *targets,
                      const char *application_name)
 {
-    uint64_t timeout_ms;
-    if (text_parse_u64(text_of(connector_param(params, "timeout_ms", "")), INT32_MAX, &timeout_ms) != 0)
-        timeout_ms = TIMEOUT_DEFAULT_MS;
+    uint32_t timeout_ms = connector_param_number(params, "postgres", "timeout_ms");
     *session = (struct pg_session){.params = connector_params_copy(params),
                                    .targets = targets_copy(targets),
                                    .application_name = mem_strdup(application_name),
-                                   .timeout_ms = (uint32_t)timeout_ms,
-                                   .connect_timeout_ms = timeout_ms < CONNECT_TIMEOUT_MS_MAX ? (uint32_t)timeout_ms
-                                                                                             : CONNECT_TIMEOUT_MS_MAX,
+                                   .timeout_ms = timeout_ms,
+                                   .connect_timeout_ms =
+                                       timeout_ms < CONNECT_TIMEOUT_MS_MAX ? timeout_ms : CONNECT_TIMEOUT_MS_MAX,
                                    .cancel_fd = -1};
 }
 
@@ -54,8 +51,8 @@ void pg_session_free(struct pg_session *session)
 
 bool pg_append_address(const struct connector_params *params, struct text_builder *out)
 {
-    text_append_format(out, "%s:%s/%s", connector_param(params, "host", ""), connector_param(params, "port", "5432"),
-                       connector_param(params, "database", ""));
+    text_append_format(out, "%s:%s/%s", connector_param(params, "host", ""),
+                       connector_param_or_default(params, "postgres", "port"), connector_param(params, "database", ""));
     return true;
 }
 
@@ -151,9 +148,9 @@ static void append_conninfo(struct text_builder *out, const struct pg_session *s
     bool must_verify = text_starts_with(text_of(mode), "verify");
     const char *const settings[][2] = {
         {"host", connector_param(params, "host", "")},
-        {"port", connector_param(params, "port", "5432")},
+        {"port", connector_param_or_default(params, "postgres", "port")},
         {"dbname", connector_param(params, "database", "")},
-        {"user", connector_param(params, "username", "postgres")},
+        {"user", connector_param_or_default(params, "postgres", "username")},
         {"password", connector_param(params, "password", "")},
         {"sslmode", mode},
         {"sslrootcert", connector_param(params, "ca_file", must_verify ? SYSTEM_CA_FILE : NO_FILE)},

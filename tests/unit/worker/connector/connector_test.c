@@ -6,6 +6,7 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
+#include "common/catalog/connector_params.h"
 #include "tests/unit/test.h"
 
 TEST(env_references_read_only_secret_variables)
@@ -111,4 +112,26 @@ TEST(file_references_cannot_escape_the_secrets_directory)
     tree_remove(top);
     connector_params_free(&params);
     text_builder_free(&why);
+}
+
+TEST(every_default_in_the_catalog_is_an_allowed_value)
+{
+    const struct connector_rule *rule;
+    for (size_t i = 0; (rule = connector_rule_at(i)) != NULL; i++) {
+        CHECK((rule->value == CONNECTOR_CHOICE) == (rule->choices != NULL));
+        CHECK((rule->value == CONNECTOR_NUMBER) == (rule->max > 0));
+        if (rule->default_value != NULL) CHECK(connector_rule_allows(rule, text_of(rule->default_value)));
+    }
+}
+
+TEST(a_missing_parameter_has_the_default_of_its_connector_type)
+{
+    OWNED(connector_params) params = {0};
+    OWNED(text_builder) why = {0};
+    CHECK_INT(connector_param_number(&params, "nats", "timeout_ms"), 5000);
+    CHECK_INT(connector_param_number(&params, "postgres", "timeout_ms"), 30000);
+    CHECK_STR(connector_param_or_default(&params, "postgres", "port"), "5432");
+    CHECK(connector_param_or_default(&params, "mqtt", "port") == NULL); /* It depends on TLS. */
+    CHECK_INT(connector_params_add(&params, TEXT("timeout_ms"), TEXT("200"), NULL, &why), 0);
+    CHECK_INT(connector_param_number(&params, "postgres", "timeout_ms"), 200);
 }
