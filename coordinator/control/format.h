@@ -14,6 +14,8 @@
 #define CONTROL_FORMAT_MIN 8u
 /* From this format on, a rollback also restores the stored connector. */
 #define CONTROL_FORMAT_RESTORES_CONNECTORS 9u
+/* From this format on, apply sets standby.lost_at_ms and copies.promoted_epoch. */
+#define CONTROL_FORMAT_TRACKS_STANDBYS 9u
 
 static inline bool control_format_is_obsolete(uint32_t format)
 {

@@ -3,6 +3,7 @@
 #include <stdlib.h>
 
 #include "common/base/mem.h"
+#include "coordinator/control/format.h"
 #include "coordinator/control/machine.h"
 #include "coordinator/control/snapshot_fields.h"
 
@@ -202,7 +203,7 @@ void instance_assign(struct change *change, struct instance *instance, struct wo
     const struct worker *source = copies_source(change->c, instance);
     if (source != NULL && !copy_role_is(&instance->copies.primary, source->id)) {
         holders_promote_standby(instance);
-        instance->copies.promoted_epoch = epoch;
+        if (change->c->format >= CONTROL_FORMAT_TRACKS_STANDBYS) instance->copies.promoted_epoch = epoch;
     }
     holders_forget_listings(instance);
     instance->assigned_at_ms = change->cmd->at_ms;

@@ -10,6 +10,7 @@
  *   state.
  * - During an in-place update, the standby replicates the previous program until the worker is ready to replace it. */
 #include "common/base/mem.h"
+#include "coordinator/control/format.h"
 #include "coordinator/control/machine.h"
 
 #define FAILED_WORKERS_MAX 16u
@@ -62,7 +63,8 @@ void standby_release(struct change *change, struct instance *instance)
     standby->worker = NULL;
     standby->epoch = standby->seq = 0;
     standby->since_ms = change->cmd->at_ms;
-    if (standby->is_in_sync) standby->lost_at_ms = change->cmd->at_ms;
+    if (standby->is_in_sync && change->c->format >= CONTROL_FORMAT_TRACKS_STANDBYS)
+        standby->lost_at_ms = change->cmd->at_ms;
     standby->is_in_sync = false;
     standby_update_wanted(change->c, instance);
 }

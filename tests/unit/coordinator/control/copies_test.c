@@ -1,4 +1,5 @@
 /* Tests which copy of a pipeline's state may start, how long it is awaited and when it is released. */
+#include "coordinator/control/format.h"
 #include "tests/unit/coordinator/control/world.h"
 #include "tests/unit/test.h"
 
@@ -104,6 +105,21 @@ TEST(restarted_standby_starts_unless_the_primary_has_reported_its_loss)
     CHECK(world_lose(&w, "w2") == 0 && world_report_primary(&w, "p0", 0, 2) == 0 && world_lose(&w, "w1") == 0);
     CHECK_INT(world_join(&w, "w2", 2), 0);
     CHECK_PLANNED(&w, "p0 WaitingForState w1@1");
+    finish(&w, 0);
+}
+
+/* Another coordinator may restore the same history from a snapshot, which lacks these fields. */
+TEST(log_of_an_earlier_format_sets_no_field_that_its_snapshots_lack)
+{
+    struct world w;
+    const struct instance *instance = start_pair(&w, true);
+    w.control->format = CONTROL_FORMAT_MIN;
+    CHECK(world_lose(&w, "w2") == 0 && world_lose(&w, "w1") == 0);
+    (void)world_run(&w);
+    CHECK_INT(world_join(&w, "w2", 2), 0);
+    CHECK_PLANNED(&w, "p0 Deploying w2@3");
+    CHECK_INT(instance->standby.lost_at_ms, 0);
+    CHECK_INT(instance->copies.promoted_epoch, 0);
     finish(&w, 0);
 }
 
