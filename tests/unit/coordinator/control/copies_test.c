@@ -153,6 +153,18 @@ TEST(unreadable_copies_stay_in_sync_and_outlast_the_default_wait)
     finish(&w, 0);
 }
 
+TEST(promotion_is_not_undone_if_the_new_primary_has_run)
+{
+    struct world w;
+    const struct instance *instance = lose_pair(&w, true);
+    CHECK_INT(world_join(&w, "w2", 2), 0);
+    CHECK_PLANNED(&w, "p0 Deploying w2@3");
+    CHECK(world_report_primary(&w, "p0", 0, 0) == 0 && world_join(&w, "w2", 3) == 0);
+    CHECK_INT(world_claim(&w, RUN_CLAIM_UNREADABLE), 0);
+    CHECK_STR(instance->copies.primary.worker, "w2");
+    finish(&w, 0);
+}
+
 TEST(damaged_primary_falls_back_to_the_standby_and_then_to_the_newest_copy)
 {
     struct world w;

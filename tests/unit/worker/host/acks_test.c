@@ -33,3 +33,23 @@ TEST(ack_waits_for_its_output_unless_the_sink_orders_them)
         channel_drop_acks(&channel);
     }
 }
+
+TEST(inputs_without_an_ack_share_a_record_that_waits_for_all_their_outputs)
+{
+    struct connection_class class = {.source = &(struct source_ops){.ack = count_ack},
+                                     .sink = &(struct sink_ops){.flush = flush}};
+    struct channel_data data = {.connection = &(struct connection){0}, .published = 1, .published_for = 1};
+    struct channel channel = {.class = &class, .data = &data};
+    struct instance instance = {.channels = &channel, .channels_count = 1, .data = &(struct instance_data){.cause = 1}};
+    channel.instance = &instance;
+    channel_acknowledge(&channel, ACK_NONE);
+    size_t record_bytes = data.waiting_acks.length;
+    instance.data->cause = 2; /* The second input has no output. */
+    channel_acknowledge(&channel, ACK_NONE);
+    instance_release_acks(&instance);
+    CHECK(record_bytes > 0 && data.waiting_acks.length == record_bytes);
+    data.settled = 1;
+    instance_release_acks(&instance);
+    CHECK_INT(data.waiting_acks.length, 0);
+    channel_drop_acks(&channel);
+}

@@ -1,9 +1,10 @@
-/* Tests when a journal file counts as intact. */
+/* Tests when a journal file counts as intact, and when it is replaced or deleted. */
 #include <fcntl.h>
 #include <stdlib.h>
 #include <unistd.h>
 
 #include "tests/unit/test.h"
+#include "worker/host/copy_store.h"
 #include "worker/replication/journal_file.h"
 
 #define BOOT_ID_AT 16
@@ -103,4 +104,19 @@ TEST(journal_is_replaced_only_when_the_new_file_is_installed)
     destroy(file, directory);
     journal_file_free(next);
     journal_file_free(unfinished);
+}
+
+TEST(deleting_a_copy_sets_a_damaged_journal_aside)
+{
+    char directory[] = "/tmp/perun-journal-XXXXXX";
+    OWNED(text_builder) aside = {0};
+    struct journal_file *file = create(directory);
+    struct copy_store copies;
+    flip_bit(file, STATUS_AT);
+    CHECK(copy_store_open(&copies, directory));
+    copy_store_delete(&copies, copy_store_touch(&copies, "p", COPY_LATEST, NULL));
+    text_append_format(&aside, "%s/p.journal.aside-1", directory);
+    CHECK_INT(unlink(text_builder_cstr(&aside)), 0);
+    copy_store_free(&copies);
+    destroy(file, directory);
 }
