@@ -65,7 +65,7 @@ struct ws_revoke {
     uint64_t epoch; /* The worker stops instances with this epoch or a lower one. */
     bool is_undeployed; /* The pipeline is no longer deployed, so its broker session may be deleted too. */
 };
-struct ws_probe_peer { /* Asks a worker to check whether another worker is alive. */
+struct ws_probe_peer { /* Requests that a worker check whether another worker is alive. */
     uint64_t session; /* The other worker's session, which identifies it in the response. */
     const char *address; /* URL of the other worker's API. */
     uint32_t timeout_ms;

@@ -272,8 +272,8 @@ bool liveness_needs_probe(const struct liveness *l, uint64_t session, uint64_t i
     return s != NULL && is_orphaned(l, s, now_ms) && has_elapsed(now_ms, s->probed_ms, interval_ms);
 }
 
-/* The probe times out when the worker's own coordinator would have given up on it. A probe that starts late still gets
- * a quarter of that time. */
+/* The probe times out when the worker's own coordinator would have declared it lost. A probe that starts late still
+ * gets a quarter of that time. */
 uint32_t liveness_begin_probe(struct liveness *l, uint64_t session, uint64_t now_ms)
 {
     uint64_t limit_ms = l->options.silence_ms, silent_ms = liveness_silent_ms(l, session, now_ms);

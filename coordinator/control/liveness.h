@@ -6,7 +6,7 @@
  * after a grace period, which starts at detection or at the leader's election, whichever is later.
  *
  * The grace period ends early if another worker cannot reach the worker either. This is the indirect probe of SWIM
- * (Das, Gupta and Motivala, 2002). It tells the loss of a whole machine from the loss of only its coordinator. */
+ * (Das, Gupta and Motivala, 2002). It distinguishes the loss of a machine from the loss of only its coordinator. */
 #pragma once
 
 #include "coordinator/control/state.h"

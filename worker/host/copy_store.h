@@ -51,5 +51,5 @@ MUST_CHECK bool copy_store_protect(const struct copy_store *store, struct stored
 struct run_copy copy_store_describe(const struct copy_store *store, struct stored_copy *copy);
 /* Frees a savepoint that is old and that the journal duplicates. Call after copy_store_describe. */
 void stored_copy_trim(struct stored_copy *copy);
-/* Calls copy_store_protect. Accepts NULL. */
+/* Deletes the copy and its journal. Does nothing if copy_store_protect fails, or if `copy` is NULL. */
 void copy_store_delete(struct copy_store *store, struct stored_copy *copy);

@@ -71,7 +71,7 @@ bool journal_describe_obstacle(struct text_builder *out, const char *state_dir, 
         text_append_format(out, ": %s; run the version that wrote it", journal_verdict_text(verdict));
     return true;
 }
-/* Fails only for a temporary lack of resources, which must not make a journal pass for one of an earlier boot. */
+/* Fails only for a temporary lack of resources. With an empty boot id, an intact journal would count as unsynced. */
 static bool current_preamble(struct preamble *out)
 {
     *out = (struct preamble){.magic = MAGIC, .format = FORMAT};
