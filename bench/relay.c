@@ -105,7 +105,8 @@ static void relay_on_packet(struct peer *p, const struct mqtt_frame *frame, stru
     case MQTT_CONNACK:
         mqtt_subscribe_write(
             &p->out,
-            &(struct mqtt_subscribe){.id = 65535, .filters = &(struct mqtt_filter){p->topic_in, p->qos}, .count = 1},
+            &(struct mqtt_subscribe){
+                .id = 65535, .filters = &(struct mqtt_filter){.filter = p->topic_in, .qos = p->qos}, .count = 1},
             false);
         return;
     case MQTT_SUBACK: (void)printf("ready\n"), (void)fflush(stdout); return;
