@@ -39,7 +39,7 @@ struct tracer {
 
 struct context { /* The values that an expression can read. */
     const struct flow *event;
-    const struct flow *aggregated; /* The inputs of first() and last(), or NULL if there may be none. */
+    const struct flow *aggregated; /* The inputs of aggregate functions, or NULL if there may be none. */
     const struct paths *locals; /* Indexed by slot. NULL outside a function. */
 };
 
@@ -144,7 +144,9 @@ static struct paths trace_call(struct tracer *t, const struct context *in, const
 {
     if (!call->is_given)
         return in->event->has_message ? trace_message_call(t, expr_key_name(t->c->front, call)) : (struct paths){0};
-    if (in->aggregated == NULL || !aggregate_has(call->index, AGG_PICKS)) return (struct paths){0};
+    if (in->aggregated == NULL) return (struct paths){0};
+    bool is_extreme = call->index == AGGREGATE_MIN || call->index == AGGREGATE_MAX;
+    if (!is_extreme && !aggregate_has(call->index, AGG_PICKS)) return (struct paths){0};
     return trace(t, &(struct context){.event = in->aggregated}, call->operands.items[0]);
 }
 
