@@ -35,14 +35,14 @@ bool program_measures_silence(const struct program_operator *op)
 
 bool program_forwards_window(const struct program_operator *op)
 {
-    switch (op->kind) {
-    case OPERATOR_WINDOW: return op->window->kind == PROGRAM_WINDOW_ALL || op->window->is_trailing;
-    case OPERATOR_JOIN: return op->join->pairs_windows;
-    case OPERATOR_UNNEST: return op->element_time == NULL;
-    case OPERATOR_DEBOUNCE:
-    case OPERATOR_MATCH: return false;
-    default: return true;
-    }
+    return op->kind != OPERATOR_UNNEST || op->element_time == NULL;
+}
+
+/* True if the operator can hold an input and use it in a later output. */
+static bool may_delay(const struct program_operator *op)
+{
+    if (op->kind == OPERATOR_WINDOW) return op->window->kind != PROGRAM_WINDOW_ALL && !op->window->is_trailing;
+    return op->kind == OPERATOR_DEBOUNCE || op->kind == OPERATOR_THROTTLE || op->kind == OPERATOR_MATCH;
 }
 
 /* ---- Joins of windows ---- */
@@ -67,12 +67,12 @@ static const struct program_window *input_window(const struct program_stream *st
     return common;
 }
 
-/* Returns the window to which every output of the operator belongs, or NULL. A throttle delays some of its outputs. */
+/* Returns the window to which every output of the operator belongs, or NULL. */
 static const struct program_window *output_window(const struct program_operator *op, const struct program_window *input)
 {
     if (op->kind == OPERATOR_WINDOW && op->window->kind == PROGRAM_WINDOW_TIME)
         return op->window->is_from_first ? NULL : op->window;
-    return program_forwards_window(op) && op->kind != OPERATOR_THROTTLE ? input : NULL;
+    return program_forwards_window(op) && !may_delay(op) ? input : NULL;
 }
 
 void program_pair_windows(struct program *program)

@@ -17,7 +17,7 @@ static void describe_window(const struct program_window *window, bool is_event_t
     if (window->kind == PROGRAM_WINDOW_SESSION || window->kind == PROGRAM_WINDOW_TRAILING)
         timing->timeout_ms = window->length;
     if (window->kind != PROGRAM_WINDOW_TIME) return;
-    timing->is_time_window = timing->emits_windows = timing->forwards_window = true;
+    timing->is_time_window = timing->emits_windows = true;
     timing->timeout_ms = window->slide > 0 ? window->slide : window->length;
     if (window->is_from_first) return;
     timing->period = &window->period;
