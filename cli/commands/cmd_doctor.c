@@ -323,6 +323,9 @@ static void check_authentication(struct doctor *d, const struct json *members)
 struct workers {
     struct doctor *doctor;
     const char *version; /* The leader's software version, or NULL. */
+    const struct json *members;
+    struct map hosts; /* Set of the hosts of the ready workers. */
+    struct map with_quorum; /* Set of the ready workers whose host is needed for the quorum. */
     const struct json *losses; /* The worker_lost history events, oldest first. */
     uint64_t ready, free_capacity; /* Number of ready workers, and how many more pipelines they can run in total. */
     /* Pipeline count and free capacity of the worker with the most pipelines. */
@@ -337,6 +340,38 @@ static const char *loss_reason(const struct workers *workers, const char *id, co
         if (strcmp(json_text_or(json_get(loss, "subject"), "id", ""), id) == 0)
             reason = json_text_or(loss, "why", reason);
     return reason;
+}
+
+/* True if the voters on other hosts are no majority. */
+static bool is_needed_for_quorum(const struct json *members, const char *host)
+{
+    uint64_t voters = 0, elsewhere = 0;
+    for (const struct json *m = json_first(json_get(members, "members")); m != NULL; m = json_next(m)) {
+        struct url url;
+        if (strcmp(json_text_or(m, "role", ""), "voter") != 0) continue;
+        voters++;
+        elsewhere +=
+            url_parse(&url, json_text_or(m, "address", ""), URL_HTTP, NULL) != 0 || strcmp(url.host, host) != 0;
+    }
+    return elsewhere * 2 <= voters;
+}
+
+static void note_host(struct workers *workers, const char *id, const char *address)
+{
+    struct url url;
+    if (url_parse(&url, address, URL_HTTP, NULL) != 0) return;
+    map_put_cstr(&workers->hosts, url.host, workers);
+    if (is_needed_for_quorum(workers->members, url.host)) map_put_cstr(&workers->with_quorum, id, workers);
+}
+
+/* Any worker can be given a standby. If all workers share one host, no primary would survive its loss anyway. */
+static void check_hosts(struct workers *workers)
+{
+    if (workers->hosts.count > 1)
+        MAP_EACH (entry, &workers->with_quorum)
+            add_finding(workers->doctor, FOUND_STANDBY_WITH_QUORUM, entry->key, NULL);
+    map_free(&workers->hosts);
+    map_free(&workers->with_quorum);
 }
 
 static void check_worker(void *arg, const struct json *w)
@@ -362,6 +397,7 @@ static void check_worker(void *arg, const struct json *w)
     if (strcmp(json_text_or(w, "transport", "ws"), "rest") == 0) add_finding(d, FOUND_WORKER_NO_WEBSOCKET, id, NULL);
     if (free_capacity == 0) add_counted_finding(d, FOUND_WORKER_FULL, id, capacity, "pipeline");
     add_node(d, "worker", id, json_text_or(w, "address", ""), true);
+    note_host(workers, id, json_text_or(w, "address", ""));
     workers->ready++;
     workers->free_capacity += free_capacity;
     if (running < workers->busiest_count) return;
@@ -370,12 +406,14 @@ static void check_worker(void *arg, const struct json *w)
     snprintf(workers->busiest_id, sizeof workers->busiest_id, "%s", id);
 }
 
-static void check_workers(struct doctor *d, const char *version)
+static void check_workers(struct doctor *d, const struct json *members)
 {
     OWNED(client_response) losses = {0};
-    struct workers workers = {.doctor = d, .version = version};
+    struct workers workers = {.doctor = d, .version = version_of_leader(members), .members = members};
     if (fetch(d, "/events?kind=worker_lost&last=1000", &losses)) workers.losses = json_get(losses.json, "events");
-    if (client_each(d->client, "/workers", "workers", check_worker, &workers) != EXIT_OK) {
+    int exit_code = client_each(d->client, "/workers", "workers", check_worker, &workers);
+    check_hosts(&workers);
+    if (exit_code != EXIT_OK) {
         map_put_cstr(&d->skipped, "workers", d);
         return;
     }
@@ -647,7 +685,7 @@ static int execute(struct client *client, char *const *arguments)
     d->coordinator_url = client->options->servers.items[client->server_index];
     check_members(d, members.json);
     check_authentication(d, members.json);
-    check_workers(d, version_of_leader(members.json));
+    check_workers(d, members.json);
     check_pipelines(d);
     check_sources(d);
     probe_nodes(d);

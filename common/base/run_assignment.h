@@ -81,7 +81,7 @@ enum run_claim {
     RUN_CLAIM_PROCESSING = 2, /* A sink is failing, but all sources are connected, so the state can change. */
     /* The remaining values accompany RUN_STALE. */
     /* The copy comes from a standby, has never run, and may lack inputs of the previous primary. */
-    RUN_CLAIM_FENCED = 3,
+    RUN_CLAIM_NOT_IN_SYNC = 3,
     RUN_CLAIM_NO_COPY = 4, /* The copy is missing or damaged, or could not be downloaded. */
     RUN_CLAIM_BEFORE_BARRIER = 5, /* The replica was interrupted before it stored its copy at the rescale barrier. */
     RUN_CLAIM_NO_SHARE = 6, /* Another replica's copy at the rescale barrier could not be downloaded. */
@@ -94,7 +94,6 @@ struct run_standby {
     /* The standby's replication endpoint, including the ticket. NULL if the standby has stopped. Its copy then stays
      * in sync until the primary reports it as lost. */
     const char *url;
-    bool may_fence; /* the primary may fence this standby at the broker */
 };
 
 #define RUN_BARRIER_TOPICS "$perun/cut/"

@@ -70,7 +70,6 @@ static const struct wire_fields origin_fields = WIRE_FIELDS(run_origin, origin_r
 static const struct wire_field standby_rows[] = {
     {.key = "epoch", WIRE_U64, AT(run_standby, epoch), WIRE_REQUIRED, .min = 1},
     {.key = "url", WIRE_STRING, AT(run_standby, url), .max = LIMIT_URL_BYTES_MAX},
-    {.key = "fence", WIRE_BOOL, AT(run_standby, may_fence)},
 };
 static const struct wire_fields standby_fields = WIRE_FIELDS(run_standby, standby_rows);
 

@@ -46,7 +46,7 @@ void copies_declined(struct change *change, struct instance *instance, const str
     bool is_primary = copy_role_is(&instance->copies.primary, worker->id);
     instance->copies.lacks_share = report->claim == RUN_CLAIM_NO_SHARE;
     holders_forget_listings(instance);
-    if (is_primary && report->claim == RUN_CLAIM_FENCED) {
+    if (is_primary && report->claim == RUN_CLAIM_NOT_IN_SYNC) {
         history_add_instance(change, HISTORY_STANDBY_FAILED, instance, why);
         holders_revert_promotion(instance);
         fail_unplaced(change, instance, why);

@@ -2,8 +2,7 @@
  *
  * The Raft log orders these decisions. After reporting its standby as in sync, the primary publishes no output that it
  * has not replicated, until it learns that the standby was dropped. If the primary's loss is logged first, the standby
- * therefore has the full state. If the standby's removal is logged first, it is never promoted. The primary continues
- * on its own only after fencing the standby at the broker, and the standby then reports itself as stale.
+ * therefore has the full state. If the standby's removal is logged first, it is never promoted.
  *
  * A new assignment drops the standby, with two exceptions:
  * - During a planned move to a third worker, the standby takes over if the source dies or the target fails to fetch the

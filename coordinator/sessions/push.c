@@ -135,8 +135,7 @@ static struct run_standby standby_of(const struct instance *instance, uint64_t e
         return (struct run_standby){.epoch = standby_epoch_of(instance, epoch)};
     OWNED(text_builder) url = {0};
     append_url(instance, standby->worker, "standby", epoch, standby->epoch, &url);
-    return (struct run_standby){
-        .epoch = standby->epoch, .url = arena_text(arena, text_builder_view(&url)).data, .may_fence = true};
+    return (struct run_standby){.epoch = standby->epoch, .url = arena_text(arena, text_builder_view(&url)).data};
 }
 
 /* Returns one URL per replica for fetching its state at the rescale barrier, or "-" if that state is lost. These

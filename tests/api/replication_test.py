@@ -38,7 +38,6 @@ class ManagedWorker:
     program = PROGRAM
     params = {}  # Additional connector parameters.
     connectors = []  # Additional connectors.
-    standby = {}  # Additional fields for the `standby` object of an assignment.
 
     def __init__(self, directory, name, flags=(), prefix=()):
         self.coordinator = ScriptedCoordinator()
@@ -139,7 +138,7 @@ def assign_standby(pipeline, broker, primary, standby, epoch, url=None):
     standby.assign(pipeline, epoch + 1, broker, hold=True, follow=True)
     standby.coordinator.wait("Report", pipeline_id=pipeline, epoch=epoch + 1, state="prepared")
     url = f"{url or standby.url}/api/v1/pipelines/{pipeline}/standby?epoch={epoch}&for={epoch + 1}"
-    primary.assign(pipeline, epoch, broker, standby={"epoch": epoch + 1, "url": url, **primary.standby})
+    primary.assign(pipeline, epoch, broker, standby={"epoch": epoch + 1, "url": url})
 
 
 def attach_standby(pipeline, broker, primary, standby, epoch, url=None):
@@ -212,7 +211,7 @@ def test_redelivered_inputs_do_not_wait_for_a_standby_ack(rig):
 
 
 def test_standby_loss_is_reported_when_the_coordinators_return(rig):
-    """Without a fence, the primary stalls until the coordinators have removed the standby."""
+    """The primary stalls until the coordinators have removed the standby."""
     broker, (one, two), traffic = rig
     pipeline = running_pair(broker, (one, two))
     one.coordinator.disconnect()
@@ -397,94 +396,6 @@ def test_standby_writes_a_large_snapshot_to_disk_before_acknowledging(rig, tmp_p
     traffic.check()
 
 
-# Fencing a standby through the broker.
-def fenced_pair(broker, one, two, traffic, url=None):
-    """Start a primary and a standby with fencing enabled. Two replicated batches ensure that the standby has received
-    the fencing setting."""
-    one.standby, pipeline = {"fence": True}, str(uuid.uuid4())
-    one.run(pipeline, 1, broker)
-    attach_standby(pipeline, broker, one, two, 1, url)
-    for count in (BATCH, BATCH + 3):
-        traffic.publish(count)
-        traffic.check()
-    return pipeline
-
-
-def test_primary_fences_the_standby_and_continues_without_coordinator_approval(rig):
-    broker, (one, two), traffic = rig
-    pipeline = fenced_pair(broker, one, two, traffic)
-    two.process.kill()
-    traffic.publish(BATCH - 3)
-    traffic.check()
-    one.process.wait_line(" standby_fenced ")
-    one.coordinator.wait("Report", pipeline_id=pipeline, epoch=1, standby_lost=2)
-
-
-@pytest.mark.parametrize("is_restarted", [False, True], ids=["from memory", "from disk"])
-def test_fenced_standby_reports_stale_and_publishes_nothing(rig, tmp_path, is_restarted):
-    broker, workers, traffic = rig
-    workers.append(ManagedWorker(tmp_path, "w-3", ["--state-dir", tmp_path / "state"]))
-    one, two, link = workers[0], workers[2], Bridge(workers[2].port).open()
-    pipeline = fenced_pair(broker, one, two, traffic, f"http://127.0.0.1:{link.port}")
-    link.cut()
-    traffic.publish()
-    traffic.check()
-    one.process.freeze()
-    traffic.publish()
-    if is_restarted:
-        two.process.kill()
-        workers.append(two := ManagedWorker(tmp_path, "w-3", ["--state-dir", tmp_path / "state"]))
-    epoch, origin = (3, {"origin": own_copy(2)}) if is_restarted else (2, {})
-    two.assign(pipeline, epoch, broker, **origin)
-    two.coordinator.wait("Report", pipeline_id=pipeline, epoch=epoch, state="stale")
-    assert "the previous primary set a fence at the broker" in two.process.wait_line(" standby_stale ")
-    assert series(two, "events_out_total") == [0] and len(list((tmp_path / "state").glob("*.journal"))) == 1
-    one.process.thaw()
-    one.assign(pipeline, 4, broker, origin=own_copy(1))
-    traffic.publish(BATCH - 3)
-    traffic.check()
-
-
-@pytest.mark.parametrize("session", [{"client_id": "other"}, {"clean": "true"}], ids=["renamed", "clean"])
-def test_fenced_standby_with_a_changed_session_runs_only_after_a_reset(rig, session):
-    broker, (one, two), traffic = rig
-    link = Bridge(two.port).open()
-    pipeline = fenced_pair(broker, one, two, traffic, f"http://127.0.0.1:{link.port}")
-    link.cut()
-    one.process.wait_line(" standby_fenced ")
-    one.process.kill()
-    two.params = session
-    two.assign(pipeline, 3, broker, origin=own_copy(2))
-    two.coordinator.wait("Report", pipeline_id=pipeline, epoch=3, state="stale")
-    two.process.wait_line("an update changed the source's session")
-    two.assign(pipeline, 4, broker, origin={**own_copy(2), "generation": 0})
-    two.coordinator.wait("Report", pipeline_id=pipeline, epoch=4, claim=1)
-    two.assign(pipeline, 4, broker, origin={**own_copy(4), "generation": 4})
-    two.coordinator.wait("Report", pipeline_id=pipeline, epoch=4, state="running")
-
-
-@pytest.mark.parametrize("is_fenced", [False, True])
-def test_after_a_broker_restart_the_standby_finds_only_a_real_fence(rig, is_fenced):
-    broker, (one, two), traffic = rig
-    if not broker.saves_sessions:
-        pytest.skip("this broker does not persist sessions")
-    link = Bridge(two.port).open()
-    pipeline = fenced_pair(broker, one, two, traffic, f"http://127.0.0.1:{link.port}")
-    if is_fenced:
-        link.cut()
-        one.process.wait_line(" standby_fenced ")
-    one.process.kill()
-    broker.restart()
-    two.assign(pipeline, 2, broker)
-    if is_fenced:
-        assert "the previous primary set a fence at the broker" in two.process.wait_line(" standby_stale ")
-    else:
-        two.coordinator.wait("Report", pipeline_id=pipeline, epoch=2, state="running")
-        traffic.publish(2)
-        traffic.check()
-        link.cut()
-
-
 @pytest.mark.parametrize("is_fetched", [False, True])
 def test_source_of_an_interrupted_migration_resumes_from_its_journal(rig, tmp_path, is_fetched):
     broker, workers, traffic = rig
@@ -506,50 +417,6 @@ def test_source_of_an_interrupted_migration_resumes_from_its_journal(rig, tmp_pa
     source.assign(pipeline, 3, broker, origin=own_copy(1))
     traffic.publish(2)
     traffic.check()
-
-
-def test_takeover_from_a_live_primary_does_not_trigger_fencing(rig):
-    """The standby has a slow broker connection, so a fence from the primary would reach the broker first."""
-    broker, (one, two), traffic = rig
-    slow, is_open = Bridge(broker.port).open(), threading.Event()
-    slow.to_target = lambda data: is_open.wait() and data
-    two.params = {"port": str(slow.port)}
-    pipeline = fenced_pair(broker, one, two, traffic)
-    two.assign(pipeline, 2, broker)
-    wait_until(lambda: slow.pairs, 20, "the standby to connect")
-    traffic.publish(BATCH - 3)
-    is_open.set()
-    two.coordinator.wait("Report", pipeline_id=pipeline, epoch=2, state="running")
-    traffic.check()
-    assert [log_line for log_line in one.process.lines if " standby_fenced " in log_line] == []
-    slow.cut()
-
-
-@pytest.mark.parametrize(
-    "missing, fix",
-    [
-        ("version", "use MQTT 5 for the broker and the connector"),
-        ("permission", "allow the pipeline to subscribe to $perun/alone/+"),
-        ("session", "remove the clean and client parameters"),
-    ],
-)
-def test_primary_that_cannot_fence_logs_the_fix_and_waits_for_a_coordinator(rig, missing, fix):
-    broker, (one, two), traffic = rig
-    bridge = Bridge(broker.port).open()
-    one.params = two.params = {"version": {"version": "3.1.1"}, "session": {"clean": "true"}, "permission": {}}[missing]
-    if missing == "permission":
-        # Change the SUBACK reason code to "not authorized".
-        bridge.from_target = lambda data: data.replace(b"\x90\4\3\xeb\0\0", b"\x90\4\3\xeb\0\x87")
-    pipeline = fenced_pair(bridge, one, two, traffic)
-    assert fix in one.process.wait_line(" fence_refused ")
-    two.process.kill()
-    traffic.publish(BATCH - 3)
-    one.coordinator.wait("Report", pipeline_id=pipeline, epoch=1, standby_lost=2)
-    assert max(traffic.seen("out")) == 2 * BATCH
-    one.assign(pipeline, 1, bridge)
-    traffic.check()
-    assert [log_line for log_line in one.process.lines if " standby_fenced " in log_line] == []
-    bridge.cut()
 
 
 # Corrupt replication streams and disk failures.

@@ -29,7 +29,6 @@ class Broker:
     """A Mosquitto broker with the settings from docker/mosquitto.conf."""
 
     has_qos_2 = True
-    has_fence = True  # UNSUBACK reports whether the subscription existed, which standby fencing requires.
     saves_sessions = True  # Sessions survive a graceful restart.
     sends_one_at_a_time = starts_slowly = False
     queue_max = None  # Maximum number of queued messages per session. None if no test reaches the limit.
@@ -95,7 +94,7 @@ class Broker:
 class Ejabberd(Broker):
     """An ejabberd server that allows anonymous logins and runs only the MQTT module, with default settings."""
 
-    has_fence = saves_sessions = False
+    saves_sessions = False
     sends_one_at_a_time = starts_slowly = True
     queue_max = 5000  # Above this limit, ejabberd discards the session and all of its queued messages.
 
@@ -129,7 +128,7 @@ modules:
 class RabbitMQ(Broker):
     """A RabbitMQ server with default settings and the MQTT plugin enabled."""
 
-    has_qos_2 = has_fence = False
+    has_qos_2 = False
     starts_slowly = True
 
     def __init__(self, folder, name="broker"):

@@ -3,13 +3,11 @@ c_decl { \#include <stdlib.h>
          static int option(const char *name) { return getenv(name) ? atoi(getenv(name)) : 0; } }
 byte inputs, faults, epochs; /* Bounds of the search. */
 byte disks; /* Bit w is set if worker w has a disk. */
-bit has_fence, may_expire;
+bit may_expire;
 byte without; /* The number of the rule that this run disables. */
 /* Each comment describes the behavior with that rule or assumption disabled. */
 #define RULE_ONE_PRIMARY (without != 1) /* The old primary stays in sync after a promotion. */
-#define RULE_FENCE_CHECK (without != 2) /* A standby does not check the fence. */
-#define RULE_ALONE (without != 3) /* A primary drops its standby without a fence or a commit. */
-#define RULE_FENCE_CONNECTION (without != 4) /* The fence is set on a new connection. */
+#define RULE_ALONE (without != 3) /* A primary drops its standby without a commit. */
 #define RULE_DECLINE_EPOCH (without != 5) /* A decline from an old epoch is accepted. */
 #define RULE_BOOT_ID (without != 6) /* An unsynced journal is trusted after a power failure. */
 #define RULE_UNSEAL (without != 7) /* The seal stays while the journal grows. */
@@ -26,9 +24,7 @@ byte without; /* The number of the rule that this run disables. */
 #define RULE_DISK_RELEASE (without != 18) /* Copies in memory release one on disk. */
 #define RULE_RELEASE_EPOCH (without != 19) /* A deletion names no epoch. */
 #define RULE_PREVIOUS (without != 20) /* A decline does not return to the previous primary. */
-#define ASSUMED_MARKS_KEPT (without != 21) /* The broker loses the fence. */
 #define ASSUMED_FALSE_LOSS_OK (without != 22) /* A spare may be complete, and a loss is still reported. */
-#define ASSUMED_OLD_OWNER_OK (without != 23) /* An owner of the old generation wakes after a reset. */
 #define NONE 3
 #define BIT(w) (1 << (w))
 #define HAS_DISK(w) (disks & BIT(w))
@@ -39,31 +35,28 @@ typedef Copy {
     byte gen, epoch; /* `epoch` is that of the primary that wrote the copy, or 0 if there is no copy. */
     byte data; /* One bit per input. A reprocessed input has a different arrival time, so it gets a new bit. */
     byte held; /* The epoch of the assignment under which this worker received the copy. */
-    bit intact, must_check_fence
+    bit intact, may_decline /* Only a standby's copy that has never run may be declined. */
 }
 Copy copy[4]; /* The copies in memory or in the page cache. copy[NONE] stays empty. */
 Copy disk[3]; /* The copies that survive a power failure. Only a sealed copy is intact. */
 #define SET(a, b) a.gen = b.gen; a.epoch = b.epoch; a.data = b.data; a.held = b.held; \
-                  a.intact = b.intact; a.must_check_fence = b.must_check_fence
+                  a.intact = b.intact; a.may_decline = b.may_decline
 #define INDEX(c) ((c.data & 1) + (c.data >> 1 & 1) + (c.data >> 2 & 1))
 #define VERSION(c) (c.epoch * 4 + INDEX(c))
-mtype = { IDLE, STANDING_BY, CHECKING, RUNS,  START, RESET, STOP, STAND_BY, LEAD };
+mtype = { IDLE, STANDING_BY, OPENING, RUNS,  START, RESET, STOP, STAND_BY, LEAD };
 mtype role[3] = IDLE;
 byte assigned[3], link[3]; /* The epochs of each worker's assignment and of its standby. */
-/* `waits`: outputs wait for the standby's acks. `armed`: the worker has owned the session since it cleared the
- * fence. */
-bit waits[3], armed[3];
+bit waits[3]; /* Outputs wait for the standby's acks. */
 bit disk_failed[3];
 chan orders[3] = [14] of { mtype, byte }; /* Holds two commands per assignment, plus one. */
 byte delete_below[3]; /* A deletion in flight. Any other command may overtake it. */
 /* The epochs of reports in flight. A report can arrive after its sender has failed. */
 byte reported_synced, reported_declined;
 
-/* ---- Raft log and broker ---- */
+/* ---- Raft log ---- */
 byte primary = 0, standby = 1, previous = NONE, holders = 3;
 byte gen = 1, primary_epoch = 1, standby_epoch = 2, last_epoch = 2;
 bit in_sync = 1;
-bit is_fenced; /* The fence is set in the broker session. */
 
 /* ---- Ghost variables, read only by assertions ---- */
 byte out[10]; /* Per generation, the inputs whose acknowledgements and results may have been sent. */
@@ -79,35 +72,33 @@ hidden byte no_stale_run, no_needless_reset, best_copy_taken, no_last_copy_delet
 
 /* ---- Worker steps ---- */
 inline sync(w) { IF(HAS_DISK(w) && !disk_failed[w], SET(disk[w], copy[w]); disk[w].intact = 0) }
-inline take_session() { IF(RULE_FENCE_CONNECTION, armed[0] = 0; armed[1] = 0; armed[2] = 0) }
-inline halt(w) { role[w] = IDLE; assigned[w] = 0; link[w] = 0; waits[w] = 0; armed[w] = 0 }
+inline halt(w) { role[w] = IDLE; assigned[w] = 0; link[w] = 0; waits[w] = 0 }
 inline replace(w, from) {
     was = VERSION(copy[w]); was_disk = VERSION(disk[w]);
     SET(copy[w], copy[from]); SET(disk[w], copy[NONE]);
     IF(from != NONE, copy[w].held = assigned[w]; IF(RULE_SYNC_COPY, sync(w)));
     CHECK(no_last_copy_deleted, (ANY(KEPT) || destroyed >= was) && (ANY(KEPT_DISK) || destroyed_disk >= was_disk))
 }
-/* Publishes outputs and asserts that the copy contains every earlier acknowledged input of its generation. With
- * fencing, a generation whose loss has been reported is exempt. */
+/* Publishes outputs and asserts that the copy contains every earlier acknowledged input of its generation. */
 inline publish(w) {
-    CHECK(no_stale_run, COMPLETE(w, copy[w].gen) || (has_fence && copy[w].gen < gen && ASSUMED_OLD_OWNER_OK));
+    CHECK(no_stale_run, COMPLETE(w, copy[w].gen));
     out[copy[w].gen] = copy[w].data
 }
-inline start_running(w) { role[w] = RUNS; copy[w].epoch = assigned[w]; copy[w].must_check_fence = 0; take_session(); publish(w) }
+inline start_running(w) { role[w] = RUNS; copy[w].epoch = assigned[w]; copy[w].may_decline = 0; publish(w) }
 inline execute(w) {
     orders[w] ? kind, e;
     if
     :: kind == START -> /* A hot standby starts without a sync or a second commit. */
         IF(disk[w].intact && RULE_UNSEAL, sync(w));
         halt(w); assigned[w] = e; copy[w].held = e;
-        if :: copy[w].must_check_fence && RULE_FENCE_CHECK -> role[w] = CHECKING :: else -> start_running(w) fi
+        if :: copy[w].may_decline -> role[w] = OPENING :: else -> start_running(w) fi
     :: kind == RESET ->
         halt(w); assigned[w] = e; copy[w].held = e; copy[w].gen = (RULE_GENERATION -> e : 1); copy[w].intact = 1;
         start_running(w); sync(w)
     :: kind == STOP -> halt(w); IF(!RULE_STOP_KEEPS, replace(w, NONE))
     :: kind == STAND_BY -> halt(w); role[w] = STANDING_BY; assigned[w] = e; IF(!RULE_REPLACE_LAST, replace(w, NONE))
     /* Epoch 0 removes the standby. */
-    :: kind == LEAD -> link[w] = e; waits[w] = 0; armed[w] = 0; IF(role[w] == RUNS, publish(w))
+    :: kind == LEAD -> link[w] = e; waits[w] = 0; IF(role[w] == RUNS, publish(w))
     fi
 }
 inline restart(w) {
@@ -170,7 +161,6 @@ end: do
            assert(previous != NONE && standby == NONE || !RULE_DECLINE_EPOCH); primary_epoch = 0;
            if :: RULE_PREVIOUS -> primary = previous; previous = NONE :: else -> copy[primary].intact = 0 fi);
         reported_declined = 0 }
-    :: d_step { !ASSUMED_MARKS_KEPT && is_fenced -> is_fenced = 0 } /* The broker loses the fence. */
     od
 }
 active [3] proctype worker() {
@@ -189,12 +179,10 @@ end: do
     :: d_step { role[W] == RUNS && inputs ->
         inputs--; copy[W].data = copy[W].data | BIT(inputs); IF(!waits[W], publish(W)); skip }
 
-    /* The primary sets the fence and drops its standby. A promoted standby checks the fence, and runs or declines. */
-    :: d_step { waits[W] && armed[W] ->
-        is_fenced = 1; waits[W] = 0; armed[W] = 0; link[W] = 0; publish(W) }
     :: d_step { waits[W] && !RULE_ALONE -> waits[W] = 0; link[W] = 0; publish(W) }
-    :: d_step { role[W] == CHECKING && !is_fenced -> start_running(W) }
-    :: d_step { role[W] == CHECKING -> take_session(); reported_declined = assigned[W]; halt(W) }
+    /* A promoted standby runs or declines. */
+    :: d_step { role[W] == OPENING -> start_running(W) }
+    :: d_step { role[W] == OPENING -> reported_declined = assigned[W]; halt(W) }
 
     /* The faults are a kill, a graceful stop, a power failure before or after a sync, a lost disk, and a failed write
      * followed by a kill. */
@@ -210,25 +198,24 @@ end: do
     :: d_step { faults && disk_failed[W] -> back_to_disk(W); restart(W); skip }
     od
 }
-active [6] proctype pair() { /* Replication from P to S installs a copy, sends inputs and arms the fence. */
+active [6] proctype pair() { /* Replication from P to S installs a copy and sends inputs. */
 #define P ((_pid - 11) / 2)
 #define S ((P + 1 + (_pid - 11) % 2) % 3)
 end: do
-    :: d_step { LINKED(P, S) && !waits[P] && !disk_failed[S] -> replace(S, P); waits[P] = 1; reported_synced = link[P] }
+    :: d_step { LINKED(P, S) && !waits[P] && !disk_failed[S] ->
+        replace(S, P); copy[S].may_decline = 1; waits[P] = 1; reported_synced = link[P] }
     :: d_step { LINKED(P, S) && waits[P] && copy[S].data != copy[P].data -> copy[S].data = copy[P].data; publish(P) }
-    :: d_step { LINKED(P, S) && waits[P] && has_fence ->
-        take_session(); is_fenced = 0; copy[S].must_check_fence = 1; armed[P] = 1 }
     od
 }
 init { /* Worker 0 starts as the primary, and worker 1 as its in-sync standby. */
     d_step {
         c_code { now.inputs = option("INPUTS"); now.faults = option("FAULTS"); now.epochs = 2 + option("ASSIGNMENTS");
-                 now.disks = option("DISKS"); now.has_fence = option("FENCE"); now.may_expire = option("EXPIRE");
+                 now.disks = option("DISKS"); now.may_expire = option("EXPIRE");
                  now.without = option("WITHOUT"); };
         for (i : 0 .. 1) {
             copy[i].gen = 1; copy[i].epoch = 1; copy[i].held = i + 1; copy[i].intact = 1; assigned[i] = i + 1; sync(i)
         }
-        role[0] = RUNS; role[1] = STANDING_BY; link[0] = 2; waits[0] = 1
+        role[0] = RUNS; role[1] = STANDING_BY; link[0] = 2; waits[0] = 1; copy[1].may_decline = 1
     }
 end: false
 }

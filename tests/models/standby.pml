@@ -20,11 +20,10 @@ byte suspicions; /* How many more times the coordinators may wrongly declare a w
 byte disconnects; /* Remaining failures of a connection to the broker or the standby. */
 byte outages; /* Remaining outages of all coordinators. */
 byte updates; /* Remaining program updates. The existing standby does not replicate the new version. */
-byte fences; /* 1 if the broker supports fence marks, or 2 if it may also start to reject them. */
 byte without;
 inline read_options() {
     c_code { now.inputs = option("INPUTS"); now.crashes = option("CRASHES"); now.suspicions = option("SUSPICIONS"); now.disconnects = option("DISCONNECTS"); 
-             now.outages = option("OUTAGES"); now.updates = option("UPDATES"); now.fences = option("FENCES"); now.without = option("WITHOUT"); }
+             now.outages = option("OUTAGES"); now.updates = option("UPDATES"); now.without = option("WITHOUT"); }
 }
 /* An output is deferred until the standby has confirmed its input. */
 #define RULE_DEFER_OUTPUT (without != 1)
@@ -44,31 +43,17 @@ inline read_options() {
 #define RULE_COMPLETED (without != 8)
 /* A duplicate input is acknowledged immediately if the standby has confirmed all records. */
 #define RULE_DUPLICATE_ACK (without != 9)
-/* The primary continues without its standby only after a commit or behind the fence. */
+/* The primary continues without its standby only after a commit. */
 #define RULE_ALONE (without != 10)
 /* An update takes effect only after the removal of the old standby is committed. */
 #define RULE_UPDATE (without != 12)
 /* After reconnecting to the broker, the primary publishes nothing until the standby has responded again. */
 #define RULE_PING (without != 13)
-/* A promoted standby first checks for a fence. */
-#define RULE_FENCE_CHECK (without != 14)
-/* The primary relies on a fence only if the standby has confirmed that it will check for one. */
-#define RULE_FENCE_ANNOUNCED (without != 15)
-/* A fence is set only if the standby has responded since the broker connection was established. */
-#define RULE_SAME_CONNECTION (without != 16)
-/* A fence takes effect only when the broker has acknowledged it. */
-#define RULE_FENCE_ACKED (without != 17)
-/* Each fence check uses a different mark. */
-#define RULE_MARKS (without != 18)
-/* Old marks are removed before fencing is announced to a new standby. */
-#define RULE_CLEAR (without != 19)
 
 #define NO_WORKER WORKERS
 #define at(x, n) ((x) * INPUTS + (n))
 
-mtype = { PUBLISH, PUBREL, PUBACK, INPUT_STATE, INPUT_MESSAGE, INPUT_SETTLED, INPUT_PING, DEFERRED_CONNECTION, DEFERRED_OUTPUT, DEFERRED_RELEASE, DEFERRED_ACK, DEFERRED_DUPLICATE_ACK,
-          INPUT_FENCE, FENCE_CLEARING, FENCE_SETTING, FENCE_CHECKING };
-#define MARKS 2
+mtype = { PUBLISH, PUBREL, PUBACK, INPUT_STATE, INPUT_MESSAGE, INPUT_SETTLED, INPUT_PING, DEFERRED_CONNECTION, DEFERRED_OUTPUT, DEFERRED_RELEASE, DEFERRED_ACK, DEFERRED_DUPLICATE_ACK };
 #define REPLICATION_NONE 0 /* The values of enum replication_phase. Connecting takes no time in this model. */
 #define REPLICATION_WAITING 1
 #define REPLICATION_COPYING 2
@@ -78,7 +63,6 @@ mtype = { PUBLISH, PUBREL, PUBACK, INPUT_STATE, INPUT_MESSAGE, INPUT_SETTLED, IN
 #define STOPPED 0 /* Worker roles. */
 #define STANDBY 1
 #define PRIMARY 2
-#define SUSPENDED 3 /* The pipeline is stopped, but its savepoint is retained. */
 
 /* ---- Broker state for the pipeline's single MQTT session ---- */
 byte session = NO_WORKER; /* The worker that connected most recently. */
@@ -87,8 +71,6 @@ byte inputs_acked, inputs_sent; /* Inputs acknowledged so far, and the next inpu
 /* Outputs confirmed by PUBREC on this connection, and outputs delivered to subscribers. */
 byte outputs_received, outputs_delivered;
 bit stored[INPUTS], output_value[INPUTS], was_published[INPUTS];
-/* has_fence_response and was_found hold the broker's pending response to a fence request. */
-bit has_mark[MARKS], has_fence_response, was_found;
 chan wire = [4 * INPUTS + 5] of { mtype, byte, bit };
 
 /* ---- Worker state ---- */
@@ -96,8 +78,7 @@ bit is_dead[WORKERS], may_connect[WORKERS], is_muted[WORKERS];
 byte role[WORKERS], phase[WORKERS];
 /* Numbers of processed inputs, and of outputs that have reached PUBLISH, PUBREC and PUBREL. */
 byte processed[WORKERS], published[WORKERS], settled[WORKERS], released[WORKERS];
-/* The first output that may still need PUBREL, according to the primary. The implementation trusts this value in fewer
- * situations. */
+/* The first output that may still need PUBREL, according to the primary. This is the recovery hint. */
 bit unreleased_from[WORKERS];
 bit value[WORKERS * INPUTS];
 byte replication_epoch[WORKERS]; /* On a primary, the epoch of its standby. On a standby, its own epoch. */
@@ -108,13 +89,10 @@ chan deferred[WORKERS] = [4 * INPUTS + 3] of { mtype, byte, byte };
 /* Replication stream from the primary to its standby. */
 chan records[WORKERS] = [2 * INPUTS + 5] of { mtype, byte, bit };
 byte standby_ack[WORKERS]; /* Number of records confirmed by the standby, indexed by primary. */
-mtype fence_pending[WORKERS]; /* The fence request that awaits the broker's response. */
-byte unchecked[WORKERS], fence_announced_at[WORKERS];
-bit is_clear[WORKERS], is_stale[WORKERS], is_fencing[WORKERS], is_fenced[WORKERS];
 byte primary_of[WORKERS] = NO_WORKER, applied[WORKERS];
 
 /* ---- Control state (a single copy, because all coordinators apply the same Raft log) ---- */
-byte current = 0, standby = NO_WORKER, previous_primary = NO_WORKER, epoch;
+byte current = 0, standby = NO_WORKER, epoch;
 bit is_in_sync, is_outage;
 
 byte i, k, after, w; bit v; mtype kind; /* Scratch variables, reset to zero after each step. */
@@ -158,34 +136,6 @@ inline release_deferred(x, until) {
 }
 inline replicate(x, message_type, n, content) { sent[x]++; if :: IS_REPLICATING(x) -> records[x]!message_type, n, content :: else fi }
 
-/* ---- Fencing ---- */
-inline send_fence_request(x, request, n) { fence_pending[x] = request; wire!request, n, 0 }
-inline check_fence(x) {
-    printf("%d checks for a fence\n", x);
-    assert(unchecked[x] > 1); /* The model must have more marks than disconnects. */
-    if :: RULE_MARKS -> unchecked[x]-- :: else -> unchecked[x] = MARKS fi;
-    send_fence_request(x, FENCE_CHECKING, unchecked[x] - 1)
-}
-inline resume_fenced(x) { printf("%d continues after fencing its standby\n", x); phase[x] = REPLICATION_NONE; is_fenced[x] = 1; release_deferred(x, 255) }
-inline set_fence(x) {
-    printf("%d sets its fence\n", x);
-    is_clear[x] = 0;
-    is_fencing[x] = 1;
-    send_fence_request(x, FENCE_SETTING, 0);
-    if :: RULE_FENCE_ACKED :: else -> resume_fenced(x) fi
-}
-inline on_fence_response(x) { /* Models fence_on_marked(). */
-    kind = fence_pending[x]; fence_pending[x] = 0; has_fence_response = 0;
-    if
-    :: kind == FENCE_CLEARING -> is_clear[x] = 1
-    :: kind == FENCE_SETTING && !was_found && is_fencing[x] && phase[x] == REPLICATION_LOST -> resume_fenced(x)
-    :: kind == FENCE_CHECKING && was_found -> printf("%d is stale\n", x); is_stale[x] = 1
-    :: kind == FENCE_CHECKING && !was_found -> unchecked[x] = 0; resend(x)
-    :: else
-    fi;
-    was_found = 0
-}
-
 /* ---- Data path of the primary ---- */
 inline process_input(x) {
     i = inputs_sent;
@@ -224,11 +174,8 @@ inline connect(x) {
     :: w > 0 -> deferred[x]?kind, k, after; w--; if :: kind == DEFERRED_OUTPUT || kind == DEFERRED_RELEASE -> deferred[x]!kind, k, after :: else fi
     :: else -> break
     od;
-    has_fence_response = 0; was_found = 0; fence_pending[x] = 0;
-    if :: RULE_SAME_CONNECTION -> is_clear[x] = 0 :: else fi;
     if
-    :: unchecked[x] > 0 -> is_muted[x] = 1; check_fence(x)
-    :: unchecked[x] == 0 && IS_DEFERRING(x) && RULE_PING -> is_muted[x] = 1; replicate(x, INPUT_PING, 0, 0); deferred[x]!DEFERRED_CONNECTION, 0, sent[x]
+    :: IS_DEFERRING(x) && RULE_PING -> is_muted[x] = 1; replicate(x, INPUT_PING, 0, 0); deferred[x]!DEFERRED_CONNECTION, 0, sent[x]
     :: else -> resend(x)
     fi
 }
@@ -260,7 +207,6 @@ inline apply_record(s) {
         value[at(s, i)] = v;
         processed[s]++
     :: kind == INPUT_SETTLED -> settled[s] = i + 1; unreleased_from[s] = v
-    :: kind == INPUT_FENCE && RULE_FENCE_CHECK -> unchecked[s] = MARKS + 1
     :: else
     fi;
     printf("%d applies ", s); printm(kind); printf(" %d\n", i);
@@ -286,12 +232,11 @@ inline fail_link(x) {
 inline close(x) {
     phase[x] = REPLICATION_NONE; primary_of[x] = NO_WORKER; may_connect[x] = 0; is_muted[x] = 0; replication_epoch[x] = 0; reports_in_sync[x] = 0; reports_lost[x] = 0;
     published[x] = 0; released[x] = 0; sent[x] = 0; acked[x] = 0; joined_at[x] = 0; standby_ack[x] = 0; applied[x] = 0;
-    fence_pending[x] = 0; fence_announced_at[x] = 0; is_clear[x] = 0; is_fenced[x] = 0;
     do :: nempty(deferred[x]) -> deferred[x]?kind, k, after :: empty(deferred[x]) -> break od
 }
 inline discard_state(x) {
     close(x);
-    role[x] = STOPPED; processed[x] = 0; settled[x] = 0; unreleased_from[x] = 0; unchecked[x] = 0; is_stale[x] = 0; is_fencing[x] = 0;
+    role[x] = STOPPED; processed[x] = 0; settled[x] = 0; unreleased_from[x] = 0;
     do :: w < INPUTS -> value[at(x, w)] = 0; w++ :: else -> break od
 }
 inline set_standby(x) { /* Models instance_set_standby(). */
@@ -299,23 +244,19 @@ inline set_standby(x) { /* Models instance_set_standby(). */
     replication_epoch[x] = epoch;
     reports_in_sync[x] = 0;
     reports_lost[x] = 0;
-    fence_announced_at[x] = 0; is_fencing[x] = 0; is_fenced[x] = 0;
     phase[x] = (epoch == 0 -> REPLICATION_NONE : REPLICATION_WAITING);
     release_deferred(x, 255)
 }
 inline resume_alone(x) { /* The primary stops waiting for the coordinators. */
     printf("%d continues without its standby\n", x);
-    /* Models fence_set_best_effort(). */
-    if :: fence_announced_at[x] > 0 && fence_pending[x] == 0 && IS_CONNECTED(x) -> is_clear[x] = 0; send_fence_request(x, FENCE_SETTING, 0) :: else fi;
     phase[x] = REPLICATION_NONE;
     release_deferred(x, 255)
 }
 inline start_primary(x) { /* Makes worker x the primary. It publishes its pending outputs after connecting. */
     printf("%d takes over\n", x);
-    role[x] = PRIMARY; is_fencing[x] = 0; replication_epoch[x] = 0; primary_of[x] = NO_WORKER; published[x] = processed[x]; released[x] = settled[x]; may_connect[x] = 1
+    role[x] = PRIMARY; replication_epoch[x] = 0; primary_of[x] = NO_WORKER; published[x] = processed[x]; released[x] = settled[x]; may_connect[x] = 1
 }
 inline stop(x) { printf("%d discards its state\n", x); discard_state(x); if :: session == x -> is_up = 0 :: else fi }
-inline suspend(x) { printf("%d stops and retains its state\n", x); close(x); role[x] = SUSPENDED; if :: session == x -> is_up = 0 :: else fi }
 
 #define STANDBY_EPOCH   (standby == NO_WORKER -> 0 : epoch)
 #define IS_STANDBY_READY(s)   (!is_dead[s] && role[s] == STANDBY && replication_epoch[s] == replication_epoch[me])
@@ -330,16 +271,15 @@ active [WORKERS] proctype worker() {
 end:
     do
     /* Apply assignments from the coordinators. */
-    :: atomic { !is_dead[me] && (role[me] == STANDBY || role[me] == SUSPENDED) && current == me && !is_outage -> start_primary(me); CLEAR_SCRATCH }
+    :: atomic { !is_dead[me] && role[me] == STANDBY && current == me && !is_outage -> start_primary(me); CLEAR_SCRATCH }
     :: atomic { !is_dead[me] && role[me] == PRIMARY && current == me && !is_outage && replication_epoch[me] != STANDBY_EPOCH -> set_standby(me); CLEAR_SCRATCH }
     :: atomic { !is_dead[me] && standby == me && !is_outage && (role[me] != STANDBY || replication_epoch[me] != epoch) ->
         stop(me); role[me] = STANDBY; replication_epoch[me] = epoch; CLEAR_SCRATCH }
-    :: atomic { !is_dead[me] && role[me] != STOPPED && role[me] != SUSPENDED && !is_outage && current != me && standby != me ->
-        if :: fences && previous_primary == me && role[me] == PRIMARY -> suspend(me) :: else -> stop(me) fi; CLEAR_SCRATCH }
+    :: atomic { !is_dead[me] && role[me] != STOPPED && !is_outage && current != me && standby != me -> stop(me); CLEAR_SCRATCH }
     /* Communicate with the broker. */
-    :: atomic { !is_dead[me] && role[me] == PRIMARY && !is_stale[me] && !IS_CONNECTED(me) && (may_connect[me] || (current == me && !is_outage)) -> connect(me); CLEAR_SCRATCH }
+    :: atomic { !is_dead[me] && role[me] == PRIMARY && !IS_CONNECTED(me) && (may_connect[me] || (current == me && !is_outage)) -> connect(me); CLEAR_SCRATCH }
     :: atomic { !is_dead[me] && role[me] == PRIMARY && !IS_CONNECTED(me) && !may_connect[me] && current == me && !is_outage -> may_connect[me] = 1 }
-    :: atomic { IS_CONNECTED(me) && unchecked[me] == 0 && inputs_sent < inputs -> process_input(me); CLEAR_SCRATCH }
+    :: atomic { IS_CONNECTED(me) && inputs_sent < inputs -> process_input(me); CLEAR_SCRATCH }
     :: atomic { IS_CONNECTED(me) && settled[me] < outputs_received -> settle_output(me); CLEAR_SCRATCH }
     :: atomic { IS_CONNECTED(me) && disconnects > 0 -> printf("%d loses its broker connection\n", me); disconnects--; is_up = 0 }
     /* Replicate to the standby. */
@@ -351,12 +291,6 @@ end:
     :: atomic { !is_dead[me] && IS_REPLICATING(me) && !HAS_STANDBY(me) -> fail_link(me); CLEAR_SCRATCH }
     :: atomic { !is_dead[me] && IS_REPLICATING(me) && HAS_STANDBY(me) && disconnects > 0 -> disconnects--; fail_link(me); CLEAR_SCRATCH }
     :: atomic { !is_dead[me] && phase[me] == REPLICATION_LOST && !RULE_ALONE -> resume_alone(me); CLEAR_SCRATCH }
-    /* Manage the fence. The implementation sets the fence in fewer situations than the model. */
-    :: atomic { fences && IS_CONNECTED(me) && phase[me] == REPLICATION_IN_SYNC && !is_muted[me] && !is_clear[me] && fence_pending[me] == 0 -> send_fence_request(me, FENCE_CLEARING, 0) }
-    :: atomic { IS_CONNECTED(me) && phase[me] == REPLICATION_IN_SYNC && is_clear[me] && fence_announced_at[me] == 0 -> replicate(me, INPUT_FENCE, 0, 0); fence_announced_at[me] = sent[me] }
-    :: atomic { IS_CONNECTED(me) && phase[me] == REPLICATION_LOST && is_clear[me] && fence_pending[me] == 0 && fence_announced_at[me] > 0 &&
-                (acked[me] >= fence_announced_at[me] || !RULE_FENCE_ANNOUNCED) -> set_fence(me); CLEAR_SCRATCH }
-    :: atomic { IS_CONNECTED(me) && has_fence_response -> on_fence_response(me); CLEAR_SCRATCH }
     /* An update is ready, so replication to the old standby must end. With RULE_UPDATE, set_standby ends it later. */
     :: atomic { !is_dead[me] && phase[me] == REPLICATION_IN_SYNC && updates > 0 ->
         printf("the update of %d is ready\n", me); updates--; reports_in_sync[me] = 0; reports_lost[me] = 1;
@@ -365,7 +299,7 @@ end:
     /* As a standby, apply the next record. */
     :: atomic { !is_dead[me] && role[me] == STANDBY && primary_of[me] != NO_WORKER && nempty(records[primary_of[me]]) -> apply_record(me); CLEAR_SCRATCH }
     /* Crash, provided that another worker still has the state. */
-    :: atomic { !is_dead[me] && crashes > 0 && !is_fencing[me] &&
+    :: atomic { !is_dead[me] && crashes > 0 &&
                 (me == current -> is_in_sync && !is_dead[standby] && IS_LOSS_REPORTED(me) : me != standby || !is_dead[current]) ->
         printf("%d crashes\n", me); crashes--; discard_state(me); is_dead[me] = 1; CLEAR_SCRATCH }
     od
@@ -385,11 +319,6 @@ end:
         /* Outputs must be delivered exactly once and in order. */
         :: kind == PUBREL && stored[i] -> stored[i] = 0; assert(i == outputs_delivered); outputs_delivered++
         :: kind == PUBACK && i == inputs_acked -> inputs_acked++
-        :: kind == FENCE_CLEARING -> has_fence_response = 1; if :: RULE_CLEAR -> has_mark[0] = 0; has_mark[1] = 0 :: else fi
-        :: kind == FENCE_SETTING -> has_fence_response = 1; has_mark[0] = 1; has_mark[1] = 1
-        /* The broker rejects the fence marks. */
-        :: kind == FENCE_SETTING && fences == 2 -> has_fence_response = 1; was_found = 1
-        :: kind == FENCE_CHECKING -> has_fence_response = 1; was_found = has_mark[i]; has_mark[i] = 0
         :: else -> assert(kind != PUBACK || i < inputs_acked)
         fi;
         CLEAR_SCRATCH }
@@ -401,7 +330,7 @@ active proctype coordinators() {
 end:
     do
     /* Assign a standby. */
-    :: atomic { !is_outage && standby == NO_WORKER && role[current] == PRIMARY && !may_connect[current] && unchecked[current] == 0 &&
+    :: atomic { !is_outage && standby == NO_WORKER && role[current] == PRIMARY && !may_connect[current] &&
                 (IS_FREE(0) || IS_FREE(1) || IS_FREE(WORKERS - 1)) ->
         if :: IS_FREE(0) -> standby = 0 :: IS_FREE(1) -> standby = 1 :: IS_FREE(WORKERS - 1) -> standby = WORKERS - 1 fi;
         epoch++;
@@ -414,13 +343,7 @@ end:
                 (is_dead[current] || suspicions > 0) ->
         if :: is_dead[current] :: else -> suspicions-- fi;
         printf("log: %d takes over\n", standby);
-        previous_primary = (fences -> current : NO_WORKER); current = standby; standby = NO_WORKER; is_in_sync = 0 }
-    /* The promoted standby was fenced, so return to the previous primary. */
-    :: atomic { !is_outage && is_stale[current] ->
-        printf("log: the pipeline returns to %d\n", previous_primary);
-        /* The previous primary must be alive, or the last complete copy of the state has been discarded. */
-        assert(!is_dead[previous_primary]);
-        current = previous_primary }
+        current = standby; standby = NO_WORKER; is_in_sync = 0 }
     /* Remove a failed or suspected standby. */
     :: atomic { !is_outage && standby != NO_WORKER && !is_dead[current] && (is_dead[standby] || suspicions > 0) ->
         if :: is_dead[standby] :: else -> suspicions-- fi;

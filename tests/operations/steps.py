@@ -6,7 +6,7 @@ NODES = COORDINATORS + WORKERS
 
 
 def outage_s(random):
-    """Returns a duration on either side of the timeouts for suspicion, loss and fencing."""
+    """Returns a duration on either side of the timeouts for suspicion and loss."""
     return random.uniform(*random.choice([(0, 0.3), (0.2, 1.2), (1, 3), (1, 3), (4, 8), (8, 20)]))
 
 

@@ -49,6 +49,16 @@ def wait_for(urls, *kinds, flags=(), **more):
     return last
 
 
+def test_host_with_a_worker_and_the_quorum_is_reported():
+    with Cluster(coordinators=1, workers=2, broker=False) as cluster:
+        assert "standby_with_quorum" not in findings(cluster.peer_urls)[1]
+        moved = cluster.workers[1]
+        moved.process.terminate()
+        moved.flags = [*moved.flags, "--advertise-address", f"http://localhost:{moved.port}"]
+        moved.start()
+        assert wait_for(cluster.peer_urls, "standby_with_quorum")[1]["standby_with_quorum"]["subjects"] == ["w1"]
+
+
 def test_healthy_cluster_has_no_findings_and_each_node_failure_adds_one():
     with Cluster(coordinators=3, workers=2) as cluster:
         deploy_filters(cluster, 2)

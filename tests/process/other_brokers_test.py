@@ -69,7 +69,6 @@ def test_every_event_counts_once_across_worker_crashes(broker):
         hot.wait_quiet()
         filtered = compare(source, hot, {"in/0": "out/hot"})
         assert filtered["lost"] + filtered["unexpected"] == [] and cluster.events_of("state_lost") == []
-        assert any(" fence_refused " in line for worker in cluster.workers for line in worker.process.lines)
         # With RabbitMQ, results may be duplicated, and redelivered inputs may arrive after newer ones.
         if broker == "rabbitmq":
             fives = deduplicated(results.results)["out/fives"]

@@ -6,12 +6,13 @@ import contextlib
 import http.client
 import json
 import os
+import pathlib
+import re
 import shutil
 import threading
 
 import pytest
 
-from tests.harness.broker import Bridge
 from tests.harness.cluster import Cluster
 from tests.harness.load import Sink, Source, new_client
 from tests.harness.preload import PowerCut
@@ -120,8 +121,7 @@ def test_loss_of_a_machine_does_not_wait_for_the_reconnect_grace():
 
 
 def test_standby_takes_over_when_the_backlog_exceeds_the_input_queue():
-    """The broker redelivers 45 MB before it responds to the fence check. No input may be processed before that
-    response."""
+    """The broker redelivers 45 MB as soon as the standby connects."""
     with Cluster(coordinators=1, workers=2) as cluster:
         cluster.add_mqtt_connector(inflight="1000", response_timeout_ms="60000")
         program = 'stream S = E.from(mq, topic: "in").window(1).aggregate(seq: max(seq)).to(mq, topic: "out")'
@@ -169,36 +169,47 @@ def test_request_fails_if_the_standby_has_taken_over(action):
             assert client.getresponse().status in (404, 502, 503)
 
 
-def disconnect_on_fence(data):
-    if b"$perun/alone/yes" in data:
-        raise ConnectionResetError
-    return data
+def allow_only(broker, *topics):
+    """Makes the broker deny every publication, subscription and unsubscription outside these topics, and log it."""
+    kinds = "publishClientSend", "publishClientReceive", "subscribePattern", "unsubscribePattern"
+    acls = [{"acltype": kind, "topic": topic, "allow": True} for kind in kinds for topic in topics]
+    rules = {
+        "defaultACLAccess": dict.fromkeys((*kinds[:2], "subscribe", "unsubscribe"), False),
+        "clients": [],
+        "roles": [{"rolename": "r", "acls": acls}],
+        "groups": [{"groupname": "all", "roles": [{"rolename": "r"}]}],
+        "anonymousGroup": "all",
+    }
+    (broker.folder / "rules.json").write_text(json.dumps(rules))
+    plugin = next(pathlib.Path("/usr/lib").glob("*/mosquitto_dynamic_security.so"))
+    with broker.config.open("a") as config:
+        config.write(f"plugin {plugin}\nplugin_opt_config_file {broker.folder}/rules.json\nlog_type all\n")
 
 
-def test_pipeline_runs_without_a_fence_if_the_broker_disconnects_on_it():
-    """The worker cannot distinguish a forbidden fence topic from a broker outage, so the log suggests a fix for
-    each."""
-    with Cluster(coordinators=1, workers=2) as cluster:
-        bridge = Bridge(cluster.broker.port).open()
-        bridge.to_target = disconnect_on_fence
-        cluster.add_mqtt_connector(port=str(bridge.port))
-        program = (
-            'stream S = SensorReading.from(mq, topic: "in/0").window(1).aggregate(seq: max(seq)).to(mq, topic: "out")'
-        )
-        cluster.api().post(
-            "pipeline-groups", {"name": "g", "pipelines": [{"name": "p", "source": program}]}
-        ).require_success()
-        logged = wait_until(
-            lambda: [line for w in cluster.workers for line in w.process.lines if " fence_refused " in line],
-            30,
-            "the fence_refused log line",
-        )[0]
-        assert "the connection ended twice before the broker responded" in logged
-        assert "subscribe to $perun/alone/+" in logged and "perun migrate" in logged
-        sink = Sink(cluster.broker.port, ["out"])
-        Source(cluster.broker.port, ["in/0"]).publish(5)
-        assert sink.wait_distinct(5) and sink.seen("out") == set(range(5))
-        bridge.cut()
+def test_failover_needs_broker_permissions_only_for_the_topics_of_the_rule():
+    cluster = Cluster(coordinators=1, workers=3)
+    allow_only(cluster.broker, "in/0", "out/#")
+    with cluster:
+        deploy(cluster, SUMS.replace('fives")', 'fives", qos: 2)'))
+        results, source = Results(cluster.broker.port, qos=2), Source(cluster.broker.port, ["in/0"])
+        for role in "primary", "standby":
+            source.publish(5)
+            assert results.wait_distinct(source.sent)
+            standby_worker = wait_in_sync(cluster)
+            cluster.worker(standby_worker if role == "standby" else placement_of(cluster)[0]).kill()
+        source.publish(5).close()
+        assert results.wait_distinct(15)
+        results.close()
+        assert results.results["out/fives"] == [{"seq": seq, "sum": seq * (seq + 1) // 2} for seq in range(15)]
+        assert cluster.events_of("state_lost") == []
+        log = "\n".join(cluster.broker.process.lines)
+        # The broker logs the filters of each SUBSCRIBE and UNSUBSCRIBE, but not whether it denied them.
+        filters = {name for name in re.findall(r"\t(\S+)", log) if not name.startswith("out/")}
+        assert filters == {"in/0", "$SYS/broker/publish/messages/dropped"}
+        assert "Denied" not in log
+        assert [
+            line for w in cluster.workers for line in w.process.lines if "$SYS" in line and " info " not in line
+        ] == []
 
 
 def start_migration_to_third_worker(cluster):
@@ -303,68 +314,6 @@ def test_pipeline_restarts_without_state_after_state_wait_expires(tmp_path):
         assert [e["why"] for e in cluster.wait_events("state_lost")] == [
             f"workers that may have the state did not return ({primary.id}); the pipeline restarts with empty state"
         ]
-
-
-def test_primary_that_ran_alone_is_preferred_over_its_stale_standby(tmp_path):
-    """The coordinator is down when the standby fails, so the Raft log still lists the standby."""
-    with with_state_dirs(
-        Cluster(coordinators=1, workers=2, coordinator_flags=["--state-wait", "600"]), tmp_path
-    ) as cluster:
-        deploy(cluster, SUMS)
-        results, source = Results(cluster.broker.port), Source(cluster.broker.port, ["in/0"]).publish(5)
-        standby_worker, primary = cluster.worker(wait_in_sync(cluster)), cluster.worker(placement_of(cluster)[0])
-        assert results.wait_distinct(5)
-        cluster.coordinators[0].kill()
-        primary.process.wait_line("agent_unreachable")
-        standby_worker.kill()
-        source.publish(5)
-        assert results.wait_distinct(10)
-        primary.kill()
-        cluster.coordinators[0].start()
-        primary.start()
-        wait_until(
-            lambda: cluster.api().get(f"workers/{primary.id}").json["status"] == "ready", 30, "the primary to be ready"
-        )
-        standby_worker.start()
-        source.publish(5).close()
-        assert results.wait_distinct(15)
-        results.close()
-        assert deduplicated(results.results)["out/fives"] == [
-            {"seq": seq, "sum": seq * (seq + 1) // 2} for seq in range(15)
-        ]
-
-
-def test_pipeline_returns_from_a_stale_standby_to_the_previous_primary():
-    """The coordinator is down while the primary fences its standby, and later assigns the pipeline to that standby. No
-    worker has a state directory."""
-    with Cluster(coordinators=1, workers=2, worker_flags=["--state-dir", "off"]) as cluster:
-        deploy(cluster, SUMS.replace('fives")', 'fives", qos: 2)'))
-        results, source = Results(cluster.broker.port, qos=2), Source(cluster.broker.port, ["in/0"])
-        standby_worker, primary = cluster.worker(wait_in_sync(cluster)), cluster.worker(placement_of(cluster)[0])
-        for count in (5, 10):
-            source.publish(5)
-            assert results.wait_distinct(count)
-        cluster.coordinators[0].kill()
-        standby_worker.process.freeze()
-        source.publish(5)
-        primary.process.wait_line(" standby_fenced ", 30)
-        assert results.wait_distinct(15)
-        primary.process.freeze()
-        standby_worker.process.thaw()
-        source.publish(5)
-        cluster.coordinators[0].start()
-        standby_worker.process.wait_line(" standby_stale ", 60)
-        wait_until(
-            lambda: any("stale" in e["why"] for e in cluster.events_of("standby_failed")),
-            30,
-            "the coordinator to record the stale standby",
-        )
-        primary.process.thaw()
-        source.publish(5).close()
-        assert results.wait_distinct(25)
-        results.close()
-        assert results.results["out/fives"] == [{"seq": seq, "sum": seq * (seq + 1) // 2} for seq in range(25)]
-        assert cluster.events_of("state_lost") == []
 
 
 SUMS = 'stream Sums = SensorReading.from(mq, topic: "in/0").emit(seq, sum: (prev(sum) ?? 0) + seq).to(mq, topic: "out/fives")\n'

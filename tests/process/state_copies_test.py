@@ -81,20 +81,17 @@ def test_either_copy_suffices_after_everything_crashed(returning):
         total.check()
 
 
-def test_fenced_standby_waits_for_the_primary_after_a_restart():
+def test_standby_is_complete_after_it_failed_together_with_the_coordinators():
+    """The primary acknowledges no further input, so the broker redelivers them to the standby."""
     with Cluster(coordinators=1, workers=2) as cluster:
         total, (primary, standby) = Sum(cluster), pair(cluster)
-        total.feed()
-        total.feed()
         cluster.coordinators[0].kill()
         standby.kill()
-        total.feed()
+        total.source.publish(10).wait_acked()
+        primary.process.wait_line(" standby_lost ")
         primary.kill()
         cluster.coordinators[0].start()
-        standby.start().process.wait_line("standby_stale")
-        wait_for_state_of(cluster, primary)
-        assert journals(cluster) == ["w1", "w2"]
-        primary.start()
+        standby.start()
         total.check()
 
 

@@ -5,7 +5,7 @@ import shutil
 
 import pytest
 
-from tests.harness.process import ROOT
+from tests.harness.process import ROOT, wait_until
 from tests.upgrade import stopped_cluster
 from tests.upgrade.checkpoints import results_by_stream, simulate
 from tests.upgrade.stopped_cluster import FixedCluster, fixed_ports, perun, unpack
@@ -60,3 +60,30 @@ def test_a_stopped_cluster_continues(tmp_path, release, start_from):
             perun("backup", "restore", release / "cluster.backup", "--data-dir", cluster.coordinators[0].data_dir)
         stopped_cluster.restore_shared_subscriptions(scenario["shared_subscriptions"])
         stopped_cluster.check_continues(cluster, scenario, sessions)
+
+
+def test_a_standby_of_0_2_0_waits_for_its_primary(tmp_path):
+    """A primary of 0.2.0 could continue alone before the coordinators recorded it, so its standby may be outdated."""
+    release = ROOT / "tests/upgrade/0.2.0"
+    unpack(release, tmp_path)
+    with fixed_ports(), FixedCluster(tmp_path) as cluster:
+        for coordinator in cluster.coordinators:
+            coordinator.flags = [*coordinator.flags, "--reconnect-grace", "1"]
+            coordinator.start(wait=False)
+        cluster.wait_leader()
+        cluster.workers[0].start()
+
+        def statuses():
+            return {status for _, status in cluster.placements().values()}
+
+        wait_until(
+            lambda: any("standby of perun 0.2.0" in event["why"] for event in cluster.events_of("standby_failed")),
+            30,
+            "the standby to decline",
+        )
+        wait_until(lambda: "WaitingForState" in statuses(), what="the wait for the primary")
+        for worker in cluster.workers[1:]:
+            worker.start()
+        cluster.api().post("pipeline-groups/paused/resume").require_success()
+        wait_until(lambda: statuses() == {"Running"}, 60, "all pipelines")
+        assert cluster.events_of("state_lost") == []

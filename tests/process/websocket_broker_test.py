@@ -54,7 +54,7 @@ def fail_over(cluster, is_freeze):
 
 
 @pytest.mark.parametrize("scheme", ["ws", "wss"])
-def test_results_are_exact_through_kills_freezes_and_a_fenced_standby(plant, deploy, scheme):
+def test_results_are_exact_through_kills_freezes_and_a_lost_standby(plant, deploy, scheme):
     deploy(state_test.PROGRAM.replace(")\n", ", qos: 2)\n"), **plant.connectors[scheme])
     results = state_test.Results(plant.broker.port, qos=2)
     source = Source(plant.broker.port, ["in/0"]).start(state_test.RATE // 2)
@@ -70,7 +70,6 @@ def test_results_are_exact_through_kills_freezes_and_a_fenced_standby(plant, dep
     assert state_test.differences(results.results, state_test.finish(source, results)) == []
     traffic.close()
     assert plant.events_of("state_lost") == []
-    assert [line for worker in plant.workers for line in worker.process.lines if " fence_refused " in line] == []
 
 
 def test_table_is_loaded_and_large_messages_span_frames(plant, deploy):

@@ -4,7 +4,7 @@
  *
  * The broker checks every packet, and aborts with the trace if one of these invariants is violated:
  * - A standby that may take over has every input that was acknowledged or whose result was published. The primary may
- *   continue without the standby only after the coordinators remove it or the broker has stored a fence.
+ *   continue without the standby only after the coordinators remove it.
  * - Each result is delivered exactly once and in order.
  * - The surviving state matches the published results. A retransmitted result has identical bytes, and each total
  *   continues from the previous result. */
@@ -22,15 +22,6 @@ struct system_counts {
     /* Inputs that the broker redelivered, and results that a worker retransmitted before releasing them. */
     uint64_t inputs_repeated, results_repeated;
     uint64_t unmatched_releases; /* PUBREL packets with an unknown packet id. */
-    uint64_t fences, stale; /* Fences that primaries set, and fences that stale standbys detected. */
-};
-enum system_marks {
-    SYSTEM_KEEPS_MARKS,
-    SYSTEM_REFUSES_MARKS,
-    SYSTEM_FINDS_ANY_MARK,
-    SYSTEM_FINDS_NO_MARK,
-    SYSTEM_DISCONNECTS_ON_MARKS,
-    SYSTEM_MARKS
 };
 
 /* ---- system_worker.c (the model's argument is the cluster) ---- */
@@ -44,11 +35,6 @@ struct system_broker *system_broker_new(struct cluster *cluster);
 void system_broker_free(struct system_broker *broker);
 /* Makes the broker use the lowest free packet id for each input. */
 void system_broker_reuse_ids(struct system_broker *broker);
-/* Sets how the broker handles the subscriptions that serve as fence marks. */
-void system_broker_set_marks(struct system_broker *broker, enum system_marks marks);
-bool system_broker_keeps_marks(const struct system_broker *broker);
-/* Makes the broker disconnect instead of responding to the next `count` fence checks. */
-void system_broker_drop_responses(struct system_broker *broker, uint32_t count);
 void system_broker_set_load(struct system_broker *broker, bool is_on);
 void system_broker_add_input(struct system_broker *broker);
 /* Closes the pipeline's connection without sending DISCONNECT. */

@@ -17,7 +17,6 @@ struct client {
     struct system_broker *broker;
     struct wire_stream *stream;
     struct bytes_buffer in;
-    bool should_close; /* True if the connection is to be closed after the current packet. */
 };
 struct input { /* An input that was sent and awaits PUBACK. */
     uint64_t number;
@@ -35,9 +34,6 @@ struct system_broker {
     struct list clients;
     struct client *holder; /* Client that holds the session, or NULL. */
     bool has_session, is_subscribed, reuses_ids, has_load;
-    enum system_marks mark_mode;
-    bool has_mark[128]; /* Fence marks, indexed by the last character of their topic. */
-    uint32_t responses_to_drop;
     uint64_t sent; /* Number of inputs sent, excluding redeliveries. */
     uint16_t last_id;
     struct input inputs[WINDOW];
@@ -80,8 +76,7 @@ static void require_replicated(const struct system_broker *b, uint64_t number)
 {
     const struct control *c = newest_state(b->cluster);
     const struct group *group = c == NULL ? NULL : control_group(c, "g");
-    /* A fenced standby may be stale. Mark 1 is the last fence mark that a standby consumes. */
-    if (group == NULL || (b->has_mark['1'] && b->mark_mode == SYSTEM_KEEPS_MARKS)) return;
+    if (group == NULL) return;
     const struct instance *instance = group->instances.items[0];
     bool is_promoted = instance->target.worker != NULL &&
                        (instance->target_was_standby || instance->copies.primary.epoch == instance->target.epoch);
@@ -229,37 +224,6 @@ static void on_pubrel(struct system_broker *b, uint16_t id)
     result->id = 0;
     result->payload.length = 0;
 }
-/* Handles a SUBSCRIBE or UNSUBSCRIBE for one fence mark. Returns the MQTT reason code. */
-static uint8_t on_mark(struct system_broker *b, bool is_added, uint8_t letter)
-{
-    bool existed = b->has_mark[letter];
-    if (b->mark_mode == SYSTEM_REFUSES_MARKS) return 0x87;
-    b->has_mark[letter] = is_added;
-    if (is_added || b->mark_mode == SYSTEM_FINDS_ANY_MARK) return 0;
-    return existed && b->mark_mode != SYSTEM_FINDS_NO_MARK ? 0 : 0x11;
-}
-static void on_marks(struct client *client, bool is_added, struct bytes body)
-{
-    struct system_broker *b = client->broker;
-    uint8_t response[32] = {is_added ? MQTT_SUBACK << 4 : MQTT_UNSUBACK << 4, 3, body.data[0], body.data[1], 0};
-    uint32_t count = 0;
-    for (size_t at = 3; at < body.length; at += 2u + body.data[at + 1] + is_added)
-        response[5 + count++] = on_mark(b, is_added, body.data[at + 1 + body.data[at + 1]]);
-    /* A fence check removes one mark and the two control topics. */
-    bool is_check = !is_added && count == 3, is_fence = is_added && count > 1,
-         is_lost = is_check && b->responses_to_drop > 0;
-    if (is_check || is_fence)
-        sim_trace(wire_sim(), "broker", "%s %s", client->stream->peer->actor->name,
-                  is_check ? "checks for a fence" : "sets its fence");
-    require(b, !(is_check || is_fence) || b->mark_mode == SYSTEM_KEEPS_MARKS,
-            "a worker used a fence although the broker does not support fence marks", count);
-    b->counts.fences += is_fence;
-    b->counts.stale += is_check && !is_lost && response[5] == 0;
-    b->responses_to_drop -= is_lost;
-    client->should_close = is_lost || b->mark_mode == SYSTEM_DISCONNECTS_ON_MARKS;
-    response[1] = (uint8_t)(3 + count);
-    if (!client->should_close) send_bytes(client, response, 5 + count);
-}
 static void on_packet(struct client *client, const struct mqtt_frame *frame, struct bytes body)
 {
     struct system_broker *b = client->broker;
@@ -275,8 +239,6 @@ static void on_packet(struct client *client, const struct mqtt_frame *frame, str
         on_pubrel(b, id);
     else if (type == MQTT_PUBLISH && mqtt_publish_read(frame->first, body, true, &publish) == 0)
         on_publish(b, &publish);
-    else if (type == MQTT_UNSUBSCRIBE || (type == MQTT_SUBSCRIBE && body.data[5] == '$'))
-        on_marks(client, type == MQTT_SUBSCRIBE, body);
     else if (type == MQTT_SUBSCRIBE)
         send_bytes(client, (uint8_t[]){MQTT_SUBACK << 4, 4, body.data[0], body.data[1], 0, 1}, 6);
     else if (type == MQTT_PINGREQ)
@@ -293,7 +255,7 @@ static void on_data(void *self, struct bytes data)
            client->in.length >= frame.head_bytes + frame.body_bytes) {
         on_packet(client, &frame, bytes_of(client->in.data + frame.head_bytes, frame.body_bytes));
         bytes_buffer_consume(&client->in, frame.head_bytes + frame.body_bytes);
-        if (mqtt_frame_type(&frame) != MQTT_DISCONNECT && !client->should_close) continue;
+        if (mqtt_frame_type(&frame) != MQTT_DISCONNECT) continue;
         client_end(client);
         return;
     }
@@ -335,18 +297,6 @@ void system_broker_free(struct system_broker *b)
 void system_broker_reuse_ids(struct system_broker *b)
 {
     b->reuses_ids = true;
-}
-void system_broker_set_marks(struct system_broker *b, enum system_marks marks)
-{
-    b->mark_mode = marks;
-}
-bool system_broker_keeps_marks(const struct system_broker *b)
-{
-    return b->mark_mode == SYSTEM_KEEPS_MARKS;
-}
-void system_broker_drop_responses(struct system_broker *b, uint32_t count)
-{
-    b->responses_to_drop = count;
 }
 void system_broker_set_load(struct system_broker *b, bool is_on)
 {

@@ -104,8 +104,7 @@ static void connect_too_late(struct cluster *cluster, const char *primary)
     sim_heal_all(sim);
     partition_from_coordinators(cluster, primary);
 }
-/* Kills all coordinators and then the standby. The primary must continue if the broker supports fences, and wait
- * otherwise. */
+/* Kills all coordinators and then the standby. The primary must wait. */
 static void lose_coordinators_and_standby(struct cluster *cluster, const char *standby)
 {
     for (char name[] = "c1"; name[1] <= '3'; name[1]++) sim_kill(cluster->sim, name);
@@ -114,14 +113,12 @@ static void lose_coordinators_and_standby(struct cluster *cluster, const char *s
     sim_run_ms(cluster->sim, 100);
     uint64_t before = system_broker_counts(broker_of(cluster)).results;
     sim_run_ms(cluster->sim, 200);
-    bool has_progress = system_broker_counts(broker_of(cluster)).results > before;
-    if (has_progress != system_broker_keeps_marks(broker_of(cluster)))
-        sim_violation(cluster->sim, has_progress ? "the primary continued without a fence"
-                                                 : "the primary is waiting although the broker supports fences");
+    if (system_broker_counts(broker_of(cluster)).results > before)
+        sim_violation(cluster->sim, "the primary continued before the loss of its standby was recorded");
 }
-/* Makes the primary fence its standby while it cannot reach the coordinators. The coordinators promote the standby at
+/* Cuts the replication link while the primary cannot reach the coordinators. The coordinators promote the standby at
  * about the same time or later. */
-static void fence_while_partitioned(struct cluster *cluster, const char *primary, const char *standby)
+static void lose_standby_while_partitioned(struct cluster *cluster, const char *primary, const char *standby)
 {
     partition_from_coordinators(cluster, primary);
     sim_run_ms(cluster->sim, rng_below(sim_rng(cluster->sim), 350));
@@ -139,7 +136,6 @@ static void fault(struct cluster *cluster)
     while (strcmp(third, primary) == 0 || strcmp(third, standby) == 0) third[1]++;
     const char *victim = rng_below(sim_rng(sim), 3) == 0 ? standby : primary;
     unsigned choice = (unsigned)rng_below(sim_rng(sim), 20);
-    system_broker_drop_responses(broker_of(cluster), rng_below(sim_rng(sim), 4) == 0 ? 2 : 0);
     sim_trace(sim, "test", "fault %u, victim %s, primary %s, standby %s", choice, victim, primary, standby);
     switch (choice) {
     case 0:
@@ -168,7 +164,7 @@ static void fault(struct cluster *cluster)
     case 16: lose_coordinators_and_standby(cluster, standby); return;
     case 17: sim_reset(sim, primary, standby); return;
     case 18:
-    case 19: fence_while_partitioned(cluster, primary, standby); return;
+    case 19: lose_standby_while_partitioned(cluster, primary, standby); return;
     }
     UNREACHABLE();
 }
@@ -195,7 +191,7 @@ static bool run_faults(struct cluster *cluster)
 }
 
 /* Set SIM_SEED=324 SIM_SEEDS=1 to repeat one seed, or SIM_SEEDS=10000 for a longer search. With even seeds, the broker
- * reuses packet ids as early as possible. Every fourth seed uses one of the broker modes that do not support fences. */
+ * reuses packet ids as early as possible. */
 TEST(results_are_correct_and_delivered_exactly_once_under_faults)
 {
     uint64_t first = test_setting("SIM_SEED", 1), count = test_setting("SIM_SEEDS", TEST_MANY(30, 6));
@@ -205,8 +201,6 @@ TEST(results_are_correct_and_delivered_exactly_once_under_faults)
             .coordinators = 3, .workers = SYSTEM_WORKERS + 1, .seed = seed, .model = &system_model};
         struct cluster *cluster = cluster_new(&options);
         if (seed % 2 == 0) system_broker_reuse_ids(broker_of(cluster));
-        if (seed % 4 == 3)
-            system_broker_set_marks(broker_of(cluster), (enum system_marks)(1 + seed / 4 % (SYSTEM_MARKS - 1)));
         INVARIANT(sim_run_until_leader(cluster->sim, 5000) != 0);
         sim_run_ms(cluster->sim, 2000);
         update(cluster, "");
@@ -217,15 +211,11 @@ TEST(results_are_correct_and_delivered_exactly_once_under_faults)
         sum.results += counts.results;
         sum.inputs_repeated += counts.inputs_repeated;
         sum.results_repeated += counts.results_repeated;
-        sum.fences += counts.fences;
-        sum.stale += counts.stale;
         cluster_free(cluster);
     }
     printf("%" PRIu64 " faults, %" PRIu64 " results; %" PRIu64 " inputs and %" PRIu64 " results were sent again\n",
            count * FAULTS, sum.results, sum.inputs_repeated, sum.results_repeated);
-    printf("%" PRIu64 " fences, %" PRIu64 " stale standbys\n", sum.fences, sum.stale);
     CHECK(count == 1 || (sum.inputs_repeated > 0 && sum.results_repeated > 0));
-    CHECK(count < 30 || sum.stale > 0); /* About one seed in three produces a stale standby. */
 }
 
 /* Inputs never pause. If `Silent` fired, the broker would report a repeated result. */
@@ -336,13 +326,11 @@ static void share_a_coordinator(struct cluster *cluster)
     cluster_repair(cluster);
     INVARIANT(wait_until_settled(cluster));
 }
-/* The broker stores no fence, so every decision is up to the coordinators. */
 static struct machine start_machines(struct machine_case test, uint64_t seed)
 {
     struct cluster *cluster = cluster_new(&(struct cluster_options){
         .coordinators = 3, .workers = SYSTEM_WORKERS + 1, .seed = seed, .model = &system_model});
     struct machine m = {.cluster = cluster};
-    system_broker_set_marks(broker_of(cluster), SYSTEM_REFUSES_MARKS);
     INVARIANT(sim_run_until_leader(cluster->sim, 5000) != 0);
     sim_run_ms(cluster->sim, 2000);
     update(cluster, "");

@@ -12,7 +12,6 @@
 #include "common/base/err.h"
 #include "common/base/text.h"
 #include "worker/connector/data_thread.h"
-#include "worker/connector/fence.h"
 #include "worker/connector/probe.h"
 #include "worker/connector/sink.h"
 #include "worker/connector/source.h"
@@ -110,7 +109,6 @@ struct connection_events {
     void (*on_downgraded)(void *self, struct text topic, const char *feature);
     void (*on_problem)(void *self, const struct connection_problem *problem); /* See problem.h. May be NULL. */
     void (*on_capacity)(void *self); /* is_full changed from true to false. */
-    void (*on_fence)(void *self, struct fence_failure failure); /* Completes fence_ops.request. */
     void (*on_quiet)(void *self); /* See source_ops.ping. */
     void (*on_drained)(void *self); /* Completes source_ops.drain. */
     /* Called just before on_closed for each unacknowledged publication, oldest first. May be NULL. */
@@ -176,7 +174,6 @@ struct connection_class {
     const char *client; /* Value of the `client` parameter. The first class of a type is the default. */
     const struct sink_ops *sink;
     const struct source_ops *source; /* NULL if the connector delivers no inputs. */
-    const struct fence_ops *fence; /* If NULL, a primary that loses its standby waits for the coordinators. */
     const struct probe_ops *probe; /* NULL if there is no remote peer. */
     const struct log_driver *log; /* NULL unless the peer is a partitioned log. */
     const struct connection_metrics *metrics; /* May be NULL. */

@@ -137,7 +137,6 @@ struct pipeline_slot {
     struct standby_session *standby_session; /* Non-NULL while `next` acts as a standby. See host_standby.c. */
     uint64_t assigned_standby; /* Epoch of the standby that the coordinators assigned, or 0. */
     char *assigned_standby_url;
-    bool may_fence; /* See struct run_standby. */
     uint64_t previous_standby; /* Epoch of the standby of the instance that an update will replace, or 0. */
     uint64_t standby, standby_lost; /* See struct run_report. */
     uint64_t started_wall_ms;

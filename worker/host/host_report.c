@@ -148,11 +148,6 @@ static bool is_current(const struct pipeline_slot *slot, const struct instance *
 {
     return slot->instance == instance && instance->epoch == slot->epoch && !slot->is_instance_closing;
 }
-static void on_stale(struct pipeline_slot *slot, const struct instance *instance)
-{
-    if (is_current(slot, instance))
-        slot_decline(slot, RUN_CLAIM_FENCED, "the standby was stale because the primary had continued without it");
-}
 /* Fails the standby, so that the coordinators choose another worker without waiting for the sync to time out. */
 static void on_standby_disk_failed(struct pipeline_slot *slot, const struct instance *instance)
 {
@@ -208,7 +203,6 @@ void host_on_report(struct thread_task *task)
     case REPORT_RESUMED: on_pause_changed(slot, report); break;
     case REPORT_CONDITION:
     case REPORT_CONDITION_CLEARED: host_on_condition(slot->host, report); break;
-    case REPORT_STALE: on_stale(slot, report->instance); break;
     case REPORT_CLOSED: slot_save_state(slot, slot_on_instance_closed); break;
     }
     text_builder_free(&report->text);

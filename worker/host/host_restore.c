@@ -116,8 +116,8 @@ void host_take_state(struct host *host, const char *pipeline_id, struct bytes_bu
 
 /* ---- Locating the copy ---- */
 
-/* The download may be a standby's copy that has never run. This worker's copy is then newer if it was that standby's
- * primary, because it may have continued behind the fence. */
+/* The download may be a standby's copy that has never run. If this worker was that standby's primary, its own copy is
+ * at least as new. */
 static bool has_original(const struct pipeline_slot *slot, const struct run_copy *downloaded)
 {
     struct run_copy own = copy_store_describe(&slot->host->copies, slot_copy(slot, COPY_LATEST));
@@ -204,7 +204,6 @@ static void load_savepoint(struct state_job *job)
     replication->copy.generation = head->generation;
     replication->copy.version = head->version;
     job->instance->handoff.is_state_outdated = head->is_reset;
-    if (head->is_reset) replication->fence_unchecked = 0;
     if (job->is_claim) savepoint_write(job->savepoint, job->instance, job->instance->pipeline_id);
 }
 
@@ -255,14 +254,14 @@ static void load(struct pipeline_slot *slot)
     state_job_start(job);
 }
 
-/* A fence check in another session would always pass, even if the primary has continued without this copy. */
 static void on_claim_granted(struct pipeline_slot *slot)
 {
+    static const char unverified[] = "the copy comes from a standby of perun 0.2.0 and may lack the latest inputs";
     const struct savepoint *savepoint = slot->restore.savepoint;
-    bool may_be_fenced = !is_standalone(slot) && !savepoint_head(savepoint)->is_reset;
-    if (may_be_fenced && snapshot_is_fence_unreachable(savepoint_state(savepoint), slot->next))
-        slot_decline(slot, RUN_CLAIM_FENCED,
-                     "the standby's copy cannot be verified because an update changed the source's session");
+    bool is_unverified = !savepoint_head(savepoint)->is_reset && snapshot_is_unverified(savepoint_state(savepoint));
+    if (is_unverified && is_standalone(slot)) record_loss(slot, unverified);
+    if (is_unverified && !is_standalone(slot))
+        slot_decline(slot, RUN_CLAIM_NOT_IN_SYNC, unverified);
     else if (!is_at_barrier(slot->next, savepoint))
         slot->restore.phase = RESTORE_DONE;
     else if (copy_store_describe(&slot->host->copies, slot_copy(slot, COPY_AT_BARRIER)).barrier ==
@@ -367,7 +366,6 @@ static void gather(struct pipeline_slot *slot)
     }
     struct text_builder *lost = rescale->failure.length > 0 ? &rescale->failure : &rescale->reset_streams;
     if (rescale->failure.length > 0) pipeline_clear_state(slot->next->pipeline);
-    if (savepoint_head(slot->restore.savepoint)->is_reset) slot->next->replication->fence_unchecked = 0;
     rescale->completed_to = rescale->failure.length > 0 ? 0 : rescale->to;
     if (lost->length > 0) record_loss(slot, text_builder_cstr(lost));
     slot->restore.phase = RESTORE_DONE;

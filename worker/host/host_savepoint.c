@@ -8,7 +8,6 @@
 #include "worker/host/host_internal.h"
 #include "worker/replication/journal.h"
 #include "worker/replication/standby.h"
-#include "worker/replication/standby_link.h"
 
 #define RETRY_FACTOR 10u /* A failed replay is repeated after this multiple of its duration at the earliest. */
 
@@ -135,7 +134,6 @@ static void on_standby_detached(struct thread_task *task)
 static void detach_standby(struct thread_task *task) /* Runs on the data thread. */
 {
     struct instance *instance = container_of(task, struct state_job, task)->instance;
-    standby_link_drop_lingering(instance->replication);
     journal_close(instance->replication);
     task->run = on_standby_detached;
     mailbox_post(instance->control, &task->item);

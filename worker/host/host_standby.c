@@ -46,16 +46,14 @@ void slot_configure_replication(struct pipeline_slot *slot)
         .task.run = on_standby_task,
         .instance = slot->instance,
         .url = is_alone || slot->assigned_standby_url == NULL ? NULL : mem_strdup(slot->assigned_standby_url)};
-    task->config =
-        (struct standby_config){.standby = {is_alone ? 0 : slot->assigned_standby, task->url, slot->may_fence},
-                                .silence_ms = slot->host->silence_ms};
+    task->config = (struct standby_config){.standby = {is_alone ? 0 : slot->assigned_standby, task->url},
+                                           .silence_ms = slot->host->silence_ms};
     data_thread_post(slot->instance->thread, &task->task);
 }
 static void note_standby(struct pipeline_slot *slot, const struct run_standby *standby)
 {
     slot->assigned_standby = standby->epoch;
     mem_replace(&slot->assigned_standby_url, standby->url);
-    slot->may_fence = standby->may_fence;
     slot->standby = slot->standby_lost = slot->previous_standby = 0;
 }
 /* A standby with an older epoch still belongs to the instance from before this update, so its recorded status stays
@@ -112,7 +110,6 @@ struct standby_session {
     struct standby_link *link;
     uint32_t openings; /* Number of tunnels still being detached from the HTTP server. */
     enum { STANDBY_REPLICATING, STANDBY_STOPPING, STANDBY_STOPPED } phase;
-    bool is_takeover; /* The stop is for a takeover. Read by the data thread. */
     bool is_dropped; /* The instance will be freed instead of taking over. */
 };
 struct tunnel_task {
@@ -142,7 +139,7 @@ static void on_stopped(struct thread_task *task)
         slot->standby_session = NULL;
         slot->restore.phase = RESTORE_DONE;
         if (!run_origin_is_primary(&slot->origin)) reason = "the standby's copy is no longer in sync";
-        if (reason != NULL) slot_decline(slot, RUN_CLAIM_FENCED, reason);
+        if (reason != NULL) slot_decline(slot, RUN_CLAIM_NOT_IN_SYNC, reason);
         slot->host->callbacks->advance(slot);
     }
     standby_session_free_when_done(session);
@@ -156,14 +153,13 @@ static void on_link_closed(void *arg) /* Runs on the data thread. */
 static void on_stop(struct thread_task *task) /* Runs on the data thread. */
 {
     struct standby_session *session = container_of(task, struct standby_session, stop);
-    standby_link_close(session->link, session->is_takeover, on_link_closed, session);
+    standby_link_close(session->link, on_link_closed, session);
 }
 void slot_stop_standby(struct pipeline_slot *slot)
 {
     struct standby_session *session = slot->standby_session;
     if (session == NULL || session->phase != STANDBY_REPLICATING) return;
     session->phase = STANDBY_STOPPING;
-    session->is_takeover = !session->is_dropped;
     session->stop.run = on_stop;
     data_thread_post(session->instance->thread, &session->stop);
 }

@@ -13,7 +13,7 @@ struct savepoint_head { /* The start of a savepoint's bytes. See struct run_copy
     uint64_t name_hash, replicas;
     uint32_t crc; /* Covers the bytes after the head. */
     uint16_t verdict; /* enum journal_verdict */
-    uint16_t is_reset; /* The copy starts a generation, so an earlier fence does not apply to it. */
+    uint16_t is_reset; /* The copy starts a generation, so it need not be complete. */
 };
 
 struct savepoint {

@@ -36,7 +36,7 @@ enum input_kind {
     INPUT_PING = 10, /* Requests an acknowledgement. Sent only to standbys. */
     INPUT_VERSION = 11, /* `topic` is the new struct state_version. INPUT_STATE carries the version in the same way. */
     INPUT_SERIES = 12, /* `number` is output_id.series for the outputs of the following records. */
-    INPUT_FENCE = 13, /* `number` is the new value of replication.fence_unchecked. */
+    INPUT_UNVERIFIED = 13, /* Written only by release 0.2.0. Sets replication.is_unverified to `number` != 0. */
     INPUT_LISTENING = 14, /* `subscription` is the channel's new listening state. */
     INPUT_RESTART = 15, /* The pipeline was down since the previous record. */
     INPUT_CLOCK_STEP = 16, /* The wall clock jumped from `position.offset` to `number`. */

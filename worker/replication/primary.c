@@ -21,7 +21,6 @@
     30000u /* Timeout for sending one chunk of a snapshot, and for loading a small snapshot. \
             */
 #define LOAD_BYTES_PER_MS 2000u /* The slowest rate at which a standby is expected to load and store a snapshot. */
-#define LOST_CHECK_MS 5000u /* Interval between attempts to continue without a lost standby. */
 #define CAUGHT_UP_RECORDS 256u /* A standby that lags by fewer records is considered caught up. */
 /* The longest expected wait of outputs for a joining standby, in addition to silence_ms, which covers the latency. */
 #define JOIN_WAIT_MS 2000u
@@ -178,22 +177,8 @@ static void drop_link(struct primary *p)
     (void)uv_timer_stop(&p->timer);
 }
 /* ---- Losing the standby ---- */
-void primary_continue_alone(struct replication *replication)
-{
-    struct primary *p = replication->primary;
-    (void)uv_timer_stop(&p->timer);
-    p->phase = REPLICATION_NONE;
-    release_deferred(p, UINT64_MAX);
-}
-static void on_lost_timer(uv_timer_t *timer)
-{
-    replication_notify(container_of(timer, struct primary, timer)->replication, PRIMARY_STILL_LOST);
-}
-
 void primary_ping(struct replication *replication)
 {
-    struct primary *p = replication->primary;
-    if (p->phase == REPLICATION_LOST) (void)uv_timer_start(&p->timer, on_lost_timer, LOST_CHECK_MS, LOST_CHECK_MS);
     primary_replicate(replication, &(struct input_record){.kind = INPUT_PING});
 }
 static void on_retry_timer(uv_timer_t *timer)
@@ -213,7 +198,6 @@ static void fail_link(struct primary *p, const char *why)
     drop_link(p);
     if (was_in_sync) {
         p->phase = REPLICATION_LOST;
-        (void)uv_timer_start(&p->timer, on_lost_timer, LOST_CHECK_MS, LOST_CHECK_MS);
         replication_notify(p->replication, PRIMARY_LOST);
         return;
     }
@@ -456,10 +440,7 @@ static void on_bytes(void *self, struct bytes bytes)
 }
 static void on_end(void *self, const char *reason)
 {
-    struct primary *p = self;
-    bool has_hung_up = tcp_link_was_closed(p->link);
-    fail_link(p, reason);
-    if (has_hung_up) replication_notify(p->replication, PRIMARY_HUNG_UP);
+    fail_link(self, reason);
 }
 static const struct tcp_link_events link_events = {
     .on_open = on_open, .on_bytes = on_bytes, .on_end = on_end, .on_drained = on_drained};

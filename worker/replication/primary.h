@@ -62,6 +62,5 @@ void primary_flush(struct replication *replication);
 /* Returns the count that on_replicated must reach to cover all records so far. */
 uint64_t primary_await(struct replication *replication, enum primary_urgency urgency);
 uint64_t primary_acked(const struct replication *replication);
-/* Queues a record that only requests an acknowledgement. Restarts the interval of PRIMARY_STILL_LOST. */
+/* Queues a record that only requests an acknowledgement. */
 void primary_ping(struct replication *replication);
-void primary_continue_alone(struct replication *replication); /* Stops waiting for a lost standby that was fenced. */

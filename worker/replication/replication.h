@@ -14,8 +14,6 @@ enum replication_status {
     PRIMARY_ACKED, /* The standby acknowledged records. */
     PRIMARY_RETRYING, /* The link failed before the standby was in sync. */
     PRIMARY_LOST, /* The link to an in-sync standby failed. */
-    PRIMARY_HUNG_UP, /* Follows a failure if the standby closed the socket. */
-    PRIMARY_STILL_LOST, /* Repeats while a lost standby blocks outputs. */
     STANDBY_STARTED, /* A new log begins. Discard the outputs of the previous one. */
     STANDBY_DISK_FAILED, /* The snapshot or the journal could not be written. */
     STANDBY_BATCH_END, /* All received records were applied. */
@@ -55,19 +53,12 @@ struct replication {
     struct state_copy copy;
     struct primary *primary; /* NULL until a standby is first assigned. */
     struct standby_state *standby; /* Non-NULL while the instance is a standby or replays a journal. */
-    struct standby_link *lingering_link; /* Left open after a takeover until the fence check ends. May be NULL. */
     struct journal *journal; /* NULL if the state is not stored on disk. */
     uint64_t outputs_hash; /* Hash of all outputs since the standby's snapshot was taken. */
-    /* 0 if the state is known to be current. Otherwise the state comes from a standby, and this is the number of
-     * remaining fence checks plus 1. Included in snapshots. */
-    uint32_t fence_unchecked;
+    /* The state comes from a standby of release 0.2.0 that never ran. A primary of that release could continue without
+     * its standby before the coordinators recorded it, so the state may lack inputs. Included in snapshots. */
+    bool is_unverified;
 };
-
-/* While this is true, no input or output is allowed. */
-static inline bool replication_needs_fence_check(const struct replication *replication)
-{
-    return replication->fence_unchecked > 0;
-}
 
 static inline void replication_write_snapshot(const struct replication *replication, struct bytes_buffer *out)
 {
@@ -93,8 +84,6 @@ static inline bool replication_is_logging(const struct replication *replication)
 /* Passes a record to the standby and the journal, if present. Call before the engine processes the record. */
 void replication_append(struct replication *replication, const struct input_record *record);
 void replication_flush(struct replication *replication);
-/* Gives the state's version this instance's epoch. Call once the state is known not to be fenced. */
+/* Gives the state's version this instance's epoch. */
 void replication_claim_state(struct replication *replication);
-/* Restores fence_unchecked. Returns false if `number` is out of range. */
-bool replication_restore_fence(struct replication *replication, uint64_t number);
 void replication_free(struct replication *replication); /* Call after primary_close. */

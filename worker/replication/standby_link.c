@@ -16,7 +16,6 @@ struct standby_link {
     struct bytes_buffer snapshot; /* Buffers received data until the snapshot record is complete. */
     uint64_t applied;
     int rc;
-    bool is_lingering; /* See replication.lingering_link. */
     struct text_builder why;
     /* Used while the thread pool loads a snapshot into the instance. */
     bool is_reading;
@@ -119,7 +118,6 @@ static void on_bytes(void *self, struct bytes bytes)
 {
     struct standby_link *link = self;
     uint64_t applied = link->applied;
-    if (link->is_lingering) return;
     if (applied == 0) {
         receive_snapshot(link, bytes);
         return;
@@ -130,8 +128,8 @@ static void on_bytes(void *self, struct bytes bytes)
 static void on_end(void *self, const char *reason UNUSED)
 {
     struct standby_link *link = self;
-    bool has_partial_record = !link->is_reading && !link->is_lingering &&
-                              (link->snapshot.length > 0 || standby_has_partial_record(link->replication));
+    bool has_partial_record =
+        !link->is_reading && (link->snapshot.length > 0 || standby_has_partial_record(link->replication));
     if (has_partial_record)
         log_event(EVENT_STANDBY_RECORD_TRUNCATED, "pipeline=%s standby_epoch=%" PRIu64 " records=%" PRIu64,
                   log_quote(link->replication->label), link->replication->epoch, link->applied);
@@ -161,19 +159,8 @@ void standby_link_accept(struct standby_link *link, struct http_tunnel tunnel)
     bytes_buffer_append(tcp_link_out(link->tcp), upgrade_response, sizeof upgrade_response - 1);
     tcp_link_flush(link->tcp);
 }
-void standby_link_drop_lingering(struct replication *replication)
+void standby_link_close(struct standby_link *link, void (*done)(void *arg), void *arg)
 {
-    if (replication->lingering_link != NULL) link_free(replication->lingering_link);
-    replication->lingering_link = NULL;
-}
-void standby_link_close(struct standby_link *link, bool takes_over, void (*done)(void *arg), void *arg)
-{
-    link->is_lingering = takes_over && !link->is_reading && replication_needs_fence_check(link->replication);
-    if (link->is_lingering) {
-        link->replication->lingering_link = link;
-        done(arg);
-        return;
-    }
     drop(link);
     link->on_closed = done;
     link->arg = arg;

@@ -14,9 +14,5 @@ struct standby_link *standby_link_new(struct replication *replication);
 /* Takes ownership of the tunnel and replaces the previous one. Replication restarts with a snapshot. */
 void standby_link_accept(struct standby_link *link, struct http_tunnel tunnel);
 /* Stops acknowledging records and releases the link. `done` runs, possibly before this function returns, when the
- * instance is no longer in use.
- *
- * With `takes_over`, the socket lingers until standby_link_drop_lingering and its data is ignored. Closing it earlier
- * would make a live primary set its fence before the takeover completes. */
-void standby_link_close(struct standby_link *link, bool takes_over, void (*done)(void *arg), void *arg);
-void standby_link_drop_lingering(struct replication *replication); /* Does nothing if there is no lingering link. */
+ * instance is no longer in use. */
+void standby_link_close(struct standby_link *link, void (*done)(void *arg), void *arg);

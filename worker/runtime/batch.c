@@ -18,9 +18,7 @@ static bool channel_has_capacity(const struct channel *channel)
 static bool instance_has_capacity(const struct instance *instance)
 {
     if (instance->data->barrier.phase == BARRIER_REACHED || instance->data->loads.is_active) return false;
-    if (instance_is_settling(instance) || replication_needs_fence_check(instance->replication) ||
-        !deferred_has_capacity(&instance->data->deferred))
-        return false;
+    if (instance_is_settling(instance) || !deferred_has_capacity(&instance->data->deferred)) return false;
     for (uint32_t i = 0; i < instance->channels_count; i++)
         if (!channel_has_capacity(&instance->channels[i])) return false;
     return true;

@@ -336,12 +336,7 @@ void channel_on_connected(void *self, bool has_session)
     channel->data->health.unsupported_feature = NULL;
     channel->data->health.drops.is_resumed = has_session && channel->data->has_session;
     if (channel->data->progress != NULL) channel->class->source->progress->on_connected(channel->data->progress);
-    const char *unusable_reason = takeover_on_connected(channel);
-    if (unusable_reason != NULL) {
-        channel->class->disconnect(channel->data->connection);
-        channel_on_ended(channel, CONNECTION_BUSY, unusable_reason);
-        return;
-    }
+    takeover_on_connected(channel);
     struct takeover_others others = channel_others(channel);
     if (takeover_watch_on_up(&channel->data->takeover, &others, uv_now(&channel->instance->thread->loop)))
         channel_log_takeover(channel);
@@ -464,7 +459,6 @@ void channel_on_ended(void *self, enum connection_end end, const char *reason)
     channel_enter(channel, CHANNEL_DOWN);
     channel->data->slow_at_ms = 0;
     channel_drop_acks(channel);
-    takeover_on_ended(channel);
     listening_on_ended(channel);
     breaker_on_disconnect(&channel->data->breaker);
     if (connection_end_was_up(end))

@@ -119,8 +119,7 @@ void deferred_each_output(const struct channel *channel, outbox_visit_fn visit, 
 
 static void unmute(const struct channel *channel, uint64_t connections)
 {
-    if (channel->data->connections == connections && !replication_needs_fence_check(channel->instance->replication))
-        channel_unmute(channel);
+    if (channel->data->connections == connections) channel_unmute(channel);
 }
 
 static void run_action(struct instance *instance, const struct deferred *action)

@@ -191,7 +191,7 @@ static void observe_bottleneck(struct instance *instance, enum condition_type ty
         cause = "lookup tables are loading";
     else if (data->barrier.phase == BARRIER_REACHED)
         cause = "a rescale is waiting for the other replicas";
-    else if (replication_needs_fence_check(instance->replication) || instance->handoff.input_gate != GATE_OPEN)
+    else if (instance->handoff.input_gate != GATE_OPEN)
         cause = "the pipeline's ownership is not confirmed yet";
     else if (data->slice.is_yielding && flow->wait_checks == 0)
         cause = "evaluating the rules takes too long";

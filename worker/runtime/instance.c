@@ -3,7 +3,6 @@
 
 #include "common/base/log.h"
 #include "worker/replication/journal.h"
-#include "worker/replication/standby_link.h"
 #include "worker/runtime/runtime.h"
 
 /* How long a close waits for the standby and for sinks on other connections. Unconfirmed outputs may be duplicated. */
@@ -129,7 +128,6 @@ static void instance_end(struct instance *instance)
     instance_enter(instance, INSTANCE_CLOSED);
     deferred_close(instance);
     primary_close(instance->replication);
-    standby_link_drop_lingering(instance->replication);
     instance_log_undelivered(instance);
     instance_batch_end(instance);
     health_stop(instance, on_timer_closed);
@@ -188,9 +186,7 @@ void instance_close(struct instance *instance, enum connection_close how)
     if (how == CONNECTION_KEEP_SESSION) timekeeping_stop(instance);
     /* Release the deferred outputs, because no successor will publish them. */
     if (how == CONNECTION_DELETE_SESSION) instance_set_standby(instance, &(struct standby_config){0});
-    instance->handoff.how = replication_needs_fence_check(instance->replication) && how == CONNECTION_KEEP_SESSION
-                                ? CONNECTION_ABANDON
-                                : how;
+    instance->handoff.how = how;
     primary_stop_batching(instance->replication);
     (void)uv_timer_stop(&instance->data->barrier.timer);
     start_settling(instance, INSTANCE_SETTLING);
@@ -281,7 +277,6 @@ static const struct connection_events channel_events = {
     .on_problem = health_on_problem,
     .on_capacity = on_capacity,
     .on_undelivered = channel_on_undelivered,
-    .on_fence = takeover_on_fence,
     .on_quiet = on_quiet,
     .on_drained = on_drained,
     .on_closed = on_closed,

@@ -1,4 +1,4 @@
-/* The allowed transitions of instances, channels and fences. runtime.h describes the phases. */
+/* The allowed transitions of instances and channels. runtime.h describes the phases. */
 #include "worker/runtime/runtime.h"
 
 #define TO(phase) (1u << (phase))
@@ -34,20 +34,4 @@ void channel_enter(struct channel *channel, enum channel_phase phase)
 {
     INVARIANT((channel_transitions[channel->data->phase] & TO(phase)) != 0);
     channel->data->phase = phase;
-}
-
-static const unsigned fence_transitions[] = {
-    [FENCE_IDLE] = TO(FENCE_ARMING) | TO(FENCE_SETTING) | TO(FENCE_UNAVAILABLE) | TO(FENCE_CHECKING) | TO(FENCE_STALE),
-    [FENCE_ARMING] = TO(FENCE_IDLE) | TO(FENCE_ARMED) | TO(FENCE_UNAVAILABLE),
-    [FENCE_ARMED] = TO(FENCE_IDLE) | TO(FENCE_SETTING),
-    [FENCE_SETTING] = TO(FENCE_IDLE) | TO(FENCE_UNAVAILABLE),
-    [FENCE_UNAVAILABLE] = 0,
-    [FENCE_CHECKING] = TO(FENCE_IDLE) | TO(FENCE_STALE),
-    [FENCE_STALE] = 0,
-};
-
-void fence_enter(struct fence *fence, enum fence_phase phase)
-{
-    INVARIANT((fence_transitions[fence->phase] & TO(phase)) != 0);
-    fence->phase = phase;
 }

@@ -70,7 +70,7 @@ static int apply_record(void *self, const struct input_record *record, struct te
     case INPUT_VERSION:
     case INPUT_HASH:
     case INPUT_PING: return 0;
-    case INPUT_FENCE: return replication_restore_fence(instance->replication, record->number) ? 0 : ERR_PROTOCOL;
+    case INPUT_UNVERIFIED: instance->replication->is_unverified = record->number != 0; return 0;
     case INPUT_STATE: return apply_state(instance, record, why);
     case INPUT_PENDING:
     case INPUT_LETTER: return apply_output(channel, record);
@@ -206,10 +206,8 @@ static void on_status(void *self, enum replication_status status)
     case STANDBY_DISK_FAILED: instance_report_kind(instance, REPORT_STANDBY_DISK_FAILED); return;
     case STANDBY_BATCH_END: pipeline_batch_end(instance->pipeline); return;
     case PRIMARY_IN_SYNC: takeover_on_in_sync(instance); return;
-    case PRIMARY_HUNG_UP: takeover_on_hung_up(instance); return;
-    case PRIMARY_STILL_LOST: takeover_on_still_lost(instance); return;
-    case PRIMARY_ACKED: takeover_arm_fence(instance); break;
     case PRIMARY_LOST: takeover_on_lost(instance); break;
+    case PRIMARY_ACKED:
     case PRIMARY_RETRYING: break;
     }
     instance_check_settled(instance); /* A close may have been waiting for the standby. */

@@ -21,7 +21,7 @@ enum report_kind {
     REPORT_TRACED_DELIVERY, /* `text` is a traced output and the response of its sink, as JSON. */
     REPORT_HAS_STATE, /* The operators have state for the first time. */
     REPORT_STANDBY_IN_SYNC, /* The standby with epoch `number` is in sync. */
-    /* The standby with epoch `number` was lost. Outputs are deferred until it is removed or fenced. */
+    /* The standby with epoch `number` was lost. Outputs are deferred until it is removed. */
     REPORT_STANDBY_LOST,
     REPORT_STANDBY_DISK_FAILED, /* This instance is a standby and could not write to its disk. */
     REPORT_BARRIER_DELAYED, /* The rescale marker is overdue, and the source still has a backlog. */
@@ -32,7 +32,6 @@ enum report_kind {
     /* `condition` appeared or changed. `number` is its count. `text` has the cause and the fix, one per line. */
     REPORT_CONDITION,
     REPORT_CONDITION_CLEARED, /* Sets `condition` and `number`. */
-    REPORT_STALE, /* The instance was fenced. It never processes an input. */
     REPORT_CLOSED, /* The data thread no longer uses the instance. */
 };
 

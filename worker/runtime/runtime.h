@@ -35,16 +35,6 @@ enum channel_phase {
     CHANNEL_CLOSED,
 };
 
-enum fence_phase {
-    FENCE_IDLE,
-    FENCE_ARMING,
-    FENCE_ARMED, /* On the current connection, no fence is set and the peer has proved that it can store one. */
-    FENCE_SETTING,
-    FENCE_UNAVAILABLE, /* The instance cannot fence a standby. */
-    FENCE_CHECKING,
-    FENCE_STALE, /* The check failed, so the instance must not run. */
-};
-
 enum connect_permission {
     CONNECT_ALLOWED,
     CONNECT_WITHHELD, /* An established connection ended. Only the control loop can allow the next one. */
@@ -61,14 +51,6 @@ enum barrier_phase {
 };
 
 /* ---- Data ---- */
-
-struct fence { /* See takeover.c. */
-    enum fence_phase phase;
-    uint32_t disconnects; /* Consecutive disconnects in FENCE_ARMING. */
-    bool is_allowed; /* See run_standby.may_fence. */
-    uint64_t announced_at; /* The record count from which the standby will check the fence, or 0. */
-    uint64_t target_epoch; /* The standby that the pending FENCE_SET excludes, or 0. */
-};
 
 struct barrier { /* See rescale.c. */
     enum barrier_phase phase;
@@ -221,7 +203,6 @@ struct instance_data {
     uint32_t channels_open;
     bool has_dead_letters; /* At least one channel has queued dead letters. */
     struct deferred_queue deferred;
-    struct fence fence;
     struct barrier barrier;
     struct timekeeping time;
     struct listening listening;
@@ -270,7 +251,6 @@ static inline bool instance_is_settling(const struct instance *instance)
 
 void instance_enter(struct instance *instance, enum instance_phase phase);
 void channel_enter(struct channel *channel, enum channel_phase phase);
-void fence_enter(struct fence *fence, enum fence_phase phase);
 
 /* ---- sessions.c ---- */
 bool channel_has_session_id(const struct channel *channel, struct text id);
@@ -401,16 +381,10 @@ bool tables_restore_staged(const struct channel *channel, uint64_t staging, uint
 /* ---- takeover.c ---- */
 
 void takeover_on_in_sync(struct instance *instance);
-void takeover_arm_fence(struct instance *instance); /* Call after each acknowledgement from the standby. */
 void takeover_on_lost(struct instance *instance);
-void takeover_on_hung_up(struct instance *instance);
-void takeover_on_still_lost(struct instance *instance);
 uint64_t takeover_recovery_hint(const struct channel *channel); /* For the channel's first connection. */
 void takeover_promote(struct instance *instance); /* Call after opening the channels. */
-/* Call on every connect. Returns the reason if the connection is unusable and must be replaced, or NULL. */
-const char *takeover_on_connected(struct channel *channel);
-void takeover_on_fence(void *self, struct fence_failure failure);
-void takeover_on_ended(struct channel *channel);
+void takeover_on_connected(struct channel *channel); /* Call on every connect. */
 
 /* ---- channel.c ---- */
 

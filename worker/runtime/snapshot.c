@@ -5,26 +5,25 @@
 
 #include "common/base/clock.h"
 #include "worker/runtime/runtime.h"
-#include "worker/runtime/takeover.h"
 
 enum section_kind {
     SECTION_ENGINE = 0,
     SECTION_PENDING_OUTPUTS = 1,
     SECTION_OUTPUT_ID = 2, /* instance_data.last_output_id. */
     SECTION_CHANNEL = 3, /* The session id and address, the last output number and the source's progress. */
-    SECTION_FENCE = 4, /* replication.fence_unchecked. */
+    SECTION_UNVERIFIED = 4, /* Present if replication.is_unverified is set. */
     SECTION_MARKER = 5, /* A struct barrier_outcome. */
     SECTION_RESCALED = 6, /* rescale.completed_to. */
     SECTION_SUSPENDED = 7, /* A struct suspended_head, then the session id, the topic, the headers and the payload. */
-    SECTION_FENCE_SESSION = 8, /* takeover_fence_session, if the fence is unchecked. */
+    SECTION_UNUSED = 8, /* Written only by release 0.2.0, and ignored. */
     SECTION_STAGED = 9, /* A struct staged_head, then the staged result of a query. See tables.c. */
 };
 
 /* Increment a section's version when its layout changes. */
 static const uint32_t versions[] = {
-    [SECTION_ENGINE] = 1,        [SECTION_PENDING_OUTPUTS] = 1, [SECTION_OUTPUT_ID] = 1, [SECTION_CHANNEL] = 2,
-    [SECTION_FENCE] = 1,         [SECTION_MARKER] = 2,          [SECTION_RESCALED] = 1,  [SECTION_SUSPENDED] = 2,
-    [SECTION_FENCE_SESSION] = 1, [SECTION_STAGED] = 1,
+    [SECTION_ENGINE] = 1,     [SECTION_PENDING_OUTPUTS] = 1, [SECTION_OUTPUT_ID] = 1, [SECTION_CHANNEL] = 2,
+    [SECTION_UNVERIFIED] = 1, [SECTION_MARKER] = 2,          [SECTION_RESCALED] = 1,  [SECTION_SUSPENDED] = 2,
+    [SECTION_UNUSED] = 1,     [SECTION_STAGED] = 1,
 };
 
 struct section_head {
@@ -73,7 +72,7 @@ static void write_section(struct bytes_buffer *out, enum section_kind kind, stru
     end_section(out, body_at);
 }
 
-/* Omits a zero, so that the reader keeps its own value. A standby must still check the fence after a new snapshot. */
+/* Omits a zero, so that the reader keeps its own value. */
 static void write_number(struct bytes_buffer *out, enum section_kind kind, uint64_t number)
 {
     if (number != 0) write_section(out, kind, bytes_of(&number, sizeof number));
@@ -128,9 +127,7 @@ void instance_write_state(const struct instance *instance, struct bytes_buffer *
     write_section(out, SECTION_OUTPUT_ID, bytes_of(&instance->data->last_output_id, sizeof(struct output_id)));
     for (uint32_t i = 0; i < instance->channels_count; i++) write_channel(out, &instance->channels[i]);
     for (uint32_t i = 0; i < instance->channels_count; i++) write_staged(out, &instance->channels[i]);
-    write_number(out, SECTION_FENCE, instance->replication->fence_unchecked);
-    if (replication_needs_fence_check(instance->replication))
-        write_number(out, SECTION_FENCE_SESSION, takeover_fence_session(instance));
+    write_number(out, SECTION_UNVERIFIED, instance->replication->is_unverified);
     if (rescale_has_share(instance)) {
         struct barrier_outcome outcome = rescale_outcome(instance);
         write_section(out, SECTION_MARKER, bytes_of(&outcome, sizeof outcome));
@@ -240,14 +237,14 @@ static bool read_section(struct instance *instance, enum section_kind kind, stru
     case SECTION_CHANNEL: return read_channel(instance, body);
     case SECTION_SUSPENDED: return read_suspended(instance, body);
     case SECTION_STAGED: return instance->handoff.skips_engine_state || read_staged(instance, body);
-    case SECTION_FENCE: return read_number(body, &number) && replication_restore_fence(instance->replication, number);
+    case SECTION_UNVERIFIED: instance->replication->is_unverified = true; return true;
     case SECTION_RESCALED:
         if (!read_number(body, &number)) return false;
         if (number == instance->partition_replicas) instance->rescale.completed_to = number;
         return true;
     case SECTION_ENGINE:
     case SECTION_MARKER:
-    case SECTION_FENCE_SESSION: break;
+    case SECTION_UNUSED: break;
     }
     return true;
 }
@@ -331,9 +328,7 @@ bool snapshot_has_pending_outputs(struct bytes snapshot)
     return find_section(snapshot, SECTION_PENDING_OUTPUTS).length > 0;
 }
 
-bool snapshot_is_fence_unreachable(struct bytes snapshot, const struct instance *instance)
+bool snapshot_is_unverified(struct bytes snapshot)
 {
-    uint64_t session;
-    return read_number(find_section(snapshot, SECTION_FENCE_SESSION), &session) &&
-           session != takeover_fence_session(instance);
+    return find_section(snapshot, SECTION_UNVERIFIED).length > 0;
 }

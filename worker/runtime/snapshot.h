@@ -4,5 +4,4 @@
 #include "worker/runtime/instance.h"
 
 bool snapshot_has_pending_outputs(struct bytes snapshot);
-/* True if the snapshot needs a fence check, but `instance` would not check the session that stores the fence. */
-bool snapshot_is_fence_unreachable(struct bytes snapshot, const struct instance *instance);
+bool snapshot_is_unverified(struct bytes snapshot); /* See replication.is_unverified. */

@@ -354,8 +354,7 @@ static void on_timer(uv_timer_t *timer)
     struct instance *instance = timer->data;
     bool is_done = true, has_applied = false, has_loads = false;
     if (instance_is_closing(instance)) return;
-    bool may_apply =
-        !replication_needs_fence_check(instance->replication) && !primary_is_ahead(instance->replication, 0);
+    bool may_apply = !primary_is_ahead(instance->replication, 0);
     for (uint32_t i = 0; i < instance->channels_count; i++) {
         struct channel *channel = &instance->channels[i];
         const struct table_load *load = &channel->data->load;

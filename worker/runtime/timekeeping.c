@@ -42,12 +42,11 @@ static void submit(struct instance *instance, struct input_record record)
               log_quote("synchronize the clocks of all workers with NTP"));
 }
 
-/* The state must not change within a message, after a rescale barrier, during a pause or while it may be stale. */
+/* The state must not change within a message, after a rescale barrier or during a pause. */
 static bool accepts_changes(const struct instance *instance)
 {
     return instance->data->suspended.channel == NULL && instance->data->barrier.phase != BARRIER_REACHED &&
-           !instance->data->is_paused && !replication_needs_fence_check(instance->replication) &&
-           !instance_is_closing(instance);
+           !instance->data->is_paused && !instance_is_closing(instance);
 }
 
 /* ---- Listening ---- */

@@ -108,21 +108,12 @@ def cut_from_coordinators(load):
 def lose_coordinators(load):
     """Kill all coordinators and then the standby.
 
-    No coordinator can confirm the loss. The primary must fence the standby and continue. If the broker
-    does not support that, it stalls until the coordinators return."""
-    primary, standby = load.pair()
+    No coordinator can record the loss, so the primary stalls until the coordinators return."""
+    _, standby = load.pair()
     load.pause()
-    since = len(primary.process.lines)
     for coordinator in load.cluster.coordinators:
         coordinator.kill()
-    killed = kill(load, standby)
-    if load.cluster.broker.has_fence:
-        load.drill.sample("recovery without coordinators and standby", load.wait_results(killed))
-        wait_until(
-            lambda: any(re.search(" standby_fenced .*state/totals", line) for line in primary.process.lines[since:]),
-            HANG_S,
-            "the primary to fence its standby",
-        )
+    kill(load, standby)
     for coordinator in load.cluster.coordinators:
         coordinator.start(wait=False)
     load.cluster.wait_leader(HANG_S)

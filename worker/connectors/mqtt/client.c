@@ -268,8 +268,7 @@ static void client_release_numbers(struct connection *connection, uint64_t numbe
 /* True if a response from the broker is outstanding, not counting `ignored_pings` pings. */
 static bool client_awaits_response(const struct mqtt_client *c, uint32_t ignored_pings)
 {
-    return c->outbox.sent > 0 || c->qos2.leftovers > 0 || client_is_subscription_pending(c) ||
-           c->pings > ignored_pings || c->marking.added + c->marking.removed > 0;
+    return c->outbox.sent > 0 || c->qos2.leftovers > 0 || client_is_subscription_pending(c) || c->pings > ignored_pings;
 }
 bool client_is_read_blocked(const struct mqtt_client *c)
 {
@@ -342,7 +341,6 @@ static void client_drop_link(struct mqtt_client *c)
     c->confirmation = (struct client_confirmation){0};
     c->quiet_check = (struct client_quiet_check){0};
     c->has_fresh_input = false;
-    c->marking = (struct client_marking){0};
     c->eviction.phase = EVICTION_NONE;
     c->unacked = c->acks_unsent = 0;
     c->awaiting_since_ms = c->liveness_check_ms = 0;
@@ -741,27 +739,6 @@ static void client_subscribe(struct connection *connection, const struct connect
     c->awaiting_since_ms = 0; /* Restart the response timeout for this request. */
     client_flush(connection);
 }
-/* Marks require MQTT 5, whose UNSUBACK reports whether a subscription existed (section 3.11.3). */
-static struct fence_failure client_fence(struct connection *connection, enum fence_request request, uint32_t attempt)
-{
-    struct mqtt_client *c = client_of(connection);
-    struct mqtt_marks marks = mqtt_fence_marks(request, attempt);
-    struct mqtt_filter added[FENCE_CHECKS_MAX];
-    c->marking.needs_v5 = !c->is_v5;
-    if (!c->is_v5) return mqtt_fence_needs_v5(request);
-    if (c->phase != CLIENT_UP) return (struct fence_failure){0};
-    for (uint32_t i = 0; i < marks.added_count; i++) added[i] = (struct mqtt_filter){.filter = marks.added[i]};
-    if (marks.added_count > 0)
-        mqtt_subscribe_write(
-            tcp_link_out(c->link),
-            &(struct mqtt_subscribe){.id = CLIENT_MARK_ID, .filters = added, .count = marks.added_count}, true);
-    if (marks.removed_count > 0)
-        mqtt_unsubscribe_write(tcp_link_out(c->link), CLIENT_UNMARK_ID, marks.removed, marks.removed_count, true);
-    c->marking =
-        (struct client_marking){.added = marks.added_count, .removed = marks.removed_count, .request = request};
-    client_flush(connection);
-    return (struct fence_failure){0};
-}
 static void client_drain(struct connection *connection)
 {
     struct mqtt_client *c = client_of(connection);
@@ -785,8 +762,6 @@ static void client_resume(struct connection *connection)
 static void client_disconnect(struct connection *connection)
 {
     struct mqtt_client *c = client_of(connection);
-    /* Retry MQTT 5, because an unrelated disconnect may have caused the fallback to 3.1.1. */
-    if (c->marking.needs_v5) c->is_v5 = c->mqtt.is_v5;
     client_drop_link(c);
     c->phase = CLIENT_IDLE;
 }
@@ -967,11 +942,6 @@ static const struct sink_ops sink_ops = {
     .downgraded_fix = MQTT_DOWNGRADED_FIX,
 };
 
-static const struct fence_ops fence_ops = {
-    .request = client_fence,
-    .disconnect_fix = MQTT_FENCE_ACL_FIX "; if the cause was a broker outage, run perun migrate to retry",
-};
-
 const struct connection_class mqtt_native_class = {
     .type = "mqtt",
     .client = "native",
@@ -979,7 +949,6 @@ const struct connection_class mqtt_native_class = {
     .sink = &sink_ops,
     .probe = &mqtt_probe_ops,
     .metrics = &mqtt_metrics,
-    .fence = &fence_ops,
     .open = client_open,
     .connect = client_connect,
     .disconnect = client_disconnect,

@@ -11,7 +11,6 @@
 #include "worker/connectors/mqtt/publish_limits.h"
 #include "worker/connectors/mqtt/codec.h"
 #include "worker/connectors/mqtt/qos2.h"
-#include "worker/connectors/mqtt/fence.h"
 #include "worker/connectors/mqtt/options.h"
 #include "worker/connectors/mqtt/shared_ops.h"
 #include "worker/connectors/mqtt/pace.h"
@@ -25,9 +24,7 @@
  * messages starting at the SUBSCRIBE id. After the highest id it wraps to 1, even if that id is in flight. */
 #define CLIENT_SUBSCRIBE_ID 1001u
 #define CLIENT_UNSUBSCRIBE_ID 1002u
-#define CLIENT_MARK_ID 1003u
-#define CLIENT_UNMARK_ID 1004u
-#define CLIENT_EXCHANGE_ID 1005u
+#define CLIENT_EXCHANGE_ID 1003u
 
 enum client_phase {
     CLIENT_IDLE,
@@ -70,13 +67,6 @@ struct client_confirmation {
 struct client_quiet_check { /* A pending source_ops.ping. */
     uint32_t responses; /* PINGRESPs still expected, up to and including the response to that ping. 0 if idle. */
     uint64_t inputs; /* Input count when the ping was sent. */
-};
-struct client_marking { /* State of a pending fence request. */
-    enum fence_request request;
-    uint32_t added, removed; /* Number of reason codes expected in the SUBACK and UNSUBACK. */
-    uint32_t found;
-    uint8_t refused; /* First failure code, or 0. */
-    bool needs_v5; /* The request failed because this connection does not use MQTT 5. */
 };
 /* RabbitMQ before 3.13 serves a new connection before it has closed the session's previous connection. Redeliveries
  * then arrive after newer inputs. A stateful pipeline therefore connects twice. The first connection only evicts the
@@ -122,7 +112,6 @@ struct mqtt_client {
     bool has_subscription_ids; /* The broker supports subscription identifiers. */
     struct client_drain drain;
     struct client_quiet_check quiet_check;
-    struct client_marking marking;
     struct client_eviction eviction;
     uint64_t inputs; /* Number of PUBLISH packets processed. */
     struct client_confirmation confirmation;

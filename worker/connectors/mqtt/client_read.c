@@ -92,27 +92,11 @@ static void client_on_suback(struct mqtt_client *c, const struct mqtt_suback *su
     client_report_subscribed(c);
 }
 /* The reason codes are ignored. All filters are considered unsubscribed. */
-static void client_on_unsuback(struct mqtt_client *c)
+static int client_take_unsuback(struct mqtt_client *c)
 {
-    if (!c->is_unsubscribing) return;
+    if (!c->is_unsubscribing) return 0;
     c->is_unsubscribing = false;
     client_report_subscribed(c);
-}
-/* Handles the SUBACK or UNSUBACK of a mark request. `due` points to the matching counter in c->marking. */
-static int client_on_marks(struct mqtt_client *c, struct bytes codes, uint32_t *due)
-{
-    struct client_marking *marking = &c->marking;
-    if (*due == 0 || codes.length != *due) return ERR_PROTOCOL;
-    for (uint32_t i = 0; i < *due; i++) {
-        if (codes.data[i] >= 0x80 && marking->refused == 0) marking->refused = codes.data[i];
-        if (codes.data[i] == 0 && due == &marking->removed) marking->found |= 1u << i;
-    }
-    *due = 0;
-    if (marking->added + marking->removed == 0)
-        c->base.options.events->on_fence(
-            c->base.options.self,
-            mqtt_fence_result(marking->request, marking->refused == 0 ? NULL : mqtt_reason_text(marking->refused),
-                              marking->found));
     return 0;
 }
 static int client_take_suback(struct mqtt_client *c, struct bytes body)
@@ -120,19 +104,9 @@ static int client_take_suback(struct mqtt_client *c, struct bytes body)
     struct mqtt_suback suback;
     if (mqtt_suback_read(body, c->is_v5, &suback) != 0) return ERR_PROTOCOL;
     if (suback.id == CLIENT_EXCHANGE_ID) return 0; /* The SUBSCRIBE that follows reports any refusal. */
-    if (suback.id == CLIENT_MARK_ID) return client_on_marks(c, suback.codes, &c->marking.added);
     if (suback.id != CLIENT_SUBSCRIBE_ID || !c->is_subscribing || suback.codes.length != c->filters_count)
         return ERR_PROTOCOL;
     client_on_suback(c, &suback);
-    return 0;
-}
-/* An MQTT 5 UNSUBACK has the same layout as a SUBACK. */
-static int client_take_unsuback(struct mqtt_client *c, struct bytes body)
-{
-    struct mqtt_suback unsuback;
-    if (c->is_v5 && mqtt_suback_read(body, true, &unsuback) == 0 && unsuback.id == CLIENT_UNMARK_ID)
-        return client_on_marks(c, unsuback.codes, &c->marking.removed);
-    client_on_unsuback(c);
     return 0;
 }
 /* Returns the outbox position of the unacknowledged publication with this packet id, or UINT64_MAX. */
@@ -389,7 +363,7 @@ static int client_on_packet(struct mqtt_client *c, const struct mqtt_frame *fram
             client_on_complete(c, id);
         return 0;
     case MQTT_SUBACK: return is_up ? client_take_suback(c, body) : ERR_PROTOCOL;
-    case MQTT_UNSUBACK: return is_up ? client_take_unsuback(c, body) : ERR_PROTOCOL;
+    case MQTT_UNSUBACK: return is_up ? client_take_unsuback(c) : ERR_PROTOCOL;
     case MQTT_PINGRESP:
         c->blocked_pings -= c->blocked_pings > 0;
         if (c->pings > 0 && --c->pings == 0) publish_limits_on_pingresp(&c->publish_limits);

@@ -169,7 +169,7 @@ static void plan_session(struct source_session *session, const struct load_reque
         source_session_add_filter(
             session,
             (struct connection_filter){.filter = mem_strndup(request->filters[i].data, request->filters[i].length)});
-    source_session_add_previous_filter(session, "perun/unused");
+    if (request->live_ms == 0) source_session_add_previous_filter(session, "perun/unused");
 }
 
 struct loader *mqtt_load(const struct load_request *request, struct text_builder *why)

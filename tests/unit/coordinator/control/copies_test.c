@@ -97,7 +97,7 @@ TEST(restarted_standby_starts_unless_the_primary_has_reported_its_loss)
     CHECK_INT(world_join(&w, "w2", 2), 0);
     CHECK_PLANNED(&w, "p0 Deploying w2@3");
     CHECK_STR(instance->copies.primary.worker, "w2");
-    CHECK_INT(world_claim(&w, RUN_CLAIM_FENCED), 0);
+    CHECK_INT(world_claim(&w, RUN_CLAIM_NOT_IN_SYNC), 0);
     CHECK_PLANNED(&w, "p0 WaitingForState -@3");
     CHECK_STR(instance->copies.primary.worker, "w1");
     finish(&w, 0);

@@ -413,12 +413,12 @@ TEST(planned_move_to_the_standby_is_a_switchover)
     teardown(&w);
 }
 
-/* Sets up a failed takeover. w1 is declared lost, but it had already fenced its standby and continued alone. */
+/* Sets up a failed takeover. w1 is declared lost, but its standby's copy turns out to be unusable. */
 static void setup_stale(struct world *w)
 {
     setup_in_sync(w);
     CHECK_INT(world_lose(w, "w1"), 0);
-    CHECK_INT(world_claim(w, RUN_CLAIM_FENCED), 0);
+    CHECK_INT(world_claim(w, RUN_CLAIM_NOT_IN_SYNC), 0);
     CHECK(strstr(world_events(w), "standby_failed") != NULL);
     CHECK_STR(world_instance(w, "p0")->copies.primary.worker, "w1");
     CHECK_INT(world_instance(w, "p0")->copies.primary.epoch, 1);
