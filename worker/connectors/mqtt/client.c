@@ -47,16 +47,16 @@ void client_wake(struct mqtt_client *c)
 /* True if a sent output awaits a response, or its delivery is not committed yet. */
 static bool client_awaits_commit(const struct mqtt_client *c)
 {
-    return c->outbox.sent > 0 || c->outbox.settled_number > c->released;
+    return c->outbox.sent > 0 || c->outbox.settled_number > c->commits.released;
 }
 /* QoS 1 and QoS 2 share one send quota (MQTT 5, section 4.9). */
 static bool client_has_send_capacity(const struct mqtt_client *c)
 {
-    uint32_t in_flight = c->window - c->free_ids_count + c->qos2.in_flight;
+    uint32_t in_flight = c->outputs.window - c->outputs.free_ids_count + c->qos2.in_flight;
     /* A new connection can have a lower quota. Unreleased outputs may then fill it while they wait for an earlier
      * output. They were sent on the previous connection, so the broker does not count them. */
     bool is_deadlocked = !client_awaits_commit(c) && c->qos2.leftovers == 0;
-    return c->outbox.sent < c->window && (in_flight < c->qos2.quota || is_deadlocked);
+    return c->outbox.sent < c->outputs.window && (in_flight < c->qos2.quota || is_deadlocked);
 }
 /* Discards the next unsent output and reports it as refused. */
 static void client_discard(struct mqtt_client *c, const struct outbox_item *item)
@@ -66,30 +66,30 @@ static void client_discard(struct mqtt_client *c, const struct outbox_item *item
     c->base.options.events->on_refused(c->base.options.self, &publication, c->publish_limits.reason);
     outbox_sent(&c->outbox);
     outbox_done(&c->outbox, position);
-    c->written++;
-    c->failed++;
+    c->outputs.written++;
+    c->batch.failed++;
 }
 static void client_write_item(struct mqtt_client *c, const struct outbox_item *item, struct mqtt_publish *publish)
 {
     if (publish->qos == 1) {
-        publish->id = c->free_ids[--c->free_ids_count];
-        c->positions[publish->id - 1] = item->position;
+        publish->id = c->outputs.free_ids[--c->outputs.free_ids_count];
+        c->outputs.positions[publish->id - 1] = item->position;
     }
     if (publish->qos == 2) qos2_on_sent(&c->qos2, publish->id, item->position);
     mqtt_publish_write(tcp_link_out(c->link), publish, c->is_v5);
     uint64_t position = item->position;
     mqtt_outbox_sent(&c->outbox, publish->qos == 2 && !qos2_is_numbered(publish->id) ? publish->id : 0);
-    c->written++;
+    c->outputs.written++;
     if (publish->qos > 0) return;
     outbox_done(&c->outbox, position);
-    c->settled++;
+    c->batch.settled++;
 }
 /* Call when the narrow QoS 2 window stalls the output `number`. A previous owner may have sent one more window. */
 static void client_widen(struct mqtt_client *c, uint64_t number)
 {
     if (c->qos2.wide_from != 0 || c->qos2.quota <= QOS2_SLOTS || c->qos2.in_flight == c->qos2.leftovers) return;
     qos2_clear_wide_ids(&c->qos2, client_release, c);
-    c->widening_number = number;
+    c->commits.widening_number = number;
     c->base.sink_state = number + 2 * QOS2_SLOTS;
     qos2_widen(&c->qos2, c->base.sink_state);
 }
@@ -102,10 +102,10 @@ static bool client_uses_number(const struct mqtt_client *c, uint64_t number)
 static bool client_admit_numbered(struct mqtt_client *c, const struct outbox_item *item)
 {
     if (c->qos2.outputs == NULL || !client_uses_number(c, item->number)) return true;
-    if (c->qos2.is_recovering || (c->widening_number != 0 && item->number >= c->qos2.wide_from)) return false;
+    if (c->qos2.is_recovering || (c->commits.widening_number != 0 && item->number >= c->qos2.wide_from)) return false;
     /* A successor resends the uncommitted QoS 1 outputs too, while the broker still holds the QoS 2 outputs. */
     uint32_t window = qos2_window(&c->qos2, item->number), limit = window < c->qos2.quota ? window : c->qos2.quota;
-    bool is_ahead = item->delivery == 2 && client_awaits_commit(c) && item->number > c->released + limit;
+    bool is_ahead = item->delivery == 2 && client_awaits_commit(c) && item->number > c->commits.released + limit;
     if (!is_ahead && qos2_is_in_window(&c->qos2, item->number)) return true;
     client_widen(c, item->number);
     return false;
@@ -153,26 +153,26 @@ void client_release(void *self, uint16_t id)
 static inline void client_write_ack(struct mqtt_client *c, uint16_t id, bool is_qos_2)
 {
     mqtt_ack_write(tcp_link_out(c->link), is_qos_2 ? MQTT_PUBREC : MQTT_PUBACK, id);
-    c->acks_unsent++;
-    if (c->unacked > 0) c->unacked--;
+    c->acks.unsent++;
+    if (c->acks.unacked > 0) c->acks.unacked--;
 }
 /* Returns the outbox position up to which outputs allow their inputs to be acknowledged. */
 static uint64_t client_ack_position(const struct mqtt_client *c)
 {
-    return c->throttled_from != 0 ? mqtt_outbox_first_awaited(&c->outbox, 0) : c->outbox.base + c->outbox.next;
+    return c->acks.throttled_from != 0 ? mqtt_outbox_first_awaited(&c->outbox, 0) : c->outbox.base + c->outbox.next;
 }
 static void client_release_acks(struct mqtt_client *c)
 {
     uint64_t position = client_ack_position(c);
     size_t done = 0;
     struct waiting_ack ack;
-    while (done < c->waiting_acks.length) {
-        memcpy(&ack, c->waiting_acks.data + done, sizeof ack);
+    while (done < c->acks.waiting.length) {
+        memcpy(&ack, c->acks.waiting.data + done, sizeof ack);
         if (ack.after > position) break;
         client_write_ack(c, ack.id, ack.is_qos_2);
         done += sizeof ack;
     }
-    if (done > 0) bytes_buffer_consume(&c->waiting_acks, done);
+    if (done > 0) bytes_buffer_consume(&c->acks.waiting, done);
 }
 static void client_send_waiting(struct mqtt_client *c)
 {
@@ -180,7 +180,7 @@ static void client_send_waiting(struct mqtt_client *c)
     while (client_is_up(c) && throttle_admits(&c->throttle, &c->outbox, client_now_ms(c)) && !c->base.is_muted &&
            client_has_send_capacity(c) && outbox_peek(&c->outbox, &item))
         if (!client_write_publication(c, &item)) break;
-    if (client_is_up(c) && c->waiting_acks.length > 0) client_release_acks(c);
+    if (client_is_up(c) && c->acks.waiting.length > 0) client_release_acks(c);
     atomic_store_explicit(&c->base.options.stats->inflight_messages, c->outbox.sent, memory_order_relaxed);
 }
 /* True if QoS 2 recovery needs nothing more from the broker: all redelivered inputs have arrived, and the SUBACK has
@@ -201,30 +201,30 @@ bool client_is_full(const struct connection *connection)
 static int client_publish(struct connection *connection, const struct connection_publication *publication)
 {
     struct mqtt_client *c = client_of(connection);
-    int rc = mqtt_outbox_add(&c->outbox, publication, c->input);
+    int rc = mqtt_outbox_add(&c->outbox, publication, c->inputs.current_id);
     if (rc != 0) return rc;
     /* A QoS 2 output may be inherited from an earlier version of the program. */
     if (publication->delivery == 2) qos2_open(&c->qos2);
     if (publication->delivery == 2 && !client_uses_number(c, publication->number)) {
-        c->has_unnumbered = true;
+        c->commits.has_unnumbered = true;
         c->base.recovery_hint = 0;
     }
     client_send_waiting(c);
-    if (client_is_full(connection)) c->was_full = true;
+    if (client_is_full(connection)) c->outputs.was_full = true;
     return 0;
 }
 static void client_ack_later(struct mqtt_client *c, uint16_t id, bool is_qos_2)
 {
     struct waiting_ack waiting = {.id = id, .is_qos_2 = is_qos_2, .after = outbox_end(&c->outbox)};
-    bytes_buffer_append(&c->waiting_acks, &waiting, sizeof waiting);
+    bytes_buffer_append(&c->acks.waiting, &waiting, sizeof waiting);
 }
 static void client_ack(struct connection *connection, uint64_t ack)
 {
     struct mqtt_client *c = client_of(connection);
     uint16_t id = (uint16_t)ack;
     bool is_qos_2 = ack >> 48 == 2;
-    if (ack == ACK_NONE || (uint32_t)(ack >> 16) != c->generation || !client_is_up(c)) return;
-    if (client_ack_position(c) < outbox_end(&c->outbox) || c->waiting_acks.length > 0)
+    if (ack == ACK_NONE || (uint32_t)(ack >> 16) != c->acks.generation || !client_is_up(c)) return;
+    if (client_ack_position(c) < outbox_end(&c->outbox) || c->acks.waiting.length > 0)
         client_ack_later(c, id, is_qos_2);
     else
         client_write_ack(c, id, is_qos_2);
@@ -232,7 +232,7 @@ static void client_ack(struct connection *connection, uint64_t ack)
 void client_on_done(struct mqtt_client *c, uint64_t position)
 {
     outbox_done(&c->outbox, position);
-    c->settled++;
+    c->batch.settled++;
 }
 /* Releases the QoS 2 outputs that a previous connection left at the broker, as soon as they can be identified. */
 static void client_recover(struct mqtt_client *c)
@@ -242,23 +242,23 @@ static void client_recover(struct mqtt_client *c)
     uint16_t id;
     while (mqtt_outbox_next_id(&c->outbox, &position, &id)) qos2_reserve(&c->qos2, id);
     uint64_t next_number = outbox_first_number(&c->outbox),
-             settled = c->outbox.settled_number > c->released ? c->outbox.settled_number : c->released;
+             settled = c->outbox.settled_number > c->commits.released ? c->outbox.settled_number : c->commits.released;
     if (next_number == 0) next_number = settled + 1;
     /* Without QoS 2 there is nothing to release, and RabbitMQ never responds to PUBREL. */
     if (c->publish_limits.broker.qos_max < 2)
         (void)qos2_on_up(&c->qos2, false, c->qos2.quota);
     else
         qos2_recover(&c->qos2, next_number, c->base.recovery_hint, client_release, c);
-    if (c->base.may_reuse_numbers && !c->has_recovered && c->publish_limits.broker.qos_max == 2)
+    if (c->base.may_reuse_numbers && !c->commits.has_recovered && c->publish_limits.broker.qos_max == 2)
         qos2_clear_ids(&c->qos2, client_release, c);
-    c->has_recovered = true;
-    qos2_release(&c->qos2, c->released, client_release, c);
+    c->commits.has_recovered = true;
+    qos2_release(&c->qos2, c->commits.released, client_release, c);
 }
 static void client_release_numbers(struct connection *connection, uint64_t number)
 {
     struct mqtt_client *c = client_of(connection);
-    c->released = number;
-    if (number >= c->widening_number) c->widening_number = 0;
+    c->commits.released = number;
+    if (number >= c->commits.widening_number) c->commits.widening_number = 0;
     if (c->qos2.wide_from != c->base.sink_state) qos2_widen(&c->qos2, c->base.sink_state);
     if (!client_is_up(c) || c->qos2.is_recovering || c->qos2.outputs == NULL) return;
     qos2_release(&c->qos2, number, client_release, c);
@@ -268,34 +268,37 @@ static void client_release_numbers(struct connection *connection, uint64_t numbe
 /* True if a response from the broker is outstanding, not counting `ignored_pings` pings. */
 static bool client_awaits_response(const struct mqtt_client *c, uint32_t ignored_pings)
 {
-    return c->outbox.sent > 0 || c->qos2.leftovers > 0 || client_is_subscription_pending(c) || c->pings > ignored_pings;
+    return c->outbox.sent > 0 || c->qos2.leftovers > 0 || client_is_subscription_pending(c) ||
+           c->liveness.pings > ignored_pings;
 }
 bool client_is_read_blocked(const struct mqtt_client *c)
 {
-    return c->rx.length + c->spill.bytes > CLIENT_PAUSED_BYTES_MAX && !client_awaits_response(c, c->blocked_pings) &&
-           !client_is_full(&c->base);
+    return c->buffer.rx.length + c->buffer.spill.bytes > CLIENT_PAUSED_BYTES_MAX &&
+           !client_awaits_response(c, c->liveness.blocked_pings) && !client_is_full(&c->base);
 }
 static void client_update_deadline(struct mqtt_client *c)
 {
-    if (c->is_paused && !client_is_read_blocked(c)) tcp_link_resume(c->link);
+    if (c->buffer.is_paused && !client_is_read_blocked(c)) tcp_link_resume(c->link);
     if (!client_awaits_response(c, 0)) {
-        c->awaiting_since_ms = 0;
+        c->liveness.awaiting_since_ms = 0;
         return;
     }
-    if (c->awaiting_since_ms != 0) return;
-    c->awaiting_since_ms = client_now_ms(c);
-    if (c->phase == CLIENT_UP && c->check_ms > c->awaiting_since_ms + c->mqtt.response_timeout_ms) client_arm_timer(c);
+    if (c->liveness.awaiting_since_ms != 0) return;
+    c->liveness.awaiting_since_ms = client_now_ms(c);
+    if (c->phase == CLIENT_UP && c->liveness.timer_ms > c->liveness.awaiting_since_ms + c->mqtt.response_timeout_ms)
+        client_arm_timer(c);
 }
 static void client_request_confirmation(struct mqtt_client *c)
 {
     struct client_confirmation *confirmation = &c->confirmation;
     uint64_t now_ms = client_now_ms(c);
-    bool is_due = c->inputs - confirmation->inputs >= CONFIRM_INPUTS ||
-                  (c->inputs > confirmation->inputs && now_ms - confirmation->ping_ms >= CONFIRM_MS);
-    if (!is_due || confirmation->responses > 0 || c->unacked > 0 || c->is_paused || c->phase != CLIENT_UP) return;
+    bool is_due = c->inputs.count - confirmation->inputs >= CONFIRM_INPUTS ||
+                  (c->inputs.count > confirmation->inputs && now_ms - confirmation->ping_ms >= CONFIRM_MS);
+    if (!is_due || confirmation->responses > 0 || c->acks.unacked > 0 || c->buffer.is_paused || c->phase != CLIENT_UP)
+        return;
     client_ping(c);
-    *confirmation = (struct client_confirmation){.responses = c->pings,
-                                                 .inputs_at_ping = c->qos2.is_redelivery_done ? c->inputs : 0,
+    *confirmation = (struct client_confirmation){.responses = c->liveness.pings,
+                                                 .inputs_at_ping = c->qos2.is_redelivery_done ? c->inputs.count : 0,
                                                  .inputs = confirmation->inputs,
                                                  .ping_ms = now_ms};
 }
@@ -304,10 +307,10 @@ void client_confirm_on_pingresp(struct mqtt_client *c)
     struct client_confirmation *confirmation = &c->confirmation;
     /* A PINGRESP confirms nothing while paused, because inputs that preceded it are still unprocessed. */
     if (confirmation->responses == 0 || --confirmation->responses > 0 || confirmation->inputs_at_ping == 0 ||
-        c->is_paused)
+        c->buffer.is_paused)
         return;
     confirmation->inputs = confirmation->inputs_at_ping;
-    c->base.options.events->on_acks_confirmed(c->base.options.self, c->inputs - confirmation->inputs);
+    c->base.options.events->on_acks_confirmed(c->base.options.self, c->inputs.count - confirmation->inputs);
 }
 static void client_flush(struct connection *connection)
 {
@@ -315,13 +318,14 @@ static void client_flush(struct connection *connection)
     if (c->link == NULL) return;
     client_send_waiting(c);
     if (c->base.options.is_stateful) client_request_confirmation(c);
-    if (c->written != c->pinged && client_is_up(c) && publish_limits_needs_ping(&c->publish_limits, client_now_ms(c)))
+    if (c->outputs.written != c->outputs.pinged && client_is_up(c) &&
+        publish_limits_needs_ping(&c->publish_limits, client_now_ms(c)))
         client_ping(c);
-    if (tcp_link_unsent_bytes(c->link) > 0) c->sent_ms = client_now_ms(c);
+    if (tcp_link_unsent_bytes(c->link) > 0) c->liveness.sent_ms = client_now_ms(c);
     tcp_link_flush(c->link);
-    c->acks_unsent = 0;
+    c->acks.unsent = 0;
     client_update_deadline(c);
-    if (c->settled + c->failed > 0 && !c->is_ending_batch) client_wake(c);
+    if (c->batch.settled + c->batch.failed > 0 && !c->batch.is_ending) client_wake(c);
 }
 
 /* ---- Disconnects and timeouts ---- */
@@ -329,24 +333,24 @@ static void client_drop_link(struct mqtt_client *c)
 {
     tcp_link_drop(c->link);
     c->link = NULL;
-    c->generation++;
-    c->rx.length = 0;
-    spill_free(&c->spill);
-    c->overflow_error = 0;
-    c->skip_bytes = 0;
-    c->is_subscribing = c->is_unsubscribing = c->is_last_check = false;
-    c->pings = c->blocked_pings = 0;
-    c->deferred_response = (struct client_response){0};
+    c->acks.generation++;
+    c->buffer.rx.length = 0;
+    spill_free(&c->buffer.spill);
+    c->buffer.overflow_error = 0;
+    c->buffer.skip_bytes = 0;
+    c->subscriptions.is_subscribing = c->subscriptions.is_unsubscribing = c->liveness.is_last_check = false;
+    c->liveness.pings = c->liveness.blocked_pings = 0;
+    c->outputs.deferred_response = (struct client_response){0};
     c->drain = (struct client_drain){0};
     c->confirmation = (struct client_confirmation){0};
     c->quiet_check = (struct client_quiet_check){0};
-    c->has_fresh_input = false;
+    c->inputs.has_fresh = false;
     c->eviction.phase = EVICTION_NONE;
-    c->unacked = c->acks_unsent = 0;
-    c->awaiting_since_ms = c->liveness_check_ms = 0;
-    c->used_bytes = c->waiting_bytes = 0;
-    c->waiting_acks.length = 0;
-    c->is_paused = false;
+    c->acks.unacked = c->acks.unsent = 0;
+    c->liveness.awaiting_since_ms = c->liveness.check_since_ms = 0;
+    c->buffer.used_bytes = c->buffer.waiting_bytes = 0;
+    c->acks.waiting.length = 0;
+    c->buffer.is_paused = false;
     outbox_rewind(&c->outbox);
     c->throttle.refused = 0;
     c->base.responded = 0;
@@ -354,10 +358,11 @@ static void client_drop_link(struct mqtt_client *c)
     c->base.recovery_hint = 0; /* The broker may restart with an older state. */
     atomic_store_explicit(&c->base.options.stats->inflight_messages, 0, memory_order_relaxed);
     c->pace = (struct pace){0};
-    c->is_flow_controlled = false;
+    c->inputs.is_flow_controlled = false;
     (void)uv_timer_stop(&c->pace_timer);
-    (void)uv_timer_stop(&c->timer);
-    if (c->was_full) client_wake(c); /* Backpressure may end, because the queue limit is higher while disconnected. */
+    (void)uv_timer_stop(&c->liveness.timer);
+    if (c->outputs.was_full)
+        client_wake(c); /* Backpressure may end, because the queue limit is higher while disconnected. */
 }
 void client_finish(struct mqtt_client *c)
 {
@@ -409,9 +414,10 @@ static void on_link_end(void *self, const char *reason)
     bool was_up = c->phase == CLIENT_UP, is_tls_error = c->tls != NULL && tcp_link_is_open(c->link);
     enum connection_end end_of_link = tcp_link_was_closed(c->link) ? CONNECTION_CLOSED : CONNECTION_LOST;
     /* An MQTT 3.1.1 broker may close the socket in response to an MQTT 5 CONNECT. */
-    if (c->phase == CLIENT_CONNECTING && c->sent_ms != 0 && !c->has_connack && client_try_other_version(c)) return;
+    if (c->phase == CLIENT_CONNECTING && c->liveness.sent_ms != 0 && !c->has_connack && client_try_other_version(c))
+        return;
     /* A broker that is shutting down also closes the socket, so a fallback must not outlast an outage. */
-    if (c->phase == CLIENT_CONNECTING && c->sent_ms == 0) c->is_v5 = c->mqtt.is_v5;
+    if (c->phase == CLIENT_CONNECTING && c->liveness.sent_ms == 0) c->is_v5 = c->mqtt.is_v5;
     bool is_throttled = c->throttle.refusing_since_ms != 0;
     if (was_up && !is_throttled && publish_limits_on_disconnect(&c->publish_limits, NULL, client_now_ms(c))) {
         end_of_link = CONNECTION_PUBLISH_REJECTED;
@@ -430,8 +436,9 @@ static uint64_t later_of(uint64_t a, uint64_t b)
  * pending. */
 static uint64_t client_response_due_ms(const struct mqtt_client *c)
 {
-    if (c->liveness_check_ms != 0) return c->liveness_check_ms + LIVENESS_TIMEOUT_MS;
-    return (client_is_subscription_pending(c) ? c->awaiting_since_ms : later_of(c->awaiting_since_ms, c->read_ms)) +
+    if (c->liveness.check_since_ms != 0) return c->liveness.check_since_ms + LIVENESS_TIMEOUT_MS;
+    return (client_is_subscription_pending(c) ? c->liveness.awaiting_since_ms
+                                              : later_of(c->liveness.awaiting_since_ms, c->liveness.read_ms)) +
            c->mqtt.response_timeout_ms;
 }
 /* Returns the time of the next ping. The broker disconnects a client that is silent for 1.5 keepalive intervals, even
@@ -439,40 +446,44 @@ static uint64_t client_response_due_ms(const struct mqtt_client *c)
  * acknowledges TCP packets. */
 static uint64_t client_ping_due_ms(const struct mqtt_client *c)
 {
-    uint64_t silent_since_ms = c->pings == 0 && c->read_ms < c->sent_ms ? c->read_ms : c->sent_ms;
+    uint64_t silent_since_ms =
+        c->liveness.pings == 0 && c->liveness.read_ms < c->liveness.sent_ms ? c->liveness.read_ms : c->liveness.sent_ms;
     return silent_since_ms + (c->mqtt.response_timeout_ms < c->mqtt.keepalive_s * 500u ? c->mqtt.response_timeout_ms
                                                                                        : c->mqtt.keepalive_s * 500u);
 }
 void client_ping(struct mqtt_client *c)
 {
     mqtt_pingreq_write(tcp_link_out(c->link));
-    c->pings++;
-    c->pinged = c->written;
+    c->liveness.pings++;
+    c->outputs.pinged = c->outputs.written;
 }
 void client_arm_timer(struct mqtt_client *c)
 {
     uint64_t now_ms = client_now_ms(c);
-    c->check_ms = client_ping_due_ms(c);
-    if (c->awaiting_since_ms != 0 && client_response_due_ms(c) < c->check_ms) c->check_ms = client_response_due_ms(c);
-    if (c->drain.ping_at_ms != 0 && c->drain.ping_at_ms < c->check_ms) c->check_ms = c->drain.ping_at_ms;
+    c->liveness.timer_ms = client_ping_due_ms(c);
+    if (c->liveness.awaiting_since_ms != 0 && client_response_due_ms(c) < c->liveness.timer_ms)
+        c->liveness.timer_ms = client_response_due_ms(c);
+    if (c->drain.ping_at_ms != 0 && c->drain.ping_at_ms < c->liveness.timer_ms)
+        c->liveness.timer_ms = c->drain.ping_at_ms;
     uint64_t stable_ms = publish_limits_wake_ms(&c->publish_limits);
-    if (now_ms < stable_ms && stable_ms < c->check_ms) c->check_ms = stable_ms;
-    if (now_ms < c->throttle.resume_ms && c->throttle.resume_ms < c->check_ms) c->check_ms = c->throttle.resume_ms;
-    (void)uv_timer_start(&c->timer, on_timer, timer_wait_ms(c->check_ms, now_ms), 0);
+    if (now_ms < stable_ms && stable_ms < c->liveness.timer_ms) c->liveness.timer_ms = stable_ms;
+    if (now_ms < c->throttle.resume_ms && c->throttle.resume_ms < c->liveness.timer_ms)
+        c->liveness.timer_ms = c->throttle.resume_ms;
+    (void)uv_timer_start(&c->liveness.timer, on_timer, timer_wait_ms(c->liveness.timer_ms, now_ms), 0);
 }
 static void client_drain_ping(struct mqtt_client *c)
 {
-    bool is_busy = c->pings > 0 || c->is_paused || c->unacked > 0 || c->outbox.withheld > 0;
+    bool is_busy = c->liveness.pings > 0 || c->buffer.is_paused || c->acks.unacked > 0 || c->outbox.withheld > 0;
     c->drain.ping_at_ms = is_busy ? client_now_ms(c) + DRAIN_PING_MS : 0;
     if (is_busy) return;
-    c->drain.inputs = c->inputs;
+    c->drain.inputs = c->inputs.count;
     client_ping(c);
     client_flush(&c->base);
 }
 void client_drain_on_pingresp(struct mqtt_client *c)
 {
     struct client_drain *drain = &c->drain;
-    bool is_idle = drain->inputs == c->inputs && c->unacked == 0;
+    bool is_idle = drain->inputs == c->inputs.count && c->acks.unacked == 0;
     if (!drain->is_on || drain->ping_at_ms != 0) return;
     drain->idle_responses = is_idle ? drain->idle_responses + 1 : 0;
     drain->inputs = UINT64_MAX;
@@ -488,24 +499,24 @@ void client_drain_on_pingresp(struct mqtt_client *c)
 static void client_check_deadlines(struct mqtt_client *c)
 {
     uint64_t now_ms = client_now_ms(c);
-    bool is_late = c->awaiting_since_ms != 0 && now_ms >= client_response_due_ms(c);
+    bool is_late = c->liveness.awaiting_since_ms != 0 && now_ms >= client_response_due_ms(c);
     bool is_read_blocked =
         client_is_read_blocked(c); /* If reading is blocked, the response may be unread in the socket. */
-    if (is_late && is_read_blocked) c->read_ms = now_ms;
-    if (is_late && !is_read_blocked && c->is_last_check) {
+    if (is_late && is_read_blocked) c->liveness.read_ms = now_ms;
+    if (is_late && !is_read_blocked && c->liveness.is_last_check) {
         client_end(c, CONNECTION_LOST,
                    client_is_subscription_pending(c) ? "the subscription request timed out" : "no response");
         return;
     }
-    c->is_last_check = is_late && !is_read_blocked;
+    c->liveness.is_last_check = is_late && !is_read_blocked;
     /* Read once more before failing. After a process stall, timers run before pending data is read. */
-    if (c->is_last_check) {
-        (void)uv_timer_start(&c->timer, on_timer, 1, 0);
+    if (c->liveness.is_last_check) {
+        (void)uv_timer_start(&c->liveness.timer, on_timer, 1, 0);
         return;
     }
     if (c->drain.ping_at_ms != 0 && now_ms >= c->drain.ping_at_ms) client_drain_ping(c);
     if (now_ms >= client_ping_due_ms(c)) {
-        c->blocked_pings += is_read_blocked;
+        c->liveness.blocked_pings += is_read_blocked;
         client_ping(c);
         client_flush(&c->base);
     }
@@ -516,9 +527,9 @@ static void client_check_deadlines(struct mqtt_client *c)
 static void client_check_liveness(struct connection *connection)
 {
     struct mqtt_client *c = client_of(connection);
-    if (c->phase != CLIENT_UP || c->liveness_check_ms != 0 || client_is_subscription_pending(c)) return;
-    c->liveness_check_ms = client_now_ms(c);
-    if (c->pings == 0) client_ping(c);
+    if (c->phase != CLIENT_UP || c->liveness.check_since_ms != 0 || client_is_subscription_pending(c)) return;
+    c->liveness.check_since_ms = client_now_ms(c);
+    if (c->liveness.pings == 0) client_ping(c);
     client_flush(connection);
     client_arm_timer(c);
 }
@@ -535,27 +546,27 @@ void client_end_batch(struct mqtt_client *c)
 {
     const struct connection_events *events = c->base.options.events;
     void *self = c->base.options.self;
-    c->is_ending_batch = true; /* The flushes below need no wake-up, because this function reports their results. */
-    if (c->messages > 0) {
+    c->batch.is_ending = true; /* The flushes below need no wake-up, because this function reports their results. */
+    if (c->batch.messages > 0) {
         atomic_store_explicit(&c->base.options.stats->last_message_wall_ms, clock_wall_ms(), memory_order_relaxed);
-        c->messages = 0;
+        c->batch.messages = 0;
         events->on_batch_end(self);
     }
     client_recover(c);
-    if (c->phase == CLIENT_UP && qos2_has_completed(&c->qos2) && !c->has_unnumbered && !c->mqtt.is_clean)
-        c->base.recovery_hint = c->released + 1;
+    if (c->phase == CLIENT_UP && qos2_has_completed(&c->qos2) && !c->commits.has_unnumbered && !c->mqtt.is_clean)
+        c->base.recovery_hint = c->commits.released + 1;
     client_flush(&c->base);
-    c->is_ending_batch = false;
-    if (client_update_responded(c) || c->settled + c->failed > 0) {
-        uint32_t failed = c->failed;
-        c->settled = c->failed = 0;
+    c->batch.is_ending = false;
+    if (client_update_responded(c) || c->batch.settled + c->batch.failed > 0) {
+        uint32_t failed = c->batch.failed;
+        c->batch.settled = c->batch.failed = 0;
         c->base.settled = c->outbox.settled;
         events->on_settled(self, failed);
     }
     if (client_is_full(&c->base)) {
-        c->was_full = true; /* Outputs queued while disconnected may exceed the lower limit that now applies. */
-    } else if (c->was_full) {
-        c->was_full = false;
+        c->outputs.was_full = true; /* Outputs queued while disconnected may exceed the lower limit that now applies. */
+    } else if (c->outputs.was_full) {
+        c->outputs.was_full = false;
         events->on_capacity(self);
     }
 }
@@ -587,7 +598,7 @@ static void on_link_open(void *self)
                                    .session_expiry_s = c->mqtt.session_expiry_s,
                                    .receive_max = (uint16_t)c->mqtt.inflight};
     mqtt_connect_write(tcp_link_out(c->link), &connect);
-    c->sent_ms = client_now_ms(c);
+    c->liveness.sent_ms = client_now_ms(c);
     tcp_link_flush(c->link);
 }
 static void on_link_drained(void *self)
@@ -602,12 +613,12 @@ static const struct tcp_link_events link_events = {
 static void client_open_link(struct mqtt_client *c)
 {
     c->has_connack = false;
-    c->sent_ms = 0;
-    c->read_ms = client_now_ms(c);
-    for (uint32_t i = 0; i < c->window; i++) c->positions[i] = UINT64_MAX;
+    c->liveness.sent_ms = 0;
+    c->liveness.read_ms = client_now_ms(c);
+    for (uint32_t i = 0; i < c->outputs.window; i++) c->outputs.positions[i] = UINT64_MAX;
     struct tcp_link_target target = mqtt_link_target(&c->mqtt, c->tls);
     c->link = tcp_link_open(&c->base.options.thread->loop, &target, &link_events, c);
-    (void)uv_timer_start(&c->timer, on_timer, c->mqtt.response_timeout_ms, 0);
+    (void)uv_timer_start(&c->liveness.timer, on_timer, c->mqtt.response_timeout_ms, 0);
 }
 static void client_connect(struct connection *connection)
 {
@@ -621,7 +632,7 @@ bool client_evict(struct mqtt_client *c)
 {
     if (!c->base.options.is_stateful || !c->mqtt.is_v5 || c->is_v5 || c->eviction.phase == EVICTION_DONE) return false;
     c->eviction = (struct client_eviction){.phase = EVICTION_WAITING};
-    (void)uv_timer_start(&c->timer, on_timer, EVICTION_WAIT_MS, 0);
+    (void)uv_timer_start(&c->liveness.timer, on_timer, EVICTION_WAIT_MS, 0);
     return true;
 }
 static void client_connect_again(struct mqtt_client *c)
@@ -638,7 +649,7 @@ static void client_on_connect_time(struct mqtt_client *c)
     case EVICTION_DISCONNECTING: client_connect_again(c); return;
     case EVICTION_WAITING:
         c->eviction.phase = EVICTION_DISCONNECTING;
-        (void)uv_timer_start(&c->timer, on_timer, EVICTION_DISCONNECT_MS, 0);
+        (void)uv_timer_start(&c->liveness.timer, on_timer, EVICTION_DISCONNECT_MS, 0);
         mqtt_disconnect_write(tcp_link_out(c->link), false, false);
         tcp_link_flush(c->link);
         return;
@@ -646,7 +657,7 @@ static void client_on_connect_time(struct mqtt_client *c)
 }
 static void on_timer(uv_timer_t *timer)
 {
-    struct mqtt_client *c = container_of(timer, struct mqtt_client, timer);
+    struct mqtt_client *c = container_of(timer, struct mqtt_client, liveness.timer);
     switch (c->phase) {
     case CLIENT_CONNECTING: client_on_connect_time(c); return;
     case CLIENT_DRAINING:
@@ -673,24 +684,26 @@ static struct mqtt_filter filter_of(const struct connection_filter *filter)
 static void client_write_subscribe(struct mqtt_client *c, const struct connection_filter *filters, size_t count)
 {
     struct mqtt_filter *list = mem_zalloc_array(count + 1, sizeof *list);
-    c->qos_requested = 0;
-    c->is_sharing = false;
+    c->subscriptions.qos_requested = 0;
+    c->subscriptions.is_sharing = false;
     for (size_t i = 0; i < count; i++) {
         list[i] = filter_of(&filters[i]);
-        if (filters[i].delivery > c->qos_requested) c->qos_requested = filters[i].delivery;
-        c->is_sharing |= strncmp(filters[i].filter, "$share/", 7) == 0;
+        if (filters[i].delivery > c->subscriptions.qos_requested) c->subscriptions.qos_requested = filters[i].delivery;
+        c->subscriptions.is_sharing |= strncmp(filters[i].filter, "$share/", 7) == 0;
     }
-    c->is_probing_qos_2 = !c->is_v5 && (c->qos2.outputs != NULL || c->is_sharing) && c->qos_requested < 2;
-    if (c->is_probing_qos_2) list[count++] = (struct mqtt_filter){.filter = QOS_2_FILTER, .qos = 2};
+    c->subscriptions.is_probing_qos_2 =
+        !c->is_v5 && (c->qos2.outputs != NULL || c->subscriptions.is_sharing) && c->subscriptions.qos_requested < 2;
+    if (c->subscriptions.is_probing_qos_2) list[count++] = (struct mqtt_filter){.filter = QOS_2_FILTER, .qos = 2};
     mqtt_subscribe_write(tcp_link_out(c->link),
-                         &(struct mqtt_subscribe){.id = CLIENT_SUBSCRIBE_ID,
-                                                  .subscription = c->has_subscription_ids ? c->subscription : 0,
-                                                  .filters = list,
-                                                  .count = count},
+                         &(struct mqtt_subscribe){
+                             .id = CLIENT_SUBSCRIBE_ID,
+                             .subscription = c->subscriptions.has_subscription_ids ? c->subscriptions.subscription : 0,
+                             .filters = list,
+                             .count = count},
                          c->is_v5);
     free(list);
-    c->is_subscribing = true;
-    c->filters_count = (uint32_t)count;
+    c->subscriptions.is_subscribing = true;
+    c->subscriptions.filters_count = (uint32_t)count;
 }
 /* True if `added` is unshared, has QoS 1 or 2, and overlaps one of filters->previous. */
 static bool replaces_filter(const struct connection_filters *filters, const struct connection_filter *added)
@@ -710,10 +723,11 @@ static bool client_write_exchange(struct mqtt_client *c, const struct connection
 {
     bool is_needed = false;
     for (size_t i = 0; i < filters->count; i++) is_needed |= replaces_filter(filters, &filters->items[i]);
-    if (!is_needed || !c->has_subscription_ids) return false;
+    if (!is_needed || !c->subscriptions.has_subscription_ids) return false;
     struct mqtt_filter *list = mem_zalloc_array(filters->count + filters->previous_count, sizeof *list);
-    struct mqtt_subscribe request = {
-        .id = CLIENT_EXCHANGE_ID, .subscription = c->subscription | MQTT_SUBSCRIPTION_EXCHANGE, .filters = list};
+    struct mqtt_subscribe request = {.id = CLIENT_EXCHANGE_ID,
+                                     .subscription = c->subscriptions.subscription | MQTT_SUBSCRIPTION_EXCHANGE,
+                                     .filters = list};
     for (size_t i = 0; i < filters->count; i++) list[request.count++] = filter_of(&filters->items[i]);
     for (size_t i = 0; i < filters->previous_count; i++)
         if (!text_starts_with(text_of(filters->previous[i]), "$share/"))
@@ -726,17 +740,17 @@ static void client_subscribe(struct connection *connection, const struct connect
 {
     struct mqtt_client *c = client_of(connection);
     if (c->phase != CLIENT_UP) return;
-    c->refused = 0;
-    c->subscription = filters->subscription;
+    c->subscriptions.refused = 0;
+    c->subscriptions.subscription = filters->subscription;
     c->base.has_exchanged_filters = client_write_exchange(c, filters);
     if (filters->count > 0 && !c->base.has_exchanged_filters) client_write_subscribe(c, filters->items, filters->count);
     if (filters->previous_count > 0) {
         mqtt_unsubscribe_write(tcp_link_out(c->link), CLIENT_UNSUBSCRIBE_ID, (const char *const *)filters->previous,
                                filters->previous_count, c->is_v5);
-        c->is_unsubscribing = true;
+        c->subscriptions.is_unsubscribing = true;
     }
     if (c->base.has_exchanged_filters) client_write_subscribe(c, filters->items, filters->count);
-    c->awaiting_since_ms = 0; /* Restart the response timeout for this request. */
+    c->liveness.awaiting_since_ms = 0; /* Restart the response timeout for this request. */
     client_flush(connection);
 }
 static void client_drain(struct connection *connection)
@@ -749,9 +763,10 @@ static void client_drain(struct connection *connection)
 static bool client_check_quiet(struct connection *connection)
 {
     struct mqtt_client *c = client_of(connection);
-    if (c->phase != CLIENT_UP || c->is_paused || c->unacked > 0 || c->quiet_check.responses > 0) return false;
+    if (c->phase != CLIENT_UP || c->buffer.is_paused || c->acks.unacked > 0 || c->quiet_check.responses > 0)
+        return false;
     client_ping(c);
-    c->quiet_check = (struct client_quiet_check){.responses = c->pings, .inputs = c->inputs};
+    c->quiet_check = (struct client_quiet_check){.responses = c->liveness.pings, .inputs = c->inputs.count};
     client_flush(connection);
     return true;
 }
@@ -784,7 +799,7 @@ static void client_delete_session(struct mqtt_client *c, uint64_t timeout_ms)
     client_drop_link(c);
     c->phase = CLIENT_DELETING_SESSION;
     client_open_link(c);
-    (void)uv_timer_start(&c->timer, on_timer, timeout_ms, 0);
+    (void)uv_timer_start(&c->liveness.timer, on_timer, timeout_ms, 0);
 }
 /* In MQTT 5, DISCONNECT can delete the session. MQTT 3.1.1 requires another connection with a clean start. */
 static void client_on_disconnected(struct mqtt_client *c)
@@ -810,13 +825,14 @@ static void client_close(struct connection *connection, enum connection_close ho
     c->phase = CLIENT_DRAINING;
     client_flush(connection);
     client_wake(c);
-    (void)uv_timer_start(&c->timer, on_timer, timeout_ms / CONNECTION_CLOSE_TICKS, timeout_ms / CONNECTION_CLOSE_TICKS);
+    (void)uv_timer_start(&c->liveness.timer, on_timer, timeout_ms / CONNECTION_CLOSE_TICKS,
+                         timeout_ms / CONNECTION_CLOSE_TICKS);
 }
 /* Reports the refused outputs that neither a redelivered input nor the pipeline's state can reproduce. */
 static void client_report_lost(const struct mqtt_client *c)
 {
-    uint32_t count = mqtt_outbox_count_unsettled(&c->outbox, c->throttled_from);
-    if (count == 0 || c->base.options.saves_outputs || c->base.awaits_responses || c->inputs == 0) return;
+    uint32_t count = mqtt_outbox_count_unsettled(&c->outbox, c->acks.throttled_from);
+    if (count == 0 || c->base.options.saves_outputs || c->base.awaits_responses || c->inputs.count == 0) return;
     connection_report(&c->base,
                       (struct connection_problem){
                           .type = CONDITION_OUTPUTS_LOST,
@@ -831,20 +847,20 @@ static void on_timers_closed(uv_handle_t *handle)
     void *self = c->base.options.self;
     client_report_lost(c);
     outbox_close(&c->outbox, events, self);
-    bytes_buffer_free(&c->rx);
-    text_builder_free(&c->headers);
-    bytes_buffer_free(&c->waiting_acks);
+    bytes_buffer_free(&c->buffer.rx);
+    text_builder_free(&c->inputs.headers);
+    bytes_buffer_free(&c->acks.waiting);
     qos2_free(&c->qos2);
     mqtt_options_free(&c->mqtt);
     tls_context_close(c->tls);
-    free(c->positions);
-    free(c->free_ids);
+    free(c->outputs.positions);
+    free(c->outputs.free_ids);
     free(c);
     events->on_closed(self);
 }
 static void on_timer_closed(uv_handle_t *handle)
 {
-    uv_close((uv_handle_t *)&container_of((uv_timer_t *)handle, struct mqtt_client, timer)->pace_timer,
+    uv_close((uv_handle_t *)&container_of((uv_timer_t *)handle, struct mqtt_client, liveness.timer)->pace_timer,
              on_timers_closed);
 }
 static void on_wake(struct thread_task *task)
@@ -852,7 +868,7 @@ static void on_wake(struct thread_task *task)
     struct mqtt_client *c = container_of(task, struct mqtt_client, wake);
     c->is_awake = c->phase == CLIENT_CLOSED; /* Prevent further wake-ups while the client is being freed. */
     if (c->phase == CLIENT_CLOSED) {
-        uv_close((uv_handle_t *)&c->timer, on_timer_closed);
+        uv_close((uv_handle_t *)&c->liveness.timer, on_timer_closed);
         return;
     }
     client_process_buffered(c);
@@ -881,9 +897,9 @@ static int client_open(struct connection **out, const struct connection_options 
     c->base = (struct connection){
         .class = &mqtt_native_class, .address = c->mqtt.address, .outbox = &c->outbox, .options = *options};
     c->is_v5 = c->mqtt.is_v5;
-    c->window = connector_param(options->params, "window", NULL) == NULL ? WINDOW_DEFAULT : c->mqtt.window;
-    c->positions = mem_zalloc_array(c->window, sizeof *c->positions);
-    c->free_ids = mem_zalloc_array(c->window, sizeof *c->free_ids);
+    c->outputs.window = connector_param(options->params, "window", NULL) == NULL ? WINDOW_DEFAULT : c->mqtt.window;
+    c->outputs.positions = mem_zalloc_array(c->outputs.window, sizeof *c->outputs.positions);
+    c->outputs.free_ids = mem_zalloc_array(c->outputs.window, sizeof *c->outputs.free_ids);
     if (options->has_exactly_once_sink) qos2_open(&c->qos2);
     bool has_inflight = connector_param(options->params, "inflight", NULL) != NULL;
     c->base.awaits_responses = options->has_dead_letters && !options->saves_outputs;
@@ -891,7 +907,7 @@ static int client_open(struct connection **out, const struct connection_options 
     if (options->has_several_sinks && !has_inflight) c->mqtt.inflight = LIMIT_SINK_BACKLOG_MAX;
     if (delays_acks && !has_inflight) c->mqtt.inflight = INFLIGHT_WIDE;
     c->wake.run = on_wake;
-    (void)uv_timer_init(&options->thread->loop, &c->timer);
+    (void)uv_timer_init(&options->thread->loop, &c->liveness.timer);
     (void)uv_timer_init(&options->thread->loop, &c->pace_timer);
     *out = &c->base;
     return 0;
@@ -902,9 +918,9 @@ static int client_open(struct connection **out, const struct connection_options 
  * it. */
 static bool client_is_window_limited(struct mqtt_client *c)
 {
-    uint64_t inputs = c->sampled_inputs, elapsed_us = (client_now_ms(c) - c->sampled_ms) * 1000;
-    c->sampled_inputs = 0;
-    c->sampled_ms = client_now_ms(c);
+    uint64_t inputs = c->inputs.sampled_count, elapsed_us = (client_now_ms(c) - c->inputs.sampled_ms) * 1000;
+    c->inputs.sampled_count = 0;
+    c->inputs.sampled_ms = client_now_ms(c);
     if (!c->is_v5 || inputs < c->mqtt.inflight || c->base.options.stats->window_exceeded > 0) return false;
     uint64_t percent = inputs * tcp_link_rtt_us(c->link) * 100 / (elapsed_us * c->mqtt.inflight + 1);
     return percent >= 75 && percent <= 105;
@@ -915,7 +931,7 @@ static bool client_has_backlog(struct connection *connection)
     struct mqtt_client *c = container_of(connection, struct mqtt_client, base);
     if (!client_is_up(c)) return false;
     /* MQTT 3.1.1 does not negotiate the window. Mosquitto's default is 20. */
-    return client_is_window_limited(c) || c->is_paused || c->unacked >= (c->is_v5 ? c->mqtt.inflight : 20);
+    return client_is_window_limited(c) || c->buffer.is_paused || c->acks.unacked >= (c->is_v5 ? c->mqtt.inflight : 20);
 }
 
 static const struct source_ops source_ops = {

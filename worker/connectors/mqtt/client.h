@@ -84,86 +84,118 @@ struct client_eviction {
      * connection flags them as duplicates. RabbitMQ sends 10. */
     uint64_t fresh[32];
 };
-struct mqtt_client {
-    struct connection base;
-    struct mqtt_options mqtt;
-    struct tls_context *tls; /* NULL for plain TCP. */
-    struct outbox outbox;
-    struct tcp_link *link; /* NULL unless connecting or connected. */
-    enum client_phase phase;
-    enum connection_close how;
-    bool is_v5; /* The current or next attempt uses MQTT 5. */
-    bool has_connack;
-    bool was_full;
-    bool is_paused;
+struct client_subscriptions { /* The latest source_ops.subscribe. */
     bool is_subscribing; /* A SUBACK is expected. */
     bool is_unsubscribing; /* An UNSUBACK is expected. */
     uint8_t refused; /* First failure code in the SUBACK, or 0. */
-    uint32_t close_ticks; /* Elapsed ticks of the close timeout. */
-    uint32_t pings; /* Number of outstanding pings. */
-    uint32_t blocked_pings; /* Outstanding pings that were sent only as keepalives while reading was blocked. */
-    uint64_t liveness_check_ms; /* Start time of the pending liveness check, or 0. */
-    bool is_last_check; /* A response is overdue. The socket is read once more before timing out. */
     uint32_t filters_count; /* Number of reason codes expected in the SUBACK. */
     uint8_t qos_requested; /* Highest QoS among the requested filters. */
     bool is_probing_qos_2; /* The last filter only tests whether the broker supports QoS 2. */
     bool is_sharing; /* At least one filter is a shared subscription. */
     uint32_t subscription; /* Subscription identifier of the current filters. */
     bool has_subscription_ids; /* The broker supports subscription identifiers. */
-    struct client_drain drain;
-    struct client_quiet_check quiet_check;
-    struct client_eviction eviction;
-    uint64_t inputs; /* Number of PUBLISH packets processed. */
-    struct client_confirmation confirmation;
-    uint64_t sampled_ms, sampled_inputs; /* The last call of has_backlog, and the QoS 1 and 2 inputs since then. */
-    uint32_t unacked; /* Processed QoS 1 and 2 inputs that are not yet acknowledged. */
-    bool has_fresh_input; /* A QoS 1 or 2 input without the DUP flag has arrived on this connection. */
+};
+struct client_liveness { /* Keepalive pings and response timeouts. All times are loop times. */
+    uint32_t pings; /* Number of outstanding pings. */
+    uint32_t blocked_pings; /* Outstanding pings that were sent only as keepalives while reading was blocked. */
+    uint64_t read_ms, sent_ms; /* The last read and write. */
+    uint64_t awaiting_since_ms; /* Start of the wait for a broker response, or 0 if none is expected. */
+    uint64_t check_since_ms; /* Start of the pending liveness check, or 0. */
+    bool is_last_check; /* A response is overdue. The socket is read once more before timing out. */
+    uint64_t timer_ms; /* Time at which `timer` fires while connected. */
+    uv_timer_t timer; /* Also limits the time for connecting and closing. */
+};
+struct client_buffer { /* Bytes that were received but not processed yet. */
+    bool is_paused; /* Inputs are buffered because of backpressure. */
+    struct bytes_buffer rx; /* Buffers an incomplete packet, and the oldest inputs while paused. */
+    size_t used_bytes; /* While paused, the number of processed bytes at the front of rx. */
+    size_t waiting_bytes; /* While paused, the offset in rx at which the complete buffered inputs end. */
+    size_t skip_bytes; /* Bytes of an oversized packet that remain to be skipped. */
+    struct spill spill; /* The inputs that follow those in rx. The client stays paused until this queue is empty. */
+    /* If nonzero, the errno that made the spill queue overflow. The client then ignores new inputs, finishes the
+     * buffered ones and reconnects, so that the broker redelivers the rest. */
+    int overflow_error;
+};
+struct client_inputs { /* The inputs that were passed to the owner. */
+    uint64_t count; /* Number of PUBLISH packets processed. */
+    uint16_t current_id; /* Packet id of the input being processed, or 0. */
+    struct text_builder headers; /* The headers of the current input. */
+    uint64_t sampled_ms, sampled_count; /* The last call of has_backlog, and the QoS 1 and 2 inputs since then. */
+    bool has_fresh; /* A QoS 1 or 2 input without the DUP flag has arrived on this connection. */
     bool is_flow_controlled; /* A QoS 1 or 2 input has arrived, so the `inflight` window limits the broker. */
     bool has_new_ids; /* The broker appears to assign new packet ids on each connection, as RabbitMQ does. */
-    uint32_t acks_unsent; /* Acknowledgements that are buffered but not yet flushed. */
-    struct publish_limits publish_limits;
-    struct throttle throttle;
+};
+struct client_acks { /* Acknowledgements of inputs. */
+    uint32_t generation; /* Incremented on disconnect to invalidate old acknowledgement tokens. */
+    uint32_t unacked; /* Processed QoS 1 and 2 inputs that are not yet acknowledged. */
+    uint32_t unsent; /* Acknowledgements that are buffered but not yet flushed. */
+    struct bytes_buffer waiting; /* Array of struct waiting_ack, oldest first. */
     /* The end of the sent outputs at the first temporary refusal, or 0. The inputs of earlier outputs may be
      * acknowledged already. Later inputs are acknowledged only after the broker has accepted their outputs. */
     uint64_t throttled_from;
-    /* The acknowledgement of a rejected or isolated output. The broker may still disconnect because of that output, so
-     * it settles only with the next response. */
-    struct client_response deferred_response;
-    uint16_t input; /* Packet id of the input being processed, or 0. */
-    uint32_t generation; /* Incremented on disconnect to invalidate old acknowledgement tokens. */
-    uint64_t released; /* Outputs up to this number may be released with PUBREL. */
-    uint64_t widening_number; /* If nonzero, the wide QoS 2 window is not replicated until this output is released. */
-    bool has_recovered; /* The session contains no QoS 2 outputs of a previous owner. */
-    bool has_unnumbered; /* A QoS 2 publication without an output number has been queued. */
-    uint32_t window;
-    struct qos2 qos2;
+};
+struct client_outputs { /* The send window. */
+    uint32_t window; /* Maximum number of publications in flight. */
     uint64_t *positions; /* Outbox positions of QoS 1 publications, indexed by packet id - 1. */
     uint16_t *free_ids;
     uint32_t free_ids_count;
     uint64_t written; /* Publications written since connecting. */
     uint64_t pinged; /* Value of `written` at the last ping. */
-    struct bytes_buffer rx; /* Buffers an incomplete packet, and the oldest inputs while paused. */
-    struct text_builder headers; /* The headers of the current input. */
-    struct spill spill; /* The inputs that follow those in rx. The client stays paused until this queue is empty. */
-    /* If nonzero, the errno that made the spill queue overflow. The client then ignores new inputs, finishes the
-     * buffered ones and reconnects, so that the broker redelivers the rest. */
-    int overflow_error;
-    size_t skip_bytes; /* Bytes of an oversized packet that remain to be skipped. */
-    size_t used_bytes; /* While paused, the number of processed bytes at the front of rx. */
-    size_t waiting_bytes; /* While paused, the offset in rx at which the complete buffered inputs end. */
-    struct bytes_buffer waiting_acks; /* Array of struct waiting_ack, oldest first. */
-    uint32_t settled, failed; /* Not yet reported through on_settled. */
-    uint32_t messages; /* Number of inputs in the current batch. */
+    /* The acknowledgement of a rejected or isolated output. The broker may still disconnect because of that output, so
+     * it settles only with the next response. */
+    struct client_response deferred_response;
+    bool was_full; /* The owner is waiting for on_capacity. */
+};
+struct client_commits { /* Links the owner's commits to the QoS 2 exchange. See qos2.h. */
+    uint64_t released; /* Outputs up to this number may be released with PUBREL. */
+    uint64_t widening_number; /* If nonzero, the wide QoS 2 window is not replicated until this output is released. */
+    bool has_recovered; /* The session contains no QoS 2 outputs of a previous owner. */
+    bool has_unnumbered; /* A QoS 2 publication without an output number has been queued. */
+};
+struct client_batch { /* What client_end_batch reports to the owner. */
+    uint32_t messages; /* Number of inputs. */
+    uint32_t settled, failed; /* Numbers of outputs. */
+    uint64_t start_ns; /* Time at which processing of the current packets began. */
+    bool is_ending; /* client_end_batch is running and will report the settled publications. */
+};
+struct mqtt_client {
+    struct connection base;
+    struct mqtt_options mqtt;
+
+    /* The connection. */
+    struct tls_context *tls; /* NULL for plain TCP. */
+    struct tcp_link *link; /* NULL unless connecting or connected. */
+    enum client_phase phase;
+    bool is_v5; /* The current or next attempt uses MQTT 5. */
+    bool has_connack;
+    enum connection_close how;
+    uint32_t close_ticks; /* Elapsed ticks of the close timeout. */
+    struct client_eviction eviction;
+    struct client_liveness liveness;
+
+    /* Receiving. */
+    struct client_subscriptions subscriptions;
+    struct client_buffer buffer;
+    struct client_inputs inputs;
+    struct client_acks acks;
+    struct client_confirmation confirmation;
+    struct client_drain drain;
+    struct client_quiet_check quiet_check;
     struct pace pace; /* Read coalescing. */
-    uint64_t read_ms, sent_ms; /* Loop times of the last read and write. */
-    uint64_t batch_start_ns; /* Time at which processing of the current packets began. */
-    uint64_t awaiting_since_ms; /* Start of the wait for a broker response, or 0 if none is expected. */
-    uint64_t check_ms; /* Time at which `timer` fires while connected. */
-    uv_timer_t timer;
     uv_timer_t pace_timer; /* Active while reads are being coalesced. */
+
+    /* Sending. */
+    struct outbox outbox;
+    struct client_outputs outputs;
+    struct publish_limits publish_limits;
+    struct throttle throttle;
+    struct qos2 qos2;
+    struct client_commits commits;
+
+    /* Notifying the owner. */
+    struct client_batch batch;
     struct thread_task wake;
     bool is_awake;
-    bool is_ending_batch; /* client_end_batch is running and will report the settled publications. */
 };
 
 static inline struct mqtt_client *client_of(struct connection *connection)
@@ -181,7 +213,7 @@ static inline bool client_is_up(const struct mqtt_client *c)
 /* True while a SUBACK or UNSUBACK is expected. */
 static inline bool client_is_subscription_pending(const struct mqtt_client *c)
 {
-    return c->is_subscribing || c->is_unsubscribing;
+    return c->subscriptions.is_subscribing || c->subscriptions.is_unsubscribing;
 }
 static inline uint64_t client_now_ms(const struct mqtt_client *c)
 {
@@ -218,5 +250,5 @@ void client_wake(struct mqtt_client *c);
 
 /* ---- client_read.c ---- */
 void client_on_bytes(void *self, struct bytes bytes); /* Implements tcp_link_events.on_bytes. */
-void client_check_overflow(struct mqtt_client *c); /* See mqtt_client.overflow_error. */
+void client_check_overflow(struct mqtt_client *c); /* See client_buffer.overflow_error. */
 void client_process_buffered(struct mqtt_client *c); /* Processes the buffered inputs after backpressure ends. */

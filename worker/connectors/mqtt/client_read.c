@@ -14,8 +14,9 @@
 /* ---- Packet handlers ---- */
 static void client_reset_ids(struct mqtt_client *c)
 {
-    c->free_ids_count = 0;
-    for (uint32_t id = c->window; id >= 1; id--) c->free_ids[c->free_ids_count++] = (uint16_t)id;
+    c->outputs.free_ids_count = 0;
+    for (uint32_t id = c->outputs.window; id >= 1; id--)
+        c->outputs.free_ids[c->outputs.free_ids_count++] = (uint16_t)id;
 }
 static void client_on_connack(struct mqtt_client *c, const struct mqtt_connack *connack)
 {
@@ -38,16 +39,16 @@ static void client_on_connack(struct mqtt_client *c, const struct mqtt_connack *
         &c->publish_limits,
         &(struct broker_limits){connack->packet_bytes_max, connack->qos_max, connack->has_retain, c->is_v5},
         client_now_ms(c));
-    c->has_subscription_ids = connack->has_subscription_ids;
+    c->subscriptions.has_subscription_ids = connack->has_subscription_ids;
     c->base.delivery_max = connack->qos_max;
     client_reset_ids(c);
-    c->has_recovered |= !connack->has_session;
+    c->commits.has_recovered |= !connack->has_session;
     if (!connack->has_session) mqtt_outbox_requeue_released(&c->outbox);
     if (connack->has_session && !c->base.options.is_stateful)
-        mqtt_outbox_withhold(&c->outbox, c->throttled_from);
+        mqtt_outbox_withhold(&c->outbox, c->acks.throttled_from);
     else
         (void)mqtt_outbox_requeue_withheld(&c->outbox);
-    c->written = c->pinged = 0;
+    c->outputs.written = c->outputs.pinged = 0;
     c->phase = CLIENT_UP;
     uint32_t quota = c->is_v5 || c->qos2.outputs == NULL ? connack->receive_max : QOS2_QUOTA_V3;
     if (qos2_on_up(&c->qos2, connack->has_session, quota)) client_ping(c);
@@ -59,11 +60,13 @@ static void client_report_subscribed(struct mqtt_client *c)
 {
     OWNED(text_builder) reason = {0};
     if (client_is_subscription_pending(c)) return;
-    if (c->refused != 0) {
+    if (c->subscriptions.refused != 0) {
         mqtt_append_broker(&reason, &c->mqtt);
-        text_append_format(&reason, "subscription refused: %s", mqtt_reason_text(c->refused));
+        text_append_format(&reason, "subscription refused: %s", mqtt_reason_text(c->subscriptions.refused));
     }
-    int result = c->refused == 0 ? 0 : mqtt_is_overload(c->refused) ? ERR_BUSY : ERR_REFUSED;
+    int result = c->subscriptions.refused == 0                ? 0
+                 : mqtt_is_overload(c->subscriptions.refused) ? ERR_BUSY
+                                                              : ERR_REFUSED;
     c->base.options.events->on_subscribed(c->base.options.self, result, text_builder_cstr(&reason));
 }
 /* A broker with neither MQTT 5 nor QoS 2 is assumed to be RabbitMQ before 3.13. It accepts a shared subscription, but
@@ -74,28 +77,30 @@ static bool client_is_old_rabbit(const struct mqtt_client *c)
 }
 static void client_on_suback(struct mqtt_client *c, const struct mqtt_suback *suback)
 {
-    c->is_subscribing = false;
-    if (c->outbox.withheld > 0 && c->pings == 0) client_ping(c); /* The PINGRESP will mark the end of redelivery. */
+    c->subscriptions.is_subscribing = false;
+    if (c->outbox.withheld > 0 && c->liveness.pings == 0)
+        client_ping(c); /* The PINGRESP will mark the end of redelivery. */
     uint8_t granted = 0;
-    size_t count = suback->codes.length - (c->is_probing_qos_2 ? 1 : 0);
-    if (c->is_probing_qos_2 && suback->codes.data[count] < 2)
+    size_t count = suback->codes.length - (c->subscriptions.is_probing_qos_2 ? 1 : 0);
+    if (c->subscriptions.is_probing_qos_2 && suback->codes.data[count] < 2)
         c->publish_limits.broker.qos_max = suback->codes.data[count];
-    for (size_t i = 0; i < count && c->refused == 0; i++) {
+    for (size_t i = 0; i < count && c->subscriptions.refused == 0; i++) {
         if (suback->codes.data[i] >= 0x80)
-            c->refused = suback->codes.data[i];
+            c->subscriptions.refused = suback->codes.data[i];
         else if (suback->codes.data[i] > granted)
             granted = suback->codes.data[i];
     }
-    if (granted < c->qos_requested && granted < c->base.delivery_max)
+    if (granted < c->subscriptions.qos_requested && granted < c->base.delivery_max)
         c->base.delivery_max = c->publish_limits.broker.qos_max = granted;
-    if (c->is_sharing && client_is_old_rabbit(c) && c->refused == 0) c->refused = REASON_NOT_SHARED;
+    if (c->subscriptions.is_sharing && client_is_old_rabbit(c) && c->subscriptions.refused == 0)
+        c->subscriptions.refused = REASON_NOT_SHARED;
     client_report_subscribed(c);
 }
 /* The reason codes are ignored. All filters are considered unsubscribed. */
 static int client_take_unsuback(struct mqtt_client *c)
 {
-    if (!c->is_unsubscribing) return 0;
-    c->is_unsubscribing = false;
+    if (!c->subscriptions.is_unsubscribing) return 0;
+    c->subscriptions.is_unsubscribing = false;
     client_report_subscribed(c);
     return 0;
 }
@@ -104,7 +109,8 @@ static int client_take_suback(struct mqtt_client *c, struct bytes body)
     struct mqtt_suback suback;
     if (mqtt_suback_read(body, c->is_v5, &suback) != 0) return ERR_PROTOCOL;
     if (suback.id == CLIENT_EXCHANGE_ID) return 0; /* The SUBSCRIBE that follows reports any refusal. */
-    if (suback.id != CLIENT_SUBSCRIBE_ID || !c->is_subscribing || suback.codes.length != c->filters_count)
+    if (suback.id != CLIENT_SUBSCRIBE_ID || !c->subscriptions.is_subscribing ||
+        suback.codes.length != c->subscriptions.filters_count)
         return ERR_PROTOCOL;
     client_on_suback(c, &suback);
     return 0;
@@ -112,7 +118,7 @@ static int client_take_suback(struct mqtt_client *c, struct bytes body)
 /* Returns the outbox position of the unacknowledged publication with this packet id, or UINT64_MAX. */
 static inline uint64_t client_position(const struct mqtt_client *c, uint16_t id)
 {
-    if (id <= c->window) return c->positions[id - 1];
+    if (id <= c->outputs.window) return c->outputs.positions[id - 1];
     const struct qos2_output *output = qos2_output(&c->qos2, id);
     return output == NULL || output->phase != QOS2_PUBLISHED ? UINT64_MAX : output->position;
 }
@@ -122,8 +128,8 @@ static void client_free_id(struct mqtt_client *c, uint16_t id)
         qos2_on_refused(&c->qos2, id);
         return;
     }
-    c->positions[id - 1] = UINT64_MAX;
-    c->free_ids[c->free_ids_count++] = id;
+    c->outputs.positions[id - 1] = UINT64_MAX;
+    c->outputs.free_ids[c->outputs.free_ids_count++] = id;
 }
 /* Applies a PUBACK or PUBREC. A QoS 1 publication is then complete, while a QoS 2 publication still needs PUBREL. */
 static void client_settle(struct mqtt_client *c, struct client_response response)
@@ -141,7 +147,7 @@ static void client_settle(struct mqtt_client *c, struct client_response response
         outbox_get(&c->outbox, position, &item);
         qos2_on_received_number(&c->qos2, response.id, item.number);
         mqtt_outbox_received(&c->outbox, position);
-        c->settled++;
+        c->batch.settled++;
         return;
     }
     if (is_qos_2 && response.code < 0x80) {
@@ -153,9 +159,9 @@ static void client_settle(struct mqtt_client *c, struct client_response response
         outbox_get(&c->outbox, position, &item);
         struct connection_publication publication = outbox_publication(&item);
         c->base.options.events->on_refused(c->base.options.self, &publication, mqtt_reason_text(response.code));
-        c->failed++;
+        c->batch.failed++;
     } else {
-        c->settled++;
+        c->batch.settled++;
     }
     outbox_done(&c->outbox, position);
     client_free_id(c, response.id);
@@ -169,7 +175,7 @@ static void client_throttle(struct mqtt_client *c, uint8_t code)
  * exactly once even if the broker already has a copy from a previous owner. */
 static void client_retry_later(struct mqtt_client *c, struct client_response response)
 {
-    if (c->throttled_from == 0) c->throttled_from = c->outbox.base + c->outbox.next;
+    if (c->acks.throttled_from == 0) c->acks.throttled_from = c->outbox.base + c->outbox.next;
     client_free_id(c, response.id);
     client_throttle(c, response.code);
     if (c->phase == CLIENT_UP) client_arm_timer(c);
@@ -177,15 +183,16 @@ static void client_retry_later(struct mqtt_client *c, struct client_response res
 /* Applies the deferred acknowledgement, now that the broker has stayed connected. */
 static void client_settle_deferred(struct mqtt_client *c)
 {
-    struct client_response response = c->deferred_response;
-    c->deferred_response = (struct client_response){0};
+    struct client_response response = c->outputs.deferred_response;
+    c->outputs.deferred_response = (struct client_response){0};
     publish_limits_on_survived(&c->publish_limits);
     if (response.id != 0) client_settle(c, response);
 }
 /* Handles PUBACK and PUBREC. */
 static int client_on_response(struct mqtt_client *c, struct client_response response)
 {
-    if (client_position(c, response.id) == UINT64_MAX || response.id == c->deferred_response.id) return ERR_PROTOCOL;
+    if (client_position(c, response.id) == UINT64_MAX || response.id == c->outputs.deferred_response.id)
+        return ERR_PROTOCOL;
     if (response.code == REASON_ID_IN_USE)
         response.code = 0; /* The broker already has this retransmitted publication. */
     client_settle_deferred(c);
@@ -199,8 +206,8 @@ static int client_on_response(struct mqtt_client *c, struct client_response resp
         client_settle(c, response);
         return 0;
     }
-    c->deferred_response = response;
-    if (c->pings == 0) client_ping(c);
+    c->outputs.deferred_response = response;
+    if (c->liveness.pings == 0) client_ping(c);
     if (!is_refused) return 0;
     struct outbox_item item;
     outbox_get(&c->outbox, client_position(c, response.id), &item);
@@ -223,22 +230,22 @@ static void client_requeue_withheld(struct mqtt_client *c)
 static void client_check_order(struct mqtt_client *c, const struct mqtt_publish *publish)
 {
     if (!publish->is_duplicate)
-        c->has_fresh_input = true;
-    else if (c->has_fresh_input && c->base.options.is_stateful)
+        c->inputs.has_fresh = true;
+    else if (c->inputs.has_fresh && c->base.options.is_stateful)
         atomic_fetch_add_explicit(&c->base.options.stats->late_redeliveries, 1, memory_order_relaxed);
 }
 /* Counts an input. Some brokers exceed the Receive Maximum after a reconnect, which is tolerated and counted in
  * window_exceeded. Returns ERR_PROTOCOL if more inputs are unacknowledged than there are packet ids. */
 static int client_note_input(struct mqtt_client *c, const struct mqtt_publish *publish)
 {
-    c->inputs++;
+    c->inputs.count++;
     if (publish->qos == 0) return 0;
-    if (!c->is_flow_controlled) c->has_new_ids = publish->id == 1 || publish->id == CLIENT_SUBSCRIBE_ID;
-    c->is_flow_controlled = true;
-    c->sampled_inputs++;
+    if (!c->inputs.is_flow_controlled) c->inputs.has_new_ids = publish->id == 1 || publish->id == CLIENT_SUBSCRIBE_ID;
+    c->inputs.is_flow_controlled = true;
+    c->inputs.sampled_count++;
     client_check_order(c, publish);
-    if (++c->unacked > UINT16_MAX) return ERR_PROTOCOL;
-    if (c->is_v5 && c->unacked + c->acks_unsent > c->mqtt.inflight)
+    if (++c->acks.unacked > UINT16_MAX) return ERR_PROTOCOL;
+    if (c->is_v5 && c->acks.unacked + c->acks.unsent > c->mqtt.inflight)
         atomic_fetch_add_explicit(&c->base.options.stats->window_exceeded, 1, memory_order_relaxed);
     return 0;
 }
@@ -266,9 +273,9 @@ static bool client_was_fresh(struct client_eviction *eviction, const struct mqtt
 static struct text client_read_headers(struct mqtt_client *c, struct bytes properties)
 {
     struct text name, value;
-    text_builder_clear(&c->headers);
-    while (mqtt_user_property_next(&properties, &name, &value)) json_object_add_text(&c->headers, name, value);
-    return text_builder_view(&c->headers);
+    text_builder_clear(&c->inputs.headers);
+    while (mqtt_user_property_next(&properties, &name, &value)) json_object_add_text(&c->inputs.headers, name, value);
+    return text_builder_view(&c->inputs.headers);
 }
 static void client_on_publish(struct mqtt_client *c, const struct mqtt_publish *publish)
 {
@@ -278,18 +285,18 @@ static void client_on_publish(struct mqtt_client *c, const struct mqtt_publish *
     struct connection_message message = {
         .topic = publish->topic,
         .payload = publish->payload,
-        .received_ns = c->batch_start_ns,
-        .ack =
-            publish->qos == 0 ? ACK_NONE : (uint64_t)publish->qos << 48 | (uint64_t)c->generation << 16 | publish->id,
+        .received_ns = c->batch.start_ns,
+        .ack = publish->qos == 0 ? ACK_NONE
+                                 : (uint64_t)publish->qos << 48 | (uint64_t)c->acks.generation << 16 | publish->id,
         .position.offset = publish->id,
         .is_duplicate = publish->is_duplicate,
-        .has_new_id = c->has_new_ids,
+        .has_new_id = c->inputs.has_new_ids,
         .is_durable = publish->qos > 0 && !c->mqtt.is_clean,
         .is_retained = publish->is_retained,
-        .subscription =
-            c->has_subscription_ids ? publish->subscription & ~MQTT_SUBSCRIPTION_EXCHANGE : c->subscription};
+        .subscription = c->subscriptions.has_subscription_ids ? publish->subscription & ~MQTT_SUBSCRIPTION_EXCHANGE
+                                                              : c->subscriptions.subscription};
     if (c->base.options.needs_headers) message.headers = client_read_headers(c, publish->properties);
-    if (publish->is_duplicate && c->has_new_ids && client_was_fresh(&c->eviction, publish))
+    if (publish->is_duplicate && c->inputs.has_new_ids && client_was_fresh(&c->eviction, publish))
         message.is_duplicate = false;
     struct connection_stats *stats = c->base.options.stats;
     /* There is only one writer, so a load and a store avoid a locked instruction. */
@@ -297,14 +304,14 @@ static void client_on_publish(struct mqtt_client *c, const struct mqtt_publish *
     atomic_store_explicit(&stats->messages_received, received + 1, memory_order_relaxed);
     if (c->outbox.withheld > 0 && publish->qos > 0) {
         if (publish->is_duplicate)
-            c->settled += mqtt_outbox_drop_withheld(&c->outbox, publish->id);
+            c->batch.settled += mqtt_outbox_drop_withheld(&c->outbox, publish->id);
         else
             client_requeue_withheld(c);
     }
-    c->input = publish->id;
+    c->inputs.current_id = publish->id;
     c->base.options.events->on_message(c->base.options.self, &message);
-    c->input = 0;
-    c->messages++;
+    c->inputs.current_id = 0;
+    c->batch.messages++;
 }
 static void client_on_disconnect(struct mqtt_client *c, uint8_t code)
 {
@@ -325,7 +332,8 @@ static void client_on_disconnect(struct mqtt_client *c, uint8_t code)
 static void client_report_quiet(struct mqtt_client *c)
 {
     if (c->quiet_check.responses == 0 || --c->quiet_check.responses > 0) return;
-    if (c->quiet_check.inputs == c->inputs && !c->is_paused) c->base.options.events->on_quiet(c->base.options.self);
+    if (c->quiet_check.inputs == c->inputs.count && !c->buffer.is_paused)
+        c->base.options.events->on_quiet(c->base.options.self);
 }
 static int client_on_packet(struct mqtt_client *c, const struct mqtt_frame *frame, struct bytes body)
 {
@@ -365,11 +373,11 @@ static int client_on_packet(struct mqtt_client *c, const struct mqtt_frame *fram
     case MQTT_SUBACK: return is_up ? client_take_suback(c, body) : ERR_PROTOCOL;
     case MQTT_UNSUBACK: return is_up ? client_take_unsuback(c) : ERR_PROTOCOL;
     case MQTT_PINGRESP:
-        c->blocked_pings -= c->blocked_pings > 0;
-        if (c->pings > 0 && --c->pings == 0) publish_limits_on_pingresp(&c->publish_limits);
+        c->liveness.blocked_pings -= c->liveness.blocked_pings > 0;
+        if (c->liveness.pings > 0 && --c->liveness.pings == 0) publish_limits_on_pingresp(&c->publish_limits);
         client_settle_deferred(c);
         /* While paused, the buffer may still contain redelivered inputs. */
-        if (!c->is_paused) client_requeue_withheld(c);
+        if (!c->buffer.is_paused) client_requeue_withheld(c);
         client_confirm_on_pingresp(c);
         c->qos2.is_redelivery_done = true;
         client_report_quiet(c);
@@ -415,7 +423,7 @@ static size_t client_process_packets(struct mqtt_client *c, struct bytes in)
 {
     const struct tcp_link *link = c->link;
     size_t used = 0;
-    c->batch_start_ns = clock_monotonic_ns(); /* Read the clock once per batch. */
+    c->batch.start_ns = clock_monotonic_ns(); /* Read the clock once per batch. */
     struct bytes ahead = bytes_of(in.data, c->base.lookahead > 0 ? in.length : 0);
     for (uint32_t i = 0; i < c->base.lookahead; i++) client_lookahead(c, &ahead);
     while (c->link == link && link != NULL) {
@@ -429,8 +437,8 @@ static size_t client_process_packets(struct mqtt_client *c, struct bytes in)
         if (rc == 0 && is_oversized && mqtt_frame_type(&frame) != MQTT_PUBLISH) rc = ERR_PROTOCOL;
         if (rc == 0 && rest.length - frame.head_bytes < kept) break;
         if (rc == 0 && !client_may_process(c, &frame)) {
-            c->is_paused = true;
-            if (client_is_full(&c->base)) c->was_full = true;
+            c->buffer.is_paused = true;
+            if (client_is_full(&c->base)) c->outputs.was_full = true;
             break;
         }
         if (rc == 0) rc = client_on_packet(c, &frame, bytes_of(rest.data + frame.head_bytes, kept));
@@ -442,7 +450,7 @@ static size_t client_process_packets(struct mqtt_client *c, struct bytes in)
             size_t rest_bytes = frame.body_bytes - kept,
                    here = in.length - used < rest_bytes ? in.length - used : rest_bytes;
             used += here;
-            c->skip_bytes = rest_bytes - here;
+            c->buffer.skip_bytes = rest_bytes - here;
         }
     }
     return used;
@@ -453,15 +461,15 @@ static int client_truncate_packet(struct mqtt_client *c, size_t at, struct mqtt_
 {
     size_t begin = at + frame->head_bytes, excess = frame->body_bytes - BUFFERED_PACKET_BYTES_MAX,
            rest = BUFFERED_PACKET_BYTES_MAX;
-    if (c->rx.length - begin < BUFFERED_PACKET_BYTES_MAX) return ERR_BUSY;
-    size_t here = c->rx.length - begin - BUFFERED_PACKET_BYTES_MAX;
+    if (c->buffer.rx.length - begin < BUFFERED_PACKET_BYTES_MAX) return ERR_BUSY;
+    size_t here = c->buffer.rx.length - begin - BUFFERED_PACKET_BYTES_MAX;
     if (here > excess) here = excess;
-    uint8_t *from = c->rx.data + begin + BUFFERED_PACKET_BYTES_MAX;
-    memmove(from, from + here, c->rx.length - (size_t)(from + here - c->rx.data));
-    c->rx.length -= here;
-    c->skip_bytes = excess - here;
+    uint8_t *from = c->buffer.rx.data + begin + BUFFERED_PACKET_BYTES_MAX;
+    memmove(from, from + here, c->buffer.rx.length - (size_t)(from + here - c->buffer.rx.data));
+    c->buffer.rx.length -= here;
+    c->buffer.skip_bytes = excess - here;
     for (size_t i = 1; i < frame->head_bytes; i++, rest >>= 7)
-        c->rx.data[at + i] = (uint8_t)((rest & 0x7fu) | (i + 1 < frame->head_bytes ? 0x80u : 0));
+        c->buffer.rx.data[at + i] = (uint8_t)((rest & 0x7fu) | (i + 1 < frame->head_bytes ? 0x80u : 0));
     frame->body_bytes = BUFFERED_PACKET_BYTES_MAX;
     return 0;
 }
@@ -470,46 +478,47 @@ static int client_truncate_packet(struct mqtt_client *c, size_t at, struct mqtt_
 static bool client_divert_input(struct mqtt_client *c, struct bytes packet, size_t queued_bytes)
 {
     bool is_at_most_once = (packet.data[0] >> 1 & 3u) == 0;
-    bool is_full = queued_bytes + c->spill.bytes > CLIENT_PAUSED_BYTES_MAX && !client_is_read_blocked(c);
-    if (is_full && !is_at_most_once && c->spill.tail.length > CLIENT_PAUSED_BYTES_MAX)
-        c->overflow_error = c->spill.error;
+    bool is_full = queued_bytes + c->buffer.spill.bytes > CLIENT_PAUSED_BYTES_MAX && !client_is_read_blocked(c);
+    if (is_full && !is_at_most_once && c->buffer.spill.tail.length > CLIENT_PAUSED_BYTES_MAX)
+        c->buffer.overflow_error = c->buffer.spill.error;
     /* Dropped QoS 1 and 2 inputs are redelivered on the next connection. */
-    if (c->overflow_error != 0 || (is_full && (is_at_most_once || c->phase == CLIENT_DRAINING))) {
+    if (c->buffer.overflow_error != 0 || (is_full && (is_at_most_once || c->phase == CLIENT_DRAINING))) {
         atomic_fetch_add_explicit(&c->base.options.stats->messages_received, is_at_most_once, memory_order_relaxed);
         atomic_fetch_add_explicit(&c->base.options.stats->messages_dropped, is_at_most_once, memory_order_relaxed);
         return true;
     }
-    if (c->spill.bytes == 0 && queued_bytes <= CLIENT_MEMORY_BYTES_MAX) return false;
-    spill_push(&c->spill, c->base.options.thread->spill_dir, packet);
+    if (c->buffer.spill.bytes == 0 && queued_bytes <= CLIENT_MEMORY_BYTES_MAX) return false;
+    spill_push(&c->buffer.spill, c->base.options.thread->spill_dir, packet);
     return true;
 }
 void client_check_overflow(struct mqtt_client *c)
 {
-    if (c->overflow_error == 0 || c->phase != CLIENT_UP || c->waiting_bytes > c->used_bytes || c->spill.bytes > 0)
+    if (c->buffer.overflow_error == 0 || c->phase != CLIENT_UP || c->buffer.waiting_bytes > c->buffer.used_bytes ||
+        c->buffer.spill.bytes > 0)
         return;
-    if (c->unacked > 0 || !outbox_is_empty(&c->outbox)) return;
+    if (c->acks.unacked > 0 || !outbox_is_empty(&c->outbox)) return;
     OWNED(text_builder) why = {0};
     text_append_format(&why, "reconnecting because the backlog cannot be buffered on disk (%s); check --state-dir",
-                       strerror(c->overflow_error));
+                       strerror(c->buffer.overflow_error));
     client_end(c, CONNECTION_LOST, text_builder_cstr(&why));
 }
 /* While paused, processes the control packets between the buffered inputs and removes them from rx. */
 static void client_process_control_packets(struct mqtt_client *c)
 {
     const struct tcp_link *link = c->link;
-    size_t from = c->waiting_bytes, to = from;
+    size_t from = c->buffer.waiting_bytes, to = from;
     for (;;) {
         struct mqtt_frame frame;
-        struct bytes rest = bytes_of(c->rx.data + from, c->rx.length - from);
+        struct bytes rest = bytes_of(c->buffer.rx.data + from, c->buffer.rx.length - from);
         int rc = mqtt_frame_read(rest, &frame);
         if (rc == 0 && frame.body_bytes > BUFFERED_PACKET_BYTES_MAX)
             rc = mqtt_frame_type(&frame) == MQTT_PUBLISH ? client_truncate_packet(c, from, &frame) : ERR_PROTOCOL;
-        if (rc == 0) rest.length = c->rx.length - from;
+        if (rc == 0) rest.length = c->buffer.rx.length - from;
         if (rc == ERR_BUSY || (rc == 0 && rest.length - frame.head_bytes < frame.body_bytes)) break;
         size_t length = rc == 0 ? frame.head_bytes + frame.body_bytes : 0;
         if (rc == 0 && mqtt_frame_type(&frame) == MQTT_PUBLISH) {
-            size_t kept = client_divert_input(c, bytes_of(rest.data, length), to - c->used_bytes) ? 0 : length;
-            if (to != from) memmove(c->rx.data + to, rest.data, kept);
+            size_t kept = client_divert_input(c, bytes_of(rest.data, length), to - c->buffer.used_bytes) ? 0 : length;
+            if (to != from) memmove(c->buffer.rx.data + to, rest.data, kept);
             to += kept;
         } else {
             if (rc == 0) rc = client_on_packet(c, &frame, bytes_of(rest.data + frame.head_bytes, frame.body_bytes));
@@ -518,9 +527,9 @@ static void client_process_control_packets(struct mqtt_client *c)
         }
         from += length;
     }
-    memmove(c->rx.data + to, c->rx.data + from, c->rx.length - from);
-    c->rx.length -= from - to;
-    c->waiting_bytes = to;
+    memmove(c->buffer.rx.data + to, c->buffer.rx.data + from, c->buffer.rx.length - from);
+    c->buffer.rx.length -= from - to;
+    c->buffer.waiting_bytes = to;
     if (client_is_read_blocked(c)) tcp_link_pause(c->link);
 }
 /* Updates read coalescing. It is disabled while inputs are paused or unacknowledged, because the next packet may
@@ -528,56 +537,58 @@ static void client_process_control_packets(struct mqtt_client *c)
 static void client_pace(struct mqtt_client *c, size_t bytes)
 {
     uint32_t before = c->pace.gather_bytes;
-    if (!c->is_paused && c->unacked == 0)
-        pace_on_read(&c->pace, c->batch_start_ns, bytes, c->messages,
-                     c->is_flow_controlled ? c->mqtt.inflight : UINT32_MAX);
+    if (!c->buffer.is_paused && c->acks.unacked == 0)
+        pace_on_read(&c->pace, c->batch.start_ns, bytes, c->batch.messages,
+                     c->inputs.is_flow_controlled ? c->mqtt.inflight : UINT32_MAX);
     else if (before > 0)
-        pace_stop(&c->pace, c->batch_start_ns);
+        pace_stop(&c->pace, c->batch.start_ns);
     if (c->pace.gather_bytes != before) client_set_pace(c);
 }
 static void client_process_bytes(struct mqtt_client *c, struct bytes bytes)
 {
     const struct tcp_link *link = c->link;
-    bool is_direct = c->rx.length == 0 && !c->is_paused; /* With nothing buffered, parse without copying. */
-    if (!is_direct) bytes_buffer_append(&c->rx, bytes.data, bytes.length);
-    if (c->is_paused) return;
-    size_t used = client_process_packets(c, is_direct ? bytes : bytes_buffer_view(&c->rx));
+    bool is_direct =
+        c->buffer.rx.length == 0 && !c->buffer.is_paused; /* With nothing buffered, parse without copying. */
+    if (!is_direct) bytes_buffer_append(&c->buffer.rx, bytes.data, bytes.length);
+    if (c->buffer.is_paused) return;
+    size_t used = client_process_packets(c, is_direct ? bytes : bytes_buffer_view(&c->buffer.rx));
     if (c->link == link && is_direct)
-        bytes_buffer_append(&c->rx, bytes.data + used, bytes.length - used);
+        bytes_buffer_append(&c->buffer.rx, bytes.data + used, bytes.length - used);
     else if (c->link == link)
-        bytes_buffer_consume(&c->rx, used);
+        bytes_buffer_consume(&c->buffer.rx, used);
 }
 /* Returns the number of bytes needed to complete the partial packet in rx. Only those bytes of the new read must be
  * copied. Returns 0 if splitting the read would not help. */
 static size_t client_missing_bytes(const struct mqtt_client *c, size_t read_bytes)
 {
     struct mqtt_frame frame;
-    if (c->is_paused || mqtt_frame_read(bytes_buffer_view(&c->rx), &frame) != 0 ||
+    if (c->buffer.is_paused || mqtt_frame_read(bytes_buffer_view(&c->buffer.rx), &frame) != 0 ||
         frame.body_bytes > BUFFERED_PACKET_BYTES_MAX)
         return 0;
-    size_t missing = frame.head_bytes + frame.body_bytes - c->rx.length;
+    size_t missing = frame.head_bytes + frame.body_bytes - c->buffer.rx.length;
     return missing < read_bytes ? missing : 0;
 }
 void client_on_bytes(void *self, struct bytes bytes)
 {
     struct mqtt_client *c = self;
     const struct tcp_link *link = c->link;
-    c->read_ms = client_now_ms(c);
-    c->liveness_check_ms = 0;
+    c->liveness.read_ms = client_now_ms(c);
+    c->liveness.check_since_ms = 0;
     if (c->phase == CLIENT_DISCONNECTING) return; /* The broker will redeliver unacknowledged inputs. */
-    if (c->skip_bytes > 0) {
-        size_t skipped = bytes.length < c->skip_bytes ? bytes.length : c->skip_bytes;
-        c->skip_bytes -= skipped;
+    if (c->buffer.skip_bytes > 0) {
+        size_t skipped = bytes.length < c->buffer.skip_bytes ? bytes.length : c->buffer.skip_bytes;
+        c->buffer.skip_bytes -= skipped;
         bytes = bytes_of(bytes.data + skipped, bytes.length - skipped);
     }
     size_t first = client_missing_bytes(c, bytes.length);
     if (first > 0) client_process_bytes(c, bytes_of(bytes.data, first));
     if (c->link == link && c->phase != CLIENT_DISCONNECTING)
         client_process_bytes(c, bytes_of(bytes.data + first, bytes.length - first));
-    if (c->link == link && c->is_paused) client_process_control_packets(c);
+    if (c->link == link && c->buffer.is_paused) client_process_control_packets(c);
     if (c->link == link) client_check_overflow(c);
     if (c->link == link) client_pace(c, bytes.length);
-    if (!c->is_paused && c->rx.length == 0 && c->rx.capacity > 65536) bytes_buffer_free(&c->rx);
+    if (!c->buffer.is_paused && c->buffer.rx.length == 0 && c->buffer.rx.capacity > 65536)
+        bytes_buffer_free(&c->buffer.rx);
     client_end_batch(c);
     client_close_step(c);
 }
@@ -585,39 +596,40 @@ void client_on_bytes(void *self, struct bytes bytes)
  * contain thousands of inputs that are processed a few at a time. */
 static void client_consume(struct mqtt_client *c, size_t used)
 {
-    c->used_bytes += used;
-    if (c->waiting_bytes < c->used_bytes) c->waiting_bytes = c->used_bytes;
-    if (c->is_paused && c->used_bytes <= c->rx.length / 2) return;
-    bytes_buffer_consume(&c->rx, c->used_bytes);
-    c->waiting_bytes = c->is_paused ? c->waiting_bytes - c->used_bytes : 0;
-    c->used_bytes = 0;
+    c->buffer.used_bytes += used;
+    if (c->buffer.waiting_bytes < c->buffer.used_bytes) c->buffer.waiting_bytes = c->buffer.used_bytes;
+    if (c->buffer.is_paused && c->buffer.used_bytes <= c->buffer.rx.length / 2) return;
+    bytes_buffer_consume(&c->buffer.rx, c->buffer.used_bytes);
+    c->buffer.waiting_bytes = c->buffer.is_paused ? c->buffer.waiting_bytes - c->buffer.used_bytes : 0;
+    c->buffer.used_bytes = 0;
 }
 /* Moves spilled inputs into rx, in front of the incomplete packet that rx may contain. */
 static void client_refill(struct mqtt_client *c)
 {
     struct bytes_buffer inputs = {0};
-    if (spill_pop(&c->spill, &inputs) != 0) {
+    if (spill_pop(&c->buffer.spill, &inputs) != 0) {
         bytes_buffer_free(&inputs);
         client_end(c, CONNECTION_LOST, "cannot read the backlog that was buffered on disk");
         return;
     }
-    c->waiting_bytes = inputs.length;
-    bytes_buffer_append(&inputs, c->rx.data, c->rx.length);
-    bytes_buffer_free(&c->rx);
-    c->rx = inputs;
-    c->is_paused = true;
+    c->buffer.waiting_bytes = inputs.length;
+    bytes_buffer_append(&inputs, c->buffer.rx.data, c->buffer.rx.length);
+    bytes_buffer_free(&c->buffer.rx);
+    c->buffer.rx = inputs;
+    c->buffer.is_paused = true;
     client_wake(c);
 }
 void client_process_buffered(struct mqtt_client *c)
 {
     const struct tcp_link *link = c->link;
-    if (!c->is_paused || link == NULL || c->phase == CLIENT_DISCONNECTING) return;
-    c->is_paused = false;
-    size_t used = client_process_packets(c, bytes_of(c->rx.data + c->used_bytes, c->rx.length - c->used_bytes));
+    if (!c->buffer.is_paused || link == NULL || c->phase == CLIENT_DISCONNECTING) return;
+    c->buffer.is_paused = false;
+    size_t used = client_process_packets(
+        c, bytes_of(c->buffer.rx.data + c->buffer.used_bytes, c->buffer.rx.length - c->buffer.used_bytes));
     if (c->link != link) return;
     client_consume(c, used);
-    if (!c->is_paused && c->spill.bytes > 0) client_refill(c);
-    c->is_paused |= c->overflow_error != 0;
-    if (c->is_paused) client_process_control_packets(c);
+    if (!c->buffer.is_paused && c->buffer.spill.bytes > 0) client_refill(c);
+    c->buffer.is_paused |= c->buffer.overflow_error != 0;
+    if (c->buffer.is_paused) client_process_control_packets(c);
     if (c->link == link && !client_is_read_blocked(c)) tcp_link_resume(c->link);
 }
