@@ -375,6 +375,18 @@ def misconfigured(rule):
 
 
 @scenario
+def split_state(rule):
+    rule.instance, spec = "p#0", {"replicas": 2, "partition_key": "id"}
+    counts = ".partition_by(id).window(1000).aggregate(n: count())" + TO
+    rule.deploy(FROM + ".unnest(items)" + counts, **spec)
+    rule.wait(lambda _: rule.cluster.api().get(rule.path).json["status"] == "running", "both replicas")
+    rule.publish(*({"id": n, "items": [{"id": k} for k in range(8)]} for n in range(8)))
+    rule.expect("state_split", "overrides the partition key `id`")
+    rule.deploy(FROM + counts, **spec)
+    rule.expect_cleared("state_split")
+
+
+@scenario
 def rejected_connector_change(rule):
     def set_connector(**params):
         body = {"connector_type": "mqtt", "params": {"host": "127.0.0.1", "port": rule.port, **params}}

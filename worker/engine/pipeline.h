@@ -280,6 +280,8 @@ int64_t pipeline_restart(struct pipeline *pipeline, uint64_t now_ms);
 void pipeline_step_clock(struct pipeline *pipeline, uint64_t from_ms, uint64_t to_ms);
 
 /* ---- State and snapshots ---- */
+/* True once .unnest has processed an element that overrides the partition key with the key of another replica. */
+bool pipeline_has_foreign_element(const struct pipeline *pipeline);
 /* pipeline_is_stateful() returns true if the program has stateful operators or formats. pipeline_has_state() returns
  * true if an operator or decoder currently holds state. */
 bool pipeline_is_stateful(const struct pipeline *pipeline);

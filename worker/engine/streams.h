@@ -183,6 +183,7 @@ struct stage_set {
 /* input.c: selects the events that belong to this replica. */
 struct partition_filter {
     bool is_active; /* Some events may belong to other replicas. */
+    bool has_foreign_element; /* See pipeline_has_foreign_element(). */
     uint32_t alternate_replicas; /* A second replica count under which this replica also accepts events, or 0. */
     uint32_t field; /* Index of the partition key's top-level field in scanner.values, or PROGRAM_NONE for a topic. */
     int32_t level; /* See partition_parse_topic(). */

@@ -108,8 +108,14 @@ static void check_partition_key(struct pipeline *p, struct value element, struct
     if (p->partition.alternate_replicas > 0 &&
         replica_of_value(key, p->partition.alternate_replicas) == p->options.replica)
         return;
+    p->partition.has_foreign_element = true;
     mistyped_count(&p->vm.work, "an element has the partition_key of another replica, which can split its state, "
                                 "so partition by a field of the whole message or use one replica");
+}
+
+bool pipeline_has_foreign_element(const struct pipeline *p)
+{
+    return p->partition.has_foreign_element;
 }
 
 static void run_element(struct pipeline *p, struct stage *stage, struct event *event)

@@ -294,6 +294,10 @@ static void check_fields(struct instance *instance)
         condition_observe(instance, CONDITION_STATE_SPLIT, NULL,
                           "`%s` on line %u is not keyed by the partition key `%s`", split->name, split->line,
                           instance->partition_key);
+    else if (pipeline_has_foreign_element(instance->pipeline))
+        condition_observe(instance, CONDITION_STATE_SPLIT,
+                          "partition by a field of the whole message that its elements do not have, or use one replica",
+                          "an element of `.unnest` overrides the partition key `%s`", instance->partition_key);
     field_watch_sample(instance->pipeline);
     value_watch_sample(instance->pipeline);
 }
