@@ -12,7 +12,7 @@ from tests.drills.ledger import Load
 from tests.drills.timeline import Timeline, split
 from tests.harness.process import TIMEOUT_S_MIN, ROOT, Process, WaitTimeout, wait_until
 
-INFLIGHT = 20  # The default in-flight limit, which bounds the duplicates per pipeline and failover.
+INFLIGHT = 40  # The default in-flight limit, which bounds the duplicates per pipeline and failover.
 FD_SLACK = 1.05
 MIGRATION_S_MAX = 10
 HANG_S = 60.0  # Timeout for steps that normally take a few seconds at most.

@@ -9,7 +9,7 @@ from tests.harness.load import Sink, Source, compare
 from tests.harness.process import ROOT, wait_until
 from tests.process.conftest import deploy_filters, filter_program
 
-INFLIGHT = 20  # Maximum number of unacknowledged inputs per pipeline, which bounds the duplicates after a kill.
+INFLIGHT = 40  # Maximum number of unacknowledged inputs per pipeline, which bounds the duplicates after a kill.
 
 
 def drive(cluster, pairs, events, during=None, rate=1000):

@@ -58,6 +58,11 @@ class Scene(SinkScene):
 
         return wait_until(find, 30, kind)[0]
 
+    def update(self):
+        spec = self.spec()
+        spec["pipelines"][0]["source"] = spec["pipelines"][0]["source"].replace(".to(", ".where(seq >= 0).to(", 1)
+        self.api.put(f"pipeline-groups/{self.name}?wait=9", spec).require_success()
+
     def migrate(self):
         old = self.placement()["worker_id"]
         target = next(worker.id for worker in self.cluster.workers if worker.id != old)
@@ -140,17 +145,16 @@ def test_migration_hands_over_the_outputs_that_were_accepted_after_a_refused_one
     assert scene.wait_all() == {2: 0} and list(scene.arrivals(2)) == list(range(100))
 
 
-def test_stateless_pipeline_reports_the_refused_outputs_that_it_cannot_hand_over(scene):
+@pytest.mark.parametrize("stop", ["migrate", "update", "kill_primary"])
+def test_stateless_pipeline_loses_no_output_that_the_broker_refused_before_it_stopped(scene, stop):
     scene.proxy.refuse = lambda: QUOTA_EXCEEDED
     scene.run(1)
-    scene.send(1)
-    wait_until(lambda: scene.proxy.refusals > 1, 30, "a retry")
-    scene.send(5)
-    assert "quota exceeded" in scene.wait_condition("sink_failing")["cause"]
-    scene.migrate()
+    scene.send(30)
+    wait_until(lambda: scene.proxy.refusals > RECEIVE_MAXIMUM, 30, "a retry")
+    getattr(scene, stop)()
+    assert stop != "migrate" or "quota exceeded" in scene.wait_condition("sink_failing")["cause"]
     scene.proxy.refuse = lambda: 0
-    assert scene.sink.wait_distinct(5) and list(scene.arrivals(1)) == [1, 2, 3, 4, 5]
-    assert scene.wait_condition("outputs_lost")["count"] == 1
+    assert scene.wait_all() == {1: 0}
 
 
 def test_update_to_qos_1_releases_the_last_qos_2_outputs(scene):

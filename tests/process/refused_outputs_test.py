@@ -130,7 +130,7 @@ def test_two_source_connections_share_the_quota(scene):
 
 
 @pytest.mark.parametrize(
-    "params, inflight", [("qos: 1", 20), ('dead_letter_topic: "l"', 1024), ('dead_letter_topic: "l", inflight: 7', 7)]
+    "params, inflight", [("qos: 1", 40), ('dead_letter_topic: "l"', 1024), ('dead_letter_topic: "l", inflight: 7', 7)]
 )
 def test_dead_letter_topic_raises_the_default_receive_maximum(scene, params, inflight):
     sent = []

@@ -148,6 +148,7 @@ struct connection_options { /* All pointers must stay valid until on_closed. */
     bool has_several_sinks;
     bool has_dead_letters; /* An output that the peer refuses becomes a dead letter. */
     bool has_batching_sink; /* A sink of the program has CONNECTOR_BATCHES. */
+    bool has_at_least_once_sink; /* An at-least-once `.to` publishes on this connection. */
     bool has_exactly_once_sink; /* An exactly-once `.to` publishes on this connection. Implies is_stateful. */
     struct connection_stats *stats;
     const struct connection_events *events;

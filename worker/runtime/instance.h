@@ -49,6 +49,7 @@ struct channel { /* One connection of an instance. Connectors with the same conn
     struct connector_params params;
     struct targets targets; /* Empty unless the peer is a database. */
     const struct dead_letter_target *outputs_dead_letter; /* Destination of refused outputs, or NULL. */
+    bool has_at_least_once_sink; /* An at-least-once `.to` publishes on this channel. */
     bool has_exactly_once_sink; /* An exactly-once `.to` publishes on this channel. */
     /* Hash of the broker whose streams receive this channel's messages. May differ from session.broker for a retired
      * channel. */

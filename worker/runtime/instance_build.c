@@ -218,6 +218,7 @@ static void count_sinks(struct instance *instance)
             before = first;
             add_target(&instance->channels[first], operator->sink.pieces[0].literal, operator->sink.fields,
                                                                                      operator->sink.fields_count);
+            instance->channels[first].has_at_least_once_sink |= operator->sink.delivery == DELIVERY_AT_LEAST_ONCE;
             if (operator->sink.delivery != DELIVERY_EXACTLY_ONCE) continue;
             for (uint32_t j = first; j < instance->channels_count; j++)
                 instance->channels[j].has_exactly_once_sink |= instance->channels[j].first == first;

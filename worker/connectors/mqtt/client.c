@@ -2,7 +2,8 @@
  *
  * One connection carries a pipeline's inputs and outputs. The client writes an input's PUBACK after the PUBLISH packets
  * of its outputs. The broker reads them in order, so a crash can duplicate an input but cannot lose it. See qos2.h for
- * exactly-once outputs. Once the broker has refused an output temporarily, the PUBACK also waits for its responses.
+ * exactly-once outputs. An MQTT 5 broker can refuse an output and stay connected, so the PUBACK also waits for its
+ * responses, unless the pipeline saves its outputs.
  *
  * When a session is resumed, the broker redelivers unacknowledged inputs, and a stateless pipeline regenerates their
  * outputs. The old outputs are resent only if the broker lost their input in a crash.
@@ -16,7 +17,6 @@
 #include "common/base/limits.h"
 #include "common/base/mem.h"
 #include "common/base/topic.h"
-#include "worker/connector/problem.h"
 
 /* The default `inflight` if acknowledgements wait for replication, for a batch or for the responses to outputs. */
 #define INFLIGHT_WIDE 1024u
@@ -159,7 +159,8 @@ static inline void client_write_ack(struct mqtt_client *c, uint16_t id, bool is_
 /* Returns the outbox position up to which outputs allow their inputs to be acknowledged. */
 static uint64_t client_ack_position(const struct mqtt_client *c)
 {
-    return c->acks.throttled_from != 0 ? mqtt_outbox_first_awaited(&c->outbox, 0) : c->outbox.base + c->outbox.next;
+    bool can_lose_refused = c->is_v5 && !c->base.options.saves_outputs;
+    return can_lose_refused ? mqtt_outbox_first_awaited(&c->outbox, 0) : c->outbox.base + c->outbox.next;
 }
 static void client_release_acks(struct mqtt_client *c)
 {
@@ -828,24 +829,11 @@ static void client_close(struct connection *connection, enum connection_close ho
     (void)uv_timer_start(&c->liveness.timer, on_timer, timeout_ms / CONNECTION_CLOSE_TICKS,
                          timeout_ms / CONNECTION_CLOSE_TICKS);
 }
-/* Reports the refused outputs that neither a redelivered input nor the pipeline's state can reproduce. */
-static void client_report_lost(const struct mqtt_client *c)
-{
-    uint32_t count = mqtt_outbox_count_unsettled(&c->outbox, c->acks.throttled_from);
-    if (count == 0 || c->base.options.saves_outputs || c->base.awaits_responses || c->inputs.count == 0) return;
-    connection_report(&c->base,
-                      (struct connection_problem){
-                          .type = CONDITION_OUTPUTS_LOST,
-                          .count = count,
-                          .cause = "the pipeline stopped before the broker accepted the outputs that it had refused",
-                          .fix = "publish with qos: 2, or set a dead letter topic"});
-}
 static void on_timers_closed(uv_handle_t *handle)
 {
     struct mqtt_client *c = container_of((uv_timer_t *)handle, struct mqtt_client, pace_timer);
     const struct connection_events *events = c->base.options.events;
     void *self = c->base.options.self;
-    client_report_lost(c);
     outbox_close(&c->outbox, events, self);
     bytes_buffer_free(&c->buffer.rx);
     text_builder_free(&c->inputs.headers);
@@ -904,6 +892,8 @@ static int client_open(struct connection **out, const struct connection_options 
     bool has_inflight = connector_param(options->params, "inflight", NULL) != NULL;
     c->base.awaits_responses = options->has_dead_letters && !options->saves_outputs;
     bool delays_acks = options->is_stateful || options->has_batching_sink || options->has_dead_letters;
+    /* An input that waits for the responses to its outputs is in flight for two round trips. */
+    if (options->has_at_least_once_sink && !has_inflight) c->mqtt.inflight *= 2;
     if (options->has_several_sinks && !has_inflight) c->mqtt.inflight = LIMIT_SINK_BACKLOG_MAX;
     if (delays_acks && !has_inflight) c->mqtt.inflight = INFLIGHT_WIDE;
     c->wake.run = on_wake;

@@ -130,9 +130,6 @@ struct client_acks { /* Acknowledgements of inputs. */
     uint32_t unacked; /* Processed QoS 1 and 2 inputs that are not yet acknowledged. */
     uint32_t unsent; /* Acknowledgements that are buffered but not yet flushed. */
     struct bytes_buffer waiting; /* Array of struct waiting_ack, oldest first. */
-    /* The end of the sent outputs at the first temporary refusal, or 0. The inputs of earlier outputs may be
-     * acknowledged already. Later inputs are acknowledged only after the broker has accepted their outputs. */
-    uint64_t throttled_from;
 };
 struct client_outputs { /* The send window. */
     uint32_t window; /* Maximum number of publications in flight. */

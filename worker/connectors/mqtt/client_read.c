@@ -45,7 +45,7 @@ static void client_on_connack(struct mqtt_client *c, const struct mqtt_connack *
     c->commits.has_recovered |= !connack->has_session;
     if (!connack->has_session) mqtt_outbox_requeue_released(&c->outbox);
     if (connack->has_session && !c->base.options.is_stateful)
-        mqtt_outbox_withhold(&c->outbox, c->acks.throttled_from);
+        mqtt_outbox_withhold(&c->outbox);
     else
         (void)mqtt_outbox_requeue_withheld(&c->outbox);
     c->outputs.written = c->outputs.pinged = 0;
@@ -175,7 +175,6 @@ static void client_throttle(struct mqtt_client *c, uint8_t code)
  * exactly once even if the broker already has a copy from a previous owner. */
 static void client_retry_later(struct mqtt_client *c, struct client_response response)
 {
-    if (c->acks.throttled_from == 0) c->acks.throttled_from = c->outbox.base + c->outbox.next;
     client_free_id(c, response.id);
     client_throttle(c, response.code);
     if (c->phase == CLIENT_UP) client_arm_timer(c);

@@ -64,19 +64,11 @@ uint64_t mqtt_outbox_first_awaited(const struct outbox *outbox, uint64_t from)
     while (at < outbox->next && !record_should_send(record_at(outbox, at))) at += record_at(outbox, at)->length;
     return outbox->base + at;
 }
-uint32_t mqtt_outbox_count_unsettled(const struct outbox *outbox, uint64_t before_position)
-{
-    uint32_t count = 0;
-    for (size_t at = outbox->head; at < outbox->end && outbox->base + at < before_position;
-         at += record_at(outbox, at)->length)
-        count += !record_at(outbox, at)->is_done;
-    return count;
-}
-void mqtt_outbox_withhold(struct outbox *outbox, uint64_t from)
+void mqtt_outbox_withhold(struct outbox *outbox)
 {
     for (size_t at = outbox->head; at < outbox->end; at += record_at(outbox, at)->length) {
         struct outbox_record *record = record_at(outbox, at);
-        if (!record_should_send(record) || mqtt_tag_input(record->tag) == 0 || outbox->base + at < from) continue;
+        if (!record_should_send(record) || mqtt_tag_input(record->tag) == 0) continue;
         record->is_withheld = true;
         outbox->withheld++;
         outbox->waiting--;

@@ -34,12 +34,10 @@ bool mqtt_outbox_next_id(const struct outbox *outbox, uint64_t *position, uint16
 /* Returns the position of the first publication at or after `from` that needs a PUBACK or PUBREC, or else the end of
  * the outbox. Skips withheld publications. */
 uint64_t mqtt_outbox_first_awaited(const struct outbox *outbox, uint64_t from);
-/* Returns the number of publications before the position that are not settled yet. */
-uint32_t mqtt_outbox_count_unsettled(const struct outbox *outbox, uint64_t before_position);
-/* Withholds the outputs of inputs, starting at position `from`. Call directly after outbox_rewind if the session was
- * resumed. The broker normally redelivers those inputs, so resending their outputs would create duplicates. A broker
- * that crashed may have lost the inputs, however, so the outputs cannot be dropped yet. */
-void mqtt_outbox_withhold(struct outbox *outbox, uint64_t from);
+/* Withholds the outputs of unacknowledged inputs. Call directly after outbox_rewind if the session was resumed. The
+ * broker normally redelivers those inputs, so resending their outputs would create duplicates. A broker that crashed
+ * may have lost the inputs, however, so the outputs cannot be dropped yet. */
+void mqtt_outbox_withhold(struct outbox *outbox);
 /* Drops the withheld outputs of a redelivered input and returns their count. */
 uint32_t mqtt_outbox_drop_withheld(struct outbox *outbox, uint16_t input);
 /* Moves all withheld outputs to the end of the queue and returns their count. Call when redelivery has finished. */

@@ -28,9 +28,9 @@ static uint64_t writes_of_others(void)
     return sum;
 }
 #define ROUNDS 100u
-#define PASS "stream Out = Reading.from(mq, topic: \"in\").to(mq, topic: \"out\")\n"
+#define PASS(qos) "stream Out = Reading.from(mq, topic: \"in\").to(mq, topic: \"out\", qos: " #qos ")\n"
 
-TEST(each_round_trip_uses_one_write_and_no_wake_up)
+static void check_writes(const char *source, uint64_t writes_max)
 {
     struct broker broker;
     struct rig rig;
@@ -40,7 +40,7 @@ TEST(each_round_trip_uses_one_write_and_no_wake_up)
     broker_start(&broker);
     rig_open(&rig, HOST_LINK_STANDALONE);
     CHECK(peer_connect(&peer, &broker, "t") && peer_subscribe(&peer, "out"));
-    CHECK_INT(rig_start(&rig, &(struct rig_start){.epoch = 1, .broker = &broker, .source = PASS}), 0);
+    CHECK_INT(rig_start(&rig, &(struct rig_start){.epoch = 1, .broker = &broker, .source = source}), 0);
     CHECK(rig_until_state(&rig, RUN_RUNNING));
     CHECK(peer_publish(&peer, "in", "{\"n\":1}") && peer_receive(&peer, &message, TEST_TIMEOUT_MS));
     /* The counters are published after the write, so the kernel's count is now up to date. */
@@ -49,8 +49,18 @@ TEST(each_round_trip_uses_one_write_and_no_wake_up)
     for (unsigned i = 0; i < ROUNDS; i++)
         CHECK(peer_publish(&peer, "in", "{\"n\":1}") && peer_receive(&peer, &message, TEST_TIMEOUT_MS));
     CHECK_INT(rig_counts(&rig, ROUNDS + 1).events_out, ROUNDS + 1);
-    CHECK_INT(writes_of_others() - before, ROUNDS);
+    uint64_t writes = writes_of_others() - before;
+    CHECK(writes >= ROUNDS && writes <= writes_max);
     peer_close(&peer);
     rig_close(&rig);
     broker_destroy(&broker);
+}
+TEST(each_round_trip_uses_one_write_and_no_wake_up)
+{
+    check_writes(PASS(0), ROUNDS);
+}
+/* The acknowledgement of the warm-up input can fall into the measurement. */
+TEST(acknowledgement_after_a_qos_1_output_uses_at_most_one_more_write)
+{
+    check_writes(PASS(1), 2 * ROUNDS + 1);
 }

@@ -104,7 +104,7 @@ TEST(outputs_are_withheld_until_input_redelivery_is_resolved)
     CHECK_INT(add_for_input(&outbox, "of 8", 8), 0);
     for (int i = 0; i < 3; i++) (void)send_one(&outbox);
     outbox_rewind(&outbox);
-    mqtt_outbox_withhold(&outbox, 0);
+    mqtt_outbox_withhold(&outbox);
     CHECK_INT(outbox.withheld, 3);
     CHECK_STR(next_payload(&outbox), "injected");
     CHECK_STR(next_payload(&outbox), "");
@@ -112,14 +112,14 @@ TEST(outputs_are_withheld_until_input_redelivery_is_resolved)
     CHECK_INT(mqtt_outbox_drop_withheld(&outbox, 7), 2);
     CHECK_INT(add_for_input(&outbox, "of 7 again", 7), 0);
     outbox_rewind(&outbox); /* The connection is lost again while the output of input 8 is still withheld. */
-    mqtt_outbox_withhold(&outbox, 0);
+    mqtt_outbox_withhold(&outbox);
     CHECK_INT(outbox.withheld, 2);
     CHECK_INT(mqtt_outbox_requeue_withheld(&outbox), 2);
     CHECK_STR(next_payload(&outbox), "injected");
     CHECK_STR(next_payload(&outbox), "of 8");
     CHECK_STR(next_payload(&outbox), "of 7 again");
     outbox_rewind(&outbox);
-    mqtt_outbox_withhold(&outbox, 0);
+    mqtt_outbox_withhold(&outbox);
     /* Requeued outputs are not withheld again, because their inputs will not be redelivered. */
     CHECK_INT(outbox.withheld, 0);
     outbox_free(&outbox);
@@ -190,7 +190,7 @@ TEST(each_publication_completes_exactly_once_under_random_operations)
             outbox_rewind(&outbox);
             open = 0;
             bool has_session = rng_below(&rng, 2) == 0;
-            if (has_session) mqtt_outbox_withhold(&outbox, 0);
+            if (has_session) mqtt_outbox_withhold(&outbox);
             model_disconnect(&m, has_session);
         } else if (choice < 990) {
             uint16_t input = (uint16_t)(1 + rng_below(&rng, INPUTS - 1));
