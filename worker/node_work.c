@@ -43,6 +43,12 @@ static void on_link(void *self, bool is_up)
     host_set_link(node->host, is_up ? HOST_LINK_UP : HOST_LINK_DOWN);
 }
 
+static bool on_has_primary(void *self, const char *pipeline_id)
+{
+    struct node *node = self;
+    return host_has_primary(node->host, pipeline_id);
+}
+
 static uint64_t on_pending_state_bytes(void *self)
 {
     const struct node *node = self;
@@ -146,6 +152,7 @@ struct agent_work node_work(struct node *node)
                                .release_copy = on_release_copy,
                                .set_link = on_link,
                                .reset_epochs = on_reset_epochs,
+                               .has_primary = on_has_primary,
                                .fill_heartbeat = on_fill_heartbeat,
                                .pending_state_bytes = on_pending_state_bytes,
                                .on_exit = on_session_end};

@@ -51,6 +51,7 @@ static const struct wire_field probe_rows[] = {
     {.key = "session", WIRE_U64, offsetof(struct ws_probe_peer, session), WIRE_REQUIRED},
     {.key = "address", WIRE_STRING, offsetof(struct ws_probe_peer, address), WIRE_REQUIRED},
     {.key = "timeout_ms", WIRE_U32, offsetof(struct ws_probe_peer, timeout_ms), WIRE_REQUIRED, .min = 1},
+    {.key = "pipeline_id", WIRE_NAME, offsetof(struct ws_probe_peer, pipeline_id)},
 };
 static const struct wire_field unreachable_rows[] = {
     {.key = "session", WIRE_U64, offsetof(struct ws_peer_unreachable, session), WIRE_REQUIRED},

@@ -69,6 +69,9 @@ struct ws_probe_peer { /* Requests that a worker check whether another worker is
     uint64_t session; /* The other worker's session, which identifies it in the response. */
     const char *address; /* URL of the other worker's API. */
     uint32_t timeout_ms;
+    /* A pipeline that the other worker replicates to this one, or NULL. While that connection is open, only a timeout
+     * is a failure, because the address may be unreachable from here. */
+    const char *pipeline_id;
 };
 struct ws_peer_unreachable { /* The response to a failed probe. A successful probe has no response. */
     uint64_t session;

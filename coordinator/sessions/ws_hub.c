@@ -439,13 +439,15 @@ static struct ws_session *joined_session(const struct ws_hub *hub, const struct 
 }
 
 /* Returns the local session of a worker that replicates state to or from `worker`, or NULL. Other workers may have no
- * route to it, so their probes would prove nothing. */
-static struct ws_session *find_prober(const struct ws_hub *hub, const struct worker *worker)
+ * route to it, so their probes would prove nothing. Sets *pipeline_id if the prober is the standby. */
+static struct ws_session *find_prober(const struct ws_hub *hub, const struct worker *worker, const char **pipeline_id)
 {
     LIST_EACH (node, &worker->assigned) {
         const struct instance *instance = container_of(node, struct instance, current.node);
         struct ws_session *s = instance->standby.is_in_sync ? joined_session(hub, instance->standby.worker) : NULL;
-        if (s != NULL) return s;
+        if (s == NULL) continue;
+        *pipeline_id = instance->pipeline_id;
+        return s;
     }
     LIST_EACH (node, &worker->standbys) {
         const struct instance *instance = container_of(node, struct instance, standby.node);
@@ -461,11 +463,13 @@ static void probe_orphans(struct ws_hub *hub, uint64_t now)
     MAP_EACH (entry, &backend_control(hub->backend)->workers) {
         const struct worker *worker = entry->value;
         if (worker->address == NULL || !liveness_needs_probe(liveness, worker->session, PROBE_RETRY_MS, now)) continue;
-        struct ws_session *prober = find_prober(hub, worker);
+        struct ws_probe_peer probe = {.session = worker->session, .address = worker->address};
+        struct ws_session *prober = find_prober(hub, worker, &probe.pipeline_id);
         if (prober == NULL) continue;
-        struct ws_probe_peer probe = {.session = worker->session,
-                                      .address = worker->address,
-                                      .timeout_ms = liveness_begin_probe(liveness, worker->session, now)};
+        /* A network failure leaves the replication connection open, so it counts only until the ping timeout. */
+        if (liveness_silent_ms(liveness, worker->session, now) >= liveness->options.silence_ms)
+            probe.pipeline_id = NULL;
+        probe.timeout_ms = liveness_begin_probe(liveness, worker->session, now);
         session_send(prober, &(struct ws_frame){.kind = WS_FRAME_PROBE_PEER, .probe_peer = probe});
     }
 }

@@ -10,6 +10,7 @@ import pathlib
 import re
 import shutil
 import threading
+import time
 
 import pytest
 
@@ -118,6 +119,28 @@ def test_loss_of_a_machine_does_not_wait_for_the_reconnect_grace():
         expected = finish(source, results)
         assert differences(deduplicated_unless_exact(results.results, 2, cluster.broker), expected) == []
         assert cluster.events_of("state_lost") == []
+
+
+def test_loss_of_a_coordinator_moves_nothing_if_the_standby_cannot_reach_the_primary():
+    """Replication needs only the standby's address. The primary is frozen until the probes have been refused."""
+    flags = ["--reconnect-grace", "3600", "--ping-misses", "600"]
+    with Cluster(coordinators=3, workers=2, coordinator_flags=flags, worker_flags=flags[2:]) as cluster:
+        primary, other = cluster.workers
+        for worker in cluster.workers:
+            worker.process.terminate()
+        primary.flags = [*primary.flags, "--advertise-address", "http://127.0.0.1:1"]
+        primary.start()
+        cluster.wait_workers_ready()
+        deploy(cluster, PROGRAM)
+        other.start()
+        assert wait_in_sync(cluster) == other.id
+        primary.process.freeze()
+        primary.home.process.kill()
+        cluster.wait_leader()
+        time.sleep(1)  # An ignored probe leaves no trace to wait for.
+        primary.process.thaw()
+        wait_until(lambda: cluster.api().get(f"workers/{primary.id}").json["coordinator"] != 1, 30, "a reconnect")
+        assert cluster.events_of("migration_started") == []
 
 
 def test_standby_takes_over_when_the_backlog_exceeds_the_input_queue():

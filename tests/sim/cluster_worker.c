@@ -307,6 +307,11 @@ static uint64_t on_states_left(void *self)
     (void)self;
     return 0;
 }
+/* The model has no replication connections. */
+static bool on_has_primary(void *self UNUSED, const char *pipeline_id UNUSED)
+{
+    return false;
+}
 static void on_fill_heartbeat(void *self, struct arena *arena, struct wire_heartbeat *heartbeat)
 {
     const struct model *m = self;
@@ -453,6 +458,7 @@ static void *model_create(struct sim *sim, const char *name, void *arg)
                                                            .reset_epochs = on_forget_epochs,
                                                            .pending_state_bytes = on_states_left,
                                                            .release_copy = on_release_copy,
+                                                           .has_primary = on_has_primary,
                                                            .fill_heartbeat = on_fill_heartbeat,
                                                            .on_exit = on_exit_code}});
     return m;

@@ -26,6 +26,8 @@ struct agent_work { /* Callbacks that control pipelines. They must remain valid 
     void (*reset_epochs)(void *self);
     /* Returns the size of the state of stopped instances that their new workers have not fetched yet. */
     uint64_t (*pending_state_bytes)(void *self);
+    /* True if the standby of this pipeline runs here, and its primary's connection is open. */
+    bool (*has_primary)(void *self, const char *pipeline_id);
     /* Fills in the counters, connector health and copies. Referenced data must be allocated from `arena`. */
     void (*fill_heartbeat)(void *self, struct arena *arena, struct wire_heartbeat *heartbeat);
     /* The session has ended and its instances are stopped. The owner must now close the agent. */

@@ -133,6 +133,8 @@ MUST_CHECK int host_read_savepoint(struct host *host, const char *pipeline_id, c
 /* ---- Standbys (docs/internals/adr/0013) ---- */
 /* Sets or removes the standby of a pipeline that runs here at this epoch. */
 void host_set_standby(struct host *host, const char *pipeline_id, uint64_t epoch, const struct run_standby *standby);
+/* True if the standby of this pipeline runs here, and its primary's connection is open. */
+bool host_has_primary(const struct host *host, const char *pipeline_id);
 /* Accepts a primary's replication connection for the local standby at `epoch`. On success, the request becomes a tunnel
  * and must not be used again. Returns ERR_NOT_FOUND if there is no such standby and ERR_BUSY if it is not ready. */
 MUST_CHECK int host_accept_replication(struct host *host, const char *pipeline_id, uint64_t epoch,

@@ -211,6 +211,12 @@ static struct standby_session *standby_session_new(struct pipeline_slot *slot)
     slot->host->jobs++;
     return session;
 }
+bool host_has_primary(const struct host *host, const char *pipeline_id)
+{
+    const struct pipeline_slot *slot = host_slot(host, pipeline_id);
+    const struct standby_session *session = slot == NULL ? NULL : slot->standby_session;
+    return session != NULL && session->phase == STANDBY_REPLICATING && standby_link_is_connected(session->link);
+}
 int host_accept_replication(struct host *host, const char *pipeline_id, uint64_t epoch, struct http_request *request)
 {
     struct pipeline_slot *slot = host_slot(host, pipeline_id);

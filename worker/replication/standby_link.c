@@ -13,6 +13,7 @@
 struct standby_link {
     struct replication *replication;
     struct tcp_link *tcp; /* NULL while disconnected. The engine keeps its state for a possible takeover. */
+    _Atomic bool is_connected; /* True if `tcp` is set. Read by other threads. */
     struct bytes_buffer snapshot; /* Buffers received data until the snapshot record is complete. */
     uint64_t applied;
     int rc;
@@ -29,6 +30,7 @@ static void drop(struct standby_link *link)
 {
     tcp_link_drop(link->tcp);
     link->tcp = NULL;
+    link->is_connected = false;
     if (!link->is_reading) bytes_buffer_free(&link->snapshot);
 }
 static void log_failure(const struct standby_link *link, const char *cause)
@@ -156,8 +158,13 @@ void standby_link_accept(struct standby_link *link, struct http_tunnel tunnel)
     text_builder_clear(&link->why);
     standby_start(link->replication);
     link->tcp = tcp_link_adopt(&link->replication->thread->loop, tunnel, &tcp_events, link);
+    link->is_connected = true;
     bytes_buffer_append(tcp_link_out(link->tcp), upgrade_response, sizeof upgrade_response - 1);
     tcp_link_flush(link->tcp);
+}
+bool standby_link_is_connected(const struct standby_link *link)
+{
+    return link->is_connected;
 }
 void standby_link_close(struct standby_link *link, void (*done)(void *arg), void *arg)
 {

@@ -13,6 +13,8 @@ struct standby_link;
 struct standby_link *standby_link_new(struct replication *replication);
 /* Takes ownership of the tunnel and replaces the previous one. Replication restarts with a snapshot. */
 void standby_link_accept(struct standby_link *link, struct http_tunnel tunnel);
+/* May be called on any thread, until standby_link_close is called. */
+bool standby_link_is_connected(const struct standby_link *link);
 /* Stops acknowledging records and releases the link. `done` runs, possibly before this function returns, when the
  * instance is no longer in use. */
 void standby_link_close(struct standby_link *link, void (*done)(void *arg), void *arg);
