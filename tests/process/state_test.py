@@ -263,17 +263,24 @@ def test_journal_damage_is_logged(tmp_path, damage, why):
         results.close()
 
 
-@pytest.mark.parametrize("is_reloaded", [False, True])
-def test_standalone_worker_waits_until_its_journal_is_readable(tmp_path, is_reloaded):
+@pytest.mark.parametrize(
+    "is_reloaded, replace, error",
+    [
+        (False, lambda path: path.symlink_to("unmounted"), "No such file"),
+        (False, os.mkfifo, "Invalid argument"),
+        (True, lambda path: path.symlink_to(path.name), "Too many levels"),
+    ],
+)
+def test_standalone_worker_waits_until_its_journal_is_readable(tmp_path, is_reloaded, replace, error):
     with Standalone(tmp_path) as standalone:
         results, source = Results(standalone.broker.port), Source(standalone.broker.port, ["in/0"]).publish(13)
         assert results.wait_distinct(2)
         standalone.stop_worker(is_killed=False)
         journal = next((tmp_path / "state").glob("*.journal"))
         journal.rename(tmp_path / "original")
-        journal.symlink_to(journal.name)
+        replace(journal)
         standalone.worker, standalone.api = standalone._process()
-        assert f"{journal}: Too many levels" in standalone.worker.wait_line("state=failed")
+        assert f"{journal}: {error}" in standalone.worker.wait_line("state=failed")
         if is_reloaded:
             program = f'connector mq = mqtt(host: "127.0.0.1", port: {standalone.broker.port})\n{PROGRAM}# edited\n'
             assert standalone.api.post(f"{journal.stem}/reload", {"source": program}).status == 200

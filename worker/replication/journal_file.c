@@ -227,8 +227,13 @@ static int reader_open(struct reader *reader, const char *state_dir, const char 
     struct preamble preamble, now;
     struct status_block block;
     *out = (struct journal_info){.status.verdict = JOURNAL_UNREADABLE};
-    if (stat(journal_path(&path, state_dir, pipeline_id), &file_info) != 0)
-        return errno == ENOENT ? ERR_NOT_FOUND : fail_with(reader, errno, out);
+    if (stat(journal_path(&path, state_dir, pipeline_id), &file_info) != 0) {
+        int error = errno; /* A link can lead to a volume that is not mounted yet. */
+        bool is_absent = error == ENOENT && lstat(text_builder_cstr(&path), &file_info) != 0;
+        return is_absent ? ERR_NOT_FOUND : fail_with(reader, error, out);
+    }
+    if (!S_ISREG(file_info.st_mode)) /* Opening a pipe would block. */
+        return fail_with(reader, S_ISDIR(file_info.st_mode) ? EISDIR : EINVAL, out);
     if (!current_preamble(&now) || (reader->file = fopen(text_builder_cstr(&path), "rbe")) == NULL)
         return fail_with(reader, errno, out);
     reader->size = (uint64_t)file_info.st_size;
