@@ -2,6 +2,7 @@
 import os
 import pathlib
 import shutil
+import ssl
 import tempfile
 
 from .broker import LOGINS, START_TIMEOUT_S, Broker, kind, new_broker  # noqa: F401 (Broker is re-exported)
@@ -13,6 +14,13 @@ LAST_LINES = 40
 RELAXED_PINGS = ["--ping-misses", "50"]  # Close a worker connection only after 5 s without a message.
 # Prevents spurious elections on a busy machine. The leader changes only if it exits or transfers leadership.
 STABLE_LEADER = ["--raft-election-ms", "20000"]
+TLS_FILES = {
+    "--tls-ca-cert": "ca.crt",
+    "--tls-cert": "server.crt",
+    "--tls-key": "server.key",
+    "--tls-client-cert": "client.crt",
+    "--tls-client-key": "client.key",
+}
 
 
 def binary():
@@ -26,11 +34,11 @@ class Coordinator:
         self.id = node_id
         self.name = f"c{node_id}"
         self.port, self.raft_port = port, port + 1
-        self.url = f"http://127.0.0.1:{port}"
+        self.url = cluster.url_of(port)
         self.flags = flags
         self.prefix = []  # Optional wrapper command, for example to run the process under a different group id.
         self.data_dir = cluster.folder / f"{self.name}-data"
-        self.api = Api(self.url, cluster.key)
+        self.api = Api(self.url, cluster.key, tls=cluster.tls)
         self.process = None
 
     def start(self, wait=True):
@@ -70,9 +78,9 @@ class Worker:
         self.id = worker_id
         self.home = home
         self.port = port or free_port()
-        self.url = f"http://127.0.0.1:{self.port}"
+        self.url = cluster.url_of(self.port)
         self.flags = flags
-        self.api = Api(self.url, cluster.key, prefix="/api/v1/pipelines/")
+        self.api = Api(self.url, cluster.key, prefix="/api/v1/pipelines/", tls=cluster.tls)
         self.process = None
         self.prefix = []  # Optional wrapper command, for example to run the process under a different group id.
 
@@ -106,7 +114,9 @@ class Cluster:
     """Context manager that starts a cluster, waits for a leader and ready workers, and stops everything on exit.
 
     By default, failure detection is slowed down so that a stall on a busy machine does not trigger a failover. Tests
-    that measure the detection time must pass relaxed_timeouts=False."""
+    that measure the detection time must pass relaxed_timeouts=False.
+
+    `certificates` enables mTLS. It is a folder with ca.crt, server.crt, server.key, client.crt and client.key."""
 
     def __init__(
         self,
@@ -120,23 +130,32 @@ class Cluster:
         homes=None,
         keep=None,
         relaxed_timeouts=True,
+        certificates=None,
     ):
-        ping_flags = RELAXED_PINGS if relaxed_timeouts else []
+        flags = [*RELAXED_PINGS] if relaxed_timeouts else []
+        self.tls = None
+        if certificates:
+            self.tls = ssl.create_default_context(cafile=certificates / "ca.crt")
+            self.tls.load_cert_chain(certificates / "client.crt", certificates / "client.key")
+            flags += [word for flag, file in TLS_FILES.items() for word in (flag, certificates / file)]
         self.folder = pathlib.Path(keep or tempfile.mkdtemp(prefix="perun-"))
         self.folder.mkdir(parents=True, exist_ok=True)
         self.keep_files = keep is not None
         self.key = key
         self.env = env
         ports = [free_port(2) for _ in range(coordinators)]
-        self.peer_urls = [f"http://127.0.0.1:{port}" for port in ports]
+        self.peer_urls = [self.url_of(port) for port in ports]
         self.broker = new_broker(self.folder) if broker else None
         self.coordinators = [
-            Coordinator(self, n + 1, ports[n], [*ping_flags, *coordinator_flags]) for n in range(coordinators)
+            Coordinator(self, n + 1, ports[n], [*flags, *coordinator_flags]) for n in range(coordinators)
         ]
         homes = homes or [n % coordinators for n in range(workers)]
         self.workers = [
-            Worker(self, f"w{n + 1}", self.coordinators[homes[n]], [*ping_flags, *worker_flags]) for n in range(workers)
+            Worker(self, f"w{n + 1}", self.coordinators[homes[n]], [*flags, *worker_flags]) for n in range(workers)
         ]
+
+    def url_of(self, port):
+        return f"{'https' if self.tls else 'http'}://127.0.0.1:{port}"
 
     def __enter__(self):
         try:

@@ -41,16 +41,18 @@ def _is_deploying(group):
 
 
 class Api:
-    """Client for one coordinator or worker. `prefix` is prepended to paths that do not start with a slash."""
+    """Client for one coordinator or worker. `prefix` is prepended to paths that do not start with a slash.
+    `tls` is the ssl.SSLContext for an https URL."""
 
     on_response = None  # Optional callback(method, path, response). tests/api uses it to validate every response.
 
-    def __init__(self, url, key=None, prefix="/api/v1/cluster/"):
+    def __init__(self, url, key=None, prefix="/api/v1/cluster/", tls=None):
         parts = urllib.parse.urlsplit(url)
         self.url = url
         self.host, self.port = parts.hostname, parts.port
         self.key = key
         self.prefix = prefix
+        self.tls = tls
         self._local = threading.local()
 
     def request(self, method, path, body=None, headers=None, timeout=TIMEOUT_S_MIN):
@@ -72,7 +74,9 @@ class Api:
         connection = getattr(self._local, "connection", None)
         for attempt in (1, 2):
             is_fresh = connection is None
-            if is_fresh:
+            if is_fresh and self.tls:
+                connection = http.client.HTTPSConnection(self.host, self.port, timeout=timeout, context=self.tls)
+            elif is_fresh:
                 connection = http.client.HTTPConnection(self.host, self.port, timeout=timeout)
             try:
                 connection.timeout = timeout

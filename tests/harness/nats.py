@@ -71,8 +71,10 @@ class Client(contextlib.ExitStack):
 
     def read(self, stream):
         consumer = self.api(f"CONSUMER.CREATE.{stream}", stream_name=stream, config={"ack_policy": "none"})
-        count = consumer["num_pending"]
-        self.socket.sendall(self.encode(f"$JS.API.CONSUMER.MSG.NEXT.{stream}.{consumer['name']}", b"%d" % count))
+        return self.fetch(stream, consumer["name"], consumer["num_pending"])
+
+    def fetch(self, stream, consumer, count):
+        self.socket.sendall(self.encode(f"$JS.API.CONSUMER.MSG.NEXT.{stream}.{consumer}", b"%d" % count))
         return [self.receive() for _ in range(count)]
 
 
