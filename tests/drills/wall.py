@@ -34,15 +34,22 @@ class Wall:
         """Drop all packets to this node's port."""
         return self._add([f"tcp dport {node.port} counter name dropped drop"])
 
-    def isolate_only(self, nodes):
-        """Drop all packets from and to these nodes. Atomically replaces all earlier partitions."""
+    def isolate_only(self, nodes, links=()):
+        """Drop all packets from and to these nodes, except on connections between the two nodes of a link. Atomically
+        replaces all earlier partitions."""
+        rules = []
+        for one, other in links:
+            mark = self.groups[one]
+            for client, server in (one, other), (other, one):
+                rules.append(f"meta skgid {self.groups[client]} tcp dport {server.port} ct mark set {mark}")
+            rules.append(f"ct mark {mark} accept")
         matches = [f"meta skgid {self.groups[node]}" for node in nodes]
         for node in nodes:
             ports = {node.port, getattr(node, "raft_port", node.port)}
             matches += [f"tcp {side} {port}" for port in ports for side in ("sport", "dport")]
             matches += [f"tcp sport {peer} tcp dport {local}" for local, peer in self.connections_of(node)]
-        rules = "".join(f"add rule {link.TABLE} out {match} counter name dropped drop\n" for match in matches)
-        link.apply(f"flush chain {link.TABLE} out\n{rules}")
+        rules += [f"{match} counter name dropped drop" for match in matches]
+        link.apply(f"flush chain {link.TABLE} out\n" + "".join(f"add rule {link.TABLE} out {r}\n" for r in rules))
 
     def _between(self, node, ports):
         there = f"{{ {', '.join(map(str, ports))} }}"
