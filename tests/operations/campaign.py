@@ -2,11 +2,13 @@
 import collections
 from random import Random
 
-from tests.operations.oracle import Oracle, program
-from tests.operations.steps import COORDINATORS, EXCLUSIVE, FAULTS, NODES, WORKERS
+from tests.operations.oracle import Oracle, read_promises
+from tests.operations.pipeline import HOT_KEYS, Pipeline
+from tests.operations.steps import COORDINATORS, EXCLUSIVE, FAULTS, NODES, WORKERS, eligible_pipelines
 
-HOT_KEYS, KINDS = 24, 12
 BURST = 2500  # Exceeds the in-flight windows of the broker and the workers.
+BURST_PIPELINES = 2
+RATE_MIN = 20  # Inputs per second. Each input advances event time by 1 ms, and less would raise watermark_stalled.
 TICK_S = 0.05
 TIMEOUT_S = 100  # Shorter than the default state wait, so a needless wait counts as a stall.
 EXPECTED_RESET = "the update changed Total"
@@ -15,31 +17,14 @@ UNDISTURBED_S = 12  # Longer than any condition takes to appear.
 RESETS = ("state_lost", "state_changed")
 
 
-class Pipeline:
-    def __init__(self, name, qos):
-        self.name, self.qos, self.path = name, qos, f"pipeline-groups/{name}"
-        self.oracle = Oracle(qos)
-        self.revision, self.generation, self.replicas, self.last_key = 0, 0, 1, 0
-        self.deployed_replicas = 1  # Set by the last request that succeeded, because two steps can race.
-        self.is_idle = False  # True while the pipeline receives no load.
-        self.expected_resets = 0
-        self.resets = 0  # All reported resets.
-        self.explained_at_s = None  # When the pipeline last had an output, or a reason to have none.
-        self.group = None  # The API object, as of the last check.
-
-    def pair(self, fraction):
-        """Returns the primary and the standby of the replica that `fraction` (0 to 1) selects."""
-        placement = self.group["placements"][int(fraction * len(self.group["placements"]))]
-        return placement["worker_id"], placement["standby"]["worker_id"]
-
-
 class Campaign:
-    def __init__(self, cluster, options):
-        self.cluster, self.options = cluster, options
+    def __init__(self, cluster, deployment, options):
+        self.cluster, self.deployment, self.options = cluster, deployment, options
         cluster.on_output = self.on_output
-        self.load_random, self.loaded_until_s = Random(options.seed), 0
+        self.rate = max(RATE_MIN, options.rate / len(deployment.rules))
         self.pipelines = []
-        self.stopped, self.paused, self.isolated = set(), set(), set()
+        self.stopped, self.paused, self.stopped_servers = set(), set(), set()
+        self.islands = []  # Tuples of nodes that can reach only each other.
         self.step, self.actions, self.leader, self.last_event = 0, [], None, 0
         self.history, self.counts = [], collections.Counter()
         self.stalls_checked_at_s = 0
@@ -51,20 +36,10 @@ class Campaign:
 
     # Load and scheduling
     def on_output(self, message):
-        for pipeline in self.pipelines:
-            if message.topic == f"out/{pipeline.name}":
-                pipeline.oracle.add_output(message)
-                pipeline.explained_at_s = self.cluster.now()
-
-    def publish(self, pipeline, count, hot_share=0.7):
-        """Publishes to a few hot keys, whose windows and patterns stay active, and to all other keys in turn."""
-        for _ in range(0 if pipeline.is_idle else count):
-            if self.load_random.random() < hot_share:
-                key = self.load_random.randrange(HOT_KEYS)
-            else:
-                key = pipeline.last_key = (pipeline.last_key + 1) % self.options.keys
-            payload = pipeline.oracle.add_input(key, self.load_random.randrange(KINDS))
-            self.cluster.publish(f"in/{pipeline.name}", payload)
+        _, name, sink = message.topic.split("/")
+        pipeline = next(pipeline for pipeline in self.pipelines if pipeline.name == name)
+        pipeline.oracle.add_output(sink, message)
+        pipeline.explained_at_s[sink] = self.cluster.now()
 
     def interleave(self, *generators):
         """Runs the generators to completion under load."""
@@ -72,10 +47,8 @@ class Campaign:
         while due:
             generator = min(due, key=due.get)
             while (left := due[generator] - self.cluster.now()) > 0:
-                count = int((self.cluster.now() - self.loaded_until_s) * self.options.rate)
-                self.loaded_until_s += count / self.options.rate
                 for pipeline in self.pipelines:
-                    self.publish(pipeline, count)
+                    pipeline.publish_due(self.rate)
                 self.cluster.run(min(left, TICK_S))
                 self.check_stalls()
             for node in NODES:
@@ -95,12 +68,12 @@ class Campaign:
     def quiesce(self, pipeline):
         """Stops the load and waits for all results. The state then equals the oracle's, with its windows still open."""
         pipeline.is_idle = True
-        for payload in pipeline.oracle.add_ticks(range(HOT_KEYS)):
-            self.cluster.publish(f"in/{pipeline.name}", payload)
+        for tick in pipeline.oracle.add_ticks(range(HOT_KEYS)):
+            pipeline.send([tick])  # A batch would be sorted by time.
         yield from self.wait(lambda: self.result_problem(pipeline, pipeline.oracle.inputs))
         yield from self.wait(self.cluster_problem)
 
-    # Nodes. Concurrent steps may choose the same node, so each method accepts a node in any state.
+    # Nodes and servers. Concurrent steps may choose the same node, so each method accepts a node in any state.
     def _apply(self, function, nodes):
         if nodes:
             self.note(f"{function.__name__} {' '.join(nodes)}")
@@ -132,10 +105,33 @@ class Campaign:
         self.paused -= set(nodes)
         self._apply(self.cluster.resume, self._alive(nodes))
 
-    def set_isolated(self, nodes):
-        self.note(f"isolate {' '.join(sorted(nodes))}" if nodes else "heal the network")
-        self.isolated = nodes
-        self.cluster.set_isolated(sorted(nodes))
+    def stop_server(self, server):
+        if server not in self.stopped_servers:
+            self.stopped_servers.add(server)
+            self._apply(self.cluster.stop_server, [server])
+
+    def start_server(self, server):
+        if server in self.stopped_servers:
+            self.stopped_servers.remove(server)
+            self._apply(self.cluster.start_server, [server])
+
+    @property
+    def isolated(self):
+        return {node for island in self.islands for node in island}
+
+    def isolate(self, islands):
+        self.islands += islands
+        self._apply_islands()
+
+    def heal(self, islands):
+        for island in islands:
+            self.islands.remove(island)
+        self._apply_islands()
+
+    def _apply_islands(self):
+        self.note(f"isolate {' '.join(map('+'.join, self.islands))}" if self.islands else "heal the network")
+        links = [island for island in self.islands if all((node,) not in self.islands for node in island)]
+        self.cluster.set_isolated(sorted(self.isolated), links)
 
     # API
     def request(self, method, path, body=None):
@@ -176,32 +172,43 @@ class Campaign:
 
     def deploy(self, pipeline):
         self.note(f"deploy {pipeline.name}, revision {pipeline.revision}, replicas {pipeline.replicas}")
-        source = program(pipeline.name, pipeline.qos, pipeline.revision, pipeline.generation)
-        spec = {"name": "p", "source": source, "replicas": pipeline.replicas, "partition_key": "k"}
-        yield from self.call("PUT", f"{pipeline.path}?wait=0", {"pipelines": [spec]})
-        pipeline.deployed_replicas = spec["replicas"]
+        replicas = pipeline.replicas
+        yield from self.call("PUT", f"{pipeline.path}?wait=0", {"pipelines": [pipeline.spec()]})
+        pipeline.deployed_replicas = replicas
 
-    def create_pipeline(self, qos):
-        pipeline = Pipeline(f"qos{qos}-{len(self.pipelines)}", qos)
-        yield from self.deploy(pipeline)
-        yield from self.wait(lambda: self.placement_problem(pipeline))
-        self.pipelines.append(pipeline)
+    def create_pipelines(self, connectors):
+        """Deploys all rules at once. Their load starts when all are running."""
+        pipelines = [Pipeline(rule, self.cluster, self.deployment.seed) for rule in self.deployment.rules]
+        promises = [read_promises(pipeline.rule, connectors, self.cluster.folder) for pipeline in pipelines]
+        for pipeline in pipelines:
+            yield from self.deploy(pipeline)
+        for pipeline, promised in zip(pipelines, promises):
+            yield from self.wait(lambda p=pipeline: self.placement_problem(p))
+            pipeline.is_stateful = pipeline.group["placements"][0]["standby"] is not None
+            pipeline.oracle = Oracle(pipeline.rule, promised, pipeline.is_stateful)
+            self.note(f"{pipeline.name} is {'stateful' if pipeline.is_stateful else 'stateless'}, promised {promised}")
+        for pipeline in pipelines:
+            pipeline.loaded_until_s = self.cluster.now()
+            pipeline.explain_silence()
+        self.pipelines = pipelines
 
     # Checks. A problem is a reason to keep waiting. A violation raises AssertionError.
     def check_stalls(self):
-        """A pipeline under load must not stay healthy without outputs while the coordinators are available."""
+        """A pipeline under load must not stay healthy with a silent sink while the coordinators are available."""
         now = self.cluster.now()
         if now < self.stalls_checked_at_s + 1:
             return
         for pipeline in self.pipelines:
-            if pipeline.is_idle or pipeline.explained_at_s is None:
-                pipeline.explained_at_s = now
-            if now - pipeline.explained_at_s < 3:
+            if pipeline.is_idle:
+                pipeline.explain_silence()
+            silence_s = now - min(pipeline.explained_at_s.values())
+            if silence_s < 3:
                 continue
             group = self.get(f"{pipeline.path}?consistency=strong")
             if not group or group["paused"] or group["health"] != "healthy":
-                pipeline.explained_at_s = self.cluster.now()
-            assert now - pipeline.explained_at_s <= DETECTION_S, f"stall without a condition: {group['placements']}"
+                pipeline.explain_silence()
+            else:
+                assert silence_s <= DETECTION_S, f"{pipeline.name} stalls without a condition: {group['placements']}"
         self.stalls_checked_at_s = self.cluster.now()
 
     def condition_problem(self, pipeline):
@@ -216,10 +223,13 @@ class Campaign:
         return None
 
     def run_undisturbed(self):
+        """Allows no warning, except that the test's own webhook can be too slow on a busy machine."""
+        excused = [(pipeline.name, "falling_behind") for pipeline in self.pipelines if "webhook" in pipeline.servers]
         for _ in range(UNDISTURBED_S):
             yield 1
-            report = self.get("conditions")
-            assert not report or report["health"] == "healthy", f"warning in an undisturbed run: {report}"
+            for condition in (self.get("conditions") or {"conditions": []})["conditions"]:
+                is_harmless = condition["severity"] == "info" or (condition["group"], condition["type"]) in excused
+                assert is_harmless, f"warning in an undisturbed run: {condition}"
 
     def node_problem(self):
         raft, listed = self.get("raft"), self.get("workers?consistency=strong")
@@ -238,8 +248,11 @@ class Campaign:
         if not group:
             return f"{pipeline.name} cannot be read"
         for placement in group["placements"]:
-            if placement["status"] != "Running" or not (placement["standby"] or {}).get("in_sync"):
-                return f"{pipeline.name} is not running with a standby in sync: {placement}"
+            if placement["status"] != "Running":
+                return f"{pipeline.name} is not running: {placement}"
+            needs_standby = pipeline.has_state or pipeline.is_stateful or placement["standby"]
+            if needs_standby and not (placement["standby"] or {}).get("in_sync"):
+                return f"{pipeline.name} has no standby in sync: {placement}"
         return (group["rollout"] or {}).get("state") == "rolling" and f"{pipeline.name}: {group['rollout']}"
 
     def pause_problem(self, pipeline):
@@ -275,53 +288,60 @@ class Campaign:
     def verify(self):
         """Requires a healthy cluster and all results, including those of inputs published after the recovery."""
         yield from self.wait(self.cluster_problem)
-        for pipeline, last_input in [(pipeline, pipeline.oracle.inputs + 20) for pipeline in self.pipelines]:
-            self.publish(pipeline, 200)
+        last_inputs = [pipeline.oracle.inputs + 20 for pipeline in self.pipelines]
+        for pipeline in self.pipelines:
+            pipeline.publish(200)
+        for pipeline, last_input in zip(self.pipelines, last_inputs):
             yield from self.wait(lambda p=pipeline, n=last_input: self.result_problem(p, n))
         yield from self.wait(self.cluster_problem)
         for pipeline in self.pipelines:
             assert not pipeline.oracle.error, f"{pipeline.name}: {pipeline.oracle.error}"
             yield from self.wait(lambda p=pipeline: self.revision_problem(p))
             yield from self.wait(lambda p=pipeline: self.condition_problem(p))
-            replicas = len(pipeline.group["placements"])
-            assert replicas == pipeline.deployed_replicas, f"{pipeline.name} has {replicas} replicas"
-            pipeline.replicas = replicas
+            instances, replicas = len(pipeline.group["placements"]), pipeline.deployed_replicas
+            assert instances == replicas * pipeline.rule.shards, f"{pipeline.name} has {instances} instances"
+            pipeline.replicas = pipeline.running_replicas = replicas
 
     @staticmethod
     def revision_problem(pipeline):
-        is_current = f"Revision_{pipeline.oracle.revision} " in pipeline.group["sources"]["p"]
-        return not is_current and f"{pipeline.name} still runs revision {pipeline.oracle.revision}"
+        for ledger in pipeline.oracle.ledgers.values():
+            if f"Revision_{ledger.revision} " not in pipeline.group["sources"]["p"]:
+                return f"{pipeline.name} still runs revision {ledger.revision}"
+        return None
 
     # Steps
     def set_up(self):
         yield from self.wait(lambda: self.voter_problem() or self.node_problem())
-        connector = {"name": "mq", "connector_type": "mqtt", "params": self.cluster.broker_address}
-        yield from self.call("POST", "connectors", connector)
-        for qos in self.options.qos:
-            yield from self.create_pipeline(qos)
+        connectors = [
+            {"name": name, "connector_type": kind, "params": {key: str(value) for key, value in params.items()}}
+            for name, (kind, params) in self.cluster.connectors.items()
+        ]
+        for connector in connectors:
+            yield from self.call("POST", "connectors", connector)
+        yield from self.create_pipelines(connectors)
         yield from self.verify()
 
     def perform(self, action, random):
         yield random.uniform(0, random.choice([0.02, 0.3, 2]) if len(self.actions) > 1 else 0)
         if random.random() < 0.2:
-            self.note(f"publish a burst of {BURST} inputs")
-            for pipeline in self.pipelines:
-                self.publish(pipeline, BURST)
+            for pipeline in random.sample(self.pipelines, min(len(self.pipelines), BURST_PIPELINES)):
+                self.note(f"publish a burst of {BURST} inputs to {pipeline.name}")
+                pipeline.publish(BURST)
+        for pipeline in self.pipelines:
+            pipeline.publish(pipeline.rule.batch)  # The steady load rarely has a batch in flight.
         yield random.uniform(0, 0.03)  # Act while inputs and outputs are in flight.
         yield from action(self, random)
 
     def run_step(self):
-        random = Random(f"{self.options.seed}/{self.step}")
-        choices = self.options.only + [action for action in self.options.only if action in FAULTS]
+        random = Random(f"{self.deployment.seed}/{self.step}")
+        choices = [action for action in self.options.only if eligible_pipelines(self, action)]
+        assert choices, "none of the steps in --only applies to this deployment"
+        choices += [action for action in choices if action in FAULTS]
         self.actions = random.sample(choices, min(len(choices), 2 if random.random() < self.options.pairs else 1))
         self.actions = [action for action in self.actions if action in EXCLUSIVE][:1] or self.actions
         names = [action.__name__ for action in self.actions]
         self.counts.update(names)
-        pairs = [
-            f"{pipeline.name} {placement['worker_id']}+{placement['standby']['worker_id']}"
-            for pipeline in self.pipelines
-            for placement in pipeline.group["placements"]
-        ]
+        pairs = [f"{pipeline.name} {' '.join(map('+'.join, pipeline.workers()))}" for pipeline in self.pipelines]
         self.note(f"== {' and '.join(names)} (leader {self.leader}; primary+standby: {', '.join(pairs)})")
         self.interleave(*[self.perform(action, Random(random.random())) for action in self.actions])
         self.interleave(self.verify())
@@ -330,7 +350,8 @@ class Campaign:
         self.interleave(self.set_up())
         self.interleave(self.run_undisturbed())
         self.verify_all_keys()  # This burst can cause a real backlog, so it follows the undisturbed phase.
-        while self.step < self.options.steps and self.cluster.now() < self.options.duration:
+        end_s = self.cluster.now() + self.options.duration
+        while self.step < self.options.steps and self.cluster.now() < end_s:
             self.step += 1
             self.run_step()
         self.verify_all_keys()
@@ -338,12 +359,13 @@ class Campaign:
     def verify_all_keys(self):
         self.note("verify the state of every key")
         for pipeline in self.pipelines:
-            self.publish(pipeline, self.options.keys, hot_share=0)
+            pipeline.publish(pipeline.rule.keys, hot_share=0)
         self.interleave(self.verify())
 
     def summary(self):
         oracles = [pipeline.oracle for pipeline in self.pipelines]
+        ledgers = [ledger for oracle in oracles for ledger in oracle.ledgers.values()]
         return (
             f"{self.step} steps in {self.cluster.now():.0f} s, {sum(o.inputs for o in oracles)} inputs, "
-            f"{sum(o.results for o in oracles)} exact results, {sum(o.duplicates for o in oracles)} duplicates; "
+            f"{sum(each.results for each in ledgers)} exact results, {sum(each.duplicates for each in ledgers)} duplicates; "
         ) + ", ".join(f"{count} {name}" for name, count in sorted(self.counts.items()))

@@ -1,68 +1,66 @@
-"""The cluster as real processes with default options, and Mosquitto with the shipped configuration."""
+"""The cluster as real processes with default options, and the real servers that a deployment uses."""
 import contextlib
-import select
 import signal
-import socket
 import time
 
 from tests.drills.wall import Wall
 from tests.harness.cluster import Cluster
-from tests.harness.process import fatal_errors, wait_until
-from tests.operations import mqtt
+from tests.harness.process import fatal_errors
+from tests.operations.connectors import servers_of
+from tests.operations.servers import SERVERS, MqttServer
 from tests.operations.steps import NODES, WORKERS
+from tests.process.tls_test import create_ca
 
 
-class ProcessCluster:
-    def __init__(self, folder):
-        self.cluster = Cluster(coordinators=3, workers=3, keep=folder, relaxed_timeouts=False)
-        self.nodes = dict(zip(NODES, self.cluster.coordinators + self.cluster.workers))
-        urls = self.cluster.peer_urls
-        for i, worker in enumerate(self.cluster.workers):
-            worker.home = None
-            worker.flags += ["--coordinator", ",".join(urls[i:] + urls[:i]), "--state-dir", folder / worker.id]
-        self.wall = Wall(self.cluster)
-        self.cluster.start()
-        self.broker_address = {"host": self.cluster.broker.host, "port": str(self.cluster.broker.port)}
-        self.on_output = None
-        self.session = mqtt.Session(lambda message: self.on_output(message))
-        self.publish = self.session.publish
-        self._connect()
+class ProcessCluster(contextlib.ExitStack):
+    def __init__(self, folder, deployment):
+        super().__init__()
+        self.folder, self.deployment, self.on_output = folder, deployment, None
         self.started = time.monotonic()
 
-    def close(self):
-        self.cluster.stop()
+    def open(self):
+        certificates = self.folder if self.deployment.has_tls else None
+        if certificates:
+            create_ca(certificates)
+        self.broker = self.enter_context(MqttServer(self.folder, certificates))
+        self.servers = {"broker": self.broker}
+        for name, server_type in SERVERS.items():
+            if any(name in servers_of(rule) for rule in self.deployment.rules):
+                self.servers[name] = self.enter_context(server_type(self.folder))
+        self.connectors = {name: spec for server in self.servers.values() for name, spec in server.connectors.items()}
 
-    def _connect(self):
-        self.socket = socket.create_connection((self.cluster.broker.host, self.cluster.broker.port))
-        self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        self.buffer = bytearray()
-        self.session.output = bytearray(mqtt.client_handshake("operations", "out/#"))
-
-    def _disconnect(self):
-        """Returns when the broker has read every PUBCOMP. After a restart, Mosquitto 2.0 would otherwise publish
-        completed QoS 2 messages again if more than max_inflight_messages were in flight to this subscriber."""
-        self.socket.sendall(self.session.take_output() + mqtt.packet(mqtt.DISCONNECT))
-        self.socket.settimeout(60)
-        while self.socket.recv(1 << 20):
-            pass
-        self.socket.close()
-        self.socket = None
+        cluster = Cluster(3, 3, broker=False, keep=self.folder, relaxed_timeouts=False, certificates=certificates)
+        self.callback(cluster.stop)
+        self.nodes = dict(zip(NODES, cluster.coordinators + cluster.workers))
+        urls = cluster.peer_urls
+        for i, worker in enumerate(cluster.workers):
+            worker.home = None
+            worker.flags += ["--coordinator", ",".join(urls[i:] + urls[:i]), "--state-dir", self.folder / worker.id]
+        self.wall = self.enter_context(contextlib.closing(Wall(cluster)))
+        cluster.start()
+        self.started = time.monotonic()
 
     def now(self):
         return time.monotonic() - self.started
 
+    def _poll(self, server):
+        for message in server.poll():
+            self.on_output(message)
+
     def run(self, seconds):
         end = self.now() + seconds
+        for server in self.servers.values():
+            self._poll(server)
+        self.broker.exchange(0)
         while (left := end - self.now()) > 0:
-            if self.socket:
-                self.socket.sendall(self.session.take_output())
-            if select.select([self.socket] if self.socket else [], [], [], left)[0]:
-                data = self.socket.recv(1 << 20)
-                assert data, "the broker closed the test's connection"
-                self.buffer += data
-                for received in mqtt.take_packets(self.buffer):
-                    self.session.receive(*received)
-        assert not fatal_errors, [f"{process.name}: {process.lines[at]}" for process, at in fatal_errors]
+            self.broker.exchange(left)
+        self._poll(self.broker)
+        errors = [f"{process.name}: {process.lines[at]}" for process, at in fatal_errors]
+        fatal_errors.clear()
+        assert not errors, errors
+
+    def publish(self, server, topic, payload):
+        self.servers[server].publish(topic, payload)
 
     def request(self, node, method, path, body):
         with contextlib.suppress(ConnectionError):
@@ -90,20 +88,11 @@ class ProcessCluster:
     def resume(self, node):
         self.nodes[node].process.signal(signal.SIGCONT)
 
-    def set_isolated(self, nodes):
-        self.wall.isolate_only([self.nodes[node] for node in nodes])
+    def set_isolated(self, nodes, links):
+        self.wall.isolate_only([self.nodes[n] for n in nodes], [[self.nodes[n] for n in link] for link in links])
 
-    def stop_broker(self):
-        """Waits until all inputs are acknowledged, because a retransmitted input could be counted twice."""
+    def stop_server(self, server):
+        self.servers[server].stop()
 
-        def is_acknowledged():
-            self.run(0.005)
-            return not self.session.queue and not self.session.inflight
-
-        wait_until(is_acknowledged, what="the broker to acknowledge all inputs", every=0)
-        self._disconnect()
-        self.cluster.broker.process.terminate()
-
-    def start_broker(self):
-        self.cluster.broker.start()
-        self._connect()
+    def start_server(self, server):
+        self.servers[server].start()

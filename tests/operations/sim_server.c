@@ -2,7 +2,7 @@
  * options and store state in the current directory. Usage: sim_server SEED
  *
  * Commands on standard input, one per line:
- *   start|kill|terminate|pause|resume|isolate NODE, heal
+ *   start|kill|terminate|pause|resume NODE, partition NODE NODE, heal
  *   send STREAM HEX, close STREAM    Act as the broker.
  *   GET|PUT|POST|DELETE URL [BODY]   Start an HTTP request.
  *   run MS                           Advance the time by MS, or until shortly after the first event.
@@ -137,6 +137,12 @@ static void terminate(struct sim *sim UNUSED, const char *name)
     struct virtual_loop *loop = wire_actor(name)->loop;
     (void)wire_call(loop, 0, false, on_sigterm, loop);
 }
+static void partition(struct sim *sim, const char *nodes)
+{
+    char one[8], other[8];
+    INVARIANT(sscanf(nodes, "%7s %7s", one, other) == 2);
+    sim_partition(sim, one, other);
+}
 static void heal(struct sim *sim, const char *arguments UNUSED)
 {
     sim_heal_all(sim);
@@ -192,7 +198,7 @@ static void execute(struct sim *sim, char *line)
         void (*run)(struct sim *sim, const char *arguments);
     } commands[] = {{"run", run},           {"send", send_data},    {"close", close_stream},
                     {"start", sim_restart}, {"kill", kill_node},    {"terminate", terminate},
-                    {"pause", sim_hang},    {"resume", sim_resume}, {"isolate", sim_isolate},
+                    {"pause", sim_hang},    {"resume", sim_resume}, {"partition", partition},
                     {"heal", heal}};
     const char *name = strsep(&line, " ");
     for (size_t i = 0; i < ARRAY_COUNT(commands); i++) {

@@ -1,33 +1,38 @@
 """The cluster in the deterministic simulator (sim_server.c), with a model broker."""
+import contextlib
 import json
+import pathlib
 import shutil
 import subprocess
 
+from tests.harness.cluster import binary
 from tests.harness.process import DIES_WITH_PARENT
 from tests.operations import mqtt
 from tests.operations.steps import NODES, WORKERS
 
-BROKER = "w4"
+BROKER, OPERATOR = "w4", "w5"
 
 
-class SimulatedCluster:
-    broker_address = {"host": BROKER, "port": "1883"}
+class SimulatedCluster(contextlib.ExitStack):
+    connectors = {"mq": ("mqtt", {"host": BROKER, "port": 1883})}
 
-    def __init__(self, server, folder, seed):
-        self.folder, self.on_output = folder, None
+    def __init__(self, folder, deployment):
+        super().__init__()
+        self.folder, self.seed, self.on_output = folder, deployment.seed, None
         self.time_s, self.response, self.alive = 0, None, set(NODES)
         self.broker = mqtt.Broker(
             lambda stream, data: self._command("send", stream, data.hex()),
             lambda stream: self._command("close", stream),
             lambda message: self.on_output(message),
         )
-        with open(folder / "cluster.log", "wb") as log:
-            argv, pipe = [*DIES_WITH_PARENT, server, str(seed)], subprocess.PIPE
-            self.server = subprocess.Popen(argv, cwd=folder, stdin=pipe, stdout=pipe, stderr=log, text=True)
 
-    def close(self):
-        self.server.kill()
-        self.server.wait()
+    def open(self):
+        with open(self.folder / "cluster.log", "wb") as log:
+            argv = [*DIES_WITH_PARENT, pathlib.Path(binary()).with_name("sim_server"), str(self.seed)]
+            pipe = subprocess.PIPE
+            self.server = subprocess.Popen(argv, cwd=self.folder, stdin=pipe, stdout=pipe, stderr=log, text=True)
+        self.callback(self.server.wait)
+        self.callback(self.server.kill)
 
     def _command(self, *words):
         self.server.stdin.write(" ".join(words) + "\n")
@@ -67,7 +72,7 @@ class SimulatedCluster:
             self._run(100)
         return self.response
 
-    def publish(self, topic, payload):
+    def publish(self, _server, topic, payload):
         self.broker.route(mqtt.Message(topic, payload, None))
 
     def is_alive(self, node):
@@ -99,15 +104,17 @@ class SimulatedCluster:
     def resume(self, node):
         self._command("resume", node)
 
-    def set_isolated(self, nodes):
+    def set_isolated(self, nodes, links):
         self._command("heal")
         for node in nodes:
-            self._command("isolate", node)
+            for other in [*NODES, BROKER, OPERATOR]:
+                if other != node and (node, other) not in links and (other, node) not in links:
+                    self._command("partition", node, other)
 
-    def stop_broker(self):
+    def stop_server(self, _server):
         for stream in list(self.broker.connected):
             self.broker.disconnect(stream)
         self._command("kill", BROKER)
 
-    def start_broker(self):
+    def start_server(self, _server):
         self._command("start", BROKER)

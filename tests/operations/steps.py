@@ -1,8 +1,10 @@
 """The operations and faults. Each is a generator that yields the seconds to wait, so that two can be interleaved.
 
-Every outage is shorter than the default state wait, and no disk is lost. An in-sync copy therefore always returns."""
+Every outage is shorter than the default state wait, and no disk is lost. An in-sync copy therefore always returns. The
+inputs of an outage always fit into the broker's queue."""
 COORDINATORS, WORKERS = ["c1", "c2", "c3"], ["w1", "w2", "w3"]
 NODES = COORDINATORS + WORKERS
+MACHINES = list(zip(COORDINATORS, WORKERS))
 
 
 def outage_s(random):
@@ -10,34 +12,75 @@ def outage_s(random):
     return random.uniform(*random.choice([(0, 0.3), (0.2, 1.2), (1, 3), (1, 3), (4, 8), (8, 20)]))
 
 
+def requires(is_eligible):
+    """Restricts a step to some pipelines. The step is not drawn if the deployment has none of them."""
+
+    def decorate(step):
+        step.is_eligible = is_eligible
+        return step
+
+    return decorate
+
+
+def eligible_pipelines(test, step):
+    return [pipeline for pipeline in test.pipelines if not hasattr(step, "is_eligible") or step.is_eligible(pipeline)]
+
+
+def choose_workers(test, random):
+    """Returns the primary of a replica, and its standby or else another worker."""
+    primary, *standby = random.choice(random.choice(test.pipelines).workers())
+    return primary, random.choice(standby or [worker for worker in WORKERS if worker != primary])
+
+
 def choose_nodes(test, random):
     """Chooses one, two or all nodes. Nodes with a role are preferred."""
-    primary, standby = random.choice(test.pipelines).pair(random.random())
+    primary, standby = choose_workers(test, random)
     one, other = random.sample(NODES, 2)
     single = [[primary], [primary], [standby], [test.leader], [one]]
     double = [[primary, standby], [primary, test.leader], [standby, test.leader], [one, other]]
     return random.choice([*single, *double, WORKERS, COORDINATORS, NODES])
 
 
-def kill(test, random):
-    nodes = choose_nodes(test, random)
+def choose_machine(test, random):
+    node = random.choice([*choose_workers(test, random), test.leader])
+    return next(machine for machine in MACHINES if node in machine)
+
+
+def kill(test, random, choose=choose_nodes):
+    nodes = choose(test, random)
     test.kill(nodes)
     yield outage_s(random)
     test.start(nodes)
 
 
-def pause(test, random):
-    nodes = choose_nodes(test, random)
+def pause(test, random, choose=choose_nodes):
+    nodes = choose(test, random)
     test.pause(nodes)
     yield outage_s(random)
     test.resume(nodes)
 
 
 def isolate(test, random):
-    nodes = choose_nodes(test, random)
-    test.set_isolated(test.isolated | set(nodes))
+    islands = [(node,) for node in choose_nodes(test, random)]
+    test.isolate(islands)
     yield outage_s(random)
-    test.set_isolated(test.isolated - set(nodes))
+    test.heal(islands)
+
+
+def kill_machine(test, random):
+    yield from kill(test, random, choose_machine)
+
+
+def pause_machine(test, random):
+    yield from pause(test, random, choose_machine)
+
+
+def isolate_machine(test, random):
+    """The coordinator and the worker of the machine still reach each other."""
+    islands = [choose_machine(test, random)]
+    test.isolate(islands)
+    yield outage_s(random)
+    test.heal(islands)
 
 
 def restart(test, random):
@@ -60,17 +103,26 @@ def staggered_boot(test, random):
         test.kill(NODES)
     else:
         yield from test.shut_down(NODES)
-    for machine in random.sample(list(zip(COORDINATORS, WORKERS)), 3):
+    for machine in random.sample(MACHINES, 3):
         yield random.uniform(0, random.choice([2, 20]))
         test.start(machine)
 
 
-def restart_broker(test, random):
-    test.note("stop the broker")
-    test.cluster.stop_broker()
+def interrupt_server(test, random, server):
+    test.stop_server(server)
     yield outage_s(random)
-    test.note("start the broker")
-    test.cluster.start_broker()
+    test.start_server(server)
+
+
+def restart_broker(test, random):
+    yield from interrupt_server(test, random, "broker")
+
+
+@requires(lambda pipeline: pipeline.servers != {"broker"})
+def server_outage(test, random):
+    """Stops JetStream, PostgreSQL or the webhook."""
+    pipeline = random.choice(eligible_pipelines(test, server_outage))
+    yield from interrupt_server(test, random, random.choice(sorted(pipeline.servers - {"broker"})))
 
 
 def edit(test, random):
@@ -82,7 +134,7 @@ def edit(test, random):
 def rollback(test, random):
     """Deploys an edit and reverts it, possibly before its rollout has finished."""
     pipeline = random.choice(test.pipelines)
-    version, replicas = pipeline.group["version"], len(pipeline.group["placements"])
+    version, replicas = pipeline.group["version"], pipeline.running_replicas
     pipeline.revision += 1
     yield from test.deploy(pipeline)
     yield random.uniform(0, random.choice([0.1, 3]))
@@ -92,23 +144,24 @@ def rollback(test, random):
 
 
 def await_reset(test, pipeline):
-    """Requires one reported reset per replica, and resumes the load."""
-    pipeline.expected_resets = pipeline.replicas
+    """Requires one reported reset per replica or shard, and resumes the load."""
+    pipeline.expected_resets = pipeline.replicas * pipeline.rule.shards
     yield from test.wait(lambda: test.cluster_problem() or (pipeline.expected_resets and "a reset was not reported"))
     pipeline.oracle.start_generation()
     pipeline.is_idle = False
 
 
+@requires(lambda pipeline: pipeline.has_state)
 def resetting_edit(test, random):
     """Deploys an edit that resets state. A rollback may follow, which must not bring the old state back."""
-    pipeline = random.choice(test.pipelines)
+    pipeline = random.choice(eligible_pipelines(test, resetting_edit))
     version = pipeline.group["version"]
     yield from test.quiesce(pipeline)
     pipeline.generation += 1
     yield from test.deploy(pipeline)
     yield from await_reset(test, pipeline)
     if random.random() < 0.5:
-        test.publish(pipeline, 500)
+        pipeline.publish(500)
         yield from test.quiesce(pipeline)
         test.note(f"roll {pipeline.name} back to version {version}")
         pipeline.generation -= 1
@@ -116,16 +169,17 @@ def resetting_edit(test, random):
         yield from await_reset(test, pipeline)
 
 
+@requires(lambda pipeline: pipeline.has_state)
 def restore(test, random):
     """Takes a checkpoint of every replica and restores it later, possibly after an edit and before a crash."""
-    pipeline = random.choice(test.pipelines)
+    pipeline = random.choice(eligible_pipelines(test, restore))
     yield from test.quiesce(pipeline)
     test.note(f"take a checkpoint of {pipeline.name}")
     saved = []
     for replica in range(len(pipeline.group["placements"])):
         saved.append((yield from test.call_primary(pipeline, replica, "checkpoint"))["checkpoint"])
     expected, pipeline.is_idle = pipeline.oracle.checkpoint(), False
-    test.publish(pipeline, 500)
+    pipeline.publish(500)
     if random.random() < 0.5:
         pipeline.revision += 1
         yield from test.deploy(pipeline)
@@ -141,7 +195,7 @@ def restore(test, random):
 
 
 def drain(test, random):
-    worker = random.choice(random.choice(test.pipelines).pair(random.random()))
+    worker = random.choice(choose_workers(test, random))
     test.note(f"drain {worker}")
     # A concurrent step may have stopped the worker, which the API reports as 404 or 409.
     refusals = (404, 409) if len(test.actions) > 1 else ()
@@ -151,13 +205,20 @@ def drain(test, random):
     yield from test.call("POST", f"workers/{worker}/undrain", refusals=refusals)
 
 
+def can_rescale(pipeline):
+    """The rescale barrier requires MQTT and fast sinks. Without it, a stateless pipeline can reorder a moving key."""
+    return pipeline.is_stateful and pipeline.rule.shards == 1 and pipeline.servers == {"broker"}
+
+
+@requires(can_rescale)
 def rescale(test, random):
-    pipeline = random.choice(test.pipelines)
+    pipeline = random.choice(eligible_pipelines(test, rescale))
     pipeline.replicas = random.choice([count for count in (1, 2, 3) if count != pipeline.replicas])
     yield from test.deploy(pipeline)
     return pipeline
 
 
+@requires(can_rescale)
 def interrupted_rescale(test, random):
     """Injects a fault around the switch to the new replica count. That phase is too short for random timing."""
     pipeline = yield from rescale(test, random)
@@ -166,11 +227,10 @@ def interrupted_rescale(test, random):
         if group and group["rollout"]["state"] != "rolling":
             break
         yield 0.005
-    test.publish(pipeline, random.choice([0, 200]))
+    pipeline.publish(random.choice([0, 200]))
     yield random.uniform(0, random.choice([0.002, 0.02, 0.1]))
-    yield from random.choice([kill, kill, pause, isolate, restart, restart_broker, drain, edit, pause_group])(
-        test, random
-    )
+    disturbances = [kill, kill, pause, isolate, kill_machine, restart, restart_broker, drain, edit, pause_group]
+    yield from random.choice(disturbances)(test, random)
 
 
 def pause_group(test, random):
@@ -187,9 +247,13 @@ def pause_group(test, random):
     yield from test.call("POST", f"{pipeline.path}/resume?wait=0")
 
 
-FAULTS = [kill, pause, isolate]
+FAULTS = [kill, pause, isolate, server_outage]  # These are drawn twice as often, and can overlap with themselves.
 EXCLUSIVE = [resetting_edit, restore, interrupted_rescale]  # These never overlap with another action.
-OPERATIONS = [
+STEPS = [
+    *FAULTS,
+    kill_machine,
+    pause_machine,
+    isolate_machine,
     restart,
     rolling_restart,
     staggered_boot,

@@ -1,0 +1,42 @@
+"""The sources and sinks that a rule can use. servers.py runs their real servers."""
+import collections
+
+# The server behind each connector.
+SERVER_OF = {"mq": "broker", "js": "jetstream", "db": "postgres", "web": "webhook", "bulk": "webhook"}
+
+# `topic` has the placeholders {rule} and {shard}. `wildcard` matches any shard.
+Source = collections.namedtuple("Source", "connector topic wildcard")
+SOURCES = {
+    "mqtt": Source("mq", "in/{rule}/{shard}", "+"),
+    "jetstream": Source("js", "in.{rule}.{shard}", "*"),
+}
+
+# When a sink must be exactly once. An ALWAYS sink makes its pipeline stateful.
+ALWAYS, IF_STATEFUL, NEVER = range(3)
+# `operators` is VPL that sends {payload} to the address that a reader reports as the topic out/{rule}/{sink}.
+Sink = collections.namedtuple("Sink", "connector is_exact operators")
+SINKS = {
+    "qos1": Sink("mq", NEVER, '.to(mq, topic: "out/{rule}/{sink}", qos: 1, payload: {payload})'),
+    "qos2": Sink("mq", ALWAYS, '.to(mq, topic: "out/{rule}/{sink}", qos: 2, payload: {payload})'),
+    "jetstream": Sink("js", IF_STATEFUL, '.to(js, topic: "out.{rule}.{sink}", payload: {payload})'),
+    "http": Sink("web", NEVER, '.to(web, path: "/out/{rule}/{sink}", key: k, payload: {payload})'),
+    "http_batch": Sink("bulk", NEVER, '.to(bulk, path: "/out/{rule}/{sink}", payload: {payload})'),
+    # This sink replaces the event, so it must be the last.
+    "postgres": Sink("db", ALWAYS, '.emit(address: "out/{rule}/{sink}", result: {payload}).to(db, table: "results")'),
+}
+
+
+def servers_of(rule):
+    return {SERVER_OF[end.connector] for end in [SOURCES[rule.source], *(SINKS[sink] for sink in rule.sinks)]}
+
+
+def input_topic(rule, shard=None):
+    """Returns the topic of a shard, or else a filter for all topics of the rule."""
+    source = SOURCES[rule.source]
+    if shard is None:
+        shard = source.wildcard if rule.shards > 1 else 0
+    return source.topic.format(rule=rule.name, shard=shard)
+
+
+def shard_filters(rule):
+    return [input_topic(rule, shard) for shard in range(rule.shards)] if rule.shards > 1 else []

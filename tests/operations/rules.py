@@ -1,0 +1,204 @@
+"""The kinds of rules. Each has a VPL program and an independent implementation of it.
+
+An input has a key `k`, a kind `v` and a serial number `n`, which is also its event time in milliseconds."""
+import collections
+import re
+
+from tests.operations.connectors import SINKS, SOURCES, input_topic
+
+LATENESS_MS, TICK = 20, -1
+
+# Text in «» occurs only in odd revisions. It changes the layout of the state, but must not change any result.
+SUM = ".aggregate(k, «x: max(v), y: median(n), z: collect(v), »r: sum(n))"
+TOTAL = {"Total": "In.partition_by(k).aggregate(k, «x: stddev(v), »r: [count(), sum(n + 0 * generation)])"}
+OPERATORS = {
+    **TOTAL,
+    "Tumbling": "A.partition_by(k).window(500ms)" + SUM,
+    "Sliding": "A.partition_by(k).window(600ms, sliding: 300ms)" + SUM,
+    "Session": "A.partition_by(k).window(session: 300ms)" + SUM,
+    "Counted": "In.partition_by(k).window(8).aggregate(k, «x: median(v), »r: [count_distinct(v), median(n)])",
+    "Recent": "B.partition_by(k).window(4, sliding: 2).aggregate(k, «x: collect(v), »r: collect(n))",
+    "Run": "B.partition_by(k).window(while: n % 2)" + SUM,
+    "Previous": "B.partition_by(k).emit(k, «x: prev(v), y: prev(n, 4), »r: prev(n, 2) ?? 0)",
+    "Distinct": "B«.select(k, n)».partition_by(k).distinct(n % 100).emit(k, r: n)",
+    "Limited": "B«.where(n > 0)».partition_by(k).limit(2).emit(k, r: n)",
+    "Changed": "B.partition_by(k).changed(n % 2«, by: 1»).emit(k, r: n)",
+    "Debounced": "A.partition_by(k).debounce(300ms).emit(k, r: n« + v»)",
+    "Throttled": "A«.select(*, x: 1)».partition_by(k).throttle(400ms).emit(k, r: n)",
+    "Joined": "join(A, B).on(A.k == B.k).window(400ms).emit(k: A.k, r: [A.n« + A.v», B.n« * B.v»])",
+    "Found": "B.lookup(A, k).emit(k, r: (A.n« + A.v») ?? 0)",
+    "Followed": "A as a -> B as b .partition_by(k).within(400ms).emit(k: a.k, r: [a.n« + a.v», b.n])",
+    "Absent": "A as a .not(B).partition_by(k).within(400ms)«.where(a.v == 0)».emit(k: a.k, r: a.n)",
+}
+FILTER = {"Passed": "In.where(v % 4 != 2« and n > 0»).emit(k, r: [n, v])"}
+UNNEST = {"Part": "In.select(k, n, «v, »parts: range(v % 4)).unnest(parts).emit(k, r: [n, value])"}
+
+
+class Model:
+    """Computes the results of one key from its history of inputs."""
+
+    def __init__(self, key, oracle):
+        self.key, self.oracle = key, oracle
+
+    def emit(self, stream, result):
+        self.oracle.expect(stream, self.key, result)
+
+    def add(self, n, v):
+        if v == 2:
+            self.emit("Revision", n)
+
+
+class FilterModel(Model):
+    def add(self, n, v):
+        super().add(n, v)
+        if v % 4 != 2:
+            self.emit("Passed", [n, v])
+
+
+class UnnestModel(Model):
+    def add(self, n, v):
+        super().add(n, v)
+        for part in range(v % 4):
+            self.emit("Part", [n, part])
+
+
+class TotalModel(Model):
+    def __init__(self, key, oracle):
+        super().__init__(key, oracle)
+        self.count = self.total = 0
+
+    def add(self, n, v):
+        super().add(n, v)
+        self.count += 1
+        self.total += n
+        self.emit("Total", [self.count, self.total])
+
+    def next_generation(self):
+        """Returns a model with the state that survives a resetting edit."""
+        model = type(self)(self.key, self.oracle)
+        model.count = self.count
+        return model
+
+
+class OperatorsModel(TotalModel):
+    def __init__(self, key, oracle):
+        super().__init__(key, oracle)
+        self.row = self.session = self.run = 0
+        self.batch, self.a, self.b, self.unmatched, self.distinct = [], [], [], [], set()
+        self.is_throttling = False
+
+    def next_generation(self):
+        model = super().next_generation()
+        model.row = self.row
+        return model
+
+    def at(self, time, *call):
+        self.oracle.timers[time].append(call)
+
+    def add(self, n, v):
+        super().add(n, v)
+        self.batch.append((n, v))
+        if len(self.batch) == 8:
+            numbers, kinds = zip(*self.batch)
+            self.emit("Counted", [len(set(kinds)), (numbers[3] + numbers[4]) / 2])
+            self.batch = []
+        if v == 0:
+            self.add_a(n)
+        elif v == 1:
+            self.add_b(n)
+        if v < 2 and self.a and self.b and abs(self.a[-1] - self.b[-1]) <= 400:
+            self.emit("Joined", [self.a[-1], self.b[-1]])
+
+    def add_a(self, n):
+        for stream, length, slide in ("Tumbling", 500, 500), ("Sliding", 600, 300):
+            for end in range(n - n % slide + slide, n + length + 1, slide):
+                if not self.a or self.a[-1] < end - length:
+                    self.at(end, self.close_window, stream, len(self.a))
+        self.a.append(n)
+        self.row = n
+        self.session += n
+        self.at(n + 300, self.close_session, n)
+        self.unmatched.append(n)
+        self.at(n + 401, self.expire, n)
+        if not self.is_throttling:
+            self.throttle(n, None)
+
+    def add_b(self, n):
+        if not self.b or self.b[-1] % 2 != n % 2:
+            self.emit("Changed", n)
+            if self.b:
+                self.emit("Run", self.run)
+            self.run = 0
+        self.run += n
+        self.b.append(n)
+        if len(self.b) >= 4 and len(self.b) % 2 == 0:
+            self.emit("Recent", self.b[-4:])
+        if len(self.b) <= 2:
+            self.emit("Limited", n)
+        if n % 100 not in self.distinct:
+            self.distinct.add(n % 100)
+            self.emit("Distinct", n)
+        self.emit("Previous", self.b[-3] if len(self.b) > 2 else 0)
+        self.emit("Found", self.row)
+        for first in self.unmatched:
+            self.emit("Followed", [first, n])
+        self.unmatched = []
+
+    def close_window(self, stream, first):
+        self.emit(stream, sum(self.a[first:]))
+
+    def close_session(self, n):
+        if self.a[-1] == n:
+            self.emit("Session", self.session)
+            self.emit("Debounced", n)
+            self.session = 0
+
+    def expire(self, n):
+        if n in self.unmatched:
+            self.unmatched.remove(n)
+            self.emit("Absent", n)
+
+    def throttle(self, now, passed):
+        self.is_throttling = self.a[-1] != passed
+        if self.is_throttling:
+            self.emit("Throttled", self.a[-1])
+            self.at(now + 400, self.throttle, now + 400, self.a[-1])
+
+
+Kind = collections.namedtuple("Kind", "streams model has_state has_event_time", defaults=(False, False))
+KINDS = {
+    "operators": Kind(OPERATORS, OperatorsModel, has_state=True, has_event_time=True),
+    "total": Kind(TOTAL, TotalModel, has_state=True),
+    "filter": Kind(FILTER, FilterModel),
+    "unnest": Kind(UNNEST, UnnestModel),
+}
+
+
+def streams_of(rule):
+    """Returns the body of each stream that has sinks. A source with shards cannot fill a lookup table."""
+    streams = {
+        **KINDS[rule.kind].streams,
+        "Tick": f"All.where(v == {TICK}).emit(k, r: n)",
+        "Revision": "In.where(v == 2).emit(k, r: n)",
+    }
+    return {name: body for name, body in streams.items() if rule.shards == 1 or ".lookup(" not in body}
+
+
+def program(rule, revision=0, generation=0):
+    """A new revision must preserve all state. A new generation redefines the sum in Total and renames all other
+    streams, which must reset everything except the count in Total and the lookup table."""
+    time = f", time: n, allowed_lateness: {LATENESS_MS}ms" if KINDS[rule.kind].has_event_time else ""
+    source = (
+        f"let generation = {generation}\n"
+        f'stream All = Input.from({SOURCES[rule.source].connector}, topic: "{input_topic(rule)}"{time})\n'
+        f"stream In = All.where(v != {TICK})\nstream A = In.where(v == 0)\nstream B = In.where(v == 1)\n"
+    )
+    for stream, body in streams_of(rule).items():
+        label = f"{stream}_{revision}" if stream == "Revision" else stream
+        source += f"stream {'' if stream == 'Total' else f'G{generation}'}{label} = {body}"
+        for sink in rule.sinks:
+            source += SINKS[sink].operators.format(rule=rule.name, sink=sink, payload=f'["{label}", k, r]')
+        source += "\n"
+    if rule.shards > 1:
+        source = source.replace("partition_by(k)", "partition_by([topic(2), k])").replace(".on(", ".on(topic(2) and ")
+    return re.sub("«(.*?)»", r"\1" if revision % 2 else "", source)

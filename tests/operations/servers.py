@@ -1,0 +1,184 @@
+"""The real servers behind the connectors. Each can be stopped and started, and reads the outputs that it receives.
+
+`connectors` maps the name of each connector to its type and parameters. poll() returns the new outputs as Messages.
+A server that can be a source also has publish(), which queues inputs while the server is down."""
+import contextlib
+import json
+import select
+import socket
+
+from tests.harness import nats
+from tests.harness.broker import Broker
+from tests.harness.postgres import Postgres
+from tests.harness.process import free_port, wait_until
+from tests.harness.webhook import Webhook
+from tests.operations import mqtt
+from tests.operations.mqtt import Message
+
+
+class MqttServer(contextlib.ExitStack):
+    """Mosquitto with the shipped configuration. With `certificates`, the workers use a second listener with TLS."""
+
+    def __init__(self, folder, certificates):
+        super().__init__()
+        params, listener = {}, ""
+        if certificates:
+            params = {"port": free_port(), "ca_file": str(certificates / "ca.crt")}
+            listener = f"listener {params['port']} 127.0.0.1\n"
+            listener += f"certfile {certificates}/server.crt\nkeyfile {certificates}/server.key"
+        self.broker = Broker(folder, extra=listener)
+        self.callback(self.broker.stop)
+        self.connectors = {"mq": ("mqtt", {"host": self.broker.host, "port": self.broker.port, **params})}
+        self.received = []
+        self.session = mqtt.Session(lambda message: self.received.append(message))
+        self.publish = self.session.publish
+        self.start()
+
+    def start(self):
+        self.broker.start()
+        self.socket = socket.create_connection((self.broker.host, self.broker.port))
+        self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        self.buffer = bytearray()
+        self.session.output = bytearray(mqtt.client_handshake("operations", "out/#"))
+
+    def stop(self):
+        """Waits until all inputs are acknowledged, because a retransmitted input could be counted twice."""
+
+        def is_acknowledged():
+            self.exchange(0.005)
+            return not self.session.queue and not self.session.inflight
+
+        wait_until(is_acknowledged, what="the broker to acknowledge all inputs", every=0)
+        self._disconnect()
+        self.broker.process.terminate()
+
+    def _disconnect(self):
+        """Returns when the broker has read every PUBCOMP. After a restart, Mosquitto 2.0 would otherwise publish
+        completed QoS 2 messages again if more than max_inflight_messages were in flight to this subscriber."""
+        self.socket.sendall(self.session.take_output() + mqtt.packet(mqtt.DISCONNECT))
+        self.socket.settimeout(60)
+        while self.socket.recv(1 << 20):
+            pass
+        self.socket.close()
+        self.socket = None
+
+    def exchange(self, timeout_s):
+        """Sends the pending packets, and waits for data from the broker."""
+        if self.socket:
+            self.socket.sendall(self.session.take_output())
+        if select.select([self.socket] if self.socket else [], [], [], timeout_s)[0]:
+            data = self.socket.recv(1 << 20)
+            assert data, "the broker closed the test's connection"
+            self.buffer += data
+            for received in mqtt.take_packets(self.buffer):
+                self.session.receive(*received)
+
+    def poll(self):
+        messages, self.received = self.received, []
+        return messages
+
+
+class JetStreamServer(contextlib.ExitStack):
+    """The stream `in` stores the inputs of all rules, and `out` stores their outputs. It stops gracefully."""
+
+    def __init__(self, folder):
+        super().__init__()
+        self.log = self.enter_context(nats.JetStream(folder))
+        self.log.create("in")
+        self.log.create("out")
+        self.connectors = {"js": ("nats", self.log.params())}
+        self.inputs, self.last_sequence = [], 0
+        self._connect()
+
+    def _connect(self):
+        self.client = self.enter_context(nats.Client(self.log.server.port))
+        config = {"deliver_policy": "by_start_sequence", "opt_start_seq": self.last_sequence + 1}
+        config |= {"ack_policy": "none", "inactive_threshold": 3600 * 10**9}
+        self.consumer = self.client.api("CONSUMER.CREATE.out", stream_name="out", config=config)["name"]
+
+    def start(self):
+        self.log.server.start()
+        wait_until(lambda: self.log.api("STREAM.INFO.in") and self.log.api("STREAM.INFO.out"), what="JetStream")
+        self._connect()
+
+    def stop(self):
+        self.client.close()
+        self.client = None
+        self.log.server.process.terminate()
+
+    def publish(self, subject, payload):
+        self.inputs.append((subject, payload))
+
+    def poll(self):
+        if not self.client:
+            return []
+        self.client.request_all(self.inputs)
+        self.inputs = []
+        count = self.client.api("STREAM.INFO.out")["state"]["last_seq"] - self.last_sequence
+        self.last_sequence += count
+        records = self.client.fetch("out", self.consumer, count) if count else []
+        return [Message(subject.replace(".", "/"), data, head.get("Nats-Msg-Id")) for subject, data, head in records]
+
+
+class PostgresServer(contextlib.ExitStack):
+    """All rules write to one table. The server stops as in a crash."""
+
+    def __init__(self, _folder):
+        super().__init__()
+        self.db = self.enter_context(Postgres())
+        self.db.sql("CREATE TABLE results (id bigserial, address text, result jsonb, perun_id text)")
+        self.connectors = {"db": ("postgres", self.db.params())}
+        self.start, self.stop = self.db.start, self.db.stop
+
+    def poll(self):
+        """Deletes the rows that it reads, because the transactions of different pipelines commit out of id order."""
+        if self.db.connection.closed:
+            return []
+        rows = self.db.admin("DELETE FROM results RETURNING id, address, result::text, perun_id")
+        return [Message(*row[1:]) for row in sorted(rows)]
+
+
+class WebServer(contextlib.ExitStack):
+    """During an outage, the webhook closes each connection without a response."""
+
+    def __init__(self, _folder):
+        super().__init__()
+        self.is_up, self.webhook = True, self.enter_context(Webhook(self._respond))
+        url = self.webhook.url
+        self.connectors = {"web": ("http", {"url": url, "parallel": 8}), "bulk": ("http", {"url": url, "batch": 100})}
+
+    def _respond(self, _request):
+        if not self.is_up:
+            raise ConnectionAbortedError
+        return 200
+
+    def start(self):
+        self.is_up = True
+
+    def stop(self):
+        self.is_up = False
+
+    def poll(self):
+        requests, messages = self.webhook.accepted[:], []
+        del self.webhook.accepted[: len(requests)], self.webhook.requests[:]
+        for request in requests:
+            results = json.loads(request.body)
+            results = results if request.path.endswith("_batch") else [results]
+            identities = parse_identities(request.headers["Perun-Id"]) or [None] * len(results)
+            for result, identity in zip(results, identities, strict=True):
+                messages.append(Message(request.path[1:], json.dumps(result), identity))
+        return messages
+
+
+def parse_identities(header):
+    """Expands a Perun-Id header such as `9f3c-5..7,12`."""
+    identities, prefix = [], None
+    for item in header.split(",") if header else []:
+        new_prefix, _, numbers = item.strip().rpartition("-")
+        prefix, bounds = new_prefix or prefix, numbers.split("..")
+        identities += [f"{prefix}-{number}" for number in range(int(bounds[0]), int(bounds[-1]) + 1)]
+    return identities
+
+
+# The servers that run only if a deployment uses them.
+SERVERS = {"jetstream": JetStreamServer, "postgres": PostgresServer, "webhook": WebServer}
