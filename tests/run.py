@@ -2,7 +2,7 @@
 """Builds and runs the test suites. The last line of the output is `N passed, N failed`.
 
 sets:
-  core     the default: tidy, unit, lang, demo and the main api and process tests
+  core     the default: tidy, unit, lang, demo, the simulated ops test and the main api and process tests
   all      every suite, including the runs with sanitizers
   rest     all without core
 
@@ -216,8 +216,9 @@ def suite_jobs(suite, build):
             return [Job(suite, build, {suite: [TESTS / "drills/run", "quick"]}, ["perun", "bench_load"])]
         case "ops":
             run = TESTS / "operations/run"
-            simulated = [run, "sim", "--steps", "60", "--keys", "500", "--rate", "10"]
-            real = [run, "processes", "--duration", "45", "--keys", "500"]
+            simulated = [run, "sim", "--seed", "4", "--deployments", "3", "--steps", "20", "--keys", "100", "500"]
+            # The deployment of this seed has every source and sink.
+            real = [run, "processes", "--seed", "6", "--tls", "on", "--duration", "30", "--keys", "500"]
             return [
                 cpu_job("operations, simulated", simulated, "perun", "sim_server"),
                 Job(suite, build, {"operations, processes": real}, ["perun"]),
@@ -236,7 +237,7 @@ def named_jobs(name, build):
     """Returns the jobs of a set or a suite."""
     match name:
         case "core":
-            jobs = select_jobs(CORE_SUITES, build)
+            jobs = select_jobs(CORE_SUITES, build) + [job for job in suite_jobs("ops", build) if job.is_cpu_bound]
             for suite, stems in CORE_FILES.items():
                 jobs += pytest_jobs(suite, build, [TESTS / suite / f"{stem}_test.py" for stem in stems])
             return jobs
