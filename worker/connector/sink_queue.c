@@ -87,6 +87,8 @@ void sink_queue_notify(struct sink_queue *queue)
 
 void sink_queue_wake(struct sink_queue *queue)
 {
+    /* A lower limit or a retry can fill the queue without an append, and the owner may see that before the wake-up. */
+    queue->was_full |= sink_queue_is_full(&queue->base);
     if (queue->is_awake) return;
     queue->is_awake = true;
     data_thread_post(queue->base.options.thread, &queue->wake);

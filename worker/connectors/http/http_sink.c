@@ -170,6 +170,7 @@ static void adapt_queue_limit(struct http_sink *sink, const struct sink_request 
 {
     uint64_t count = (sink->transfers.running + 1ull) * WAITING_MS / (now_ms(sink) - finished->started_ms + 1);
     sink->queue_ops.waiting_max = sink->batcher.batch_max + (count < WAITING_MAX ? (uint32_t)count : WAITING_MAX);
+    sink_queue_wake(&sink->queue); /* The limit has changed. */
 }
 
 static void on_transfer_done(struct transfers *set, struct transfer *transfer, CURLcode code)
