@@ -301,6 +301,8 @@ int apply_worker_lost(struct change *change, const struct command_worker_lost *c
     worker->lost_at_ms = change->cmd->at_ms;
     worker->silent_since_ms = cmd->silent_since_ms;
     worker->lost_cause = cmd->cause;
+    worker->was_loss_planned =
+        change->c->format >= CONTROL_FORMAT_TRACKS_STANDBYS && worker->drain != WORKER_REASON_NONE;
     worker->superseded_session = worker->session;
     worker->session = 0;
     worker->coordinator = 0;

@@ -77,8 +77,8 @@ void placement_init(struct placement *p, const struct control *c, uint64_t wall_
                             .unreachable_ms = PLACEMENT_UNREACHABLE_MS};
     MAP_EACH (entry, &c->workers) {
         const struct worker *worker = entry->value;
-        bool has_just_recovered =
-            worker->lost_at_ms != 0 && placement_is_recent(p, worker->status_since_ms, PLACEMENT_STEADY_MS);
+        bool has_just_recovered = worker->lost_at_ms != 0 && !worker->was_loss_planned &&
+                                  placement_is_recent(p, worker->status_since_ms, PLACEMENT_STEADY_MS);
         p->candidates[p->count++] = (struct placement_candidate){.worker = worker,
                                                                  .load = worker_load(worker),
                                                                  .standbys = worker->standbys_count,
@@ -93,6 +93,7 @@ void placement_free(struct placement *p)
 {
     for (uint32_t i = 0; i < p->count; i++) free((void *)p->candidates[i].waits.items);
     free(p->candidates);
+    free(p->pairs.items);
     map_free(&p->reached);
     *p = (struct placement){0};
 }
@@ -202,9 +203,25 @@ enum placement_obstacle placement_obstacle(const struct placement_candidate *can
     return candidate->load - candidate->standbys >= worker->max_pipelines ? PLACEMENT_FULL : PLACEMENT_FREE;
 }
 
+static double per_core(const struct placement_candidate *candidate, uint32_t count)
+{
+    return (double)count / (candidate->worker->cpu_cores == 0 ? 1 : candidate->worker->cpu_cores);
+}
+
 double placement_score(const struct placement_candidate *candidate)
 {
-    return (double)candidate->load / (candidate->worker->cpu_cores == 0 ? 1 : candidate->worker->cpu_cores);
+    return per_core(candidate, candidate->load - candidate->standbys);
+}
+
+bool placement_is_crowded(const struct placement *p, const struct placement_candidate *candidate,
+                          const struct spec_pipeline *pipeline)
+{
+    for (uint32_t i = 0; i < p->count; i++) {
+        const struct placement_candidate *other = &p->candidates[i];
+        if (other->is_unsteady || placement_obstacle(other, pipeline) != PLACEMENT_FREE) continue;
+        if (per_core(other, other->load - other->standbys + 2) <= placement_score(candidate)) return true;
+    }
+    return false;
 }
 
 /* ---- Selection ---- */
@@ -218,6 +235,18 @@ static void count_siblings(struct placement *p, const struct placement_request *
         if (candidate != NULL) candidate->siblings++;
     }
     for (uint32_t i = 0; i < request->placed_count; i++) p->candidates[request->placed[i]].siblings++;
+}
+
+static void count_takeovers(struct placement *p, const struct worker *primary)
+{
+    for (uint32_t i = 0; i < p->count; i++) p->candidates[i].takeovers = 0;
+    LIST_EACH (node, &primary->assigned) {
+        const struct instance *instance = container_of(node, struct instance, current.node);
+        struct placement_candidate *candidate = placement_find(p, instance->standby.worker);
+        if (candidate != NULL) candidate->takeovers++;
+    }
+    for (uint32_t i = 0; i < p->pairs.count; i++)
+        p->pairs.items[i].standby->takeovers += p->pairs.items[i].primary == primary;
 }
 
 /* True if the instance can stay on its current worker. Staying needs no spare capacity. */
@@ -263,7 +292,10 @@ static bool is_better(struct placement *p, const struct placement_candidate *a, 
     *rule = RULE_SIBLINGS;
     if (a->siblings != b->siblings) return a->siblings < b->siblings;
     *rule = RULE_LOAD;
-    return placement_score(a) < placement_score(b);
+    double score_a = request->primary != NULL ? per_core(a, a->takeovers) : placement_score(a);
+    double score_b = request->primary != NULL ? per_core(b, b->takeovers) : placement_score(b);
+    if (score_a < score_b || score_b < score_a) return score_a < score_b;
+    return per_core(a, a->load) < per_core(b, b->load);
 }
 
 static bool can_host_standby(const struct placement_candidate *candidate, const struct worker *source)
@@ -321,13 +353,16 @@ static void explain_choice(struct placement *p, const struct placement_request *
     if (rule == RULE_SIBLINGS) text_append_cstr(request->reason, "already runs a replica of this pipeline");
 }
 
-static void reserve(struct placement_candidate *candidate, const struct placement_request *request)
+static void reserve(struct placement *p, struct placement_candidate *candidate, const struct placement_request *request)
 {
     candidate->load++;
-    candidate->standbys += request->primary != NULL;
-    candidate->syncs_to += request->primary != NULL;
     candidate->suspects += request->is_suspect;
     candidate->prime_suspects += request->is_prime_suspect;
+    if (request->primary == NULL) return;
+    candidate->standbys++;
+    candidate->syncs_to++;
+    p->pairs.items = mem_realloc_array(p->pairs.items, p->pairs.count + 1, sizeof *p->pairs.items);
+    p->pairs.items[p->pairs.count++] = (struct placement_pair){request->primary, candidate};
 }
 
 /* Only a changed affinity causes a move. An instance that was migrated off its affinity worker stays where it is. */
@@ -354,10 +389,11 @@ int placement_choose(struct placement *p, const struct placement_request *reques
     if (p->is_exhausted && request->reason == NULL) return -1;
     bool is_replicated = spec_pipeline_instances(request->pipeline) > 1;
     if (is_replicated) count_siblings(p, request);
+    if (request->primary != NULL) count_takeovers(p, request->primary);
     chosen = choose(p, request);
     if (request->reason != NULL) explain_choice(p, request, chosen);
     if (chosen != NULL)
-        reserve(chosen, request);
+        reserve(p, chosen, request);
     else if (request->pipeline->worker_selector.count == 0 && request->allowed == NULL && request->primary == NULL &&
              !request->is_prime_suspect)
         p->is_exhausted = true; /* Skip the scan for the remaining instances in this plan. */

@@ -4,8 +4,10 @@
  * 2. The worker named by worker_affinity.
  * 3. Workers that are stable and can reach the pipeline's connectors.
  * 4. Fewer replicas of the same pipeline.
- * 5. Fewer pipelines per core.
- * 6. The lower worker id.
+ * 5. Fewer primaries per core. For a standby, fewer standbys of the same primary's worker per core, which spreads the
+ *    takeovers after that worker is lost.
+ * 6. Fewer primaries and standbys per core.
+ * 7. The lower worker id.
  *
  * A `struct placement` takes its own earlier decisions into account. It borrows the control state without changing it,
  * and is valid until the next apply. */
@@ -38,6 +40,7 @@ struct placement_candidate {
     uint32_t syncs_to, syncs_from; /* Initial standby syncs in progress to and from this worker. */
     bool is_loss_planned; /* The plan already contains WORKER_LOST for this worker. */
     uint32_t siblings; /* Temporary count of the replicas of the pipeline being placed. */
+    uint32_t takeovers; /* Temporary count of the standbys whose primary is on placement_request.primary. */
     bool is_excluded;
     /* The worker is flapping and gets no new instances. Not set if all ready workers are flapping. */
     bool is_held_back;
@@ -51,6 +54,11 @@ struct placement_candidate {
     } waits;
 };
 
+struct placement_pair { /* A standby that this plan has placed. */
+    const struct worker *primary;
+    struct placement_candidate *standby;
+};
+
 struct placement {
     struct placement_candidate *candidates; /* All workers, sorted by id. */
     uint32_t count;
@@ -59,6 +67,10 @@ struct placement {
     /* How long a connection failure counts against a worker. Defaults to PLACEMENT_UNREACHABLE_MS. */
     uint64_t unreachable_ms;
     struct map reached; /* Caches, per connector name, whether any running pipeline uses it. */
+    struct {
+        struct placement_pair *items;
+        uint32_t count;
+    } pairs;
     bool is_exhausted; /* No worker has spare capacity. */
 };
 
@@ -88,7 +100,7 @@ struct placement_request {
 void placement_init(struct placement *p, const struct control *c, uint64_t wall_ms);
 /* Excludes a worker from this plan, for example because it is lost. */
 void placement_exclude(struct placement *p, const struct worker *worker);
-/* A worker is avoided for PLACEMENT_STEADY_MS after it recovers from a loss, because it may fail again.
+/* A worker is avoided for PLACEMENT_STEADY_MS after it recovers from an unplanned loss, because it may fail again.
  *
  * A worker that cannot reach a connector is avoided for pipelines that use it, until PLACEMENT_UNREACHABLE_MS after the
  * failure. This does not apply if no worker can reach the connector. */
@@ -115,5 +127,8 @@ const struct worker *placement_stay(const struct placement *p, const struct spec
 int placement_choose(struct placement *p, const struct placement_request *request);
 enum placement_obstacle placement_obstacle(const struct placement_candidate *candidate,
                                            const struct spec_pipeline *pipeline);
-double placement_score(const struct placement_candidate *candidate); /* Returns pipelines per core. Lower is better. */
+double placement_score(const struct placement_candidate *candidate); /* Returns primaries per core. Lower is better. */
+/* True if another steady worker could run the pipeline and has at least two primaries fewer, relative to its cores. */
+bool placement_is_crowded(const struct placement *p, const struct placement_candidate *candidate,
+                          const struct spec_pipeline *pipeline);
 void placement_free(struct placement *p);

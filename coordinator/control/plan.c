@@ -277,6 +277,16 @@ static void plan_attention(struct planner *p)
 
 /* ---- Drains and worker status ---- */
 
+/* Returns the in-sync standby's worker, which takes over without a new copy of the state. Returns NULL if there is
+ * none, or if it would get too many primaries. A failed move or a pending update overrides the balance. */
+static struct placement_candidate *drain_standby(struct planner *p, const struct instance *instance)
+{
+    struct placement_candidate *standby = placement_find(planner_placement(p), instance->standby.worker);
+    if (!instance->standby.is_in_sync || !worker_is_ready(standby->worker)) return NULL;
+    bool may_choose = instance->failures == 0 && instance_runs_undisturbed(instance);
+    return may_choose && placement_is_crowded(&p->placement, standby, instance_spec(instance)) ? NULL : standby;
+}
+
 static void plan_drain_moves(struct planner *p, const struct worker *worker)
 {
     LIST_EACH (node, &worker->assigned) {
@@ -285,12 +295,13 @@ static void plan_drain_moves(struct planner *p, const struct worker *worker)
         bool is_first_move = instance->assigned_at_ms < worker->status_since_ms;
         bool is_moving = instance->target.worker != NULL && !instance_is_update_preparing(instance);
         if (is_moving || instance->status == INSTANCE_FAILED || (!is_first_move && !may_retry(p, instance))) continue;
-        planner_placement(p);
-        const struct worker *next = instance->standby.is_in_sync ? instance->standby.worker : NULL;
-        if (next != NULL && worker_is_ready(next) && planner_can_add_move(p, planner_moves(p)))
-            planner_move_to(p, planner_moves(p), instance, next, MOVE_DRAIN);
-        else
+        struct placement_candidate *standby = drain_standby(p, instance);
+        if (standby != NULL && planner_can_add_move(p, planner_moves(p))) {
+            planner_move_to(p, planner_moves(p), instance, standby->worker, MOVE_DRAIN);
+            standby->standbys--; /* The standby now counts as a primary. */
+        } else {
             planner_move(p, planner_moves(p), instance, NULL, NULL, MOVE_DRAIN);
+        }
     }
 }
 

@@ -1,4 +1,4 @@
-/* Load balancing. A manual rebalance immediately evens out the workers to within one pipeline.
+/* Load balancing. A manual rebalance immediately evens out the workers to within one primary. Standbys do not count.
  *
  * Automatic rebalancing corrects only lasting imbalances, such as a new or recovered worker. A move loses no
  * acknowledged messages, but it transfers state and drops QoS 0 messages for a few milliseconds. Moves are therefore
@@ -158,9 +158,10 @@ static bool is_uneven(const struct balance *b)
         const struct worker *worker = entry->value;
         double cores = worker->cpu_cores == 0 ? 1 : worker->cpu_cores;
         if (!worker_is_ready(worker)) continue;
-        if (worker_load(worker) / cores > most) most = worker_load(worker) / cores;
-        if (is_eligible_target(b, worker) && (least < 0 || (worker_load(worker) + 1) / cores < least))
-            least = (worker_load(worker) + 1) / cores;
+        uint32_t primaries = worker_pipelines(worker);
+        if (primaries / cores > most) most = primaries / cores;
+        if (is_eligible_target(b, worker) && (least < 0 || (primaries + 1) / cores < least))
+            least = (primaries + 1) / cores;
     }
     return least >= 0 && most > b->min_load_ratio * least;
 }

@@ -122,6 +122,7 @@ const struct fields *worker_fields(void)
         U64_FIELD(drain_deadline_ms),
         BOOL_FIELD(is_drained),
         BOOL_FIELD(is_leaving),
+        BOOL_FIELD(was_loss_planned),
     };
     static const struct fields table = {list, ARRAY_COUNT(list), sizeof(self)};
     return &table;

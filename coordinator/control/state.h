@@ -92,6 +92,7 @@ struct worker {
     uint64_t drain_deadline_ms; /* 0 if there is no deadline. */
     bool is_drained; /* The drain has completed and is recorded in the history. */
     bool is_leaving; /* The process has announced that it is shutting down. */
+    bool was_loss_planned; /* The last loss followed a drain or a graceful shutdown. */
     uint32_t assigned_count;
     uint32_t incoming_count;
     uint32_t standbys_count;
@@ -572,6 +573,8 @@ bool handover_can_reverse(const struct instance *instance);
 bool instance_is_running(const struct instance *instance);
 /* True if the instance is running, or is stateful and consumes inputs while a sink fails. */
 bool instance_is_processing(const struct instance *instance);
+/* True if the instance is processing and is not being moved, updated or removed. */
+bool instance_runs_undisturbed(const struct instance *instance);
 /* Lists the groups that use a connector and returns their number. The caller frees the array *out, but not the
  * groups. */
 uint32_t control_connector_users(const struct control *c, const char *name, const struct group ***out);

@@ -29,7 +29,6 @@ bool status_needs_attention(enum instance_status status);
 /* True if the instance is on a live worker and is not being updated, removed or moved. A probe that is still preparing
  * does not count as a move. */
 bool instance_is_in_place(const struct instance *instance);
-bool instance_runs_undisturbed(const struct instance *instance);
 bool instance_can_fail_over(const struct instance *instance);
 bool instances_are_siblings(const struct instance *a, const struct instance *b);
 /* Returns the given replica, or NULL if it does not exist or has unsubscribed. */

@@ -46,6 +46,68 @@ TEST(rejoined_worker_gets_pipelines_after_the_balance_delay)
     world_free(&w);
 }
 
+static void complete_move(struct world *w, const struct instance *instance)
+{
+    const char *source = instance->current.worker->id, *target = instance->target.worker->id;
+    uint64_t epoch = instance->target.epoch;
+    CHECK_INT(world_report(w, target, "g", instance->name, epoch, RUN_PREPARED), 0);
+    CHECK_INT(world_report_primary(w, instance->name, epoch, 0), 0);
+    CHECK_INT(world_report(w, source, "g", instance->name, instance->current.epoch, RUN_STOPPED), 0);
+    CHECK_INT(world_report_stateful(w, target, instance, epoch, 0, 0), 0);
+}
+
+/* Completes moves and standby syncs, as the workers of stateful pipelines do. */
+static void settle_stateful(struct world *w)
+{
+    for (int round = 0; round < 4; round++) {
+        world_run(w);
+        MAP_EACH (entry, &w->control->instances) {
+            const struct instance *instance = entry->value;
+            if (instance->target.worker != NULL) complete_move(w, instance);
+            CHECK_INT(world_report_primary(w, instance->name, instance->standby.epoch, 0), 0);
+        }
+    }
+    CHECK(list_is_empty(&w->control->standbys_wanted));
+}
+
+TEST(rolling_restart_and_rebalance_keep_the_primaries_even)
+{
+    static const char *const ids[] = {"w1", "w2", "w3", "w4", "w5", "w6"};
+    struct world w;
+    world_init(&w);
+    for (size_t i = 0; i < ARRAY_COUNT(ids); i++) CHECK_INT(world_join(&w, ids[i], 1), 0);
+    CHECK_INT(world_deploy(&w, 24), 0);
+    settle_stateful(&w);
+    for (size_t i = 0; i < ARRAY_COUNT(ids); i++) {
+        CHECK_INT(world_drain(&w, ids[i], WORKER_REASON_DRAIN, 0), 0);
+        settle_stateful(&w);
+        CHECK(load(&w, ids[i]) == 0 && world_lose(&w, ids[i]) == 0 && world_join(&w, ids[i], 2) == 0);
+        for (size_t k = 0; k < ARRAY_COUNT(ids); k++) CHECK(load(&w, ids[k]) <= 6);
+    }
+    for (uint32_t seconds = 0; seconds < AFTER_MS / 1000 + 20; seconds++) {
+        world_advance(&w, 1000);
+        settle_stateful(&w);
+    }
+    for (size_t i = 0; i < ARRAY_COUNT(ids); i++) CHECK(load(&w, ids[i]) >= 3 && load(&w, ids[i]) <= 5);
+    world_free(&w);
+}
+
+TEST(loss_of_a_worker_spreads_its_stateful_pipelines)
+{
+    static const char *const ids[] = {"w1", "w2", "w3", "w4"};
+    for (size_t lost = 0; lost < ARRAY_COUNT(ids); lost++) {
+        struct world w;
+        world_init(&w);
+        for (size_t i = 0; i < ARRAY_COUNT(ids); i++) CHECK_INT(world_join(&w, ids[i], 1), 0);
+        CHECK_INT(world_deploy(&w, 12), 0);
+        settle_stateful(&w);
+        world_close(&w, ids[lost]);
+        settle_stateful(&w);
+        for (size_t i = 0; i < ARRAY_COUNT(ids); i++) CHECK_INT(load(&w, ids[i]), i == lost ? 0 : 4);
+        world_free(&w);
+    }
+}
+
 TEST(unstable_worker_gets_no_pipelines_from_rebalancing)
 {
     struct world w;
