@@ -12,10 +12,15 @@ static int on_run(void *self, const struct run_assignment *assignment)
 static void on_confirm(void *self, const struct run_assignment *assignment)
 {
     const struct node *node = self;
+    if (assignment->is_paused) {
+        host_set_must_reach(node->host, assignment);
+        return;
+    }
     host_set_paused(node->host, assignment);
     host_set_coverage(node->host, assignment->pipeline_id, assignment->epoch, assignment->coverage);
     host_set_origin(node->host, assignment->pipeline_id, assignment->epoch, &assignment->origin);
     host_set_standby(node->host, assignment->pipeline_id, assignment->epoch, &assignment->standby);
+    host_set_target(node->host, assignment->pipeline_id, assignment->epoch, &assignment->target);
     host_confirm(node->host, assignment->pipeline_id, assignment->epoch);
 }
 

@@ -181,6 +181,7 @@ struct run_assignment {
     const char *sessions;
     struct run_origin origin;
     struct run_standby standby;
+    struct run_standby target; /* The target of a move, which replicates the state as a second standby. */
     struct run_barrier barrier;
     const struct run_previous *previous; /* Earlier versions, whose subscriptions must also be removed. */
     uint32_t previous_count;
@@ -203,7 +204,8 @@ struct run_report {
     bool is_previous_running; /* The previous version keeps running on this worker while this version is starting. */
     bool is_paused; /* The instance has applied run_assignment.is_group_paused. */
     bool has_retired_sessions; /* A broker session of an earlier version has not been drained yet. */
-    /* Epoch of the fully synchronized standby, or 0. That standby has the state behind every published output. */
+    /* Epoch of the fully synchronized standby, or 0. That standby has the state behind every published output.
+     * This field and the next one refer to run_assignment.target if it has the epoch that they contain. */
     uint64_t standby;
     /* Epoch of a synchronized standby that was lost. Outputs are paused until a coordinator removes that standby. */
     uint64_t standby_lost;

@@ -168,6 +168,7 @@ static const struct wire_field assignment_rows[] = {
     {.key = "sessions", WIRE_STRING, AT(run_assignment, sessions), .max = RUN_SESSIONS_BYTES_MAX},
     {.key = "origin", WIRE_OBJECT, AT(run_assignment, origin), .inner = &origin_fields},
     {.key = "standby", WIRE_OBJECT, AT(run_assignment, standby), .inner = &standby_fields},
+    {.key = "target", WIRE_OBJECT, AT(run_assignment, target), .inner = &standby_fields},
     {.key = "rescale_barrier", WIRE_OBJECT, AT(run_assignment, barrier), .inner = &barrier_fields},
     {.key = "previous",
      WIRE_LIST,

@@ -173,6 +173,8 @@ static void target_reported(struct change *change, struct instance *instance, co
 {
     if (report->state == RUN_RUNNING)
         switch_over(change, instance);
+    else if (report->state == RUN_PREPARED && instance->target_sync == TARGET_SYNC_CHECKING)
+        standby_target_prepared(change, instance);
     else if (report->state == RUN_PREPARED)
         handover_step(change, instance, HANDOVER_IS_PREPARED);
     else if (report->state == RUN_STARTING)
@@ -217,6 +219,7 @@ static void owner_reported(struct change *change, struct instance *instance, con
 static void source_reported(struct change *change, struct instance *instance, const struct command_report *report)
 {
     bool is_probe = migration_is_probe(instance->migration) && instance->handover == HANDOVER_PREPARING;
+    if (report->state == RUN_STOPPED) standby_replace_with_target(change, instance);
     if (report->state == RUN_RUNNING) {
         instance->current.is_running = true;
         if (instance->current.program != NULL) mark_source_subscribed(instance);
@@ -315,16 +318,29 @@ static void state_reported(struct change *change, struct instance *instance, con
     copies_reported(change, instance, worker, report);
 }
 
+/* Handles the status of the standby or of a move's target in a report from the primary. */
+static void replication_reported(struct change *change, struct instance *instance, const struct worker *worker,
+                                 const struct command_report *report)
+{
+    if (instance_target_report_is_new(instance, worker, report->epoch, 0, report->standby_lost)) {
+        instance_abort(change, instance, "the source worker could not replicate the state to the target", true);
+        return;
+    }
+    if (instance_target_report_is_new(instance, worker, report->epoch, report->standby, 0))
+        standby_target_in_sync(change, instance);
+    standby_primary_reported(change, instance, worker, report);
+}
+
 static void report_apply(struct change *change, const struct command_report *report)
 {
     struct instance *instance = control_instance(change->c, report->pipeline_id);
     const struct worker *worker = control_worker(change->c, report->worker_id);
     if (instance == NULL || worker == NULL || worker_is_lost(worker) || is_outdated(instance, worker, report)) return;
-    if (instance->standby.worker == worker && report->epoch == instance->standby.epoch) {
+    if (instance_seq(instance, worker, report->epoch) == &instance->standby.seq) {
         standby_reported(change, instance, report);
         return;
     }
-    standby_primary_reported(change, instance, worker, report);
+    replication_reported(change, instance, worker, report);
     session_reported(change, instance, report);
     retired_reported(change, instance, worker, report);
     layout_reported(instance, worker, report);

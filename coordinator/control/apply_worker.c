@@ -106,7 +106,7 @@ static int check_join(const struct change *change, const struct worker *worker, 
     return incarnation == worker->incarnation && cmd->session == worker->superseded_session ? ERR_STALE : 0;
 }
 
-/* True if the instance is moving and its target has yet to download the state from `worker`. */
+/* True if the instance is moving and its target has yet to get the state from `worker`. */
 static bool move_needs_state_of(const struct instance *instance, const struct worker *worker)
 {
     return instance->target.worker != NULL && !instance->target_was_standby && !instance_is_source_gone(instance) &&
@@ -144,7 +144,7 @@ static void restart_instances(struct change *change, struct worker *worker)
     }
     LIST_EACH (node, &worker->incoming) {
         struct instance *instance = container_of(node, struct instance, target.node);
-        if (worker_is_ready(worker))
+        if (worker_is_ready(worker) && (instance->target_sync == TARGET_SYNC_NONE || instance_is_source_gone(instance)))
             instance_assign(change, instance, worker, MOVE_DEPLOY, NULL);
         else
             instance_abort(change, instance, "the target was restarted", false);

@@ -14,8 +14,10 @@
 #define CONTROL_FORMAT_MIN 8u
 /* From this format on, a rollback also restores the stored connector. */
 #define CONTROL_FORMAT_RESTORES_CONNECTORS 9u
-/* From this format on, apply sets standby.lost_at_ms and copies.promoted_epoch. */
+/* From this format on, apply sets standby.lost_at_ms, copies.promoted_epoch and worker.was_loss_planned. */
 #define CONTROL_FORMAT_TRACKS_STANDBYS 9u
+/* From this format on, the target of a planned move becomes a standby. */
+#define CONTROL_FORMAT_MOVES_BY_STANDBY 9u
 
 static inline bool control_format_is_obsolete(uint32_t format)
 {

@@ -93,16 +93,16 @@ void holders_continue_from(struct instance *instance, const struct holder *holde
     set_role(&instance->copies.primary, holder->worker, holder->held_epoch);
 }
 
-void holders_confirm_standby(struct change *change, struct instance *instance)
+void holders_confirm_standby(struct change *change, struct instance *instance, const struct worker *worker,
+                             uint64_t epoch)
 {
     struct copies *copies = &instance->copies;
-    const struct standby *standby = &instance->standby;
     bool wants_no_disk = text_is(text_of(instance_spec_for_move(instance)->state_disk), "off");
-    bool releases_disks = holders_add(instance, standby->worker)->is_on_disk || wants_no_disk;
-    set_role(&copies->standby, standby->worker->id, standby->epoch);
+    bool releases_disks = holders_add(instance, worker)->is_on_disk || wants_no_disk;
+    set_role(&copies->standby, worker->id, epoch);
     set_role(&copies->previous, NULL, 0);
-    copies->released_in_memory = standby->epoch;
-    if (releases_disks) copies->released_on_disk = standby->epoch;
+    copies->released_in_memory = epoch;
+    if (releases_disks) copies->released_on_disk = epoch;
     for (uint32_t i = copies->holders.count; i > 0; i--) {
         struct holder *holder = &copies->holders.items[i - 1];
         bool is_spare = holder != copies_holder(instance, copies->primary.worker) &&

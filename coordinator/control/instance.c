@@ -111,6 +111,7 @@ void instance_set_target(struct change *change, struct instance *instance, struc
 {
     struct worker *old = instance->target.worker;
     instance->target_was_standby = false;
+    instance->target_sync = TARGET_SYNC_NONE;
     instance->target.epoch = epoch;
     instance->target.seq = 0;
     waiting_end(&instance->target.waiting);
@@ -198,8 +199,11 @@ uint64_t instance_next_epoch(struct change *change, struct instance *instance)
 void instance_assign(struct change *change, struct instance *instance, struct worker *target, enum move_reason reason,
                      const char *migration_id)
 {
-    uint64_t epoch =
-        standby_stays(instance, target, reason) ? ++instance->last_epoch : instance_next_epoch(change, instance);
+    bool moves_state = target != instance->current.worker && standby_moves_state(change->c, instance, reason);
+    bool is_standby = moves_state && instance->standby.is_in_sync && instance->standby.worker == target;
+    bool keeps_standby = moves_state ? instance->standby.is_in_sync : standby_stays(instance, target, reason);
+    if (!keeps_standby) standby_end(change, instance, NULL, false);
+    uint64_t epoch = is_standby ? instance->standby.epoch : ++instance->last_epoch;
     const struct worker *source = copies_source(change->c, instance);
     if (source != NULL && !copy_role_is(&instance->copies.primary, source->id)) {
         holders_promote_standby(instance);
@@ -214,7 +218,11 @@ void instance_assign(struct change *change, struct instance *instance, struct wo
         assign_directly(change, instance, target, epoch);
     else
         start_move(change, instance, target, epoch, reason, migration_id);
-    standby_evict_excess(change, target);
+    if (moves_state) instance->target_sync = TARGET_SYNC_CHECKING;
+    if (is_standby)
+        instance->target.seq = instance->standby.seq; /* Its earlier reports precede the check. */
+    else
+        standby_evict_excess(change, target);
 }
 
 void instance_fail_over(struct change *change, struct instance *instance, struct worker *target, uint64_t epoch,
@@ -245,7 +253,8 @@ uint64_t instance_backoff_ms(uint32_t failures)
 
 bool instance_has_usable_target(const struct instance *instance)
 {
-    return instance->target.worker != NULL && !instance_is_update_preparing(instance);
+    bool lacks_state = instance->target_sync != TARGET_SYNC_NONE && !instance->target_was_standby;
+    return instance->target.worker != NULL && !instance_is_update_preparing(instance) && !lacks_state;
 }
 
 void instance_take_over(struct change *change, struct instance *instance, const char *error)

@@ -54,7 +54,7 @@ void instance_assign(struct change *change, struct instance *instance, struct wo
  * instance_place. */
 void instance_take_over(struct change *change, struct instance *instance, const char *error);
 /* True if the instance has a move target that can start once the current worker stops. The target of an update does not
- * qualify until it has reached its brokers. */
+ * qualify until it has reached its brokers, nor does a target that has yet to become the confirmed standby. */
 bool instance_has_usable_target(const struct instance *instance);
 /* Ends the migration and clears the target. */
 void instance_end_move(struct change *change, struct instance *instance, const char *why);
@@ -92,7 +92,7 @@ void standby_end_all(struct change *change, struct worker *worker, const char *w
 #define STANDBY_PAUSE_MS 20000u
 /* Drops the newest standbys of a worker until it is within max_pipelines. */
 void standby_evict_excess(struct change *change, struct worker *worker);
-/* True if the instance keeps its standby during a planned move to `target`. */
+/* True if the instance keeps its standby during a planned move in which `target` downloads the state. */
 bool standby_stays(const struct instance *instance, const struct worker *target, enum move_reason reason);
 /* An update drops the standby, like any new assignment. These two functions save the standby and restore it within the
  * same log entry if the previous program keeps running. The saved struct has no worker if there is nothing to
@@ -100,6 +100,13 @@ bool standby_stays(const struct instance *instance, const struct worker *target,
 struct standby standby_before_update(const struct instance *instance);
 void standby_after_update(struct change *change, struct instance *instance, const struct standby *before,
                           const struct worker *source);
+/* True if the target of this planned move becomes a standby before it takes over. */
+bool standby_moves_state(const struct control *c, const struct instance *instance, enum move_reason reason);
+/* Handles RUN_PREPARED from a target in TARGET_SYNC_CHECKING. */
+void standby_target_prepared(struct change *change, struct instance *instance);
+void standby_target_in_sync(struct change *change, struct instance *instance);
+/* Makes a target that is in sync the confirmed standby, and drops the previous one. Does nothing for other targets. */
+void standby_replace_with_target(struct change *change, struct instance *instance);
 /* Handles a report from the standby's worker. */
 void standby_reported(struct change *change, struct instance *instance, const struct command_report *report);
 /* Handles the standby status in a report from the primary. */
@@ -121,8 +128,8 @@ void standby_force_takeover(struct change *change, struct instance *instance, co
 /* Fails over to the standby after the current worker has stopped running the instance. Returns false if there is no
  * usable standby. */
 bool standby_take_over(struct change *change, struct instance *instance, const char *migration_id);
-/* Starts a planned move if `target` is the in-sync standby, and returns false otherwise. No state transfer is needed,
- * so the move survives a crash of the source. */
+/* Stops the source at once if `target` is the in-sync standby and need not check its connectors. Returns false
+ * otherwise. */
 bool standby_switch(struct change *change, struct instance *instance, struct worker *target, enum move_reason reason,
                     const char *migration_id);
 /* Fails over the primaries on an unresponsive worker and drops the standbys that it hosts. */
@@ -173,8 +180,9 @@ void holders_release_all(struct change *change, struct instance *instance, uint6
 /* Names a worker primary and makes all other copies spares. Starts a generation if there is none. */
 void holders_name_primary(struct change *change, struct instance *instance, const struct worker *worker,
                           uint64_t epoch);
-/* Records that the assigned standby is in sync, and releases the spares. */
-void holders_confirm_standby(struct change *change, struct instance *instance);
+/* Records that the standby on `worker` is in sync, and releases the spares. */
+void holders_confirm_standby(struct change *change, struct instance *instance, const struct worker *worker,
+                             uint64_t epoch);
 /* Makes the standby's copy a spare, which allows the primary to continue without it. */
 void holders_drop_standby(struct change *change, struct instance *instance);
 void holders_promote_standby(struct instance *instance); /* Names the confirmed standby primary, if there is one. */

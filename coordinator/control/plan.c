@@ -109,8 +109,8 @@ static uint64_t start_timeout_ms(const struct planner *p, const struct instance 
     /* Writing the first journal can delay the connection attempt, so a brief connection error is ignored. */
     bool is_failing = instance->status == INSTANCE_FAILED ||
                       (waiting->error != NULL && is_due(p, waiting->since_ms, p->in->policy->outage_ms));
-    bool is_started = instance_next(instance)->worker != NULL && instance->handover != HANDOVER_PREPARING &&
-                      !instance_awaits_target(instance);
+    bool is_preparing = instance->handover == HANDOVER_PREPARING && !instance_is_target_copying(instance);
+    bool is_started = instance_next(instance)->worker != NULL && !is_preparing && !instance_awaits_target(instance);
     bool may_be_loading = instance->has_state && is_started && !is_failing;
     return p->in->policy->stuck_ms * (may_be_loading ? STATE_TIMEOUT_FACTOR : 1);
 }
@@ -199,6 +199,10 @@ static void plan_waiting(struct planner *p, const struct instance *instance)
         planner_placement(p);
         if (may_retry(p, instance))
             planner_move(p, planner_moves(p), instance, instance->current.worker, NULL, MOVE_DEPLOY);
+        return;
+    }
+    if (instance->target_sync == TARGET_SYNC_DROPPED && can_return(instance)) {
+        abort_migration(p, instance, "the target worker lost its copy of the state");
         return;
     }
     bool is_unplaced = instance->current.worker == NULL && instance->target.worker == NULL;

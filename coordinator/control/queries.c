@@ -55,15 +55,39 @@ bool instance_is_stateful(const struct instance *instance)
 
 bool instance_is_in_place(const struct instance *instance)
 {
-    bool is_probing = migration_is_probe(instance->migration) && instance->handover == HANDOVER_PREPARING;
+    bool is_preparing = instance->handover == HANDOVER_PREPARING &&
+                        (migration_is_probe(instance->migration) || instance->target_sync != TARGET_SYNC_NONE);
     bool is_stable =
-        (instance->target.worker == NULL || is_probing) && instance->roll == ROLL_NONE && !instance->is_unsubscribed;
+        (instance->target.worker == NULL || is_preparing) && instance->roll == ROLL_NONE && !instance->is_unsubscribed;
     return is_stable && instance->current.program == NULL && !worker_is_lost(instance->current.worker);
 }
 
 bool instance_runs_undisturbed(const struct instance *instance)
 {
     return instance_is_processing(instance) && instance->target.worker == NULL && instance_is_in_place(instance);
+}
+
+bool instance_can_replicate(const struct instance *instance)
+{
+    bool is_disconnected = instance->status == INSTANCE_DEPLOYING && instance->current.waiting.error != NULL &&
+                           instance->previous.count == 0;
+    return instance_is_stateful(instance) && (instance_is_processing(instance) || is_disconnected) &&
+           instance->target.worker == NULL && instance->retired.count == 0 && instance_is_in_place(instance) &&
+           copy_role_is(&instance->copies.primary, instance->current.worker->id);
+}
+
+bool instance_is_target_copying(const struct instance *instance)
+{
+    return instance->target_sync == TARGET_SYNC_COPYING && instance_is_target_paused(instance);
+}
+
+bool instance_target_report_is_new(const struct instance *instance, const struct worker *worker, uint64_t epoch,
+                                   uint64_t standby, uint64_t standby_lost)
+{
+    bool is_from_source = instance->current.worker == worker && instance->current.epoch == epoch;
+    return is_from_source && instance_is_target_copying(instance) &&
+           (standby_lost == instance->target.epoch ||
+            (standby == instance->target.epoch && instance->handover == HANDOVER_PREPARING));
 }
 
 bool instance_standby_has_previous(const struct instance *instance)
@@ -89,6 +113,7 @@ bool worker_is_in_standby_pair(const struct worker *worker)
 bool instance_standby_report_is_new(const struct instance *instance, const struct worker *worker, uint64_t epoch,
                                     uint64_t standby, uint64_t standby_lost)
 {
+    if (instance_target_report_is_new(instance, worker, epoch, standby, standby_lost)) return true;
     if (instance->standby.worker == NULL)
         return standby_lost != 0 && standby_lost == instance->copies.standby.epoch &&
                copy_role_is(&instance->copies.primary, worker->id) && instance_desired_epoch(instance, worker) == epoch;

@@ -257,6 +257,8 @@ static const struct fields *condition_fields(void)
         BOOL_FIELD(copies.is_before_barrier), TEXT_FIELD(copies.restored_from), BOOL_FIELD(copies.had_one_worker), \
         U64_FIELD(copies.promoted_epoch)
 
+#define TARGET_FIELDS ENUM_FIELD(target_sync, target_sync), BOOL_FIELD(target_was_standby)
+
 #define SHARD_FIELDS \
     TEXT_FIELD(shard), TEXT_FIELD(predecessors), U64_FIELD(sharded_ms), TEXT_FIELD(removed_shards), \
         BOOL_FIELD(expects_commits)
@@ -297,7 +299,7 @@ const struct fields *instance_fields(void)
         RESCALE_FIELD(to, FIELD_U32),
         RESCALE_FIELD(id, FIELD_U64),
         BOOL_FIELD(is_stateful),
-        BOOL_FIELD(target_was_standby),
+        TARGET_FIELDS,
         BOOL_FIELD(has_state),
         U64_FIELD(states_lost),
         U64_FIELD(state_lost_epoch),

@@ -5,8 +5,7 @@
  * therefore has the full state. If the standby's removal is logged first, it is never promoted.
  *
  * A new assignment drops the standby, with two exceptions:
- * - During a planned move to a third worker, the standby takes over if the source dies or the target fails to fetch the
- *   state.
+ * - During a planned move, the standby stays in sync until the target replaces it.
  * - During an in-place update, the standby replicates the previous program until the worker is ready to replace it. */
 #include "common/base/mem.h"
 #include "coordinator/control/format.h"
@@ -60,6 +59,7 @@ void standby_release(struct change *change, struct instance *instance)
     list_remove(&standby->node);
     standby->worker->standbys_count--;
     standby->worker = NULL;
+    if (standby->epoch == instance->target.epoch) instance->target_sync = TARGET_SYNC_DROPPED;
     standby->epoch = standby->seq = 0;
     standby->since_ms = change->cmd->at_ms;
     if (standby->is_in_sync && change->c->format >= CONTROL_FORMAT_TRACKS_STANDBYS)
@@ -134,6 +134,48 @@ bool standby_stays(const struct instance *instance, const struct worker *target,
     return is_planned && has_other_standby && instance_runs_undisturbed(instance);
 }
 
+/* ---- Moves ----
+ *
+ * The target checks its connectors and then replicates the state as a second standby. When it is in sync, the source
+ * stops. The entry that records the stop replaces the standby with the target and promotes it. Until that entry, the
+ * previous standby takes over if the source fails. A target that already is the standby only checks its connectors. */
+
+bool standby_moves_state(const struct control *c, const struct instance *instance, enum move_reason reason)
+{
+    bool is_planned =
+        reason == MOVE_MANUAL || reason == MOVE_DRAIN || reason == MOVE_REBALANCE || reason == MOVE_CONNECTOR_FAILURE;
+    return c->format >= CONTROL_FORMAT_MOVES_BY_STANDBY && is_planned && instance_can_replicate(instance);
+}
+
+void standby_target_prepared(struct change *change, struct instance *instance)
+{
+    waiting_end(&instance->target.waiting);
+    if (instance->standby.worker == instance->target.worker) {
+        standby_release(change, instance);
+        instance->target_sync = TARGET_SYNC_NONE;
+        instance->target_was_standby = true;
+        handover_step(change, instance, HANDOVER_IS_PREPARED);
+        return;
+    }
+    instance->target_sync = TARGET_SYNC_COPYING;
+    (void)holders_add(instance, instance->target.worker);
+    notify_workers(change, instance);
+}
+
+void standby_target_in_sync(struct change *change, struct instance *instance)
+{
+    handover_step(change, instance, HANDOVER_IS_PREPARED);
+    if (instance->standby.worker == NULL) standby_replace_with_target(change, instance);
+}
+
+void standby_replace_with_target(struct change *change, struct instance *instance)
+{
+    if (!instance_is_target_copying(instance) || instance->handover != HANDOVER_STOPPING) return;
+    standby_end(change, instance, NULL, false);
+    holders_confirm_standby(change, instance, instance->target.worker, instance->target.epoch);
+    instance->target_was_standby = true;
+}
+
 /* ---- Updates ---- */
 
 struct standby standby_before_update(const struct instance *instance)
@@ -159,7 +201,7 @@ void standby_after_update(struct change *change, struct instance *instance, cons
     standby->since_ms = before->since_ms;
     standby->is_in_sync = true;
     place(change, instance, before->worker);
-    holders_confirm_standby(change, instance);
+    holders_confirm_standby(change, instance, standby->worker, standby->epoch);
 }
 
 /* ---- Reports ---- */
@@ -188,7 +230,7 @@ void standby_primary_reported(struct change *change, struct instance *instance, 
     standby->is_in_sync = true;
     standby->since_ms = change->cmd->at_ms;
     mem_replace(&standby->error, NULL);
-    holders_confirm_standby(change, instance);
+    holders_confirm_standby(change, instance, standby->worker, standby->epoch);
     history_add_instance(change, HISTORY_STANDBY_IN_SYNC, instance, "");
     standby_update_wanted(change->c, instance);
 }

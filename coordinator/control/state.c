@@ -297,7 +297,9 @@ bool instance_must_reach(const struct instance *instance)
                        (instance->migration != NULL && instance->migration->reason == MOVE_REBALANCE);
     /* The previous program keeps running while the target prepares. */
     bool is_update = instance->current.program != NULL && instance->current.is_running;
-    return (is_optional || is_update) && instance_is_target_paused(instance);
+    bool is_state_move = instance->target_sync != TARGET_SYNC_NONE && instance->current.is_running &&
+                         instance->current.worker != NULL && !instance->current.worker->is_leaving;
+    return (is_optional || is_update || is_state_move) && instance_is_target_paused(instance);
 }
 
 bool migration_is_probe(const struct migration *migration)
@@ -319,7 +321,7 @@ void control_desired(const struct control *c, const struct worker *worker, contr
     }
     LIST_EACH (node, &worker->standbys) {
         const struct instance *instance = container_of(node, struct instance, standby.node);
-        visit(arg, instance, instance->standby.epoch);
+        if (instance->target.worker != worker) visit(arg, instance, instance->standby.epoch);
     }
 }
 
@@ -347,7 +349,8 @@ static bool source_report_changes_state(const struct instance *instance, struct 
 
 static bool target_report_changes_state(const struct instance *instance, struct report_view report)
 {
-    if (report.state == RUN_PREPARED) return instance->handover == HANDOVER_PREPARING;
+    bool is_awaited = instance->target_sync == TARGET_SYNC_NONE || instance->target_sync == TARGET_SYNC_CHECKING;
+    if (report.state == RUN_PREPARED) return instance->handover == HANDOVER_PREPARING && is_awaited;
     return report.state != RUN_STARTING || is_new_error(&instance->target.waiting, report.error);
 }
 

@@ -239,7 +239,8 @@ struct instance {
     struct assignment current; /* The active assignment. It has no worker if the instance is unplaced. */
     /* Destination of the move in progress, if it has a worker. Always uses the desired program. */
     struct assignment target;
-    bool target_was_standby; /* The target was the standby, so it already has the state. */
+    enum target_sync target_sync;
+    bool target_was_standby; /* The target is the confirmed standby in `copies`, so it already has the state. */
     struct standby standby;
     uint64_t last_epoch; /* Highest epoch assigned so far. */
     char *sessions; /* See run_assignment.sessions. */
@@ -523,8 +524,8 @@ uint32_t program_connectors(const struct control *c, struct program_view program
                             uint32_t out_max);
 /* True if the target of a move should prepare but not connect yet. */
 bool instance_is_target_paused(const struct instance *instance);
-/* True if the target must reach its connectors before it reports as prepared. This applies to probes, rebalancing, and
- * updates of a running instance. */
+/* True if the target must reach its connectors before it reports as prepared. This applies to probes, to
+ * rebalancing, to updates of a running instance, and to moves of its state unless its worker is shutting down. */
 bool instance_must_reach(const struct instance *instance);
 /* True for a probe, a migration that completes only if the target can reach a connector that the source cannot. Accepts
  * NULL. */
@@ -542,7 +543,9 @@ bool instance_report_changes_state(const struct instance *instance, const struct
                                    struct report_view report);
 /* True if a standby that reports this state has stopped replicating. */
 bool standby_has_ended(enum run_state state);
-/* True if the standby status in the primary's report would change the state. */
+/* True if the source of a move must replicate to the target. */
+bool instance_is_target_copying(const struct instance *instance);
+/* True if the status of the standby or of the target in the primary's report would change the state. */
 bool instance_standby_report_is_new(const struct instance *instance, const struct worker *worker, uint64_t epoch,
                                     uint64_t standby, uint64_t standby_lost);
 /* True if COMMAND_WORKER_SILENT would have an effect. This requires the worker to host a standby, or a primary with an

@@ -26,9 +26,14 @@ void standby_update_wanted(struct control *c, struct instance *instance);
 bool is_at_limit(size_t count, uint32_t count_max);
 /* True if the planner must check instances with this status. */
 bool status_needs_attention(enum instance_status status);
-/* True if the instance is on a live worker and is not being updated, removed or moved. A probe that is still preparing
- * does not count as a move. */
+/* True if the instance is on a live worker and is not being updated, removed or moved. A move does not count while it
+ * is preparing, if it is a probe or its target is becoming a standby. */
 bool instance_is_in_place(const struct instance *instance);
+/* True if the primary has the state open and could replicate it to the target of a move. It need not be connected. */
+bool instance_can_replicate(const struct instance *instance);
+/* True if the source's report shows that the target of its move has reached sync or was lost. */
+bool instance_target_report_is_new(const struct instance *instance, const struct worker *worker, uint64_t epoch,
+                                   uint64_t standby, uint64_t standby_lost);
 bool instance_can_fail_over(const struct instance *instance);
 bool instances_are_siblings(const struct instance *a, const struct instance *b);
 /* Returns the given replica, or NULL if it does not exist or has unsubscribed. */

@@ -24,10 +24,13 @@ bool standby_take_over(struct change *change, struct instance *instance, const c
     return true;
 }
 
-/* True if a move may switch directly to the standby. A rebalance must not risk an outage, so its target first has to
- * reach the brokers. */
-static bool may_switch(const struct instance *instance, enum move_reason reason)
+/* True if a move may switch to the standby without a check of its connectors. A drain must empty its worker, and a
+ * pipeline that is not running risks no outage. */
+static bool may_switch(const struct control *c, const struct instance *instance, enum move_reason reason)
 {
+    if (standby_moves_state(c, instance, reason))
+        return reason == MOVE_DRAIN ||
+               (reason == MOVE_MANUAL && (!instance->current.is_running || instance->current.worker->is_leaving));
     return (reason == MOVE_MANUAL || reason == MOVE_DRAIN) && instance_runs_undisturbed(instance);
 }
 
@@ -38,7 +41,7 @@ bool standby_switch(struct change *change, struct instance *instance, struct wor
     if (target == NULL || instance->standby.worker != target || !instance->standby.is_in_sync ||
         !worker_is_ready(target))
         return false;
-    if (!may_switch(instance, reason)) return false;
+    if (!may_switch(change->c, instance, reason)) return false;
     standby_release(change, instance);
     instance_switch(change, instance, target, epoch, reason, migration_id);
     return true;

@@ -26,7 +26,8 @@ static struct connector_def connector_of(const struct connector_spec *connector,
 
 static bool is_standby(const struct instance *instance, uint64_t epoch)
 {
-    return epoch == instance->standby.epoch;
+    bool is_target = instance_is_target_paused(instance) && epoch == instance->target.epoch;
+    return epoch == instance->standby.epoch || (is_target && instance->target_sync != TARGET_SYNC_NONE);
 }
 
 /* Returns the origin of an assignment without its URL. A standby uses only the generation. */
@@ -51,6 +52,17 @@ static uint64_t standby_epoch_of(const struct instance *instance, uint64_t epoch
 static bool is_paused(const struct instance *instance, uint64_t epoch)
 {
     return is_standby(instance, epoch) || (instance_is_target_paused(instance) && epoch == instance->target.epoch);
+}
+
+static bool must_reach(const struct instance *instance, uint64_t epoch)
+{
+    return epoch == instance->target.epoch && instance_must_reach(instance);
+}
+
+/* Returns the epoch of the move's target if the assignment must replicate to it, or 0. */
+static uint64_t target_epoch_of(const struct instance *instance, uint64_t epoch)
+{
+    return epoch == instance->current.epoch && instance_is_target_copying(instance) ? instance->target.epoch : 0;
 }
 
 static const struct connector_def *connectors_of(const struct control *control, struct program_view program,
@@ -136,6 +148,15 @@ static struct run_standby standby_of(const struct instance *instance, uint64_t e
     OWNED(text_builder) url = {0};
     append_url(instance, standby->worker, "standby", epoch, standby->epoch, &url);
     return (struct run_standby){.epoch = standby->epoch, .url = arena_text(arena, text_builder_view(&url)).data};
+}
+
+static struct run_standby target_of(const struct instance *instance, uint64_t epoch, struct arena *arena)
+{
+    if (target_epoch_of(instance, epoch) == 0) return (struct run_standby){0};
+    OWNED(text_builder) url = {0};
+    append_url(instance, instance->target.worker, "standby", epoch, instance->target.epoch, &url);
+    return (struct run_standby){.epoch = instance->target.epoch,
+                                .url = arena_text(arena, text_builder_view(&url)).data};
 }
 
 /* Returns one URL per replica for fetching its state at the rescale barrier, or "-" if that state is lost. These
@@ -243,13 +264,14 @@ static struct run_assignment assignment_of(const struct control *control, const 
         .state_disk = pipeline->state_disk,
         .state_budget_bytes = pipeline->state_budget == NULL ? 0 : state_budget_parse(pipeline->state_budget),
         .is_paused = is_paused(instance, epoch),
-        .must_reach_brokers = is_paused(instance, epoch) && instance_must_reach(instance),
+        .must_reach_brokers = must_reach(instance, epoch),
         .is_draining = program.is_draining,
         .is_group_paused = instance_must_pause(instance),
         .sessions = instance->sessions,
         .origin = origin_of(instance, epoch),
         .is_standby = is_standby(instance, epoch),
         .standby = standby_of(instance, epoch, arena),
+        .target = target_of(instance, epoch, arena),
         .barrier = barrier_of(control, instance, pipeline, arena),
     };
     if (!assignment.origin.is_local && !assignment.is_standby)
@@ -317,6 +339,8 @@ struct sent_assignment {
     enum run_wait awaits_predecessors;
     uint64_t index; /* The worker's desired_index when this pipeline was last seen among its assignments. */
     uint64_t coverage_version; /* The version of the group that run_assignment.coverage describes, or 0. */
+    uint64_t target; /* The epoch in run_assignment.target. */
+    bool must_reach;
 };
 
 static uint64_t coverage_version_of(const struct instance *instance)
@@ -336,7 +360,8 @@ static bool is_same(const struct sent_assignment *a, const struct sent_assignmen
     return a->epoch == b->epoch && a->standby == b->standby && a->is_paused == b->is_paused &&
            a->is_draining == b->is_draining && a->is_primary == b->is_primary &&
            a->has_standby_url == b->has_standby_url && a->is_group_paused == b->is_group_paused &&
-           a->awaits_predecessors == b->awaits_predecessors && a->coverage_version == b->coverage_version;
+           a->awaits_predecessors == b->awaits_predecessors && a->coverage_version == b->coverage_version &&
+           a->target == b->target && a->must_reach == b->must_reach;
 }
 
 static void free_records(struct map *records)
@@ -362,7 +387,8 @@ static void send_full_set(struct push *push, const struct control *control, cons
                     (struct sent_assignment){sent->epoch, sent->standby.epoch, sent->is_paused, sent->is_draining,
                                              run_origin_is_primary(&sent->origin), sent->standby.url != NULL,
                                              sent->is_group_paused, sent->awaits_predecessors, worker->desired_index,
-                                             coverage_version_of(control_instance(control, sent->pipeline_id))});
+                                             coverage_version_of(control_instance(control, sent->pipeline_id)),
+                                             sent->target.epoch, sent->must_reach_brokers});
     }
     ws_desired_send(&desired, sink);
     free_records(&before);
@@ -401,7 +427,9 @@ static void assign_if_new(void *arg, const struct instance *instance, uint64_t e
                                               instance_must_pause(instance),
                                               instance_awaits_predecessors(instance),
                                               difference->worker->desired_index,
-                                              coverage_version_of(instance)};
+                                              coverage_version_of(instance),
+                                              target_epoch_of(instance, epoch),
+                                              must_reach(instance, epoch)};
     struct sent_assignment *stored = map_get_cstr(&difference->push->sent, instance->pipeline_id);
     if (stored != NULL && is_same(stored, &sent_assignment)) {
         stored->index = sent_assignment.index;

@@ -17,7 +17,7 @@ import pytest
 from tests.harness.cluster import Cluster
 from tests.harness.load import Sink, Source, new_client
 from tests.harness.preload import PowerCut
-from tests.harness.process import wait_until
+from tests.harness.process import free_port, wait_until
 from tests.process.state_test import (
     LONG,
     PROGRAM,
@@ -248,8 +248,7 @@ def start_migration_to_third_worker(cluster):
 
 
 def test_state_survives_a_crash_of_the_primary_during_a_migration():
-    """Each iteration kills the primary slightly later. The standby is kept until the target has the complete state, and
-    takes over if the transfer fails."""
+    """Each iteration kills the primary slightly later. The standby stays in sync until the target takes over."""
     with Cluster(coordinators=3, workers=3, key="secret") as cluster:
         deploy(cluster, PROGRAM.replace(")\n", ", qos: 2)\n"))
         results, moment = Results(cluster.broker.port, qos=2), threading.Event()
@@ -266,6 +265,39 @@ def test_state_survives_a_crash_of_the_primary_during_a_migration():
         expected = finish(source, results)
         assert source.sent > LONG and differences(results.results, expected) == []
         assert cluster.events_of("state_lost") == [] and placement_field(cluster, "states_lost") == {"p": 0}
+
+
+def migrate(cluster, target):
+    """Migrates the pipeline and returns the final status of the migration."""
+    response = cluster.api().post("pipelines/g/p/migrate", {"target_worker_id": target})
+    assert response.status == 202, response
+    path = f"migrations/{response.json['migration_id']}"
+    wait_until(lambda: cluster.api().get(path).json["finished_at"], 30, "the migration to end")
+    return cluster.api().get(path).json["status"]
+
+
+def test_migration_target_becomes_a_standby_and_takes_over():
+    """The last worker advertises a closed port, so it cannot be synchronized. Results are exact even at QoS 1."""
+    with Cluster(coordinators=1, workers=4) as cluster:
+        deaf = cluster.workers[-1]
+        deaf.process.terminate()
+        deploy(cluster, PROGRAM)
+        results = Results(cluster.broker.port)
+        source = Source(cluster.broker.port, ["in/0"]).start(RATE)
+        for to_standby in (False, True, False):
+            results.wait_distinct(results.distinct() + RATE // 20)
+            standby_worker, primary = wait_in_sync(cluster), placement_of(cluster)[0]
+            third = next(w.id for w in cluster.workers if w.id not in (standby_worker, primary))
+            assert migrate(cluster, standby_worker if to_standby else third) == "completed"
+        before = wait_in_sync(cluster), placement_field(cluster, "epoch")
+        deaf.flags = [*deaf.flags, "--advertise-address", f"http://127.0.0.1:{free_port()}"]
+        deaf.start()
+        cluster.wait_workers_ready()
+        assert migrate(cluster, deaf.id) == "failed: the source worker could not replicate the state to the target"
+        assert (wait_in_sync(cluster), placement_field(cluster, "epoch")) == before
+        expected = finish(source, results)
+        assert differences(results.results, expected) == []
+        assert not any("standby_diverged" in line for worker in cluster.workers for line in worker.process.lines)
 
 
 def with_state_dirs(cluster, folder):

@@ -14,7 +14,19 @@
 #include "tests/sim/cluster.h"
 #include "worker/agent/agent.h"
 
-enum link { LINK_NONE, LINK_SYNCING, LINK_IN_SYNC, LINK_LOST };
+#define TARGET_FAILURES_MAX \
+    100u /* Ticks without a connection after which the target of a move is reported as lost. \
+          */
+
+enum link_phase { LINK_NONE, LINK_SYNCING, LINK_IN_SYNC, LINK_LOST };
+struct link { /* Replication to the standby or to the target of a move. */
+    enum link_phase phase;
+    uint64_t epoch; /* 0 if there is no link. */
+    char worker[8];
+    /* While syncing, the ticks until the sync completes. Once in sync, the consecutive ticks without a response. */
+    uint32_t ticks;
+    uint32_t failures;
+};
 struct run {
     struct model *model;
     uint64_t last_input; /* Number of the last input included in the state. */
@@ -23,11 +35,7 @@ struct run {
     char origin_on[8]; /* The worker in the origin's URL, or "". */
     struct run_copy copy; /* Describes last_input. Zeroed until the instance has a state. */
     enum run_claim claim;
-    enum link link; /* Status of the replication link to the standby. */
-    uint64_t standby; /* Epoch of the standby, or 0 if there is none. */
-    char standby_on[8];
-    /* While syncing, the ticks until the sync completes. Once in sync, the consecutive ticks without a response. */
-    uint32_t link_ticks;
+    struct link standby, target;
     char pipeline_id[40];
     uint64_t epoch, seq;
     uint64_t program; /* Hash of the assigned program. */
@@ -73,6 +81,11 @@ static bool is_replacing(const struct run *run)
 {
     return is_holder(run) && cluster_pipeline(run->model->cluster, run->pipeline_id)->program != run->program;
 }
+static uint64_t epoch_in_phase(const struct run *run, enum link_phase phase)
+{
+    if (run->target.phase == phase) return run->target.epoch;
+    return run->standby.phase == phase ? run->standby.epoch : 0;
+}
 static void report(struct run *run, enum run_state state, bool needs_confirm)
 {
     struct run_report message = {
@@ -80,14 +93,14 @@ static void report(struct run *run, enum run_state state, bool needs_confirm)
         .epoch = run->epoch,
         .state = state,
         .is_previous_running = is_replacing(run),
-        .error = state == RUN_FAILED                                                               ? "broken"
-                 : state == RUN_STARTING && run->link != LINK_LOST && run->claim == RUN_CLAIM_NONE ? "away"
-                                                                                                   : NULL,
+        .error = state == RUN_FAILED                                                                        ? "broken"
+                 : state == RUN_STARTING && run->standby.phase != LINK_LOST && run->claim == RUN_CLAIM_NONE ? "away"
+                                                                                                            : NULL,
         .is_stateful = run->model->cluster->has_state,
         .has_state = run->last_input > 0,
         .claim = run->claim,
-        .standby = run->link == LINK_IN_SYNC ? run->standby : 0,
-        .standby_lost = run->link == LINK_LOST ? run->standby : 0};
+        .standby = epoch_in_phase(run, LINK_IN_SYNC),
+        .standby_lost = epoch_in_phase(run, LINK_LOST)};
     run->state = state;
     agent_report(run->model->agent, &message, needs_confirm);
 }
@@ -189,8 +202,8 @@ static void on_built(void *arg)
         return;
     }
     /* The standby belongs to the previous program. Report it as lost and wait for on_confirm(). */
-    if (run->standby != 0 && run->standby < run->epoch) {
-        run->link = LINK_LOST;
+    if (run->standby.epoch != 0 && run->standby.epoch < run->epoch) {
+        run->standby.phase = LINK_LOST;
         run->is_waiting = true;
         report(run, RUN_STARTING, false);
     } else if (run->is_paused)
@@ -212,12 +225,13 @@ static void set_origin(struct run *run, const struct run_origin *origin)
     run->origin_on[0] = '\0';
     if (origin->url != NULL) copy_host(run->origin_on, origin->url);
 }
-static void set_standby(struct run *run, const struct run_standby *standby)
+static void set_link(struct link *link, const struct run_standby *standby)
 {
-    if (standby->epoch == run->standby) return;
-    run->link = LINK_NONE;
-    run->standby = standby->epoch;
-    if (standby->url != NULL) copy_host(run->standby_on, standby->url);
+    if (standby->epoch == link->epoch) return;
+    link->phase = LINK_NONE;
+    link->epoch = standby->epoch;
+    link->failures = 0;
+    if (standby->url != NULL) copy_host(link->worker, standby->url);
 }
 static int on_run(void *self, const struct run_assignment *assignment)
 {
@@ -239,7 +253,8 @@ static int on_run(void *self, const struct run_assignment *assignment)
     (void)snprintf(run->pipeline_id, sizeof run->pipeline_id, "%s", assignment->pipeline_id);
     run->is_standby = assignment->is_standby;
     set_origin(run, &assignment->origin);
-    set_standby(run, &assignment->standby);
+    set_link(&run->standby, &assignment->standby);
+    set_link(&run->target, &assignment->target);
     map_put_cstr(&m->runs, run->pipeline_id, run);
     run->timer = net_timer_start(m->loop, random_ms(m, 5, 60), 0, on_built, run);
     return 0;
@@ -249,12 +264,21 @@ static void on_confirm(void *self, const struct run_assignment *assignment)
     struct model *m = self;
     struct run *run = map_get_cstr(&m->runs, assignment->pipeline_id);
     if (run == NULL || run->epoch != assignment->epoch || run->is_stopping) return;
+    if (assignment->is_paused) {
+        bool must_report = run->must_reach != assignment->must_reach_brokers;
+        run->must_reach = assignment->must_reach_brokers;
+        if (must_report && run->timer == NULL) run->timer = net_timer_start(m->loop, 1, 0, on_built, run);
+        return;
+    }
     bool may_connect = run->is_waiting || (run->is_paused && run->state == RUN_PREPARED);
     run->is_paused = false;
     run->was_standby |= run->is_standby;
     run->is_standby = false;
     set_origin(run, &assignment->origin);
-    set_standby(run, &assignment->standby);
+    set_link(&run->standby, &assignment->standby);
+    bool has_hidden_loss = run->standby.phase == LINK_LOST && run->target.phase == LINK_LOST;
+    set_link(&run->target, &assignment->target);
+    if (has_hidden_loss) report(run, run->state, false);
     if (may_connect && run->timer == NULL) run->timer = net_timer_start(m->loop, 1, 0, on_built, run);
 }
 
@@ -341,44 +365,47 @@ static void on_exit_code(void *self, int exit_code)
 /* ---- Replication ---- */
 /* Returns the standby instance, or NULL if it is not accepting replication. A real standby would close the link in that
  * case. */
-static struct run *standby_of(const struct run *run)
+static struct run *standby_of(const struct run *run, const struct link *link)
 {
-    const struct model *model = sim_model(run->model->cluster->sim, run->standby_on);
+    const struct model *model = sim_model(run->model->cluster->sim, link->worker);
     struct run *standby = model == NULL ? NULL : map_get_cstr(&model->runs, run->pipeline_id);
-    return standby != NULL && standby->epoch == run->standby && standby->is_standby && standby->state == RUN_PREPARED
+    return standby != NULL && standby->epoch == link->epoch && standby->is_standby && standby->state == RUN_PREPARED
                ? standby
                : NULL;
 }
-static void advance_sync(struct run *run, struct run *standby, bool has_responded)
+static void advance_sync(struct run *run, struct link *link, struct run *standby, bool has_responded)
 {
     if (standby == NULL || !has_responded) {
-        run->link = LINK_NONE;
-    } else if (run->link == LINK_NONE) {
-        run->link = LINK_SYNCING;
-        run->link_ticks = (uint32_t)random_ms(run->model, 1, 10);
-    } else if (--run->link_ticks == 0) {
+        link->phase = LINK_NONE;
+        if (link != &run->target || ++link->failures < TARGET_FAILURES_MAX) return;
+        link->phase = LINK_LOST;
+        report(run, RUN_RUNNING, false);
+    } else if (link->phase == LINK_NONE) {
+        link->phase = LINK_SYNCING;
+        link->ticks = (uint32_t)random_ms(run->model, 1, 10);
+    } else if (--link->ticks == 0) {
         standby->last_input = run->last_input;
         standby->copy = run->copy;
         standby->copy.held_epoch = standby->epoch;
-        run->link = LINK_IN_SYNC;
+        link->phase = LINK_IN_SYNC;
         report(run, RUN_RUNNING, false);
     }
 }
-/* Advances replication by one tick. Returns true if the last input may be acknowledged. */
-static bool replicate(struct run *run)
+/* Advances one link by one tick. Returns true if it allows the last input to be acknowledged. */
+static bool replicate(struct run *run, struct link *link)
 {
-    if (run->standby == 0) return true;
+    if (link->epoch == 0) return true;
     /* The standby may be taking over, so wait for the coordinator's decision. */
-    if (run->link == LINK_LOST) return false;
-    struct run *standby = standby_of(run);
-    bool has_responded = sim_can_communicate(run->model->cluster->sim, run->model->name, run->standby_on);
-    if (run->link != LINK_IN_SYNC) {
-        advance_sync(run, standby, has_responded);
+    if (link->phase == LINK_LOST) return false;
+    struct run *standby = standby_of(run, link);
+    bool has_responded = sim_can_communicate(run->model->cluster->sim, run->model->name, link->worker);
+    if (link->phase != LINK_IN_SYNC) {
+        advance_sync(run, link, standby, has_responded);
         return true;
     }
-    run->link_ticks = has_responded ? 0 : run->link_ticks + 1;
-    if (standby == NULL || run->link_ticks > 2) {
-        run->link = LINK_LOST;
+    link->ticks = has_responded ? 0 : link->ticks + 1;
+    if (standby == NULL || link->ticks > 2) {
+        link->phase = LINK_LOST;
         report(run, RUN_RUNNING, false);
         return false;
     }
@@ -394,7 +421,8 @@ static void read_input(struct run *run)
     if (run->last_input < pipeline->acknowledged)
         cluster_violation(run->model->cluster, "the state of a running pipeline lacks acknowledged inputs",
                           run->pipeline_id, run->epoch);
-    if (!replicate(run)) return;
+    bool has_standby_confirmed = replicate(run, &run->standby);
+    if (!replicate(run, &run->target) || !has_standby_confirmed) return;
     pipeline->acknowledged = run->last_input;
     run->last_input++;
     if (run->last_input == 1) report(run, RUN_RUNNING, false); /* Report that the pipeline now has state. */

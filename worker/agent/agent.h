@@ -14,7 +14,7 @@ struct agent_work { /* Callbacks that control pipelines. They must remain valid 
     /* Starts an instance. If this returns 0, the status is reported later through agent_report. Any error marks the
      * instance as failed. `assignment` is borrowed. */
     int (*run)(void *self, const struct run_assignment *assignment);
-    /* Confirms that this worker owns a running or paused instance. */
+    /* Confirms that this worker owns a running or paused instance, or updates the assignment of a standby. */
     void (*confirm)(void *self, const struct run_assignment *assignment);
     void (*drain)(void *self, const char *pipeline_id, uint64_t epoch);
     /* Stops an instance and reports the result later. Returns false if nothing is running, in which case the instance

@@ -176,6 +176,7 @@ struct session_view session_get_view(const struct session *s)
         if (instance->epoch == 0 || instance->state == RUN_STOPPED || instance->state == RUN_DRAINED) continue;
         view.instances[instance->state]++;
         view.instances_with_state += instance->is_stateful || instance->has_state;
+        view.is_copying |= instance->has_target;
     }
     return view;
 }

@@ -66,6 +66,7 @@ struct instance {
     bool is_previous_running;
     bool is_paused, has_retired_sessions;
     uint64_t standby, standby_lost;
+    bool has_target; /* The latest assignment has run_assignment.target. */
     uint64_t stopped_ms;
     uint64_t mark; /* Value of session->mark for the latest Desired set that included this instance. */
     /* Value of session->mark for the latest Desired set that listed this instance as undeployed. */

@@ -214,10 +214,11 @@ static void apply_assignment(struct session *s, const struct run_assignment *ass
     instance->mark = s->mark;
     if (!accept_command_index(s, instance, index)) return;
     if (assignment->epoch < instance->epoch_seen) return;
+    instance->has_target = assignment->target.epoch != 0;
     if (assignment->epoch > instance->epoch_seen || instance->epoch == 0) {
         start_instance(s, instance, assignment);
     } else if (is_live(instance)) {
-        if (!assignment->is_paused) confirm(s, instance, assignment);
+        if (!assignment->is_paused || assignment->is_standby) confirm(s, instance, assignment);
         if (assignment->is_draining) drain(s, instance);
     } else {
         bool is_drained = instance->state == RUN_DRAINED && instance->epoch == assignment->epoch;

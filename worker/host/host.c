@@ -27,6 +27,7 @@ static void slot_free(struct pipeline_slot *slot)
     free(slot->origin_url);
     free(slot->cluster_id);
     free(slot->assigned_standby_url);
+    free(slot->target.url);
     free(slot->pipeline_id);
     free(slot->group);
     free(slot->name);
@@ -359,6 +360,21 @@ void host_set_paused(struct host *host, const struct run_assignment *spec)
     struct pipeline_slot *slot = host_slot(host, spec->pipeline_id);
     if (slot != NULL && slot->epoch == spec->epoch) slot_set_paused(slot, spec);
 }
+static void on_prepare_task(struct thread_task *task)
+{
+    struct pipeline_slot *slot = slot_of_task(task);
+    if (slot->phase != SLOT_PAUSED || slot->next == NULL || slot->instance != NULL || slot->state == RUN_FAILED) return;
+    slot_stop_preflight(slot);
+    slot->needs_report = true;
+    slot_prepare(slot);
+}
+void host_set_must_reach(struct host *host, const struct run_assignment *spec)
+{
+    struct pipeline_slot *slot = host_slot(host, spec->pipeline_id);
+    if (slot == NULL || slot->epoch != spec->epoch || slot->must_reach == spec->must_reach_brokers) return;
+    slot->must_reach = spec->must_reach_brokers;
+    slot_post(slot, on_prepare_task);
+}
 static void slot_set_coverage(struct pipeline_slot *slot, struct run_coverage coverage)
 {
     if (text_equal(text_of(slot->coverage.shards), text_of(coverage.shards)) &&
@@ -390,6 +406,7 @@ static void slot_apply_assignment(struct pipeline_slot *slot, const struct run_a
     slot_enter(slot, spec->is_paused ? SLOT_PAUSED : SLOT_ACTIVE);
     slot->is_standby = spec->is_standby;
     slot_assign_standby(slot, &spec->standby);
+    slot_assign_target(slot, &spec->target);
     slot->must_reach = spec->must_reach_brokers;
     slot->is_draining = spec->is_draining;
     slot_set_paused(slot, spec);

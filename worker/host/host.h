@@ -135,6 +135,10 @@ MUST_CHECK int host_read_savepoint(struct host *host, const char *pipeline_id, c
 void host_set_standby(struct host *host, const char *pipeline_id, uint64_t epoch, const struct run_standby *standby);
 /* True if the standby of this pipeline runs here, and its primary's connection is open. */
 bool host_has_primary(const struct host *host, const char *pipeline_id);
+/* Applies a change of run_assignment.target. */
+void host_set_target(struct host *host, const char *pipeline_id, uint64_t epoch, const struct run_standby *target);
+/* Applies a change of must_reach_brokers to a paused assignment, which then reports its status again. */
+void host_set_must_reach(struct host *host, const struct run_assignment *spec);
 /* Accepts a primary's replication connection for the local standby at `epoch`. On success, the request becomes a tunnel
  * and must not be used again. Returns ERR_NOT_FOUND if there is no such standby and ERR_BUSY if it is not ready. */
 MUST_CHECK int host_accept_replication(struct host *host, const char *pipeline_id, uint64_t epoch,

@@ -139,6 +139,11 @@ struct pipeline_slot {
     char *assigned_standby_url;
     uint64_t previous_standby; /* Epoch of the standby of the instance that an update will replace, or 0. */
     uint64_t standby, standby_lost; /* See struct run_report. */
+    struct {
+        uint64_t epoch; /* 0 if there is none. */
+        char *url;
+        bool is_in_sync, is_lost;
+    } target; /* See run_assignment.target. */
     uint64_t started_wall_ms;
     uint32_t thread_index;
     struct build_job *job; /* The job that is building the instance for `epoch`. */
@@ -265,6 +270,7 @@ void slot_stop_standby(
     struct pipeline_slot *slot); /* Stops acknowledging replicated records. callbacks->advance follows. */
 /* Records the standby of a new assignment. */
 void slot_assign_standby(struct pipeline_slot *slot, const struct run_standby *standby);
+void slot_assign_target(struct pipeline_slot *slot, const struct run_standby *target);
 void slot_configure_replication(
     struct pipeline_slot *slot); /* Sends the assigned standby to the instance's data thread. */
 void slot_on_standby(struct pipeline_slot *slot, const struct instance_report *report);

@@ -14,13 +14,14 @@ struct standby_task {
     struct thread_task task;
     struct instance *instance;
     struct standby_config config;
-    char *url; /* Owns the URL that `config` points to. */
+    char *url, *target_url; /* Own the URLs that `config` points to. */
 };
 static void on_standby_task(struct thread_task *task)
 {
     struct standby_task *request = container_of(task, struct standby_task, task);
     instance_set_standby(request->instance, &request->config);
     free(request->url);
+    free(request->target_url);
     free(request);
 }
 /* True if the open instance has the copy that the coordinators regard as the primary. */
@@ -46,7 +47,9 @@ void slot_configure_replication(struct pipeline_slot *slot)
         .task.run = on_standby_task,
         .instance = slot->instance,
         .url = is_alone || slot->assigned_standby_url == NULL ? NULL : mem_strdup(slot->assigned_standby_url)};
+    mem_replace(&task->target_url, slot->target.url);
     task->config = (struct standby_config){.standby = {is_alone ? 0 : slot->assigned_standby, task->url},
+                                           .target = {slot->target.epoch, task->target_url},
                                            .silence_ms = slot->host->silence_ms};
     data_thread_post(slot->instance->thread, &task->task);
 }
@@ -92,11 +95,34 @@ void host_set_standby(struct host *host, const char *pipeline_id, uint64_t epoch
     slot_configure_replication(slot);
     if (ends_previous) slot_on_standby_removed(slot);
 }
+void slot_assign_target(struct pipeline_slot *slot, const struct run_standby *target)
+{
+    slot->target.epoch = target->epoch;
+    mem_replace(&slot->target.url, target->url);
+    slot->target.is_in_sync = slot->target.is_lost = false;
+}
+void host_set_target(struct host *host, const char *pipeline_id, uint64_t epoch, const struct run_standby *target)
+{
+    struct pipeline_slot *slot = host_slot(host, pipeline_id);
+    if (slot == NULL || slot->epoch != epoch || slot_is_stopped(slot) || slot->target.epoch == target->epoch) return;
+    slot->needs_report |= slot->target.is_in_sync || slot->target.is_lost; /* It has hidden the standby's status. */
+    slot_assign_target(slot, target);
+    slot_configure_replication(slot);
+    host->callbacks->advance_later(slot);
+}
 void slot_on_standby(struct pipeline_slot *slot, const struct instance_report *report)
 {
-    if (slot->instance != report->instance || slot->assigned_standby != report->number) return;
-    slot->standby = report->kind == REPORT_STANDBY_IN_SYNC ? report->number : 0;
-    slot->standby_lost = report->kind == REPORT_STANDBY_LOST ? report->number : 0;
+    bool is_in_sync = report->kind == REPORT_STANDBY_IN_SYNC;
+    if (slot->instance != report->instance) return;
+    if (report->number == slot->target.epoch) {
+        slot->target.is_in_sync = is_in_sync;
+        slot->target.is_lost = !is_in_sync;
+    } else if (report->number == slot->assigned_standby) {
+        slot->standby = is_in_sync ? report->number : 0;
+        slot->standby_lost = is_in_sync ? 0 : report->number;
+    } else {
+        return;
+    }
     slot->needs_report = true;
     slot_refresh_state(slot);
 }

@@ -65,8 +65,8 @@ void slot_set_state(struct pipeline_slot *slot, enum run_state state, const char
                                 .is_previous_running = is_previous_running,
                                 .is_paused = slot->instance != NULL && slot->instance->status.is_paused,
                                 .has_retired_sessions = has_retired_sessions(slot->instance),
-                                .standby = slot->standby,
-                                .standby_lost = slot->standby_lost};
+                                .standby = slot->target.is_in_sync ? slot->target.epoch : slot->standby,
+                                .standby_lost = slot->target.is_lost ? slot->target.epoch : slot->standby_lost};
     host->events.on_state(host->events.self, &report, needs_confirm);
 }
 /* True if another worker may have taken the channel's session and no coordinator is available to confirm ownership. */

@@ -32,7 +32,7 @@ enum input_kind {
      * `position.offset` is connection.sink_state. */
     INPUT_SETTLED = 7,
     INPUT_ACKS_CONFIRMED = 8, /* Only the channel's newest `number` messages can still be redelivered. */
-    INPUT_HASH = 9, /* `number` is the hash of all outputs since the first snapshot. Sent only to standbys. */
+    INPUT_HASH = 9, /* `number` is the hash of the outputs since the previous one. Sent only to standbys. */
     INPUT_PING = 10, /* Requests an acknowledgement. Sent only to standbys. */
     INPUT_VERSION = 11, /* `topic` is the new struct state_version. INPUT_STATE carries the version in the same way. */
     INPUT_SERIES = 12, /* `number` is output_id.series for the outputs of the following records. */

@@ -21,6 +21,7 @@
     30000u /* Timeout for sending one chunk of a snapshot, and for loading a small snapshot. \
             */
 #define LOAD_BYTES_PER_MS 2000u /* The slowest rate at which a standby is expected to load and store a snapshot. */
+#define FAILURES_REPORTED 8u /* After this many retries, a failing link is logged and a move is cancelled. */
 #define CAUGHT_UP_RECORDS 256u /* A standby that lags by fewer records is considered caught up. */
 /* The longest expected wait of outputs for a joining standby, in addition to silence_ms, which covers the latency. */
 #define JOIN_WAIT_MS 2000u
@@ -66,7 +67,6 @@ struct primary {
     uint64_t acked_at_check; /* Value of `acked` when the timeout started. */
     /* Record count and send time of the current latency sample. `timed` is 0 if there is no sample. */
     uint64_t timed, timed_ns;
-    uint64_t hash; /* The last output hash that was sent. */
     size_t snapshot_bytes;
     struct fork_snapshot *snapshot; /* The forked snapshot in progress, or NULL. */
     struct bytes_buffer state, backlog; /* The large snapshot being sent, and the records queued since it was taken. */
@@ -77,27 +77,57 @@ struct primary {
 
 static void connect_to_standby(struct primary *p);
 
+static bool is_target(const struct primary *p)
+{
+    return p == p->replication->target;
+}
+
+/* Visits the link to the standby and then the link to the target, as far as they exist. */
+#define EACH_LINK(p, of) for (struct primary *p = (of)->primary; p != NULL; p = is_target(p) ? NULL : (of)->target)
+
 /* ---- Progress ---- */
 uint64_t primary_sent(const struct replication *replication)
 {
-    return replication->primary == NULL ? 0 : replication->primary->sent;
+    return replication->records;
+}
+
+/* Converts the acknowledged count to the numbering of replication.records. Requires an acknowledged snapshot. */
+static uint64_t records_acked(const struct primary *p)
+{
+    return p->replication->records - (p->sent - p->acked);
+}
+
+static bool has_unacked(const struct primary *p)
+{
+    return (p->phase == REPLICATION_JOINING || p->phase == REPLICATION_IN_SYNC) && p->acked < p->sent;
 }
 
 bool primary_is_ahead(const struct replication *replication, uint64_t records)
 {
-    const struct primary *p = replication->primary;
-    return primary_has_unacked(replication) &&
-           (p->acked < records || tcp_link_unsent_bytes(p->link) > UNSENT_BYTES_MAX);
+    EACH_LINK (p, replication)
+        if (has_unacked(p) && (records_acked(p) < records || tcp_link_unsent_bytes(p->link) > UNSENT_BYTES_MAX))
+            return true;
+    return false;
 }
 
 bool primary_has_unacked(const struct replication *replication)
 {
-    const struct primary *p = replication->primary;
-    return p != NULL && (p->phase == REPLICATION_JOINING || p->phase == REPLICATION_IN_SYNC) && p->acked < p->sent;
+    EACH_LINK (p, replication)
+        if (has_unacked(p)) return true;
+    return false;
 }
+
 enum replication_phase primary_phase(const struct replication *replication)
 {
-    return replication->primary == NULL ? REPLICATION_NONE : replication->primary->phase;
+    enum replication_phase phase = REPLICATION_NONE;
+    EACH_LINK (p, replication)
+        if (p->phase > phase) phase = p->phase;
+    return phase;
+}
+
+uint64_t primary_target_epoch(const struct replication *replication)
+{
+    return replication->target == NULL ? 0 : replication->target->epoch;
 }
 
 uint64_t primary_standby_epoch(const struct replication *replication)
@@ -110,22 +140,22 @@ const char *primary_sync_problem(const struct replication *replication)
     return replication->primary == NULL ? NULL : replication->primary->sync_problem;
 }
 
-uint64_t primary_acked(const struct replication *replication)
-{
-    return replication->primary->acked;
-}
-
 uint64_t primary_await(struct replication *replication, enum primary_urgency urgency)
 {
-    struct primary *p = replication->primary;
-    p->batched_acks += urgency == URGENCY_ACK;
-    p->is_urgent |= urgency == URGENCY_NOW;
-    return p->sent;
+    EACH_LINK (p, replication) {
+        p->batched_acks += urgency == URGENCY_ACK;
+        p->is_urgent |= urgency == URGENCY_NOW;
+    }
+    return replication->records;
 }
 
-static void release_deferred(struct primary *p, uint64_t count)
+/* Releases the effects that every standby has acknowledged, except for standbys that are still copying. */
+static void release_deferred(const struct replication *replication)
 {
-    p->replication->events->on_replicated(p->replication->self, count);
+    uint64_t count = UINT64_MAX;
+    EACH_LINK (p, replication)
+        if (p->phase >= REPLICATION_JOINING && records_acked(p) < count) count = records_acked(p);
+    replication->events->on_replicated(replication->self, count);
 }
 
 /* ---- Sending records ---- */
@@ -139,20 +169,21 @@ static bool is_snapshot_pending(const struct primary *p)
 }
 void primary_replicate(struct replication *replication, const struct input_record *record)
 {
-    struct primary *p = replication->primary;
-    p->sent++; /* Count the record even if the standby is lost, so that its effects stay deferred. */
-    if (!is_replicating(p)) return;
-    struct bytes_buffer *out = is_snapshot_pending(p) ? &p->backlog : tcp_link_out(p->link);
-    size_t before = out->length;
-    input_record_write(out, record);
-    if (replication->series.log_bytes != NULL) metric_add(replication->series.log_bytes, out->length - before);
+    replication->records++;
+    EACH_LINK (p, replication) {
+        p->sent++; /* Count the record even if the standby is lost, so that its effects stay deferred. */
+        if (!is_replicating(p)) continue;
+        struct bytes_buffer *out = is_snapshot_pending(p) ? &p->backlog : tcp_link_out(p->link);
+        size_t before = out->length;
+        input_record_write(out, record);
+        if (replication->series.log_bytes != NULL) metric_add(replication->series.log_bytes, out->length - before);
+    }
 }
 void primary_replicate_hash(struct replication *replication)
 {
-    struct primary *p = replication->primary;
-    if (p->hash == replication->outputs_hash || !is_replicating(p)) return;
-    p->hash = replication->outputs_hash;
-    primary_replicate(replication, &(struct input_record){.kind = INPUT_HASH, .number = p->hash});
+    if (replication->outputs_hash == 0) return;
+    primary_replicate(replication, &(struct input_record){.kind = INPUT_HASH, .number = replication->outputs_hash});
+    replication->outputs_hash = 0;
 }
 
 /* ---- Closing the link ---- */
@@ -193,30 +224,31 @@ static void log_standby_event(const struct primary *p, enum event event, const c
 static void fail_link(struct primary *p, const char *why)
 {
     bool was_in_sync = p->phase == REPLICATION_IN_SYNC;
-    if (p->phase >= REPLICATION_COPYING || p->failures == 8)
+    if (p->phase >= REPLICATION_COPYING || p->failures == FAILURES_REPORTED)
         log_standby_event(p, was_in_sync ? EVENT_STANDBY_LOST : EVENT_STANDBY_WAITING, why);
     drop_link(p);
     if (was_in_sync) {
         p->phase = REPLICATION_LOST;
-        replication_notify(p->replication, PRIMARY_LOST);
+        replication_notify(p->replication, is_target(p) ? TARGET_LOST : PRIMARY_LOST);
         return;
     }
     mem_replace(&p->sync_problem, why);
     p->has_connect_problem = p->phase == REPLICATION_CONNECTING;
     p->phase = REPLICATION_WAITING;
-    release_deferred(p, UINT64_MAX);
+    release_deferred(p->replication);
     uint32_t doublings = p->failures > 7 ? 7 : p->failures;
     uint64_t pause_ms = RETRY_FIRST_MS << doublings;
     p->failures++;
     (void)uv_timer_start(&p->timer, on_retry_timer, pause_ms > RETRY_MAX_MS ? RETRY_MAX_MS : pause_ms, 0);
-    replication_notify(p->replication, PRIMARY_RETRYING);
+    replication_notify(p->replication,
+                       is_target(p) && p->failures > FAILURES_REPORTED ? TARGET_LOST : PRIMARY_RETRYING);
 }
 void primary_interrupt(struct replication *replication)
 {
-    struct primary *p = replication->primary;
-    if (p == NULL || p->link == NULL) return;
-    const char *busy_reason = replication->events->busy_reason(replication->self);
-    if (busy_reason != NULL) fail_link(p, busy_reason);
+    EACH_LINK (p, replication) {
+        const char *busy_reason = p->link == NULL ? NULL : replication->events->busy_reason(replication->self);
+        if (busy_reason != NULL) fail_link(p, busy_reason);
+    }
 }
 static uint64_t timeout_ms(const struct primary *p)
 {
@@ -294,7 +326,7 @@ static void advance_phase(struct primary *p)
     p->phase = REPLICATION_IN_SYNC;
     p->failures = 0;
     mem_free_at(&p->sync_problem);
-    replication_notify(p->replication, PRIMARY_IN_SYNC);
+    replication_notify(p->replication, is_target(p) ? TARGET_IN_SYNC : PRIMARY_IN_SYNC);
 }
 static void on_diverged(struct primary *p, const char *why)
 {
@@ -320,7 +352,7 @@ static void read_acks(struct primary *p, struct bytes bytes)
         metric_observe(p->replication->series.ack_seconds, (double)(clock_monotonic_ns() - p->timed_ns) / 1e9);
         p->timed = 0;
     }
-    release_deferred(p, p->acked);
+    release_deferred(p->replication);
     advance_phase(p);
     replication_notify(p->replication, PRIMARY_ACKED);
 }
@@ -363,7 +395,6 @@ static void send_inline_snapshot(struct primary *p)
 {
     drop_snapshot(p);
     p->sent = 1;
-    p->hash = p->replication->outputs_hash = 0;
     thread_activity.is_writing_snapshot = true;
     replication_write_snapshot(p->replication, tcp_link_out(p->link));
     thread_activity.is_writing_snapshot = false;
@@ -373,6 +404,7 @@ static void send_inline_snapshot(struct primary *p)
 static void on_snapshot_done(void *self, struct bytes_buffer *bytes)
 {
     struct primary *p = self;
+    primary_replicate_hash(p->replication); /* The hash must not span an inline snapshot. */
     p->snapshot = NULL;
     if (bytes == NULL) {
         send_inline_snapshot(p);
@@ -384,9 +416,10 @@ static void on_snapshot_done(void *self, struct bytes_buffer *bytes)
 }
 static void start_snapshot(struct primary *p)
 {
+    primary_replicate_hash(p->replication); /* The new standby's first hash starts at its snapshot. */
     p->phase = REPLICATION_COPYING;
     p->sent = 1;
-    p->acked = p->hash = p->replication->outputs_hash = 0;
+    p->acked = 0;
     p->snapshot_bytes = 0;
     p->round = (struct sync_round){0};
     if (p->has_connect_problem) mem_free_at(&p->sync_problem);
@@ -498,9 +531,8 @@ static bool may_batch(const struct primary *p)
     bool may_acks_wait = p->batched_acks < BATCH_ACKS && uv_now(&p->replication->thread->loop) >= p->batch_from_ms;
     return p->phase == REPLICATION_IN_SYNC && !p->is_urgent && p->may_batch && (p->batched_acks == 0 || may_acks_wait);
 }
-void primary_flush(struct replication *replication)
+static void flush_link(struct primary *p)
 {
-    struct primary *p = replication->primary;
     if (!is_replicating(p)) return;
     if (p->backlog.length > LAG_BYTES_MAX) {
         fail_link(p, TOO_SLOW);
@@ -515,35 +547,49 @@ void primary_flush(struct replication *replication)
         fail_link(p, TOO_SLOW);
 }
 
+void primary_flush(struct replication *replication)
+{
+    EACH_LINK (p, replication) flush_link(p);
+}
+
 /* ---- Lifecycle ---- */
 void primary_stop_batching(struct replication *replication)
 {
-    if (replication->primary == NULL) return;
-    replication->primary->may_batch = false;
+    EACH_LINK (p, replication) p->may_batch = false;
     primary_flush(replication);
+}
+
+static struct primary *link_new(struct replication *replication)
+{
+    struct primary *p = mem_zalloc(sizeof *p);
+    p->replication = replication;
+    p->may_batch = true;
+    (void)uv_timer_init(&replication->thread->loop, &p->timer);
+    (void)uv_timer_init(&replication->thread->loop, &p->write_timer);
+    return p;
+}
+
+static void configure_link(struct primary *p, const struct run_standby *standby, uint32_t silence_ms)
+{
+    if (p->epoch == standby->epoch) return;
+    drop_link(p);
+    p->phase = REPLICATION_NONE;
+    p->epoch = standby->epoch;
+    p->silence_ms = silence_ms;
+    p->failures = 0;
+    p->is_refusal_logged = false;
+    mem_free_at(&p->sync_problem);
+    mem_replace(&p->url, standby->url);
+    release_deferred(p->replication);
+    if (p->epoch != 0) connect_to_standby(p);
 }
 
 void primary_configure(struct replication *replication, const struct standby_config *config)
 {
-    struct primary *p = replication->primary;
-    uint64_t epoch = config->standby.epoch;
-    if (p == NULL) {
-        p = replication->primary = mem_zalloc(sizeof *p);
-        p->replication = replication;
-        p->may_batch = true;
-        (void)uv_timer_init(&replication->thread->loop, &p->timer);
-        (void)uv_timer_init(&replication->thread->loop, &p->write_timer);
-    }
-    drop_link(p);
-    p->phase = REPLICATION_NONE;
-    p->epoch = epoch;
-    p->silence_ms = config->silence_ms;
-    p->failures = 0;
-    p->is_refusal_logged = false;
-    mem_free_at(&p->sync_problem);
-    mem_replace(&p->url, config->standby.url);
-    release_deferred(p, UINT64_MAX);
-    if (epoch != 0) connect_to_standby(p);
+    if (replication->primary == NULL && config->standby.epoch == 0 && config->target.epoch == 0) return;
+    if (replication->primary == NULL) replication->primary = link_new(replication);
+    if (replication->target == NULL && config->target.epoch != 0) replication->target = link_new(replication);
+    EACH_LINK (p, replication) configure_link(p, is_target(p) ? &config->target : &config->standby, config->silence_ms);
 }
 static void on_closed(uv_handle_t *handle)
 {
@@ -560,9 +606,9 @@ static void on_write_timer_closed(uv_handle_t *handle)
 }
 void primary_close(struct replication *replication)
 {
-    struct primary *p = replication->primary;
-    if (p == NULL) return;
-    drop_link(p);
-    replication->primary = NULL;
-    uv_close((uv_handle_t *)&p->write_timer, on_write_timer_closed);
+    EACH_LINK (p, replication) {
+        drop_link(p);
+        uv_close((uv_handle_t *)&p->write_timer, on_write_timer_closed);
+    }
+    replication->primary = replication->target = NULL;
 }

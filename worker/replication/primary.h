@@ -2,6 +2,8 @@
  * another worker, followed by every input. Once the standby has caught up, the effects of an input are deferred until
  * the standby acknowledges that input. These effects are outputs, input acknowledgements and responses to injections.
  *
+ * During a move, the target is a second standby with its own link. Effects then wait for both.
+ *
  * Data thread only. */
 #pragma once
 
@@ -20,6 +22,7 @@ enum replication_phase {
 
 struct standby_config {
     struct run_standby standby; /* Copied. Epoch 0 means that there is no standby. */
+    struct run_standby target; /* Copied. Epoch 0 means that no move needs a copy. */
     uint32_t silence_ms;
 };
 
@@ -30,14 +33,15 @@ enum primary_urgency {
     URGENCY_NOW,
 };
 
-/* Replaces or removes the standby, which releases all deferred effects. */
+/* Replaces or removes the standby and the target if their epochs differ. Effects stop waiting for the previous ones. */
 void primary_configure(struct replication *replication, const struct standby_config *config);
 /* Disconnects the standby if replication_events.busy_reason now returns a reason. */
 void primary_interrupt(struct replication *replication);
 void primary_stop_batching(struct replication *replication);
 void primary_close(struct replication *replication);
-enum replication_phase primary_phase(const struct replication *replication);
+enum replication_phase primary_phase(const struct replication *replication); /* The later phase of the two links. */
 uint64_t primary_standby_epoch(const struct replication *replication); /* 0 without a standby. */
+uint64_t primary_target_epoch(const struct replication *replication); /* 0 without a target. */
 /* Why the assigned standby has not reached sync so far, or NULL if no reason is known. */
 const char *primary_sync_problem(const struct replication *replication);
 bool primary_has_unacked(const struct replication *replication); /* True if an acknowledgement is expected. */
@@ -61,6 +65,5 @@ void primary_replicate_hash(
 void primary_flush(struct replication *replication);
 /* Returns the count that on_replicated must reach to cover all records so far. */
 uint64_t primary_await(struct replication *replication, enum primary_urgency urgency);
-uint64_t primary_acked(const struct replication *replication);
 /* Queues a record that only requests an acknowledgement. */
 void primary_ping(struct replication *replication);

@@ -14,6 +14,8 @@ enum replication_status {
     PRIMARY_ACKED, /* The standby acknowledged records. */
     PRIMARY_RETRYING, /* The link failed before the standby was in sync. */
     PRIMARY_LOST, /* The link to an in-sync standby failed. */
+    TARGET_IN_SYNC, /* The target of a move has caught up and may take over. */
+    TARGET_LOST, /* The link to the target failed while it was in sync, or too often before. */
     STANDBY_STARTED, /* A new log begins. Discard the outputs of the previous one. */
     STANDBY_DISK_FAILED, /* The snapshot or the journal could not be written. */
     STANDBY_BATCH_END, /* All received records were applied. */
@@ -52,9 +54,11 @@ struct replication {
     /* Owned by the thread that runs the engine. */
     struct state_copy copy;
     struct primary *primary; /* NULL until a standby is first assigned. */
+    struct primary *target; /* The link to the target of a move. NULL until a target is first assigned. */
+    uint64_t records; /* The number of records replicated so far. Each link numbers them from its own snapshot. */
     struct standby_state *standby; /* Non-NULL while the instance is a standby or replays a journal. */
     struct journal *journal; /* NULL if the state is not stored on disk. */
-    uint64_t outputs_hash; /* Hash of all outputs since the standby's snapshot was taken. */
+    uint64_t outputs_hash; /* Hash of all outputs since the last INPUT_HASH or the snapshot. */
     /* The state comes from a standby of release 0.2.0 that never ran. A primary of that release could continue without
      * its standby before the coordinators recorded it, so the state may lack inputs. Included in snapshots. */
     bool is_unverified;

@@ -37,10 +37,11 @@ const char *standby_unusable_reason(const struct replication *replication)
 }
 /* Compares the output hashes. Journal replay skips the check, because a journal can start at any hash and a later perun
  * version may format outputs differently. */
-static int apply_hash(const struct replication *replication, const struct input_record *record,
-                      struct text_builder *why)
+static int apply_hash(struct replication *replication, const struct input_record *record, struct text_builder *why)
 {
-    if (!replication->standby->has_journal || record->number == replication->outputs_hash) return 0;
+    bool is_same = record->number == replication->outputs_hash;
+    replication->outputs_hash = 0;
+    if (is_same || !replication->standby->has_journal) return 0;
     replication->standby->unusable_reason = "the standby had diverged from the primary";
     text_append_format(why, "the standby's outputs differ from the primary's before record %" PRIu64,
                        replication->standby->applied + 1);

@@ -205,8 +205,10 @@ static void on_status(void *self, enum replication_status status)
     case STANDBY_STARTED: instance_drop_buffered(instance); return;
     case STANDBY_DISK_FAILED: instance_report_kind(instance, REPORT_STANDBY_DISK_FAILED); return;
     case STANDBY_BATCH_END: pipeline_batch_end(instance->pipeline); return;
-    case PRIMARY_IN_SYNC: takeover_on_in_sync(instance); return;
-    case PRIMARY_LOST: takeover_on_lost(instance); break;
+    case PRIMARY_IN_SYNC: takeover_on_in_sync(instance, primary_standby_epoch(instance->replication)); return;
+    case TARGET_IN_SYNC: takeover_on_in_sync(instance, primary_target_epoch(instance->replication)); return;
+    case PRIMARY_LOST: takeover_on_lost(instance, primary_standby_epoch(instance->replication)); break;
+    case TARGET_LOST: takeover_on_lost(instance, primary_target_epoch(instance->replication)); break;
     case PRIMARY_ACKED:
     case PRIMARY_RETRYING: break;
     }

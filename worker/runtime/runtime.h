@@ -380,8 +380,8 @@ bool tables_restore_staged(const struct channel *channel, uint64_t staging, uint
 
 /* ---- takeover.c ---- */
 
-void takeover_on_in_sync(struct instance *instance);
-void takeover_on_lost(struct instance *instance);
+void takeover_on_in_sync(struct instance *instance, uint64_t epoch);
+void takeover_on_lost(struct instance *instance, uint64_t epoch);
 uint64_t takeover_recovery_hint(const struct channel *channel); /* For the channel's first connection. */
 void takeover_promote(struct instance *instance); /* Call after opening the channels. */
 void takeover_on_connected(struct channel *channel); /* Call on every connect. */

@@ -11,11 +11,11 @@
 #include "worker/replication/standby.h"
 #include "worker/runtime/runtime.h"
 
-static void report_standby(struct instance *instance, enum report_kind kind)
+static void report_standby(struct instance *instance, enum report_kind kind, uint64_t epoch)
 {
     struct instance_report *report = mem_zalloc(sizeof *report);
     report->kind = kind;
-    report->number = primary_standby_epoch(instance->replication);
+    report->number = epoch;
     instance_report(instance, report);
 }
 
@@ -23,21 +23,20 @@ static void report_standby(struct instance *instance, enum report_kind kind)
 
 void instance_set_standby(struct instance *instance, const struct standby_config *config)
 {
-    if (instance_is_closing(instance) || primary_standby_epoch(instance->replication) == config->standby.epoch) return;
-    primary_configure(instance->replication, config);
+    if (!instance_is_closing(instance)) primary_configure(instance->replication, config);
 }
 
-void takeover_on_in_sync(struct instance *instance)
+void takeover_on_in_sync(struct instance *instance, uint64_t epoch)
 {
-    report_standby(instance, REPORT_STANDBY_IN_SYNC);
+    report_standby(instance, REPORT_STANDBY_IN_SYNC, epoch);
     for (uint32_t i = 0; i < instance->channels_count; i++) channel_replicate_hint(&instance->channels[i]);
 }
 
 /* ---- 2. The primary loses its standby ---- */
 
-void takeover_on_lost(struct instance *instance)
+void takeover_on_lost(struct instance *instance, uint64_t epoch)
 {
-    report_standby(instance, REPORT_STANDBY_LOST);
+    report_standby(instance, REPORT_STANDBY_LOST, epoch);
 }
 
 /* ---- 3. The promoted standby opens ---- */

@@ -193,10 +193,12 @@ TEST(restarted_diskless_workers_are_not_awaited)
     finish(&w, 1);
 }
 
-TEST(source_of_a_move_stays_primary_until_the_target_claims)
+/* The log of 0.2.0 must replay with the rules that wrote it. */
+TEST(source_of_a_move_in_an_old_log_stays_primary_until_the_target_claims)
 {
     struct world w;
     const struct instance *instance = start_pair(&w, true);
+    w.control->format = CONTROL_FORMAT_MIN;
     CHECK(world_move(&w, instance, "w3") == 0 && world_report(&w, "w3", "g", "p0", 3, RUN_PREPARED) == 0);
     CHECK_INT(world_report(&w, "w1", "g", "p0", 1, RUN_STOPPED), 0);
     CHECK_STR(instance->copies.primary.worker, "w1");

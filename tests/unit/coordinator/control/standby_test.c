@@ -480,16 +480,18 @@ TEST(move_is_aborted_to_wait_for_the_disk_state_of_a_lost_source)
     teardown(&w);
 }
 
-/* Starts moving p0 from w1 to w3 while its standby is on w2. With `is_prepared`, the move advances until w1 is asked to
+/* Starts moving p0 from w1 to w3 while its standby is on w2. With `is_in_sync`, w3 has caught up and w1 is asked to
  * stop. */
-static void setup_move_to_third(struct world *w, bool is_prepared)
+static void setup_move_to_third(struct world *w, bool is_in_sync)
 {
     setup_in_sync(w);
     CHECK_INT(world_move(w, world_instance(w, "p0"), "w3"), 0);
     CHECK_STR(world_show(w, "p0"), "p0 Migrating w1@1>w3@3+w2@2");
     CHECK_INT(instance_desired_epoch(world_instance(w, "p0"), control_worker(w->control, "w2")), 2);
-    if (is_prepared) CHECK_INT(world_report(w, "w3", "g", "p0", 3, RUN_PREPARED), 0);
-    CHECK_INT(instance_desired_epoch(world_instance(w, "p0"), control_worker(w->control, "w1")), !is_prepared);
+    CHECK_INT(world_report(w, "w3", "g", "p0", 3, RUN_PREPARED), 0);
+    if (is_in_sync) CHECK_INT(world_report_primary(w, "p0", 3, 0), 0);
+    CHECK_STR(world_show(w, "p0"), "p0 Migrating w1@1>w3@3+w2@2");
+    CHECK_INT(instance_desired_epoch(world_instance(w, "p0"), control_worker(w->control, "w1")), !is_in_sync);
 }
 
 TEST(standby_is_kept_during_a_move_to_a_third_worker)
@@ -498,7 +500,8 @@ TEST(standby_is_kept_during_a_move_to_a_third_worker)
     setup_move_to_third(&w, true);
     CHECK_INT(world_report(&w, "w1", "g", "p0", 1, RUN_STOPPED), 0);
     CHECK(!instance_is_target_paused(world_instance(&w, "p0")));
-    CHECK_STR(world_show(&w, "p0"), "p0 Migrating w1@1>w3@3+w2@2");
+    CHECK_STR(world_show(&w, "p0"), "p0 Migrating w1@1>w3@3");
+    CHECK_STR(world_instance(&w, "p0")->copies.primary.worker, "w3");
     CHECK_INT(world_report(&w, "w3", "g", "p0", 3, RUN_RUNNING), 0);
     CHECK_STR(world_show(&w, "p0"), "p0 Running w3@3");
     teardown(&w);
@@ -516,8 +519,8 @@ TEST(standby_is_kept_during_a_move_to_a_third_worker)
 TEST(standby_takes_over_if_the_source_of_a_move_is_lost)
 {
     struct world w;
-    for (int is_prepared = 0; is_prepared < 2; is_prepared++) {
-        setup_move_to_third(&w, is_prepared);
+    for (int is_in_sync = 0; is_in_sync < 2; is_in_sync++) {
+        setup_move_to_third(&w, is_in_sync);
         world_close(&w, "w1");
         CHECK_STR(world_plan(&w), "WORKER_LOST w1 closed\n");
         CHECK_INT(world_run(&w), 1);
@@ -532,24 +535,56 @@ TEST(standby_takes_over_if_the_source_of_a_move_is_lost)
     }
 }
 
-/* Only the target can determine whether it received the full state before the source failed. If it did not, it has
- * published nothing, so the standby is still current. */
-TEST(standby_takes_over_if_the_move_target_did_not_receive_the_state)
+TEST(move_is_cancelled_if_the_source_cannot_replicate_to_the_target)
 {
     struct world w;
-    setup_move_to_third(&w, true);
-    CHECK_INT(world_report(&w, "w1", "g", "p0", 1, RUN_STOPPED), 0);
-    CHECK_INT(world_lose(&w, "w1"), 0);
-    CHECK_STR(world_show(&w, "p0"), "p0 Migrating w1@1>w3@3+w2@2");
-    CHECK_INT(world_report_missing_state(&w, world_instance(&w, "p0")), 0);
-    CHECK_STR(world_show(&w, "p0"), "p0 Migrating w1@1>w2@2");
-    CHECK_INT(world_instance(&w, "p0")->states_lost, 0);
+    setup_move_to_third(&w, false);
+    const struct migration *migration = world_instance(&w, "p0")->migration;
+    CHECK_INT(world_report_primary(&w, "p0", 2, 3), 0);
+    CHECK_STR(world_show(&w, "p0"), "p0 Running w1@1+w2@2");
+    CHECK_STR(migration->error, "the source worker could not replicate the state to the target");
     teardown(&w);
-    setup_move_to_third(&w, true); /* A lost target may already have run, so the standby may be stale. */
+}
+
+TEST(target_in_sync_takes_over_from_a_lost_source_without_another_standby)
+{
+    struct world w;
+    setup(&w);
+    CHECK_INT(world_move(&w, world_instance(&w, "p0"), "w3"), 0);
+    CHECK_INT(world_report(&w, "w3", "g", "p0", 2, RUN_PREPARED), 0);
+    CHECK_INT(world_report_primary(&w, "p0", 2, 0), 0);
+    CHECK_INT(world_lose(&w, "w1"), 0);
+    CHECK_STR(world_instance(&w, "p0")->copies.primary.worker, "w3");
+    CHECK(!instance_is_target_paused(world_instance(&w, "p0")));
+    teardown(&w);
+}
+
+TEST(standby_stays_in_sync_while_it_checks_its_connectors_for_a_move)
+{
+    struct world w;
+    setup_in_sync(&w);
+    const struct instance *instance = world_instance(&w, "p0");
+    CHECK(world_move(&w, instance, "w2") == 0 && instance_must_reach(instance) && world_survives_snapshot(&w));
+    CHECK_INT(world_report_waiting(&w, "w2", "g", "p0", 2, "connection refused", 0), 0);
+    CHECK_INT(world_run(&w), 1);
+    CHECK_STR(world_show(&w, "p0"), "p0 Running w1@1+w2@2");
+    CHECK_INT(world_move(&w, instance, "w2"), 0);
+    CHECK_INT(world_report(&w, "w2", "g", "p0", 2, RUN_PREPARED), 0);
     CHECK_INT(world_report(&w, "w1", "g", "p0", 1, RUN_STOPPED), 0);
-    CHECK_INT(world_lose(&w, "w3"), 0);
-    CHECK(world_instance(&w, "p0")->standby.worker == NULL);
-    CHECK_INT(world_instance(&w, "p0")->current.epoch, 4);
+    CHECK_STR(instance->copies.primary.worker, "w2");
+    teardown(&w);
+}
+
+TEST(standby_that_was_dropped_during_its_check_does_not_take_over)
+{
+    struct world w;
+    setup_in_sync(&w);
+    CHECK_INT(world_move(&w, world_instance(&w, "p0"), "w2"), 0);
+    CHECK_INT(world_report_primary(&w, "p0", 0, 2), 0);
+    CHECK_INT(world_report(&w, "w2", "g", "p0", 2, RUN_PREPARED), 0);
+    CHECK_INT(world_instance(&w, "p0")->handover, HANDOVER_PREPARING);
+    (void)world_run(&w);
+    CHECK_STR(world_show(&w, "p0"), "p0 Running w1@1~w3@3");
     teardown(&w);
 }
 
@@ -719,15 +754,14 @@ TEST(standby_is_kept_while_a_third_worker_is_probed)
     teardown(&w);
 }
 
-TEST(standby_worker_is_probed_only_after_a_delay)
+TEST(probe_of_the_standbys_worker_keeps_the_standby)
 {
     struct world w;
     setup_in_sync(&w);
     CHECK_INT(world_lose(&w, "w3"), 0);
     CHECK_INT(world_report_waiting(&w, "w1", "g", "p0", 1, "away", 0), 0);
-    world_advance(&w, 4999);
-    CHECK_STR(world_plan(&w), "");
-    world_advance(&w, 1);
-    CHECK_STR(world_plan(&w), "ASSIGNED p0@3>w2 connector_failure\n");
+    world_advance(&w, 5000);
+    CHECK_INT(world_run(&w), 1);
+    CHECK_STR(world_show(&w, "p0"), "p0 Deploying w1@1>w2@2+w2@2");
     teardown(&w);
 }
