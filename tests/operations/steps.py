@@ -2,6 +2,8 @@
 
 Every outage is shorter than the default state wait, and no disk is lost. An in-sync copy therefore always returns. The
 inputs of an outage always fit into the broker's queue."""
+from urllib.parse import quote
+
 COORDINATORS, WORKERS = ["c1", "c2", "c3"], ["w1", "w2", "w3"]
 NODES = COORDINATORS + WORKERS
 MACHINES = list(zip(COORDINATORS, WORKERS))
@@ -205,6 +207,26 @@ def drain(test, random):
     yield from test.call("POST", f"workers/{worker}/undrain", refusals=refusals)
 
 
+def migrate(test, random):
+    """Moves a replica to its standby or to the third worker, possibly with a fault during the move."""
+    pipeline = random.choice(test.pipelines)
+    placement = random.choice(pipeline.group["placements"])
+    target = random.choice([worker for worker in WORKERS if worker != placement["worker_id"]])
+    name = placement["pipeline_name"]
+    test.note(f"migrate {pipeline.name}/{name} to {target}")
+    # The target may be flapping, and a concurrent step may have moved or removed the replica.
+    path = f"pipelines/{pipeline.name}/{quote(name, safe='')}/migrate"
+    yield from test.call("POST", path, {"target_worker_id": target}, refusals=(404, 409))
+    if random.random() < 0.5:
+        yield random.uniform(0, random.choice([0.02, 0.2]))
+        yield from random.choice([kill, pause, isolate])(test, random)
+
+
+def rebalance(test, random):
+    test.note("rebalance")
+    yield from test.call("POST", "rebalance")
+
+
 def can_rescale(pipeline):
     """The rescale barrier requires MQTT and fast sinks. Without it, a stateless pipeline can reorder a moving key."""
     return pipeline.is_stateful and pipeline.rule.shards == 1 and pipeline.servers == {"broker"}
@@ -261,6 +283,8 @@ STEPS = [
     edit,
     rollback,
     drain,
+    migrate,
+    rebalance,
     rescale,
     pause_group,
     *EXCLUSIVE,
