@@ -119,5 +119,5 @@ nav:
           - internals/adr/0011-state-transfer.md
           - internals/adr/0012-custom-raft-io.md
           - internals/adr/0013-standby-replication.md
-          - internals/adr/0014-rescale-barrier.md
+          - internals/adr/0014-changing-shards.md
           - internals/adr/0016-state-copies.md

@@ -62,6 +62,9 @@ parameters:
   epoch:
     schema: Count
     description: Epoch of the pipeline instance. For a trace, use the `epoch` from the previous response.
+  allow_duplicates:
+    schema: boolean
+    description: Accept that a change of the shards of a stateful MQTT pipeline may process messages twice.
   dry_run:
     schema: boolean
     description: Report the changes without applying them.
@@ -221,7 +224,7 @@ coordinator:
     headers: [if-match]
     request: SpecUpdate
     responses: {200: [Group, Plan], 201: Group}
-    errors: [superseded, version_mismatch, invalid_spec, invalid_vpl]
+    errors: [superseded, confirmation_required, shards_busy, version_mismatch, invalid_spec, invalid_vpl]
   group_delete:
     summary: Delete a pipeline group
     headers: [if-match]
@@ -236,7 +239,7 @@ coordinator:
     headers: [if-match]
     request: {properties: {version: integer}, additionalProperties: true}
     responses: {200: [Group, Plan]}
-    errors: [group_not_found, version_not_found, superseded, version_mismatch, invalid_spec, invalid_vpl]
+    errors: [group_not_found, version_not_found, superseded, confirmation_required, shards_busy, version_mismatch, invalid_spec, invalid_vpl]
   group_pause:
     summary: Pause a pipeline group and keep its state
     responses: {200: Group}
@@ -814,8 +817,9 @@ schemas:
       has_state: boolean
       keeps_state: boolean
       state_losses: {items: string}
+      may_duplicate: boolean
       worker_id: [string, "null"]
-    optional: [restarts, moves, has_state, keeps_state, state_losses, worker_id]
+    optional: [restarts, moves, has_state, keeps_state, state_losses, may_duplicate, worker_id]
   PlannedPlacement:
     properties: {pipeline_name: string, worker_id: string, reason: string, candidates: {items: Candidate}}
   Candidate:

@@ -145,6 +145,15 @@ export function describeLosses(pipelines) {
     : '';
 }
 
+// Names the entries of `plan.pipelines` that need the parameter `allow_duplicates`. Returns '' if there is none.
+export function describeDuplicates(pipelines) {
+  const names = pipelines.filter(c => c.may_duplicate).map(c => c.name);
+  return names.length
+    ? html`<p class="bad" id="duplicates">While the shards of <b>${names.join(', ')}</b> change, new messages may be
+        processed twice.</p>`
+    : '';
+}
+
 export const details = c =>
   html`${c.settings.map(text => html`<p class="why"><code>${text}</code></p>`)}${
     c.lines.some(l => l[0] !== ' ') ? renderDiff(c.lines) : ''

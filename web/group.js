@@ -4,7 +4,7 @@ import { workersInGroup, state, watch, worstFirst, STATE_LABELS } from './store.
 import { get, send } from './api.js';
 import { confirm, groupButtons } from './actions.js';
 import { conditionList } from './conditions.js';
-import { changes, details, describeEffect, describeLosses, isAffected, describeUnaffected, describeChange } from './changes.js';
+import { changes, details, describeDuplicates, describeEffect, describeLosses, isAffected, describeUnaffected, describeChange } from './changes.js';
 
 const RETRY_MS = 1000,
   INITIAL_ITEMS = 30; // Lists show INITIAL_ITEMS pipelines until the user expands them.
@@ -164,23 +164,24 @@ export function mount(root, [group]) {
       ...(plan?.pipelines || []).filter(isAffected).map(c => describeEffect(c, plan, workersInGroup(group))),
       ...groupChanges.map(describeChange),
     ];
+    const duplicates = describeDuplicates(plan?.pipelines || []);
     const effects = html`<ul>${list.map(text => html`<li>${text}</li>`)}${list.length ? '' : html`<li>No pipelines will change.</li>`}</ul>
-      ${describeLosses(plan?.pipelines || [])}
+      ${describeLosses(plan?.pipelines || [])}${duplicates}
       <p class="why">${
         plan ? describeUnaffected(plan) : `Could not determine which pipelines will restart or lose state: ${why}.`
       } The rollback creates a new version, so you can undo it.
         If a pipeline fails to start, the rollback is reverted automatically.</p>`;
     const action = `Roll back to version ${to}`;
-    if (await confirm(`${action} of ${group}?`, effects, action)) rollBack(target);
+    if (await confirm(`${action} of ${group}?`, effects, action)) rollBack(target, Boolean(duplicates));
   };
-  const rollBack = async target => {
+  const rollBack = async (target, allowsDuplicates) => {
     busy = true;
     outcome = { text: `Rolling back to version ${target} …` };
     update();
     try {
       const g = await send(
         'POST',
-        `${path}/rollback?wait=9`,
+        `${path}/rollback?wait=9${allowsDuplicates ? '&allow_duplicates=true' : ''}`,
         { version: target },
         { 'if-match': `"${history.current}"` },
       );

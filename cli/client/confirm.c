@@ -1,20 +1,25 @@
-/* Lists the state losses of a dry run and prompts on the terminal. */
+/* Lists the consequences of a dry run and prompts on the terminal. */
 #include "cli/client/confirm.h"
 
 #include <stdio.h>
 #include <strings.h>
 #include <unistd.h>
 
-bool confirm_on_terminal(void)
+static bool prompt(const char *question)
 {
     char line[64];
     if (!isatty(STDIN_FILENO) || !isatty(STDERR_FILENO)) return false;
-    fputs("A rollback cannot restore this state. Continue? [y/N] ", stderr);
+    fprintf(stderr, "%s [y/N] ", question);
     fflush(stderr);
     return fgets(line, sizeof line, stdin) != NULL && (strcasecmp(line, "y\n") == 0 || strcasecmp(line, "yes\n") == 0);
 }
 
-bool confirm_state_reset(const char *group, const struct json *plan)
+bool confirm_on_terminal(void)
+{
+    return prompt("A rollback cannot restore this state. Continue?");
+}
+
+static bool confirm_state_reset(const char *group, const struct json *plan)
 {
     OWNED(text_builder) losses = {0};
     struct text text;
@@ -27,4 +32,30 @@ bool confirm_state_reset(const char *group, const struct json *plan)
     if (confirm_on_terminal()) return true;
     fprintf(stderr, "perun: group %s was not changed; pass --allow-state-reset to accept the loss\n", group);
     return false;
+}
+
+static bool confirm_duplicates(const char *group, const struct json *plan, bool *is_accepted)
+{
+    OWNED(text_builder) names = {0};
+    for (const struct json *p = json_first(json_get(plan, "pipelines")); p != NULL; p = json_next(p))
+        if (json_bool_or(p, "may_duplicate", false))
+            text_append_format(&names, "%s%s", names.length == 0 ? "" : ", ", json_text_or(p, "name", "?"));
+    if (names.length == 0) return true;
+    fprintf(stderr, "perun: group %s: while the shards of %s change, new messages may be processed twice\n", group,
+            text_builder_cstr(&names));
+    *is_accepted = prompt("Continue?");
+    if (!*is_accepted)
+        fprintf(stderr, "perun: group %s was not changed; pass --allow-duplicates to accept that\n", group);
+    return *is_accepted;
+}
+
+bool confirm_plan(const char *group, const struct json *plan, struct confirmations *accepted)
+{
+    return (accepted->allows_state_reset || confirm_state_reset(group, plan)) &&
+           (accepted->allows_duplicates || confirm_duplicates(group, plan, &accepted->allows_duplicates));
+}
+
+const char *confirm_query(struct confirmations accepted)
+{
+    return accepted.allows_duplicates ? "&allow_duplicates=true" : "";
 }

@@ -1,12 +1,19 @@
-/* Asks for confirmation before an update or rollback discards operator state. */
+/* Asks for confirmation before an update or rollback discards operator state or may process messages twice. */
 #pragma once
 
 #include "cli/client/client.h"
 
 #define CONFIRM_RESET_HELP "do not ask for confirmation if operator state would be reset"
+#define CONFIRM_DUPLICATES_HELP "do not ask for confirmation if a change of shards may process messages twice"
 
-/* `plan` is the response to a dry run for `group`. Returns true if it discards no state, or if the user accepts the
- * listed losses on the terminal. Otherwise prints how to proceed. */
-bool confirm_state_reset(const char *group, const struct json *plan);
+struct confirmations { /* The consequences that the user has accepted. */
+    bool allows_state_reset, allows_duplicates;
+};
+
+/* `plan` is the response to a dry run for `group`. Returns true if *accepted covers its consequences, or if the user
+ * accepts them on the terminal, which updates *accepted. Otherwise prints how to proceed. */
+bool confirm_plan(const char *group, const struct json *plan, struct confirmations *accepted);
+/* Returns the query parameters that pass the confirmations on. Each starts with "&". */
+const char *confirm_query(struct confirmations accepted);
 /* Asks whether to discard state. Returns false if the user declines or there is no terminal. */
 bool confirm_on_terminal(void);

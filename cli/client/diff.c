@@ -132,7 +132,6 @@ static int diff_connector(struct client *client, const struct spec_item *item, c
     append_affected_pipelines(&out, rolled);
     summary->changes += is_new || out.length > 0;
     summary->new_connectors += is_new;
-    summary->changed_connectors += out.length > 0;
     printf("connector %s: %s%s\n%s", item->name,
            is_new           ? "new"
            : out.length > 0 ? "changed"
@@ -210,10 +209,10 @@ struct group_diff {
     /* The coordinator's plan for the update. NULL if the group uses connectors that do not exist yet. */
     const struct json *plan;
     struct text_builder out;
-    bool has_changes, do_connectors_change;
+    bool has_changes;
 };
 
-static void append_effect(struct group_diff *diff, const char *pipeline, const struct json *effect, bool is_rescaled)
+static void append_effect(struct group_diff *diff, const char *pipeline, const struct json *effect)
 {
     OWNED(text_builder) from = {0}, to = {0};
     append_workers(&from, diff->running, pipeline);
@@ -227,8 +226,6 @@ static void append_effect(struct group_diff *diff, const char *pipeline, const s
         text_append_format(&diff->out, "will migrate from %s to %s", before, after);
     const char *state_effect =
         json_bool_or(effect, "keeps_state", false) ? "its state will be kept" : "some of its state will be reset";
-    if (is_rescaled && diff->do_connectors_change && json_bool_or(effect, "keeps_state", false))
-        state_effect = "its state may be reset (apply the connectors first, then run diff again)";
     if (json_bool_or(effect, "has_state", false)) text_append_format(&diff->out, "; %s", state_effect);
 }
 
@@ -241,11 +238,6 @@ static const char *describe_hidden_change(const char *change)
     for (size_t i = 0; i < ARRAY_COUNT(descriptions); i++)
         if (strcmp(change, descriptions[i][0]) == 0) return descriptions[i][1];
     return "an earlier update has not finished";
-}
-
-static uint64_t replicas_of(const struct json *pipeline)
-{
-    return is_default(json_get(pipeline, "replicas")) ? 1 : json_u64_or(pipeline, "replicas", 1);
 }
 
 static void diff_pipeline(struct group_diff *diff, const struct json *desired)
@@ -277,7 +269,7 @@ static void diff_pipeline(struct group_diff *diff, const struct json *desired)
     if (changes.length == 0) text_append_format(&changes, "    %s\n", describe_hidden_change(change));
     text_append_format(&diff->out, "  pipeline %s: changed, ", name);
     if (json_bool_or(effect, "restarts", true))
-        append_effect(diff, name, effect, replicas_of(old) != replicas_of(desired));
+        append_effect(diff, name, effect);
     else
         text_append_cstr(&diff->out, "will keep running");
     text_append_format(&diff->out, "\n%s", text_builder_cstr(&changes));
@@ -346,8 +338,7 @@ static int diff_group(struct client *client, const struct spec_item *item, const
                               .after = wanted,
                               .running = json_get(group.json, "placements"),
                               .planned = json_get(plan.json, "placements"),
-                              .plan = plan.json,
-                              .do_connectors_change = summary->changed_connectors > 0};
+                              .plan = plan.json};
     diff_specs(&diff);
     diff.has_changes = json_bool_or(plan.json, "changes", diff.has_changes);
     summary->changes += diff.has_changes;

@@ -8,7 +8,6 @@ struct diff_summary {
     size_t changes; /* Number of items that would change. */
     size_t new_connectors; /* Connectors to be created. Groups that use them cannot be fully checked yet. */
     /* Connectors to be updated. Groups are still planned with the current connector settings. */
-    size_t changed_connectors;
 };
 /* Prints the changes for one item and updates *summary. Returns EXIT_OK, or prints an error and returns another exit
  * code if the item would be rejected. */

@@ -18,14 +18,17 @@ enum action { ACTION_APPLY, ACTION_DEPLOY, ACTION_EXPLAIN, ACTION_DRY_RUN, ACTIO
 struct apply_options {
     struct client_options client;
     struct option_list files;
-    bool is_dry_run, allows_state_reset;
+    bool is_dry_run;
+    struct confirmations accepted;
     const char *command;
     enum action action;
 };
 static const struct option rows[] = {
-    OPTION_ROW(struct apply_options, files, "file|f", LIST, NULL, FILES_HELP) OPTION_ROW(
-        struct apply_options, is_dry_run, "dry-run", BOOL, "false", "show the changes without applying them")
-        OPTION_ROW(struct apply_options, allows_state_reset, "allow-state-reset", BOOL, "false", CONFIRM_RESET_HELP)};
+    OPTION_ROW(struct apply_options, files, "file|f", LIST, NULL, FILES_HELP)
+        OPTION_ROW(struct apply_options, is_dry_run, "dry-run", BOOL, "false", "show the changes without applying them")
+            OPTION_ROW(struct apply_options, accepted.allows_state_reset, "allow-state-reset", BOOL, "false",
+                       CONFIRM_RESET_HELP) OPTION_ROW(struct apply_options, accepted.allows_duplicates,
+                                                      "allow-duplicates", BOOL, "false", CONFIRM_DUPLICATES_HELP)};
 
 static void report(const struct client *client, const char *kind, const char *name, const char *change,
                    const struct client_response *response)
@@ -48,14 +51,20 @@ static int report_rejection(const struct client *client, const struct spec_item 
     return exit_code;
 }
 
-static int send_item(struct client *client, enum http_method method, const char *collection,
-                     const struct spec_item *item, struct client_response *response)
+static int send_with_query(struct client *client, enum http_method method, const char *collection,
+                           const struct spec_item *item, const char *query, struct client_response *response)
 {
     OWNED(text_builder) path = {0};
     text_append_cstr(&path, collection);
     if (method != HTTP_POST) client_append_segment(&path, item->name);
-    if (method != HTTP_GET) text_append_format(&path, "?wait=%g", client_begin_wait(client));
+    if (method != HTTP_GET) text_append_format(&path, "?wait=%g%s", client_begin_wait(client), query);
     return client_call(client, method, text_builder_cstr(&path), method == HTTP_GET ? NULL : item->body, response);
+}
+
+static int send_item(struct client *client, enum http_method method, const char *collection,
+                     const struct spec_item *item, struct client_response *response)
+{
+    return send_with_query(client, method, collection, item, "", response);
 }
 
 /* Returns the exit code for a group that was created or updated. Prints the reason if the group is not running or was
@@ -148,26 +157,27 @@ struct before { /* Values of an existing group before it is updated. */
 };
 
 /* Previews the update of an existing group, and returns EXIT_OK if it may proceed. */
-static int confirm_update(struct client *client, const struct spec_item *item)
+static int confirm_update(struct client *client, const struct spec_item *item, struct confirmations *accepted)
 {
     OWNED(client_response) plan = {0};
-    if (container_of(client->options, struct apply_options, client)->allows_state_reset) return EXIT_OK;
+    if (accepted->allows_state_reset && accepted->allows_duplicates) return EXIT_OK;
     int exit_code = client_call(client, HTTP_POST, "/explain", item->body, &plan);
     if (exit_code != EXIT_OK) return exit_code;
     if (client_exit_code(&plan) != EXIT_OK) return report_rejection(client, item, &plan);
-    return confirm_state_reset(item->name, plan.json) ? EXIT_OK : EXIT_FAILED;
+    return confirm_plan(item->name, plan.json, accepted) ? EXIT_OK : EXIT_FAILED;
 }
 
 /* Creates or updates a group with PUT, after recording its current values in *before. */
 static int put_group(struct client *client, const struct spec_item *item, struct client_response *response,
                      struct before *before)
 {
+    struct confirmations accepted = container_of(client->options, struct apply_options, client)->accepted;
     int exit_code = send_item(client, HTTP_GET, "/pipeline-groups/", item, response);
-    if (exit_code == EXIT_OK && response->status != 404) exit_code = confirm_update(client, item);
+    if (exit_code == EXIT_OK && response->status != 404) exit_code = confirm_update(client, item, &accepted);
     if (exit_code != EXIT_OK) return exit_code;
     *before = (struct before){.update = rollout_version(response), .states_lost = states_lost(response->json)};
     client_response_free(response);
-    return send_item(client, HTTP_PUT, "/pipeline-groups/", item, response);
+    return send_with_query(client, HTTP_PUT, "/pipeline-groups/", item, confirm_query(accepted), response);
 }
 
 /* A group stores the warnings of its last update. Its connectors may have changed since, so check it again. */

@@ -7,12 +7,14 @@
 struct rollback_options {
     struct client_options client;
     uint64_t version;
-    bool allows_state_reset;
+    struct confirmations accepted;
 };
-static const struct option option_rows[] = {OPTION_ROW(struct rollback_options, version, "to", U64, "0",
-                                                       "version to roll back to; 0 selects the previous version")
-                                                OPTION_ROW(struct rollback_options, allows_state_reset,
-                                                           "allow-state-reset", BOOL, "false", CONFIRM_RESET_HELP)};
+static const struct option option_rows[] = {
+    OPTION_ROW(struct rollback_options, version, "to", U64, "0",
+               "version to roll back to; 0 selects the previous version")
+        OPTION_ROW(struct rollback_options, accepted.allows_state_reset, "allow-state-reset", BOOL, "false",
+                   CONFIRM_RESET_HELP) OPTION_ROW(struct rollback_options, accepted.allows_duplicates,
+                                                  "allow-duplicates", BOOL, "false", CONFIRM_DUPLICATES_HELP)};
 
 static int get_versions(struct client *client, const char *group, struct client_response *response)
 {
@@ -58,14 +60,15 @@ static uint64_t previous_version(const struct json *history)
 }
 
 /* Previews the rollback that `body` requests for the group at `group_path`, and returns EXIT_OK if it may proceed. */
-static int confirm_rollback(struct client *client, const char *group, const char *group_path, const char *body)
+static int confirm_rollback(struct client *client, const char *group, const char *group_path, const char *body,
+                            struct confirmations *accepted)
 {
     OWNED(client_response) plan = {0};
     OWNED(text_builder) path = {0};
-    if (container_of(client->options, struct rollback_options, client)->allows_state_reset) return EXIT_OK;
+    if (accepted->allows_state_reset && accepted->allows_duplicates) return EXIT_OK;
     text_append_format(&path, "%s/rollback?dry_run=true", group_path);
     int exit_code = client_call_checked(client, HTTP_POST, text_builder_cstr(&path), body, &plan);
-    return exit_code != EXIT_OK || confirm_state_reset(group, plan.json) ? exit_code : EXIT_FAILED;
+    return exit_code != EXIT_OK || confirm_plan(group, plan.json, accepted) ? exit_code : EXIT_FAILED;
 }
 
 static int rollback(struct client *client, char *const *arguments)
@@ -82,9 +85,10 @@ static int rollback(struct client *client, char *const *arguments)
     text_append_cstr(&path, "/pipeline-groups/");
     client_append_segment(&path, arguments[0]);
     text_append_format(&body, "{\"version\":%llu}", (unsigned long long)version);
-    exit_code = confirm_rollback(client, arguments[0], text_builder_cstr(&path), text_builder_cstr(&body));
+    struct confirmations accepted = container_of(client->options, struct rollback_options, client)->accepted;
+    exit_code = confirm_rollback(client, arguments[0], text_builder_cstr(&path), text_builder_cstr(&body), &accepted);
     if (exit_code != EXIT_OK) return exit_code;
-    text_append_format(&path, "/rollback?wait=%g", client_begin_wait(client));
+    text_append_format(&path, "/rollback?wait=%g%s", client_begin_wait(client), confirm_query(accepted));
     exit_code = client_call_checked(client, HTTP_POST, text_builder_cstr(&path), text_builder_cstr(&body), &response);
     if (exit_code == EXIT_OK) exit_code = client_wait_for_group(client, arguments[0], &response);
     if (exit_code != EXIT_OK) return exit_code;

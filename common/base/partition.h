@@ -4,10 +4,7 @@
  * The algorithm is rendezvous hashing (Thaler and Ravishankar), in which the replica with the highest score owns the
  * value. Values therefore move only to a new replica or away from a removed one.
  *
- * Each replica receives all messages in its own broker session and uses the replica count as its MQTT subscription
- * identifier. A message thus carries the count that applied when it was published, however long it was queued. New
- * replicas subscribe before the others update their count, and removed replicas leave afterwards. During a rescale, a
- * message is handled by its old replica, its new replica or both, but is never skipped. */
+ * Each hash shard receives all messages in its own broker session, and processes those whose key it owns. */
 #pragma once
 
 #include <string.h>

@@ -52,7 +52,6 @@ struct run_copy {
     uint64_t generation; /* The epoch of the first start or of the latest reset. */
     /* The version: the epoch of the primary that wrote the copy, and its input index. 0 for an unreadable copy. */
     uint64_t epoch, index;
-    uint64_t barrier; /* If not 0, this is the additional copy taken at the rescale barrier with this id. */
     /* These let a restored cluster recognize replicas that were added after its backup. */
     uint64_t name_hash; /* See run_name_hash. */
     uint32_t replicas; /* The number of replicas among which the state is divided, or 0 if unknown. */
@@ -83,8 +82,8 @@ enum run_claim {
     /* The copy comes from a standby, has never run, and may lack inputs of the previous primary. */
     RUN_CLAIM_NOT_IN_SYNC = 3,
     RUN_CLAIM_NO_COPY = 4, /* The copy is missing or damaged, or could not be downloaded. */
-    RUN_CLAIM_BEFORE_BARRIER = 5, /* The replica was interrupted before it stored its copy at the rescale barrier. */
-    RUN_CLAIM_NO_SHARE = 6, /* Another replica's copy at the rescale barrier could not be downloaded. */
+    /* The value 5 occurs only in logs of release 0.2. */
+    RUN_CLAIM_NO_SHARE = 6, /* The state of a predecessor could not be downloaded. */
     RUN_CLAIM_UNREADABLE = 7, /* The copy may be intact, but cannot be read now. The error is run_copy.obstacle. */
 };
 
@@ -96,51 +95,49 @@ struct run_standby {
     const char *url;
 };
 
-#define RUN_BARRIER_TOPICS "$perun/cut/"
-enum run_barrier_phase {
-    RUN_BARRIER_NONE = 0,
-    RUN_BARRIER_PENDING = 1, /* Events are partitioned among `from` replicas until the barrier message arrives. */
-    /* Events are partitioned among `to` replicas. Each starts with its share of the state captured at the barrier. */
-    RUN_BARRIER_REACHED = 2,
-    /* Events are partitioned among `to` replicas. Broker sessions may still hold messages from before the barrier. */
-    RUN_BARRIER_PASSED = 3,
+/* An instance's part in a change of its pipeline's shards (docs/internals/adr/0014-changing-shards.md). The instances
+ * that the change removes are predecessors, and those that it adds are successors. */
+enum run_reshard_phase {
+    RUN_RESHARD_NONE = 0,
+    RUN_RESHARD_WAITING = 1, /* The successor subscribes, but processes nothing and has no state. */
+    RUN_RESHARD_IMPORTING = 2, /* Unless it has a copy, the successor takes its keys from its predecessors. */
+    RUN_RESHARD_EXPORTING = 3, /* The predecessor keeps its state after it has drained. */
 };
-/* A rescale barrier, which changes the replica count of a stateful, partitioned pipeline (ADR 0014). */
-struct run_barrier {
-    uint32_t phase; /* enum run_barrier_phase */
-    uint64_t id;
-    uint32_t from, to;
-    const char *topic; /* Topic of the barrier message. */
-    /* In RUN_BARRIER_REACHED, the space-separated URLs of each replica's state at the barrier. "-" marks a replica
-     * whose state is lost. A "+" precedes the URL of a replica that may not have reached the barrier yet. */
-    const char *urls;
+struct run_predecessor {
+    const char *pipeline_id;
+    const char *shard; /* Optional. */
+    bool is_same_program;
+    bool has_state;
+    const char *url; /* Where to download the state. NULL if no worker with a copy is connected. */
+    bool is_awaited; /* A disconnected worker has a copy, so a missing URL does not mean that the state is lost. */
 };
-static inline uint32_t run_barrier_replicas(const struct run_barrier *barrier)
+struct run_reshard {
+    uint32_t phase; /* enum run_reshard_phase. It becomes RUN_RESHARD_EXPORTING together with is_draining. */
+    const struct run_predecessor *predecessors;
+    uint32_t predecessors_count;
+    const char *const *filters; /* For a successor that is a filter shard, the filters of all shards. */
+    uint32_t filters_count;
+};
+
+/* The record of what a pipeline has read from a log. It can change within an epoch. */
+struct run_history {
+    /* The ids of the pipeline's removed instances, separated by spaces. RUN_EARLIER_READER precedes each. Their commits
+     * mark the records that were processed. Optional. */
+    const char *readers;
+    uint64_t since_ms; /* The time since which the pipeline has had filter shards, or 0. */
+    bool is_inherited; /* The instance was added after that time, so `start: "latest"` begins at since_ms. */
+    /* The filters of all shards, one per line, if this instance looks for records that no shard reads. Optional. */
+    const char *checked_shards;
+};
+#define RUN_EARLIER_READER '<'
+static inline struct run_history run_history_copy(struct run_history history, struct arena *arena)
 {
-    return barrier->phase == RUN_BARRIER_PENDING ? barrier->from : barrier->to;
+    if (history.readers != NULL) history.readers = arena_text(arena, text_of(history.readers)).data;
+    if (history.checked_shards != NULL)
+        history.checked_shards = arena_text(arena, text_of(history.checked_shards)).data;
+    return history;
 }
 
-/* Instructs one shard of a pipeline to look for records that no shard reads. It can change within an epoch. */
-struct run_coverage {
-    const char *shards; /* The filters of all shards, one per line. NULL if this instance does not check. */
-    const char *removed; /* The value of run_assignment.predecessors for a shard that would be added now. Optional. */
-    uint64_t sharded_ms; /* The value of run_assignment.latest_ms for such a shard. */
-};
-static inline struct run_coverage run_coverage_copy(struct run_coverage coverage, struct arena *arena)
-{
-    if (coverage.shards != NULL) coverage.shards = arena_text(arena, text_of(coverage.shards)).data;
-    if (coverage.removed != NULL) coverage.removed = arena_text(arena, text_of(coverage.removed)).data;
-    return coverage;
-}
-
-/* Whether the log sources of a new shard wait for the instances that it replaces. */
-enum run_wait {
-    RUN_WAIT_NONE,
-    RUN_WAIT_LIMITED, /* The predecessors only deliver their last outputs, which a broken sink can block forever. */
-    RUN_WAIT_UNLIMITED, /* A predecessor still reads. */
-};
-
-#define RUN_EARLIER_PREDECESSOR '<'
 #define RUN_SESSIONS_BYTES_MAX (64u << 10) /* A session layout with about 2,000 subscriptions. */
 
 struct run_assignment {
@@ -158,13 +155,8 @@ struct run_assignment {
     uint32_t connectors_count;
     const char *partition_key; /* Optional. */
     const char *shard; /* See common/catalog/shard.h. Optional. It never changes for a pipeline_id. */
-    /* The space-separated ids of the instances that this one replaced when the shards changed. Optional.
-     * RUN_EARLIER_PREDECESSOR precedes those that an earlier change replaced. */
-    const char *predecessors;
-    uint32_t awaits_predecessors; /* An enum run_wait. */
-    bool expects_commits; /* The predecessors have read all topics of this instance, so `start` does not apply. */
-    uint64_t latest_ms; /* For an added shard, the time at which `start: "latest"` begins. Otherwise 0. */
-    struct run_coverage coverage;
+    struct run_reshard reshard;
+    struct run_history history;
     struct run_dead_letter dead_letter;
     const char *state_disk; /* Overrides the worker's disk mode with "lazy", "sync" or "off". Optional. */
     uint64_t state_budget_bytes; /* 0 selects the default. */
@@ -182,7 +174,6 @@ struct run_assignment {
     struct run_origin origin;
     struct run_standby standby;
     struct run_standby target; /* The target of a move, which replicates the state as a second standby. */
-    struct run_barrier barrier;
     const struct run_previous *previous; /* Earlier versions, whose subscriptions must also be removed. */
     uint32_t previous_count;
 };
@@ -199,7 +190,7 @@ struct run_report {
     uint64_t sessions_lost; /* Broker sessions lost during this epoch, together with their queued messages. */
     bool is_stateful; /* The pipeline has stateful operators, so its state must be passed to the next worker. */
     bool has_state; /* The operators have held state at some point in this epoch. */
-    const char *state_lost; /* Why an update or a rescale discarded state at the start of this epoch. Optional. */
+    const char *state_lost; /* Why an update discarded state at the start of this epoch. Optional. */
     uint32_t claim; /* enum run_claim */
     bool is_previous_running; /* The previous version keeps running on this worker while this version is starting. */
     bool is_paused; /* The instance has applied run_assignment.is_group_paused. */

@@ -162,7 +162,7 @@ static unsigned mqtt_capabilities(const struct connector_param_source *params)
     if (params->get(params->self, "client", &client) && text_is(client, "paho")) return CONNECTOR_ACKS_EARLY;
     bool is_clean = params->get(params->self, "clean", &clean) &&
                     (text_is(clean, "true") || text_is(clean, "1") || text_is(clean, "yes"));
-    return is_clean ? CONNECTOR_CLEAN_SESSION : CONNECTOR_RESCALE;
+    return is_clean ? CONNECTOR_CLEAN_SESSION : 0;
 }
 
 static unsigned log_capabilities(const struct connector_param_source *params)

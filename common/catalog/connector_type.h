@@ -24,7 +24,6 @@ enum connector_capability {
     CONNECTOR_SOURCE = 1 << 0, /* Allowed in .from. Every type is allowed in .to. */
     CONNECTOR_LOCAL = 1 << 1, /* Not available in a deployed pipeline. */
     CONNECTOR_ACKS_EARLY = 1 << 2, /* Acknowledges inputs on receipt, so a crash can lose them. */
-    CONNECTOR_RESCALE = 1 << 3, /* Can stop at a rescale barrier. */
     CONNECTOR_NEEDS_IDS = 1 << 4, /* Its outputs need identities, so a .to makes the pipeline stateful. */
     CONNECTOR_BATCHES = 1 << 5, /* Sends many outputs at once, so the sources need a wide in-flight window. */
     /* A database. It stores each output exactly once as a row, and its queries can fill lookup tables. */

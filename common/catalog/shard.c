@@ -19,6 +19,40 @@ struct shard_partitions shard_partitions_of(const char *shard)
     return (struct shard_partitions){(uint32_t)index, (uint32_t)count};
 }
 
+void shard_append_hash(struct text_builder *out, const char *key, uint32_t index, uint32_t count)
+{
+    text_append_format(out, "hash #%u of %u by %s", index, count, key);
+}
+
+enum shard_kind shard_kind_of(const char *shard)
+{
+    if (shard == NULL) return SHARD_NONE;
+    if (text_starts_with(text_of(shard), "hash #")) return SHARD_HASH;
+    return shard_partitions_of(shard).count > 0 ? SHARD_PARTITIONS : SHARD_FILTER;
+}
+
+static enum shard_overlap overlap_of_partitions(struct shard_partitions own, struct shard_partitions other)
+{
+    uint32_t divisor = own.count; /* Becomes the greatest common divisor of the counts. */
+    for (uint32_t rest = other.count; rest != 0;) {
+        uint32_t next = divisor % rest;
+        divisor = rest;
+        rest = next;
+    }
+    if (own.index % divisor != other.index % divisor) return SHARD_DISJOINT;
+    return divisor == own.count ? SHARD_COVERS : SHARD_OVERLAPS;
+}
+
+enum shard_overlap shard_overlap_of(const struct topic_syntax *syntax, const char *shard, const char *other)
+{
+    enum shard_kind kind = shard_kind_of(shard);
+    if (kind == SHARD_NONE) return SHARD_COVERS;
+    if (kind != shard_kind_of(other) || kind == SHARD_HASH) return SHARD_OVERLAPS;
+    if (kind == SHARD_PARTITIONS) return overlap_of_partitions(shard_partitions_of(shard), shard_partitions_of(other));
+    if (syntax->covers(text_of(shard), text_of(other))) return SHARD_COVERS;
+    return syntax->overlaps(text_of(shard), text_of(other)) ? SHARD_OVERLAPS : SHARD_DISJOINT;
+}
+
 /* True for the wildcard that matches all remaining levels. */
 static bool is_multi_level(const struct topic_syntax *syntax, struct text level)
 {
@@ -29,6 +63,17 @@ static bool is_multi_level(const struct topic_syntax *syntax, struct text level)
 static bool is_wildcard(const struct topic_syntax *syntax, struct text level)
 {
     return is_multi_level(syntax, level) || (level.length == 1 && level.data[0] == syntax->any_level);
+}
+
+bool shard_matches_level(const struct topic_syntax *syntax, struct text filter, uint32_t level, struct text value)
+{
+    struct text own;
+    for (uint32_t i = 0; i <= level; i++) {
+        bool has_more = text_cut(filter, syntax->separator, &own, &filter);
+        if (is_multi_level(syntax, own)) return true;
+        if (!has_more && i < level) return false;
+    }
+    return is_wildcard(syntax, own) || text_equal(own, value);
 }
 
 void shard_append_intersection(struct text_builder *out, const struct topic_syntax *syntax, struct text a,

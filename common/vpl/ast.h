@@ -362,6 +362,9 @@ struct key_use {
     uint32_t index; /* The component of the operator's own key that equals the dividing key, or PROGRAM_NONE. */
     LIST_OF(struct text) holders; /* The expressions that read the dividing key from the operator's input. */
     struct position lost_at; /* If there are no holders, the place at which the events lose that key. */
+    /* The remaining members accumulate over all calls. See struct program_topic_parts. */
+    LIST_OF(struct program_topic_part) topic_parts;
+    bool has_nested_topic_part;
 };
 
 struct op {

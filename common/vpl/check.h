@@ -162,6 +162,7 @@ struct checker {
     LIST_OF(struct global_call) global_calls;
     bool has_event_time; /* True if the sources set `time:`. */
     bool is_stateful; /* True if the current stream has a stateful operator. */
+    uint32_t topic_levels_count; /* The number of levels that all sharded topics have, or 0 if it varies. */
     uint32_t lineage_work; /* The work that check_key_lineage() has done so far. */
     LIST_OF(struct keyed_state) keyed_states;
     LIST_OF(struct name) unknown_connectors; /* Undeclared connectors that the cluster must provide. */

@@ -302,17 +302,32 @@ static struct flow flow_of(const struct tracer *t, const struct step *step)
 }
 
 /* Describes the key of an operator that receives `events`. The key has no components yet. */
-static struct key_use new_use(struct tracer *t, const struct flow *events)
+static struct key_use new_use(struct tracer *t, const struct flow *events, const struct key_use *before)
 {
-    struct key_use use = {.index = PROGRAM_NONE, .lost_at = events->lost_at};
+    struct key_use use = {.index = PROGRAM_NONE,
+                          .lost_at = events->lost_at,
+                          .topic_parts = before->topic_parts,
+                          .has_nested_topic_part = before->has_nested_topic_part};
     if (events->has_message) PUSH(t->c->front, &use.holders, text_of(t->key));
     for (uint32_t i = 0; i < events->fields.count; i++)
         PUSH(t->c->front, &use.holders, name_of_path(t, events->fields.items[i]));
     return use;
 }
 
+static void add_topic_part(struct tracer *t, struct key_use *use, uint32_t index, struct paths component)
+{
+    struct program_topic_part part = {.index = index};
+    if (component.count == 0 || !partition_parse_topic(text_of(t->key), &part.level)) return;
+    if (part.level < 0) part.level += (int32_t)t->c->topic_levels_count;
+    if (part.level >= 0 && contains(t, component, NULL))
+        PUSH(t->c->front, &use->topic_parts, part);
+    else
+        use->has_nested_topic_part = true;
+}
+
 static void add_component(struct tracer *t, struct key_use *use, uint32_t index, struct paths component)
 {
+    add_topic_part(t, use, index, component);
     use->is_keyed |= component.count > 0;
     if (use->index == PROGRAM_NONE && contains(t, component, NULL)) use->index = index;
 }
@@ -381,7 +396,7 @@ static void follow_operator(struct tracer *t, struct flow *flow, struct op *op, 
 {
     struct expr *first = op->args.count > 0 ? op->args.items[0].value : NULL;
     struct emitted emitted = {0};
-    op->key = new_use(t, flow);
+    op->key = new_use(t, flow, &op->key);
     op->key.is_keyed = flow->key.count > 0;
     switch (op->info->id) {
     case OP_ID_PARTITION_BY:
@@ -523,7 +538,7 @@ static struct flow follow_stream(struct tracer *t, struct stream_decl *stream)
 {
     struct flow flow = merge_inputs(t, stream);
     const struct op *window = NULL;
-    stream->key = new_use(t, &flow);
+    stream->key = new_use(t, &flow, &stream->key);
     if (has_key(&flow)) flow.lost_at = stream->source_at;
     if (stream->matches.count > 0) follow_sequence(t, stream, &flow);
     if (stream->source == SOURCE_JOIN) follow_join(t, stream, &flow);

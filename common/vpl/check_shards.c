@@ -77,6 +77,7 @@ static void mark_keyed(struct checker *c, const char *key, uint64_t levels, uint
 static void check_topic_keys(struct checker *c, const struct differences *all)
 {
     uint64_t *keyed = arena_zalloc(&c->front->arena, (c->keyed_states.count + 1) * sizeof *keyed);
+    c->topic_levels_count = all->levels_count;
     mark_keyed(c, "topic()", UINT64_MAX, keyed);
     for (uint64_t left = all->all_levels; left != 0; left &= left - 1) {
         int level = __builtin_ctzll(left), from_end = level - (int)all->levels_count;
@@ -250,7 +251,6 @@ void check_shards(struct checker *c)
         if (options->replicas > 1 && connector_has_capability(type_of(c, stream), NULL, CONNECTOR_LOG))
             report(c->front, E101, stream->source_at, "set `shards` instead of `replicas` on the pipeline",
                    "replicas cannot divide a log");
-        if (options->own_shard != NULL && shard_partitions_of(options->own_shard).count == 0)
-            restrict_source(c, stream, text_of(options->own_shard));
+        if (shard_kind_of(options->own_shard) == SHARD_FILTER) restrict_source(c, stream, text_of(options->own_shard));
     }
 }

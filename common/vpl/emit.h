@@ -146,4 +146,5 @@ struct expr *emit_logical_chain(struct emitter *e, enum opcode opcode, const str
 /* Returns the index of the stream input that feeds `step`. */
 uint32_t emit_input_of(struct emitter *e, const struct program_stream *stream, const struct step *step);
 /* Names the components of a key expression, which may be an array. */
+struct program_topic_parts emit_topic_parts(struct emitter *e, const struct key_use *use);
 struct program_key_names emit_key_names(struct emitter *e, const struct expr *key, const struct key_use *use);

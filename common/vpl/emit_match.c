@@ -47,8 +47,10 @@ static struct program_key_names name_join_keys(struct emitter *e, const struct s
         else if (key[-1].side != key->side && !text_equal(names[key->number], name))
             names[key->number] = TEXT("");
     }
-    return (struct program_key_names){
-        .items = names, .count = stream->join.keys_count, .partition_index = stream->key.index};
+    return (struct program_key_names){.items = names,
+                                      .count = stream->join.keys_count,
+                                      .partition_index = stream->key.index,
+                                      .topic_parts = emit_topic_parts(e, &stream->key)};
 }
 
 static const struct program_side *emit_sides(struct emitter *e, const struct stream_decl *stream)

@@ -339,6 +339,14 @@ static void emit_sink(struct emitter *e, const struct sink *sink, struct program
     if (sink->payload != NULL) out->payload = emit_argument(e, sink->payload);
 }
 
+struct program_topic_parts emit_topic_parts(struct emitter *e, const struct key_use *use)
+{
+    uint32_t count = use->topic_parts.count;
+    struct program_topic_part *items = count == 0 ? NULL : arena_alloc(&e->program->arena, count * sizeof *items);
+    for (uint32_t i = 0; i < count; i++) items[i] = use->topic_parts.items[i];
+    return (struct program_topic_parts){items, count, use->has_nested_topic_part};
+}
+
 struct program_key_names emit_key_names(struct emitter *e, const struct expr *key, const struct key_use *use)
 {
     bool is_array = key->kind == EXPR_ARRAY;
@@ -346,7 +354,7 @@ struct program_key_names emit_key_names(struct emitter *e, const struct expr *ke
     struct text *names = arena_alloc(&e->program->arena, (count + 1) * sizeof *names);
     for (uint32_t i = 0; i < count; i++)
         names[i] = emit_text(e, expr_key_name(e->front, is_array ? key->operands.items[i] : key));
-    return (struct program_key_names){names, count, is_array, use->index};
+    return (struct program_key_names){names, count, is_array, use->index, emit_topic_parts(e, use)};
 }
 
 static void emit_value(struct emitter *e, const struct expr *value, struct program_operator *out)

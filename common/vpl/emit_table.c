@@ -77,7 +77,9 @@ struct program_operator emit_lookup(struct emitter *e, const struct op *op, uint
                                      .path = PROGRAM_NONE,
                                      .predicate = PROGRAM_NONE,
                                      .lookup = lookup,
-                                     .key_names = {.count = op->args.count, .partition_index = op->key.index}};
+                                     .key_names = {.count = op->args.count,
+                                                   .partition_index = op->key.index,
+                                                   .topic_parts = emit_topic_parts(e, &op->key)}};
 }
 
 void emit_tables(struct emitter *e)

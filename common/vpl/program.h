@@ -510,6 +510,16 @@ struct program_span {
     uint32_t line, column, end_line, end_column;
 };
 
+struct program_topic_part { /* A component of a key that equals a level of the topic. */
+    int32_t level; /* Counted from the start, or PARTITION_WHOLE_TOPIC. */
+    uint32_t index; /* The number of the component. */
+};
+struct program_topic_parts { /* Covers the levels at which the filters in vpl_options.shards differ. */
+    const struct program_topic_part *items;
+    uint32_t count;
+    bool is_incomplete; /* The key also holds such a level inside one of its components. */
+};
+
 /* The components of a key. A name has the form "ids.dev", "topic(1)", "topic()" or "header(site)", and is empty
  * for a computed value. */
 struct program_key_names {
@@ -517,6 +527,7 @@ struct program_key_names {
     uint32_t count;
     bool is_array; /* The key is a single array of the components. */
     uint32_t partition_index; /* The component that equals vpl_options.partition_key, or PROGRAM_NONE. */
+    struct program_topic_parts topic_parts;
 };
 
 struct program_operator {

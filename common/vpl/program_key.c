@@ -1,5 +1,7 @@
-/* Locates the partition key within the state keys of operators. */
+/* Locates the partition key and the levels of the topic within the state keys of operators. */
 #include "common/vpl/program_key.h"
+
+#include "common/base/partition.h"
 
 static bool has_partition_key(const struct program_key_names *names)
 {
@@ -47,14 +49,41 @@ bool program_key_position(const struct program_stream *stream, uint32_t at, stru
     return has_partition_key(names);
 }
 
-bool program_is_keyed(const struct program_stream *stream)
+uint32_t program_topic_positions(const struct program_stream *stream, uint32_t at,
+                                 struct program_topic_position out[PROGRAM_TOPIC_POSITIONS_MAX])
 {
-    struct program_key_position position;
-    for (uint32_t i = 0; i < stream->operators_count; i++) {
-        bool is_stateful = program_stream_is_stateful(
-            &(struct program_stream){.operators = &stream->operators[i], .operators_count = 1});
-        if (is_stateful && !program_key_position(stream, i, &position)) return false;
+    const struct program_operator *op = &stream->operators[at];
+    struct program_topic_parts own = {0}, shared = {0};
+    if (op->kind == OPERATOR_LOOKUP || op->kind == OPERATOR_DISTINCT) own = op->key_names.topic_parts;
+    if (op->kind != OPERATOR_LOOKUP) shared = program_key_names(stream, at)->topic_parts;
+    uint32_t count = 0;
+    for (; count < own.count + shared.count && count < PROGRAM_TOPIC_POSITIONS_MAX; count++) {
+        bool is_own = count < own.count;
+        struct program_topic_part part = is_own ? own.items[count] : shared.items[count - own.count];
+        struct program_key_position position = {.is_array = op->key_names.is_array, .index = part.index};
+        out[count].level = part.level;
+        out[count].position = is_own ? position : program_key_component(stream, at, part.index);
+        if (part.level != PARTITION_WHOLE_TOPIC) continue;
+        out[0] = out[count];
+        return 1;
     }
+    return own.is_incomplete || shared.is_incomplete ? 0 : count;
+}
+
+static bool is_operator_divisible(const struct program_stream *stream, uint32_t at, enum shard_kind kind)
+{
+    const struct program_operator *op = &stream->operators[at];
+    struct program_topic_position positions[PROGRAM_TOPIC_POSITIONS_MAX];
+    if (!program_stream_is_stateful(&(struct program_stream){.operators = op, .operators_count = 1})) return true;
+    if (op->kind == OPERATOR_LOOKUP && op->lookup->kind == PROGRAM_TABLE_LOADED) return true;
+    if (kind == SHARD_HASH) return program_key_position(stream, at, &positions->position);
+    return kind == SHARD_FILTER && program_topic_positions(stream, at, positions) > 0;
+}
+
+bool program_is_divisible(const struct program_stream *stream, enum shard_kind kind)
+{
+    for (uint32_t i = 0; i < stream->operators_count; i++)
+        if (!is_operator_divisible(stream, i, kind)) return false;
     return true;
 }
 

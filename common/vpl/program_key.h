@@ -1,7 +1,8 @@
-/* Locates the pipeline's partition key within the state keys of operators. State that is keyed by this field can be
- * redistributed when the number of replicas changes. The functions only read the program and are thread-safe. */
+/* Locates the values that select a shard within the state keys of operators. State with such a key can be divided
+ * when the shards change. The functions only read the program and are thread-safe. */
 #pragma once
 
+#include "common/catalog/shard.h"
 #include "common/vpl/program.h"
 
 struct program_key_position { /* The position of the partition key field within an operator's state key. */
@@ -13,8 +14,18 @@ struct program_key_position { /* The position of the partition key field within 
 /* Locates vpl_options.partition_key in the state key of the stateful operator at index `at`. Returns false if no
  * component of the state key equals it. The program must have been compiled with a partition key. */
 bool program_key_position(const struct program_stream *stream, uint32_t at, struct program_key_position *out);
-/* True if program_key_position() succeeds for every stateful operator of the stream. */
-bool program_is_keyed(const struct program_stream *stream);
+struct program_topic_position {
+    int32_t level; /* See program_topic_part.level. */
+    struct program_key_position position;
+};
+#define PROGRAM_TOPIC_POSITIONS_MAX (2 * SHARD_LEVELS_MAX)
+/* Locates the topic levels that distinguish vpl_options.shards in the state key of the operator at index `at`, and
+ * returns their number. Returns 0 if the key does not determine the shard. */
+uint32_t program_topic_positions(const struct program_stream *stream, uint32_t at,
+                                 struct program_topic_position out[PROGRAM_TOPIC_POSITIONS_MAX]);
+/* True if each state key of the stream determines its shard. The program must have been compiled with the partition
+ * key or the filters of the shards. A key never determines a partition, because producers choose it. */
+bool program_is_divisible(const struct program_stream *stream, enum shard_kind kind);
 /* Locates component `index` of program_key_names() in the state key of the operator at index `at`. */
 struct program_key_position program_key_component(const struct program_stream *stream, uint32_t at, uint32_t index);
 /* Returns the components of the join key or partition key of the operator at index `at`. */

@@ -6,6 +6,8 @@
 #define AT(type, member) offsetof(struct type, member)
 #define ENTRIES(type, member) .count_offset = AT(type, member##_count), .offset = AT(type, member)
 #define INSTANCE_NAME_BYTES_MAX (LIMIT_NAME_BYTES_MAX + sizeof "#63")
+#define SHARD_NAME_BYTES_MAX \
+    (LIMIT_SHARD_BYTES_MAX + LIMIT_CONNECTOR_PARAM_BYTES_MAX) /* A filter or a partition key. */
 
 /* ---- Instance status reports ---- */
 static const struct wire_field report_rows[] = {
@@ -73,32 +75,31 @@ static const struct wire_field standby_rows[] = {
 };
 static const struct wire_fields standby_fields = WIRE_FIELDS(run_standby, standby_rows);
 
-static const struct wire_field coverage_rows[] = {
-    {.key = "shards",
-     WIRE_STRING,
-     AT(run_coverage, shards),
-     WIRE_REQUIRED,
-     .min = 1,
-     .max = LIMIT_SHARDS_MAX * (LIMIT_SHARD_BYTES_MAX + 1)},
-    {.key = "removed", WIRE_STRING, AT(run_coverage, removed), .max = UINT16_MAX},
-    {.key = "sharded_ms", WIRE_U64, AT(run_coverage, sharded_ms)},
+static const struct wire_field predecessor_rows[] = {
+    {.key = "pipeline_id", WIRE_NAME, AT(run_predecessor, pipeline_id), WIRE_REQUIRED},
+    {.key = "shard", WIRE_STRING, AT(run_predecessor, shard), .max = SHARD_NAME_BYTES_MAX},
+    {.key = "same_program", WIRE_BOOL, AT(run_predecessor, is_same_program)},
+    {.key = "has_state", WIRE_BOOL, AT(run_predecessor, has_state)},
+    {.key = "url", WIRE_STRING, AT(run_predecessor, url), .max = 2 * LIMIT_URL_BYTES_MAX},
+    {.key = "awaited", WIRE_BOOL, AT(run_predecessor, is_awaited)},
 };
-static const struct wire_fields coverage_fields = WIRE_FIELDS(run_coverage, coverage_rows);
+static const struct wire_fields predecessor_fields = WIRE_FIELDS(run_predecessor, predecessor_rows);
 
-static const struct wire_field barrier_rows[] = {
+static const struct wire_field reshard_rows[] = {
     {.key = "phase",
      WIRE_U32,
-     AT(run_barrier, phase),
+     AT(run_reshard, phase),
      WIRE_REQUIRED,
-     .min = RUN_BARRIER_PENDING,
-     .max = RUN_BARRIER_PASSED},
-    {.key = "id", WIRE_U64, AT(run_barrier, id), WIRE_REQUIRED, .min = 1},
-    {.key = "from", WIRE_U32, AT(run_barrier, from), WIRE_REQUIRED, .min = 1, .max = LIMIT_REPLICAS_MAX},
-    {.key = "to", WIRE_U32, AT(run_barrier, to), WIRE_REQUIRED, .min = 1, .max = LIMIT_REPLICAS_MAX},
-    {.key = "topic", WIRE_STRING, AT(run_barrier, topic), WIRE_REQUIRED, .min = 1, .max = UINT16_MAX},
-    {.key = "url", WIRE_STRING, AT(run_barrier, urls), .max = LIMIT_REPLICAS_MAX * LIMIT_URL_BYTES_MAX},
+     .min = RUN_RESHARD_WAITING,
+     .max = RUN_RESHARD_EXPORTING},
+    {.key = "predecessors",
+     WIRE_LIST,
+     ENTRIES(run_reshard, predecessors),
+     .max = LIMIT_JSON_NODES_MAX,
+     .inner = &predecessor_fields},
+    {.key = "filters", WIRE_STRINGS, ENTRIES(run_reshard, filters), .max = LIMIT_SHARDS_MAX},
 };
-static const struct wire_fields barrier_fields = WIRE_FIELDS(run_barrier, barrier_rows);
+static const struct wire_fields reshard_fields = WIRE_FIELDS(run_reshard, reshard_rows);
 
 static const struct wire_field dead_letter_rows[] = {
     {.key = "connector",
@@ -149,12 +150,15 @@ static const struct wire_field assignment_rows[] = {
     {.key = "version", WIRE_U64, AT(run_assignment, version)},
     {.key = "replicas", WIRE_U32, AT(run_assignment, replicas), .min = 1, .max = LIMIT_REPLICAS_MAX, .fallback = 1},
     {.key = "partition_key", WIRE_STRING, AT(run_assignment, partition_key), .max = LIMIT_CONNECTOR_PARAM_BYTES_MAX},
-    {.key = "shard", WIRE_STRING, AT(run_assignment, shard), .max = LIMIT_SHARD_BYTES_MAX},
-    {.key = "predecessors", WIRE_STRING, AT(run_assignment, predecessors), .max = UINT16_MAX},
-    {.key = "awaits_predecessors", WIRE_U32, AT(run_assignment, awaits_predecessors), .max = RUN_WAIT_UNLIMITED},
-    {.key = "expects_commits", WIRE_BOOL, AT(run_assignment, expects_commits)},
-    {.key = "latest_ms", WIRE_U64, AT(run_assignment, latest_ms)},
-    {.key = "coverage", WIRE_OBJECT, AT(run_assignment, coverage), .inner = &coverage_fields},
+    {.key = "shard", WIRE_STRING, AT(run_assignment, shard), .max = SHARD_NAME_BYTES_MAX},
+    {.key = "reshard", WIRE_OBJECT, AT(run_assignment, reshard), .inner = &reshard_fields},
+    {.key = "readers", WIRE_STRING, AT(run_assignment, history.readers), .max = UINT16_MAX},
+    {.key = "read_since_ms", WIRE_U64, AT(run_assignment, history.since_ms)},
+    {.key = "inherits_history", WIRE_BOOL, AT(run_assignment, history.is_inherited)},
+    {.key = "checked_shards",
+     WIRE_STRING,
+     AT(run_assignment, history.checked_shards),
+     .max = LIMIT_SHARDS_MAX * (LIMIT_SHARD_BYTES_MAX + 1)},
     {.key = "dead_letter", WIRE_OBJECT, AT(run_assignment, dead_letter), .inner = &dead_letter_fields},
     {.key = "state_disk", WIRE_STRING, AT(run_assignment, state_disk), .max = LIMIT_NAME_BYTES_MAX},
     {.key = "state_budget_bytes", WIRE_U64, AT(run_assignment, state_budget_bytes), .max = LIMIT_STATE_BYTES_MAX},
@@ -169,7 +173,6 @@ static const struct wire_field assignment_rows[] = {
     {.key = "origin", WIRE_OBJECT, AT(run_assignment, origin), .inner = &origin_fields},
     {.key = "standby", WIRE_OBJECT, AT(run_assignment, standby), .inner = &standby_fields},
     {.key = "target", WIRE_OBJECT, AT(run_assignment, target), .inner = &standby_fields},
-    {.key = "rescale_barrier", WIRE_OBJECT, AT(run_assignment, barrier), .inner = &barrier_fields},
     {.key = "previous",
      WIRE_LIST,
      ENTRIES(run_assignment, previous),
@@ -339,7 +342,6 @@ static const struct wire_field copy_rows[] = {
     {.key = "generation", WIRE_U64, AT(run_copy, generation)},
     {.key = "epoch", WIRE_U64, AT(run_copy, epoch)},
     {.key = "index", WIRE_U64, AT(run_copy, index)},
-    {.key = "barrier", WIRE_U64, AT(run_copy, barrier)},
     {.key = "name_hash", WIRE_U64, AT(run_copy, name_hash)},
     {.key = "replicas", WIRE_U32, AT(run_copy, replicas), .max = LIMIT_REPLICAS_MAX},
     {.key = "intact", WIRE_BOOL, AT(run_copy, is_intact)},

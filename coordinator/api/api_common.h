@@ -58,6 +58,7 @@ struct api_compiled { /* Owned by the request. */
     const struct plan_use *uses; /* The connectors that each pipeline uses. */
     const char **zones; /* One list per pipeline (zone_rules.h). */
     const char **outlines; /* One per pipeline (outline.h). */
+    const uint8_t *shard_changes; /* An enum shard_change for each pipeline. */
     const char *diagnostics; /* A JSON array. */
 };
 /* Compiles the spec of a write. On NULL the handler must return without touching req. The request then either fails, or

@@ -47,8 +47,8 @@ static uint64_t hash_inputs(const struct control *control, const struct spec *sp
     return group == NULL ? hash : bytes_hash(hash, &group->version, sizeof group->version);
 }
 
-/* The job's result is this header followed by NUL-terminated strings: first the diagnostics, then for each pipeline the
- * names of its connectors, an empty string, its outline, its time zones and its probe. */
+/* The job's result is this header followed by compiled.shard_changes and NUL-terminated strings: first the diagnostics,
+ * then for each pipeline the names of its connectors, an empty string, its outline, its time zones and its probe. */
 struct result_header {
     uint64_t inputs_hash, pipelines_count;
 };
@@ -70,6 +70,7 @@ static void respond_compiled(struct request *req, const struct compiled *compile
     struct result_header header = {inputs_hash, compiled->pipelines_count};
     OWNED(text_builder) out = {0};
     text_append(&out, text_slice((const char *)&header, sizeof header));
+    text_append(&out, text_slice((const char *)compiled->shard_changes, header.pipelines_count));
     put_string(&out, compiled->diagnostics);
     for (uint32_t i = 0; i < header.pipelines_count; i++) {
         for (uint32_t k = 0; k < compiled->uses[i].count; k++) put_string(&out, compiled->uses[i].connectors[k]);
@@ -108,8 +109,8 @@ static void on_compiled(struct request *req, struct text body)
     struct compilation *compilation = req->compilation;
     struct result_header header;
     char *copy = memcpy(arena_alloc(&req->arena, body.length), body.data, body.length);
-    const char *at = copy + sizeof header;
     memcpy(&header, copy, sizeof header);
+    const char *at = copy + sizeof header + header.pipelines_count;
     struct plan_use *uses = arena_zalloc(&req->arena, (header.pipelines_count + 1) * sizeof *uses);
     const char **outlines = arena_alloc(&req->arena, (header.pipelines_count + 1) * sizeof *outlines);
     const char **zones = arena_alloc(&req->arena, (header.pipelines_count + 1) * sizeof *zones);
@@ -117,8 +118,11 @@ static void on_compiled(struct request *req, struct text body)
     compilation->partitions = arena_zalloc(&req->arena, (header.pipelines_count + 1) * sizeof(uint32_t));
     compilation->probed = 0;
     compilation->inputs_hash = header.inputs_hash;
-    compilation->result =
-        (struct api_compiled){.uses = uses, .outlines = outlines, .zones = zones, .diagnostics = take_string(&at)};
+    compilation->result = (struct api_compiled){.uses = uses,
+                                                .outlines = outlines,
+                                                .zones = zones,
+                                                .shard_changes = (const uint8_t *)copy + sizeof header,
+                                                .diagnostics = take_string(&at)};
     for (uint32_t i = 0; i < header.pipelines_count; i++) {
         uses[i] = take_use(&req->arena, &at);
         outlines[i] = take_string(&at);

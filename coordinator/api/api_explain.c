@@ -134,7 +134,7 @@ static struct effect effect_of(const struct update *u, const struct map *existin
         const struct instance *instance = instance_index_find(existing, before, replica);
         if (instance == NULL) continue;
         effect.restarts |= instance_must_update(instance, next);
-        effect.restarts |= (instance->shard == NULL) != (next.pipeline->shards.count == 0);
+        effect.restarts |= u->compiled->shard_changes[at] != SHARDS_KEPT;
         effect.has_state |= instance->has_state;
         effect.has_old_connector |= instance->program != NULL && instance->program->contents.count > 0;
     }
@@ -180,6 +180,7 @@ static void put_change(struct json_writer *w, const struct update *u, const stru
         bool has_losses = strcmp(u->compiled->state_losses[at], "[]") != 0;
         json_field_bool(w, "keeps_state", !has_losses);
         if (effect.has_state || has_losses) json_field_raw(w, "state_losses", text_of(u->compiled->state_losses[at]));
+        json_field_bool(w, "may_duplicate", u->compiled->shard_changes[at] == SHARDS_REPLACED_WITH_DUPLICATES);
         json_field_cstr(w, "worker_id", e->first_worker);
     }
     json_end_object(w);

@@ -6,10 +6,12 @@
 #include "common/catalog/connector_params.h"
 #include "common/vpl/secrets.h"
 #include "common/wire/program_spec.h"
+#include "common/catalog/shard.h"
 #include "coordinator/api/api_common.h"
 #include "coordinator/api/cluster_metrics.h"
 #include "coordinator/api/default_shards.h"
 #include "coordinator/api/zone_rules.h"
+#include "coordinator/control/health.h"
 
 #define ATTEMPTS_MAX 5u /* Limit on attempts when concurrent writes invalidate the plan. */
 #define MASK_SLICE_BYTES (256u << 10) /* Source text that a list request masks in one loop iteration. */
@@ -97,7 +99,7 @@ struct deploy {
 static bool is_settled(const struct group *group)
 {
     bool is_rolling = group->rollout.state == ROLLOUT_ROLLING;
-    return !is_rolling && group->status_counts[INSTANCE_DEPLOYING] == 0 &&
+    return !is_rolling && !group_is_resharding(group) && group->status_counts[INSTANCE_DEPLOYING] == 0 &&
            group->status_counts[INSTANCE_MIGRATING] == 0;
 }
 
@@ -232,6 +234,57 @@ static void add_outlines(struct command *command, const char *const *outlines, u
     command->group_put.outlines = (struct text_list){items, count};
 }
 
+/* Returns why the instances of a pipeline could not finish their inputs and outputs now, or NULL. */
+static const char *drain_obstacle(const struct control *control, const struct group *group,
+                                  const struct spec_pipeline *pipeline)
+{
+    if (group->paused_at_ms != 0) return "the group is paused. Resume it first";
+    for (uint32_t i = 0; i < group->instances.count; i++) {
+        const struct instance *instance = group->instances.items[i];
+        struct instance_health health;
+        if (strcmp(instance_spec(instance)->name, pipeline->name) != 0 || !instance->has_run ||
+            instance_is_draining(instance) || instance_awaits_predecessors(instance, UINT64_MAX))
+            continue;
+        health_of_instance(control, instance, clock_wall_ms(), &health);
+        /* A shard whose partitions no longer exist is down until the number of shards is lowered. */
+        bool is_down = health.conditions[CONDITION_CONNECTOR_DOWN].is_present &&
+                       shard_kind_of(instance->shard) != SHARD_PARTITIONS;
+        if (is_down || health.conditions[CONDITION_SINK_FAILING].is_present)
+            return "one of its connectors is failing. Repair it first";
+        /* A merged shard has the latest watermark, for which the backlog would be late. */
+        if (health.conditions[CONDITION_CONSUMER_LAG].is_present &&
+            pipeline->shards.count < instance_spec(instance)->shards.count)
+            return "a shard is lagging. Let it catch up before you merge it";
+    }
+    return NULL;
+}
+
+/* Responds with 409 and returns false if the update must not change the shards now. */
+static bool check_shard_changes(struct request *req, const struct put *put, const uint8_t *changes)
+{
+    bool allows_duplicates = false;
+    if (!api_query_bool(req, "allow_duplicates", &allows_duplicates)) return false;
+    const struct spec_pipeline *busy = put->group == NULL ? NULL : group_reshard_conflict(put->group, put->spec);
+    for (uint32_t i = 0; put->group != NULL && i < put->spec->pipelines.count; i++) {
+        const struct spec_pipeline *pipeline = &put->spec->pipelines.items[i];
+        if (pipeline != busy && changes[i] == SHARDS_KEPT) continue;
+        const char *obstacle = pipeline == busy ? "the previous change has not finished. Wait for it"
+                                                : drain_obstacle(backend_control(req->backend), put->group, pipeline);
+        if (obstacle != NULL)
+            request_fail(req, 409, "shards_busy", "The shards of pipeline '%s' cannot change while %s", pipeline->name,
+                         obstacle);
+        else if (changes[i] == SHARDS_REPLACED_WITH_DUPLICATES && !allows_duplicates)
+            request_fail(req, 409, "confirmation_required",
+                         "Pipeline '%s' is stateful, and " COMPILE_DUPLICATES_WARNING
+                         ". Set allow_duplicates=true to accept that",
+                         pipeline->name);
+        else
+            continue;
+        return false;
+    }
+    return true;
+}
+
 static void propose_put(struct request *req, const struct put *put)
 {
     struct plan_policy policy = PLAN_POLICY_DEFAULT;
@@ -240,7 +293,7 @@ static void propose_put(struct request *req, const struct put *put)
     uint32_t unplaced = 0;
     if (!api_query_wait(req, &wait_ms)) return;
     const struct api_compiled *compiled = api_compile(req, put->spec);
-    if (compiled == NULL) return;
+    if (compiled == NULL || !check_shard_changes(req, put, compiled->shard_changes)) return;
     for (uint32_t i = 0; i < put->spec->pipelines.count; i++)
         zone_rules_attach(&put->spec->pipelines.items[i], compiled->zones[i]);
     struct command *command =

@@ -260,7 +260,7 @@ static void begin_batch(struct request *req, const struct group *group)
         if (position == POSITION_NONE) continue;
         struct part *part = &batch->parts[batch->first_parts[instance->pipeline] + position];
         part->pipeline_id = request_copy(req, instance->pipeline_id);
-        if (instance->shard != NULL) part->name = request_copy(req, instance->name);
+        if (instance_spec(instance)->shards.count > 0) part->name = request_copy(req, instance->name);
     }
 }
 

@@ -7,7 +7,6 @@
 #include "common/vpl/feedback.h"
 #include "common/vpl/program_key.h"
 #include "coordinator/api/default_shards.h"
-#include "coordinator/api/inject.h"
 #include "coordinator/api/outline.h"
 #include "common/base/tzdata.h"
 #include "coordinator/api/zone_rules.h"
@@ -158,68 +157,6 @@ bool compile_has_state(const struct group *group, uint32_t pipeline)
     return false;
 }
 
-static bool has_same_partitioning(const struct spec_pipeline *a, const struct spec_pipeline *b)
-{
-    if (a->replicas <= 1 && b->replicas <= 1) return true;
-    if (a->partition_key == NULL || b->partition_key == NULL) return a->partition_key == b->partition_key;
-    return a->replicas == b->replicas && strcmp(a->partition_key, b->partition_key) == 0;
-}
-
-/* Returns true if all subscriptions share one broker connection. Overlapping topic filters need separate
- * connections. */
-static bool is_one_connection(const struct program *program, const struct program_subscription *all, uint32_t count)
-{
-    for (uint32_t i = 0; i < count; i++) {
-        const struct program_connector *own = &program->connectors[all[i].connector],
-                                       *first = &program->connectors[all[0].connector];
-        if (!program_shares_connection(own, first)) return false;
-        for (uint32_t k = 0; k < i; k++)
-            if (all[i].topics->overlaps(all[k].filter, all[i].filter)) return false;
-    }
-    return count > 0;
-}
-
-struct session { /* The broker session that delivers all inputs of a program. */
-    const struct program_connector *connector; /* NULL unless the program has exactly one session. */
-    bool is_ordered; /* The inputs form one ordered sequence, so a rescale barrier has a defined position in it. */
-};
-
-static struct session session_of(const struct program *program)
-{
-    uint32_t count;
-    struct program_subscription *all = program_subscriptions(program, &count);
-    struct session session = {0};
-    count = program_count_subscribed(all, count);
-    if (is_one_connection(program, all, count)) {
-        session.connector = &program->connectors[all[0].connector];
-        session.is_ordered = program_connector_has(session.connector, CONNECTOR_RESCALE);
-        for (uint32_t i = 0; i < count; i++) session.is_ordered &= all[i].delivery > 0 && all[i].share.length == 0;
-    }
-    free(all);
-    return session;
-}
-
-/* Predicts from the programs whether the pipeline can stop at a rescale barrier. The workers make the actual decision.
- * The broker session must stay the same, because a retired session is usually still draining when the barrier
- * arrives. */
-static bool can_stop_at_barrier(const struct program *old, const struct program *program)
-{
-    struct session before = session_of(old), next = session_of(program);
-    if (before.connector == NULL || !next.is_ordered) return false;
-    return text_equal(program_connector_param(before.connector, TEXT("client_id")),
-                      program_connector_param(next.connector, TEXT("client_id")));
-}
-
-/* Returns true if state that is keyed by the partition key can be redistributed over the new number of replicas. */
-static bool can_repartition(const struct group *group, const struct spec_pipeline *before,
-                            const struct spec_pipeline *next)
-{
-    const struct instance *first = inject_instance(group, (uint32_t)(before - group->spec->pipelines.items), 0);
-    /* Filters that overlapped in an earlier version stay in separate sessions, which have no common barrier. */
-    if (first == NULL || (first->sessions != NULL && strchr(first->sessions, ' ') != NULL)) return false;
-    return rescale_preserves_state(first, next);
-}
-
 struct loss_report {
     struct json_writer *diagnostics;
     struct json_writer *losses; /* Receives the warnings that need a confirmation. May be NULL. */
@@ -284,13 +221,20 @@ static void put_loop_note(const struct loss_report *report, const struct program
     }
 }
 
-/* Reports the effect of an update on each stateful operator of `old`, the program of `before`. */
-static void put_state_changes(const struct loss_report *report, const struct group *group, const struct program *old,
-                              const struct spec_pipeline *before, const struct spec_pipeline *next)
+struct division_change { /* The effect of an update on the shards of a pipeline. */
+    bool any_remains; /* An instance continues with its own state. */
+    bool is_replaced; /* A new instance takes over input of a removed one. */
+    bool is_stateful, has_state; /* These describe the replaced instances. */
+    enum shard_kind split_by; /* The kind of the new shards if one takes only some keys of an instance. */
+    bool merges_filters; /* A new instance takes over several filter shards. */
+};
+
+/* Reports the effect of an update on each stateful operator of `old`. */
+static void put_state_changes(const struct loss_report *report, const struct program *old,
+                              const struct division_change *division)
 {
     OWNED(arena) arena = {0};
     const struct state_change *changes = state_manifest_compare(&old->manifest, &report->program->manifest, &arena);
-    bool uses_barrier = can_repartition(group, before, next) && can_stop_at_barrier(old, report->program);
     const struct program_stream *reported = NULL;
     for (uint32_t i = 0; i < old->manifest.count; i++) {
         const struct state_change *change = &changes[i];
@@ -299,42 +243,63 @@ static void put_state_changes(const struct loss_report *report, const struct gro
             change->successor == NULL ? NULL : &report->program->streams[change->successor->stream_index];
         bool is_loaded_table = old->manifest.operators[i]->is_loaded_table;
         if (old->manifest.operators[i]->is_rebuilt && !is_loaded_table && stream != NULL) continue;
-        if (stream == NULL || is_loaded_table || has_same_partitioning(before, next) ||
-            (uses_barrier && program_is_keyed(stream))) {
+        if (stream == NULL || is_loaded_table || division->split_by == SHARD_NONE ||
+            program_is_divisible(stream, division->split_by)) {
             if (change->loss != NULL) put_state_message(report, DIAG_WARNING, name, change->successor, change->loss);
             if (change->note != NULL) put_state_message(report, DIAG_INFO, name, change->successor, change->note);
             put_loop_note(report, sequence_of(old, old->manifest.operators[i]), change->successor);
         } else if (stream != reported) {
             OWNED(text_builder) message = {0};
             text_append_format(&message,
-                               "the state of `%.*s` is reset because its partitioning across replicas changes",
+                               "the state of `%.*s` is reset because its keys do not determine their new shard",
                                TEXT_ARGS(name));
             put_state_message(report, DIAG_WARNING, name, NULL, message.data);
             reported = stream;
         }
     }
+    const struct program_from *from = program_first_event_source(old);
+    const struct codec_type *format = from == NULL ? NULL : from->format.type;
+    if (division->merges_filters && format != NULL && format->ops != NULL && format->ops->state != NULL)
+        put_state_message(report, DIAG_WARNING, TEXT(""), NULL,
+                          "the decoders of merged shards keep the state of only one of them");
 }
 
-/* True if `next` still reads some input of a removed instance. */
-static bool takes_over_input(const struct spec_pipeline *next, const struct topic_syntax *syntax, const char *removed)
+static const struct program_connector *source_of(const struct program *program)
 {
-    bool overlaps = removed == NULL || next->shards.count == 0 || next->partition_shards > 0;
-    for (uint32_t i = 0; i < next->shards.count && !overlaps; i++)
-        overlaps = syntax->overlaps(text_of(removed), text_of(next->shards.items[i]));
-    return overlaps;
+    const struct program_from *from = program_first_event_source(program);
+    return from == NULL ? NULL : &program->connectors[from->connector];
 }
 
-static void put_removed_shard(const struct loss_report *report, const struct instance *instance, bool is_replaced)
+/* Adds a removed instance to *division. Returns false if no instance of `next` reads any of its input. */
+static bool add_replaced(struct division_change *division, const struct loss_report *report,
+                         const struct instance *removed, const struct spec_pipeline *next, bool *is_taken)
+{
+    const struct program_connector *source = source_of(report->program);
+    const struct topic_syntax *syntax = source == NULL ? connector_topic_syntax(TEXT("")) : source->topics;
+    bool is_replaced = false;
+    for (uint32_t i = 0; i < spec_pipeline_instances(next); i++) {
+        OWNED(text_builder) name = {0};
+        const char *shard = instance_shard_name(next, i, &name);
+        enum shard_overlap overlap = shard_overlap_of(syntax, shard, removed->shard);
+        if (overlap == SHARD_DISJOINT) continue;
+        if (overlap == SHARD_OVERLAPS && next->shards.count != 1) division->split_by = shard_kind_of(shard);
+        division->merges_filters |= is_taken[i] && shard_kind_of(removed->shard) == SHARD_FILTER;
+        is_replaced = is_taken[i] = true;
+    }
+    division->is_replaced |= is_replaced;
+    division->is_stateful |= is_replaced && instance_is_stateful(removed);
+    division->has_state |= is_replaced && removed->has_state;
+    return is_replaced;
+}
+
+static void put_removed_shard(const struct loss_report *report, const struct instance *instance)
 {
     OWNED(text_builder) message = {0};
-    if (instance->shard != NULL)
-        text_append_format(&message, "the shard \"%s\" is %s", instance->shard,
-                           is_replaced ? "replaced" : "removed and no longer read");
-    else
-        text_append_format(&message, "`%s` is replaced by shards", instance->name);
-    if (instance->is_stateful) text_append_cstr(&message, ", and its state is discarded");
-    put_state_message(report, is_replaced && !instance->is_stateful ? DIAG_INFO : DIAG_WARNING, TEXT(""), NULL,
-                      message.data);
+    struct loss_report own = *report;
+    if (!instance->has_state) own.losses = NULL;
+    text_append_format(&message, "the shard \"%s\" is removed and no longer read%s", instance->shard,
+                       instance->is_stateful ? ", and its state is discarded" : "");
+    put_state_message(&own, DIAG_WARNING, TEXT(""), NULL, message.data);
 }
 
 static bool has_condition(const struct instance *instance, enum condition_type type)
@@ -343,65 +308,66 @@ static bool has_condition(const struct instance *instance, enum condition_type t
     return record != NULL && health_is_present(record, instance->current.epoch, clock_wall_ms());
 }
 
-/* Reports the instances that a change of `shards` removes. Returns false if no instance remains. */
-static bool put_shard_changes(const struct loss_report *report, const struct group *group,
-                              const struct spec_pipeline *before, const struct spec_pipeline *next)
+/* Reports the shards that an update removes. It includes those that an unfinished update is about to replace. */
+static struct division_change put_shard_changes(const struct loss_report *report, const struct group *group,
+                                                const struct spec_pipeline *next)
 {
-    bool any_remains = false, any_is_replaced = false;
-    const char *unread = NULL;
-    if (before->shards.count == 0 && next->shards.count == 0) return true;
-    struct loss_report state_report = *report;
-    if (!compile_has_state(group, (uint32_t)(before - group->spec->pipelines.items))) state_report.losses = NULL;
-    const struct program_from *from = program_first_event_source(report->program);
-    const struct program_connector *source = from == NULL ? NULL : &report->program->connectors[from->connector];
+    struct division_change division = {0};
+    bool is_taken[LIMIT_SHARDS_MAX + LIMIT_REPLICAS_MAX] = {0}, is_position_lost = false;
+    bool has_shards = next->shards.count > 0 || spec_has_hash_shards(next);
     for (uint32_t i = 0; i < group->instances.count; i++) {
         const struct instance *instance = group->instances.items[i];
-        if (instance->pipeline != (uint32_t)(before - group->spec->pipelines.items)) continue;
-        if (has_condition(instance, CONDITION_POSITION_LOST)) unread = condition_defs[CONDITION_POSITION_LOST].name;
-        if (has_condition(instance, CONDITION_SHARD_MISSING) && strcmp(before->source, next->source) != 0)
-            unread = condition_defs[CONDITION_SHARD_MISSING].name;
-        if (instance_position(instance, next) != POSITION_NONE) {
-            any_remains = true;
+        if (strcmp(instance_spec(instance)->name, next->name) != 0 || instance_is_draining(instance) ||
+            instance_awaits_predecessors(instance, UINT64_MAX))
             continue;
-        }
-        bool is_replaced = source != NULL && takes_over_input(next, source->topics, instance->shard);
-        put_removed_shard(&state_report, instance, is_replaced);
-        any_is_replaced |= is_replaced;
+        is_position_lost |= has_condition(instance, CONDITION_POSITION_LOST);
+        if (instance_position(instance, next) != POSITION_NONE)
+            division.any_remains = true;
+        else if ((has_shards || instance->shard != NULL) && !add_replaced(&division, report, instance, next, is_taken))
+            put_removed_shard(report, instance);
     }
-    if (any_is_replaced && unread != NULL) {
-        OWNED(text_builder) message = {0};
-        text_append_format(&message,
-                           "unread records may be skipped; resolve the condition %s before you replace shards", unread);
-        put_state_message(report, DIAG_WARNING, TEXT(""), NULL, message.data);
-    }
-    if (any_is_replaced && !program_connector_has(source, CONNECTOR_LOG))
-        put_state_message(&state_report, DIAG_WARNING, TEXT(""), NULL,
-                          "the new instances start before the replaced ones stop, so messages that arrive during the "
-                          "update may be processed twice");
-    return any_remains;
+    if (division.is_replaced && is_position_lost)
+        put_state_message(
+            report, DIAG_WARNING, TEXT(""), NULL,
+            "unread records may be skipped; resolve the condition position_lost before you replace shards");
+    return division;
+}
+
+static bool reads_only_logs(const struct program *program)
+{
+    const struct program_connector *source = source_of(program);
+    return source == NULL || program_connector_has(source, CONNECTOR_LOG);
 }
 
 /* Reports the state that is lost if pipeline `at` of `spec` replaces the deployed pipeline of the same name. */
-static void put_state_losses(const struct loss_report *report, const struct control *control, const struct spec *spec,
-                             uint32_t at, const struct vpl_options *options)
+static enum shard_change put_state_losses(const struct loss_report *report, const struct control *control,
+                                          const struct spec *spec, uint32_t at, const struct vpl_options *options)
 {
     const struct spec_pipeline *pipeline = &spec->pipelines.items[at];
     const struct group *group = control_group(control, spec->name);
     const struct spec_pipeline *before =
         group == NULL ? NULL : spec_pipeline_find(group->spec, text_of(pipeline->name));
-    OWNED(diag_list) ignored = {0};
-    struct program *old = NULL;
-    if (before == NULL || !put_shard_changes(report, group, before, pipeline)) return;
-    if (!compile_has_state(group, (uint32_t)(before - group->spec->pipelines.items))) return;
-    OWNED(arena) arena = {0};
-    struct vpl_options old_options = *options;
-    old_options.bundle = spec_bundle(&before->files, &arena);
-    if (vpl_compile(&old, text_of(before->source), &old_options, &ignored) == 0)
-        put_state_changes(report, group, old, before, pipeline);
-    else
-        put_state_message(report, DIAG_WARNING, TEXT(""), NULL,
-                          "any state may be reset because the deployed program no longer compiles");
-    program_free(old);
+    if (before == NULL) return SHARDS_KEPT;
+    struct division_change division = put_shard_changes(report, group, pipeline);
+    if (division.has_state ||
+        (division.any_remains && compile_has_state(group, (uint32_t)(before - group->spec->pipelines.items)))) {
+        OWNED(diag_list) ignored = {0};
+        OWNED(arena) arena = {0};
+        struct program *old = NULL;
+        struct vpl_options old_options = *options;
+        old_options.bundle = spec_bundle(&before->files, &arena);
+        if (vpl_compile(&old, text_of(before->source), &old_options, &ignored) == 0)
+            put_state_changes(report, old, &division);
+        else
+            put_state_message(report, DIAG_WARNING, TEXT(""), NULL,
+                              "any state may be reset because the deployed program no longer compiles");
+        program_free(old);
+    }
+    if (!division.is_replaced) return SHARDS_KEPT;
+    if (reads_only_logs(report->program)) return SHARDS_REPLACED;
+    put_state_message(&(struct loss_report){report->diagnostics, NULL, report->pipeline, report->program}, DIAG_WARNING,
+                      TEXT(""), NULL, COMPILE_DUPLICATES_WARNING);
+    return division.is_stateful ? SHARDS_REPLACED_WITH_DUPLICATES : SHARDS_REPLACED;
 }
 
 /* ---- Compiler options ---- */
@@ -519,7 +485,8 @@ static int compile_pipeline(struct compiled *out, const struct control *control,
         OWNED(text_builder) losses = {0};
         struct json_writer w = json_writer_of(&losses);
         json_begin_array(&w);
-        put_state_losses(&(struct loss_report){warnings, &w, pipeline->name, program}, control, spec, at, options);
+        out->shard_changes[at] =
+            put_state_losses(&(struct loss_report){warnings, &w, pipeline->name, program}, control, spec, at, options);
         json_end_array(&w);
         out->state_losses[at] = arena_strndup(&out->arena, losses.data, losses.length);
         const struct group *group = control_group(control, spec->name);
@@ -581,6 +548,7 @@ int compile_group(struct compiled *out, const struct control *control, const str
     out->probes = arena_zalloc(&out->arena, (spec->pipelines.count + 1) * sizeof *out->probes);
     out->uses = arena_zalloc(&out->arena, (spec->pipelines.count + 1) * sizeof *out->uses);
     out->state_losses = arena_zalloc(&out->arena, (spec->pipelines.count + 1) * sizeof *out->state_losses);
+    out->shard_changes = arena_zalloc(&out->arena, spec->pipelines.count + 1);
     struct program **programs = mem_zalloc_array(spec->pipelines.count + 1, sizeof *programs);
     int rc = check_dead_letter(control, spec, why);
     if (rc == 0) rc = check_shard_numbers(control, spec, why);

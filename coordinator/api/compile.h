@@ -6,6 +6,13 @@
 #include "common/vpl/program.h"
 #include "coordinator/control/plan.h"
 
+enum shard_change {
+    SHARDS_KEPT, /* No instance takes over input of another. */
+    SHARDS_REPLACED,
+    SHARDS_REPLACED_WITH_DUPLICATES, /* The state may count messages twice, so the user must confirm the change. */
+};
+#define COMPILE_DUPLICATES_WARNING "messages that are published while the shards change may be processed twice"
+
 struct compiled { /* Free with compiled_free. */
     struct arena arena;
     struct plan_use *uses; /* The connectors that each pipeline uses. */
@@ -13,6 +20,7 @@ struct compiled { /* Free with compiled_free. */
     const char **outlines; /* One per pipeline (outline.h). Empty if the pipeline uses no cluster connector. */
     const char **probes; /* For each pipeline, the result of default_shards_probe. */
     const char **state_losses; /* For each pipeline, a JSON array that describes the state that the update discards. */
+    uint8_t *shard_changes; /* An enum shard_change for each pipeline. */
     uint32_t pipelines_count;
     char *diagnostics; /* Warnings and notes as a JSON array, or NULL. */
 };

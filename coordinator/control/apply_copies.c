@@ -46,6 +46,7 @@ void copies_declined(struct change *change, struct instance *instance, const str
     bool is_primary = copy_role_is(&instance->copies.primary, worker->id);
     instance->copies.lacks_share = report->claim == RUN_CLAIM_NO_SHARE;
     holders_forget_listings(instance);
+    if (rescale_declined(change, instance, report)) return;
     if (is_primary && report->claim == RUN_CLAIM_NOT_IN_SYNC) {
         history_add_instance(change, HISTORY_STANDBY_FAILED, instance, why);
         holders_revert_promotion(instance);
@@ -54,10 +55,6 @@ void copies_declined(struct change *change, struct instance *instance, const str
         history_add_error(change, HISTORY_PLACEMENT_FAILED, instance, why);
         holders_note_unreadable(instance, worker, report->epoch, why);
         fail_unplaced(change, instance, why);
-    } else if (report->claim == RUN_CLAIM_BEFORE_BARRIER) {
-        instance->copies.is_before_barrier = true;
-        rollout_postpone(change, instance);
-        instance_unplace(change, instance, INSTANCE_DEPLOYING, why);
     } else if (is_primary && !instance->copies.lacks_share) {
         history_add_error(change, HISTORY_PLACEMENT_FAILED, instance, why);
         mem_replace(&instance->copies.damage, why);
@@ -149,15 +146,15 @@ static void reset(struct change *change, struct instance *instance, const struct
     history_add_instance(change, HISTORY_STATE_LOST, instance, text_builder_cstr(&why));
 }
 
-/* Each replica reports the loss when it starts without these shares. */
-static void abandon_shares(const struct control *c, const struct instance *instance)
+/* Each successor reports the loss when it starts without these shares. */
+static void abandon_shares(struct change *change, const struct instance *instance)
 {
-    for (uint32_t i = 0; i < instance->group->instances.count; i++) {
-        struct instance *other = instance->group->instances.items[i];
-        bool is_missing = control_connected_worker(c, other->copies.barrier_holder) == NULL;
-        if (is_missing && instance_sibling(instance, other->replica) == other)
-            mem_free_at(&other->copies.barrier_holder);
-    }
+    uint32_t at = 0;
+    for (struct instance *old; (old = instance_next_predecessor(instance, &at)) != NULL;)
+        while (old->reshard == RESHARD_PREDECESSOR && copies_are_unreachable(change->c, old) &&
+               old->copies.holders.count > 0)
+            holders_remove(change, old, old->copies.holders.items);
+    rescale_abandon_holders(change->c, instance);
 }
 
 void copies_end_wait(struct change *change, struct instance *instance)
@@ -169,7 +166,7 @@ void copies_end_wait(struct change *change, struct instance *instance)
     else if (copies_are_unreachable(change->c, instance))
         reset(change, instance, &wait);
     else if (wait.is_needed)
-        abandon_shares(change->c, instance);
+        abandon_shares(change, instance);
     instance->retry_at_ms = 0;
     rollout_postpone(change, instance);
     instance_unplace(change, instance, INSTANCE_DEPLOYING, "the wait for the pipeline's state ended");

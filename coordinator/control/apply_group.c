@@ -7,8 +7,6 @@
 #include "coordinator/control/machine.h"
 #include "coordinator/control/snapshot_fields.h"
 
-#define PREDECESSORS_BYTES_MAX (32u << 10) /* Keeps repeated changes within the limit of the protocol. */
-
 struct put { /* Context for applying one GROUP_PUT. */
     struct change *change;
     const struct command_group_put *cmd;
@@ -16,7 +14,6 @@ struct put { /* Context for applying one GROUP_PUT. */
     struct text_list *connectors; /* Connector names per pipeline. Owned until they are moved into the group. */
     struct group *group; /* NULL until a new group has been created. */
     struct map existing; /* Maps "pipeline#replica" to the instance of the previous version. */
-    bool has_waiting_shards; /* Shards of the previous version may not have started to read. */
 };
 
 static void add_event(struct change *change, enum history_kind kind, const struct group *group)
@@ -125,6 +122,7 @@ static int check(struct put *put)
     if (rc == 0) rc = check_identity(put);
     if (rc == 0) rc = check_connectors(put);
     if (rc != 0) return rc;
+    if (put->group != NULL && group_reshard_conflict(put->group, put->spec) != NULL) return ERR_CONFLICT;
     instance_index_build(&put->existing, put->group);
     return check_placements(put);
 }
@@ -137,6 +135,7 @@ static void create_group(struct put *put)
     struct group *group = mem_zalloc(sizeof *group);
     group->id = mem_strdup(put->cmd->id);
     group->name = mem_strdup(put->spec->name);
+    group->has_keyed_replicas = c->format < CONTROL_FORMAT_RESHARDS;
     group->created_at_ms = put->change->cmd->at_ms;
     map_put_cstr(&c->groups, group->id, group);
     map_put_cstr(&c->groups_by_name, group->name, group);
@@ -210,54 +209,15 @@ static void add_leaving(struct put *put)
     }
 }
 
-static void add_predecessor(struct text_builder *list, struct text id, bool is_earlier)
-{
-    if (list->length > 0 && memmem(list->data, list->length, id.data, id.length) != NULL) return;
-    if (is_earlier && list->length > PREDECESSORS_BYTES_MAX) return;
-    if (list->length > 0) text_append_char(list, ' ');
-    if (is_earlier) text_append_char(list, RUN_EARLIER_PREDECESSOR);
-    text_append(list, id);
-}
-
-/* Adds the direct or the earlier predecessors that result from replacing `old`. An instance can read before it is
- * reported as running, and until then also passes on its own list. A running instance may not have caught up with its
- * predecessors, so they stay listed for one more change, or for as long as shards wait. */
-static void add_predecessors(const struct put *put, struct text_builder *list, const struct instance *old,
-                             bool are_earlier)
-{
-    bool is_draining = instance_is_draining(old);
-    if (old->last_epoch > 0 && is_draining == are_earlier)
-        add_predecessor(list, text_of(old->pipeline_id), are_earlier);
-    for (struct text id, rest = text_of(old->predecessors); rest.length > 0 && !is_draining;) {
-        (void)text_cut(rest, ' ', &id, &rest);
-        bool was_earlier = text_consume(&id, RUN_EARLIER_PREDECESSOR);
-        if (old->has_run ? are_earlier && (!was_earlier || put->has_waiting_shards) : are_earlier == was_earlier)
-            add_predecessor(list, id, are_earlier);
-    }
-}
-
-/* Returns the value for instance.predecessors. */
-static char *list_replaced_shards(const struct put *put, const struct spec_pipeline *next)
-{
-    struct text_builder list = {0};
-    for (int pass = 0; pass < 2; pass++) {
-        MAP_EACH (entry, &put->existing) {
-            const struct instance *old = entry->value;
-            if (old->program != NULL && strcmp(old->program->pipeline.name, next->name) == 0 &&
-                (old->shard != NULL || next->shards.count > 0) && instance_position(old, next) == POSITION_NONE)
-                add_predecessors(put, &list, old, pass == 1);
-        }
-    }
-    return list.data;
-}
-
-static struct instance *make_instance(struct put *put, uint32_t pipeline, const char *shard,
+static struct instance *make_instance(struct put *put, uint32_t pipeline, uint32_t position,
                                       const struct command_placement *placement)
 {
     struct instance *instance =
         instance_new(put->change, put->group, pipeline, placement->replica, placement->pipeline_id);
-    mem_replace(&instance->shard, shard);
-    instance->predecessors = list_replaced_shards(put, &put->group->spec->pipelines.items[pipeline]);
+    OWNED(text_builder) name = {0};
+    const struct spec_pipeline *spec = &put->group->spec->pipelines.items[pipeline];
+    if (!put->group->has_keyed_replicas || spec->shards.count > 0)
+        mem_replace(&instance->shard, instance_shard_name(spec, position, &name));
     struct worker *worker = control_worker(put->change->c, placement->worker_id);
     if (put->cmd->version > 1)
         instance->roll = ROLL_WAITING;
@@ -278,8 +238,7 @@ static void match_instances(struct put *put)
         const struct spec_pipeline *pipeline = &group->spec->pipelines.items[i];
         for (uint32_t k = 0; k < spec_pipeline_instances(pipeline); k++, at++) {
             struct instance *instance = instance_index_take(&put->existing, pipeline, k);
-            if (instance == NULL)
-                instance = make_instance(put, i, spec_shard_at(pipeline, k), &put->cmd->placements.items[at]);
+            if (instance == NULL) instance = make_instance(put, i, k, &put->cmd->placements.items[at]);
             instance->pipeline = i;
             instance_rename(instance);
             mem_replace(&instance->preferred_worker,
@@ -289,6 +248,8 @@ static void match_instances(struct put *put)
         }
     }
     add_leaving(put);
+    for (uint32_t i = 0; put->cmd->version > 1 && i < at; i++)
+        if (group->instances.items[i]->last_epoch == 0) reshard_add(group->instances.items[i]);
 }
 
 static enum history_kind kind_of(const struct put *put, bool is_update)
@@ -297,17 +258,9 @@ static enum history_kind kind_of(const struct put *put, bool is_update)
     return is_update ? HISTORY_GROUP_UPDATED : HISTORY_GROUP_CREATED;
 }
 
-static bool has_waiting_shards(const struct group *group)
-{
-    for (uint32_t i = 0; i < group->instances.count; i++)
-        if (instance_awaits_predecessors(group->instances.items[i]) != RUN_WAIT_NONE) return true;
-    return group->paused_at_ms != 0;
-}
-
 static void execute(struct put *put)
 {
     bool is_update = put->group != NULL;
-    put->has_waiting_shards = is_update && has_waiting_shards(put->group);
     if (is_update)
         rollout_pin_changed(put->group, put->spec, put->connectors);
     else
@@ -319,6 +272,7 @@ static void execute(struct put *put)
     match_instances(put);
     shard_history_update(put->change, put->group);
     if (is_update) rollout_begin(put->change, put->group);
+    reshard_advance(put->change, put->group);
 }
 
 int apply_group_put(struct change *change, const struct command_group_put *cmd)
@@ -367,12 +321,12 @@ static bool is_selected(const struct instance *instance, const struct command_st
            !instance_is_draining(instance);
 }
 
-/* An aborted move or update would continue at an old epoch, and a barrier would bring in the state of other replicas.
- */
+/* An aborted move or update would continue at an old epoch, and a successor would import state again. */
 static bool can_reset(const struct instance *instance)
 {
     return instance->target.worker == NULL && instance->current.program == NULL &&
-           instance->group->rollout.state != ROLLOUT_ROLLING && instance->rescale.phase != RUN_BARRIER_REACHED;
+           instance->group->rollout.state != ROLLOUT_ROLLING && instance->reshard == RESHARD_NONE &&
+           !rescale_is_switching(instance);
 }
 
 /* The next epoch starts from the current copy as usual, so pending outputs and acknowledgements stay exact. */

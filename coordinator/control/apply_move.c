@@ -300,7 +300,7 @@ static void layout_reported(struct instance *instance, const struct worker *work
     if (report->state == RUN_RUNNING || instance->sessions == NULL) mem_replace(&instance->sessions, report->sessions);
 }
 
-/* Records claims, and state that an update or a rescale has discarded. */
+/* Records claims, and state that an update has discarded. */
 static void state_reported(struct change *change, struct instance *instance, const struct worker *worker,
                            const struct command_report *report)
 {
@@ -373,11 +373,15 @@ int apply_reported(struct change *change, const struct command_reported *cmd)
             quarantine_record_crash(change, &cmd->reports.items[i]);
             continue;
         }
-        report_apply(change, &cmd->reports.items[i]);
         struct instance *instance = control_instance(change->c, cmd->reports.items[i].pipeline_id);
         if (instance == NULL) continue;
-        rescale_repeat_switch(change, instance);
-        rollout_resume(change, instance);
+        struct group *group = instance->group;
+        bool may_reshard = instance->reshard != RESHARD_NONE || instance->roll != ROLL_NONE;
+        report_apply(change, &cmd->reports.items[i]);
+        instance = control_instance(change->c, cmd->reports.items[i].pipeline_id);
+        if (instance != NULL) rescale_repeat_switch(change, instance);
+        if (instance != NULL) rollout_resume(change, instance);
+        if (may_reshard) reshard_advance(change, group);
     }
     return 0;
 }

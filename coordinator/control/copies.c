@@ -51,6 +51,13 @@ bool copies_are_unreachable(const struct control *c, const struct instance *inst
     return copies_are_needed(instance) && copies_source(c, instance) == NULL;
 }
 
+const struct holder *copies_awaited_holder(const struct control *c, const struct instance *instance)
+{
+    if (!copies_are_unreachable(c, instance)) return NULL;
+    const struct holder *primary = copies_holder(instance, instance->copies.primary.worker);
+    return primary != NULL ? primary : copies_holder(instance, instance->copies.standby.worker);
+}
+
 bool copies_may_claim(const struct instance *instance, const struct worker *worker, uint64_t epoch)
 {
     bool is_primary = instance->copies.generation != 0 && copy_role_is(&instance->copies.primary, worker->id);
@@ -87,7 +94,8 @@ const struct holder *copies_restored_primary(const struct control *c, const stru
 
 bool copies_await_first_replica(const struct instance *instance)
 {
-    if (instance->copies.restored_from == NULL || instance->replica == 0 || instance->shard != NULL) return false;
+    if (instance->copies.restored_from == NULL || instance->replica == 0 || instance_spec(instance)->shards.count > 0)
+        return false;
     const struct instance *first = instance_sibling(instance, 0);
     return first != NULL && first->copies.restored_from != NULL && instance_needs_worker(first);
 }
@@ -95,11 +103,15 @@ bool copies_await_first_replica(const struct instance *instance)
 bool copies_is_later_replica(const struct control *c, const struct instance *instance, const struct run_copy *copy)
 {
     const struct copies *copies = &instance->copies;
-    if (copies->restored_from == NULL || instance->replica == 0 || instance->shard != NULL) return false;
+    const struct spec_pipeline *pipeline = instance_spec(instance);
+    if (copies->restored_from == NULL || pipeline->partition_key == NULL) return false;
     for (uint32_t i = 0; i < copies->holders.count; i++)
-        if (copies->holders.items[i].is_listed && copies->holders.items[i].replicas == copy->replicas) return false;
-    return copy->name_hash == run_name_hash(instance->group->name, instance->name) &&
-           copy->replicas == instance_spec(instance)->replicas &&
+        if (copies->holders.items[i].is_listed && copies->holders.items[i].epoch >= copy->epoch) return false;
+    OWNED(text_builder) name = {0};
+    spec_instance_name(&name, &(struct spec_pipeline){.name = pipeline->name, .replicas = copy->replicas},
+                       instance->replica);
+    return copy->name_hash == run_name_hash(instance->group->name, text_builder_cstr(&name)) &&
+           (instance->replica == 0 || copy->replicas == pipeline->replicas) &&
            text_is(text_of(copy->cluster_id), copies->restored_from) && control_instance(c, copy->pipeline_id) == NULL;
 }
 
@@ -130,9 +142,15 @@ static void add_unreadable(struct copies_wait *wait, const struct copies *copies
 
 static void add_missing_shares(const struct control *c, const struct instance *instance, struct copies_wait *wait)
 {
-    for (uint32_t i = 0; i < instance->group->instances.count; i++) {
+    uint32_t at = 0;
+    for (const struct instance *old; (old = instance_next_predecessor(instance, &at)) != NULL;) {
+        const struct holder *holder = copies_awaited_holder(c, old);
+        if (holder != NULL && old->reshard == RESHARD_PREDECESSOR)
+            add_missing(wait, holder->worker, holder->is_on_disk);
+    }
+    for (uint32_t i = 0; instance->group->has_keyed_replicas && i < instance->group->instances.count; i++) {
         const struct instance *other = instance->group->instances.items[i];
-        const struct worker *worker = control_worker(c, other->copies.barrier_holder);
+        const struct worker *worker = control_worker(c, other->rescale.holder);
         if (worker != NULL && worker_is_lost(worker) && instance_sibling(instance, other->replica) == other)
             add_missing(wait, worker->id, instance_is_on_disk_of(other, worker));
     }
@@ -218,10 +236,6 @@ bool copy_is_released(const struct control *c, const struct worker *worker, cons
     const struct instance *instance = control_instance(c, copy->pipeline_id);
     if (copy->is_changing) return false;
     if (instance == NULL) return c->cluster_id != NULL && text_is(text_of(copy->cluster_id), c->cluster_id);
-    if (copy->barrier != 0) {
-        const struct instance *first = instance_sibling(instance, 0);
-        return first == NULL || first->rescale.id != copy->barrier || first->rescale.phase == RUN_BARRIER_PASSED;
-    }
     const struct copies *copies = &instance->copies;
     /* A standby keeps its earlier copy in memory until the new one is confirmed. */
     if (copy_role_is(&copies->standby, worker->id))

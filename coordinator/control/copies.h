@@ -22,6 +22,8 @@ bool copies_are_needed(const struct instance *instance);
 const struct worker *copies_source(const struct control *c, const struct instance *instance);
 /* True if the instance needs a copy and no in-sync copy is reachable. */
 bool copies_are_unreachable(const struct control *c, const struct instance *instance);
+/* Returns the holder of an in-sync copy if no such copy is reachable. Otherwise returns NULL. */
+const struct holder *copies_awaited_holder(const struct control *c, const struct instance *instance);
 
 /* True if the instance should run, but no worker is trying to start it. Only such an instance waits for state. */
 bool instance_needs_worker(const struct instance *instance);
@@ -60,5 +62,5 @@ bool copy_is_released(const struct control *c, const struct worker *worker, cons
 const struct holder *copies_restored_primary(const struct control *c, const struct instance *instance);
 /* True until replica 0 has chosen its copy, which determines the number of replicas. */
 bool copies_await_first_replica(const struct instance *instance);
-/* True if `copy` has an unknown pipeline id because a rescale created the instance's replica after the backup. */
+/* True if `copy` has an unknown pipeline id because the number of hash shards changed after the backup. */
 bool copies_is_later_replica(const struct control *c, const struct instance *instance, const struct run_copy *copy);

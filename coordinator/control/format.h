@@ -18,6 +18,8 @@
 #define CONTROL_FORMAT_TRACKS_STANDBYS 9u
 /* From this format on, the target of a planned move becomes a standby. */
 #define CONTROL_FORMAT_MOVES_BY_STANDBY 9u
+/* From this format on, keyed replicas are hash shards, and reshard.c changes all shards. */
+#define CONTROL_FORMAT_RESHARDS 9u
 
 static inline bool control_format_is_obsolete(uint32_t format)
 {

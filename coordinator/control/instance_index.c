@@ -2,6 +2,14 @@
 #include "coordinator/control/instance_index.h"
 
 #include "common/base/mem.h"
+#include "common/catalog/shard.h"
+
+const char *instance_shard_name(const struct spec_pipeline *pipeline, uint32_t position, struct text_builder *scratch)
+{
+    if (!spec_has_hash_shards(pipeline)) return pipeline->shards.count > 0 ? pipeline->shards.items[position] : NULL;
+    shard_append_hash(scratch, pipeline->partition_key, position, pipeline->replicas);
+    return text_builder_cstr(scratch);
+}
 
 static struct text make_key(struct text_builder *key, const char *pipeline, uint32_t replica, const char *shard)
 {
@@ -23,14 +31,19 @@ void instance_index_build(struct map *index, const struct group *group)
 
 struct instance *instance_index_find(const struct map *index, const struct spec_pipeline *pipeline, uint32_t position)
 {
-    OWNED(text_builder) key = {0};
-    return map_get(index, make_key(&key, pipeline->name, position, spec_shard_at(pipeline, position)));
+    OWNED(text_builder) key = {0}, name = {0};
+    struct instance *replica = map_get(index, make_key(&key, pipeline->name, position, NULL));
+    if (replica != NULL && instance_position(replica, pipeline) == position) return replica;
+    const char *shard = instance_shard_name(pipeline, position, &name);
+    text_builder_clear(&key);
+    return shard == NULL ? NULL : map_get(index, make_key(&key, pipeline->name, position, shard));
 }
 
 struct instance *instance_index_take(struct map *index, const struct spec_pipeline *pipeline, uint32_t position)
 {
     OWNED(text_builder) key = {0};
-    return map_remove(index, make_key(&key, pipeline->name, position, spec_shard_at(pipeline, position)));
+    const struct instance *found = instance_index_find(index, pipeline, position);
+    return found == NULL ? NULL : map_remove(index, make_key(&key, pipeline->name, found->replica, found->shard));
 }
 
 uint32_t instance_index_number(const struct map *index, const struct spec_pipeline *pipeline, uint32_t position)
@@ -42,7 +55,7 @@ uint32_t instance_index_number(const struct map *index, const struct spec_pipeli
     bool *is_used = mem_zalloc_array(end, sizeof *is_used);
     MAP_EACH (entry, index) {
         const struct instance *other = entry->value;
-        if (other->shard != NULL && other->replica < end)
+        if (other->shard != NULL && shard_kind_of(other->shard) != SHARD_HASH && other->replica < end)
             is_used[other->replica] |= strcmp(instance_spec(other)->name, pipeline->name) == 0;
     }
     uint32_t number = 0;
@@ -56,9 +69,14 @@ uint32_t instance_index_number(const struct map *index, const struct spec_pipeli
 
 uint32_t instance_position(const struct instance *instance, const struct spec_pipeline *pipeline)
 {
-    if (instance->shard == NULL)
-        return pipeline->shards.count == 0 && instance->replica < pipeline->replicas ? instance->replica
-                                                                                     : POSITION_NONE;
+    OWNED(text_builder) name = {0};
+    if (pipeline->shards.count == 0) {
+        if (instance->replica >= pipeline->replicas) return POSITION_NONE;
+        const char *shard =
+            instance->group->has_keyed_replicas ? NULL : instance_shard_name(pipeline, instance->replica, &name);
+        return text_equal(text_of(shard), text_of(instance->shard)) ? instance->replica : POSITION_NONE;
+    }
+    if (instance->shard == NULL) return POSITION_NONE;
     for (uint32_t i = 0; i < pipeline->shards.count; i++)
         if (strcmp(pipeline->shards.items[i], instance->shard) == 0) return i;
     return POSITION_NONE;

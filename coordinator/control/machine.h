@@ -36,6 +36,7 @@ void worker_mark_desired_changed(struct change *change, struct worker *worker);
 void group_mark_desired_changed(struct change *change, const struct group *group); /* Applies to all its workers. */
 /* Updates the history of each shard, and resends the list of shards. Call it whenever the group's spec has changed. */
 void shard_history_update(struct change *change, const struct group *group);
+void shard_history_add_readers(struct instance *instance, const char *ids); /* `ids` are separated by spaces. */
 /* Allocates a new epoch. This drops any standby, whose epoch would no longer be the highest. */
 uint64_t instance_next_epoch(struct change *change, struct instance *instance);
 struct instance *instance_new(struct change *change, struct group *group, uint32_t pipeline, uint32_t replica,
@@ -258,7 +259,16 @@ void rollout_running(struct change *change, struct instance *instance);
  * freed the instance. */
 bool rollout_failed(struct change *change, struct instance *instance, const char *error);
 
-/* ---- rescale.c ---- */
+/* ---- reshard.c ---- */
+void reshard_add(struct instance *instance); /* Call for a new instance, once the removed ones are in its group. */
+/* Takes the steps that are due. It can free instances, so call it at the end of a command. */
+void reshard_advance(struct change *change, struct group *group);
+
+/* ---- release_0_2.c ---- */
+void release_0_2_upgrade(struct change *change); /* Call when the format is raised to CONTROL_FORMAT_RESHARDS. */
+void release_0_2_note_predecessors(struct instance *instance);
+/* Handles a RUN_STALE report of a replica that missed its switch. Returns false for other reports. */
+bool rescale_declined(struct change *change, struct instance *instance, const struct command_report *report);
 void rescale_plan(struct change *change, struct group *group); /* Call when a rollout starts. */
 /* Call before each rollout step. Returns false if a new replica count must wait, because the replicas are still
  * exchanging their state for the previous one. */
@@ -267,14 +277,14 @@ bool rescale_finish_previous(struct change *change, const struct group *group);
 void rescale_advance(struct change *change, const struct group *group);
 /* Call after each report. Repeats the switch of a replica that was interrupted before the barrier and runs again. */
 void rescale_repeat_switch(struct change *change, struct instance *instance);
+void rescale_abandon_holders(const struct control *c, const struct instance *instance); /* Ends a wait for state. */
+bool rescale_is_switching(const struct instance *instance);
 bool rescale_is_pending(const struct instance *instance); /* True if the instance's pipeline is being rescaled. */
 
 /* ---- draining.c ---- */
 void draining_begin(struct change *change, struct instance *instance); /* Requires instance->program to be set. */
-/* Must follow every change that affects instance_awaits_predecessors. */
-void draining_notify_successors(struct change *change, const struct group *group);
-/* Removes a drained instance, or only stops it if a rollout is in progress. Returns false if the instance was not
- * draining. */
+/* Removes a drained instance, or only stops it if a rollout or its successors may need it. Returns false if the
+ * instance was not draining. */
 bool draining_ended(struct change *change, struct instance *instance);
 /* Removes a draining instance that has failed too often, as draining_ended does. Returns false if the failure should be
  * retried. */

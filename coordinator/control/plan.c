@@ -111,7 +111,7 @@ static uint64_t start_timeout_ms(const struct planner *p, const struct instance 
                       (waiting->error != NULL && is_due(p, waiting->since_ms, p->in->policy->outage_ms));
     bool is_preparing = instance->handover == HANDOVER_PREPARING && !instance_is_target_copying(instance);
     bool is_started = instance_next(instance)->worker != NULL && !is_preparing && !instance_awaits_target(instance);
-    bool may_be_loading = instance->has_state && is_started && !is_failing;
+    bool may_be_loading = (instance->has_state || instance->first_epoch != 0) && is_started && !is_failing;
     return p->in->policy->stuck_ms * (may_be_loading ? STATE_TIMEOUT_FACTOR : 1);
 }
 

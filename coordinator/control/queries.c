@@ -1,6 +1,7 @@
 /* Conditions on the replicated state that command handlers, the planner and the API share. */
 #include <string.h>
 
+#include "common/catalog/shard.h"
 #include "coordinator/control/copies.h"
 #include "coordinator/control/state_internal.h"
 
@@ -139,11 +140,17 @@ const char *instance_standby_obstacle(const struct control *c, const struct inst
                                            : "no other worker has free capacity and matching labels";
 }
 
-/* ---- Rescaling ---- */
+/* ---- Replicas and shards ---- */
+
+/* True if the number of the instance is its position. */
+static bool is_numbered(const struct instance *instance)
+{
+    return instance->shard == NULL || shard_kind_of(instance->shard) == SHARD_HASH;
+}
 
 bool instances_are_siblings(const struct instance *a, const struct instance *b)
 {
-    return (a->shard == NULL) == (b->shard == NULL) && strcmp(instance_spec(a)->name, instance_spec(b)->name) == 0;
+    return is_numbered(a) == is_numbered(b) && strcmp(instance_spec(a)->name, instance_spec(b)->name) == 0;
 }
 
 struct instance *instance_sibling(const struct instance *instance, uint32_t replica)
@@ -156,67 +163,43 @@ struct instance *instance_sibling(const struct instance *instance, uint32_t repl
     return NULL;
 }
 
-struct instance *rescale_subscriber(const struct instance *first, uint32_t replica)
+bool instance_awaits_predecessors(const struct instance *instance, uint64_t epoch)
 {
-    struct instance *instance = instance_sibling(first, replica);
-    return instance == NULL || instance_is_draining(instance) || instance->status == INSTANCE_STOPPED ? NULL : instance;
+    return instance->reshard == RESHARD_SUCCESSOR && (instance->first_epoch == 0 || epoch < instance->first_epoch);
 }
 
-/* A replica that is being removed and cannot run is not awaited. The other replicas then report its state as lost. */
-bool rescale_awaits(const struct control *c, const struct instance *instance, uint32_t staying)
+/* Removed instances come last. Those that never stopped waiting have neither input nor state of their own. */
+struct instance *instance_next_predecessor(const struct instance *successor, uint32_t *at)
 {
-    if (instance->status == INSTANCE_RUNNING) return instance->copies.is_before_barrier;
-    bool is_returning =
-        copies_are_needed(instance) && instance->status != INSTANCE_QUARANTINED &&
-        (instance->failures == 0 || instance->copies.lacks_share || copies_are_unreachable(c, instance));
-    return instance->replica < staying || is_returning ||
-           (instance->status != INSTANCE_FAILED && instance->current.worker != NULL);
-}
-
-enum run_wait instance_awaits_predecessors(const struct instance *instance)
-{
-    const struct group *group = instance->group;
-    enum run_wait wait = RUN_WAIT_NONE;
-    if (instance->predecessors == NULL) return wait;
-    if (instance->pipeline == UINT32_MAX)
-        return RUN_WAIT_UNLIMITED; /* A rollback may have restored the predecessors. */
-    for (uint32_t i = group->instances.count; i > 0 && group->instances.items[i - 1]->pipeline == UINT32_MAX; i--) {
-        const struct instance *leaving = group->instances.items[i - 1];
-        if (leaving->status == INSTANCE_QUARANTINED || strstr(instance->predecessors, leaving->pipeline_id) == NULL)
-            continue;
-        if (!instance_is_draining(leaving)) return RUN_WAIT_UNLIMITED;
-        wait = RUN_WAIT_LIMITED;
+    const struct group *group = successor->group;
+    while (*at < group->instances.count) {
+        struct instance *old = group->instances.items[(*at)++];
+        if (old->pipeline == UINT32_MAX && !instance_awaits_predecessors(old, UINT64_MAX) &&
+            (old->shard != NULL || successor->shard != NULL) &&
+            strcmp(instance_spec(old)->name, instance_spec(successor)->name) == 0)
+            return old;
     }
-    return wait;
+    return NULL;
 }
 
-bool instance_must_pause(const struct instance *instance)
+bool group_is_resharding(const struct group *group)
 {
-    if (instance->group->paused_at_ms == 0) return false;
-    const struct instance *first =
-        instance_spec(instance)->partition_key == NULL ? NULL : instance_sibling(instance, 0);
-    return first == NULL || first->rescale.phase != RUN_BARRIER_REACHED;
+    for (uint32_t i = 0; i < group->instances.count; i++)
+        if (group->instances.items[i]->reshard != RESHARD_NONE) return true;
+    return false;
 }
 
-/* A replica that is down still has its state and its broker session. The barrier waits until it runs again. */
-static bool can_reach_barrier(const struct instance *instance)
+const struct spec_pipeline *group_reshard_conflict(const struct group *group, const struct spec *next)
 {
-    bool has_run = instance->has_run || instance->processing_epoch != 0;
-    return instance->status == INSTANCE_RUNNING || (has_run && instance->status != INSTANCE_QUARANTINED);
-}
-
-bool rescale_preserves_state(const struct instance *first, const struct spec_pipeline *next)
-{
-    const struct spec_pipeline *now = instance_spec(first);
-    if (now->partition_key == NULL || next->partition_key == NULL) return false;
-    if (strcmp(now->partition_key, next->partition_key) != 0) return false;
-    if (first->rescale.phase == RUN_BARRIER_PENDING || first->rescale.phase == RUN_BARRIER_REACHED) return true;
-    for (uint32_t i = 0; i < now->replicas; i++) {
-        const struct instance *instance = rescale_subscriber(first, i);
-        if (instance == NULL || !can_reach_barrier(instance) || instance_spec(instance)->replicas != now->replicas)
-            return false;
+    for (uint32_t i = 0; i < group->instances.count; i++) {
+        const struct instance *instance = group->instances.items[i];
+        if (instance->reshard != RESHARD_PREDECESSOR && instance->first_epoch == 0) continue;
+        const struct spec_pipeline *pipeline = spec_pipeline_find(next, text_of(instance_spec(instance)->name));
+        if (pipeline == NULL) continue;
+        const struct spec_pipeline *now = spec_pipeline_find(group->spec, text_of(pipeline->name));
+        if (now == NULL || !spec_has_same_division(now, pipeline)) return pipeline;
     }
-    return instance_is_stateful(first);
+    return NULL;
 }
 
 /* ---- Quarantine and unreachable connectors ---- */

@@ -148,6 +148,7 @@ static int read_group_body(struct group *group, const struct json *line, uint32_
 static int read_group(struct control *c, const struct json *line, uint32_t *lines_left)
 {
     struct group *group = mem_zalloc(sizeof *group);
+    group->has_keyed_replicas = c->format < CONTROL_FORMAT_RESHARDS;
     int rc = read_group_body(group, line, lines_left);
     if (rc == 0 && map_get_cstr(&c->groups_by_name, group->name) != NULL) rc = ERR_CORRUPT;
     if (rc == 0) rc = put_new(&c->groups, group->id, group);

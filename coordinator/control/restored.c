@@ -1,13 +1,14 @@
 /* Matches the instances of a restored backup to the copies of their state (docs/internals/adr/0016-state-copies.md).
  *
- * A pipeline may have been rescaled after the backup. Its replicas then stopped at different inputs, so their states
- * cannot be redistributed. The pipeline instead takes the replica count from the copy of replica 0. Each added replica
- * takes its pipeline id, and with it its broker session, from its own copy. */
+ * The number of hash shards may have changed after the backup, which replaces all instances. The pipeline then takes
+ * that number from the copy of replica 0. Each replica takes its pipeline id, and with it its broker session, from its
+ * own copy. */
 #include "common/base/mem.h"
 #include "common/base/rng.h"
+#include "coordinator/control/instance_index.h"
 #include "coordinator/control/machine.h"
 
-#define RESCALED "the replica count was changed after the backup, and is taken from the pipeline's state"
+#define RESIZED "the replica count was changed after the backup, and is taken from the pipeline's state"
 
 void restored_await_copies(struct change *change, struct instance *instance, const char *cluster_id)
 {
@@ -68,7 +69,7 @@ static void resize(struct change *change, struct instance *first, uint32_t repli
     for (uint32_t i = 0; i < group->instances.count; i++) {
         struct instance *instance = group->instances.items[i];
         if (instance->pipeline == first->pipeline && instance->replica >= replicas) {
-            instance_remove(change, instance, RESCALED);
+            instance_remove(change, instance, RESIZED);
             continue;
         }
         items[count++] = instance;
@@ -76,15 +77,20 @@ static void resize(struct change *change, struct instance *first, uint32_t repli
         instance_rename(instance);
         if (instance != first && instance->copies.restored_from != NULL)
             restored_await_copies(change, instance, first->copies.restored_from);
-        if (instance->status != INSTANCE_QUARANTINED) instance_unplace(change, instance, INSTANCE_DEPLOYING, RESCALED);
+        if (instance->status != INSTANCE_QUARANTINED) instance_unplace(change, instance, INSTANCE_DEPLOYING, RESIZED);
         for (uint32_t added = before; instance->replica + 1 == before && added < replicas; added++)
             items[count++] = add_replica(change, first, added);
     }
     free(group->instances.items);
     group->instances.items = items;
     group->instances.count = count;
-    first->rescale = (struct rescale_record){0};
-    history_add(change, HISTORY_GROUP_UPDATED, SUBJECT_GROUP, group->name, RESCALED, "{}");
+    first->rescale.phase = 0;
+    for (uint32_t i = 0; !group->has_keyed_replicas && i < count; i++) {
+        OWNED(text_builder) name = {0};
+        if (items[i]->pipeline == first->pipeline)
+            mem_replace(&items[i]->shard, instance_shard_name(instance_spec(first), items[i]->replica, &name));
+    }
+    history_add(change, HISTORY_GROUP_UPDATED, SUBJECT_GROUP, group->name, RESIZED, "{}");
 }
 
 /* During a rollout, instances have their own copies of the program, so the spec alone does not set their count. */

@@ -111,8 +111,7 @@ static bool is_complete(const struct group *group, const char *pipeline)
     return true;
 }
 
-/* Starts draining removed replicas. A replica must keep handling its partitions until all remaining replicas run with
- * the new count. */
+/* Starts draining removed instances. They must keep reading until all instances that remain have subscribed. */
 static void drain_removed_replicas(struct change *change, const struct group *group)
 {
     rescale_advance(change, group);
@@ -124,8 +123,8 @@ static void drain_removed_replicas(struct change *change, const struct group *gr
     }
 }
 
-/* Deletes the instances of removed pipelines, and replicas that have already drained. Other removed replicas must drain
- * their broker sessions first. */
+/* Deletes the instances of removed pipelines, successors that never took over, and replicas that have already drained.
+ * Other removed replicas must drain their broker sessions first. */
 static void remove_leaving(struct change *change, struct group *group)
 {
     struct map at = {0};
@@ -135,7 +134,8 @@ static void remove_leaving(struct change *change, struct group *group)
         struct instance *instance = group->instances.items[i];
         bool is_leaving = instance->roll == ROLL_LEAVING,
              is_replica = map_get_cstr(&at, instance_spec(instance)->name) != NULL;
-        if ((is_leaving && !is_replica) || instance->status == INSTANCE_STOPPED) {
+        bool has_stopped = instance->status == INSTANCE_STOPPED && instance->reshard != RESHARD_PREDECESSOR;
+        if ((is_leaving && (!is_replica || instance_awaits_predecessors(instance, UINT64_MAX))) || has_stopped) {
             instance_remove(change, instance, "no longer part of its group");
             continue;
         }
@@ -149,17 +149,16 @@ static void finish(struct change *change, struct group *group)
 {
     group->rollout.state = ROLLOUT_DONE;
     remove_leaving(change, group);
-    draining_notify_successors(change, group);
     drain_removed_replicas(change, group);
     rollout_base_free(group->base);
     group->base = NULL;
 }
 
-/* Partitioned replicas are updated from the highest number down. A new replica takes partitions only from
- * lower-numbered replicas, and must be running before they release them. */
+/* Release 0.2 updated keyed replicas from the highest number down. */
 static bool must_update_before(const struct instance *instance, const struct instance *next)
 {
-    return instance->pipeline == next->pipeline && instance_spec(instance)->partition_key != NULL;
+    return instance->group->has_keyed_replicas && instance->pipeline == next->pipeline &&
+           instance_spec(instance)->partition_key != NULL;
 }
 
 static bool uses_shared_subscription(const struct spec_pipeline *pipeline)
@@ -218,7 +217,6 @@ void rollout_begin(struct change *change, struct group *group)
         enum roll roll = group->instances.items[i]->roll;
         group->rollout.total += roll == ROLL_WAITING || roll == ROLL_STARTED;
     }
-    draining_notify_successors(change, group);
     rescale_plan(change, group);
     step(change, group);
 }
@@ -412,7 +410,8 @@ static void restore_program(const struct rollback *rollback, struct instance *in
  * that have run. */
 static bool may_drain(const struct rollback *rollback, const struct instance *instance)
 {
-    if (instance->status == INSTANCE_STOPPED) return false;
+    if (instance->reshard == RESHARD_PREDECESSOR) return true;
+    if (instance->status == INSTANCE_STOPPED || instance_awaits_predecessors(instance, UINT64_MAX)) return false;
     if (instance_is_draining(instance)) return true;
     bool has_run = instance->roll != ROLL_STARTED || instance->previous.count > 0;
     return has_run && !is_unstarted(instance) && map_get_cstr(&rollback->at, instance_spec(instance)->name) != NULL;
@@ -536,7 +535,6 @@ bool rollout_failed(struct change *change, struct instance *instance, const char
     qsort(group->instances.items, group->instances.count, sizeof(struct instance *), compare_spec_order);
     restore_spec(&rollback);
     revert_instances(&rollback);
-    draining_notify_successors(change, group);
     shard_history_update(change, group);
     drain_removed_replicas(change, group);
     add_rollback_event(&rollback);
@@ -552,6 +550,8 @@ int apply_rollout_failed(struct change *change, const struct command_rollout_fai
     struct instance *instance = control_instance(change->c, cmd->pipeline_id);
     if (instance == NULL) return ERR_NOT_FOUND;
     if (instance->roll != ROLL_STARTED || instance->rolled_at_ms != cmd->rolled_at_ms) return ERR_STALE;
+    struct group *group = instance->group;
     (void)rollout_failed(change, instance, cmd->error == NULL ? "aborted" : cmd->error);
+    reshard_advance(change, group);
     return 0;
 }

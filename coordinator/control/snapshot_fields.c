@@ -251,22 +251,29 @@ static const struct fields *condition_fields(void)
 #define COPIES_FIELDS \
     U64_FIELD(copies.generation), TEXT_FIELD(copies.primary.worker), U64_FIELD(copies.primary.epoch), \
         TEXT_FIELD(copies.standby.worker), U64_FIELD(copies.standby.epoch), TEXT_FIELD(copies.previous.worker), \
-        U64_FIELD(copies.previous.epoch), TEXT_FIELD(copies.barrier_holder), \
-        LIST_FIELD(holder_fields, copies.holders), U64_FIELD(copies.released_in_memory), \
-        U64_FIELD(copies.released_on_disk), TEXT_FIELD(copies.damage), BOOL_FIELD(copies.lacks_share), \
-        BOOL_FIELD(copies.is_before_barrier), TEXT_FIELD(copies.restored_from), BOOL_FIELD(copies.had_one_worker), \
+        U64_FIELD(copies.previous.epoch), LIST_FIELD(holder_fields, copies.holders), \
+        U64_FIELD(copies.released_in_memory), U64_FIELD(copies.released_on_disk), TEXT_FIELD(copies.damage), \
+        BOOL_FIELD(copies.lacks_share), TEXT_FIELD(copies.restored_from), BOOL_FIELD(copies.had_one_worker), \
         U64_FIELD(copies.promoted_epoch)
 
 #define TARGET_FIELDS ENUM_FIELD(target_sync, target_sync), BOOL_FIELD(target_was_standby)
 
-#define SHARD_FIELDS \
-    TEXT_FIELD(shard), TEXT_FIELD(predecessors), U64_FIELD(sharded_ms), TEXT_FIELD(removed_shards), \
-        BOOL_FIELD(expects_commits)
-
-#define RESCALE_FIELD(name, kind) \
+#define NAMED_FIELD(name, kind, member) \
     { \
-        "rescale_" #name, kind, offsetof(self, rescale.name), NULL, NULL \
+        name, kind, offsetof(self, member), NULL, NULL \
     }
+
+#define SHARD_FIELDS \
+    TEXT_FIELD(shard), NAMED_FIELD("sharded_ms", FIELD_U64, history.since_ms), \
+        NAMED_FIELD("removed_shards", FIELD_TEXT, history.readers), ENUM_FIELD(reshard_role, reshard), \
+        U64_FIELD(first_epoch)
+
+#define RELEASE_0_2_FIELDS \
+    NAMED_FIELD("rescale_phase", FIELD_U32, rescale.phase), NAMED_FIELD("rescale_from", FIELD_U32, rescale.from), \
+        NAMED_FIELD("rescale_to", FIELD_U32, rescale.to), \
+        NAMED_FIELD("copies.barrier_holder", FIELD_TEXT, rescale.holder), \
+        NAMED_FIELD("copies.is_before_barrier", FIELD_BOOL, rescale.must_repeat), \
+        NAMED_FIELD("predecessors", FIELD_TEXT, rescale.predecessors)
 
 const struct fields *instance_fields(void)
 {
@@ -294,10 +301,7 @@ const struct fields *instance_fields(void)
         U64_FIELD(sessions_lost_epoch),
         TEXT_FIELD(last_worker),
         COPIES_FIELDS,
-        RESCALE_FIELD(phase, FIELD_U32),
-        RESCALE_FIELD(from, FIELD_U32),
-        RESCALE_FIELD(to, FIELD_U32),
-        RESCALE_FIELD(id, FIELD_U64),
+        RELEASE_0_2_FIELDS,
         BOOL_FIELD(is_stateful),
         TARGET_FIELDS,
         BOOL_FIELD(has_state),

@@ -475,9 +475,18 @@ uint32_t spec_pipeline_instances(const struct spec_pipeline *pipeline)
     return pipeline->shards.count > 0 ? pipeline->shards.count : pipeline->replicas;
 }
 
-const char *spec_shard_at(const struct spec_pipeline *pipeline, uint32_t position)
+bool spec_has_hash_shards(const struct spec_pipeline *pipeline)
 {
-    return position < pipeline->shards.count ? pipeline->shards.items[position] : NULL;
+    return pipeline->replicas > 1 && pipeline->partition_key != NULL;
+}
+
+bool spec_has_same_division(const struct spec_pipeline *a, const struct spec_pipeline *b)
+{
+    uint32_t common = 0;
+    for (uint32_t i = 0; i < a->shards.count; i++)
+        for (uint32_t k = 0; k < b->shards.count; k++) common += strcmp(a->shards.items[i], b->shards.items[k]) == 0;
+    return a->replicas == b->replicas && common == a->shards.count && common == b->shards.count &&
+           (a->replicas <= 1 || text_equal(text_of(a->partition_key), text_of(b->partition_key)));
 }
 
 uint32_t spec_instances(const struct spec *spec)

@@ -82,7 +82,9 @@ MUST_CHECK int spec_parse_files(struct label_list *out, const struct json *objec
 /* Returns a view of `files`, allocated in `arena`. The strings are borrowed. */
 struct file_bundle spec_bundle(const struct label_list *files, struct arena *arena);
 uint32_t spec_pipeline_instances(const struct spec_pipeline *pipeline); /* The number of replicas or shards. */
-const char *spec_shard_at(const struct spec_pipeline *pipeline, uint32_t position); /* NULL without shards. */
+bool spec_has_hash_shards(const struct spec_pipeline *pipeline); /* True for several replicas with a partition key. */
+/* True if both have the same replicas or shards, in any order. */
+bool spec_has_same_division(const struct spec_pipeline *a, const struct spec_pipeline *b);
 /* Divides the partitions of a log among `count` shards. The pipeline must have no shards yet. */
 void spec_set_partition_shards(struct spec_pipeline *pipeline, uint32_t count);
 /* Returns the total number of replicas and shards of all pipelines. */

@@ -150,6 +150,7 @@ static bool is_pause_confirmed(const struct group *group)
         const struct instance *instance = group->instances.items[i];
         bool is_waiting = instance->status == INSTANCE_DEPLOYING && instance->current.waiting.error != NULL &&
                           instance->roll == ROLL_NONE;
+        if (instance->status == INSTANCE_STOPPED && instance->reshard == RESHARD_PREDECESSOR) continue;
         if (!instance->is_paused || !(instance->status == INSTANCE_RUNNING || is_waiting)) return false;
     }
     return true;
@@ -160,6 +161,8 @@ enum group_status group_status(const struct group *group)
     const uint32_t *counts = group->status_counts;
     if (group->paused_at_ms != 0 && is_pause_confirmed(group)) return GROUP_PAUSED;
     if (counts[INSTANCE_DEPLOYING] + counts[INSTANCE_MIGRATING] > 0) return GROUP_DEPLOYING;
+    if (counts[INSTANCE_RUNNING] + counts[INSTANCE_STOPPED] == group->instances.count && group_is_resharding(group))
+        return GROUP_DEPLOYING;
     if (counts[INSTANCE_RUNNING] < group->instances.count)
         return counts[INSTANCE_RUNNING] > 0 ? GROUP_PARTIALLY_RUNNING : GROUP_FAILED;
     for (uint32_t i = 0; i < group->instances.count; i++)
@@ -332,7 +335,8 @@ static bool is_new_error(const struct waiting *waiting, const char *error)
 
 enum instance_status instance_source_status(const struct instance *instance)
 {
-    return instance->current.is_running && !is_replacing(instance) ? INSTANCE_RUNNING : INSTANCE_DEPLOYING;
+    bool is_outdated = is_replacing(instance) || instance->current.epoch < instance->first_epoch;
+    return instance->current.is_running && !is_outdated ? INSTANCE_RUNNING : INSTANCE_DEPLOYING;
 }
 
 static bool source_report_changes_state(const struct instance *instance, struct report_view report)

@@ -166,11 +166,18 @@ struct standby {
     struct list wanted; /* Node in control.standbys_wanted. */
 };
 
-/* The latest state-preserving change of a pipeline's replica count (see rescale.c). */
-struct rescale_record {
-    uint32_t phase; /* enum run_barrier_phase */
-    uint32_t from, to; /* Old and new replica counts. They are equal until the barrier is triggered. */
-    uint64_t id; /* Raft index of the entry that planned the rescale. */
+/* What a pipeline has read from a log. All its instances have the same record (see shard_history.c). */
+struct read_history {
+    char *readers; /* See run_history. */
+    uint64_t since_ms;
+};
+
+/* Needed only to replay the log of release 0.2 (see release_0_2.c). It is zeroed from format 9 on. */
+struct release_0_2_rescale {
+    uint32_t phase, from, to; /* Used only in replica 0. */
+    char *holder; /* The worker that has the replica's state at the switch. */
+    bool must_repeat; /* The replica was interrupted before the switch. */
+    char *predecessors; /* The ids of the instances that a shard replaced. */
 };
 
 struct holder { /* A worker that may have a copy of an instance's state. */
@@ -203,11 +210,9 @@ struct copies {
     /* A worker that is not a holder must delete a copy that it held before these epochs. */
     uint64_t released_in_memory, released_on_disk;
     char *damage; /* Why an in-sync copy was found unusable since the instance last ran, or NULL. */
-    char *barrier_holder; /* The worker that has this replica's copy at the rescale barrier. */
     char *restored_from; /* The cluster whose backup was restored, until a copy is chosen. Otherwise NULL. */
     bool had_one_worker; /* That cluster had one worker, so no standby's copy is expected. */
-    bool is_before_barrier; /* The replica must run with the old replica count again to reach the barrier. */
-    bool lacks_share; /* The last start failed because another replica's copy at the barrier was unavailable. */
+    bool lacks_share; /* The last start failed because the state of a predecessor was unavailable. */
 };
 
 struct condition_record { /* A stored health condition. See health.h. */
@@ -231,10 +236,9 @@ struct instance {
     uint32_t pipeline;
     uint32_t replica; /* The number of the replica or shard. */
     char *shard; /* The name of the shard (common/catalog/shard.h), or NULL. It never changes. */
-    char *predecessors; /* See run_assignment.predecessors. */
-    uint64_t sharded_ms; /* The time since which the pipeline has had filter shards, or 0 if it has none. */
-    char *removed_shards; /* See run_coverage.removed. */
-    bool expects_commits; /* See run_assignment. */
+    struct read_history history;
+    enum reshard_role reshard; /* A predecessor gets its role when it starts to drain. */
+    uint64_t first_epoch; /* The first epoch in which a successor processes inputs, or 0 while it waits. */
     enum instance_status status;
     struct assignment current; /* The active assignment. It has no worker if the instance is unplaced. */
     /* Destination of the move in progress, if it has a worker. Always uses the desired program. */
@@ -273,7 +277,7 @@ struct instance {
     uint32_t oom_count; /* Consecutive out-of-memory crashes of workers that ran this instance. */
     uint64_t crashed_epoch; /* The epoch that first crashed a worker, or 0. */
     uint64_t cleared_epoch; /* Crashes up to this epoch precede the last update or release and do not count. */
-    struct rescale_record rescale; /* Used only in replica 0. */
+    struct release_0_2_rescale rescale;
     enum roll roll;
     bool is_unsubscribed; /* The replica was asked to unsubscribe and has not been reactivated. */
     uint64_t processing_epoch; /* The last assignment that reported RUN_CLAIM_PROCESSING, or 0. */
@@ -341,6 +345,7 @@ struct group {
         struct instance **items;
         uint32_t count;
     } instances;
+    bool has_keyed_replicas; /* The format is that of release 0.2, in which hash shards are replicas without a name. */
     uint32_t status_counts[INSTANCE_QUARANTINED + 1]; /* Instance counts, indexed by enum instance_status. */
 };
 
@@ -464,9 +469,6 @@ const struct history_event *control_history(const struct control *c, uint32_t at
 
 /* ---- Derived views ---- */
 enum group_status group_status(const struct group *group);
-/* True if the worker must not process inputs. A rescale that is heading for its barrier completes first. */
-bool instance_must_pause(const struct instance *instance);
-enum run_wait instance_awaits_predecessors(const struct instance *instance);
 const struct spec_pipeline *instance_spec(const struct instance *instance);
 /* Out-of-memory crashes that lead to quarantine, and the run time that resets the count (see quarantine.c). */
 #define QUARANTINE_OOM_COUNT 2u
@@ -512,10 +514,14 @@ void control_desired(const struct control *c, const struct worker *worker, contr
 uint64_t instance_desired_epoch(const struct instance *instance, const struct worker *worker);
 /* Returns the given replica of the same pipeline, or NULL. */
 struct instance *instance_sibling(const struct instance *instance, uint32_t replica);
-/* True if a rescale must wait until this replica runs. `staying` is the new replica count. */
-bool rescale_awaits(const struct control *c, const struct instance *instance, uint32_t staying);
-/* True if the pipeline can be rescaled to `next` without losing state. `first` is its replica 0. */
-bool rescale_preserves_state(const struct instance *first, const struct spec_pipeline *next);
+/* True if the instance is a successor that must not process inputs at this epoch. */
+bool instance_awaits_predecessors(const struct instance *instance, uint64_t epoch);
+/* Iterates over the removed instances whose input and state `successor` continues. Start with *at = 0. Returns NULL at
+ * the end. */
+struct instance *instance_next_predecessor(const struct instance *successor, uint32_t *at);
+bool group_is_resharding(const struct group *group); /* True while an instance has a reshard role. */
+/* Returns a pipeline whose instances `next` changes although the previous change is past its rollback, or NULL. */
+const struct spec_pipeline *group_reshard_conflict(const struct group *group, const struct spec *next);
 /* True if the replica was asked to unsubscribe and process the rest of its broker session. */
 bool instance_is_draining(const struct instance *instance);
 /* Stores the settings of up to `out_max` cluster connectors that the program uses, and returns their total number. Each

@@ -36,8 +36,6 @@ bool instance_target_report_is_new(const struct instance *instance, const struct
                                    uint64_t standby, uint64_t standby_lost);
 bool instance_can_fail_over(const struct instance *instance);
 bool instances_are_siblings(const struct instance *a, const struct instance *b);
-/* Returns the given replica, or NULL if it does not exist or has unsubscribed. */
-struct instance *rescale_subscriber(const struct instance *first, uint32_t replica);
 struct unreachable_connector *worker_find_unreachable(const struct worker *worker, const struct instance *instance,
                                                       const char *connector);
 

@@ -14,14 +14,15 @@ static const struct run_copy *find(const struct control *control, const struct w
     bool may_be_later = false;
     for (uint32_t i = 0; i < heartbeat->copies_count; i++) {
         const struct run_copy *copy = &heartbeat->copies[i];
-        if (copy->barrier != 0) continue;
         if (strcmp(copy->pipeline_id, instance->pipeline_id) == 0) own = copy;
-        if (copies_is_later_replica(control, instance, copy)) later = copy;
+        if (copies_is_later_replica(control, instance, copy) && (later == NULL || copy->epoch > later->epoch))
+            later = copy;
         may_be_later |= copy->is_changing && instance->copies.restored_from != NULL;
     }
-    /* The copy of a replica that was removed and added again may not have been released yet. */
-    if (own != NULL && (later == NULL || later->replicas == own->replicas)) return own->is_changing ? NULL : own;
-    if (later != NULL || may_be_later) return later;
+    if (may_be_later && (own == NULL || instance_spec(instance)->partition_key != NULL)) return NULL;
+    /* The copy of a replaced instance may not have been released yet. */
+    if (own != NULL && (later == NULL || later->epoch <= own->epoch)) return own->is_changing ? NULL : own;
+    if (later != NULL) return later;
     return heartbeat->copies_count < WIRE_COPIES_MAX ? &none : NULL;
 }
 

@@ -6,6 +6,7 @@
 
 #include "common/base/mem.h"
 #include "common/base/state_budget.h"
+#include "common/catalog/shard.h"
 #include "common/net/ticket.h"
 #include "coordinator/control/copies.h"
 #include "coordinator/control/instance_index.h"
@@ -159,45 +160,46 @@ static struct run_standby target_of(const struct instance *instance, uint64_t ep
                                 .url = arena_text(arena, text_builder_view(&url)).data};
 }
 
-/* Returns one URL per replica for fetching its state at the rescale barrier, or "-" if that state is lost. These
- * URLs identify the state by barrier id instead of by epoch. */
-static const char *barrier_state_urls(const struct control *control, const struct instance *first, uint32_t count,
-                                      struct arena *arena)
+static struct run_predecessor predecessor_of(const struct control *control, const struct instance *old,
+                                             const struct spec_pipeline *pipeline, struct arena *arena)
 {
-    OWNED(text_builder) urls = {0};
-    for (uint32_t i = 0; i < count; i++) {
-        const struct instance *instance = instance_sibling(first, i);
-        const struct worker *worker =
-            instance == NULL ? NULL : control_worker(control, instance->copies.barrier_holder);
-        OWNED(text_builder) url = {0};
-        if (worker != NULL && worker->address != NULL)
-            append_url(instance, worker, "state", first->rescale.id, 0, &url);
-        bool is_awaited = instance != NULL && rescale_awaits(control, instance, first->rescale.to) &&
-                          (url.length > 0 || instance->copies.is_before_barrier);
-        text_append_format(&urls, "%s%s%s", i == 0 ? "" : " ", is_awaited ? "+" : "",
-                           url.length > 0 ? text_builder_cstr(&url) : "-");
+    OWNED(text_builder) url = {0};
+    const struct worker *worker = old->status == INSTANCE_STOPPED ? copies_source(control, old) : NULL;
+    if (worker != NULL && worker->address != NULL) {
+        const struct copy_role *role =
+            copy_role_is(&old->copies.primary, worker->id) ? &old->copies.primary : &old->copies.standby;
+        append_url(old, worker, "state", role->epoch, old->last_epoch + 1, &url);
     }
-    return arena_text(arena, text_builder_view(&urls)).data;
+    return (struct run_predecessor){.pipeline_id = old->pipeline_id,
+                                    .shard = old->shard,
+                                    .is_same_program =
+                                        old->has_run && strcmp(instance_spec(old)->source, pipeline->source) == 0,
+                                    .has_state = old->reshard == RESHARD_PREDECESSOR && copies_are_needed(old),
+                                    .url = url.length == 0 ? NULL : arena_text(arena, text_builder_view(&url)).data,
+                                    .is_awaited = copies_awaited_holder(control, old) != NULL};
 }
 
-static struct run_barrier barrier_of(const struct control *control, const struct instance *instance,
-                                     const struct spec_pipeline *pipeline, struct arena *arena)
+static struct run_reshard reshard_of(const struct control *control, const struct instance *instance, uint64_t epoch,
+                                     struct arena *arena)
 {
-    const struct instance *first = pipeline->partition_key == NULL ? NULL : instance_sibling(instance, 0);
-    if (first == NULL || first->rescale.phase == RUN_BARRIER_NONE) return (struct run_barrier){0};
-    OWNED(text_builder) topic = {0};
-    text_append_format(&topic, RUN_BARRIER_TOPICS "%s/%" PRIu64, first->pipeline_id, first->rescale.id);
-    struct run_barrier barrier = {.phase = first->rescale.phase,
-                                  .id = first->rescale.id,
-                                  .from = first->rescale.from,
-                                  .to = first->rescale.to,
-                                  .topic = arena_text(arena, text_builder_view(&topic)).data};
-    uint32_t members = barrier.from > barrier.to ? barrier.from : barrier.to;
-    /* This replica belongs to a superseded update and never owned a partition. */
-    if (barrier.phase == RUN_BARRIER_REACHED && instance->replica >= members) barrier.phase = RUN_BARRIER_PASSED;
-    if (barrier.phase == RUN_BARRIER_REACHED && instance->copies.is_before_barrier) barrier.phase = RUN_BARRIER_PENDING;
-    if (barrier.phase == RUN_BARRIER_REACHED) barrier.urls = barrier_state_urls(control, first, members, arena);
-    return barrier;
+    struct program_view program = instance_program_at(instance, epoch);
+    if (instance->reshard == RESHARD_PREDECESSOR && program.is_draining)
+        return (struct run_reshard){.phase = RUN_RESHARD_EXPORTING};
+    if (instance->reshard != RESHARD_SUCCESSOR) return (struct run_reshard){0};
+    bool is_waiting = instance_awaits_predecessors(instance, epoch);
+    struct run_reshard reshard = {.phase = is_waiting ? RUN_RESHARD_WAITING : RUN_RESHARD_IMPORTING};
+    uint32_t count = 0, at = 0;
+    while (instance_next_predecessor(instance, &at) != NULL) count++;
+    struct run_predecessor *list = arena_alloc(arena, (count + 1) * sizeof *list);
+    for (at = 0; reshard.predecessors_count < count;)
+        list[reshard.predecessors_count++] =
+            predecessor_of(control, instance_next_predecessor(instance, &at), program.pipeline, arena);
+    reshard.predecessors = list;
+    if (!is_waiting && shard_kind_of(instance->shard) == SHARD_FILTER) {
+        reshard.filters = (const char *const *)program.pipeline->shards.items;
+        reshard.filters_count = program.pipeline->shards.count;
+    }
+    return reshard;
 }
 
 static const char *name_of(const struct spec_pipeline *pipeline, uint32_t replica, struct arena *arena)
@@ -211,28 +213,21 @@ static const char *name_of(const struct spec_pipeline *pipeline, uint32_t replic
 static const struct spec_pipeline *pipeline_to_cover(const struct instance *instance)
 {
     const struct spec *spec = instance->group->spec;
-    if (instance->sharded_ms == 0 || instance->shard == NULL || instance->pipeline >= spec->pipelines.count)
-        return NULL;
+    if (shard_kind_of(instance->shard) != SHARD_FILTER || instance->pipeline >= spec->pipelines.count) return NULL;
     const struct spec_pipeline *pipeline = &spec->pipelines.items[instance->pipeline];
     return instance_position(instance, pipeline) == 0 ? pipeline : NULL;
 }
 
-static void add_shard_history(const struct instance *instance, struct arena *arena, struct run_assignment *out)
+static struct run_history history_of(const struct instance *instance, struct arena *arena)
 {
-    OWNED(text_builder) ids = {0}, shards = {0};
-    if (!instance->has_run && instance->sharded_ms != 0 && instance->sharded_ms != instance->group->updated_at_ms)
-        out->latest_ms = instance->sharded_ms;
-    if (instance->removed_shards != NULL) {
-        if (out->predecessors != NULL) text_append_format(&ids, "%s ", out->predecessors);
-        text_append_cstr(&ids, instance->removed_shards);
-        out->predecessors = arena_text(arena, text_builder_view(&ids)).data;
-    }
+    OWNED(text_builder) shards = {0};
     const struct spec_pipeline *pipeline = pipeline_to_cover(instance);
-    if (pipeline == NULL) return;
-    for (uint32_t i = 0; i < pipeline->shards.count; i++)
+    for (uint32_t i = 0; pipeline != NULL && i < pipeline->shards.count; i++)
         text_append_format(&shards, "%s\n", pipeline->shards.items[i]);
-    out->coverage =
-        run_coverage_copy((struct run_coverage){shards.data, instance->removed_shards, instance->sharded_ms}, arena);
+    uint64_t since_ms = instance->history.since_ms;
+    bool is_inherited = !instance->has_run && since_ms != 0 && since_ms != instance->group->updated_at_ms;
+    return run_history_copy((struct run_history){instance->history.readers, since_ms, is_inherited, shards.data},
+                            arena);
 }
 
 static struct run_assignment assignment_of(const struct control *control, const struct instance *instance,
@@ -257,27 +252,24 @@ static struct run_assignment assignment_of(const struct control *control, const 
         .connectors_count = count,
         .partition_key = pipeline->partition_key,
         .shard = instance->shard,
-        .predecessors = instance->predecessors,
-        .awaits_predecessors = instance_awaits_predecessors(instance),
-        .expects_commits = instance->expects_commits && !instance->has_run,
+        .reshard = reshard_of(control, instance, epoch, arena),
+        .history = history_of(instance, arena),
         .dead_letter = {program.dead_letter_connector, program.dead_letter_topic},
         .state_disk = pipeline->state_disk,
         .state_budget_bytes = pipeline->state_budget == NULL ? 0 : state_budget_parse(pipeline->state_budget),
         .is_paused = is_paused(instance, epoch),
         .must_reach_brokers = must_reach(instance, epoch),
         .is_draining = program.is_draining,
-        .is_group_paused = instance_must_pause(instance),
+        .is_group_paused = instance->group->paused_at_ms != 0,
         .sessions = instance->sessions,
         .origin = origin_of(instance, epoch),
         .is_standby = is_standby(instance, epoch),
         .standby = standby_of(instance, epoch, arena),
         .target = target_of(instance, epoch, arena),
-        .barrier = barrier_of(control, instance, pipeline, arena),
     };
     if (!assignment.origin.is_local && !assignment.is_standby)
         assignment.origin.url = state_url(control, instance, epoch, arena);
     add_previous_programs(control, instance, pipeline, arena, &assignment);
-    add_shard_history(instance, arena, &assignment);
     return assignment;
 }
 
@@ -336,9 +328,8 @@ struct sent_assignment {
     uint64_t epoch;
     uint64_t standby; /* The standby's epoch, or 0 if there is no standby. */
     bool is_paused, is_draining, is_primary, has_standby_url, is_group_paused;
-    enum run_wait awaits_predecessors;
     uint64_t index; /* The worker's desired_index when this pipeline was last seen among its assignments. */
-    uint64_t coverage_version; /* The version of the group that run_assignment.coverage describes, or 0. */
+    uint64_t coverage_version; /* The version of the group that run_assignment.history describes, or 0. */
     uint64_t target; /* The epoch in run_assignment.target. */
     bool must_reach;
 };
@@ -360,8 +351,7 @@ static bool is_same(const struct sent_assignment *a, const struct sent_assignmen
     return a->epoch == b->epoch && a->standby == b->standby && a->is_paused == b->is_paused &&
            a->is_draining == b->is_draining && a->is_primary == b->is_primary &&
            a->has_standby_url == b->has_standby_url && a->is_group_paused == b->is_group_paused &&
-           a->awaits_predecessors == b->awaits_predecessors && a->coverage_version == b->coverage_version &&
-           a->target == b->target && a->must_reach == b->must_reach;
+           a->coverage_version == b->coverage_version && a->target == b->target && a->must_reach == b->must_reach;
 }
 
 static void free_records(struct map *records)
@@ -386,7 +376,7 @@ static void send_full_set(struct push *push, const struct control *control, cons
         record_sent(&push->sent, sent->pipeline_id,
                     (struct sent_assignment){sent->epoch, sent->standby.epoch, sent->is_paused, sent->is_draining,
                                              run_origin_is_primary(&sent->origin), sent->standby.url != NULL,
-                                             sent->is_group_paused, sent->awaits_predecessors, worker->desired_index,
+                                             sent->is_group_paused, worker->desired_index,
                                              coverage_version_of(control_instance(control, sent->pipeline_id)),
                                              sent->target.epoch, sent->must_reach_brokers});
     }
@@ -424,8 +414,7 @@ static void assign_if_new(void *arg, const struct instance *instance, uint64_t e
                                               instance_program_at(instance, epoch).is_draining,
                                               run_origin_is_primary(&origin),
                                               standby != 0 && instance->standby.worker != NULL,
-                                              instance_must_pause(instance),
-                                              instance_awaits_predecessors(instance),
+                                              instance->group->paused_at_ms != 0,
                                               difference->worker->desired_index,
                                               coverage_version_of(instance),
                                               target_epoch_of(instance, epoch),

@@ -399,22 +399,6 @@ def test_the_paho_warning_follows_the_current_cluster_connector(single, tmp_path
         assert warnings("check", program, "--connectors", spec) == count
 
 
-def test_diff_warns_about_state_if_replicas_and_a_connector_change_together(single, tmp_path):
-    source = 'stream A = SensorReading.from(mq, topic: "in/0").partition_by(sensor).window(9).aggregate(n: count())'
-    spec = write_specs(tmp_path, single)
-    change(spec, group=lambda g: g.update(pipelines=[{"name": "p", "source": source, "partition_key": "sensor"}]))
-    assert perun(single, "apply", "-f", spec).returncode == 0
-    Source(single.broker.port, ["in/0"]).publish(1).close()
-    wait_until(lambda: single.api().get("pipelines/plant/p").json["has_state"], 30, "the pipeline to report state")
-    change(spec, group=lambda g: g["pipelines"][0].update(replicas=2))
-    assert "; its state will be kept\n" in perun(single, "diff", "-f", spec).stdout
-    change(spec, connector=lambda c: c["params"].update(client="paho"))
-    assert (
-        "; its state may be reset (apply the connectors first, then run diff again)\n"
-        in perun(single, "diff", "-f", spec).stdout
-    )
-
-
 def test_connector_update_keeps_state_and_a_viewer_gets_a_partial_diff(tmp_path):
     (tmp_path / "keys").write_text('{"keys":[{"key":"boss","role":"admin"},{"key":"look","role":"viewer"}]}')
     with Cluster(

@@ -191,7 +191,7 @@ def test_an_update_keeps_the_default_shards_and_their_state(scene):
     scene.expect(range(60))
     assert all(event["n"] == event["seq"] // 3 + 1 for event in scene.web.events())
     assert [placement["pipeline_name"] for placement in plan()["placements"]] == ["p#0", "p#1", "p#2"]
-    assert "is replaced, and its state is discarded" in plan(shards=2)["diagnostics"][0]["message"]
+    assert "is reset" in plan(shards=2)["diagnostics"][0]["message"]
     assert "replicas cannot divide a log" in plan(replicas=2, source=scene.source())["error"]
 
 
@@ -255,12 +255,10 @@ def test_shard_for_an_added_partition_reads_it_from_the_beginning(scene):
     scene.log.create(topic, partitions=1)
     source = f'stream Out = Reading.from(log, topic: "{topic}").to(web)'
     scene.deploy_program(source)
-    scene.act("pause")
     scene.log.add_partition(topic)
     scene.log.produce(topic, [Record(b'{"seq": 0}', partition=1)])
     scene.settings = {"shards": 2}
     scene.update(source)
-    scene.act("resume")
     scene.expect([0])
 
 

@@ -2,6 +2,7 @@
 import concurrent.futures
 import datetime
 import json
+import threading
 import time
 
 import pytest
@@ -71,21 +72,19 @@ def wait_for_instances(scene, count):
 def test_changed_shards_continue_at_the_commits(scene, log, rule):
     scene.send(9)
     scene.deploy_program(keyed(scene, rule))
-    for layouts in [split_of(scene)], [log.single_shard], [split_of(scene), log.single_shard]:
-        scene.act("pause")
-        for scene.settings in layouts:
-            scene.send(30)
-            scene.update(keyed(scene, rule))
-        scene.act("resume")
+    for scene.settings, count in (split_of(scene), PARTITIONS), (log.single_shard, 1):
+        scene.send(30)
+        scene.update(keyed(scene, rule))
+        wait_for_instances(scene, count)
         scene.expect(range(9, scene.sent))
 
 
 @BOTH
 def test_split_and_merge_under_load_process_each_record_once(scene, log, rule):
     def change_shards():
-        for scene.settings in [split_of(scene), log.single_shard] * 2:
+        for scene.settings, count in [(split_of(scene), PARTITIONS), (log.single_shard, 1)] * 2:
             scene.update(keyed(scene, rule))
-        wait_for_instances(scene, 1)
+            wait_for_instances(scene, count)
 
     scene.deploy_program(keyed(scene, rule))
     with concurrent.futures.ThreadPoolExecutor() as pool:
@@ -95,6 +94,16 @@ def test_split_and_merge_under_load_process_each_record_once(scene, log, rule):
         changes.result()
     scene.send(3)
     scene.expect(range(scene.sent))
+    if rule == COUNTER and log.kind != "kafka":  # A key does not determine its Kafka partition.
+        counts = [(event["seq"], event["n"]) for request in scene.web.requests for event in request.events]
+        assert [(seq, n) for seq, n in counts if n != seq // PARTITIONS + 1] == []
+
+
+def fail_after_update(scene, is_accepted):
+    """A failing sink would block the update, so the other requests hang until the returned event is set."""
+    is_updated = threading.Event()
+    scene.web.respond = lambda request: 200 if is_accepted(request) else (is_updated.wait(30), 503)[1]
+    return is_updated
 
 
 def test_merge_waits_for_undelivered_outputs_and_survives_a_failover(scene, log):
@@ -102,13 +111,14 @@ def test_merge_waits_for_undelivered_outputs_and_survives_a_failover(scene, log)
     scene.settings = split_of(scene)
     scene.deploy_program(scene.source() + RELAY)
     wait_for_instances(scene, PARTITIONS)
-    scene.web.respond = lambda request: 200 if all(event["seq"] % PARTITIONS for event in request.events) else 503
-    scene.send(30000)
-    scene.wait_events(20000)
-    scene.act("pause")
+    is_updated = fail_after_update(scene, lambda request: all(event["seq"] % PARTITIONS for event in request.events))
+    scene.send(3000)
+    scene.wait_events(2000)
     scene.settings = log.single_shard
     scene.update(scene.source() + RELAY, "?wait=0")
-    wait_until(lambda: len(statuses(scene)) == 2, 60, "the other shards to stop")
+    is_updated.set()
+    wait_until(lambda: statuses(scene).count("Stopped") == PARTITIONS - 1, 60, "the other shards to stop")
+    scene.act("pause")
     scene.web.respond = lambda _: 200
     wait_for_instances(scene, 1)
     scene.kill_primary()
@@ -147,12 +157,13 @@ def test_shards_replace_an_instance_that_reads_but_is_not_yet_running(scene):
 
 
 def split_with_failing_sink(scene, rule):
-    scene.web.respond = lambda request: 200 if request.path == "/repaired" else 503
+    is_updated = fail_after_update(scene, lambda request: request.path == "/repaired")
     scene.deploy_program(keyed(scene, rule))
     scene.send(9)
     wait_until(lambda: scene.web.requests, 30, "a request")
     scene.settings = split_of(scene)
     scene.update(keyed(scene, rule), "?wait=0")
+    is_updated.set()
     wait_for_rollout(scene)
 
 

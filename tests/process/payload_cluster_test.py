@@ -42,7 +42,7 @@ class Plant:
     def deploy(self, source, **fields):
         pipeline = {"name": "p", "source": source, "partition_key": "node", **fields}
         spec = {"name": "g", "pipelines": [pipeline], "dead_letter": {"connector": "mq", "topic": "out/dead"}}
-        self.cluster.api().put("pipeline-groups/g?wait=9", spec).require_success()
+        self.cluster.api().put("pipeline-groups/g?wait=9&allow_duplicates=true", spec).require_success()
 
     def check_aliases(self, value):
         self.publish(*(data(f"NDATA/{node}", value) for node in NODES))

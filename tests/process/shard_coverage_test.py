@@ -87,20 +87,14 @@ def test_removal_of_a_waiting_record_is_a_loss(scene):
     assert "had no shard" in scene.wait_condition("inputs_lost")["cause"]
 
 
-def test_apply_refuses_a_wider_filter_with_an_edit_only_while_records_wait(scene):
-    def widen():
-        pipeline = {"name": "p", "source": scene.source() + ".to(web)", "shards": [f"{scene.name}.*.*"]}
-        return perun(scene.cluster, "apply", "-f", "-", stdin=json.dumps({"name": scene.name, "pipelines": [pipeline]}))
-
+def test_wider_filter_reads_the_waiting_records_although_the_program_changes(scene):
     scene.set_shards("0.*")
     scene.send(2)
     scene.set_shards("0.*", "9.*")
     scene.wait_missing("1.k1")
-    refused = widen()
-    assert refused.returncode != 0 and "resolve the condition shard_missing" in refused.stdout + refused.stderr
-    scene.follow_fix("1.k1")
-    wait_until(lambda: "shard_missing" not in scene.conditions(), 30, "the condition to end")
-    assert widen().returncode == 0
+    pipeline = {"name": "p", "source": scene.source() + ".to(web)", "shards": [f"{scene.name}.*.*"]}
+    spec = json.dumps({"name": scene.name, "pipelines": [pipeline]})
+    assert perun(scene.cluster, "apply", "-f", "-", stdin=spec).returncode == 0
     scene.send(4)
     scene.expect(range(6))
 

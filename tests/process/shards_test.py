@@ -72,6 +72,16 @@ class Plant:
         wait_until(lambda: all(self.seq in dict(self.received[site]) for site in sites), 60, "the last results")
         assert self.received == self.expected
 
+    def check_each_device(self, sites):
+        """Like check(), but devices of one site may belong to different shards."""
+        self.publish(sites)
+        for site in sites:
+            wait_until(lambda: len(self.received[site]) >= len(self.expected[site]), 60, "the last results")
+            got, wanted = (
+                sorted(r[site], key=lambda result: result[0] % DEVICES) for r in (self.received, self.expected)
+            )
+            assert got == wanted
+
     def settled(self, count):
         """Waits for `count` instances with standbys on live workers. Returns their placements by shard."""
 
@@ -85,7 +95,7 @@ class Plant:
         return wait_until(placements, 60, f"{count} instances with standbys", every=0.05)
 
     def deploy(self, sites, source=TOTALS):
-        self.api.put("pipeline-groups/g?wait=9", spec(sites, source)).require_success()
+        self.api.put("pipeline-groups/g?wait=9&allow_duplicates=true", spec(sites, source)).require_success()
         return self.settled(len(sites) or 1)
 
     def run(self, *argv, stdin=None):
@@ -169,14 +179,14 @@ def test_unchanged_shards_keep_running_when_others_change(cluster, plant):
     plant.check("abc")
 
 
-def test_diff_predicts_the_reset_when_shards_are_introduced_or_dropped(plant):
+def test_state_follows_its_keys_through_splits_and_merges(plant):
     plant.deploy("")
-    for sites, prediction in (("ab", "`p` is replaced by shards"), ("", 'the shard "plant/b/#" is replaced')):
-        plant.check("ab")
-        assert f"{prediction}, and its state is discarded" in (diff := plant.diff(sites)) and "twice" in diff
+    for sites in "ab", ["a"] + [f"b/{device}" for device in range(DEVICES)], "ab", "":
+        plant.check_each_device("ab")
+        assert "twice" in (diff := plant.diff(sites)) and "discarded" not in diff
+        assert "--allow-duplicates" in plant.run("apply", "-f", "-", stdin=json.dumps(spec(sites)))
         plant.deploy(sites)
-        plant.totals.clear()
-    plant.check("ab")
+    plant.check_each_device("ab")
 
 
 def test_doctor_finds_topics_without_a_shard(plant):

@@ -292,8 +292,10 @@ def test_replica_waits_for_its_share_of_a_rescale():
     with Cluster(coordinators=1, workers=2, worker_flags=unreachable) as cluster:
         sums, events = rescaling.deploy(cluster, 1)
         holder = cluster.worker(placement_of(cluster)[0])
-        cluster.api().put("pipeline-groups/g?wait=0", rescaling.group(2, rescaling.PROGRAM))
-        wait_until(lambda: set(placement_field(cluster, "status").values()) == {"Failed"}, what="failed downloads")
+        cluster.api().put("pipeline-groups/g?wait=0&allow_duplicates=true", rescaling.group(2, rescaling.PROGRAM))
+        wait_until(
+            lambda: set(placement_field(cluster, "status").values()) == {"Failed", "Stopped"}, what="failed downloads"
+        )
         holder.kill()
         wait_for_state_of(cluster, holder, "p#1")
         for worker in cluster.workers:
@@ -301,9 +303,7 @@ def test_replica_waits_for_its_share_of_a_rescale():
             del worker.flags[-2:]
             worker.start()
         rescaling.check_exact(cluster, sums, events)
-        wait_until(
-            lambda: not list(cluster.folder.glob("perun-state/*/*@*")), what="the barrier's copies to be released"
-        )
+        wait_until(lambda: not list(cluster.folder.glob("perun-state/*/*@*")), what="the old copies to be released")
 
 
 def restart_with_full_disk(worker, disk):

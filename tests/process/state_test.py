@@ -741,7 +741,7 @@ def test_buffered_events_survive_a_new_source_and_a_scale_down():
             "name": "g",
             "pipelines": [{"name": "p", "source": other + waiting, "replicas": 1, "partition_key": "seq"}],
         }
-        assert cluster.api().put("pipeline-groups/g?wait=9", spec).json["status"] == "running"
+        assert cluster.api().put("pipeline-groups/g?wait=9&allow_duplicates=true", spec).json["status"] == "running"
         wait_until(lambda: len(cluster.placements()) == 1, 30, "the replica to be removed")
         publish(20, begin_ms + 30000)
         assert sink.wait_distinct(20)

@@ -58,7 +58,7 @@ def plant():
 
 def deploy(cluster, source, **fields):
     spec = {"name": "g", "pipelines": [{"name": "p", "source": source, **fields}]}
-    cluster.api().put("pipeline-groups/g?wait=9", spec).require_success()
+    cluster.api().put("pipeline-groups/g?wait=9&allow_duplicates=true", spec).require_success()
 
 
 def loads(cluster):

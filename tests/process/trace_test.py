@@ -455,7 +455,7 @@ def test_trace_follows_a_rescale_and_exits_when_the_group_is_deleted(tmp_path):
             )
             assert whys == ["event 1: out: out/a\n", "event 1: unmatched: handled by another replica\n"], whys
             response = cluster.api().put(
-                "pipeline-groups/g?wait=9", {"name": "g", "pipelines": [{"name": "p", "source": program}]}
+                "pipeline-groups/g?wait=9&allow_duplicates=true", {"pipelines": [{"name": "p", "source": program}]}
             )
             assert response.json["status"] == "running"
             trace.line_with("g/p is running on")

@@ -138,8 +138,8 @@ struct connection_options { /* All pointers must stay valid until on_closed. */
     const char *session_id;
     const char *workdir;
     bool needs_headers; /* A source must fill connection_message.headers. */
-    const char *predecessors; /* See run_assignment.predecessors. */
-    const _Atomic uint32_t *awaits_predecessors; /* See run_assignment. Required if `predecessors` is set. */
+    const char *readers; /* See source_session.readers. */
+    bool awaits_predecessors; /* See RUN_RESHARD_WAITING. */
     uint64_t epoch;
     bool is_stateful; /* The pipeline skips redelivered inputs, so the connection must resend their outputs. */
     bool saves_outputs; /* Undelivered outputs are part of a state that outlives the process. */

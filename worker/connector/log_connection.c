@@ -5,15 +5,12 @@
  * found a commit of a higher epoch. */
 #include "common/base/mem.h"
 #include "common/base/restricted.h"
-#include "common/base/run_assignment.h"
 #include "worker/connector/log_inputs.h"
 #include "worker/connector/log_writer.h"
 #include "worker/connector/problem.h"
 
 #define LINGER_MS 5u
 #define LINGER_RECORDS_MAX 256u /* A larger batch already amortizes its wakeups. */
-#define WAIT_POLL_MS 20u
-#define WAIT_MAX_MS 120000u /* A predecessor with a broken sink never finishes. */
 #define UNAFFECTED_FIX "no state is affected, so acknowledge this condition"
 #define RETENTION_FIX "raise the retention limits of the log, and purge it only while its readers have no lag"
 
@@ -41,7 +38,6 @@ struct log {
     enum { PING_NONE, PING_REQUESTED, PING_SENT } ping;
     bool is_tick_due; /* The reader's next job commits and checks. */
     bool has_claimed; /* A commit has this epoch, and no takeover was detected since. */
-    uint64_t waiting_since_ms; /* The loop time from which WAIT_MAX_MS counts, or 0. */
     uint64_t reader_lag;
 };
 
@@ -245,8 +241,6 @@ static void on_sought(struct log *log)
     bool is_waiting = log->reader->should_wait && log->reader->seek.inherits;
     log->source = log->reader->is_started ? SOURCE_READING : is_waiting ? SOURCE_WAITING : SOURCE_RESEEKING;
     log->has_claimed |= log->reader->is_started;
-    log->reader->should_wait = false;
-    connection_clear(&log->queue.base, CONDITION_STALLED);
     if (!is_waiting) report_seek(&log->queue.base, log->reader);
     if (log->reader->is_started) log_inputs_start(&log->inputs, &log->reader->seek.positions);
     if (is_first && log->phase == PHASE_UP) owner->events->on_subscribed(owner->self, 0, "");
@@ -276,40 +270,13 @@ static void on_read(void *self, const char *error)
     advance(&log->queue);
 }
 
-/* A new shard counts as running while it waits, because its predecessors stop only after the rollout has succeeded. */
-static void await_predecessors(struct log *log)
-{
-    const struct connection *connection = &log->queue.base;
-    uint64_t now_ms = uv_now(log->timer.loop);
-    enum run_wait wait = *connection->options.awaits_predecessors;
-    bool must_wait = wait != RUN_WAIT_NONE;
-    if (log->waiting_since_ms == 0 || wait == RUN_WAIT_UNLIMITED) log->waiting_since_ms = now_ms;
-    if (must_wait && now_ms < log->waiting_since_ms + WAIT_MAX_MS) {
-        connection_report(connection, (struct connection_problem){
-                                          .type = CONDITION_STALLED,
-                                          .cause = "waiting for the replaced shards to deliver their outputs and stop",
-                                          .fix = "check the rollout, and the sinks of the replaced shards"});
-        (void)uv_timer_start(&log->linger, on_linger_end, WAIT_POLL_MS, 0);
-        return;
-    }
-    if (must_wait)
-        connection_report(
-            connection,
-            (struct connection_problem){
-                .type = CONDITION_POSITION_RESET,
-                .cause = "the replaced shards did not stop in time, so their uncommitted records are processed again",
-                .fix = "check the results around the change of shards for duplicates"});
-    log->source = SOURCE_RESEEKING;
-    job_thread_run(&log->reader->job.thread);
-}
-
 static void advance_source(struct log *log)
 {
     const struct connection_options *owner = &log->queue.base.options;
     switch (log->source) {
     case SOURCE_IDLE:
-    case SOURCE_SEEKING: return;
-    case SOURCE_WAITING: await_predecessors(log); return;
+    case SOURCE_SEEKING:
+    case SOURCE_WAITING: return;
     case SOURCE_RESEEKING:
     case SOURCE_READING:
         run_reader(log);
@@ -369,10 +336,9 @@ static void subscribe(struct connection *connection, const struct connection_fil
         source_session_add_previous_filter(&request->session, filters->previous[i]);
     const struct connection_options *owner = &connection->options;
     pass_saved_positions(log);
-    mem_replace(&request->session.predecessors, owner->predecessors);
-    log->reader->should_wait = owner->predecessors != NULL && *owner->awaits_predecessors != RUN_WAIT_NONE;
+    mem_replace(&request->session.readers, owner->readers);
+    log->reader->should_wait = owner->awaits_predecessors;
     log->reader->is_owner = !log->has_claimed;
-    log->inputs.subscription = filters->subscription;
     log->source = SOURCE_SEEKING;
     job_thread_run(&log->reader->job.thread);
 }

@@ -55,7 +55,7 @@ static bool find_start(struct log_coverage *coverage, struct connection_filter f
 {
     struct log_seek seek = {0};
     struct log_seek_request request = {.session = {.filters = &filter, .filters_count = 1}};
-    if (inherits) request.session.predecessors = coverage->sources.predecessors;
+    if (inherits) request.session.readers = coverage->sources.readers;
     bool is_ok = log_seek_run(&seek, &coverage->job.client, &request);
     if (is_ok) *offset = seek.partitions.items[0].next;
     log_seek_free(&seek);
@@ -71,7 +71,7 @@ static bool check_proposal(struct log_coverage *coverage, struct connection_filt
     struct log_partition partition = {.filter = filter.data, .next = start};
     coverage->pause_ms += PAUSE_PER_PROPOSAL_MS;
     if (!client->driver->peek_topic(client, &partition, &coverage->topic)) return false;
-    if (coverage->topic.length > 0 && coverage->sources.predecessors != NULL) {
+    if (coverage->topic.length > 0 && coverage->sources.readers != NULL) {
         text_builder_clear(&coverage->topic);
         source.filter = filter.data;
         if (!find_start(coverage, source, true, &partition.next) ||
@@ -188,18 +188,18 @@ static void free_coverage(struct log_job *job)
     free(coverage);
 }
 
-struct log_coverage *log_coverage_open(const struct connection *like, const struct run_coverage *spec)
+struct log_coverage *log_coverage_open(const struct connection *like, const struct run_history *spec)
 {
     if (like->class->log == NULL || like->class->log->list_topics == NULL) return NULL;
     struct log_coverage *coverage = mem_alloc(sizeof *coverage);
     *coverage =
         (struct log_coverage){.job = {.work = work, .on_done = on_done, .free = free_coverage, .self = coverage},
                               .syntax = connector_topic_syntax(text_of(like->class->type)),
-                              .sharded_ms = (int64_t)spec->sharded_ms};
-    struct text rest = arena_text(&coverage->arena, text_of(spec->shards));
+                              .sharded_ms = (int64_t)spec->since_ms};
+    struct text rest = arena_text(&coverage->arena, text_of(spec->checked_shards));
     while (rest.length > 0 && coverage->shards_count < LIMIT_SHARDS_MAX)
         (void)text_cut(rest, '\n', &coverage->shards[coverage->shards_count++], &rest);
-    mem_replace(&coverage->sources.predecessors, spec->removed);
+    mem_replace(&coverage->sources.readers, spec->readers);
     log_job_open(&coverage->job, &like->options.thread->loop, like->class, like->options.params,
                  LOG_CONSUMER_PREFIX "coverage");
     return coverage;

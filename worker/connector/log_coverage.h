@@ -8,7 +8,7 @@
 struct log_coverage;
 
 /* Copies its arguments. Returns NULL if the connection cannot list its topics. */
-struct log_coverage *log_coverage_open(const struct connection *like, const struct run_coverage *spec);
+struct log_coverage *log_coverage_open(const struct connection *like, const struct run_history *spec);
 /* `filter` is not restricted to a shard. Add all sources before the first poll. */
 void log_coverage_add_source(struct log_coverage *coverage, struct text filter, int64_t start_ms);
 /* Starts a due check and reports losses. Returns the latest result, whose cause is NULL if no shard is missing. */

@@ -93,8 +93,7 @@ static bool can_deliver(const struct log_inputs *inputs, const struct connection
 bool log_inputs_deliver(struct log_inputs *inputs, const struct connection_options *owner)
 {
     if (!can_deliver(inputs, owner)) return false;
-    struct connection_message message = {
-        .received_ns = clock_monotonic_ns(), .is_durable = true, .subscription = inputs->subscription};
+    struct connection_message message = {.received_ns = clock_monotonic_ns(), .is_durable = true};
     uint32_t delivered = 0;
     for (; inputs->batch.count > 0 && can_deliver(inputs, owner); delivered++) {
         log_batch_take(&inputs->batch, &message);

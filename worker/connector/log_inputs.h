@@ -8,7 +8,6 @@
 
 struct log_inputs { /* A zeroed struct is empty. */
     struct log_batch batch;
-    uint32_t subscription; /* Set by the owner. See connection_message.subscription. */
     struct log_positions acked; /* All earlier records are acknowledged. */
     /* The remaining fields are private. */
     struct log_positions taken, after_batch;

@@ -118,11 +118,11 @@ static struct log_mark lowest_overlapping(const struct log_positions *commits, c
 
 static bool read_predecessors(struct topic *topic, struct log_partitions partitions)
 {
-    for (struct text id, rest = text_of(topic->request->session.predecessors); rest.length > 0;) {
+    for (struct text id, rest = text_of(topic->request->session.readers); rest.length > 0;) {
         OWNED(text_builder) consumer = {0};
         OWNED(log_positions) commits = {0};
         (void)text_cut(rest, ' ', &id, &rest);
-        bool is_direct = !text_consume(&id, RUN_EARLIER_PREDECESSOR);
+        bool is_direct = !text_consume(&id, RUN_EARLIER_READER);
         text_append_format(&consumer, LOG_CONSUMER_PREFIX "%.*s", TEXT_ARGS(id));
         if (!topic->client->driver->list_commits(topic->client, consumer.data, partitions, &commits)) return false;
         for (uint32_t i = 0; i < commits.count; i++) {
@@ -216,7 +216,7 @@ static bool find_commits(struct topic *topic)
         if (!inherit_commit(topic, partition)) return false;
         has_position |= partition->committed != LOG_NO_OFFSET && !partition->stamp.is_inherited;
     }
-    if (has_position || topic->filter->skips_stored || topic->request->session.predecessors == NULL) return true;
+    if (has_position || topic->filter->skips_stored || topic->request->session.readers == NULL) return true;
     topic->inherits = topic->seek->inherits = true;
     if (!read_predecessors(topic, topic->partitions)) return false;
     if (topic->filter->shard == 0 || topic->replaced.count > 0) return true;

@@ -28,9 +28,6 @@ struct connection_message { /* Valid only during the callback. */
     bool is_duplicate; /* The broker is redelivering this message. */
     bool has_new_id; /* A redelivery may have a different position than the original. */
     bool is_durable; /* The source redelivers this message unless it is acknowledged. */
-    /* The value of connection_filters.subscription when the message was published, or its current value if the source
-     * cannot store it. */
-    uint32_t subscription;
     bool is_retained;
     struct text headers; /* See struct metadata. Empty unless connection_options.needs_headers is set. */
 };

@@ -44,6 +44,6 @@ void source_session_free(struct source_session *session)
     for (uint32_t i = 0; i < session->previous_filters_count; i++) free(session->previous_filters[i]);
     free(session->filters);
     free(session->previous_filters);
-    free(session->predecessors);
+    free(session->readers);
     free(session->id);
 }

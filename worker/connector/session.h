@@ -11,8 +11,9 @@ struct connection_filter {
     uint32_t topic_at; /* Offset of the program's topic filter within `filter`. */
     uint8_t delivery; /* An enum delivery. */
     bool skips_stored; /* A loader reads the stored messages, so the subscription does not need them. */
+    bool has_read_stored; /* A replaced shard has received the stored messages, so they are not requested again. */
     bool was_subscribed; /* The pipeline has run with this filter or with an overlapping one that it replaces. */
-    bool expects_commits; /* Logs only. See run_assignment. */
+    bool expects_commits; /* Logs only. Predecessors have read all topics of the filter, so `start` does not apply. */
     /* Logs only. If `shards` is not 0, the source reads the partitions whose number modulo `shards` is `shard`. */
     uint32_t shard, shards;
     int64_t start_ms; /* Logs only. See program_from.start_ms. */
@@ -21,7 +22,7 @@ struct connection_filter {
 struct source_session { /* Owns its strings. A zeroed struct is empty. */
     const struct connection_class *class; /* Set before any of the session_ops is called. */
     char *id; /* Stays the same across workers and versions of the pipeline. */
-    char *predecessors; /* See run_assignment.predecessors. */
+    char *readers; /* The ids of the shard's predecessors, followed by run_history.readers. May be NULL. */
     uint32_t tag; /* Distinguishes the source sessions of a pipeline. Its first session has the tag 0. */
     /* Hashes of the address, and of the address plus user name. 0 if the channel is not a source. */
     uint32_t address, broker;

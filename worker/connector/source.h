@@ -21,22 +21,7 @@ struct progress_ops {
     void (*free)(struct progress *progress);
 };
 
-enum marker_kind { MARKER_NONE, MARKER_OF_OTHER_BARRIER, MARKER_OF_THIS_BARRIER };
-
-/* Provides a marker that has the same position in the inputs of all replicas. `name` identifies one rescale. A source
- * can offer several routes for the marker, which the runtime tries in order. */
-struct barrier_ops {
-    /* Returns NULL if the session can use a barrier. */
-    const char *(*unsupported_reason)(const struct source_session *session, const struct connector_params *params);
-    /* Appends one filter per route and returns the number of routes. */
-    uint32_t (*subscribe)(struct source_session *session, const char *name);
-    struct connection_publication (*marker)(const char *name, uint32_t route); /* The result borrows `name`. */
-    enum marker_kind (*classify)(const char *name, struct text topic); /* `name` is NULL outside a rescale. */
-    const char *refused_reason, *timeout_reason; /* Explain to the user why no route worked. */
-};
-
 struct connection_filters {
-    uint32_t subscription; /* A tag for the messages that these filters match, or 0 for none. */
     const struct connection_filter *items;
     size_t count;
     char *const *previous;
@@ -68,5 +53,4 @@ struct source_ops {
     const char *drops_topic; /* The topic on which the peer publishes its count of dropped messages, or NULL. */
     const struct session_ops *sessions;
     const struct progress_ops *progress;
-    const struct barrier_ops *barrier; /* NULL if a rescale cannot preserve state. */
 };

@@ -273,6 +273,13 @@ void budget_mark_forced(struct pipeline *p, int64_t to_ms)
     }
 }
 
+void budget_mark_discarded(struct pipeline *p, struct stage *stage, int64_t lost_ms)
+{
+    if (stage->owner != NULL) stage = stage->owner;
+    if (stage->op->kind == OPERATOR_WINDOW && (stage->timing.is_time_window || stage->timing.measures_silence))
+        record_loss(p, stage, NULL, lost_ms);
+}
+
 /* ---- Clock steps and paused timers ---- */
 /* Aligned windows do not move with the clock. An active mark must then cover the windows at the new time. */
 static void shift_mark(const struct stage *stage, int64_t *until_ms, int64_t from_ms, int64_t by_ms)

@@ -53,6 +53,9 @@ void budget_mark_input(struct pipeline *p, uint32_t stream, uint32_t input);
 /* Marks the results of the windows and timeouts that end by `to_ms`, and of the operators whose buffered events are
  * released by then. Call it before forcing the watermark to that time, because older events will then be late. */
 void budget_mark_forced(struct pipeline *p, int64_t to_ms);
+/* Marks the time windows of the stage that contain `lost_ms`, because their events so far were discarded. Other
+ * operators start again as they do after a reset. */
+void budget_mark_discarded(struct pipeline *p, struct stage *stage, int64_t lost_ms);
 /* Moves the end of the stage's marks along with its state. `from_ms` is the program clock before the move. */
 void stage_shift_marks(struct stage *stage, int64_t from_ms, int64_t by_ms);
 /* Extends the marks of downstream operators to cover those of the stage. Call it after all marks have been shifted. */

@@ -1,6 +1,6 @@
 /* Assigns decoders to sources, runs them, and saves and restores their state.
  *
- * Every replica decodes every message, so all replicas have the same decoder state and a rescale simply copies it. */
+ * Every hash shard decodes every message, so all of them have the same decoder state. */
 #include "worker/engine/formats.h"
 
 #include "common/base/mem.h"

@@ -85,10 +85,7 @@ __attribute__((noinline)) static bool owns_partition(struct pipeline *p, bool is
     if (p->options.partition_key == NULL || (p->matched.route == PIPELINE_INJECTED && !p->options.is_inject_broadcast))
         return true;
     if (!is_event) return p->options.replica == 0;
-    struct value value = read_partition_key(p);
-    if (replica_of_value(value, p->options.replicas) == p->options.replica) return true;
-    return p->partition.alternate_replicas > 0 &&
-           replica_of_value(value, p->partition.alternate_replicas) == p->options.replica;
+    return replica_of_value(read_partition_key(p), p->options.replicas) == p->options.replica;
 }
 
 static void skip_for_other_replica(struct pipeline *p, struct pipeline_result *result)
@@ -797,13 +794,6 @@ bool pipeline_seek(struct pipeline *p, uint32_t route, struct text topic, struct
     if (pending->elements_count > bookmark.elements_left) pending->elements_count = bookmark.elements_left;
     p->vm.work.output_bytes_left = bookmark.output_bytes_left;
     return pending->elements_count > 0 || pending->has_next_format;
-}
-
-void pipeline_set_replicas(struct pipeline *p, uint32_t replicas)
-{
-    p->options.replicas = replicas & UINT8_MAX;
-    p->partition.alternate_replicas = replicas >> 8;
-    p->partition.is_active = replicas > 1 || (replicas == 1 && p->options.replica > 0);
 }
 
 void pipeline_inject(struct pipeline *p, struct text event_type, struct bytes fields, uint64_t now_ms,

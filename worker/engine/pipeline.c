@@ -174,7 +174,7 @@ int pipeline_create(struct pipeline **out, const struct program *program, const 
     p->options = *options;
     p->budget.limit_bytes = options->state_budget_bytes == 0 ? LIMIT_STATE_BYTES_DEFAULT : options->state_budget_bytes;
     if (p->options.log_lines_per_s_max == 0) p->options.log_lines_per_s_max = LIMIT_LOG_LINES_PER_S;
-    pipeline_set_replicas(p, options->replicas);
+    p->partition.is_active = options->replicas > 1;
     vm_init(&p->vm, program);
     p->vm.topic = &p->matched.topic;
     if (!load_globals(p, why)) {

@@ -16,6 +16,7 @@
 #include "common/base/diag.h"
 #include "common/base/metadata.h"
 #include "common/base/text.h"
+#include "common/catalog/shard.h"
 
 struct pipeline;
 struct program;
@@ -85,8 +86,7 @@ struct pipeline_options {
      * (see partition.h). Replica 0 also handles rejected messages and messages without a usable key. Injected events
      * are filtered only if `is_inject_broadcast` is set. */
     const char *partition_key; /* Borrowed. If NULL, this replica handles all messages. */
-    /* Index of this replica and the replica count. With a count of 0, all messages are handled. A replica whose index
-     * is beyond a nonzero count handles none. See also pipeline_set_replicas(). */
+    /* Index of this replica and the replica count. With a count of 0 or 1, all messages are handled. */
     uint32_t replica, replicas;
     bool is_inject_broadcast;
     /* Recorded events are being replayed. The wall clock then limits neither event times nor the watermark. */
@@ -190,11 +190,6 @@ struct pipeline_result {
     uint32_t dead_letter_connector; /* The connector for dead_letter_topic. */
 };
 
-/* Sets the replica count used to partition subsequent messages. Pass the count that applied when the messages were
- * published, which may predate a rescale. */
-void pipeline_set_replicas(struct pipeline *pipeline, uint32_t replicas);
-/* Combines two counts for pipeline_set_replicas(). The replica handles the messages that it owns under either count. */
-#define PIPELINE_EITHER_COUNT(some, others) ((some) | (others) << 8)
 /* Sets the metadata of the following inputs and loaded rows, or clears it if `metadata` is NULL. The pipeline borrows
  * it until the next call. */
 void pipeline_set_metadata(struct pipeline *pipeline, const struct metadata *metadata);
@@ -298,16 +293,20 @@ MUST_CHECK int pipeline_read_state(struct pipeline *pipeline, struct bytes state
  * ERR_CORRUPT if it is malformed. The state is unchanged on error. */
 MUST_CHECK int pipeline_replace_state(struct pipeline *pipeline, struct bytes state);
 
-/* Identifies one replica of the configuration before a rescale. */
-struct pipeline_share {
-    uint32_t replica, replicas;
+struct pipeline_share { /* Selects the keys that a new shard takes from the state of an instance that it replaces. */
+    /* The kind of the new shard, or SHARD_NONE to take all keys. For SHARD_HASH, pipeline_options selects the keys. */
+    enum shard_kind kind;
+    struct text filter; /* The new shard, for SHARD_FILTER. */
+    bool is_first; /* The filter shard also owns the keys of events without a topic. */
+    bool has_all_decoders; /* The replaced instance decoded every message of the pipeline. */
 };
-/* Imports the partitions that this new replica owns from the snapshot of a previous replica. Call it once per previous
- * replica. All snapshots must have been taken after the same input. Streams whose state is discarded are listed in
- * `reset_reason`, including those not keyed by the partition key. Returns ERR_CONFLICT if the snapshot does not belong
- * to `from`, or ERR_CORRUPT if it is malformed. Any error clears all state. */
-MUST_CHECK int pipeline_import_share(struct pipeline *pipeline, struct bytes state, struct pipeline_share from,
+/* Adds a share of a snapshot to the state. Call it once per replaced instance. Streams whose state cannot be divided or
+ * does not fit the program are listed in `reset_reason`, and their open windows are marked as incomplete. Returns
+ * ERR_CORRUPT if the snapshot is malformed, which clears all state. */
+MUST_CHECK int pipeline_import_share(struct pipeline *pipeline, struct bytes state, struct pipeline_share share,
                                      struct text_builder *reset_reason);
+/* Marks the open windows as incomplete, because a share could not be imported. `now_ms` is wall-clock time. */
+void pipeline_miss_share(struct pipeline *pipeline, uint64_t now_ms);
 /* Call this directly after the last pipeline_import_share(). It advances the clock to that of the latest snapshot and
  * fires the timers that become due. */
 void pipeline_finish_import(struct pipeline *pipeline);

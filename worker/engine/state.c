@@ -143,23 +143,25 @@ static int read_store(struct pipeline *p, struct stage *stage, int64_t paused_ms
     return rc == 0 && (content.length > 0 || !is_stage_valid(p, stage)) ? ERR_CORRUPT : rc;
 }
 
-/* Imports this replica's share of one section. The whole section is first loaded into a temporary store so that it gets
- * the usual validation. */
+/* Imports a share of one section. The whole section is first loaded into a temporary store so that it gets the usual
+ * validation. Returns ERR_TYPE if some of the share was discarded. */
 static int import_stage_share(struct pipeline *p, struct stage *stage, int64_t paused_ms, struct bytes content,
                               struct pipeline_share from)
 {
     OWNED(bytes_buffer) owned = {0};
     struct store imported = stage->store;
+    bool has_conflict = false;
     store_init(&stage->store, &imported.layout, imported.seed);
     int rc = read_store(p, stage, paused_ms, content);
     /* The replicas may have paused at different times, so each share's pause ends at the clock of its snapshot. */
     if (rc == 0 && stage_is_paused(stage)) wall_clock_shift_stage(p, stage, p->scheduler.clock_ms - paused_ms);
     stage->paused_ms = STORE_NEVER;
-    if (rc == 0) rc = repartition_write(p, stage, &imported, from, &owned);
+    if (rc == 0) rc = repartition_write(p, stage, &imported, from, &owned, &has_conflict);
     store_free(&stage->store);
     stage->store = imported;
     content = bytes_buffer_view(&owned);
-    return rc != 0 || owned.length == 0 ? rc : store_read(&stage->store, &content);
+    if (rc == 0 && owned.length > 0) rc = store_read(&stage->store, &content);
+    return rc == 0 && has_conflict ? ERR_TYPE : rc;
 }
 
 struct snapshot { /* A snapshot that is being restored. */
@@ -170,6 +172,7 @@ struct snapshot { /* A snapshot that is being restored. */
     struct bytes sections;
     const struct state_change *changes; /* Indexed like manifest.operators. */
     bool keeps_clock;
+    const struct pipeline_share *share; /* Set if only a share of the snapshot is imported. */
     bool has_loss; /* Some state did not fit the program. */
     struct arena arena;
 };
@@ -212,7 +215,7 @@ static struct stage *successor_of(const struct pipeline *p, const struct snapsho
 {
     const struct state_identity *identity = snapshot->changes[section.identity].successor;
     /* Repartitioning needs the stored keys, which may not fit an edited operator. */
-    if (identity == NULL && section.role == ROLE_REORDER_BUFFER &&
+    if (identity == NULL && section.role == ROLE_REORDER_BUFFER && snapshot->share == NULL &&
         snapshot->partitioning_id == p->snapshots.partitioning_id)
         identity = snapshot->changes[section.identity].replacement;
     if (section.role != ROLE_OPERATOR && !snapshot->keeps_clock) return NULL;
@@ -222,18 +225,25 @@ static struct stage *successor_of(const struct pipeline *p, const struct snapsho
     return NULL;
 }
 
-/* Restores the next section. If `from` is not NULL, imports only this replica's share of it. */
-static int read_section(struct pipeline *p, struct snapshot *snapshot, const struct pipeline_share *from,
-                        struct text_builder *reset_reason)
+/* Decoders cannot be merged, so a new shard keeps the first state that it gets. */
+static int read_decoders(struct pipeline *p, const struct snapshot *snapshot, struct bytes content,
+                         struct text_builder *reset_reason)
 {
+    if (snapshot->share == NULL || !formats_have_state(p)) return formats_read_state(p, content) ? 0 : ERR_CORRUPT;
+    if (!snapshot->share->has_all_decoders) report_reset(reset_reason, TEXT("the decoders"), true);
+    return 0;
+}
+
+/* Restores the next section. */
+static int read_section(struct pipeline *p, struct snapshot *snapshot, struct text_builder *reset_reason)
+{
+    const struct pipeline_share *from = snapshot->share;
     struct section section;
     struct bytes content;
     if (!bytes_take(&snapshot->sections, &section, sizeof section) ||
         !bytes_cut(&snapshot->sections, section.bytes, &content))
         return ERR_CORRUPT;
-    /* Replica 0 has decoded every message, unlike a replica that was added for this rescale. */
-    if (section.role == ROLE_DECODERS)
-        return (from != NULL && from->replica > 0) || formats_read_state(p, content) ? 0 : ERR_CORRUPT;
+    if (section.role == ROLE_DECODERS) return read_decoders(p, snapshot, content, reset_reason);
     if (section.role == ROLE_POINT_CLOCK) {
         snapshot->point_clock = content;
         return 0;
@@ -243,7 +253,7 @@ static int read_section(struct pipeline *p, struct snapshot *snapshot, const str
     enum state_effect effect = snapshot->changes[section.identity].effect;
     struct stage *stage = successor_of(p, snapshot, section);
     bool is_repartitioned = stage != NULL && !stage_is_replicated(stage) &&
-                            (from != NULL ? !repartition_is_supported(p, stage)
+                            (from != NULL ? !repartition_is_supported(p, stage, *from)
                                           : snapshot->partitioning_id != p->snapshots.partitioning_id);
     int rc = stage == NULL || is_repartitioned ? ERR_TYPE
              : from != NULL                    ? import_stage_share(p, stage, section.paused_ms, content, *from)
@@ -253,19 +263,19 @@ static int read_section(struct pipeline *p, struct snapshot *snapshot, const str
         table_unload(p, stage);
     if ((rc == 0 && effect == STATE_KEPT) || old->is_rebuilt || section.role == ROLE_KEY_CLOCKS) return 0;
     snapshot->has_loss = true;
+    if (from != NULL && stage != NULL && rc != 0) budget_mark_discarded(p, stage, p->scheduler.clock_ms);
     if (effect != STATE_REMOVED || section.role == ROLE_REORDER_BUFFER)
         report_reset(reset_reason, old->stream, is_repartitioned);
     return 0;
 }
 
 /* Restores all sections, and sets the clock to that of the snapshot if it still applies. Clears all state on error. */
-static int read_sections(struct pipeline *p, struct snapshot *snapshot, const struct pipeline_share *from,
-                         struct text_builder *reset_reason)
+static int read_sections(struct pipeline *p, struct snapshot *snapshot, struct text_builder *reset_reason)
 {
     int64_t clock_ms = p->scheduler.clock_ms;
     int rc = 0;
     p->vm.now_ms = p->scheduler.clock_ms = snapshot->clocks.header.clock_ms;
-    while (rc == 0 && snapshot->sections.length > 0) rc = read_section(p, snapshot, from, reset_reason);
+    while (rc == 0 && snapshot->sections.length > 0) rc = read_section(p, snapshot, reset_reason);
     if (rc != 0) pipeline_clear_state(p);
     if (rc != 0 || !snapshot->keeps_clock) p->vm.now_ms = p->scheduler.clock_ms = clock_ms;
     return rc;
@@ -286,7 +296,7 @@ void pipeline_clear_state(struct pipeline *p)
 static int restore(struct pipeline *p, struct bytes state, struct snapshot *snapshot, struct text_builder *reset_reason)
 {
     if (!open_snapshot(p, state, snapshot)) return ERR_CORRUPT;
-    int rc = read_sections(p, snapshot, NULL, reset_reason);
+    int rc = read_sections(p, snapshot, reset_reason);
     point_clock_free(&p->output.encoding.clock);
     point_clock_merge(&p->output.encoding.clock, snapshot->point_clock);
     if (rc == 0 && snapshot->keeps_clock) wall_clock_restore(p, &snapshot->clocks);
@@ -343,24 +353,28 @@ int pipeline_replace_state(struct pipeline *p, struct bytes state)
     return rc;
 }
 
-/* ---- Rescaling ---- */
+/* ---- Changing shards ---- */
 /* During the import, the clock stays at the earliest time of the snapshots that contributed state, so no timer is in
  * the past. */
-int pipeline_import_share(struct pipeline *p, struct bytes state, struct pipeline_share from,
+int pipeline_import_share(struct pipeline *p, struct bytes state, struct pipeline_share share,
                           struct text_builder *reset_reason)
 {
-    OWNED(snapshot) snapshot = {0};
+    OWNED(snapshot) snapshot = {.share = &share};
     int64_t earliest_ms = pipeline_has_state(p) ? p->scheduler.clock_ms : INT64_MAX;
-    int rc = !open_snapshot(p, state, &snapshot) ? ERR_CORRUPT
-             : snapshot.partitioning_id != partitioning_id_of(p, from.replicas)
-                 ? ERR_CONFLICT
-                 : read_sections(p, &snapshot, &from, reset_reason);
+    int rc = open_snapshot(p, state, &snapshot) ? read_sections(p, &snapshot, reset_reason) : ERR_CORRUPT;
     if (rc != 0) pipeline_clear_state(p);
     if (rc == 0) point_clock_merge(&p->output.encoding.clock, snapshot.point_clock);
     if (rc != 0 || !snapshot.keeps_clock) return rc;
     wall_clock_merge(p, &snapshot.clocks);
     p->scheduler.clock_ms = clock_earlier(p->scheduler.clock_ms, earliest_ms);
     return 0;
+}
+
+void pipeline_miss_share(struct pipeline *p, uint64_t now_ms)
+{
+    bool has_event_clock = p->event_time != NULL && p->event_time->newest_ms > 0;
+    for (uint32_t i = 0; i < p->stages.stateful_count; i++)
+        budget_mark_discarded(p, p->stages.stateful[i], has_event_clock ? p->event_time->newest_ms : (int64_t)now_ms);
 }
 
 /* The limits are lifted here because the state is not a valid snapshot until the clock has fully advanced. */

@@ -184,7 +184,6 @@ struct stage_set {
 struct partition_filter {
     bool is_active; /* Some events may belong to other replicas. */
     bool has_foreign_element; /* See pipeline_has_foreign_element(). */
-    uint32_t alternate_replicas; /* A second replica count under which this replica also accepts events, or 0. */
     uint32_t field; /* Index of the partition key's top-level field in scanner.values, or PROGRAM_NONE for a topic. */
     int32_t level; /* See partition_parse_topic(). */
     struct text path; /* The rest of a nested partition key, such as "dev" for "ids.dev". */
@@ -278,7 +277,7 @@ struct operator_stats {
 /* state.c: the context for writing and importing snapshots. */
 struct snapshot_context {
     uint64_t partitioning_id; /* Hash of the partition key name and the replica count. */
-    int64_t imported_clock_ms; /* The latest clock among the snapshots imported during a rescale, or 0. */
+    int64_t imported_clock_ms; /* The latest clock among the snapshots imported for a new shard, or 0. */
 };
 
 /* value_watch.c: the checks for keys and comparisons that never match. */
@@ -440,13 +439,13 @@ bool state_has_values(const struct stage *stage, const struct cell *cell);
 /* ---- repartition.c ---- */
 /* Returns the replica that owns a value of the partition key. */
 uint32_t replica_of_value(struct value value, uint32_t replicas);
-/* Returns true if the owning replica can be determined for each cell of the stage. */
-bool repartition_is_supported(const struct pipeline *p, const struct stage *stage);
-/* Serializes the cells that this replica owns, for store_read(). The stage must hold the state of replica `from`.
- * Writes nothing if no cell qualifies. Returns ERR_CONFLICT if a cell does not belong to `from`, or ERR_CORRUPT if a
- * key is malformed. For a replicated stage, it writes the cells that are not yet in `imported`. */
+/* Returns true if it can be determined for each cell of the stage whether it belongs to the share. */
+bool repartition_is_supported(const struct pipeline *p, const struct stage *stage, struct pipeline_share share);
+/* Serializes the cells of the stage that belong to the share and are not yet in `imported`, for store_read(). Writes
+ * nothing if no cell qualifies. Sets *has_conflict if `imported` already has a key that only one instance should hold.
+ * Returns ERR_CORRUPT if a key is malformed. */
 MUST_CHECK int repartition_write(struct pipeline *p, const struct stage *stage, struct store *imported,
-                                 struct pipeline_share from, struct bytes_buffer *out);
+                                 struct pipeline_share share, struct bytes_buffer *out, bool *has_conflict);
 
 /* ---- input.c ---- */
 void input_reject(struct pipeline *p, uint32_t reason, struct text payload, struct pipeline_result *result);

@@ -105,9 +105,6 @@ static void check_partition_key(struct pipeline *p, struct value element, struct
     }
     work_resume(&p->vm.work, steps_left);
     if (value_is_null(key) || replica_of_value(key, p->options.replicas) == p->options.replica) return;
-    if (p->partition.alternate_replicas > 0 &&
-        replica_of_value(key, p->partition.alternate_replicas) == p->options.replica)
-        return;
     p->partition.has_foreign_element = true;
     mistyped_count(&p->vm.work, "an element has the partition_key of another replica, which can split its state, "
                                 "so partition by a field of the whole message or use one replica");

@@ -113,18 +113,21 @@ static void code_files(struct codec *c, struct file_bundle *files)
     }
 }
 
+/* The unused fields keep the layout of release 0.2. */
 static void code_assignment(struct codec *c, struct run_assignment *a)
 {
-    const char **strings[] = {&a->cluster_id, &a->pipeline_id, &a->group, &a->name, &a->barrier.topic};
+    const char *unused_strings[2] = {0};
+    uint32_t unused_numbers[3] = {0};
+    const char **strings[] = {&a->cluster_id, &a->pipeline_id, &a->group, &a->name, &unused_strings[0]};
     const char **optionals[] = {&a->source,   &a->partition_key, &a->dead_letter.connector, &a->dead_letter.topic,
-                                &a->sessions, &a->shard,         &a->predecessors};
-    uint32_t *numbers[] = {&a->replica, &a->replicas, &a->barrier.phase, &a->barrier.from, &a->barrier.to};
+                                &a->sessions, &a->shard,         &unused_strings[1]};
+    uint32_t *numbers[] = {&a->replica, &a->replicas, &unused_numbers[0], &unused_numbers[1], &unused_numbers[2]};
     for (size_t i = 0; i < ARRAY_COUNT(strings); i++) code_string(c, strings[i]);
     for (size_t i = 0; i < ARRAY_COUNT(optionals); i++) code_optional(c, optionals[i]);
     for (size_t i = 0; i < ARRAY_COUNT(numbers); i++) code_bytes(c, numbers[i], sizeof *numbers[i]);
     code_bytes(c, &a->epoch, sizeof a->epoch);
     code_bytes(c, &a->state_budget_bytes, sizeof a->state_budget_bytes);
-    code_bytes(c, &a->barrier.id, sizeof a->barrier.id);
+    code_bytes(c, &(uint64_t){0}, sizeof(uint64_t));
     a->connectors = code_connectors(c, a->connectors, &a->connectors_count);
     code_files(c, &a->files);
     struct run_previous *all = code_array(c, a->previous, &a->previous_count, sizeof *all);

@@ -8,32 +8,20 @@
 #include "worker/host/copy_program.h"
 #include "worker/replication/journal_file.h"
 
-#define BARRIER_SUFFIX "@barrier" /* A pipeline id cannot contain '@'. */
 #define CACHE_MS 60000u /* The next owner normally downloads a savepoint at once. */
 
-void copy_store_name(struct text_builder *out, const char *pipeline_id, enum copy_kind kind)
+struct stored_copy *copy_store_find(const struct copy_store *store, const char *pipeline_id)
 {
-    text_append_format(out, "%s%s", pipeline_id, kind == COPY_AT_BARRIER ? BARRIER_SUFFIX : "");
+    return map_get_cstr(&store->copies, pipeline_id);
 }
 
-struct stored_copy *copy_store_find(const struct copy_store *store, const char *pipeline_id, enum copy_kind kind)
+struct stored_copy *copy_store_touch(struct copy_store *store, const char *pipeline_id, const char *cluster_id)
 {
-    OWNED(text_builder) name = {0};
-    copy_store_name(&name, pipeline_id, kind);
-    return map_get(&store->copies, text_builder_view(&name));
-}
-
-struct stored_copy *copy_store_touch(struct copy_store *store, const char *pipeline_id, enum copy_kind kind,
-                                     const char *cluster_id)
-{
-    struct stored_copy *copy = copy_store_find(store, pipeline_id, kind);
+    struct stored_copy *copy = copy_store_find(store, pipeline_id);
     if (copy == NULL) {
-        struct text_builder name = {0};
-        copy_store_name(&name, pipeline_id, kind);
         copy = mem_zalloc(sizeof *copy);
-        *copy = (struct stored_copy){
-            .name = text_builder_take(&name), .pipeline_id = mem_strdup(pipeline_id), .kind = kind};
-        (void)map_put_cstr(&store->copies, copy->name, copy);
+        copy->pipeline_id = mem_strdup(pipeline_id);
+        (void)map_put_cstr(&store->copies, pipeline_id, copy);
     }
     mem_replace(&copy->cluster_id, cluster_id);
     copy->is_journal_known = false;
@@ -64,20 +52,18 @@ static void note_journal(const struct copy_store *store, struct stored_copy *cop
     struct run_assignment assignment;
     bool has_program = copy_program_read(&assignment, &arena, bytes_buffer_view(&info->program));
     if (has_program && copy->cluster_id == NULL) copy->cluster_id = mem_strdup(assignment.cluster_id);
-    bool is_before_barrier = assignment.barrier.phase == RUN_BARRIER_PENDING;
     copy->journal = (struct run_copy){.held_epoch = status->held_epoch,
                                       .generation = status->generation,
                                       .epoch = status->version.epoch,
                                       .index = status->version.index,
-                                      .barrier = assignment.barrier.id,
                                       .name_hash = run_name_hash(assignment.group, assignment.name),
-                                      .replicas = is_before_barrier ? assignment.barrier.from : assignment.replicas,
+                                      .replicas = assignment.replicas,
                                       .is_intact = status->verdict == JOURNAL_INTACT,
                                       .is_on_disk = true};
     mem_replace(&copy->problem, copy->journal.is_intact ? NULL : journal_verdict_text(status->verdict));
     copy->is_damaged = status->verdict == JOURNAL_DAMAGED || status->verdict == JOURNAL_UNREADABLE;
     bool has_obstacle =
-        journal_describe_obstacle(&obstacle, store->state_dir, copy->name, status->verdict, info->error);
+        journal_describe_obstacle(&obstacle, store->state_dir, copy->pipeline_id, status->verdict, info->error);
     stored_copy_set_obstacle(copy, has_obstacle ? text_builder_cstr(&obstacle) : NULL);
     copy->is_journal_known = true;
 }
@@ -94,7 +80,7 @@ static void refresh(const struct copy_store *store, struct stored_copy *copy)
 {
     OWNED(journal_info) info = {0};
     if (copy->is_journal_known) return;
-    if (store->state_dir != NULL && journal_stat(store->state_dir, copy->name, &info))
+    if (store->state_dir != NULL && journal_stat(store->state_dir, copy->pipeline_id, &info))
         note_journal(store, copy, &info);
     else
         note_no_journal(copy);
@@ -105,7 +91,8 @@ bool copy_store_protect(const struct copy_store *store, struct stored_copy *copy
     if (copy == NULL || store->state_dir == NULL) return true;
     refresh(store, copy);
     if (!copy->is_damaged && copy->obstacle == NULL) return true;
-    if (!journal_set_aside(store->state_dir, copy->name, copy->obstacle != NULL ? copy->obstacle : copy->problem))
+    if (!journal_set_aside(store->state_dir, copy->pipeline_id,
+                           copy->obstacle != NULL ? copy->obstacle : copy->problem))
         return false;
     note_no_journal(copy);
     return true;
@@ -127,9 +114,6 @@ struct run_copy copy_store_describe(const struct copy_store *store, struct store
     if (copy->savepoint != NULL && savepoint_head(copy->savepoint)->held_epoch < copy->journal.held_epoch)
         savepoint_release(&copy->savepoint);
     struct run_copy result = copy->savepoint != NULL ? savepoint_describe(copy->savepoint) : copy->journal;
-    uint64_t barrier = copy->savepoint != NULL ? savepoint_head(copy->savepoint)->rescale_id : copy->journal.barrier;
-    /* An unreadable copy at a barrier gets an id that no rescale has, so that it is released. */
-    result.barrier = copy->kind != COPY_AT_BARRIER ? 0 : barrier != 0 ? barrier : 1;
     result.pipeline_id = copy->pipeline_id;
     result.cluster_id = copy->cluster_id;
     result.is_on_disk = copy->journal.is_on_disk;
@@ -148,7 +132,6 @@ void stored_copy_trim(struct stored_copy *copy)
 static void stored_copy_free(struct stored_copy *copy)
 {
     savepoint_release(&copy->savepoint);
-    free(copy->name);
     free(copy->pipeline_id);
     free(copy->cluster_id);
     free(copy->problem);
@@ -159,18 +142,14 @@ static void stored_copy_free(struct stored_copy *copy)
 void copy_store_delete(struct copy_store *store, struct stored_copy *copy)
 {
     if (copy == NULL || !copy_store_protect(store, copy)) return;
-    if (store->state_dir != NULL) journal_remove(store->state_dir, copy->name);
-    stored_copy_free(map_remove_cstr(&store->copies, copy->name));
+    if (store->state_dir != NULL) journal_remove(store->state_dir, copy->pipeline_id);
+    stored_copy_free(map_remove_cstr(&store->copies, copy->pipeline_id));
 }
 
 static void on_journal(void *store, const char *name, const struct journal_info *info)
 {
-    const char *suffix = strstr(name, BARRIER_SUFFIX);
-    char *pipeline_id = mem_strndup(name, suffix == NULL ? strlen(name) : (size_t)(suffix - name));
-    if (text_is_name(text_of(pipeline_id), LIMIT_NAME_BYTES_MAX))
-        note_journal(store, copy_store_touch(store, pipeline_id, suffix == NULL ? COPY_LATEST : COPY_AT_BARRIER, NULL),
-                     info);
-    free(pipeline_id);
+    if (text_is_name(text_of(name), LIMIT_NAME_BYTES_MAX))
+        note_journal(store, copy_store_touch(store, name, NULL), info);
 }
 
 bool copy_store_open(struct copy_store *store, const char *state_dir)

@@ -5,15 +5,9 @@
 #include "common/base/map.h"
 #include "worker/host/savepoint.h"
 
-enum copy_kind {
-    COPY_LATEST,
-    COPY_AT_BARRIER, /* Taken at a rescale barrier. Other replicas still need it after this one has continued. */
-};
-
 struct stored_copy {
-    char *name; /* Names the journal. */
-    char *pipeline_id, *cluster_id;
-    enum copy_kind kind;
+    char *pipeline_id; /* Also names the journal. */
+    char *cluster_id;
     struct savepoint *savepoint; /* May be NULL. */
     uint64_t saved_ms; /* Monotonic time at which the savepoint was stored. */
     bool is_reading; /* A job is turning the journal into a savepoint. */
@@ -27,17 +21,15 @@ struct stored_copy {
 
 struct copy_store {
     const char *state_dir; /* Borrowed. May be NULL. */
-    struct map copies; /* Maps names to struct stored_copy. */
+    struct map copies; /* Maps pipeline ids to struct stored_copy. */
 };
 
 /* Finds the journals. Returns false and sets errno if the directory cannot be read. Free the store in either case. */
 MUST_CHECK bool copy_store_open(struct copy_store *store, const char *state_dir);
 void copy_store_free(struct copy_store *store);
-void copy_store_name(struct text_builder *out, const char *pipeline_id, enum copy_kind kind);
-struct stored_copy *copy_store_find(const struct copy_store *store, const char *pipeline_id, enum copy_kind kind);
+struct stored_copy *copy_store_find(const struct copy_store *store, const char *pipeline_id);
 /* Finds or adds a copy whose journal may have changed or is about to. */
-struct stored_copy *copy_store_touch(struct copy_store *store, const char *pipeline_id, enum copy_kind kind,
-                                     const char *cluster_id);
+struct stored_copy *copy_store_touch(struct copy_store *store, const char *pipeline_id, const char *cluster_id);
 /* Retains `savepoint` in place of the current one. NULL only releases that. */
 void stored_copy_set(struct stored_copy *copy, struct savepoint *savepoint);
 /* Records why the journal cannot be read now, and logs a new reason. NULL clears it. */

@@ -73,7 +73,7 @@ static void on_journal_timer(uv_timer_t *timer)
         (void)host_stop(host, copy->pipeline_id, 0, false); /* Creates the slot if there is none. */
         struct pipeline_slot *slot = host_slot(host, copy->pipeline_id);
         bool is_idle = slot_is_stopped(slot) || slot->restore.phase == RESTORE_READING;
-        if (is_idle && slot->instance == NULL && slot->state_jobs == 0) slot_read_journal(slot, copy->kind);
+        if (is_idle && slot->instance == NULL && slot->state_jobs == 0) slot_read_journal(slot);
     }
 }
 /* A journal that is not found would be replaced, so the worker must not start with an incomplete list. */
@@ -133,6 +133,11 @@ static void close_and_delete_session(struct instance *instance)
 {
     instance_close(instance, CONNECTION_DELETE_SESSION);
 }
+static void close_and_export(struct instance *instance)
+{
+    instance->handoff.is_handed_over = instance->is_stateful;
+    instance_close(instance, CONNECTION_DELETE_SESSION);
+}
 
 /* ---- Pipeline slots ---- */
 static struct pipeline_slot *slot_new(struct host *host, const char *pipeline_id)
@@ -183,6 +188,11 @@ static void slot_list_stopped(struct pipeline_slot *slot)
     slot->previous = NULL;
     host_evict_stopped(slot->host);
 }
+static void slot_post_drain(const struct pipeline_slot *slot)
+{
+    instance_post(slot->instance,
+                  slot->reshard_phase == RUN_RESHARD_EXPORTING ? instance_drain_and_freeze : instance_drain);
+}
 static void slot_open_next(struct pipeline_slot *slot)
 {
     slot_stop_preflight(slot);
@@ -205,11 +215,10 @@ static void slot_open_next(struct pipeline_slot *slot)
     instance->tail = slot->tail;
     slot_trace_resume(slot);
     instance->status.is_paused = slot->is_group_paused;
-    instance->awaits_predecessors = slot->awaits_predecessors;
     instance_post(instance, slot->is_group_paused ? instance_open_paused : instance_open);
-    if (slot->coverage.shards != NULL) instance_post_coverage(instance, slot->coverage);
+    if (slot->coverage.checked_shards != NULL) instance_post_coverage(instance, slot->coverage);
     slot_configure_replication(slot);
-    if (slot->is_draining) instance_post(instance, instance_drain);
+    if (slot->is_draining) slot_post_drain(slot);
     slot_refresh_state(slot);
 }
 /* Called when `next` is built and the slot has no open instance. */
@@ -267,9 +276,10 @@ static void slot_close_instance(struct pipeline_slot *slot, bool delete_session)
     bool is_state_preserved = !slot->host->is_closing || slot->instance->replication->state_dir != NULL;
     bool has_successor = !delete_session && is_state_preserved && slot->instance->is_stateful;
     slot->instance->handoff.is_moving = has_successor && slot_is_stopped(slot);
-    instance_post(slot->instance, delete_session  ? close_and_delete_session
-                                  : has_successor ? close_and_hand_over
-                                                  : close_and_keep_session);
+    instance_post(slot->instance, slot_has_exported(slot) ? close_and_export
+                                  : delete_session        ? close_and_delete_session
+                                  : has_successor         ? close_and_hand_over
+                                                          : close_and_keep_session);
 }
 static void slot_replace_now(struct pipeline_slot *slot)
 {
@@ -352,8 +362,7 @@ static void slot_set_paused(struct pipeline_slot *slot, const struct run_assignm
     if (slot->is_group_paused != spec->is_group_paused && slot->instance != NULL && !slot->is_instance_closing)
         instance_post(slot->instance, spec->is_group_paused ? instance_pause : instance_resume);
     slot->is_group_paused = spec->is_group_paused;
-    slot->awaits_predecessors = spec->awaits_predecessors;
-    if (slot->instance != NULL) slot->instance->awaits_predecessors = slot->awaits_predecessors;
+    slot->reshard_phase = spec->reshard.phase;
 }
 void host_set_paused(struct host *host, const struct run_assignment *spec)
 {
@@ -375,16 +384,16 @@ void host_set_must_reach(struct host *host, const struct run_assignment *spec)
     slot->must_reach = spec->must_reach_brokers;
     slot_post(slot, on_prepare_task);
 }
-static void slot_set_coverage(struct pipeline_slot *slot, struct run_coverage coverage)
+static void slot_set_coverage(struct pipeline_slot *slot, struct run_history coverage)
 {
-    if (text_equal(text_of(slot->coverage.shards), text_of(coverage.shards)) &&
-        text_equal(text_of(slot->coverage.removed), text_of(coverage.removed)))
+    if (text_equal(text_of(slot->coverage.checked_shards), text_of(coverage.checked_shards)) &&
+        text_equal(text_of(slot->coverage.readers), text_of(coverage.readers)))
         return;
     arena_free(&slot->coverage_arena);
-    slot->coverage = run_coverage_copy(coverage, &slot->coverage_arena);
+    slot->coverage = run_history_copy(coverage, &slot->coverage_arena);
     if (slot->instance != NULL && !slot->is_instance_closing) instance_post_coverage(slot->instance, coverage);
 }
-void host_set_coverage(struct host *host, const char *pipeline_id, uint64_t epoch, struct run_coverage coverage)
+void host_set_coverage(struct host *host, const char *pipeline_id, uint64_t epoch, struct run_history coverage)
 {
     struct pipeline_slot *slot = host_slot(host, pipeline_id);
     if (slot != NULL && slot->epoch == epoch) slot_set_coverage(slot, coverage);
@@ -410,7 +419,7 @@ static void slot_apply_assignment(struct pipeline_slot *slot, const struct run_a
     slot->must_reach = spec->must_reach_brokers;
     slot->is_draining = spec->is_draining;
     slot_set_paused(slot, spec);
-    slot_set_coverage(slot, spec->coverage);
+    slot_set_coverage(slot, spec->history);
     slot->sessions_lost = 0;
     slot->has_state = slot->needs_report = slot->is_previous_running = false;
     mem_free_at(&slot->state_lost);
@@ -488,7 +497,7 @@ void host_drain(struct host *host, const char *pipeline_id, uint64_t epoch)
     if (slot == NULL || slot_is_stopped(slot) || slot->epoch != epoch || slot->is_draining) return;
     slot->is_draining = true;
     bool is_current_epoch = slot->instance != NULL && slot->instance->epoch == epoch && !slot->is_instance_closing;
-    if (is_current_epoch) instance_post(slot->instance, instance_drain);
+    if (is_current_epoch) slot_post_drain(slot);
 }
 void host_reset_epochs(struct host *host)
 {

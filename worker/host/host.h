@@ -90,9 +90,10 @@ void host_confirm(struct host *host, const char *pipeline_id, uint64_t epoch);
 /* Unsubscribes and processes the messages left in the broker sessions, reconnecting if necessary. Then deletes the
  * sessions and reports RUN_DRAINED. Idempotent. */
 void host_drain(struct host *host, const char *pipeline_id, uint64_t epoch);
-/* Applies a change of is_group_paused or awaits_predecessors. A status report follows once a pause has taken effect. */
+/* Applies a change of is_group_paused or of the reshard phase. A status report follows once a pause has taken effect.
+ */
 void host_set_paused(struct host *host, const struct run_assignment *spec);
-void host_set_coverage(struct host *host, const char *pipeline_id, uint64_t epoch, struct run_coverage coverage);
+void host_set_coverage(struct host *host, const char *pipeline_id, uint64_t epoch, struct run_history history);
 /* Returns the approximate number of savepoint bytes that other workers have yet to fetch, or 0 if no transfer is
  * pending. */
 uint64_t host_pending_state_bytes(const struct host *host);
@@ -113,8 +114,7 @@ uint32_t host_list_copies(struct host *host, struct arena *arena, const struct r
 void host_release_copy(struct host *host, const struct run_copy *released);
 struct host_state_request {
     uint64_t epoch; /* The oldest epoch whose state is acceptable. */
-    /* The epoch that resumes from the state. Earlier epochs can no longer start here. If 0, `epoch`
-     * is the id of a rescale barrier. */
+    /* The epoch that resumes from the state. Earlier epochs can no longer start here. */
     uint64_t for_epoch;
     size_t from; /* Byte offset. */
 };

@@ -57,6 +57,22 @@ static const struct run_previous *copy_previous(struct arena *arena, const struc
                                   .has_run = from[i].has_run};
     return to;
 }
+static struct run_reshard copy_reshard(struct arena *arena, struct run_reshard reshard)
+{
+    struct run_predecessor *predecessors = arena_zalloc(arena, (reshard.predecessors_count + 1) * sizeof *predecessors);
+    const char **filters = arena_zalloc(arena, (reshard.filters_count + 1) * sizeof *filters);
+    for (uint32_t i = 0; i < reshard.predecessors_count; i++) {
+        struct run_predecessor *to = &predecessors[i];
+        *to = reshard.predecessors[i];
+        to->pipeline_id = copy_cstr(arena, to->pipeline_id);
+        to->shard = copy_cstr(arena, to->shard);
+        to->url = copy_cstr(arena, to->url);
+    }
+    for (uint32_t i = 0; i < reshard.filters_count; i++) filters[i] = copy_cstr(arena, reshard.filters[i]);
+    reshard.predecessors = predecessors;
+    reshard.filters = filters;
+    return reshard;
+}
 static void spec_copy(struct run_assignment *to, const struct run_assignment *from, struct arena *arena)
 {
     *to = *from;
@@ -66,10 +82,8 @@ static void spec_copy(struct run_assignment *to, const struct run_assignment *fr
     to->name = copy_cstr(arena, from->name);
     to->partition_key = copy_cstr(arena, from->partition_key);
     to->shard = copy_cstr(arena, from->shard);
-    to->predecessors = copy_cstr(arena, from->predecessors);
-    to->coverage = run_coverage_copy(from->coverage, arena);
-    to->barrier.topic = copy_cstr(arena, from->barrier.topic);
-    to->barrier.urls = copy_cstr(arena, from->barrier.urls);
+    to->reshard = copy_reshard(arena, from->reshard);
+    to->history = run_history_copy(from->history, arena);
     to->state_disk = copy_cstr(arena, from->state_disk);
     to->sessions = copy_cstr(arena, from->sessions);
     to->source = copy_cstr(arena, from->source);

@@ -14,7 +14,7 @@ static enum copy_use use_of(const struct host *host, const struct stored_copy *c
     const struct pipeline_slot *slot = host_slot(host, copy->pipeline_id);
     if (slot == NULL) return USE_NONE;
     if (slot->state_jobs > 0 || (slot_is_stopped(slot) && slot->instance != NULL)) return USE_ENDING;
-    if (slot_is_stopped(slot) || copy->kind == COPY_AT_BARRIER) return USE_NONE;
+    if (slot_is_stopped(slot)) return USE_NONE;
     if (slot->standby_session != NULL) return USE_STANDBY;
     return slot->instance != NULL && !slot->instance->is_stateful ? USE_NONE : USE_ASSIGNED;
 }
@@ -42,8 +42,7 @@ uint32_t host_list_copies(struct host *host, struct arena *arena, const struct r
 
 void host_release_copy(struct host *host, const struct run_copy *released)
 {
-    enum copy_kind kind = released->barrier != 0 ? COPY_AT_BARRIER : COPY_LATEST;
-    struct stored_copy *copy = copy_store_find(&host->copies, released->pipeline_id, kind);
+    struct stored_copy *copy = copy_store_find(&host->copies, released->pipeline_id);
     if (copy == NULL) return;
     enum copy_use use = use_of(host, copy);
     if (use == USE_STANDBY && copy->savepoint != NULL &&
@@ -57,38 +56,28 @@ void host_release_copy(struct host *host, const struct run_copy *released)
 
 /* ---- Serving other workers ---- */
 
-static int check_share_request(struct host *host, const char *pipeline_id, struct stored_copy *copy, uint64_t id)
-{
-    const struct pipeline_slot *slot = host_slot(host, pipeline_id);
-    const struct rescale *rescale = slot == NULL || slot->instance == NULL ? NULL : &slot->instance->rescale;
-    if (rescale != NULL && rescale->phase == RUN_BARRIER_PENDING && rescale->id == id) return ERR_BUSY;
-    struct run_copy own = copy_store_describe(&host->copies, copy);
-    return own.epoch != 0 && own.barrier == id ? 0 : ERR_NOT_FOUND;
-}
-
 static int check_state_request(struct host *host, struct stored_copy *copy, const struct host_state_request *request)
 {
-    if (copy == NULL) return ERR_NOT_FOUND;
+    if (copy == NULL || request->for_epoch == 0) return ERR_NOT_FOUND;
     const struct pipeline_slot *slot = host_slot(host, copy->pipeline_id);
     if (slot != NULL && slot->epoch >= request->for_epoch) return ERR_NOT_FOUND;
     if (slot != NULL && (!slot_is_stopped(slot) || use_of(host, copy) != USE_NONE)) return ERR_BUSY;
     struct run_copy own = copy_store_describe(&host->copies, copy);
+    if (own.obstacle != NULL) return ERR_BUSY;
     return run_copy_matches(&own, &(struct run_origin){.epoch = request->epoch}) ? 0 : ERR_NOT_FOUND;
 }
 
 int host_read_savepoint(struct host *host, const char *pipeline_id, const struct host_state_request *request,
                         struct host_state_chunk *out)
 {
-    bool is_share = request->for_epoch == 0;
-    struct stored_copy *copy = copy_store_find(&host->copies, pipeline_id, is_share ? COPY_AT_BARRIER : COPY_LATEST);
-    int rc = is_share ? check_share_request(host, pipeline_id, copy, request->epoch)
-                      : check_state_request(host, copy, request);
+    struct stored_copy *copy = copy_store_find(&host->copies, pipeline_id);
+    int rc = check_state_request(host, copy, request);
     if (rc != 0) return rc;
     /* A delayed earlier assignment must not run with a copy that another worker has downloaded. */
-    (void)host_stop(host, pipeline_id, is_share ? 0 : request->for_epoch - 1, false);
+    (void)host_stop(host, pipeline_id, request->for_epoch - 1, false);
     struct savepoint *savepoint = copy->savepoint;
     if (savepoint == NULL) {
-        if (!copy->is_reading && !host->is_closing) slot_read_journal(host_slot(host, pipeline_id), copy->kind);
+        if (!copy->is_reading && !host->is_closing) slot_read_journal(host_slot(host, pipeline_id));
         return ERR_BUSY;
     }
     if (savepoint->bytes.length > LIMIT_STATE_SERIALIZED_BYTES_MAX) return ERR_TOO_BIG;

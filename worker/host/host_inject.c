@@ -63,6 +63,7 @@ int host_find_running(const struct host *host, const char *pipeline_id, struct i
     if ((slot->state != RUN_RUNNING && !slot->is_previous_running) || slot->instance == NULL ||
         slot->is_instance_closing)
         return ERR_BUSY;
+    if (slot->instance->reshard.phase == RUN_RESHARD_WAITING) return ERR_BUSY;
     *out = slot->instance;
     return 0;
 }

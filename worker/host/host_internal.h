@@ -94,7 +94,7 @@ enum restore_phase { /* How far `next` is in getting its state. See host_restore
                      RESTORE_READING, /* Checks this worker's copy, and replays it if it is a journal. */
                      RESTORE_LOADING, /* Loads the savepoint. A worker that is not the primary also stores it. */
                      RESTORE_CLAIMING, /* Waits until the coordinators name this worker primary. */
-                     RESTORE_GATHERING, /* Collects the shares after a rescale barrier. */
+                     RESTORE_GATHERING, /* A new shard imports its keys from its predecessors. */
                      RESTORE_DONE,
                      RESTORE_DECLINED,
 };
@@ -117,8 +117,8 @@ struct pipeline_slot {
     bool must_reach; /* Report RUN_PREPARED only after the brokers prove reachable. */
     bool is_draining; /* The pipeline is draining its broker sessions. */
     bool is_group_paused; /* See run_assignment. */
-    enum run_wait awaits_predecessors;
-    struct run_coverage coverage; /* Its strings are in coverage_arena. */
+    enum run_reshard_phase reshard_phase;
+    struct run_history coverage; /* Its strings are in coverage_arena. */
     struct arena coverage_arena;
     enum run_state state;
     char *error;
@@ -178,6 +178,12 @@ static inline bool slot_is_deleted(const struct pipeline_slot *slot)
     return slot->phase == SLOT_UNDEPLOYED || slot->phase == SLOT_DRAINED;
 }
 
+/* True if the slot has drained, and keeps its state for the shards that replace it. */
+static inline bool slot_has_exported(const struct pipeline_slot *slot)
+{
+    return slot->phase == SLOT_DRAINED && slot->reshard_phase == RUN_RESHARD_EXPORTING;
+}
+
 static inline bool slot_is_stopped(const struct pipeline_slot *slot)
 {
     return slot->phase == SLOT_STOPPED || slot_is_deleted(slot);
@@ -221,8 +227,6 @@ void slot_replace(
 void slot_prepare(struct pipeline_slot *slot);
 /* Continues an update that was waiting for previous_standby to be removed. */
 void slot_on_standby_removed(struct pipeline_slot *slot);
-void slot_on_barrier_done(struct pipeline_slot *slot, struct instance *instance);
-void slot_on_barrier_delayed(struct pipeline_slot *slot, struct instance *instance);
 void slot_stop_preflight(struct pipeline_slot *slot); /* Call before dropping `next` or closing `instance`. */
 /* Reports why the preflight check is waiting and whether `instance` needs confirmation to reconnect. */
 void slot_report_waiting(struct pipeline_slot *slot);
@@ -237,7 +241,6 @@ struct state_job { /* Work on a copy of the state, which would block the control
     state_job_fn run, done; /* `run` is called on the thread pool, and `done` on the control loop. */
     struct instance *instance;
     struct savepoint *savepoint; /* Released after `done`. */
-    enum copy_kind kind;
     uint64_t started_ms; /* Monotonic time at which a replay was requested. */
     bool is_claim;
     void (*on_saved)(struct pipeline_slot *slot);
@@ -247,13 +250,13 @@ struct state_job { /* Work on a copy of the state, which would block the control
 struct state_job *state_job_new(struct pipeline_slot *slot, state_job_fn run, state_job_fn done);
 void state_job_start(struct state_job *job);
 void state_job_end(struct state_job *job); /* Completes a job that was not started on the thread pool. */
-struct stored_copy *slot_copy(const struct pipeline_slot *slot, enum copy_kind kind); /* NULL if there is none. */
-struct stored_copy *slot_touch_copy(const struct pipeline_slot *slot, enum copy_kind kind);
+struct stored_copy *slot_copy(const struct pipeline_slot *slot); /* NULL if there is none. */
+struct stored_copy *slot_touch_copy(const struct pipeline_slot *slot);
 /* Saves the state of the closed instance if needed, then calls on_saved, possibly asynchronously. */
 void slot_save_state(struct pipeline_slot *slot, void (*on_saved)(struct pipeline_slot *slot));
 /* Keeps the state of a standby that will not take over, and frees the instance. */
 void slot_save_standby(struct pipeline_slot *slot, struct instance *instance);
-void slot_read_journal(struct pipeline_slot *slot, enum copy_kind kind); /* Turns a journal into a savepoint. */
+void slot_read_journal(struct pipeline_slot *slot); /* Turns a journal into a savepoint. */
 void slot_delete_if_undeployed(const struct pipeline_slot *slot);
 
 /* host_restore.c */

@@ -57,24 +57,14 @@ static void on_probe_result(void *self, const char *error)
     (void)uv_timer_start(&check->retry_timer, on_retry, RETRY_MS, 0);
     slot_report_waiting(check->slot);
 }
-static bool is_marker_awaited(const struct instance *instance)
-{
-    return instance->status.marker == MARKER_AWAITED || instance->status.marker == MARKER_DELAYED;
-}
 void slot_report_waiting(struct pipeline_slot *slot)
 {
     const struct preflight *check = slot->preflight;
     bool needs_confirm = false;
-    const char *why = check->why;
-    for (uint32_t i = 0; slot->instance != NULL && i < slot->instance->channels_count; i++) {
-        const struct channel_status *status = &slot->instance->channels[i].status;
-        needs_confirm |= status->is_waiting;
-        /* This error names no connector, because a move to another worker would only delay the rescale. */
-        if (why == NULL && is_marker_awaited(slot->instance)) why = status->last_error;
-    }
-    if (why == NULL && slot->instance != NULL && slot->instance->status.marker == MARKER_DELAYED)
-        why = "the rescale is waiting for this replica to process its backlog";
-    slot_set_state(slot, RUN_STARTING, why, check->why == NULL ? NULL : slot->next->channels[check->channel].name,
+    for (uint32_t i = 0; slot->instance != NULL && i < slot->instance->channels_count; i++)
+        needs_confirm |= slot->instance->channels[i].status.is_waiting;
+    slot_set_state(slot, RUN_STARTING, check->why,
+                   check->why == NULL ? NULL : slot->next->channels[check->channel].name,
                    needs_confirm && slot->host->link == HOST_LINK_UP);
 }
 
@@ -95,29 +85,12 @@ static bool is_connected_to(const struct instance *instance, const char *address
     }
     return is_found;
 }
-/* True if the open instance must stop at the rescale marker before `next` replaces it. */
-static bool slot_is_rescaling(const struct pipeline_slot *slot)
-{
-    return slot->instance != NULL && slot->instance->rescale.phase == RUN_BARRIER_PENDING && slot->next != NULL &&
-           slot->next->rescale.phase == RUN_BARRIER_REACHED;
-}
-/* Returns true while the instance waits for the marker. It is not closing yet, so that it can still reconnect. */
-static bool await_marker(struct pipeline_slot *slot)
-{
-    if (!slot_is_rescaling(slot) || slot->instance->status.marker == MARKER_DONE) return false;
-    if (!is_marker_awaited(slot->instance)) slot->instance->status.marker = MARKER_AWAITED;
-    instance_post(slot->instance, rescale_await_marker);
-    slot->needs_report = true;
-    slot->host->callbacks->advance_later(slot);
-    return true;
-}
 static void finish_preflight(struct pipeline_slot *slot)
 {
     if (slot_request_standby_removal(slot)) {
         slot_report_waiting(slot);
         return;
     }
-    if (await_marker(slot)) return;
     slot_stop_preflight(slot);
     if (slot->phase == SLOT_PAUSED)
         slot_set_state(slot, RUN_PREPARED, NULL, NULL, false);
@@ -156,17 +129,6 @@ void slot_on_standby_removed(struct pipeline_slot *slot)
         finish_preflight(slot);
     else if (slot->instance == NULL)
         slot->host->callbacks->resume(slot);
-}
-/* Reports the reason for the wait. The coordinators would otherwise consider the replica stuck and restart it. */
-void slot_on_barrier_delayed(struct pipeline_slot *slot, struct instance *instance)
-{
-    instance->status.marker = MARKER_DELAYED;
-    if (slot->preflight != NULL) slot_report_waiting(slot);
-}
-void slot_on_barrier_done(struct pipeline_slot *slot, struct instance *instance)
-{
-    instance->status.marker = MARKER_DONE;
-    if (slot->preflight != NULL && slot->preflight->channel == slot->next->channels_count) finish_preflight(slot);
 }
 void slot_prepare(struct pipeline_slot *slot)
 {

@@ -196,8 +196,6 @@ void host_on_report(struct thread_task *task)
     case REPORT_STANDBY_IN_SYNC:
     case REPORT_STANDBY_LOST: slot_on_standby(slot, report); break;
     case REPORT_STANDBY_DISK_FAILED: on_standby_disk_failed(slot, report->instance); break;
-    case REPORT_BARRIER_DELAYED: slot_on_barrier_delayed(slot, report->instance); break;
-    case REPORT_BARRIER_DONE: slot_on_barrier_done(slot, report->instance); break;
     case REPORT_INPUT_WAITING: on_input_waiting(slot, report->instance); break;
     case REPORT_PAUSED:
     case REPORT_RESUMED: on_pause_changed(slot, report); break;

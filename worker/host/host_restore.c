@@ -48,7 +48,7 @@ static void record_loss(struct pipeline_slot *slot, const char *why)
 static bool protect_journal(struct pipeline_slot *slot)
 {
     OWNED(text_builder) why = {0};
-    if (copy_store_protect(&slot->host->copies, slot_copy(slot, COPY_LATEST))) return true;
+    if (copy_store_protect(&slot->host->copies, slot_copy(slot))) return true;
     (void)journal_describe_obstacle(&why, slot->host->state_dir, slot->pipeline_id, JOURNAL_IO_ERROR, errno);
     slot->restore.phase = RESTORE_DECLINED;
     slot_set_state(slot, RUN_FAILED, text_builder_cstr(&why), NULL, false);
@@ -120,7 +120,7 @@ void host_take_state(struct host *host, const char *pipeline_id, struct bytes_bu
  * at least as new. */
 static bool has_original(const struct pipeline_slot *slot, const struct run_copy *downloaded)
 {
-    struct run_copy own = copy_store_describe(&slot->host->copies, slot_copy(slot, COPY_LATEST));
+    struct run_copy own = copy_store_describe(&slot->host->copies, slot_copy(slot));
     return own.is_intact && own.generation == downloaded->generation && own.epoch == downloaded->epoch &&
            own.held_epoch == own.epoch;
 }
@@ -142,11 +142,13 @@ static void on_downloaded(struct state_job *job)
 
 static void locate(struct pipeline_slot *slot)
 {
-    const struct stored_copy *copy = slot_copy(slot, COPY_LATEST);
+    const struct stored_copy *copy = slot_copy(slot);
     bool is_standalone_update = is_standalone(slot) && copy != NULL;
     bool was_stateful = is_standalone(slot) ? copy != NULL : slot->origin.epoch != 0;
     if (!slot->next->is_stateful && !was_stateful)
         slot->restore.phase = RESTORE_DONE;
+    else if (slot->origin.epoch == 0 && slot->next->reshard.shares_count > 0)
+        slot->restore.phase = RESTORE_GATHERING;
     else if (slot->origin.epoch == 0 && !is_standalone_update)
         start_empty(slot);
     else if (slot->origin.is_local || is_standalone(slot))
@@ -160,7 +162,7 @@ static void locate(struct pipeline_slot *slot)
 /* Returns false if a standalone worker must wait until its journal is readable. */
 static bool read_own(struct pipeline_slot *slot)
 {
-    struct stored_copy *copy = slot_copy(slot, COPY_LATEST);
+    struct stored_copy *copy = slot_copy(slot);
     struct run_copy own = copy_store_describe(&slot->host->copies, copy);
     struct run_origin wanted = {.epoch = slot->origin.is_local ? slot->origin.epoch : 0,
                                 .generation = slot->origin.generation};
@@ -174,7 +176,7 @@ static bool read_own(struct pipeline_slot *slot)
         on_no_copy(slot, copy != NULL && copy->problem != NULL ? copy->problem
                                                                : "the worker has no current copy of the state");
     } else if (copy->savepoint == NULL) {
-        slot_read_journal(slot, COPY_LATEST);
+        slot_read_journal(slot);
     } else {
         if (!own.is_intact && is_standalone(slot))
             record_loss(slot, journal_verdict_text(savepoint_head(copy->savepoint)->verdict));
@@ -186,19 +188,13 @@ static bool read_own(struct pipeline_slot *slot)
 
 /* ---- Loading and claiming ---- */
 
-static bool is_at_barrier(const struct instance *instance, const struct savepoint *savepoint)
-{
-    return instance->rescale.phase == RUN_BARRIER_REACHED &&
-           savepoint_head(savepoint)->rescale_id == instance->rescale.id;
-}
-
 static void load_savepoint(struct state_job *job)
 {
     struct replication *replication = job->instance->replication;
     const struct savepoint_head *head = savepoint_head(job->savepoint);
     if (job->is_claim && !savepoint_is_valid(job->savepoint))
         job->rc = ERR_CORRUPT;
-    else if (!is_at_barrier(job->instance, job->savepoint))
+    else
         job->rc = instance_read_state(job->instance, savepoint_state(job->savepoint), &job->why);
     if (job->rc != 0) return;
     replication->copy.generation = head->generation;
@@ -211,8 +207,8 @@ static void on_loaded(struct state_job *job)
 {
     static const char unreadable[] = "the state cannot be read";
     struct pipeline_slot *slot = job->slot;
-    struct stored_copy *own = slot_copy(slot, COPY_LATEST);
-    if (job->rc == 0 && job->is_claim) stored_copy_set(slot_touch_copy(slot, COPY_LATEST), job->savepoint);
+    struct stored_copy *own = slot_copy(slot);
+    if (job->rc == 0 && job->is_claim) stored_copy_set(slot_touch_copy(slot), job->savepoint);
     if (job->rc != 0 && own != NULL && own->savepoint == job->savepoint)
         copy_store_reject(&slot->host->copies, own, unreadable);
     return_next(job);
@@ -221,8 +217,6 @@ static void on_loaded(struct state_job *job)
         on_no_copy(slot, unreadable);
         return;
     }
-    if (job->why.length > 0 && slot->next->rescale.skip_reason != NULL)
-        text_append_format(&job->why, "; %s", slot->next->rescale.skip_reason);
     if (job->why.length > 0) record_loss(slot, text_builder_cstr(&job->why));
     slot->restore.phase = RESTORE_CLAIMING;
     if (!job->is_claim) return;
@@ -262,55 +256,18 @@ static void on_claim_granted(struct pipeline_slot *slot)
     if (is_unverified && is_standalone(slot)) record_loss(slot, unverified);
     if (is_unverified && !is_standalone(slot))
         slot_decline(slot, RUN_CLAIM_NOT_IN_SYNC, unverified);
-    else if (!is_at_barrier(slot->next, savepoint))
+    else
         slot->restore.phase = RESTORE_DONE;
-    else if (copy_store_describe(&slot->host->copies, slot_copy(slot, COPY_AT_BARRIER)).barrier ==
-             slot->next->rescale.id)
-        slot->restore.phase = RESTORE_GATHERING;
+}
+
+/* ---- Importing the keys of a new shard ---- */
+
+static void import_share(struct state_job *job)
+{
+    if (savepoint_is_valid(job->savepoint) && savepoint_describe(job->savepoint).is_intact)
+        reshard_import(job->instance, savepoint_state(job->savepoint));
     else
-        slot_decline(slot, RUN_CLAIM_BEFORE_BARRIER, "the replica was interrupted before the rescale barrier");
-}
-
-/* ---- Collecting partitions from each replica after a rescale barrier ---- */
-
-static void skip_share(struct rescale *rescale, const char *why)
-{
-    if (rescale->failure.length == 0)
-        text_append_format(&rescale->failure, "the number of replicas changed without the state of replica %u: %s",
-                           rescale->gathered, why);
-    rescale->gathered++;
-}
-
-static void merge_share(struct state_job *job)
-{
-    const char *why = savepoint_is_valid(job->savepoint)
-                          ? instance_merge_share(job->instance, savepoint_state(job->savepoint))
-                          : "the state cannot be read";
-    if (why != NULL)
-        skip_share(&job->instance->rescale, why);
-    else
-        job->instance->rescale.gathered++;
-}
-
-struct share_location {
-    struct text url; /* "-" if no worker has the share. */
-    bool is_awaited; /* The replica may still be before the barrier, so a missing share is not lost. */
-};
-
-static struct share_location next_share(const struct rescale *rescale)
-{
-    struct text url, left = text_of(rescale->urls);
-    for (uint32_t i = 0; i <= rescale->gathered; i++) (void)text_cut(left, ' ', &url, &left);
-    bool is_awaited = text_starts_with(url, "+");
-    return (struct share_location){is_awaited ? text_slice(url.data + 1, url.length - 1) : url, is_awaited};
-}
-
-static void on_share_missing(struct pipeline_slot *slot, const char *why)
-{
-    if (next_share(&slot->next->rescale).is_awaited)
-        slot_decline(slot, RUN_CLAIM_NO_SHARE, "the rescale is waiting for another replica to reach the barrier");
-    else
-        skip_share(&slot->next->rescale, why);
+        reshard_skip(job->instance, "its copy is damaged");
 }
 
 static void on_share_downloaded(struct state_job *job)
@@ -318,57 +275,50 @@ static void on_share_downloaded(struct state_job *job)
     struct pipeline_slot *slot = job->slot;
     if (!is_current(job)) return;
     if (job->savepoint != NULL)
-        state_job_start(lend_next(slot, job->savepoint, merge_share, return_next));
+        state_job_start(lend_next(slot, job->savepoint, import_share, return_next));
     else if (job->rc == ERR_BUSY)
         slot_decline(slot, RUN_CLAIM_NO_SHARE, text_builder_cstr(&job->why));
-    else if (job->rc == ERR_NOT_FOUND)
-        on_share_missing(slot, text_builder_cstr(&job->why));
     else
-        skip_share(&slot->next->rescale, text_builder_cstr(&job->why));
+        reshard_skip(slot->next, text_builder_cstr(&job->why));
 }
 
-static void gather_other(struct pipeline_slot *slot)
+/* The copy is on disk before it is claimed, because the coordinators then release the copies of the predecessors. */
+static void save_imported(struct state_job *job)
 {
-    OWNED(text_builder) url = {0};
-    text_append(&url, next_share(&slot->next->rescale).url);
-    if (url.length > 1)
-        download(slot, text_builder_cstr(&url), on_share_downloaded);
-    else
-        on_share_missing(slot, "its worker is unavailable");
+    struct instance *instance = job->instance;
+    instance->replication->copy.generation = job->epoch;
+    reshard_finish(instance);
+    job->savepoint = savepoint_take(instance);
+    savepoint_write(job->savepoint, instance, instance->pipeline_id);
+    instance->handoff.is_handed_over = false;
+    instance->handoff.is_state_new = true;
+    const struct reshard *reshard = &instance->reshard;
+    text_append(&job->why,
+                text_builder_view(reshard->failure.length > 0 ? &reshard->failure : &reshard->reset_streams));
 }
 
-/* Prefers the copy at the barrier. That copy is always synced, whereas a journal can lose its end in a power cut. */
-static void gather_own(struct pipeline_slot *slot)
+static void on_imported(struct state_job *job)
 {
-    struct stored_copy *copy = slot_copy(slot, COPY_AT_BARRIER);
-    bool is_same = copy != NULL && copy_store_describe(&slot->host->copies, copy).epoch ==
-                                       savepoint_head(slot->restore.savepoint)->version.epoch;
-    if (is_same && copy->savepoint == NULL)
-        slot_read_journal(slot, COPY_AT_BARRIER);
-    else
-        state_job_start(lend_next(slot, is_same ? copy->savepoint : slot->restore.savepoint, merge_share, return_next));
+    if (is_current(job)) job->slot->restore.savepoint = savepoint_retain(job->savepoint);
+    on_loaded(job);
 }
 
-/* Takes the next replica's share. Continues even after a failure, which ensures that no replica still uses the old
- * replica count when this one subscribes. */
 static void gather(struct pipeline_slot *slot)
 {
-    struct rescale *rescale = &slot->next->rescale;
-    const char *skip_reason = slot->restore.savepoint->rescale_skip_reason;
-    if (skip_reason != NULL && rescale->failure.length == 0)
-        text_append_format(&rescale->failure, "the number of replicas changed, and %s", skip_reason);
-    if (rescale->gathered < rescale_members(rescale)) {
-        if (rescale->gathered == slot->next->replica)
-            gather_own(slot);
-        else
-            gather_other(slot);
-        return;
+    const struct reshard *reshard = &slot->next->reshard;
+    const struct reshard_share *share = &reshard->shares[reshard->imported];
+    if (reshard->imported == reshard->shares_count) {
+        if (!protect_journal(slot)) return;
+        struct state_job *job = lend_next(slot, NULL, save_imported, on_imported);
+        job->is_claim = true;
+        state_job_start(job);
+    } else if (share->url != NULL) {
+        download(slot, share->url, on_share_downloaded);
+    } else if (share->is_awaited) {
+        slot_decline(slot, RUN_CLAIM_NO_SHARE, "the worker that has the state of a replaced shard is unavailable");
+    } else {
+        reshard_skip(slot->next, "no worker has a copy");
     }
-    struct text_builder *lost = rescale->failure.length > 0 ? &rescale->failure : &rescale->reset_streams;
-    if (rescale->failure.length > 0) pipeline_clear_state(slot->next->pipeline);
-    rescale->completed_to = rescale->failure.length > 0 ? 0 : rescale->to;
-    if (lost->length > 0) record_loss(slot, text_builder_cstr(lost));
-    slot->restore.phase = RESTORE_DONE;
 }
 
 /* ---- Steps ---- */
@@ -398,9 +348,6 @@ void slot_finish_restore(struct pipeline_slot *slot)
 {
     struct instance *next = slot->next;
     struct copy_store *store = &slot->host->copies;
-    if (next->rescale.phase == RUN_BARRIER_REACHED && next->rescale.completed_to == 0 && slot->state_lost == NULL)
-        record_loss(slot, "the pipeline lost its worker while the number of replicas changed");
-    if (next->rescale.phase == RUN_BARRIER_PENDING) copy_store_delete(store, slot_copy(slot, COPY_AT_BARRIER));
     if (slot->restore.savepoint != NULL) {
         slot->has_state = next->handoff.has_reported_state = pipeline_has_state(next->pipeline);
         slot->needs_report = true;
@@ -410,7 +357,6 @@ void slot_finish_restore(struct pipeline_slot *slot)
     /* A stateless version leaves the copy for a rollback, until the coordinators release it. */
     if (!next->is_stateful && !is_standalone(slot)) return;
     /* The instance supersedes the stored copy. A journal that it does not replace would later pass for current. */
-    if (!next->is_stateful || next->replication->state_dir == NULL)
-        copy_store_delete(store, slot_copy(slot, COPY_LATEST));
-    if (next->is_stateful) stored_copy_set(slot_touch_copy(slot, COPY_LATEST), NULL);
+    if (!next->is_stateful || next->replication->state_dir == NULL) copy_store_delete(store, slot_copy(slot));
+    if (next->is_stateful) stored_copy_set(slot_touch_copy(slot), NULL);
 }

@@ -11,21 +11,21 @@
 
 #define RETRY_FACTOR 10u /* A failed replay is repeated after this multiple of its duration at the earliest. */
 
-struct stored_copy *slot_copy(const struct pipeline_slot *slot, enum copy_kind kind)
+struct stored_copy *slot_copy(const struct pipeline_slot *slot)
 {
-    return copy_store_find(&slot->host->copies, slot->pipeline_id, kind);
+    return copy_store_find(&slot->host->copies, slot->pipeline_id);
 }
 
-struct stored_copy *slot_touch_copy(const struct pipeline_slot *slot, enum copy_kind kind)
+struct stored_copy *slot_touch_copy(const struct pipeline_slot *slot)
 {
-    return copy_store_touch(&slot->host->copies, slot->pipeline_id, kind, slot->cluster_id);
+    return copy_store_touch(&slot->host->copies, slot->pipeline_id, slot->cluster_id);
 }
 
 void slot_delete_if_undeployed(const struct pipeline_slot *slot)
 {
+    if (slot_has_exported(slot)) return;
     if (!slot_is_deleted(slot) || slot->instance != NULL || slot->state_jobs > 0) return;
-    copy_store_delete(&slot->host->copies, slot_copy(slot, COPY_LATEST));
-    copy_store_delete(&slot->host->copies, slot_copy(slot, COPY_AT_BARRIER));
+    copy_store_delete(&slot->host->copies, slot_copy(slot));
 }
 
 /* ---- Jobs ---- */
@@ -76,18 +76,14 @@ void state_job_start(struct state_job *job)
 
 static void save_instance(struct state_job *job)
 {
-    OWNED(text_builder) name = {0};
     job->savepoint = savepoint_take(job->instance);
-    copy_store_name(&name, job->instance->pipeline_id, COPY_AT_BARRIER);
-    if (rescale_has_share(job->instance)) savepoint_write(job->savepoint, job->instance, text_builder_cstr(&name));
 }
 
 static void on_instance_saved(struct state_job *job)
 {
     struct pipeline_slot *slot = job->slot;
     if (job->instance->epoch == slot->epoch) slot->has_state |= pipeline_has_state(job->instance->pipeline);
-    stored_copy_set(slot_touch_copy(slot, COPY_LATEST), job->savepoint);
-    if (rescale_has_share(job->instance)) stored_copy_set(slot_touch_copy(slot, COPY_AT_BARRIER), job->savepoint);
+    stored_copy_set(slot_touch_copy(slot), job->savepoint);
     job->on_saved(slot);
 }
 
@@ -100,7 +96,7 @@ void slot_save_state(struct pipeline_slot *slot, void (*on_saved)(struct pipelin
     if (is_lost && pipeline_has_state(instance->pipeline))
         log_event(EVENT_STATE_LOST, "pipeline=%s epoch=%" PRIu64 " cause=%s", log_quote(instance->label),
                   instance->epoch, log_quote("the worker is shutting down"));
-    if (!instance->handoff.is_handed_over || (is_closing && !rescale_has_share(instance))) {
+    if (!instance->handoff.is_handed_over || is_closing) {
         on_saved(slot);
         return;
     }
@@ -121,7 +117,7 @@ static void save_standby(struct state_job *job)
 
 static void on_standby_saved(struct state_job *job)
 {
-    struct stored_copy *copy = slot_touch_copy(job->slot, COPY_LATEST);
+    struct stored_copy *copy = slot_touch_copy(job->slot);
     if (job->savepoint != NULL) stored_copy_set(copy, job->savepoint);
     instance_free(job->instance);
 }
@@ -151,16 +147,14 @@ void slot_save_standby(struct pipeline_slot *slot, struct instance *instance)
 
 static void read_journal(struct state_job *job)
 {
-    OWNED(text_builder) name = {0};
-    copy_store_name(&name, job->slot->pipeline_id, job->kind);
     job->rc =
-        savepoint_read(&job->savepoint, host_instance_spec(job->slot->host, NULL), text_builder_cstr(&name), &job->why);
+        savepoint_read(&job->savepoint, host_instance_spec(job->slot->host, NULL), job->slot->pipeline_id, &job->why);
 }
 
 static void on_journal_read(struct state_job *job)
 {
     const struct copy_store *store = &job->slot->host->copies;
-    struct stored_copy *copy = slot_copy(job->slot, job->kind);
+    struct stored_copy *copy = slot_copy(job->slot);
     uint64_t now_ms = clock_monotonic_ms();
     copy->is_reading = false;
     if (job->rc == 0) {
@@ -174,11 +168,10 @@ static void on_journal_read(struct state_job *job)
     }
 }
 
-void slot_read_journal(struct pipeline_slot *slot, enum copy_kind kind)
+void slot_read_journal(struct pipeline_slot *slot)
 {
     struct state_job *job = state_job_new(slot, read_journal, on_journal_read);
-    job->kind = kind;
     job->started_ms = clock_monotonic_ms();
-    slot_copy(slot, kind)->is_reading = true;
+    slot_copy(slot)->is_reading = true;
     state_job_start(job);
 }

@@ -229,7 +229,7 @@ static struct standby_session *standby_session_new(struct pipeline_slot *slot)
     *session = (struct standby_session){
         .slot = slot, .instance = slot->next, .link = standby_link_new(slot->next->replication)};
     instance_attach(session->instance, slot->host->threads[slot->thread_index], slot->host->mailbox);
-    (void)slot_touch_copy(slot, COPY_LATEST);
+    (void)slot_touch_copy(slot);
     /* An update has turned the pipeline's disk off. */
     if (slot->next->replication->state_dir == NULL && slot->host->state_dir != NULL)
         journal_remove(slot->host->state_dir, slot->pipeline_id);
@@ -251,7 +251,7 @@ int host_accept_replication(struct host *host, const char *pipeline_id, uint64_t
         slot->state_jobs > 0)
         return ERR_BUSY;
     if (slot->standby_session == NULL) {
-        if (!copy_store_protect(&host->copies, slot_copy(slot, COPY_LATEST))) return ERR_BUSY;
+        if (!copy_store_protect(&host->copies, slot_copy(slot))) return ERR_BUSY;
         slot->standby_session = standby_session_new(slot);
     }
     slot->standby_session->openings++;

@@ -74,20 +74,17 @@ bool savepoint_is_valid(const struct savepoint *savepoint)
 struct savepoint *savepoint_take(struct instance *instance)
 {
     const struct state_copy *copy = &instance->replication->copy;
-    struct savepoint_head head = {
-        .held_epoch = instance->epoch,
-        .generation = copy->generation,
-        .version = copy->version,
-        .name_hash = run_name_hash(instance->group, instance->name),
-        .replicas = instance->partition_key != NULL ? instance->partition_replicas : instance->replicas,
-        .rescale_id = instance->rescale.phase == RUN_BARRIER_PENDING ? instance->rescale.id : 0};
+    struct savepoint_head head = {.held_epoch = instance->epoch,
+                                  .generation = copy->generation,
+                                  .version = copy->version,
+                                  .name_hash = run_name_hash(instance->group, instance->name),
+                                  .replicas = instance->replicas};
     struct bytes_buffer bytes = {0};
     bytes_buffer_append(&bytes, &head, sizeof head);
     instance_keep_buffered(instance);
     instance_write_state(instance, &bytes);
     struct savepoint *savepoint = savepoint_adopt(&bytes);
     savepoint_head(savepoint)->crc = checksum(savepoint);
-    savepoint->rescale_skip_reason = instance->rescale.skip_reason;
     return savepoint;
 }
 
@@ -102,8 +99,7 @@ static struct journal_file *store(const struct savepoint *savepoint, const struc
     copy_program_write(&program, &(struct run_assignment){.cluster_id = owner->cluster_id,
                                                           .group = owner->group,
                                                           .name = owner->name,
-                                                          .replicas = savepoint_describe(savepoint).replicas,
-                                                          .barrier.id = head->rescale_id});
+                                                          .replicas = savepoint_describe(savepoint).replicas});
     struct journal_status status = {.generation = head->generation,
                                     .held_epoch = head->held_epoch,
                                     .version = head->version,

@@ -9,7 +9,7 @@
 struct savepoint_head { /* The start of a savepoint's bytes. See struct run_copy. */
     uint64_t held_epoch, generation;
     struct state_version version;
-    uint64_t rescale_id; /* The instance's pending rescale barrier, or 0. */
+    uint64_t unused;
     uint64_t name_hash, replicas;
     uint32_t crc; /* Covers the bytes after the head. */
     uint16_t verdict; /* enum journal_verdict */
@@ -19,7 +19,6 @@ struct savepoint_head { /* The start of a savepoint's bytes. See struct run_copy
 struct savepoint {
     uint32_t references; /* Control loop only. */
     struct bytes_buffer bytes;
-    const char *rescale_skip_reason; /* Copied from rescale.skip_reason. */
     size_t sent_bytes; /* How far another worker has downloaded it. */
 };
 

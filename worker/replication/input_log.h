@@ -40,7 +40,7 @@ enum input_kind {
     INPUT_LISTENING = 14, /* `subscription` is the channel's new listening state. */
     INPUT_RESTART = 15, /* The pipeline was down since the previous record. */
     INPUT_CLOCK_STEP = 16, /* The wall clock jumped from `position.offset` to `number`. */
-    INPUT_BARRIER = 17, /* `number` and `position.offset` are the fields of the runtime's struct barrier_outcome. */
+    INPUT_RETIRED_17 = 17, /* Occurs only in journals of release 0.2, and has no effect. */
     INPUT_ROWS_END = 18, /* Follows the INPUT_ROWS records of a complete load, with the same time and scope. */
     INPUT_TABLES_STALE = 19, /* The channel's lookup tables may have missed updates. */
     INPUT_LETTER = 20, /* `payload` is the dead letter of a refused output. It becomes the channel's next output. */

@@ -17,7 +17,7 @@ static bool channel_has_capacity(const struct channel *channel)
 
 static bool instance_has_capacity(const struct instance *instance)
 {
-    if (instance->data->barrier.phase == BARRIER_REACHED || instance->data->loads.is_active) return false;
+    if (instance->data->is_frozen || instance->data->loads.is_active) return false;
     if (instance_is_settling(instance) || !deferred_has_capacity(&instance->data->deferred)) return false;
     for (uint32_t i = 0; i < instance->channels_count; i++)
         if (!channel_has_capacity(&instance->channels[i])) return false;
@@ -166,6 +166,7 @@ static void on_due(uv_timer_t *timer)
 
 static void report_has_state(struct instance *instance)
 {
+    if (instance->reshard.phase == RUN_RESHARD_WAITING) return; /* Its empty tables must not count as a copy. */
     instance->handoff.has_reported_state = true;
     instance_report_kind(instance, REPORT_HAS_STATE);
 }

@@ -274,8 +274,7 @@ void channel_subscribe(struct channel *channel)
     channel_enter(channel, CHANNEL_SUBSCRIBING);
     channel->class->source->subscribe(
         channel->data->connection,
-        &(struct connection_filters){.subscription = channel->instance->partition_replicas,
-                                     .items = channel->data->session.filters,
+        &(struct connection_filters){.items = channel->data->session.filters,
                                      .count = channel->data->session.filters_count,
                                      .previous = channel->data->session.previous_filters,
                                      .previous_count = channel->data->session.previous_filters_count});
@@ -488,8 +487,8 @@ static int channel_make_connection(struct channel *channel, struct text_builder 
                                          .session_id = channel->data->session.id,
                                          .workdir = instance->workdir,
                                          .needs_headers = instance->program->reads_metadata,
-                                         .predecessors = channel->data->session.predecessors,
-                                         .awaits_predecessors = &instance->awaits_predecessors,
+                                         .readers = channel->data->session.readers,
+                                         .awaits_predecessors = instance->reshard.phase == RUN_RESHARD_WAITING,
                                          .epoch = instance->epoch,
                                          .is_stateful = instance->is_stateful,
                                          .saves_outputs = instance->is_stateful && !instance->is_local,

@@ -7,7 +7,7 @@ struct coverage {
     struct thread_task task;
     struct instance *instance;
     struct arena arena;
-    struct run_coverage spec;
+    struct run_history spec;
 };
 
 static void coverage_free(struct coverage *coverage)
@@ -38,15 +38,15 @@ static void on_coverage(struct thread_task *task)
     coverage->instance->data->health.coverage = coverage;
 }
 
-void instance_post_coverage(struct instance *instance, struct run_coverage spec)
+void instance_post_coverage(struct instance *instance, struct run_history spec)
 {
     struct coverage *coverage = mem_alloc(sizeof *coverage);
     *coverage = (struct coverage){.task.run = on_coverage, .instance = instance};
-    coverage->spec = run_coverage_copy(spec, &coverage->arena);
+    coverage->spec = run_history_copy(spec, &coverage->arena);
     data_thread_post(instance->thread, &coverage->task);
 }
 
-static struct log_coverage *open_check(const struct channel *channel, const struct run_coverage *spec)
+static struct log_coverage *open_check(const struct channel *channel, const struct run_history *spec)
 {
     const struct instance *instance = channel->instance;
     struct log_coverage *check = log_coverage_open(channel->data->connection, spec);
@@ -63,7 +63,7 @@ struct connection_problem coverage_check(const struct channel *channel)
 {
     const struct coverage *coverage = channel->instance->data->health.coverage;
     struct log_coverage **check = &channel->data->health.coverage;
-    if (*check == NULL && coverage != NULL && coverage->spec.shards != NULL)
+    if (*check == NULL && coverage != NULL && coverage->spec.checked_shards != NULL)
         *check = open_check(channel, &coverage->spec);
     return *check == NULL ? (struct connection_problem){0} : log_coverage_poll(*check, channel->data->connection);
 }

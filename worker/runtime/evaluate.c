@@ -69,7 +69,6 @@ static inline bool evaluate(struct channel *channel, const struct connection_mes
     struct instance *instance = channel->instance;
     struct pipeline *pipeline = instance->pipeline;
     struct pipeline_result result;
-    if (instance->partition_replicas > 0) pipeline_set_replicas(pipeline, message->subscription);
     struct metadata metadata = {message->headers, message->is_retained};
     if (UNLIKELY(!metadata_is_empty(&metadata))) pipeline_set_metadata(pipeline, &metadata);
     instance->data->input = channel;
@@ -118,16 +117,14 @@ bool channel_process(struct channel *channel, const struct connection_message *m
     if (instance->is_stateful && !channel->class->source->progress->advance(channel->data->progress, message))
         return false;
     if (replication_is_logging(instance->replication))
-        replication_append(instance->replication,
-                           &(struct input_record){.kind = INPUT_MESSAGE,
-                                                  .channel = (uint16_t)channel->index,
-                                                  .position = message->position,
-                                                  .number = now_ms,
-                                                  .subscription = (uint16_t)message->subscription,
-                                                  .is_retained = message->is_retained,
-                                                  .headers = message->headers,
-                                                  .topic = message->topic,
-                                                  .payload = message->payload});
+        replication_append(instance->replication, &(struct input_record){.kind = INPUT_MESSAGE,
+                                                                         .channel = (uint16_t)channel->index,
+                                                                         .position = message->position,
+                                                                         .number = now_ms,
+                                                                         .is_retained = message->is_retained,
+                                                                         .headers = message->headers,
+                                                                         .topic = message->topic,
+                                                                         .payload = message->payload});
     if (!evaluate(channel, message, now_ms, &bookmark)) channel_suspend(channel, message, now_ms, bookmark);
     return true;
 }

@@ -189,8 +189,8 @@ static void observe_bottleneck(struct instance *instance, enum condition_type ty
     const char *cause = NULL;
     if (data->loads.is_active)
         cause = "lookup tables are loading";
-    else if (data->barrier.phase == BARRIER_REACHED)
-        cause = "a rescale is waiting for the other replicas";
+    else if (data->is_frozen)
+        cause = "waiting for the replaced shards to deliver their outputs and stop";
     else if (instance->handoff.input_gate != GATE_OPEN)
         cause = "the pipeline's ownership is not confirmed yet";
     else if (data->slice.is_yielding && flow->wait_checks == 0)

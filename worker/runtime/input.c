@@ -17,10 +17,7 @@ void channel_on_message(void *self, const struct connection_message *message)
     bool is_closing = instance_is_closing(instance);
     if (is_closing) instance_finish_input(instance);
     instance->data->cause = ++instance->data->consumed;
-    struct connection_message scratch;
-    const struct connection_message *input =
-        instance->partition_replicas > 0 ? rescale_inspect(channel, message, &scratch) : message;
-    bool is_new = input != NULL && channel_process(channel, input, channel->data->received_wall_ms);
+    bool is_new = channel_process(channel, message, channel->data->received_wall_ms);
     if (is_new && !message->is_durable) health_on_volatile_input(channel, message->topic);
     if (is_new && instance->processing_seconds != NULL)
         metric_observe(instance->processing_seconds, (double)(clock_monotonic_ns() - message->received_ns) / 1e9);

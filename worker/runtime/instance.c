@@ -24,6 +24,19 @@ static bool has_busy_sink(const struct instance *instance)
         if (is_busy(&instance->channels[i])) return true;
     return false;
 }
+/* The successors start from the state alone, so every output must be delivered and the standby must know that. */
+static void freeze(struct instance *instance)
+{
+    if (!instance->data->is_frozen) {
+        instance_finish_injection(instance);
+        instance_finish_input(instance);
+        timekeeping_stop(instance);
+        instance->data->is_frozen = true;
+        instance_batch_end(instance);
+    }
+    if (!has_busy_sink(instance) && instance->data->deferred.count == 0 && !primary_has_unacked(instance->replication))
+        instance_report_kind(instance, REPORT_DRAINED);
+}
 static void instance_check_drained(struct instance *instance)
 {
     if (instance->data->phase != INSTANCE_DRAINING) return;
@@ -31,6 +44,10 @@ static void instance_check_drained(struct instance *instance)
         if (instance->channels[i].data->session.previous_filters_count > 0 &&
             instance->channels[i].data->drain != DRAIN_DONE)
             return;
+    if (instance->data->must_freeze) {
+        freeze(instance);
+        return;
+    }
     /* Process the buffered events now. They are acknowledged and would otherwise be lost. */
     instance_finish_input(instance);
     pipeline_drain_reorder_buffer(instance->pipeline);
@@ -59,6 +76,11 @@ void instance_drain(struct instance *instance)
             channel_subscribe(channel);
     }
     instance_check_drained(instance);
+}
+void instance_drain_and_freeze(struct instance *instance)
+{
+    instance->data->must_freeze = true;
+    instance_drain(instance);
 }
 
 /* ---- Closing ---- */
@@ -134,7 +156,6 @@ static void instance_end(struct instance *instance)
     uv_close((uv_handle_t *)&instance->data->timer, on_timer_closed);
     uv_close((uv_handle_t *)&instance->data->listening.timer, on_timer_closed);
     uv_close((uv_handle_t *)&instance->data->due, on_timer_closed);
-    uv_close((uv_handle_t *)&instance->data->barrier.timer, on_timer_closed);
     tables_stop(instance, on_timer_closed);
 }
 
@@ -188,7 +209,6 @@ void instance_close(struct instance *instance, enum connection_close how)
     if (how == CONNECTION_DELETE_SESSION) instance_set_standby(instance, &(struct standby_config){0});
     instance->handoff.how = how;
     primary_stop_batching(instance->replication);
-    (void)uv_timer_stop(&instance->data->barrier.timer);
     start_settling(instance, INSTANCE_SETTLING);
     if (has_input_to_finish(instance)) (void)uv_timer_start(&instance->data->due, on_closing_slice, 1, 0);
     if (instance->handoff.is_moving)
@@ -218,6 +238,7 @@ static void on_settle_timer(uv_timer_t *timer)
 
 void instance_check_settled(struct instance *instance)
 {
+    if (instance->data->is_frozen) instance_check_drained(instance);
     if (instance_is_settling(instance) && has_settled(instance)) end_settling(instance);
 }
 
@@ -229,7 +250,7 @@ static void on_subscribed(void *self, int result, const char *reason)
     if (channel->data->phase != CHANNEL_SUBSCRIBING) return;
     /* A drain may have been requested while the subscription was pending. */
     bool must_unsubscribe = channel->instance->data->phase == INSTANCE_DRAINING && channel->data->drain == DRAIN_NONE;
-    if (result == 0 ? must_unsubscribe : rescale_on_refused(channel))
+    if (result == 0 && must_unsubscribe)
         channel_subscribe(channel);
     else
         channel_on_subscribed(channel, result, reason);
@@ -243,22 +264,10 @@ static void on_settled(void *self, uint32_t failed)
     instance_check_settled(channel->instance);
 }
 
-/* A rescale marker does not count as an output. */
-static void on_refused(void *self, const struct connection_publication *publication, const char *reason)
-{
-    if (!rescale_on_marker_refused(self, publication->topic, reason)) channel_on_refused(self, publication, reason);
-}
-
 static void on_capacity(void *self)
 {
     const struct channel *channel = self;
     instance_resume_inputs(channel->instance);
-}
-
-static void on_quiet(void *self)
-{
-    rescale_on_quiet(self);
-    listening_on_quiet(self);
 }
 
 static const struct connection_events channel_events = {
@@ -272,12 +281,12 @@ static const struct connection_events channel_events = {
     .on_acks_confirmed = channel_on_acks_confirmed,
     .on_progress = channel_on_progress,
     .on_settled = on_settled,
-    .on_refused = on_refused,
+    .on_refused = channel_on_refused,
     .on_downgraded = channel_on_downgraded,
     .on_problem = health_on_problem,
     .on_capacity = on_capacity,
     .on_undelivered = channel_on_undelivered,
-    .on_quiet = on_quiet,
+    .on_quiet = listening_on_quiet,
     .on_drained = on_drained,
     .on_closed = on_closed,
 };
@@ -297,7 +306,6 @@ void instance_open(struct instance *instance)
     open_timer(instance, &data->due);
     open_timer(instance, &data->health.timer);
     open_timer(instance, &data->listening.timer);
-    open_timer(instance, &data->barrier.timer);
     open_timer(instance, &data->loads.timer);
     data->due_ms = UINT64_MAX;
     data->slice.first_step = pipeline_steps(instance->pipeline);

@@ -12,7 +12,7 @@
 #include "worker/engine/pipeline.h"
 #include "worker/replication/replication.h"
 #include "worker/runtime/report.h"
-#include "worker/runtime/rescale.h"
+#include "worker/runtime/reshard.h"
 #include "worker/runtime/results.h"
 
 struct standby_config;
@@ -104,7 +104,6 @@ struct instance_shared { /* Any thread. */
 struct instance_status { /* Control loop only. */
     void *owner; /* The instance's pipeline slot. */
     bool is_paused; /* As last reported by the data thread. */
-    enum { MARKER_UNREQUESTED, MARKER_AWAITED, MARKER_DONE, MARKER_DELAYED } marker; /* See rescale_await_marker. */
 };
 
 /* An instance that starts with empty state takes no input until the coordinators have recorded its worker. */
@@ -136,7 +135,6 @@ struct instance {
     char *sessions; /* The session layout (session_layout.h), or NULL if the program has no subscription. */
     struct dead_letter_target *dead_letters; /* Indexed like program->connectors. */
     bool is_retired; /* The instance only describes a retired version, whose sessions may already be deleted. */
-    _Atomic uint32_t awaits_predecessors; /* See run_assignment. The control loop may change it at any time. */
     bool is_load_balanced; /* Replicas use a shared subscription, so gaps in sequence numbers are expected. */
     bool is_local; /* The instance belongs to `perun run`, which saves no state. */
     bool has_several_sinks; /* The `.to` operators publish on more than one connection. */
@@ -158,7 +156,7 @@ struct instance {
     struct instance_status status;
     struct instance_shared shared;
     struct instance_handoff handoff;
-    struct rescale rescale;
+    struct reshard reshard;
 };
 
 /* ---- Building (any thread) ---- */
@@ -198,7 +196,7 @@ void instance_attach(struct instance *instance, struct data_thread *thread, stru
 /* Runs `fn` with the instance on its data thread. */
 void instance_post(struct instance *instance, void (*fn)(struct instance *instance));
 /* Passes a copy of `spec` to the data thread. Post instance_open first. */
-void instance_post_coverage(struct instance *instance, struct run_coverage spec);
+void instance_post_coverage(struct instance *instance, struct run_history spec);
 /* Gets a consistent copy of the counters as of the last batch. */
 void instance_counts(struct instance *instance, struct host_counts *out);
 
@@ -223,6 +221,8 @@ MUST_CHECK int instance_restore_checkpoint(struct instance *instance, struct byt
  * closes first, sets *result to ERR_BUSY and then posts the response. */
 void instance_respond(struct instance *instance, struct thread_task *response, int *result);
 void instance_drain(struct instance *instance); /* Call after instance_open. Completes with REPORT_DRAINED. */
+/* Like instance_drain, but leaves timers and buffered events in the state, which then no longer changes. */
+void instance_drain_and_freeze(struct instance *instance);
 void instance_close(struct instance *instance, enum connection_close how); /* Completes with REPORT_CLOSED. */
 
 /* ---- Snapshots. These functions require exclusive access to the instance. ---- */
@@ -232,6 +232,3 @@ void instance_keep_buffered(struct instance *instance);
 void instance_write_state(const struct instance *instance, struct bytes_buffer *out);
 /* Loads a serialized state. Errors and reset_streams are the same as for pipeline_read_state. */
 MUST_CHECK int instance_read_state(struct instance *instance, struct bytes in, struct text_builder *reset_streams);
-/* Merges this replica's partitions from the state of replica rescale.gathered. Returns NULL on success, or the reason
- * for the failure. */
-const char *instance_merge_share(struct instance *instance, struct bytes in);

@@ -65,6 +65,8 @@ static int make_program(struct build_context *build)
                                   .bundle = spec->files,
                                   .partition_key = spec->partition_key,
                                   .own_shard = spec->shard,
+                                  .shards = (char *const *)(uintptr_t)spec->reshard.filters,
+                                  .shards_count = spec->reshard.filters_count,
                                   /* A coordinator bundles the rules of all zones, which take precedence. */
                                   .zones = &tzdata,
                                   .was_accepted = !build->spec->is_local,
@@ -285,8 +287,7 @@ static int make_session_filters(struct build_context *build, const struct layout
         struct connection_filter *filter = &channel->data->session.filters[channel->data->session.filters_count - 1];
         filter->skips_stored = all[i].is_table_only;
         if (!all[i].is_table_only) select_partitions(&channel->data->session, build->spec->spec->shard);
-        filter->expects_commits = build->spec->spec->expects_commits;
-        filter->start_ms = all[i].start_ms != 0 ? all[i].start_ms : (int64_t)build->spec->spec->latest_ms;
+        filter->start_ms = all[i].start_ms;
     }
     return 0;
 }
@@ -381,7 +382,6 @@ static void make_sessions(const struct build_context *build)
         struct channel *channel = &build->instance->channels[i];
         if (channel->data->session.id == NULL) identify_sessions(build, channel);
         channel->origin = channel->data->session.broker;
-        mem_replace(&channel->data->session.predecessors, build->spec->spec->predecessors);
         channel->has_inputs = channel->data->session.filters_count > 0;
         channel->data->has_session = channel->data->session.is_persistent && build->spec->spec->has_run;
         if (channel->data->has_session) source_session_mark_subscribed(&channel->data->session);
@@ -485,8 +485,7 @@ static void make_identity(struct instance *instance, const struct instance_spec 
     instance->replica = spec->replica;
     instance->replicas = spec->replicas;
     instance->partition_key = spec->partition_key == NULL ? NULL : mem_strdup(spec->partition_key);
-    uint32_t replicas = spec->barrier.phase == RUN_BARRIER_NONE ? spec->replicas : run_barrier_replicas(&spec->barrier);
-    if (spec->partition_key != NULL) instance->partition_replicas = replicas > 1 ? replicas : 1;
+    if (spec->partition_key != NULL) instance->partition_replicas = spec->replicas > 1 ? spec->replicas : 1;
     instance->epoch = spec->epoch;
     instance->is_local = from->is_local;
     instance->is_load_balanced = spec->replicas > 1 && spec->partition_key == NULL && spec->shard == NULL;
@@ -514,19 +513,6 @@ void instance_make_stateful(struct instance *instance)
 {
     instance->is_stateful = instance->replication->is_stateful = true;
 }
-/* Builds an instance for a program that cannot use a rescale barrier. Its replicas switch one at a time, and their
- * state is reset. */
-static int create_without_rescale(struct instance **out, const struct instance_spec *spec, const char *reason,
-                                  struct text_builder *why)
-{
-    struct run_assignment assignment = *spec->spec;
-    struct instance_spec plain = *spec;
-    assignment.barrier = (struct run_barrier){0};
-    plain.spec = &assignment;
-    int rc = instance_create(out, &plain, why);
-    if (rc == 0 && spec->spec->barrier.phase == RUN_BARRIER_PENDING) (*out)->rescale.skip_reason = reason;
-    return rc;
-}
 int instance_create(struct instance **out, const struct instance_spec *spec, struct text_builder *why)
 {
     struct instance *instance = mem_zalloc(sizeof *instance);
@@ -541,11 +527,11 @@ int instance_create(struct instance **out, const struct instance_spec *spec, str
     if (rc == 0) make_sessions(&build_context);
     if (rc == 0) instance_set_origins(instance);
     if (rc == 0) count_sinks(instance);
+    if (rc == 0) reshard_init(instance, spec->spec);
     if (rc == 0) configure_journal(instance, spec);
-    const char *reason = rc == 0 ? rescale_init(instance, &spec->spec->barrier) : NULL;
-    if (rc != 0 || reason != NULL) {
+    if (rc != 0) {
         instance_free(instance);
-        return rc != 0 ? rc : create_without_rescale(out, spec, reason, why);
+        return rc;
     }
     *out = instance;
     return 0;
@@ -563,7 +549,7 @@ void instance_free(struct instance *instance)
     free(instance->channel_of_connector);
     free(instance->channel_of_subscription);
     free(instance->sessions);
-    rescale_free(&instance->rescale);
+    reshard_free(&instance->reshard);
     tracer_free(instance->data->tracer);
     trace_delivery_stop(instance);
     pipeline_free(instance->pipeline);
@@ -593,7 +579,7 @@ static void inherit_previous(struct instance *next, struct instance_spec from, c
     spec.connectors = previous->connectors;
     spec.connectors_count = previous->connectors_count;
     spec.partition_key = previous->partition_key;
-    spec.barrier = (struct run_barrier){0};
+    spec.reshard = (struct run_reshard){0};
     spec.has_run = previous->has_run;
     if (previous->sessions != NULL) spec.sessions = previous->sessions;
     spec.replicas = previous->replicas > spec.replica ? previous->replicas : spec.replica + 1;

@@ -9,8 +9,8 @@
 
 /* ---- Outputs ---- */
 
-/* No two primaries share a series. Identities therefore stay unique even if the state went back in time, was split by a
- * rescale, or is still in use by a deposed primary. */
+/* No two primaries share a series. Identities therefore stay unique even if the state went back in time, was divided
+ * among shards, or is still in use by a deposed primary. */
 void instance_start_series(struct instance *instance)
 {
     if (!instance->is_stateful) return;

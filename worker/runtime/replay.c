@@ -69,15 +69,13 @@ static int apply_record(void *self, const struct input_record *record, struct te
         return channel->class->source->progress->load(channel->data->progress, record->payload) ? 0 : ERR_PROTOCOL;
     case INPUT_VERSION:
     case INPUT_HASH:
+    case INPUT_RETIRED_17:
     case INPUT_PING: return 0;
     case INPUT_UNVERIFIED: instance->replication->is_unverified = record->number != 0; return 0;
     case INPUT_STATE: return apply_state(instance, record, why);
     case INPUT_PENDING:
     case INPUT_LETTER: return apply_output(channel, record);
     case INPUT_SERIES: instance->data->last_output_id = (struct output_id){.series = record->number}; return 0;
-    case INPUT_BARRIER:
-        rescale_restore(instance, (struct barrier_outcome){record->number, record->position.offset});
-        return 0;
     case INPUT_CLOCK: instance_advance(instance, now_ms); return 0;
     case INPUT_LISTENING:
     case INPUT_RESTART:
@@ -101,8 +99,7 @@ static int apply_record(void *self, const struct input_record *record, struct te
                                                            .payload = record->payload,
                                                            .position = record->position,
                                                            .is_retained = record->is_retained,
-                                                           .headers = record->headers,
-                                                           .subscription = record->subscription},
+                                                           .headers = record->headers},
                               now_ms);
         return 0;
     }
@@ -196,6 +193,7 @@ static const char *busy_reason(void *self)
 static void on_replicated(void *self, uint64_t count)
 {
     if (deferred_release(self, count)) instance_resume_inputs(self);
+    if (((struct instance *)self)->data->is_frozen) instance_check_settled(self);
 }
 
 static void on_status(void *self, enum replication_status status)

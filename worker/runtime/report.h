@@ -24,8 +24,6 @@ enum report_kind {
     /* The standby with epoch `number` was lost. Outputs are deferred until it is removed. */
     REPORT_STANDBY_LOST,
     REPORT_STANDBY_DISK_FAILED, /* This instance is a standby and could not write to its disk. */
-    REPORT_BARRIER_DELAYED, /* The rescale marker is overdue, and the source still has a backlog. */
-    REPORT_BARRIER_DONE, /* After rescale_await_marker, the marker has arrived or is no longer expected. */
     REPORT_INPUT_WAITING, /* The first input has arrived while the input gate is closed. */
     REPORT_PAUSED, /* instance_pause has taken effect. */
     REPORT_RESUMED, /* instance_resume has taken effect. */

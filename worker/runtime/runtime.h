@@ -43,24 +43,7 @@ enum connect_permission {
 
 enum drain_phase { DRAIN_NONE, DRAIN_UNSUBSCRIBED, DRAIN_DONE };
 
-enum barrier_phase {
-    BARRIER_NONE, /* No barrier was requested, or it was abandoned. */
-    BARRIER_WAITING, /* Subscribed to the marker. */
-    BARRIER_REROUTING, /* The marker was refused. The timer publishes it on the next route. */
-    BARRIER_REACHED, /* The marker has arrived, so no more inputs are processed. */
-};
-
 /* ---- Data ---- */
-
-struct barrier { /* See rescale.c. */
-    enum barrier_phase phase;
-    uint32_t channel;
-    uint32_t route, routes; /* The marker's current route, and the number of subscribed routes. */
-    bool is_due; /* The successor is ready. */
-    bool is_quiet; /* The source had no queued input after the marker became overdue. */
-    uint32_t backlog_checks; /* Number of times that the overdue marker may have been behind a backlog. */
-    uv_timer_t timer; /* Limits the wait for the marker. */
-};
 
 struct deferred_queue { /* See deferred.c. */
     struct bytes_buffer actions;
@@ -192,6 +175,8 @@ struct channel_data {
 struct instance_data {
     enum instance_phase phase; /* Changed only by instance_enter. */
     bool is_paused; /* See instance_pause. */
+    bool is_frozen; /* No input or timer changes the state, because other shards own or will own it. */
+    bool must_freeze; /* See instance_drain_and_freeze. */
     const struct connection_events *channel_events;
     uint32_t timers_open;
     uv_timer_t timer; /* Fires for connection retries, or for the timeout of a close. */
@@ -203,7 +188,6 @@ struct instance_data {
     uint32_t channels_open;
     bool has_dead_letters; /* At least one channel has queued dead letters. */
     struct deferred_queue deferred;
-    struct barrier barrier;
     struct timekeeping time;
     struct listening listening;
     struct health health;
@@ -402,7 +386,7 @@ void channel_on_message(void *self, const struct connection_message *message);
 void channel_on_lookahead(void *self, struct bytes payload);
 void channel_on_progress(void *self, struct bytes saved);
 void channel_on_acks_confirmed(void *self, uint64_t unconfirmed_count);
-void instance_check_settled(struct instance *instance); /* Continues a close if nothing is outstanding. */
+void instance_check_settled(struct instance *instance); /* Continues a drain or a close if nothing is outstanding. */
 
 /* ---- replay.c ---- */
 

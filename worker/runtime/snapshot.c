@@ -12,18 +12,18 @@ enum section_kind {
     SECTION_OUTPUT_ID = 2, /* instance_data.last_output_id. */
     SECTION_CHANNEL = 3, /* The session id and address, the last output number and the source's progress. */
     SECTION_UNVERIFIED = 4, /* Present if replication.is_unverified is set. */
-    SECTION_MARKER = 5, /* A struct barrier_outcome. */
-    SECTION_RESCALED = 6, /* rescale.completed_to. */
+    SECTION_UNUSED_5 = 5, /* The unused sections are written only by release 0.2.0, and are ignored. */
+    SECTION_UNUSED_6 = 6,
     SECTION_SUSPENDED = 7, /* A struct suspended_head, then the session id, the topic, the headers and the payload. */
-    SECTION_UNUSED = 8, /* Written only by release 0.2.0, and ignored. */
+    SECTION_UNUSED_8 = 8,
     SECTION_STAGED = 9, /* A struct staged_head, then the staged result of a query. See tables.c. */
 };
 
 /* Increment a section's version when its layout changes. */
 static const uint32_t versions[] = {
     [SECTION_ENGINE] = 1,     [SECTION_PENDING_OUTPUTS] = 1, [SECTION_OUTPUT_ID] = 1, [SECTION_CHANNEL] = 2,
-    [SECTION_UNVERIFIED] = 1, [SECTION_MARKER] = 2,          [SECTION_RESCALED] = 1,  [SECTION_SUSPENDED] = 2,
-    [SECTION_UNUSED] = 1,     [SECTION_STAGED] = 1,
+    [SECTION_UNVERIFIED] = 1, [SECTION_UNUSED_5] = 2,        [SECTION_UNUSED_6] = 1,  [SECTION_SUSPENDED] = 2,
+    [SECTION_UNUSED_8] = 1,   [SECTION_STAGED] = 1,
 };
 
 struct section_head {
@@ -34,7 +34,7 @@ struct section_head {
 struct suspended_head {
     struct pipeline_bookmark bookmark;
     uint64_t now_ms;
-    uint32_t subscription, is_retained;
+    uint32_t unused, is_retained;
     uint32_t session_bytes, topic_bytes;
     uint64_t headers_bytes;
 };
@@ -97,7 +97,7 @@ static void write_suspended(struct bytes_buffer *out, const struct suspended_inp
     const char *session = input->channel->data->session.id;
     struct suspended_head head = {input->bookmark,
                                   input->now_ms,
-                                  input->message.subscription,
+                                  0,
                                   input->message.is_retained,
                                   (uint32_t)strlen(session),
                                   (uint32_t)input->message.topic.length,
@@ -128,11 +128,6 @@ void instance_write_state(const struct instance *instance, struct bytes_buffer *
     for (uint32_t i = 0; i < instance->channels_count; i++) write_channel(out, &instance->channels[i]);
     for (uint32_t i = 0; i < instance->channels_count; i++) write_staged(out, &instance->channels[i]);
     write_number(out, SECTION_UNVERIFIED, instance->replication->is_unverified);
-    if (rescale_has_share(instance)) {
-        struct barrier_outcome outcome = rescale_outcome(instance);
-        write_section(out, SECTION_MARKER, bytes_of(&outcome, sizeof outcome));
-    }
-    write_number(out, SECTION_RESCALED, instance->rescale.completed_to);
     if (instance->is_stateful && instance->data->suspended.channel != NULL)
         write_suspended(out, &instance->data->suspended);
     size_t body_at = begin_section(out, SECTION_ENGINE);
@@ -142,11 +137,6 @@ void instance_write_state(const struct instance *instance, struct bytes_buffer *
 }
 
 /* ---- Reading ---- */
-
-static bool read_number(struct bytes body, uint64_t *out)
-{
-    return body.length == sizeof *out && bytes_take(&body, out, sizeof *out);
-}
 
 static bool load_progress(const struct channel *channel, struct bytes saved)
 {
@@ -203,7 +193,6 @@ static bool read_suspended(struct instance *instance, struct bytes body)
     struct connection_message message = {.topic = text_slice((const char *)topic.data, topic.length),
                                          .headers = text_slice((const char *)headers.data, headers.length),
                                          .payload = body,
-                                         .subscription = head.subscription,
                                          .is_retained = head.is_retained != 0};
     for (uint32_t i = 0; i < instance->channels_count; i++) {
         struct channel *channel = &instance->channels[i];
@@ -230,7 +219,6 @@ static bool read_staged(const struct instance *instance, struct bytes body)
 
 static bool read_section(struct instance *instance, enum section_kind kind, struct bytes body)
 {
-    uint64_t number;
     switch (kind) {
     case SECTION_OUTPUT_ID: return bytes_take(&body, &instance->data->last_output_id, sizeof(struct output_id));
     case SECTION_PENDING_OUTPUTS: return instance_load_pending_outputs(instance, body);
@@ -238,30 +226,25 @@ static bool read_section(struct instance *instance, enum section_kind kind, stru
     case SECTION_SUSPENDED: return read_suspended(instance, body);
     case SECTION_STAGED: return instance->handoff.skips_engine_state || read_staged(instance, body);
     case SECTION_UNVERIFIED: instance->replication->is_unverified = true; return true;
-    case SECTION_RESCALED:
-        if (!read_number(body, &number)) return false;
-        if (number == instance->partition_replicas) instance->rescale.completed_to = number;
-        return true;
     case SECTION_ENGINE:
-    case SECTION_MARKER:
-    case SECTION_UNUSED: break;
+    case SECTION_UNUSED_5:
+    case SECTION_UNUSED_6:
+    case SECTION_UNUSED_8: break;
     }
     return true;
 }
 
-/* Reads the sections that precede the engine's state, and leaves that state in *in. `instance` is NULL for another
- * replica's snapshot, of which only *outcome is needed. */
-static bool read_sections(struct instance *instance, struct bytes *in, struct barrier_outcome *outcome)
+/* Reads the sections that precede the engine's state, and leaves that state in *in. If `instance` is NULL, the
+ * sections are skipped. */
+static bool read_sections(struct instance *instance, struct bytes *in)
 {
     struct section_head head;
     struct bytes body;
-    *outcome = (struct barrier_outcome){0};
     if (!bytes_strip_crc(in)) return false;
     while (bytes_take(in, &head, sizeof head) && head.kind < ARRAY_COUNT(versions) &&
            head.version == versions[head.kind]) {
         if (head.kind == SECTION_ENGINE) return head.length == in->length;
         if (!bytes_cut(in, head.length, &body)) return false;
-        if (head.kind == SECTION_MARKER && !bytes_take(&body, outcome, sizeof *outcome)) return false;
         if (instance != NULL && !read_section(instance, (enum section_kind)head.kind, body)) return false;
     }
     return false;
@@ -270,45 +253,22 @@ static bool read_sections(struct instance *instance, struct bytes *in, struct ba
 /* On error, the partially loaded state is discarded. */
 int instance_read_state(struct instance *instance, struct bytes in, struct text_builder *reset_streams)
 {
-    struct barrier_outcome outcome;
     instance_drop_input(instance);
     for (uint32_t i = 0; i < instance->channels_count; i++)
         (void)tables_restore_staged(&instance->channels[i], STAGED_NONE, 0, (struct bytes){0});
     activity_begin(&instance->data->owner);
-    bool is_read = read_sections(instance, &in, &outcome);
+    bool is_read = read_sections(instance, &in);
     int rc = !is_read                                 ? ERR_CORRUPT
              : instance->handoff.skips_engine_state   ? 0
              : pipeline_has_state(instance->pipeline) ? pipeline_replace_state(instance->pipeline, in)
                                                       : pipeline_read_state(instance->pipeline, in, reset_streams);
     activity_end();
-    if (rc == 0) {
-        rescale_restore(instance, outcome);
-        return 0;
-    }
+    if (rc == 0) return 0;
     instance_drop_input(instance);
     bytes_buffer_free(&instance->data->pending_outputs);
     for (uint32_t i = 0; i < instance->channels_count; i++)
         (void)load_progress(&instance->channels[i], (struct bytes){0});
     return rc;
-}
-
-/* Comparing the last inputs usually detects a broker that ordered the sessions differently. */
-const char *instance_merge_share(struct instance *instance, struct bytes in)
-{
-    struct rescale *rescale = &instance->rescale;
-    struct barrier_outcome outcome;
-    if (!read_sections(rescale->gathered == instance->replica ? instance : NULL, &in, &outcome))
-        return "the state cannot be read";
-    if (rescale->failure.length > 0) return "";
-    uint64_t last_input = outcome.last_input;
-    if (last_input == 0) return "the replica did not stop at the rescale marker";
-    if (rescale->last_input == RESCALE_NO_INPUT) rescale->last_input = last_input;
-    if (last_input != RESCALE_NO_INPUT && last_input != rescale->last_input)
-        return "the broker delivered inputs to the replicas in different orders";
-    int rc = pipeline_import_share(instance->pipeline, in, (struct pipeline_share){rescale->gathered, rescale->from},
-                                   &rescale->reset_streams);
-    if (rc == ERR_CONFLICT) return "the state contains keys of another replica, possibly from injected events";
-    return rc == 0 ? NULL : "the state cannot be read, or there are too many partitions for one replica";
 }
 
 /* ---- Inspecting ---- */
@@ -321,6 +281,12 @@ static struct bytes find_section(struct bytes in, enum section_kind kind)
     while (bytes_take(&in, &head, sizeof head) && bytes_cut(&in, head.length, &body))
         if (head.kind == kind) return body;
     return (struct bytes){0};
+}
+
+bool snapshot_engine_state(struct bytes snapshot, struct bytes *out)
+{
+    *out = snapshot;
+    return read_sections(NULL, out);
 }
 
 bool snapshot_has_pending_outputs(struct bytes snapshot)

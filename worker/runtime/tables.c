@@ -358,7 +358,7 @@ static void on_timer(uv_timer_t *timer)
     for (uint32_t i = 0; i < instance->channels_count; i++) {
         struct channel *channel = &instance->channels[i];
         const struct table_load *load = &channel->data->load;
-        if (may_apply && channel->data->phase == CHANNEL_READY && instance->data->barrier.phase != BARRIER_REACHED) {
+        if (may_apply && channel->data->phase == CHANNEL_READY && !instance->data->is_frozen) {
             has_applied |= stage_slice(channel);
             refresh_if_due(channel);
             has_applied |= mark_stale(channel);

@@ -78,7 +78,6 @@ void takeover_promote(struct instance *instance)
     if (instance->replication->standby != NULL) pipeline_reset_counters(instance->pipeline);
     standby_stop(instance->replication);
     instance_start_series(instance);
-    pipeline_finish_import(instance->pipeline);
     instance->replication->is_unverified = false;
     replication_claim_state(instance->replication);
     journal_open(instance->replication);

@@ -42,11 +42,11 @@ static void submit(struct instance *instance, struct input_record record)
               log_quote("synchronize the clocks of all workers with NTP"));
 }
 
-/* The state must not change within a message, after a rescale barrier or during a pause. */
+/* The state must not change within a message, while it is frozen or during a pause. */
 static bool accepts_changes(const struct instance *instance)
 {
-    return instance->data->suspended.channel == NULL && instance->data->barrier.phase != BARRIER_REACHED &&
-           !instance->data->is_paused && !instance_is_closing(instance);
+    return instance->data->suspended.channel == NULL && !instance->data->is_frozen && !instance->data->is_paused &&
+           !instance_is_closing(instance);
 }
 
 /* ---- Listening ---- */

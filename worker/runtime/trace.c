@@ -211,7 +211,6 @@ __attribute__((noinline)) static void explain_message(struct instance *instance,
     if (!copy_state(t)) {
         queue_report(t, message->topic, payload, now_ms, NULL);
     } else {
-        if (instance->partition_replicas > 0) pipeline_set_replicas(t->pipeline, message->subscription);
         pipeline_set_metadata(t->pipeline, &t->metadata);
         pipeline_input(t->pipeline, channel->index, message->topic, message->payload, now_ms, &result);
         queue_report(t, message->topic, payload, now_ms, &result);

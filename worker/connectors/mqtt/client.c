@@ -679,8 +679,10 @@ static void on_timer(uv_timer_t *timer)
 }
 static struct mqtt_filter filter_of(const struct connection_filter *filter)
 {
-    return (struct mqtt_filter){
-        .filter = filter->filter, .qos = filter->delivery, .skips_retained = filter->skips_stored};
+    return (struct mqtt_filter){.filter = filter->filter,
+                                .qos = filter->delivery,
+                                .skips_retained = filter->skips_stored,
+                                .has_read_retained = filter->has_read_stored};
 }
 static void client_write_subscribe(struct mqtt_client *c, const struct connection_filter *filters, size_t count)
 {
@@ -696,11 +698,7 @@ static void client_write_subscribe(struct mqtt_client *c, const struct connectio
         !c->is_v5 && (c->qos2.outputs != NULL || c->subscriptions.is_sharing) && c->subscriptions.qos_requested < 2;
     if (c->subscriptions.is_probing_qos_2) list[count++] = (struct mqtt_filter){.filter = QOS_2_FILTER, .qos = 2};
     mqtt_subscribe_write(tcp_link_out(c->link),
-                         &(struct mqtt_subscribe){
-                             .id = CLIENT_SUBSCRIBE_ID,
-                             .subscription = c->subscriptions.has_subscription_ids ? c->subscriptions.subscription : 0,
-                             .filters = list,
-                             .count = count},
+                         &(struct mqtt_subscribe){.id = CLIENT_SUBSCRIBE_ID, .filters = list, .count = count},
                          c->is_v5);
     free(list);
     c->subscriptions.is_subscribing = true;
@@ -726,13 +724,12 @@ static bool client_write_exchange(struct mqtt_client *c, const struct connection
     for (size_t i = 0; i < filters->count; i++) is_needed |= replaces_filter(filters, &filters->items[i]);
     if (!is_needed || !c->subscriptions.has_subscription_ids) return false;
     struct mqtt_filter *list = mem_zalloc_array(filters->count + filters->previous_count, sizeof *list);
-    struct mqtt_subscribe request = {.id = CLIENT_EXCHANGE_ID,
-                                     .subscription = c->subscriptions.subscription | MQTT_SUBSCRIPTION_EXCHANGE,
-                                     .filters = list};
+    struct mqtt_subscribe request = {
+        .id = CLIENT_EXCHANGE_ID, .subscription = MQTT_SUBSCRIPTION_EXCHANGE, .filters = list};
     for (size_t i = 0; i < filters->count; i++) list[request.count++] = filter_of(&filters->items[i]);
     for (size_t i = 0; i < filters->previous_count; i++)
         if (!text_starts_with(text_of(filters->previous[i]), "$share/"))
-            list[request.count++] = (struct mqtt_filter){.filter = filters->previous[i], .is_replaced = true};
+            list[request.count++] = (struct mqtt_filter){.filter = filters->previous[i], .has_read_retained = true};
     mqtt_subscribe_write(tcp_link_out(c->link), &request, true);
     free(list);
     return true;
@@ -742,7 +739,6 @@ static void client_subscribe(struct connection *connection, const struct connect
     struct mqtt_client *c = client_of(connection);
     if (c->phase != CLIENT_UP) return;
     c->subscriptions.refused = 0;
-    c->subscriptions.subscription = filters->subscription;
     c->base.has_exchanged_filters = client_write_exchange(c, filters);
     if (filters->count > 0 && !c->base.has_exchanged_filters) client_write_subscribe(c, filters->items, filters->count);
     if (filters->previous_count > 0) {
@@ -936,7 +932,6 @@ static const struct source_ops source_ops = {
     .dropped_fix = MQTT_DROPPED_FIX,
     .sessions = &mqtt_session_ops,
     .progress = &mqtt_progress_ops,
-    .barrier = &mqtt_barrier_ops,
 };
 
 static const struct sink_ops sink_ops = {

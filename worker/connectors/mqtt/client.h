@@ -92,7 +92,6 @@ struct client_subscriptions { /* The latest source_ops.subscribe. */
     uint8_t qos_requested; /* Highest QoS among the requested filters. */
     bool is_probing_qos_2; /* The last filter only tests whether the broker supports QoS 2. */
     bool is_sharing; /* At least one filter is a shared subscription. */
-    uint32_t subscription; /* Subscription identifier of the current filters. */
     bool has_subscription_ids; /* The broker supports subscription identifiers. */
 };
 struct client_liveness { /* Keepalive pings and response timeouts. All times are loop times. */

@@ -291,9 +291,7 @@ static void client_on_publish(struct mqtt_client *c, const struct mqtt_publish *
         .is_duplicate = publish->is_duplicate,
         .has_new_id = c->inputs.has_new_ids,
         .is_durable = publish->qos > 0 && !c->mqtt.is_clean,
-        .is_retained = publish->is_retained,
-        .subscription = c->subscriptions.has_subscription_ids ? publish->subscription & ~MQTT_SUBSCRIPTION_EXCHANGE
-                                                              : c->subscriptions.subscription};
+        .is_retained = publish->is_retained};
     if (c->base.options.needs_headers) message.headers = client_read_headers(c, publish->properties);
     if (publish->is_duplicate && c->inputs.has_new_ids && client_was_fresh(&c->eviction, publish))
         message.is_duplicate = false;

@@ -5,7 +5,6 @@
 
 extern const struct session_ops mqtt_session_ops;
 extern const struct progress_ops mqtt_progress_ops;
-extern const struct barrier_ops mqtt_barrier_ops;
 extern const struct probe_ops mqtt_probe_ops;
 extern const struct connection_metrics mqtt_metrics;
 struct loader *mqtt_load(const struct load_request *request,

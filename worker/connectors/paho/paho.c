@@ -55,8 +55,6 @@ struct paho {
     uv_timer_t timer; /* Shared by send delays, the TLS diagnosis, drain checks and the close timeout. */
     char *const *previous; /* Filters to unsubscribe from after subscribing. Borrowed. */
     size_t previous_count;
-    uint32_t subscription; /* Subscription identifier of the current filters. */
-    bool has_subscription_ids; /* The broker supports subscription identifiers. */
     uint64_t drain_received; /* Message count at the last drain check. */
     bool is_pinging;
     uint64_t ping_received; /* Message count when the ping was sent. */
@@ -234,7 +232,6 @@ static void paho_on_connected(struct paho *paho, const struct paho_event *event)
     }
     if (paho->phase != PHASE_CONNECTING) return;
     paho->phase = PHASE_UP;
-    paho->has_subscription_ids = event->has_subscription_ids;
     paho->base.delivery_max = event->limits.qos_max;
     if (publish_limits_wake_ms(&paho->publish_limits) != 0)
         (void)uv_timer_start(&paho->timer, on_send_timer, PUBLISH_LIMITS_STABLE_MS, 0);
@@ -456,9 +453,7 @@ static void paho_deliver(struct paho *paho, struct bytes record)
                                          .ack = ACK_NONE,
                                          .received_ns = head.received_ns,
                                          .is_duplicate = head.is_duplicate,
-                                         .is_retained = head.is_retained,
-                                         .subscription =
-                                             paho->has_subscription_ids ? head.subscription : paho->subscription};
+                                         .is_retained = head.is_retained};
     paho->base.options.events->on_message(paho->base.options.self, &message);
 }
 static void paho_drain_messages(struct paho *paho)
@@ -601,13 +596,11 @@ static void paho_subscribe(struct connection *connection, const struct connectio
     if (paho->phase != PHASE_UP) return;
     paho->previous = filters->previous;
     paho->previous_count = filters->previous_count;
-    paho->subscription = filters->subscription;
     if (filters->count == 0) {
         paho_unsubscribe_previous(paho);
         return;
     }
-    uint32_t subscription = paho->has_subscription_ids ? paho->subscription : 0;
-    if (paho_link_subscribe(&paho->link, filters->items, filters->count, subscription) == 0) return;
+    if (paho_link_subscribe(&paho->link, filters->items, filters->count) == 0) return;
     /* Paho rejected the request locally. Either a filter is not UTF-8, or the connection is ending and PAHO_LOST will
      * follow. */
     paho_on_subscribed(paho, &(struct paho_event){.kind = PAHO_SUBSCRIBED, .code = 0x8F});
@@ -672,7 +665,6 @@ static const struct source_ops source_ops = {
     .dropped_fix = MQTT_DROPPED_FIX,
     .sessions = &mqtt_session_ops,
     .progress = &mqtt_progress_ops,
-    .barrier = &mqtt_barrier_ops,
 };
 
 static const struct sink_ops sink_ops = {

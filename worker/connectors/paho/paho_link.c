@@ -37,18 +37,6 @@ static void push_event(struct paho_link *link, const struct paho_event *event)
     paho_queue_push_end(&link->events);
     link->wake(link);
 }
-/* Returns the lowest subscription identifier, as mqtt_publish_read does. */
-static uint32_t subscription_of(MQTTProperties *properties)
-{
-    uint32_t lowest = 0;
-    int count = MQTTProperties_propertyCount(properties, MQTTPROPERTY_CODE_SUBSCRIPTION_IDENTIFIER);
-    for (int i = 0; i < count; i++) {
-        uint32_t id =
-            (uint32_t)MQTTProperties_getNumericValueAt(properties, MQTTPROPERTY_CODE_SUBSCRIPTION_IDENTIFIER, i);
-        if (lowest == 0 || id < lowest) lowest = id;
-    }
-    return lowest & ~MQTT_SUBSCRIPTION_EXCHANGE;
-}
 static void read_headers(const MQTTProperties *properties, struct text_builder *out)
 {
     for (int i = 0; i < properties->count; i++) {
@@ -67,7 +55,6 @@ static int on_message(void *context, char *topic, int topic_length, MQTTAsync_me
     struct paho_message head = {.received_ns = clock_monotonic_ns(),
                                 .payload_bytes = (uint32_t)payload_bytes,
                                 .headers_bytes = (uint32_t)headers.length,
-                                .subscription = link->is_v5 ? subscription_of(&message->properties) : 0,
                                 .topic_bytes = (uint16_t)topic_bytes,
                                 .qos = (uint8_t)message->qos,
                                 .is_duplicate = message->dup != 0,
@@ -117,8 +104,6 @@ static void on_connected5(void *context, MQTTAsync_successData5 *data)
                &(struct paho_event){
                    .kind = PAHO_CONNECTED,
                    .has_session = data->alt.connect.sessionPresent != 0,
-                   .has_subscription_ids =
-                       property_of(&data->properties, MQTTPROPERTY_CODE_SUBSCRIPTION_IDENTIFIERS_AVAILABLE, 1) != 0,
                    .receive_max = property_of(&data->properties, MQTTPROPERTY_CODE_RECEIVE_MAXIMUM, 0),
                    .limits = {property_of(&data->properties, MQTTPROPERTY_CODE_MAXIMUM_PACKET_SIZE, UINT32_MAX),
                               (uint8_t)property_of(&data->properties, MQTTPROPERTY_CODE_MAXIMUM_QOS, 2),
@@ -334,8 +319,7 @@ void paho_link_destroy(struct paho_link *link)
     link->handle = NULL;
     link->generation++;
 }
-int paho_link_subscribe(struct paho_link *link, const struct connection_filter *filters, size_t count,
-                        uint32_t subscription)
+int paho_link_subscribe(struct paho_link *link, const struct connection_filter *filters, size_t count)
 {
     char **topics = mem_zalloc_array(count, sizeof *topics);
     int *qos = mem_zalloc_array(count, sizeof *qos);
@@ -346,7 +330,7 @@ int paho_link_subscribe(struct paho_link *link, const struct connection_filter *
         topics[i] = filters[i].filter;
         qos[i] = filters[i].delivery == 2 && !link->is_v5 ? 1 : filters[i].delivery;
         each[i] = retained_once;
-        if (filters[i].skips_stored) each[i].retainHandling = 2;
+        if (filters[i].skips_stored || filters[i].has_read_stored) each[i].retainHandling = 2;
         each[i].retainAsPublished = filters[i].skips_stored;
     }
     MQTTAsync_responseOptions options = MQTTAsync_responseOptions_initializer;
@@ -361,13 +345,10 @@ int paho_link_subscribe(struct paho_link *link, const struct connection_filter *
         options.onSuccess = on_subscribed;
         options.onFailure = on_subscribe_failed;
     }
-    MQTTProperty identifier = {.identifier = MQTTPROPERTY_CODE_SUBSCRIPTION_IDENTIFIER, .value.integer4 = subscription};
-    if (link->is_v5 && subscription > 0) (void)MQTTProperties_add(&options.properties, &identifier);
     link->subscribing_count = (uint32_t)count;
     (void)pthread_mutex_lock(&calls_lock);
     int rc = MQTTAsync_subscribeMany(link->handle, (int)count, topics, qos, &options);
     (void)pthread_mutex_unlock(&calls_lock);
-    MQTTProperties_free(&options.properties);
     free(topics);
     free(qos);
     free(each);

@@ -13,7 +13,7 @@
 #include "worker/connectors/paho/paho_queue.h"
 
 enum paho_kind {
-    PAHO_CONNECTED, /* Sets has_session, receive_max, limits and has_subscription_ids. */
+    PAHO_CONNECTED, /* Sets has_session, receive_max and limits. */
     PAHO_CONNECT_FAILED, /* Sets code and text. */
     PAHO_LOST, /* `code` is the DISCONNECT reason, or 0 if there was no DISCONNECT packet. */
     PAHO_SUBSCRIBED, /* `code` is 0 on success. Otherwise `code` and `filter` describe the first rejected filter. */
@@ -31,13 +31,11 @@ struct paho_event {
     uint32_t receive_max; /* 0 if not announced. */
     struct broker_limits limits;
     bool has_session;
-    bool has_subscription_ids;
     char text[80];
 };
 struct paho_message { /* Header of a queue record. The topic, the payload and the headers follow. */
     uint64_t received_ns;
     uint32_t payload_bytes, headers_bytes;
-    uint32_t subscription; /* Subscription identifier, or 0. */
     uint16_t topic_bytes;
     uint8_t qos;
     bool is_duplicate;
@@ -78,8 +76,7 @@ void paho_link_connect(struct paho_link *link, const struct paho_connect *connec
 void paho_link_destroy(struct paho_link *link);
 /* `subscription` is the subscription identifier, or 0. Returns 0 or a Paho error code. PAHO_SUBSCRIBED follows only on
  * success. */
-MUST_CHECK int paho_link_subscribe(struct paho_link *link, const struct connection_filter *filters, size_t count,
-                                   uint32_t subscription);
+MUST_CHECK int paho_link_subscribe(struct paho_link *link, const struct connection_filter *filters, size_t count);
 /* Returns 0 or a Paho error code. On success, PAHO_UNSUBSCRIBED follows unless the connection ends. */
 MUST_CHECK int paho_link_unsubscribe(struct paho_link *link, char *const *filters, size_t count);
 /* Paho cannot send PINGREQ on demand, so this unsubscribes from an unused filter instead. Returns 0 or a Paho error

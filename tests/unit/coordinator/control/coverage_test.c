@@ -15,8 +15,6 @@ struct broker_session { /* Models the broker session of one instance. */
     char pipeline_id[40];
     uint32_t replica;
     uint32_t replicas; /* Replica count of the current subscription, or 0 if not subscribed. */
-    /* Replica count of an assignment that is being deployed and may subscribe at any time, or 0 if there is none. */
-    uint32_t pending_replicas;
     bool exists;
 };
 struct scenario {
@@ -48,24 +46,17 @@ static void sync_sessions(struct scenario *s)
         const struct instance *instance = group->instances.items[i];
         struct broker_session *session = session_of(s, instance);
         session->exists = true;
-        session->pending_replicas = instance->status == INSTANCE_DEPLOYING && instance->current.worker != NULL
-                                        ? instance_spec(instance)->replicas
-                                        : 0;
-        if (instance_is_draining(instance)) session->replicas = session->pending_replicas = 0;
+        if (instance_is_draining(instance)) session->replicas = 0;
     }
     for (uint32_t i = 0; i < s->count; i++)
         if (s->sessions[i].exists) s->sessions[count++] = s->sessions[i];
     s->count = count;
 }
-/* Returns true if some replica handles the key hash. Bit i of `subscribed_mask` is set if the pending assignment of
- * session i has already subscribed. */
-static bool is_handled(const struct scenario *s, uint64_t hash, uint32_t subscribed_mask)
+static bool is_handled(const struct scenario *s, uint64_t hash)
 {
     for (uint32_t i = 0; i < s->count; i++) {
         const struct broker_session *session = &s->sessions[i];
-        uint32_t replicas = session->pending_replicas > 0 && (subscribed_mask >> i & 1u) != 0
-                                ? session->pending_replicas
-                                : session->replicas;
+        uint32_t replicas = session->replicas;
         if (replicas > 0 && !s->has_key) return true;
         if (replicas > 0 && partition_of_hash(hash, replicas) == session->replica) return true;
     }
@@ -74,9 +65,8 @@ static bool is_handled(const struct scenario *s, uint64_t hash, uint32_t subscri
 static uint32_t count_unhandled(const struct scenario *s)
 {
     uint32_t unhandled = 0;
-    for (uint32_t subscribed_mask = 0; subscribed_mask < 1u << s->count; subscribed_mask++)
-        for (uint64_t value = 0; value < VALUES; value++)
-            unhandled += !is_handled(s, bytes_hash(BYTES_HASH_SEED, &value, sizeof value), subscribed_mask);
+    for (uint64_t value = 0; value < VALUES; value++)
+        unhandled += !is_handled(s, bytes_hash(BYTES_HASH_SEED, &value, sizeof value));
     return unhandled;
 }
 
@@ -95,7 +85,7 @@ static void report(struct scenario *s)
     bool fails = rng_below(&s->rng, 8) == 0, is_draining = instance_is_draining(instance);
     if (instance->status != INSTANCE_DEPLOYING && !is_draining) return;
     if (!fails && !is_draining) session_of(s, instance)->replicas = instance_spec(instance)->replicas;
-    (void)world_report(&s->world, instance->current.worker->id, "g", instance->name, instance->current.epoch,
+    (void)world_report(&s->world, instance->current.worker->id, "g", instance->pipeline_id, instance->current.epoch,
                        is_draining ? RUN_DRAINED
                        : fails     ? RUN_FAILED
                                    : RUN_RUNNING);

@@ -1,5 +1,4 @@
-/* Tests changes to the replica count. A replica is removed only after its broker session is drained, and it keeps its
- * partition keys until another replica handles them. */
+/* Tests changes to the replicas and shards. An instance is removed only after its broker session is drained. */
 #include <stdio.h>
 #include <string.h>
 
@@ -29,15 +28,24 @@ static void check_snapshot(const struct world *w)
     bytes_buffer_free(&bytes);
 }
 
-/* Scales a keyed pipeline from two replicas to one, which leaves p#1 draining on w2. */
+static void report(struct world *w, const struct instance *instance, enum run_state state)
+{
+    CHECK_INT(world_report(w, instance->current.worker->id, "g", instance->pipeline_id, instance->current.epoch, state),
+              0);
+}
+
+/* Scales a pipeline from three replicas to two, which leaves p#2 draining on w3. */
 static void start_draining(struct world *w)
 {
-    start(w, KEYED(2));
-    CHECK_STR(world_show(w, "p#1"), "p#1 Running w2@1");
-    CHECK_INT(world_put(w, KEYED(1), NULL), 0);
-    CHECK(!instance_is_draining(world_instance(w, "p#1"))); /* A rollback could still need this replica. */
+    world_init(w);
+    CHECK_INT(world_join(w, "w1", 1) + world_join(w, "w2", 1) + world_join(w, "w3", 1), 0);
+    CHECK_INT(world_put(w, REPLICAS(3), NULL), 0);
     world_settle(w);
-    CHECK(instance_is_draining(world_instance(w, "p#1")));
+    CHECK_STR(world_show(w, "p#2"), "p#2 Running w3@1");
+    CHECK_INT(world_put(w, REPLICAS(2), NULL), 0);
+    CHECK(!instance_is_draining(world_instance(w, "p#2"))); /* A rollback could still need this replica. */
+    for (uint32_t step = 0; step < 2; step++) world_settle(w);
+    CHECK(instance_is_draining(world_instance(w, "p#2")));
     CHECK_STR(rollout_state_name(control_group(w->control, "g")->rollout.state), "done");
     check_snapshot(w);
 }
@@ -46,9 +54,9 @@ TEST(removed_replica_is_deleted_when_its_worker_reports_it_drained)
 {
     struct world w;
     start_draining(&w);
-    CHECK_INT(world_report(&w, "w2", "g", "p#1", 1, RUN_DRAINED), 0);
-    CHECK(world_instance(&w, "p#1") == NULL);
-    CHECK_STR(world_show(&w, "p"), "p Running w1@2");
+    CHECK_INT(world_report(&w, "w3", "g", "p#2", 1, RUN_DRAINED), 0);
+    CHECK(world_instance(&w, "p#2") == NULL);
+    CHECK_STR(world_show(&w, "p#0"), "p#0 Running w1@2");
     CHECK_STR(group_status_name(group_status(control_group(w.control, "g"))), "running");
     check_snapshot(&w);
     world_free(&w);
@@ -58,12 +66,12 @@ TEST(draining_replica_is_reassigned_if_it_stops_early)
 {
     struct world w;
     start_draining(&w);
-    CHECK_INT(world_report(&w, "w2", "g", "p#1", 1, RUN_STOPPED), 0);
-    CHECK_STR(world_show(&w, "p#1"), "p#1 Failed w2@1");
+    CHECK_INT(world_report(&w, "w3", "g", "p#2", 1, RUN_STOPPED), 0);
+    CHECK_STR(world_show(&w, "p#2"), "p#2 Failed w3@1");
     world_advance(&w, 1000);
     CHECK(world_run(&w) > 0);
-    CHECK(instance_is_draining(world_instance(&w, "p#1")));
-    CHECK_INT(world_instance(&w, "p#1")->last_epoch, 2);
+    CHECK(instance_is_draining(world_instance(&w, "p#2")));
+    CHECK_INT(world_instance(&w, "p#2")->last_epoch, 2);
     check_snapshot(&w);
     world_free(&w);
 }
@@ -72,17 +80,17 @@ TEST(draining_replica_fails_over_when_its_worker_is_lost)
 {
     struct world w;
     start_draining(&w);
-    world_close(&w, "w2");
+    world_close(&w, "w3");
     CHECK(world_run(&w) > 0);
-    CHECK_STR(world_show(&w, "p#1"), "p#1 Migrating w2@1>w1@2");
+    CHECK_STR(world_show(&w, "p#2"), "p#2 Migrating w3@1>w1@2");
     world_settle(&w);
-    CHECK_STR(world_show(&w, "p#1"), "p#1 Running w1@2");
-    CHECK(instance_is_draining(world_instance(&w, "p#1")));
+    CHECK_STR(world_show(&w, "p#2"), "p#2 Running w1@2");
+    CHECK(instance_is_draining(world_instance(&w, "p#2")));
     /* A report from the previous worker is ignored. */
-    CHECK_INT(world_report(&w, "w2", "g", "p#1", 1, RUN_DRAINED), 0);
-    CHECK(world_instance(&w, "p#1") != NULL);
-    CHECK_INT(world_report(&w, "w1", "g", "p#1", 2, RUN_DRAINED), 0);
-    CHECK(world_instance(&w, "p#1") == NULL);
+    CHECK_INT(world_report(&w, "w3", "g", "p#2", 1, RUN_DRAINED), 0);
+    CHECK(world_instance(&w, "p#2") != NULL);
+    CHECK_INT(world_report(&w, "w1", "g", "p#2", 2, RUN_DRAINED), 0);
+    CHECK(world_instance(&w, "p#2") == NULL);
     world_free(&w);
 }
 
@@ -91,13 +99,13 @@ TEST(draining_is_abandoned_after_repeated_failures)
     struct world w;
     start_draining(&w);
     for (uint32_t i = 0; i < 5; i++) {
-        const struct instance *instance = world_instance(&w, "p#1");
+        const struct instance *instance = world_instance(&w, "p#2");
         CHECK(instance != NULL);
-        CHECK_INT(world_report(&w, instance->current.worker->id, "g", "p#1", instance->current.epoch, RUN_FAILED), 0);
+        CHECK_INT(world_report(&w, instance->current.worker->id, "g", "p#2", instance->current.epoch, RUN_FAILED), 0);
         world_advance(&w, 30000);
         (void)world_run(&w);
     }
-    CHECK(world_instance(&w, "p#1") == NULL);
+    CHECK(world_instance(&w, "p#2") == NULL);
     CHECK_STR(rollout_state_name(control_group(w.control, "g")->rollout.state), "done");
     world_free(&w);
 }
@@ -106,13 +114,12 @@ TEST(draining_replica_resubscribes_after_scaling_back_up)
 {
     struct world w;
     start_draining(&w);
-    CHECK_INT(world_put(&w, KEYED(2), NULL), 0);
-    world_settle(&w);
-    world_settle(&w);
-    CHECK_STR(world_show(&w, "p#1"), "p#1 Running w2@2");
-    CHECK(!instance_is_draining(world_instance(&w, "p#1")));
-    CHECK_INT(world_report(&w, "w2", "g", "p#1", 1, RUN_DRAINED), 0); /* This report has a stale epoch. */
-    CHECK_STR(world_show(&w, "p#1"), "p#1 Running w2@2");
+    CHECK_INT(world_put(&w, REPLICAS(3), NULL), 0);
+    for (uint32_t step = 0; step < 3; step++) world_settle(&w);
+    CHECK_STR(world_show(&w, "p#2"), "p#2 Running w3@2");
+    CHECK(!instance_is_draining(world_instance(&w, "p#2")));
+    CHECK_INT(world_report(&w, "w3", "g", "p#2", 1, RUN_DRAINED), 0); /* This report has a stale epoch. */
+    CHECK_STR(world_show(&w, "p#2"), "p#2 Running w3@2");
     world_free(&w);
 }
 
@@ -120,14 +127,14 @@ TEST(draining_continues_during_another_update)
 {
     struct world w;
     start_draining(&w);
-    CHECK_INT(world_put(&w, "{'name':'g','pipelines':[{'name':'p','source':'b'}]}", NULL), 0);
-    CHECK(instance_is_draining(world_instance(&w, "p#1")));
+    CHECK_INT(world_put(&w, "{'name':'g','pipelines':[{'name':'p','source':'b','replicas':2}]}", NULL), 0);
+    CHECK(instance_is_draining(world_instance(&w, "p#2")));
     /* The failure triggers a rollback. */
-    CHECK_INT(world_report(&w, "w1", "g", "p", world_instance(&w, "p")->current.epoch, RUN_FAILED), 0);
-    CHECK(instance_is_draining(world_instance(&w, "p#1")));
+    report(&w, world_instance(&w, "p#0"), RUN_FAILED);
+    CHECK(instance_is_draining(world_instance(&w, "p#2")));
     check_snapshot(&w);
     world_settle(&w);
-    CHECK(instance_is_draining(world_instance(&w, "p#1")));
+    CHECK(instance_is_draining(world_instance(&w, "p#2")));
     world_free(&w);
 }
 
@@ -135,12 +142,13 @@ TEST(rollback_drains_a_new_replica_that_had_started)
 {
     struct world w;
     start(&w, REPLICAS(2));
-    CHECK_INT(world_put(&w, KEYED(4), NULL), 0);
-    CHECK_INT(world_report(&w, world_instance(&w, "p#3")->current.worker->id, "g", "p#3", 1, RUN_RUNNING), 0);
-    CHECK_INT(world_report(&w, world_instance(&w, "p#2")->current.worker->id, "g", "p#2", 1, RUN_FAILED), 0);
+    CHECK_INT(world_put(&w, REPLICAS(4), NULL), 0);
+    for (uint32_t step = 0; step < 3; step++) world_settle(&w);
+    report(&w, world_instance(&w, "p#3"), RUN_FAILED);
     CHECK_STR(rollout_state_name(control_group(w.control, "g")->rollout.state), "rolled_back");
-    CHECK(world_instance(&w, "p#2") == NULL);
-    CHECK(instance_is_draining(world_instance(&w, "p#3")));
+    CHECK(world_instance(&w, "p#3") == NULL);
+    for (uint32_t step = 0; step < 2; step++) world_settle(&w);
+    CHECK(instance_is_draining(world_instance(&w, "p#2")));
     check_snapshot(&w);
     world_free(&w);
 }
@@ -218,32 +226,16 @@ TEST(drained_replica_is_deleted_when_the_next_update_ends)
     for (unsigned fails = 0; fails < 2; fails++) {
         struct world w;
         start_draining(&w);
-        CHECK_INT(world_put(&w, "{'name':'g','pipelines':[{'name':'p','source':'b'}]}", NULL), 0);
-        CHECK_INT(world_report(&w, "w2", "g", "p#1", 1, RUN_DRAINED), 0);
-        CHECK_STR(world_show(&w, "p#1"), "p#1 Stopped -@1");
-        CHECK_INT(
-            world_report(&w, "w1", "g", "p", world_instance(&w, "p")->current.epoch, fails ? RUN_FAILED : RUN_RUNNING),
-            0);
-        CHECK(world_instance(&w, "p#1") == NULL);
-        CHECK_INT(control_group(w.control, "g")->instances.count, 1);
+        CHECK_INT(world_put(&w, "{'name':'g','pipelines':[{'name':'p','source':'b','replicas':2}]}", NULL), 0);
+        CHECK_INT(world_report(&w, "w3", "g", "p#2", 1, RUN_DRAINED), 0);
+        CHECK_STR(world_show(&w, "p#2"), "p#2 Stopped -@1");
+        report(&w, world_instance(&w, "p#0"), fails ? RUN_FAILED : RUN_RUNNING);
+        world_settle(&w);
+        CHECK(world_instance(&w, "p#2") == NULL);
+        CHECK_INT(control_group(w.control, "g")->instances.count, 2);
         check_snapshot(&w);
         world_free(&w);
     }
-}
-
-TEST(new_keyed_replicas_start_before_existing_replicas_release_keys)
-{
-    struct world w;
-    start(&w, KEYED(2));
-    CHECK_INT(world_put(&w, KEYED(3), NULL), 0);
-    CHECK_STR(world_show(&w, "p#0"), "p#0 Running w1@1");
-    CHECK_STR(world_show(&w, "p#2"), "p#2 Deploying w1@1");
-    CHECK_INT(world_report(&w, "w1", "g", "p#2", 1, RUN_RUNNING), 0);
-    CHECK_STR(world_show(&w, "p#1"), "p#1 Deploying w2@2");
-    world_settle(&w);
-    world_settle(&w);
-    CHECK_STR(world_show(&w, "p#0"), "p#0 Running w1@2");
-    world_free(&w);
 }
 
 /* ---- Previous programs, whose subscriptions may remain in the broker session ---- */
@@ -307,82 +299,41 @@ TEST(previous_program_list_is_bounded_and_keeps_the_oldest_entry)
     world_free(&w);
 }
 
-/* ---- Rescaling stateful pipelines ---- */
-static const struct rescale_record *start_stateful(struct world *w, const char *spec)
-{
-    start(w, spec);
-    (void)world_report_primary(w, "p#0", 0, 0);
-    return &world_instance(w, "p#0")->rescale;
-}
+/* ---- Changing shards ---- */
 
-static void report_running(struct world *w, const char *name)
-{
-    const struct instance *instance = world_instance(w, name);
-    CHECK_INT(world_report(w, instance->current.worker->id, "g", name, instance->current.epoch, RUN_RUNNING), 0);
-}
-
-TEST(rescale_barrier_waits_for_all_replicas_and_precedes_draining)
+TEST(new_shards_start_after_the_old_instance_drains_and_then_remove_it)
 {
     struct world w;
-    const struct rescale_record *rescale = start_stateful(&w, KEYED(3));
+    start(&w, KEYED(1));
     CHECK_INT(world_put(&w, KEYED(2), NULL), 0);
-    report_running(&w, "p#1");
-    report_running(&w, "p#0");
-    CHECK(rescale->phase == RUN_BARRIER_PENDING && rescale->from == 3);
+    const struct instance *old = world_instance(&w, "p");
+    const struct instance *first = world_instance(&w, "p#0"), *second = world_instance(&w, "p#1");
+    report(&w, first, RUN_RUNNING);
+    CHECK(!instance_is_draining(old));
+    report(&w, second, RUN_RUNNING);
+    CHECK(instance_is_draining(old) && instance_awaits_predecessors(first, first->current.epoch));
     check_snapshot(&w);
-    report_running(&w, "p#2");
-    CHECK(rescale->phase == RUN_BARRIER_REACHED && rescale->to == 2);
-    CHECK_STR(world_show(&w, "p#2"), "p#2 Deploying w1@3");
-    report_running(&w, "p#0");
-    report_running(&w, "p#1");
-    CHECK(!instance_is_draining(world_instance(&w, "p#2")));
-    report_running(&w, "p#2");
-    CHECK(rescale->phase == RUN_BARRIER_PASSED && instance_is_draining(world_instance(&w, "p#2")));
+    report(&w, old, RUN_DRAINED);
+    CHECK(!instance_awaits_predecessors(first, first->current.epoch));
+    report(&w, first, RUN_RUNNING);
+    CHECK(world_instance(&w, "p") != NULL);
     check_snapshot(&w);
+    report(&w, second, RUN_RUNNING);
+    CHECK(world_instance(&w, "p") == NULL);
+    CHECK_STR(group_status_name(group_status(control_group(w.control, "g"))), "running");
     world_free(&w);
 }
 
-TEST(rollback_cancels_the_rescale_barrier_but_a_superseding_update_does_not)
+TEST(failure_of_a_waiting_shard_leaves_the_old_instance_untouched)
 {
     struct world w;
-    const struct rescale_record *rescale = start_stateful(&w, KEYED(2));
-    CHECK_INT(world_put(&w, KEYED(3), NULL), 0);
-    report_running(&w, "p#2");
-    CHECK_INT(world_report(&w, "w2", "g", "p#1", world_instance(&w, "p#1")->current.epoch, RUN_FAILED), 0);
-    world_settle(&w);
-    CHECK(rescale->phase == RUN_BARRIER_NONE && instance_is_draining(world_instance(&w, "p#2")));
-    CHECK_INT(world_report_primary(&w, "p#0", 0, 0), 0);
-    CHECK_INT(world_put(&w, KEYED(5), NULL), 0);
-    report_running(&w, "p#4");
-    CHECK_INT(world_put(&w, KEYED(3), NULL), 0);
-    /* One step for each of the three replicas, and one for the barrier. */
-    for (uint32_t step = 0; step < 4; step++) world_settle(&w);
-    CHECK(rescale->phase == RUN_BARRIER_PASSED && rescale->from == 2 && rescale->to == 3);
+    start(&w, KEYED(1));
+    CHECK_INT(world_put(&w, KEYED(2), NULL), 0);
+    report(&w, world_instance(&w, "p#0"), RUN_RUNNING);
+    report(&w, world_instance(&w, "p#1"), RUN_FAILED);
+    CHECK_STR(rollout_state_name(control_group(w.control, "g")->rollout.state), "rolled_back");
+    CHECK_INT(control_group(w.control, "g")->instances.count, 1);
+    CHECK_STR(world_show(&w, "p"), "p Running w1@1");
+    check_snapshot(&w);
     world_free(&w);
-}
-
-TEST(new_replica_count_waits_until_the_replicas_have_passed_the_barrier)
-{
-    const char *specs[] = {KEYED(1), KEYED(3), KEYED(4)};
-    const uint32_t counts[] = {1, 3, 4};
-    for (size_t i = 0; i < ARRAY_COUNT(specs); i++) {
-        struct world w;
-        const struct rescale_record *rescale = start_stateful(&w, KEYED(3));
-        CHECK_INT(world_put(&w, KEYED(2), NULL), 0);
-        report_running(&w, "p#1");
-        report_running(&w, "p#0");
-        report_running(&w, "p#2");
-        report_running(&w, "p#2");
-        CHECK_INT(world_put(&w, specs[i], NULL), 0);
-        CHECK(rescale->phase == RUN_BARRIER_REACHED && rescale->to == 2);
-        check_snapshot(&w);
-        report_running(&w, "p#0");
-        CHECK_INT(world_report_primary(&w, "p#0", 0, 0), 0);
-        report_running(&w, "p#1");
-        CHECK(rescale->phase == RUN_BARRIER_PENDING && rescale->from == 2);
-        CHECK(counts[i] == 4 || world_instance(&w, "p#2")->status == INSTANCE_DEPLOYING);
-        for (uint32_t step = 0; step < 6; step++) world_settle(&w);
-        CHECK(rescale->phase == RUN_BARRIER_PASSED && rescale->to == counts[i]);
-        world_free(&w);
-    }
 }

@@ -322,7 +322,7 @@ static void report_running(struct history *h, const struct instance *instance, c
     if (instance_report_changes_state(instance, worker, (struct report_view){.epoch = epoch, .state = RUN_RUNNING}))
         note_running(h, instance, worker, epoch);
     if (strcmp(instance_program_at(instance, epoch).pipeline->source, "s0") == 0)
-        (void)!world_report(&h->world, worker->id, instance->group->name, instance->name, epoch, RUN_RUNNING);
+        (void)!world_report(&h->world, worker->id, instance->group->name, instance->pipeline_id, epoch, RUN_RUNNING);
     else
         (void)!world_report_stateful(&h->world, worker->id, instance, epoch, 0,
                                      instance->standby.worker == NULL ? instance->copies.standby.epoch : 0);
@@ -335,9 +335,11 @@ static void report_waiting(struct history *h, const struct instance *instance, c
     /* The last program has either lost its broker or been replaced by the prepared program. */
     if (program == last_run->program || program == last_run->prepared) last_run->program = 0;
     if (last_run->program != 0 && is_process_of(last_run, worker))
-        (void)!world_report_update_waiting(&h->world, worker->id, instance->group->name, instance->name, epoch, "away");
+        (void)!world_report_update_waiting(&h->world, worker->id, instance->group->name, instance->pipeline_id, epoch,
+                                           "away");
     else
-        (void)!world_report_waiting(&h->world, worker->id, instance->group->name, instance->name, epoch, "away", 0);
+        (void)!world_report_waiting(&h->world, worker->id, instance->group->name, instance->pipeline_id, epoch, "away",
+                                    0);
 }
 static void report_all_running(struct history *h)
 {
@@ -426,7 +428,7 @@ static void report(struct history *h, struct rng *r)
     else if (state == RUN_STARTING)
         report_waiting(h, instance, worker, epoch);
     else
-        (void)!world_report(&h->world, worker->id, instance->group->name, instance->name, epoch, state);
+        (void)!world_report(&h->world, worker->id, instance->group->name, instance->pipeline_id, epoch, state);
 }
 static void report_standby(struct history *h, struct rng *r)
 {
@@ -510,6 +512,15 @@ static bool may_run(const struct instance *instance)
     const char *zone = label_get(&instance_spec(instance)->worker_selector, "zone");
     return instance->status != INSTANCE_QUARANTINED && (zone == NULL || strcmp(zone, "c") != 0);
 }
+/* A change of shards waits for every instance that takes part in it. */
+static bool is_blocked(const struct instance *instance)
+{
+    for (uint32_t i = 0; instance->reshard != RESHARD_NONE && i < instance->group->instances.count; i++) {
+        const struct instance *other = instance->group->instances.items[i];
+        if (other->reshard != RESHARD_NONE && other->status != INSTANCE_STOPPED && !may_run(other)) return true;
+    }
+    return !may_run(instance);
+}
 static const struct instance *find_unconverged(const struct control *c)
 {
     MAP_EACH (entry, &c->instances) {
@@ -517,7 +528,7 @@ static const struct instance *find_unconverged(const struct control *c)
         /* Draining replicas need no special case, because they always count as not converged. */
         bool lacks_standby = !list_is_empty(&instance->standby.wanted);
         if ((instance->status != INSTANCE_RUNNING || instance_is_draining(instance) || lacks_standby) &&
-            may_run(instance))
+            !is_blocked(instance))
             return instance;
     }
     return NULL;
@@ -538,7 +549,7 @@ static void complete_assignments(struct history *h)
         const struct worker *worker = drained->target.worker != NULL ? drained->target.worker : drained->current.worker;
         uint64_t epoch = drained->target.worker != NULL ? drained->target.epoch : drained->current.epoch;
         before = h->world.control->instances.count;
-        (void)!world_report(&h->world, worker->id, drained->group->name, drained->name, epoch, RUN_DRAINED);
+        (void)!world_report(&h->world, worker->id, drained->group->name, drained->pipeline_id, epoch, RUN_DRAINED);
         /* During a rollout, a drained replica is stopped but not deleted. */
     } while (h->world.control->instances.count < before);
 }

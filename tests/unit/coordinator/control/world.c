@@ -215,12 +215,17 @@ static struct command_report *one_report(struct command *cmd, const char *worker
     return report;
 }
 
+static const char *id_of(struct world *w, const char *group, const char *instance)
+{
+    const struct instance *named = group_instance(control_group(w->control, group), instance);
+    return named == NULL ? instance : named->pipeline_id;
+}
+
 int world_report(struct world *w, const char *worker, const char *group, const char *instance, uint64_t epoch,
                  enum run_state state)
 {
     struct command *cmd = world_command(w, COMMAND_REPORTED);
-    (void)one_report(cmd, worker, group_instance(control_group(w->control, group), instance)->pipeline_id, epoch,
-                     state);
+    (void)one_report(cmd, worker, id_of(w, group, instance), epoch, state);
     return world_apply(w, cmd);
 }
 
@@ -228,7 +233,7 @@ static int report_waiting(struct world *w, const char *worker, const char *group
                           const char *error, uint64_t seq, bool is_previous_running)
 {
     struct command *cmd = world_command(w, COMMAND_REPORTED);
-    const char *pipeline_id = group_instance(control_group(w->control, group), instance)->pipeline_id;
+    const char *pipeline_id = id_of(w, group, instance);
     struct command_report *report = one_report(cmd, worker, pipeline_id, epoch, RUN_STARTING);
     report->error = command_text(cmd, text_of(error));
     report->connector = command_text(cmd, TEXT("mq"));

@@ -48,6 +48,7 @@ int world_put(struct world *w, const char *spec_json, const char *connector);
 /* Deploys a group named "g" with pipelines named p0, p1 and so on. */
 int world_deploy(struct world *w, uint32_t pipelines);
 
+/* `instance` is a name or a pipeline id. While shards change, two instances can have the same name. */
 int world_report(struct world *w, const char *worker, const char *group, const char *instance, uint64_t epoch,
                  enum run_state state);
 /* Reports that an instance is waiting for the connector `mq` because of `error`. Pass 0 for `seq` to omit the sequence

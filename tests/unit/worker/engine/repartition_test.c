@@ -17,6 +17,7 @@ struct replicas {
     struct pipeline *items[TEST_REPLICAS_MAX];
     uint32_t count;
     uint64_t outputs, sum; /* `sum` adds up the hashes of the outputs, so it does not depend on their order. */
+    uint64_t incomplete_outputs;
     struct text_builder reset_message;
 };
 
@@ -24,6 +25,7 @@ static void on_output(void *self, const struct pipeline_output *output)
 {
     struct replicas *all = self;
     all->outputs++;
+    all->incomplete_outputs += memmem(output->payload.data, output->payload.length, "_incomplete", 11) != NULL;
     all->sum += bytes_hash(text_hash(BYTES_HASH_SEED, output->stream), output->payload.data, output->payload.length);
 }
 
@@ -64,9 +66,9 @@ static int rescale(struct replicas *all, uint32_t count)
     close_all(all);
     open_all(all, count);
     for (uint32_t i = 0; rc == 0 && i < count; i++) {
+        struct pipeline_share share = {.kind = count > 1 ? SHARD_HASH : SHARD_NONE};
         for (uint32_t k = 0; rc == 0 && k < before; k++)
-            rc = pipeline_import_share(all->items[i], bytes_buffer_view(&states[k]), (struct pipeline_share){k, before},
-                                       &all->reset_message);
+            rc = pipeline_import_share(all->items[i], bytes_buffer_view(&states[k]), share, &all->reset_message);
         pipeline_finish_import(all->items[i]);
         if (rc == 0) rc = round_trip_state(all->items[i]);
     }
@@ -226,7 +228,8 @@ TEST(streams_not_keyed_by_the_partition_key_are_reset_and_reported_once)
     struct replicas all = {.program = program};
     open_all(&all, 2);
     for (uint32_t n = 0; n < 200; n++) send_input(&all, n);
-    CHECK(!program_is_keyed(&program->streams[1]) && program_is_keyed(&program->streams[2]));
+    CHECK(!program_is_divisible(&program->streams[1], SHARD_HASH));
+    CHECK(program_is_divisible(&program->streams[2], SHARD_HASH));
     CHECK_INT(rescale(&all, 3), 0);
     CHECK_STR(text_builder_cstr(&all.reset_message), "the update changed the partitioning of A, C");
     text_builder_free(&all.reset_message);
@@ -234,7 +237,28 @@ TEST(streams_not_keyed_by_the_partition_key_are_reset_and_reported_once)
     program_free(program);
 }
 
-TEST(snapshot_from_the_wrong_replica_is_rejected)
+TEST(only_the_windows_that_lose_events_in_a_reset_are_marked_incomplete)
+{
+    struct program *program =
+        compile(SOURCE("") "stream T = In.partition_by(k ?? 0).window(10s).aggregate(n: count())");
+    struct replicas all = {.program = program};
+    open_all(&all, 2);
+    for (uint32_t n = 0; n < 1000; n++) {
+        if (n == 200) CHECK_INT(rescale(&all, 3), 0);
+        send_input(&all, n);
+    }
+    for (uint32_t i = 0; i < all.count; i++) pipeline_advance(all.items[i], 110000);
+    uint64_t first_window = all.outputs;
+    CHECK(first_window > 0 && all.incomplete_outputs == first_window);
+    send_input(&all, 1100);
+    for (uint32_t i = 0; i < all.count; i++) pipeline_advance(all.items[i], 120000);
+    CHECK(all.outputs == first_window + 1 && all.incomplete_outputs == first_window);
+    text_builder_free(&all.reset_message);
+    close_all(&all);
+    program_free(program);
+}
+
+TEST(key_in_two_snapshots_is_reported_and_a_truncated_snapshot_is_rejected)
 {
     struct program *program = compile(SOURCE("") "stream T = In.partition_by(k).window(500)");
     struct replicas before = {.program = program}, next = {.program = program};
@@ -244,15 +268,15 @@ TEST(snapshot_from_the_wrong_replica_is_rejected)
     for (uint32_t n = 0; n < 60; n++) send_input(&before, n);
     pipeline_write_state(before.items[0], &state);
     struct bytes whole = bytes_buffer_view(&state);
-    CHECK_INT(pipeline_import_share(next.items[0], whole, (struct pipeline_share){0, 2}, &next.reset_message), 0);
-    CHECK_INT(pipeline_import_share(next.items[0], whole, (struct pipeline_share){1, 2}, &next.reset_message),
-              ERR_CONFLICT);
-    CHECK(!pipeline_has_state(next.items[0]));
-    CHECK_INT(pipeline_import_share(next.items[0], whole, (struct pipeline_share){0, 3}, &next.reset_message),
-              ERR_CONFLICT);
-    CHECK_INT(pipeline_import_share(next.items[0], bytes_of(whole.data, whole.length - 1),
-                                    (struct pipeline_share){0, 2}, &next.reset_message),
+    struct pipeline_share all = {.kind = SHARD_NONE};
+    CHECK_INT(pipeline_import_share(next.items[0], whole, all, &next.reset_message), 0);
+    CHECK_STR(text_builder_cstr(&next.reset_message), "");
+    CHECK_INT(pipeline_import_share(next.items[0], whole, all, &next.reset_message), 0);
+    CHECK_STR(text_builder_cstr(&next.reset_message), "the update changed T");
+    CHECK_INT(pipeline_import_share(next.items[0], bytes_of(whole.data, whole.length - 1), all, &next.reset_message),
               ERR_CORRUPT);
+    CHECK(!pipeline_has_state(next.items[0]));
+    text_builder_free(&next.reset_message);
     close_all(&before);
     close_all(&next);
     program_free(program);

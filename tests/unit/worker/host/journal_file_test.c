@@ -114,7 +114,7 @@ TEST(deleting_a_copy_sets_a_damaged_journal_aside)
     struct copy_store copies;
     flip_bit(file, STATUS_AT);
     CHECK(copy_store_open(&copies, directory));
-    copy_store_delete(&copies, copy_store_touch(&copies, "p", COPY_LATEST, NULL));
+    copy_store_delete(&copies, copy_store_touch(&copies, "p", NULL));
     text_append_format(&aside, "%s/p.journal.aside-1", directory);
     CHECK_INT(unlink(text_builder_cstr(&aside)), 0);
     copy_store_free(&copies);

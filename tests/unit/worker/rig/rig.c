@@ -174,7 +174,6 @@ int rig_start(struct rig *rig, const struct rig_start *start)
         .replica = start->replica,
         .replicas = start->replicas,
         .partition_key = start->partition_key,
-        .barrier = start->rescale,
         .is_paused = start->is_paused,
         .must_reach_brokers = start->must_reach,
         .source = start->source,

@@ -83,7 +83,6 @@ struct rig_start {
     const char *dead_letter_topic; /* Dead letters are published through `mq`. */
     uint32_t replica, replicas;
     const char *partition_key;
-    struct run_barrier rescale;
     /* Source of the previous version. May be NULL if there is none or if this host ran it. */
     const char *previous_source;
     const struct broker *previous_broker; /* Broker of `mq` in the previous version. NULL if unchanged. */

@@ -1,0 +1,127 @@
+/* Prepares a new shard for its predecessors, and imports their state. */
+#include "worker/runtime/reshard.h"
+
+#include "common/base/clock.h"
+#include "common/base/mem.h"
+#include "common/vpl/program_key.h"
+#include "worker/replication/standby.h"
+#include "worker/runtime/runtime.h"
+#include "worker/runtime/snapshot.h"
+
+/* ---- Setup ---- */
+
+static enum shard_overlap overlap_of(const struct instance *instance, const struct run_predecessor *predecessor)
+{
+    const struct program_from *from = program_first_event_source(instance->program);
+    const struct topic_syntax *syntax =
+        from == NULL ? connector_topic_syntax(TEXT("")) : instance->program->connectors[from->connector].topics;
+    return shard_overlap_of(syntax, instance->reshard.shard, predecessor->shard);
+}
+
+static void add_share(struct instance *instance, const struct run_assignment *spec,
+                      const struct run_predecessor *predecessor)
+{
+    struct reshard *reshard = &instance->reshard;
+    enum shard_overlap overlap = overlap_of(instance, predecessor);
+    /* Replicas on a shared subscription own no keys, so the first one takes all state. */
+    if (!predecessor->has_state || overlap == SHARD_DISJOINT || (instance->is_load_balanced && spec->replica > 0))
+        return;
+    bool takes_all = overlap == SHARD_COVERS || spec->reshard.filters_count == 1;
+    reshard->shares[reshard->shares_count++] = (struct reshard_share){
+        .name = mem_strdup(predecessor->shard != NULL ? predecessor->shard : "the undivided pipeline"),
+        .url = predecessor->url == NULL ? NULL : mem_strdup(predecessor->url),
+        .is_awaited = predecessor->is_awaited,
+        .keys = {.kind = takes_all ? SHARD_NONE : shard_kind_of(spec->shard),
+                 .filter = text_of(reshard->shard),
+                 .is_first = spec->reshard.filters_count > 0 && text_is(text_of(spec->shard), spec->reshard.filters[0]),
+                 .has_all_decoders = shard_kind_of(predecessor->shard) == SHARD_HASH}};
+}
+
+static void adapt_session(const struct instance *instance, const struct run_assignment *spec,
+                          struct source_session *session)
+{
+    struct text_builder readers = {0};
+    bool overlaps = false, is_same_program = false;
+    for (uint32_t i = 0; i < spec->reshard.predecessors_count; i++) {
+        const struct run_predecessor *predecessor = &spec->reshard.predecessors[i];
+        text_append_format(&readers, "%s%s", i == 0 ? "" : " ", predecessor->pipeline_id);
+        overlaps |= overlap_of(instance, predecessor) != SHARD_DISJOINT;
+        is_same_program |= predecessor->is_same_program;
+    }
+    if (spec->history.readers != NULL)
+        text_append_format(&readers, "%s%s", readers.length == 0 ? "" : " ", spec->history.readers);
+    session->readers = readers.data;
+    for (uint32_t i = 0; i < session->filters_count; i++) {
+        struct connection_filter *filter = &session->filters[i];
+        filter->has_read_stored = overlaps && instance->reshard.phase == RUN_RESHARD_WAITING;
+        /* A filter shard can have topics that its predecessors did not read, and so can a changed program. */
+        filter->expects_commits = is_same_program && !spec->has_run && shard_kind_of(spec->shard) != SHARD_FILTER;
+        if (filter->start_ms == 0 && spec->history.is_inherited) filter->start_ms = (int64_t)spec->history.since_ms;
+    }
+}
+
+void reshard_init(struct instance *instance, const struct run_assignment *spec)
+{
+    struct reshard *reshard = &instance->reshard;
+    reshard->phase = spec->reshard.phase;
+    mem_replace(&reshard->shard, spec->shard);
+    reshard->shares = mem_zalloc_array(spec->reshard.predecessors_count + 1, sizeof *reshard->shares);
+    for (uint32_t i = 0; reshard->phase == RUN_RESHARD_IMPORTING && i < spec->reshard.predecessors_count; i++)
+        add_share(instance, spec, &spec->reshard.predecessors[i]);
+    for (uint32_t i = 0; i < instance->channels_count; i++) {
+        struct channel_data *data = instance->channels[i].data;
+        adapt_session(instance, spec, &data->session);
+        /* An earlier epoch may have drained and deleted the session. The successors notice a loss at the broker. */
+        if (reshard->phase == RUN_RESHARD_EXPORTING) data->has_session = false;
+    }
+    if (reshard->phase != RUN_RESHARD_WAITING) return;
+    instance->is_stateful = false;
+    instance->data->is_frozen = true;
+}
+
+void reshard_free(struct reshard *reshard)
+{
+    for (uint32_t i = 0; i < reshard->shares_count; i++) {
+        free(reshard->shares[i].name);
+        free(reshard->shares[i].url);
+    }
+    free(reshard->shares);
+    free(reshard->shard);
+    text_builder_free(&reshard->failure);
+    text_builder_free(&reshard->reset_streams);
+}
+
+/* ---- Importing ---- */
+
+void reshard_skip(struct instance *instance, const char *why)
+{
+    struct reshard *reshard = &instance->reshard;
+    if (reshard->failure.length == 0)
+        text_append_format(&reshard->failure, "the shards changed without the state of \"%s\": %s",
+                           reshard->shares[reshard->imported].name, why);
+    reshard->imported++;
+}
+
+void reshard_import(struct instance *instance, struct bytes snapshot)
+{
+    struct reshard *reshard = &instance->reshard;
+    struct bytes state;
+    if (snapshot_engine_state(snapshot, &state) &&
+        pipeline_import_share(instance->pipeline, state, reshard->shares[reshard->imported].keys,
+                              &reshard->reset_streams) == 0)
+        reshard->imported++;
+    else
+        reshard_skip(instance, "the state cannot be read");
+}
+
+void reshard_finish(struct instance *instance)
+{
+    standby_start(instance->replication);
+    instance->data->last_output_id = (struct output_id){.series = rng_seed_from_system()};
+    if (instance->reshard.failure.length > 0) pipeline_miss_share(instance->pipeline, clock_wall_ms());
+    activity_begin(&instance->data->owner);
+    pipeline_finish_import(instance->pipeline);
+    activity_end();
+    standby_stop(instance->replication);
+    replication_claim_state(instance->replication);
+}

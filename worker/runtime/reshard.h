@@ -1,0 +1,35 @@
+/* A new shard's side of a change of shards (docs/internals/adr/0014-changing-shards.md). It builds its state from the
+ * snapshots of its predecessors. These functions require exclusive access to an instance that is not open. */
+#pragma once
+
+#include "common/base/run_assignment.h"
+#include "worker/engine/pipeline.h"
+
+struct instance;
+
+struct reshard_share { /* The state of a predecessor that may have keys of this instance. */
+    char *name; /* For messages. */
+    char *url;
+    bool is_awaited; /* See run_predecessor. */
+    struct pipeline_share keys;
+};
+
+struct reshard {
+    enum run_reshard_phase phase; /* As assigned when the instance was built. */
+    char *shard;
+    struct reshard_share *shares;
+    uint32_t shares_count;
+    uint32_t imported; /* The number of shares that were imported or skipped. */
+    struct text_builder failure; /* Describes the first share that was skipped. */
+    struct text_builder reset_streams; /* See pipeline_import_share. */
+};
+
+/* Lists the shares, and adapts the sources to what the predecessors have read. Call after the sessions are planned. */
+void reshard_init(struct instance *instance, const struct run_assignment *spec);
+void reshard_free(struct reshard *reshard);
+
+/* These two handle the share `imported`, and advance to the next. `snapshot` is from instance_write_state. */
+void reshard_import(struct instance *instance, struct bytes snapshot);
+void reshard_skip(struct instance *instance, const char *why);
+/* Call after the last share. Outputs of the timers that were due in any share are buffered, as on a standby. */
+void reshard_finish(struct instance *instance);
