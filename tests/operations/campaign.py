@@ -149,7 +149,7 @@ class Campaign:
         def attempt():
             status, response = self.request(method, path, body)
             problem = f"{method} {path} returned {status} {response}"
-            if status in (0, 421, 502, 503, 504):
+            if status in (0, 421, 502, 503, 504) or (status == 409 and response["code"] == "shards_busy"):
                 return problem
             assert status < 300 or status in refusals, problem
             return None
@@ -170,11 +170,10 @@ class Campaign:
         assert status == 200, f"POST {path} returned {status} {response}"
         return response
 
-    def deploy(self, pipeline):
-        self.note(f"deploy {pipeline.name}, revision {pipeline.revision}, replicas {pipeline.replicas}")
-        replicas = pipeline.replicas
-        yield from self.call("PUT", f"{pipeline.path}?wait=0", {"pipelines": [pipeline.spec()]})
-        pipeline.deployed_replicas = replicas
+    def deploy(self, pipeline, query=""):
+        division = f"{pipeline.instances} {'filters' if pipeline.has_filters else 'replicas'}"
+        self.note(f"deploy {pipeline.name}, revision {pipeline.revision}, {division}")
+        yield from self.call("PUT", f"{pipeline.path}?wait=0{query}", {"pipelines": [pipeline.spec()]})
 
     def create_pipelines(self, connectors):
         """Deploys all rules at once. Their load starts when all are running."""
@@ -298,9 +297,8 @@ class Campaign:
             assert not pipeline.oracle.error, f"{pipeline.name}: {pipeline.oracle.error}"
             yield from self.wait(lambda p=pipeline: self.revision_problem(p))
             yield from self.wait(lambda p=pipeline: self.condition_problem(p))
-            instances, replicas = len(pipeline.group["placements"]), pipeline.deployed_replicas
-            assert instances == replicas * pipeline.rule.shards, f"{pipeline.name} has {instances} instances"
-            pipeline.replicas = pipeline.running_replicas = replicas
+            instances = len(pipeline.group["placements"])
+            assert instances == pipeline.instances, f"{pipeline.name} has {instances} instances"
 
     @staticmethod
     def revision_problem(pipeline):

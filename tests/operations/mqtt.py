@@ -133,7 +133,7 @@ class BrokerSession(Session):
 
 
 class Broker:
-    """A broker with persistent sessions and no wildcards. Messages on out/... go to `on_output`."""
+    """A broker with persistent sessions. The only wildcard is a final `+`. Messages on out/... go to `on_output`."""
 
     def __init__(self, send, close, on_output):
         self.send, self.close, self.on_output = send, close, on_output
@@ -146,8 +146,9 @@ class Broker:
             self.on_output(message)
             return
         for session in self.sessions.values():
-            if message.topic in session.subscriptions:
-                session.publish(message.topic, message.payload, session.subscriptions[message.topic])
+            for topic in message.topic, message.topic.rpartition("/")[0] + "/+":
+                if topic in session.subscriptions:
+                    session.publish(message.topic, message.payload, session.subscriptions[topic])
 
     def flush(self):
         for stream, session in self.connected.items():

@@ -15,9 +15,9 @@ class Pipeline:
         self.source, self.servers = SERVER_OF[SOURCES[rule.source].connector], servers_of(rule)
         self.oracle = None  # Set when the pipeline runs.
         self.is_stateful = None  # As the API reports it. Some sinks make a rule without state stateful.
-        self.revision, self.generation, self.replicas = 0, 0, 1
-        self.deployed_replicas = 1  # Set by the last request that succeeded, because two steps can race.
-        self.running_replicas = 1  # As of the end of the last step.
+        self.revision, self.generation = 0, 0
+        self.has_filters = rule.shards > 1  # Otherwise the instances are hash shards, or there is only one.
+        self.instances = rule.shards
         self.random, self.last_key, self.loaded_until_s = Random(f"{seed}/{rule.name}"), 0, cluster.now()
         self.is_idle = False  # True while the pipeline receives no load.
         self.expected_resets = 0
@@ -27,9 +27,9 @@ class Pipeline:
 
     def spec(self):
         spec = {"name": "p", "source": program(self.rule, self.revision, self.generation)}
-        if self.rule.shards > 1:
+        if self.has_filters:
             return {**spec, "shards": shard_filters(self.rule)}
-        return {**spec, "replicas": self.replicas, **({"partition_key": "k"} if self.source == "broker" else {})}
+        return {**spec, "replicas": self.instances, **({"partition_key": "k"} if self.source == "broker" else {})}
 
     def workers(self):
         """Returns the primary of each replica or shard, followed by its standby if the pipeline is stateful."""

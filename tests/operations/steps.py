@@ -4,6 +4,8 @@ Every outage is shorter than the default state wait, and no disk is lost. An in-
 inputs of an outage always fit into the broker's queue."""
 from urllib.parse import quote
 
+from tests.operations.rules import KINDS
+
 COORDINATORS, WORKERS = ["c1", "c2", "c3"], ["w1", "w2", "w3"]
 NODES = COORDINATORS + WORKERS
 MACHINES = list(zip(COORDINATORS, WORKERS))
@@ -136,18 +138,17 @@ def edit(test, random):
 def rollback(test, random):
     """Deploys an edit and reverts it, possibly before its rollout has finished."""
     pipeline = random.choice(test.pipelines)
-    version, replicas = pipeline.group["version"], pipeline.running_replicas
+    version = pipeline.group["version"]
     pipeline.revision += 1
     yield from test.deploy(pipeline)
     yield random.uniform(0, random.choice([0.1, 3]))
     test.note(f"roll {pipeline.name} back to version {version}")
     yield from test.call("POST", f"{pipeline.path}/rollback?wait=0", {"version": version})
-    pipeline.replicas = pipeline.deployed_replicas = replicas
 
 
 def await_reset(test, pipeline):
     """Requires one reported reset per replica or shard, and resumes the load."""
-    pipeline.expected_resets = pipeline.replicas * pipeline.rule.shards
+    pipeline.expected_resets = pipeline.instances
     yield from test.wait(lambda: test.cluster_problem() or (pipeline.expected_resets and "a reset was not reported"))
     pipeline.oracle.start_generation()
     pipeline.is_idle = False
@@ -227,32 +228,49 @@ def rebalance(test, random):
     yield from test.call("POST", "rebalance")
 
 
-def can_rescale(pipeline):
-    """The rescale barrier requires MQTT and fast sinks. Without it, a stateless pipeline can reorder a moving key."""
-    return pipeline.is_stateful and pipeline.rule.shards == 1 and pipeline.servers == {"broker"}
+def divisions(pipeline):
+    """Returns the possible values of (has_filters, instances). Only MQTT supports hash shards."""
+    rule = pipeline.rule
+    filters = [(True, rule.shards)] if rule.shards > 1 else []
+    if filters and KINDS[rule.kind].has_event_time:
+        return filters  # The load is in time order only within each filter, so a merge would make events late.
+    return filters + [(False, count) for count in ((1, 2, 3) if pipeline.source == "broker" else (1,))]
 
 
-@requires(can_rescale)
-def rescale(test, random):
-    pipeline = random.choice(eligible_pipelines(test, rescale))
-    pipeline.replicas = random.choice([count for count in (1, 2, 3) if count != pipeline.replicas])
-    yield from test.deploy(pipeline)
-    return pipeline
+def can_reshard(pipeline):
+    return len(divisions(pipeline)) > 1
 
 
-@requires(can_rescale)
-def interrupted_rescale(test, random):
-    """Injects a fault around the switch to the new replica count. That phase is too short for random timing."""
-    pipeline = yield from rescale(test, random)
+@requires(can_reshard)
+def reshard(test, random, disturb=None):
+    """Changes the shards. The load of a stateful MQTT pipeline pauses, because it would be processed twice."""
+    pipeline = random.choice(eligible_pipelines(test, reshard))
+    if pipeline.source == "broker" and pipeline.is_stateful:
+        yield from test.quiesce(pipeline)
+    now = pipeline.has_filters, pipeline.instances
+    pipeline.has_filters, pipeline.instances = random.choice([other for other in divisions(pipeline) if other != now])
+    yield from test.deploy(pipeline, "&allow_duplicates=true")
+    if disturb:
+        yield from disturb(test, random, pipeline)
+    yield from test.wait(test.cluster_problem)
+    pipeline.is_idle = False
+
+
+def disturb_handover(test, random, pipeline):
+    """Injects a fault once the new shards have subscribed. The handover is too short for random timing."""
     for _ in range(1000):
         group = test.get(f"{pipeline.path}?consistency=strong")
         if group and group["rollout"]["state"] != "rolling":
             break
         yield 0.005
-    pipeline.publish(random.choice([0, 200]))
     yield random.uniform(0, random.choice([0.002, 0.02, 0.1]))
     disturbances = [kill, kill, pause, isolate, kill_machine, restart, restart_broker, drain, edit, pause_group]
     yield from random.choice(disturbances)(test, random)
+
+
+@requires(can_reshard)
+def interrupted_reshard(test, random):
+    yield from reshard(test, random, disturb_handover)
 
 
 def pause_group(test, random):
@@ -270,7 +288,7 @@ def pause_group(test, random):
 
 
 FAULTS = [kill, pause, isolate, server_outage]  # These are drawn twice as often, and can overlap with themselves.
-EXCLUSIVE = [resetting_edit, restore, interrupted_rescale]  # These never overlap with another action.
+EXCLUSIVE = [resetting_edit, restore, reshard, interrupted_reshard]  # These never overlap with another action.
 STEPS = [
     *FAULTS,
     kill_machine,
@@ -285,7 +303,6 @@ STEPS = [
     drain,
     migrate,
     rebalance,
-    rescale,
     pause_group,
     *EXCLUSIVE,
 ]
