@@ -145,6 +145,7 @@ struct program_code emit_condition(struct emitter *e, const struct expr *conditi
 struct expr *emit_logical_chain(struct emitter *e, enum opcode opcode, const struct expr_list *operands);
 /* Returns the index of the stream input that feeds `step`. */
 uint32_t emit_input_of(struct emitter *e, const struct program_stream *stream, const struct step *step);
-/* Names the components of a key expression, which may be an array. */
+/* Copies the topic parts of a key into the program. */
 struct program_topic_parts emit_topic_parts(struct emitter *e, const struct key_use *use);
+/* Names the components of a key expression, which may be an array. */
 struct program_key_names emit_key_names(struct emitter *e, const struct expr *key, const struct key_use *use);

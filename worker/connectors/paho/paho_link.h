@@ -74,8 +74,7 @@ void paho_link_free(struct paho_link *link); /* The handle must already be destr
 void paho_link_connect(struct paho_link *link, const struct paho_connect *connect);
 /* Destroys the handle, sending DISCONNECT if connected. No callback runs afterwards. Queued records are preserved. */
 void paho_link_destroy(struct paho_link *link);
-/* `subscription` is the subscription identifier, or 0. Returns 0 or a Paho error code. PAHO_SUBSCRIBED follows only on
- * success. */
+/* Returns 0 or a Paho error code. PAHO_SUBSCRIBED follows only on success. */
 MUST_CHECK int paho_link_subscribe(struct paho_link *link, const struct connection_filter *filters, size_t count);
 /* Returns 0 or a Paho error code. On success, PAHO_UNSUBSCRIBED follows unless the connection ends. */
 MUST_CHECK int paho_link_unsubscribe(struct paho_link *link, char *const *filters, size_t count);
