@@ -110,6 +110,9 @@ void instance_place(struct change *change, struct instance *instance, struct wor
 void instance_set_target(struct change *change, struct instance *instance, struct worker *target, uint64_t epoch)
 {
     struct worker *old = instance->target.worker;
+    /* The source must close its replication link to the previous target. */
+    if (instance->target_sync == TARGET_SYNC_COPYING && instance->current.worker != NULL)
+        worker_mark_desired_changed(change, instance->current.worker);
     instance->target_was_standby = false;
     instance->target_sync = TARGET_SYNC_NONE;
     instance->target.epoch = epoch;

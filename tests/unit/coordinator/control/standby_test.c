@@ -546,6 +546,17 @@ TEST(move_is_cancelled_if_the_source_cannot_replicate_to_the_target)
     teardown(&w);
 }
 
+/* A source that kept the link would defer its outputs for a target that has stopped. */
+TEST(source_is_notified_of_a_cancelled_move)
+{
+    struct world w;
+    setup_move_to_third(&w, false);
+    CHECK_INT(world_lose(&w, "w3"), 0);
+    CHECK_STR(world_show(&w, "p0"), "p0 Running w1@1+w2@2");
+    CHECK_INT(control_worker(w.control, "w1")->desired_index, w.index);
+    teardown(&w);
+}
+
 TEST(target_in_sync_takes_over_from_a_lost_source_without_another_standby)
 {
     struct world w;
