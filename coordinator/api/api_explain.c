@@ -51,7 +51,7 @@ static void put_candidate(struct json_writer *w, const struct explain_context *e
     double score = placement_score(candidate);
     OWNED(text_builder) reason = {0};
     if (is_eligible)
-        text_append_format(&reason, "%.2f pipelines per core", score);
+        text_append_format(&reason, "%.2f primaries per core", score);
     else
         text_append_cstr(&reason, placement_obstacle_text(obstacle));
     if (is_eligible && candidate->is_unsteady) text_append_cstr(&reason, "; recently reconnected");

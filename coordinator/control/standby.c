@@ -144,7 +144,11 @@ bool standby_moves_state(const struct control *c, const struct instance *instanc
 {
     bool is_planned =
         reason == MOVE_MANUAL || reason == MOVE_DRAIN || reason == MOVE_REBALANCE || reason == MOVE_CONNECTOR_FAILURE;
-    return c->format >= CONTROL_FORMAT_MOVES_BY_STANDBY && is_planned && instance_can_replicate(instance);
+    if (c->format < CONTROL_FORMAT_MOVES_BY_STANDBY || !is_planned || !instance_can_replicate(instance)) return false;
+    /* A drain must finish even if no worker can catch up with the running source. The target then downloads the state
+     * after the source has stopped. A worker that is shutting down has no time for a failed attempt. */
+    bool must_finish = reason == MOVE_DRAIN && (instance->failures > 0 || instance->current.worker->is_leaving);
+    return !must_finish || instance->standby.is_in_sync;
 }
 
 void standby_target_prepared(struct change *change, struct instance *instance)

@@ -214,14 +214,14 @@ def test_explain_is_a_dry_run(pair):
             "eligible": True,
             "score": 0.5,
             "unreachable_connectors": [],
-            "reason": "0.50 pipelines per core",
+            "reason": "0.50 primaries per core",
         },
         {
             "worker_id": "w-2",
             "eligible": True,
             "score": 0,
             "unreachable_connectors": [],
-            "reason": "0.00 pipelines per core",
+            "reason": "0.00 primaries per core",
         },
     ]
     lost = api.post("explain", spec("dry", worker_selector={"zone": "z"})).json

@@ -59,8 +59,8 @@ static inline bool primary_is_deferring(const struct replication *replication)
 
 /* Queues a record for the standby. Call before the engine processes the record. */
 void primary_replicate(struct replication *replication, const struct input_record *record);
-void primary_replicate_hash(
-    struct replication *replication); /* Queues the output hash if it changed. Call between inputs. */
+/* Queues the hash of the outputs since the previous hash, if there are any. Call between inputs. */
+void primary_replicate_hash(struct replication *replication);
 /* Sends the queued records immediately if an output depends on them, and otherwise within a few milliseconds. */
 void primary_flush(struct replication *replication);
 /* Returns the count that on_replicated must reach to cover all records so far. */

@@ -33,7 +33,7 @@ TEST(placement_follows_its_rules_in_order)
     CHECK_STR(chosen(&w, PLAIN, NULL, NULL), "w1"); /* All workers are idle, so the lowest id wins. */
     CHECK_INT(world_deploy(&w, 4), 0); /* w1 and w2 get one pipeline each. w3 has 8 cores and gets two. */
     CHECK_INT(control_worker(w.control, "w3")->assigned_count, 2);
-    CHECK_STR(chosen(&w, PLAIN, NULL, NULL), "w3"); /* w3 has the fewest pipelines per core (0.25 versus 0.5). */
+    CHECK_STR(chosen(&w, PLAIN, NULL, NULL), "w3"); /* w3 has the fewest primaries per core (0.25 versus 0.5). */
     CHECK_STR(chosen(&w, PLAIN, "w2", NULL), "w2");
     CHECK_STR(chosen(&w, PLAIN, NULL, "w3"), "w1");
     CHECK_STR(chosen(&w, AFFINE, NULL, NULL), "w3");

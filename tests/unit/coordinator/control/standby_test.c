@@ -546,6 +546,24 @@ TEST(move_is_cancelled_if_the_source_cannot_replicate_to_the_target)
     teardown(&w);
 }
 
+TEST(drain_stops_the_source_if_the_target_cannot_synchronize)
+{
+    struct world w;
+    setup_in_sync(&w);
+    const struct instance *instance = world_instance(&w, "p0");
+    CHECK_INT(world_lose(&w, "w2"), 0);
+    CHECK_INT(world_drain(&w, "w1", WORKER_REASON_DRAIN, 0), 0);
+    CHECK_INT(world_run(&w), 1);
+    CHECK_INT(world_report(&w, "w3", "g", "p0", instance->target.epoch, RUN_PREPARED), 0);
+    CHECK_INT(world_report_primary(&w, "p0", 0, instance->target.epoch), 0);
+    CHECK_STR(world_show(&w, "p0"), "p0 Running w1@1");
+    w.wall_ms = instance->retry_at_ms;
+    CHECK_INT(world_run(&w), 1);
+    CHECK_INT(world_report(&w, "w3", "g", "p0", instance->target.epoch, RUN_PREPARED), 0);
+    CHECK_INT(instance_desired_epoch(instance, control_worker(w.control, "w1")), 0);
+    teardown(&w);
+}
+
 /* A source that kept the link would defer its outputs for a target that has stopped. */
 TEST(source_is_notified_of_a_cancelled_move)
 {
