@@ -77,12 +77,17 @@ void draining_begin(struct change *change, struct instance *instance)
     if (instance->target.worker != NULL) instance->target.worker->desired_index = change->index;
     if (instance->reshard != RESHARD_PREDECESSOR) return;
     if (instance->current.worker == NULL || instance_awaits_target(instance)) adopt_selector(instance);
-    if (instance->last_epoch == 0) {
+    if (instance->last_epoch == 0)
         retire(change, instance, "never started");
-    } else if (instance->status == INSTANCE_QUARANTINED) {
-        abandon_inputs(change, instance);
-        retire(change, instance, "quarantined");
-    }
+    else if (instance->status == INSTANCE_QUARANTINED)
+        draining_quarantined(change, instance);
+}
+
+void draining_quarantined(struct change *change, struct instance *instance)
+{
+    if (instance->reshard != RESHARD_PREDECESSOR) return;
+    abandon_inputs(change, instance);
+    retire(change, instance, "quarantined");
 }
 
 bool draining_ended(struct change *change, struct instance *instance)

@@ -283,6 +283,8 @@ bool rescale_is_pending(const struct instance *instance); /* True if the instanc
 
 /* ---- draining.c ---- */
 void draining_begin(struct change *change, struct instance *instance); /* Requires instance->program to be set. */
+/* Stops a quarantined predecessor, because its successors would otherwise wait forever. Ignores other instances. */
+void draining_quarantined(struct change *change, struct instance *instance);
 /* Removes a drained instance, or only stops it if a rollout or its successors may need it. Returns false if the
  * instance was not draining. */
 bool draining_ended(struct change *change, struct instance *instance);

@@ -42,15 +42,23 @@ static bool ran_here(const struct instance *instance)
            !instance_is_source_gone(instance);
 }
 
-static void isolate(struct change *change, struct instance *instance, const char *why)
+static void quarantine(struct change *change, struct instance *instance, const char *why)
 {
-    if (rollout_failed(change, instance, why)) return;
     handover_step(change, instance, HANDOVER_ABORTED);
     instance_end_move(change, instance, why);
     instance_place(change, instance, NULL);
     instance->current.is_running = false;
     instance_set_status(change, instance, INSTANCE_QUARANTINED, why);
     history_add_instance(change, HISTORY_PLACEMENT_QUARANTINED, instance, why);
+    draining_quarantined(change, instance);
+}
+
+/* May free the instance. */
+static void isolate(struct change *change, struct instance *instance, const char *why)
+{
+    struct group *group = instance->group;
+    if (!rollout_failed(change, instance, why)) quarantine(change, instance, why);
+    reshard_advance(change, group);
 }
 
 void quarantine_record_oom(struct change *change, struct worker *worker)

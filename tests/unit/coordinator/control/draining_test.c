@@ -337,3 +337,23 @@ TEST(failure_of_a_waiting_shard_leaves_the_old_instance_untouched)
     check_snapshot(&w);
     world_free(&w);
 }
+
+TEST(new_shards_do_not_wait_for_an_old_instance_that_is_quarantined_while_it_drains)
+{
+    struct world w;
+    start(&w, KEYED(1));
+    CHECK_INT(world_put(&w, KEYED(2), NULL), 0);
+    const struct instance *old = world_instance(&w, "p"), *first = world_instance(&w, "p#0");
+    for (uint32_t step = 0; step < 2; step++) world_settle(&w);
+    report(&w, old, RUN_CRASHED);
+    report(&w, old, RUN_FAILED);
+    world_advance(&w, 1000);
+    CHECK(world_run(&w) > 0);
+    CHECK(instance_is_draining(old) && instance_awaits_predecessors(first, first->current.epoch));
+    report(&w, old, RUN_CRASHED);
+    CHECK(!instance_awaits_predecessors(first, first->current.epoch));
+    check_snapshot(&w);
+    world_settle(&w);
+    CHECK(world_instance(&w, "p") == NULL);
+    world_free(&w);
+}
