@@ -29,6 +29,8 @@ static void retire(struct change *change, struct instance *instance, const char 
     uint32_t count = 0;
     health_keep_losses(instance);
     if (instance->reshard == RESHARD_PREDECESSOR) {
+        /* The state no longer changes, so the standby's copy stays in sync even if it is only in memory. */
+        if (instance->standby.worker != NULL) standby_release(change, instance);
         instance_unplace(change, instance, INSTANCE_STOPPED, why);
         return;
     }

@@ -163,6 +163,34 @@ def test_new_shards_wait_for_the_backlog_of_a_slow_sink(is_killed):
     server.stop()
 
 
+@pytest.mark.parametrize("has_disk", [False], ids=["in-memory"])
+def test_standby_provides_the_state_of_a_stopped_shard(has_disk):
+    """One old shard waits for its sink. The other has stopped, and then its worker loses the state."""
+    is_released = threading.Event()
+    server = Server(respond=lambda _seq, _number: (is_released.wait(30), 200)[1])
+    source = PROGRAM.replace('"out/sums"', '"out/sums", qos: 2')
+    source += f"stream Hook = Sums.where(seq % {SENSORS} == 1).to(hook)\n"
+    with Cluster(coordinators=1, workers=2, worker_flags=[] if has_disk else ["--state-dir", "off"]) as cluster:
+        hook = {"name": "hook", "connector_type": "http", "params": {"url": f"http://127.0.0.1:{server.port}/"}}
+        assert cluster.api().post("connectors", hook).status == 201
+        sums, events = deploy(cluster, 2, source)
+        wait_until(lambda: all((p["standby"] or {}).get("in_sync") for p in instances(cluster)), 30, "the standbys")
+        holders = {p["pipeline_id"]: cluster.worker(p["worker_id"]) for p in instances(cluster)}
+        events.publish(LENGTH * SENSORS).wait_acked()
+        cluster.api().put("pipeline-groups/g?wait=0&allow_duplicates=true", group(3, source)).require_success()
+        wait_until(lambda: any(p["status"] == "Stopped" for p in instances(cluster)), what="an old shard to stop")
+        (stopped,) = [p["pipeline_id"] for p in instances(cluster) if p["status"] == "Stopped"]
+        holder = holders[stopped]
+        holder.kill()
+        (cluster.folder / "perun-state" / holder.id / f"{stopped}.journal").unlink(missing_ok=not has_disk)
+        holder.start()
+        wait_until(lambda: holder.api.get("/readyz").status == 200, 30, "the worker to restart")
+        is_released.set()
+        wait_for_shards(cluster, 3)
+        check_exact(cluster, sums, events)
+    server.stop()
+
+
 def test_standby_of_a_new_replica_has_its_partitions():
     source = PROGRAM.replace('"out/sums"', '"out/sums", qos: 2')
     with Cluster(coordinators=1, workers=3) as cluster:
