@@ -109,6 +109,7 @@ struct run_predecessor {
     bool is_same_program;
     bool has_state;
     const char *url; /* Where to download the state. NULL if no worker with a copy is connected. */
+    const char *standby_url; /* A second in-sync copy, for the case that the first is missing or damaged. Optional. */
     bool is_awaited; /* A disconnected worker has a copy, so a missing URL does not mean that the state is lost. */
 };
 struct run_reshard {

@@ -81,6 +81,7 @@ static const struct wire_field predecessor_rows[] = {
     {.key = "same_program", WIRE_BOOL, AT(run_predecessor, is_same_program)},
     {.key = "has_state", WIRE_BOOL, AT(run_predecessor, has_state)},
     {.key = "url", WIRE_STRING, AT(run_predecessor, url), .max = 2 * LIMIT_URL_BYTES_MAX},
+    {.key = "standby_url", WIRE_STRING, AT(run_predecessor, standby_url), .max = 2 * LIMIT_URL_BYTES_MAX},
     {.key = "awaited", WIRE_BOOL, AT(run_predecessor, is_awaited)},
 };
 static const struct wire_fields predecessor_fields = WIRE_FIELDS(run_predecessor, predecessor_rows);

@@ -160,22 +160,29 @@ static struct run_standby target_of(const struct instance *instance, uint64_t ep
                                 .url = arena_text(arena, text_builder_view(&url)).data};
 }
 
+/* Returns the URL of a stopped predecessor's copy, or NULL if that copy is unavailable. */
+static const char *share_url(const struct control *control, const struct instance *old, const struct copy_role *role,
+                             struct arena *arena)
+{
+    const struct worker *worker = copies_reachable_worker(control, old, role->worker);
+    if (old->status != INSTANCE_STOPPED || worker == NULL || worker->address == NULL) return NULL;
+    OWNED(text_builder) url = {0};
+    append_url(old, worker, "state", role->epoch, old->last_epoch + 1, &url);
+    return arena_text(arena, text_builder_view(&url)).data;
+}
+
 static struct run_predecessor predecessor_of(const struct control *control, const struct instance *old,
                                              const struct spec_pipeline *pipeline, struct arena *arena)
 {
-    OWNED(text_builder) url = {0};
-    const struct worker *worker = old->status == INSTANCE_STOPPED ? copies_source(control, old) : NULL;
-    if (worker != NULL && worker->address != NULL) {
-        const struct copy_role *role =
-            copy_role_is(&old->copies.primary, worker->id) ? &old->copies.primary : &old->copies.standby;
-        append_url(old, worker, "state", role->epoch, old->last_epoch + 1, &url);
-    }
+    const char *primary = share_url(control, old, &old->copies.primary, arena),
+               *standby = share_url(control, old, &old->copies.standby, arena);
     return (struct run_predecessor){.pipeline_id = old->pipeline_id,
                                     .shard = old->shard,
                                     .is_same_program =
                                         old->has_run && strcmp(instance_spec(old)->source, pipeline->source) == 0,
                                     .has_state = old->reshard == RESHARD_PREDECESSOR && copies_are_needed(old),
-                                    .url = url.length == 0 ? NULL : arena_text(arena, text_builder_view(&url)).data,
+                                    .url = primary != NULL ? primary : standby,
+                                    .standby_url = primary != NULL ? standby : NULL,
                                     .is_awaited = copies_awaited_holder(control, old) != NULL};
 }
 

@@ -163,7 +163,7 @@ def test_new_shards_wait_for_the_backlog_of_a_slow_sink(is_killed):
     server.stop()
 
 
-@pytest.mark.parametrize("has_disk", [False], ids=["in-memory"])
+@pytest.mark.parametrize("has_disk", [False, True], ids=["in-memory", "lost-journal"])
 def test_standby_provides_the_state_of_a_stopped_shard(has_disk):
     """One old shard waits for its sink. The other has stopped, and then its worker loses the state."""
     is_released = threading.Event()

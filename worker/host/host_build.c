@@ -67,6 +67,7 @@ static struct run_reshard copy_reshard(struct arena *arena, struct run_reshard r
         to->pipeline_id = copy_cstr(arena, to->pipeline_id);
         to->shard = copy_cstr(arena, to->shard);
         to->url = copy_cstr(arena, to->url);
+        to->standby_url = copy_cstr(arena, to->standby_url);
     }
     for (uint32_t i = 0; i < reshard.filters_count; i++) filters[i] = copy_cstr(arena, reshard.filters[i]);
     reshard.predecessors = predecessors;

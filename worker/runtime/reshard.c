@@ -30,6 +30,7 @@ static void add_share(struct instance *instance, const struct run_assignment *sp
     reshard->shares[reshard->shares_count++] = (struct reshard_share){
         .name = mem_strdup(predecessor->shard != NULL ? predecessor->shard : "the undivided pipeline"),
         .url = predecessor->url == NULL ? NULL : mem_strdup(predecessor->url),
+        .standby_url = predecessor->standby_url == NULL ? NULL : mem_strdup(predecessor->standby_url),
         .is_awaited = predecessor->is_awaited,
         .keys = {.kind = takes_all ? SHARD_NONE : shard_kind_of(spec->shard),
                  .filter = text_of(reshard->shard),
@@ -84,6 +85,7 @@ void reshard_free(struct reshard *reshard)
     for (uint32_t i = 0; i < reshard->shares_count; i++) {
         free(reshard->shares[i].name);
         free(reshard->shares[i].url);
+        free(reshard->shares[i].standby_url);
     }
     free(reshard->shares);
     free(reshard->shard);
@@ -93,13 +95,24 @@ void reshard_free(struct reshard *reshard)
 
 /* ---- Importing ---- */
 
-void reshard_skip(struct instance *instance, const char *why)
+static void skip_share(struct reshard *reshard, const char *why)
 {
-    struct reshard *reshard = &instance->reshard;
     if (reshard->failure.length == 0)
         text_append_format(&reshard->failure, "the shards changed without the state of \"%s\": %s",
                            reshard->shares[reshard->imported].name, why);
     reshard->imported++;
+}
+
+void reshard_skip(struct instance *instance, const char *why)
+{
+    struct reshard_share *share = &instance->reshard.shares[instance->reshard.imported];
+    if (share->standby_url == NULL) {
+        skip_share(&instance->reshard, why);
+        return;
+    }
+    free(share->url);
+    share->url = share->standby_url;
+    share->standby_url = NULL;
 }
 
 void reshard_import(struct instance *instance, struct bytes snapshot)
@@ -111,7 +124,7 @@ void reshard_import(struct instance *instance, struct bytes snapshot)
                               &reshard->reset_streams) == 0)
         reshard->imported++;
     else
-        reshard_skip(instance, "the state cannot be read");
+        skip_share(reshard, "the state cannot be read");
 }
 
 void reshard_finish(struct instance *instance)

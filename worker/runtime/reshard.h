@@ -9,7 +9,7 @@ struct instance;
 
 struct reshard_share { /* The state of a predecessor that may have keys of this instance. */
     char *name; /* For messages. */
-    char *url;
+    char *url, *standby_url; /* See run_predecessor. */
     bool is_awaited; /* See run_predecessor. */
     struct pipeline_share keys;
 };
@@ -28,8 +28,9 @@ struct reshard {
 void reshard_init(struct instance *instance, const struct run_assignment *spec);
 void reshard_free(struct reshard *reshard);
 
-/* These two handle the share `imported`, and advance to the next. `snapshot` is from instance_write_state. */
+/* Imports the share `imported`, and advances to the next. `snapshot` is from instance_write_state. */
 void reshard_import(struct instance *instance, struct bytes snapshot);
+/* Skips the copy at the share's URL. Continues with the standby's copy if there is one, or else with the next share. */
 void reshard_skip(struct instance *instance, const char *why);
 /* Call after the last share. Outputs of the timers that were due in any share are buffered, as on a standby. */
 void reshard_finish(struct instance *instance);
