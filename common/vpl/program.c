@@ -236,25 +236,6 @@ bool program_connector_has(const struct program_connector *connector, enum conne
     return connector_has_capability(connector->kind, &params, capability);
 }
 
-/* Returns true if `a` has the same type as `b` and all of b's connection parameters. */
-static bool includes_connection(const struct program_connector *a, const struct program_connector *b)
-{
-    static const char *const topic_params[] = {PROGRAM_TOPIC_PARAMS};
-    for (uint32_t i = 0; i < b->params_count; i++) {
-        bool is_topic_param = false;
-        for (size_t k = 0; k < ARRAY_COUNT(topic_params); k++)
-            is_topic_param |= text_is(b->params[i].name, topic_params[k]);
-        if (!is_topic_param && !text_equal(program_connector_param(a, b->params[i].name), b->params[i].value))
-            return false;
-    }
-    return text_equal(a->kind, b->kind);
-}
-
-bool program_shares_connection(const struct program_connector *a, const struct program_connector *b)
-{
-    return includes_connection(a, b) && includes_connection(b, a);
-}
-
 /* True if a .to uses a connector with `capability`, or has a `qos` of at least `delivery`. */
 static bool has_sink(const struct program *program, enum connector_capability capability, uint8_t delivery)
 {
@@ -345,12 +326,6 @@ static uint32_t add_sources(const struct program *program, struct program_subscr
                 count = add_subscription(
                     all, count, subscription_of(&input->from, program->connectors[input->from.connector].topics));
         }
-    return count;
-}
-
-uint32_t program_count_subscribed(const struct program_subscription *all, uint32_t count)
-{
-    while (count > 0 && all[count - 1].query != NULL) count--;
     return count;
 }
 

@@ -802,8 +802,6 @@ bool program_numbers_outputs(const struct program *program);
 bool program_connector_has(const struct program_connector *connector, enum connector_capability capability);
 /* Returns the parameter's value, or an empty string if it is not set. */
 struct text program_connector_param(const struct program_connector *connector, struct text name);
-/* True if the connectors differ at most in PROGRAM_TOPIC_PARAMS. */
-bool program_shares_connection(const struct program_connector *a, const struct program_connector *b);
 
 struct program_subscription { /* A broker subscription. Its strings are borrowed from the program. */
     uint32_t connector;
@@ -819,8 +817,6 @@ struct program_subscription { /* A broker subscription. Its strings are borrowed
 /* Returns the subscriptions that the program needs. Filters covered by a wider one are omitted, because a broker may
  * deliver a message once per matching subscription. The caller frees the array. */
 struct program_subscription *program_subscriptions(const struct program *program, uint32_t *count);
-/* Returns the number of broker subscriptions in such an array. They precede the queries. */
-uint32_t program_count_subscribed(const struct program_subscription *all, uint32_t count);
 bool program_subscription_covers(const struct program_subscription *subscription, const struct program_from *from);
 
 /* Appends advice on how to make the source of `stream` accept messages of `type`. */

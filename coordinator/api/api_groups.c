@@ -273,6 +273,10 @@ static bool check_shard_changes(struct request *req, const struct put *put, cons
         if (obstacle != NULL)
             request_fail(req, 409, "shards_busy", "The shards of pipeline '%s' cannot change while %s", pipeline->name,
                          obstacle);
+        else if (changes[i] == SHARDS_REPLACED_WITH_LOSS)
+            request_fail(req, 422, "invalid_spec",
+                         "In pipeline '%s', " COMPILE_LOSS_ERROR ". Remove `client` from its sources first",
+                         pipeline->name);
         else if (changes[i] == SHARDS_REPLACED_WITH_DUPLICATES && !allows_duplicates)
             request_fail(req, 409, "confirmation_required",
                          "Pipeline '%s' is stateful, and " COMPILE_DUPLICATES_WARNING

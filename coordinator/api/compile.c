@@ -339,6 +339,17 @@ static bool reads_only_logs(const struct program *program)
     return source == NULL || program_connector_has(source, CONNECTOR_LOG);
 }
 
+static bool has_source_that_acks_early(const struct program *program)
+{
+    uint32_t count;
+    bool acks_early = false;
+    struct program_subscription *all = program_subscriptions(program, &count);
+    for (uint32_t i = 0; i < count; i++)
+        acks_early |= program_connector_has(&program->connectors[all[i].connector], CONNECTOR_ACKS_EARLY);
+    free(all);
+    return acks_early;
+}
+
 /* Reports the state that is lost if pipeline `at` of `spec` replaces the deployed pipeline of the same name. */
 static enum shard_change put_state_losses(const struct loss_report *report, const struct control *control,
                                           const struct spec *spec, uint32_t at, const struct vpl_options *options)
@@ -365,8 +376,10 @@ static enum shard_change put_state_losses(const struct loss_report *report, cons
     }
     if (!division.is_replaced) return SHARDS_KEPT;
     if (reads_only_logs(report->program)) return SHARDS_REPLACED;
+    bool loses_messages = has_source_that_acks_early(report->program);
     put_state_message(&(struct loss_report){report->diagnostics, NULL, report->pipeline, report->program}, DIAG_WARNING,
-                      TEXT(""), NULL, COMPILE_DUPLICATES_WARNING);
+                      TEXT(""), NULL, loses_messages ? COMPILE_LOSS_ERROR : COMPILE_DUPLICATES_WARNING);
+    if (loses_messages) return SHARDS_REPLACED_WITH_LOSS;
     return division.is_stateful ? SHARDS_REPLACED_WITH_DUPLICATES : SHARDS_REPLACED;
 }
 

@@ -10,8 +10,10 @@ enum shard_change {
     SHARDS_KEPT, /* No instance takes over input of another. */
     SHARDS_REPLACED,
     SHARDS_REPLACED_WITH_DUPLICATES, /* The state may count messages twice, so the user must confirm the change. */
+    SHARDS_REPLACED_WITH_LOSS, /* A source acknowledges on receipt, so a waiting shard would lose its messages. */
 };
 #define COMPILE_DUPLICATES_WARNING "messages that are published while the shards change may be processed twice"
+#define COMPILE_LOSS_ERROR "the shards cannot change with `client: \"paho\"`, which would lose messages"
 
 struct compiled { /* Free with compiled_free. */
     struct arena arena;

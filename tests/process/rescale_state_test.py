@@ -98,6 +98,14 @@ def check_exact(cluster, sums, events):
     ), "the first unexpected results and the first missing results"
 
 
+def wait_for_release_of_old_copies(cluster):
+    current = {p["pipeline_id"] for p in instances(cluster)}
+    wait_until(
+        lambda: {path.stem for path in cluster.folder.glob("perun-state/*/*.journal")} == current,
+        what="the old copies to be released",
+    )
+
+
 def reset_causes(cluster, count):
     wait_until(lambda: len(cluster.events_of("state_lost")) >= count, 30, "the replicas to report a state reset")
     return {e["why"] for e in cluster.events_of("state_lost")}
@@ -114,7 +122,7 @@ def test_every_key_keeps_its_state_and_needs_only_the_topics_of_the_rules():
             events.publish(3 * SENSORS + 11).wait_acked()
             assert rescale(cluster, replicas) == []
         check_exact(cluster, sums, events)
-        wait_until(lambda: not list(cluster.folder.glob("perun-state/*/*@*")), what="the old copies to be released")
+        wait_for_release_of_old_copies(cluster)
 
 
 def test_change_is_refused_without_confirmation_and_during_a_pause():
@@ -128,6 +136,14 @@ def test_change_is_refused_without_confirmation_and_during_a_pause():
         response = api.put("pipeline-groups/g?allow_duplicates=true", group(3, PROGRAM))
         assert (response.status, response.json["code"]) == (409, "shards_busy")
         api.post("pipeline-groups/g/resume?wait=9").require_success()
+        check_exact(cluster, sums, events)
+
+
+def test_change_is_refused_for_a_source_that_acknowledges_on_receipt():
+    with Cluster(coordinators=1, workers=1) as cluster:
+        sums, events = deploy(cluster, 2, client="paho")
+        response = cluster.api().put("pipeline-groups/g?allow_duplicates=true", group(3, PROGRAM))
+        assert response.status == 422 and "paho" in response.json["error"]
         check_exact(cluster, sums, events)
 
 
@@ -212,10 +228,9 @@ def test_standby_of_a_new_replica_has_its_partitions():
     [
         (PROGRAM + 'stream A = Other.from(mq, topic: "a/+")\nstream B = Other.from(mq, topic: "+/b")\n', {}),
         (PROGRAM.replace("partition_by(sensor)", "partition_by([sensor, 1])"), {}),
-        (PROGRAM, {"client": "paho"}),
         (PROGRAM, {"clean": "true"}),
     ],
-    ids=["several-connections", "composite-key", "paho", "clean"],
+    ids=["several-connections", "composite-key", "clean"],
 )
 def test_state_is_kept_with_any_input(source, connector):
     with Cluster(coordinators=1, workers=1) as cluster:

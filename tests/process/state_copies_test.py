@@ -303,7 +303,7 @@ def test_replica_waits_for_its_share_of_a_rescale():
             del worker.flags[-2:]
             worker.start()
         rescaling.check_exact(cluster, sums, events)
-        wait_until(lambda: not list(cluster.folder.glob("perun-state/*/*@*")), what="the old copies to be released")
+        rescaling.wait_for_release_of_old_copies(cluster)
 
 
 def restart_with_full_disk(worker, disk):
