@@ -190,7 +190,6 @@ enum vpl_kind check_expr(struct checker *c, struct scope *scope, struct expr *ex
 enum vpl_kind check_field(struct checker *c, const struct scope *scope, struct name name);
 void check_condition(struct checker *c, struct scope *scope, struct expr *expr);
 bool check_is_function(const struct checker *c, struct text name); /* True for a user-defined or built-in function. */
-bool check_is_builtin(struct text name);
 /* Gets the value of a literal, or of a global that is set to a literal and never reassigned. Returns false for other
  * expressions. */
 bool check_constant(const struct checker *c, const struct expr *expr, struct constant *out);

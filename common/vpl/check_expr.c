@@ -305,27 +305,6 @@ void check_loop_condition(struct checker *c, const struct scope *scope, const st
  */
 
 /* ---- Function calls ---- */
-struct builtin_name {
-    const char *name;
-    enum builtin builtin;
-};
-
-static const struct builtin_name names[] = {
-#define X(name, text, ...) {text, name},
-#include "common/vpl/builtins.def"
-#undef X
-#define X(name, text) {text, name},
-#include "common/vpl/builtin_aliases.def"
-#undef X
-};
-
-static const struct builtin_name *find_builtin(struct text name)
-{
-    for (uint32_t i = 0; i < ARRAY_COUNT(names); i++)
-        if (text_is(name, names[i].name)) return &names[i];
-    return NULL;
-}
-
 static const char *signature_of(struct checker *c, const struct fn_decl *function)
 {
     OWNED(text_builder) out = {0};
@@ -380,7 +359,10 @@ static enum vpl_kind check_function_call(struct checker *c, struct scope *scope,
 static void unknown_function(struct checker *c, const struct expr *call)
 {
     struct suggest suggest = suggest_start(c->front, call->name);
-    for (uint32_t i = 0; i < ARRAY_COUNT(names); i++) suggest_offer(&suggest, text_of(names[i].name));
+    for (uint32_t i = 0; i < BUILTIN_COUNT; i++) suggest_offer(&suggest, text_of(builtin_infos[i].name));
+#define X(builtin, alias) suggest_offer(&suggest, TEXT(alias));
+#include "common/vpl/builtin_aliases.def"
+#undef X
     check_suggest_keys(&suggest, &c->functions);
     const char *equivalent = suggest_equivalent(FOREIGN_FUNCTION, call->name),
                *hint = equivalent != NULL ? equivalent : check_aggregate_hint(c, call->name);
@@ -397,14 +379,9 @@ static void check_reading_input(struct checker *c, struct scope *scope, const st
         scope->function->reads = front_format(c->front, "%.*s()", TEXT_ARGS(call->name));
 }
 
-bool check_is_builtin(struct text name)
-{
-    return find_builtin(name) != NULL;
-}
-
 bool check_is_function(const struct checker *c, struct text name)
 {
-    return map_get(&c->functions, name) != NULL || find_builtin(name) != NULL;
+    return map_get(&c->functions, name) != NULL || builtin_find(name) != BUILTIN_COUNT;
 }
 
 /* Checks a call and returns its result type. A user-defined function shadows a built-in with the same name. */
@@ -416,12 +393,12 @@ static enum vpl_kind check_call(struct checker *c, struct scope *scope, struct e
     struct fn_decl *function = map_get(&c->functions, call->name);
     if (function != NULL) return check_function_call(c, scope, call, function);
     if (check_loop_aggregate(c, scope, call)) return KIND_UNKNOWN;
-    const struct builtin_name *builtin = find_builtin(call->name);
-    if (builtin == NULL) {
+    enum builtin builtin = builtin_find(call->name);
+    if (builtin == BUILTIN_COUNT) {
         unknown_function(c, call);
         return KIND_UNKNOWN;
     }
-    call->builtin = builtin->builtin;
+    call->builtin = builtin;
     const struct builtin_info *info = &builtin_infos[call->builtin];
     if (call->operands.count < info->args_min || call->operands.count > info->args_max)
         report_argument_count(c, call, info->args_min, info->args_max, info->signature);

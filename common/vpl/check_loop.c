@@ -106,7 +106,7 @@ bool check_loop_aggregate(struct checker *c, const struct scope *scope, struct e
         return true;
     }
     bool is_arithmetic = argument->kind == EXPR_CHAIN && argument->links.items[0].opcode != OP_COALESCE;
-    if (!is_arithmetic && check_is_builtin(call->name)) return false; /* The argument may be an array. */
+    if (!is_arithmetic && builtin_find(call->name) != BUILTIN_COUNT) return false; /* The argument may be an array. */
     report(c->front, E073, argument->at, "use other values outside the call, as in `max(b.v) - a.v`",
            "an aggregate over the repeated step `%.*s` can only read fields of that step", TEXT_ARGS(loop.name->name));
     return true;

@@ -18,6 +18,17 @@ const struct aggregate_info aggregate_infos[] = {
 };
 const uint32_t aggregate_infos_count = ARRAY_COUNT(aggregate_infos);
 
+enum builtin builtin_find(struct text name)
+{
+    for (uint32_t i = 0; i < BUILTIN_COUNT; i++)
+        if (text_is(name, builtin_infos[i].name)) return (enum builtin)i;
+#define X(builtin, alias) \
+    if (text_is(name, alias)) return builtin;
+#include "common/vpl/builtin_aliases.def"
+#undef X
+    return BUILTIN_COUNT;
+}
+
 uint32_t builtin_find_param(uint32_t builtin, enum argument_type type)
 {
     for (uint32_t i = 0; i < BUILTIN_TYPED_PARAMS_MAX; i++)

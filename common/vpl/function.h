@@ -62,6 +62,7 @@ static inline bool builtin_has(uint32_t builtin, uint32_t flags)
 {
     return (builtin_infos[builtin].flags & flags) != 0;
 }
+enum builtin builtin_find(struct text name); /* Also accepts aliases. Returns BUILTIN_COUNT for an unknown name. */
 /* Returns the position of the first parameter that has exactly this type, or UINT32_MAX. */
 uint32_t builtin_find_param(uint32_t builtin, enum argument_type type);
 

@@ -1,6 +1,5 @@
 /* Parses expressions by recursive descent over the precedence levels. Operators of equal precedence form one flat
  * chain, so a long expression does not produce a deep tree. */
-#include "common/vpl/check.h"
 #include "common/vpl/parser.h"
 
 /* ---- Argument lists of operators, sources and connectors ---- */
@@ -271,7 +270,7 @@ static bool parse_method(struct parser *p, struct expr *base)
 {
     const struct token *name = parser_peek_at(p, 1);
     const char *hint = suggest_equivalent(FOREIGN_FUNCTION, name->text);
-    if (check_is_builtin(name->text))
+    if (builtin_find(name->text) != BUILTIN_COUNT)
         hint = front_format(p->front, "write `%.*s(x)`, not `x.%.*s()`", TEXT_ARGS(name->text), TEXT_ARGS(name->text));
     if (hint == NULL) hint = "VPL has no methods; pass the value to a function instead";
     report(p->front, E050, name->at, hint, "cannot call `.%.*s` as a method", TEXT_ARGS(name->text));

@@ -159,6 +159,12 @@ static int apply_pruned(struct change *change, const struct command_pruned *cmd)
     return 0;
 }
 
+static int apply_request_recorded(struct change *change, const struct command_request_recorded *cmd)
+{
+    (void)cmd;
+    return idempotency_record_response(change->c, change->cmd, change->index);
+}
+
 static int dispatch(struct change *change)
 {
     const struct command *cmd = change->cmd;
@@ -177,9 +183,9 @@ int control_apply(struct control *c, uint64_t index, const struct command *cmd)
 {
     INVARIANT(index > c->applied_index);
     struct change change = {.c = c, .index = index, .cmd = cmd};
-    int rc = idempotency_check(&change);
+    int rc = idempotency_check(c, cmd);
     if (rc == 0) rc = dispatch(&change);
-    if (rc == 0) idempotency_claim(&change);
+    if (rc == 0) idempotency_claim(c, cmd);
     c->applied_index = index;
     c->applied_at_ms = cmd->at_ms;
     return rc;

@@ -4,7 +4,8 @@
 #include <stdlib.h>
 
 #include "common/base/mem.h"
-#include "coordinator/control/machine.h"
+#include "coordinator/control/snapshot_fields.h"
+#include "coordinator/control/state_internal.h"
 
 /* ---- Lookup ---- */
 
@@ -98,60 +99,62 @@ static struct idempotency_record *request_new(void)
     return request;
 }
 
-static const char *actor_of(const struct change *change)
+static const char *actor_of(const struct command *command)
 {
-    return change->cmd->actor == NULL ? "system" : change->cmd->actor;
+    return command->actor == NULL ? "system" : command->actor;
 }
 
-static struct idempotency_record *add_record(struct change *change, const char *key, uint64_t hash, const char *subject)
+static struct idempotency_record *add_record(struct control *c, const struct command *command, const char *key,
+                                             uint64_t hash, const char *subject)
 {
     struct idempotency_record *request = request_new();
-    request->actor = mem_strdup(actor_of(change));
+    request->actor = mem_strdup(actor_of(command));
     request->key = mem_strdup(key);
     request->hash = hash;
-    request->at_ms = change->cmd->at_ms;
+    request->at_ms = command->at_ms;
     mem_replace(&request->subject, subject);
-    insert(change->c, request);
-    evict_old(change->c, change->cmd->at_ms);
+    insert(c, request);
+    evict_old(c, command->at_ms);
     return request;
 }
 
 /* ---- Apply ---- */
 
-static struct idempotency_record *find_unexpired(struct change *change, const char *key)
+static struct idempotency_record *find_unexpired(struct control *c, const struct command *command, const char *key)
 {
-    struct idempotency_record *request = find(change->c, actor_of(change), key);
-    if (request == NULL || !is_expired(change->c, request, change->cmd->at_ms)) return request;
-    evict(change->c, request);
+    struct idempotency_record *request = find(c, actor_of(command), key);
+    if (request == NULL || !is_expired(c, request, command->at_ms)) return request;
+    evict(c, request);
     return NULL;
 }
 
-int idempotency_check(struct change *change)
+int idempotency_check(struct control *c, const struct command *command)
 {
-    const struct command_claim *claim = &change->cmd->claim;
-    return claim->key != NULL && find_unexpired(change, claim->key) != NULL ? ERR_REPEATED : 0;
+    const struct command_claim *claim = &command->claim;
+    return claim->key != NULL && find_unexpired(c, command, claim->key) != NULL ? ERR_REPEATED : 0;
 }
 
-void idempotency_claim(struct change *change)
+void idempotency_claim(struct control *c, const struct command *command)
 {
-    const struct command_claim *claim = &change->cmd->claim;
-    if (claim->key != NULL) add_record(change, claim->key, claim->hash, claim->subject);
+    const struct command_claim *claim = &command->claim;
+    if (claim->key != NULL) add_record(c, command, claim->key, claim->hash, claim->subject);
 }
 
 /* Status 0 only marks the request as started. It is used for requests whose effect is not a replicated command. */
-int apply_request_recorded(struct change *change, const struct command_request_recorded *cmd)
+int idempotency_record_response(struct control *c, const struct command *command, uint64_t index)
 {
+    const struct command_request_recorded *cmd = &command->request_recorded;
     if (cmd->key == NULL) return ERR_INVALID;
-    struct idempotency_record *request = find_unexpired(change, cmd->key);
+    struct idempotency_record *request = find_unexpired(c, command, cmd->key);
     if (request != NULL && (request->hash != cmd->hash || request->status != 0 || cmd->status == 0))
         return ERR_REPEATED;
-    if (request == NULL) request = add_record(change, cmd->key, cmd->hash, cmd->subject);
+    if (request == NULL) request = add_record(c, command, cmd->key, cmd->hash, cmd->subject);
     request->status = cmd->status;
-    request->response_index = change->index;
+    request->response_index = index;
     mem_replace(&request->etag, cmd->etag);
     mem_replace(&request->location, cmd->location);
     mem_replace(&request->body, cmd->body);
-    if (request->body != NULL) count_body(change->c, request);
+    if (request->body != NULL) count_body(c, request);
     return 0;
 }
 

@@ -232,10 +232,6 @@ enum handover_event {
 };
 void handover_step(struct change *change, struct instance *instance, enum handover_event event);
 
-/* ---- idempotency.c ---- */
-int idempotency_check(struct change *change); /* Returns ERR_REPEATED if the command's key was already used. */
-void idempotency_claim(struct change *change); /* Records the key after the command has succeeded. */
-
 /* ---- quarantine.c ---- */
 /* Counts an out-of-memory crash against each instance on the worker, and quarantines the cause if it can be identified.
  * Call before the failover. */
@@ -313,7 +309,6 @@ int apply_assigned(struct change *change, const struct command_assigned *cmd);
 int apply_reported(struct change *change, const struct command_reported *cmd);
 int apply_copies_listed(struct change *change, const struct command_copies_listed *cmd);
 int apply_state_awaited(struct change *change, const struct command_state_awaited *cmd);
-int apply_request_recorded(struct change *change, const struct command_request_recorded *cmd);
 int apply_rollout_failed(struct change *change, const struct command_rollout_failed *cmd);
 int apply_migration_finished(struct change *change, const struct command_migration_finished *cmd);
 

@@ -1,7 +1,7 @@
 /* Functions of the state layer that are private to coordinator/control. */
 #pragma once
 
-#include "coordinator/control/state.h"
+#include "coordinator/control/command.h"
 
 /* ---- objects.c ---- */
 /* Appends a slot for the caller to fill. The slot owns no memory. */
@@ -40,5 +40,10 @@ struct unreachable_connector *worker_find_unreachable(const struct worker *worke
                                                       const char *connector);
 
 /* ---- idempotency.c ---- */
+/* Returns ERR_REPEATED if the command's key was already used. */
+int idempotency_check(struct control *c, const struct command *command);
+void idempotency_claim(struct control *c, const struct command *command); /* Call after the command has succeeded. */
+/* Applies COMMAND_REQUEST_RECORDED at log index `index`. */
+int idempotency_record_response(struct control *c, const struct command *command, uint64_t index);
 int idempotency_restore(struct control *c, const struct json *line);
 void idempotency_free(struct control *c);

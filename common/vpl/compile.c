@@ -1,0 +1,146 @@
+/* Runs the compiler passes, and warns of problems that only the compiled program shows. */
+#include "common/base/mem.h"
+#include "common/vpl/check.h"
+#include "common/vpl/emit.h"
+#include "common/vpl/expand.h"
+#include "common/vpl/feedback.h"
+#include "common/vpl/lexer.h"
+#include "common/vpl/parser.h"
+#include "common/vpl/program_time.h"
+
+#define FRONT_BLOCK_BYTES (64u << 10)
+
+/* Returns the full position of the .to for `sink`. The compiled sink stores only the line and column. */
+static struct position sink_position(const struct stream_decl *stream, const struct program_sink *sink)
+{
+    uint32_t i = 0;
+    while (stream->ops.items[i].name.at.line != sink->line || stream->ops.items[i].name.at.column != sink->column) i++;
+    return stream->ops.items[i].name.at;
+}
+
+static void warn_of_feedback(struct front *front, const struct ast *ast, const struct program *program)
+{
+    struct feedback found[LIMIT_VPL_DIAGNOSTICS_MAX];
+    uint32_t count = feedback_find(&program, 1, 1, found, ARRAY_COUNT(found));
+    for (uint32_t i = 0; i < count; i++) {
+        struct position at = sink_position(ast->streams.items[found[i].stream - program->streams], found[i].sink);
+        struct text name = found[i].stream->name, receiver = found[i].receiver->name;
+        if (found[i].receiver == found[i].stream)
+            report(front, W040, at, NULL, "feedback loop: `%.*s` receives its own output", TEXT_ARGS(name));
+        else
+            report(front, W040, at, NULL, "feedback loop: `%.*s` receives its own output through `%.*s`",
+                   TEXT_ARGS(name), TEXT_ARGS(receiver));
+    }
+}
+
+static void warn_of_mismatches(struct front *front, const struct ast *ast, const struct program *program)
+{
+    struct feedback_mismatch found[LIMIT_VPL_DIAGNOSTICS_MAX];
+    uint32_t count = feedback_find_mismatches(&program, 1, 1, found, ARRAY_COUNT(found));
+    for (uint32_t i = 0; i < count; i++) {
+        OWNED(text_builder) message = {0}, hint = {0};
+        struct position at = ast->streams.items[found[i].link.receiver - program->streams]->step.source.at;
+        feedback_describe_mismatch(&found[i], "", "", &message, &hint);
+        report(front, W042, at, front_format(front, "%s", text_builder_cstr(&hint)), "%s", text_builder_cstr(&message));
+    }
+}
+
+/* With event time, only events move the watermark unless a source sets `idle:`. */
+static void warn_of_silence(struct front *front, const struct ast *ast, const struct program *program)
+{
+    bool has_time = false;
+    for (uint32_t s = 0; s < ast->streams.count; s++) {
+        if (ast->streams.items[s]->from.idle_ms > 0) return;
+        has_time |= ast->streams.items[s]->time != NULL;
+    }
+    for (uint32_t s = 0; has_time && s < program->streams_count; s++) {
+        const struct program_operator *op = program->streams[s].operators,
+                                      *end = op + program->streams[s].operators_count;
+        while (op < end && !program_measures_silence(op)) op++;
+        if (op == end) continue;
+        report(front, W035, ast->streams.items[s]->name.at, "add `idle: 30s` to `.from`",
+               "%s cannot time out while no events arrive, because with `time:` only events advance the watermark",
+               op->kind == OPERATOR_DEBOUNCE ? "`debounce`"
+               : op->kind == OPERATOR_WINDOW ? "the session window"
+                                             : "the absence pattern");
+    }
+}
+
+static bool measures_time(const struct program_operator *op)
+{
+    for (uint32_t i = 0; op->kind == OPERATOR_MATCH && i < op->match->steps_count; i++)
+        if (op->match->steps[i].within_ms > 0) return true;
+    if (op->kind == OPERATOR_WINDOW && (program_window_has_bounds(op->window) || op->window->is_time_weighted))
+        return true;
+    return op->kind == OPERATOR_JOIN || op->kind == OPERATOR_THROTTLE || program_measures_silence(op);
+}
+
+/* Returns a stream at or downstream of the feeds that measures time, or NULL. `seen` is indexed by stream. */
+static const struct program_stream *find_timed(const struct program *program, const struct program_feed *feeds,
+                                               uint32_t count, bool *seen)
+{
+    for (uint32_t f = 0; f < count; f++) {
+        const struct program_stream *stream = &program->streams[feeds[f].stream];
+        if (seen[feeds[f].stream] || program_is_table_input(stream, feeds[f].input)) continue;
+        seen[feeds[f].stream] = true;
+        for (uint32_t i = 0; i < stream->operators_count; i++)
+            if (measures_time(&stream->operators[i])) return stream;
+        stream = find_timed(program, stream->consumers, stream->consumers_count, seen);
+        if (stream != NULL) return stream;
+    }
+    return NULL;
+}
+
+/* A source feeds its own stream, and the streams that read its event type by name. */
+static void warn_of_replay(struct front *front, const struct ast *ast, const struct program *program)
+{
+    for (uint32_t s = 0; s < ast->streams.count; s++) {
+        const struct stream_decl *source = ast->streams.items[s];
+        if (source->from.start_ms == 0 || source->time != NULL) continue;
+        bool *seen = mem_zalloc_array(program->streams_count, sizeof *seen);
+        for (uint32_t other = 0; other < ast->streams.count; other++)
+            seen[other] = other != s && ast->streams.items[other]->source == SOURCE_FROM;
+        const struct program_type *type = &program->types[program->streams[s].inputs[0].type];
+        const struct program_stream *timed = find_timed(program, type->feeds, type->feeds_count, seen);
+        free(seen);
+        if (timed != NULL)
+            report(front, W035, source->name.at,
+                   "name the field that holds the event time, as in `.from(..., time: ts)`",
+                   "`start` replays stored records without `time:`, so stream `%.*s` treats them all as happening now",
+                   TEXT_ARGS(timed->name));
+    }
+}
+
+static struct program *compile(struct front *front)
+{
+    if (front->source.length > LIMIT_VPL_SOURCE_BYTES_MAX) {
+        report(front, E019, (struct position){.line = 1, .column = 1}, NULL,
+               "program is larger than the limit of %u KiB", LIMIT_VPL_SOURCE_BYTES_MAX >> 10);
+        return NULL;
+    }
+    if (!expand_source(front)) return NULL;
+    struct ast *ast = parser_run(front, lexer_run(front));
+    check_run(front, ast);
+    if (front->errors > 0) return NULL;
+    struct program *program = emit_run(front, ast);
+    program_pair_windows(program);
+    warn_of_feedback(front, ast, program);
+    warn_of_mismatches(front, ast, program);
+    warn_of_silence(front, ast, program);
+    warn_of_replay(front, ast, program);
+    return program;
+}
+
+int vpl_compile(struct program **out, struct text source, const struct vpl_options *options, struct diag_list *why)
+{
+    static const struct vpl_options defaults = {.mode = VPL_CHECK};
+    struct front front = {.arena = {.block_bytes = FRONT_BLOCK_BYTES},
+                          .source = source.data == NULL ? TEXT("") : source,
+                          .options = options == NULL ? &defaults : options};
+    struct program *program = compile(&front);
+    report_finish(&front, source, why);
+    arena_free(&front.arena);
+    if (program == NULL) return ERR_INVALID;
+    *out = program;
+    return 0;
+}
