@@ -98,11 +98,15 @@ endif()
 
 # ---- Targets ----
 
-# perun_library(NAME FOLDER [HOT] [LTO] DEPENDENCY...) builds a static library from the C files directly in FOLDER.
-# HOT optimizes code that runs for every event. LTO allows inlining across libraries.
+# perun_library(NAME FOLDER [RECURSE] [HOT] [LTO] DEPENDENCY...) builds a static library from the C files in FOLDER.
+# RECURSE includes its subfolders. HOT optimizes code that runs for every event. LTO allows inlining across libraries.
 function(perun_library name folder)
-  cmake_parse_arguments(PARSE_ARGV 2 arg "HOT;LTO" "" "")
-  file(GLOB sources CONFIGURE_DEPENDS ${folder}/*.c)
+  cmake_parse_arguments(PARSE_ARGV 2 arg "RECURSE;HOT;LTO" "" "")
+  if(arg_RECURSE)
+    file(GLOB_RECURSE sources CONFIGURE_DEPENDS ${folder}/*.c)
+  else()
+    file(GLOB sources CONFIGURE_DEPENDS ${folder}/*.c)
+  endif()
   add_library(${name} STATIC ${sources})
   target_link_libraries(${name} PUBLIC ${arg_UNPARSED_ARGUMENTS})
   if(PERUN_OPTIMIZED AND arg_HOT)

@@ -2,7 +2,7 @@
 add_executable(bench_raft EXCLUDE_FROM_ALL raft.c)
 target_link_libraries(bench_raft PRIVATE raft_log)
 add_executable(bench_engine EXCLUDE_FROM_ALL engine_bench.c)
-target_link_libraries(bench_engine PRIVATE worker_engine)
+target_link_libraries(bench_engine PRIVATE common_engine)
 add_executable(bench_codec EXCLUDE_FROM_ALL codec_bench.c)
 target_link_libraries(bench_codec PRIVATE common_codec)
 add_executable(bench_load load.c)

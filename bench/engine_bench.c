@@ -18,8 +18,8 @@
 
 #include "common/base/clock.h"
 #include "common/base/mem.h"
-#include "common/vpl/program.h"
-#include "worker/engine/pipeline.h"
+#include "common/vpl/program/program.h"
+#include "common/engine/pipeline.h"
 
 #define BATCH_EVENTS 64u /* Typical number of events per read on a busy connection. */
 #define SLICE_EVENTS 1000u

@@ -13,8 +13,8 @@
 #include "common/base/version.h"
 #include "coordinator/api/api_backup.h"
 #include "coordinator/api/view.h"
-#include "coordinator/control/new_cluster.h"
-#include "coordinator/control/snapshot.h"
+#include "coordinator/control/apply/new_cluster.h"
+#include "coordinator/control/state/snapshot.h"
 #include "coordinator/node.h"
 #include "raft/replog.h"
 

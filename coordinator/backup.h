@@ -1,5 +1,5 @@
 /* Creates backups of the replicated state. A backup file consists of a JSON header line, a snapshot
- * (coordinator/control/snapshot.h), and a line with the SHA-256 of both. The snapshot is encrypted if it includes
+ * (coordinator/control/state/snapshot.h), and a line with the SHA-256 of both. The snapshot is encrypted if it includes
  * secrets. To read or restore a backup, see coordinator_backup in node.h. */
 #pragma once
 
@@ -7,7 +7,7 @@
 
 #include "common/base/bytes.h"
 #include "common/base/macros.h"
-#include "coordinator/control/state.h"
+#include "coordinator/control/state/state.h"
 
 /* Starts a backup of the current state. A forked child serializes the state and a pool thread builds the file, so the
  * event loop is not blocked. `passphrase` is copied. If it is NULL, the backup omits secrets.

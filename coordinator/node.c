@@ -13,8 +13,8 @@
 #include "common/base/url.h"
 #include "common/base/version.h"
 #include "coordinator/api/cluster_metrics.h"
-#include "coordinator/control/apply.h"
-#include "coordinator/control/snapshot.h"
+#include "coordinator/control/apply/apply.h"
+#include "coordinator/control/state/snapshot.h"
 #include "coordinator/membership.h"
 #include "coordinator/node_internal.h"
 

@@ -4,7 +4,7 @@
 #include "common/base/clock.h"
 #include "common/base/log.h"
 #include "common/base/version.h"
-#include "coordinator/control/plan.h"
+#include "coordinator/control/plan/plan.h"
 #include "coordinator/node_internal.h"
 
 #define DUTY_TIMEOUT_MS 2000u

@@ -4,7 +4,7 @@
 #include "common/base/metrics.h"
 #include "common/base/forked_child.h"
 #include "coordinator/api/api.h"
-#include "coordinator/control/liveness.h"
+#include "coordinator/control/plan/liveness.h"
 #include "coordinator/node_config.h"
 #include "coordinator/sessions/gossip.h"
 #include "coordinator/sessions/plan_loop.h"

@@ -4,7 +4,7 @@
 #include "common/base/clock.h"
 #include "coordinator/api/compile.h"
 #include "common/base/payload_text.h"
-#include "worker/engine/explanation.h"
+#include "common/engine/diagnose/explanation.h"
 
 #define PAYLOAD_BYTES_SHOWN 2000u /* Approximate limit on the output payloads shown for one event. */
 #define TIMER_OUTPUTS_SHOWN 100u

@@ -11,7 +11,7 @@ from c_tables import ROOT, macro_calls, read_source, read_table
 
 def read_enums():
     """Returns the JSON strings of each enum that a schema can refer to."""
-    blocks = re.findall(r"\bENUM\(\s*(\w+)\s*\)(.*?)\bEND\(", read_source("coordinator/control/state.def"), re.S)
+    blocks = re.findall(r"\bENUM\(\s*(\w+)\s*\)(.*?)\bEND\(", read_source("coordinator/control/state/state.def"), re.S)
     enums = {name: [value for _, value in macro_calls(body, "VALUE")] for name, body in blocks}
     run_states = re.search(r"#define RUN_STATES\(X\)(.*)", read_source("common/base/run_state.h"))[1]
     enums["condition_type"] = [row[1] for row in read_table("common/base/conditions.def")]

@@ -8,7 +8,7 @@
 #   Worker                       A capitalized name refers to a schema in this file.
 #   [string, "null"]             A list gives alternatives.
 #   optional: [a, b]             All other properties are required. Unknown properties are not allowed by default.
-#   enum: NAME                   The values of an enum in coordinator/control/state.def.
+#   enum: NAME                   The values of an enum in coordinator/control/state/state.def.
 #   wire: NAME                   The fields of a message in common/wire/messages.c.
 #   LIMIT_X                      A constant in common/base/limits.h.
 #   {page: workers, of: Worker}  A paginated list.

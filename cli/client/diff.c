@@ -4,7 +4,7 @@
 #include "cli/ui/line_diff.h"
 #include "common/catalog/connector_params.h"
 #include "common/base/mem.h"
-#include "common/vpl/secrets.h"
+#include "common/vpl/syntax/secrets.h"
 
 /* ---- Values ---- */
 static void append_json(struct text_builder *out, const struct json *value)

@@ -6,7 +6,7 @@
 #include "cli/core/input.h"
 #include "common/base/mem.h"
 #include "common/json/value.h"
-#include "common/vpl/lexer.h"
+#include "common/vpl/syntax/lexer.h"
 
 struct combiner {
     const char *main_path;

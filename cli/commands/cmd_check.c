@@ -8,7 +8,7 @@
 #include "common/base/limits.h"
 #include "common/catalog/shard.h"
 #include "common/json/value.h"
-#include "common/vpl/guarantee.h"
+#include "common/vpl/program/guarantee.h"
 
 struct check_options {
     char *output;

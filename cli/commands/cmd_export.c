@@ -2,7 +2,7 @@
 #include "cli/client/client.h"
 #include "cli/core/yaml.h"
 #include "common/catalog/connector_params.h"
-#include "common/vpl/lexer.h"
+#include "common/vpl/syntax/lexer.h"
 #include "common/wire/program_spec.h"
 
 struct exporter {

@@ -22,10 +22,10 @@
 #include "common/json/scan.h"
 #include "common/json/value.h"
 #include "common/base/base64.h"
-#include "worker/engine/explanation.h"
-#include "worker/engine/inspect.h"
-#include "worker/engine/rule_metrics.h"
-#include "worker/engine/time_field.h"
+#include "common/engine/diagnose/explanation.h"
+#include "common/engine/diagnose/inspect.h"
+#include "common/engine/operators/rule_metrics.h"
+#include "common/engine/time/time_field.h"
 
 struct simulate_options {
 #define X(field, names, kind, fallback, help) OPTION_FIELD(field, kind)

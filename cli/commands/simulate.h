@@ -2,7 +2,7 @@
 #pragma once
 
 #include "common/json/value.h"
-#include "common/vpl/program.h"
+#include "common/vpl/program/program.h"
 
 struct simulate_context {
     struct vpl_options vpl; /* Compiler options, including the cluster's connectors. */

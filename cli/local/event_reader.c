@@ -6,7 +6,7 @@
 
 #include "common/base/payload_text.h"
 #include "common/json/number_short.h"
-#include "worker/engine/time_field.h"
+#include "common/engine/time/time_field.h"
 
 #define BAD_LINES_SHOWN 20u
 

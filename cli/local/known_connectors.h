@@ -3,7 +3,7 @@
 #pragma once
 
 #include "cli/core/commands.h"
-#include "common/vpl/program.h"
+#include "common/vpl/program/program.h"
 
 struct known_connectors_options { /* Values of the flags in known_connectors.def. */
     char *file;

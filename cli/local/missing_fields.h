@@ -2,7 +2,7 @@
  * report it, because every event field is optional. */
 #pragma once
 
-#include "common/vpl/program.h"
+#include "common/vpl/program/program.h"
 
 struct missing_fields {
     const struct program *program; /* Borrowed. */

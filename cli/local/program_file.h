@@ -2,8 +2,8 @@
 #pragma once
 
 #include "common/base/map.h"
-#include "common/vpl/program.h"
-#include "worker/engine/pipeline.h"
+#include "common/vpl/program/program.h"
+#include "common/engine/pipeline.h"
 
 struct program_file { /* Must not move in memory until program_file_free(). */
     struct vpl_file *files; /* The main file, followed by its imports. The names and sources are owned. */

@@ -1,12 +1,12 @@
 /* Runs the compiler passes, and warns of problems that only the compiled program shows. */
 #include "common/base/mem.h"
-#include "common/vpl/check.h"
-#include "common/vpl/emit.h"
-#include "common/vpl/expand.h"
-#include "common/vpl/feedback.h"
-#include "common/vpl/lexer.h"
-#include "common/vpl/parser.h"
-#include "common/vpl/program_time.h"
+#include "common/vpl/check/check.h"
+#include "common/vpl/emit/emit.h"
+#include "common/vpl/syntax/expand.h"
+#include "common/vpl/program/feedback.h"
+#include "common/vpl/syntax/lexer.h"
+#include "common/vpl/syntax/parser.h"
+#include "common/vpl/program/program_time.h"
 
 #define FRONT_BLOCK_BYTES (64u << 10)
 

@@ -5,7 +5,7 @@
 #include "common/base/log.h"
 #include "common/base/mem.h"
 #include "common/base/url.h"
-#include "common/vpl/secrets.h"
+#include "common/vpl/syntax/secrets.h"
 #include "coordinator/api/api.h"
 
 #define PASSPHRASE_BYTES_MIN 8u

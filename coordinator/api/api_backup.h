@@ -2,7 +2,7 @@
  * programs, as API responses do. These functions do no I/O. */
 #pragma once
 
-#include "coordinator/control/state.h"
+#include "coordinator/control/state/state.h"
 
 /* Masks all secrets in place. Use it only on a copy of the state, because pipelines cannot run with masked secrets. */
 void backup_hide_secrets(struct control *c);

@@ -6,7 +6,7 @@
 #include "coordinator/api/api.h"
 #include "coordinator/api/compile.h"
 #include "coordinator/api/view.h"
-#include "coordinator/control/plan.h"
+#include "coordinator/control/plan/plan.h"
 
 struct plan_input api_plan_input(const struct request *req, const struct plan_policy *policy);
 

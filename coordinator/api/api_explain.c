@@ -4,11 +4,11 @@
 
 #include "common/base/clock.h"
 #include "common/base/mem.h"
-#include "common/vpl/secrets.h"
+#include "common/vpl/syntax/secrets.h"
 #include "coordinator/api/api_common.h"
 #include "coordinator/api/default_shards.h"
 #include "coordinator/api/zone_rules.h"
-#include "coordinator/control/instance_index.h"
+#include "coordinator/control/state/instance_index.h"
 
 /* Writes the "unreachable_connectors" field, which lists the connectors that the candidate worker cannot reach. Also
  * appends them to `reason`. */

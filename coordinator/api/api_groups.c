@@ -4,14 +4,14 @@
 #include "common/base/clock.h"
 #include "common/base/mem.h"
 #include "common/catalog/connector_params.h"
-#include "common/vpl/secrets.h"
+#include "common/vpl/syntax/secrets.h"
 #include "common/wire/program_spec.h"
 #include "common/catalog/shard.h"
 #include "coordinator/api/api_common.h"
 #include "coordinator/api/cluster_metrics.h"
 #include "coordinator/api/default_shards.h"
 #include "coordinator/api/zone_rules.h"
-#include "coordinator/control/health.h"
+#include "coordinator/control/state/health.h"
 
 #define ATTEMPTS_MAX 5u /* Limit on attempts when concurrent writes invalidate the plan. */
 #define MASK_SLICE_BYTES (256u << 10) /* Source text that a list request masks in one loop iteration. */

@@ -6,7 +6,7 @@
 #include "common/wire/evt.h"
 #include "coordinator/api/api_common.h"
 #include "coordinator/api/inject.h"
-#include "coordinator/control/instance_index.h"
+#include "coordinator/control/state/instance_index.h"
 
 #define RUNNER_WAIT_MS 3000u
 

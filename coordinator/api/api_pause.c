@@ -2,7 +2,7 @@
 
 #include "common/base/clock.h"
 #include "common/base/mem.h"
-#include "common/vpl/guarantee.h"
+#include "common/vpl/program/guarantee.h"
 #include "coordinator/api/api_common.h"
 
 struct operation {

@@ -6,7 +6,7 @@
 #include "common/base/url.h"
 #include "common/net/http_client.h"
 #include "coordinator/api/api_common.h"
-#include "coordinator/control/scaling.h"
+#include "coordinator/control/plan/scaling.h"
 
 #define WEBHOOK_TIMEOUT_MS 5000u
 

@@ -6,7 +6,7 @@
 #include "common/base/clock.h"
 #include "common/base/payload_text.h"
 #include "common/json/scan.h"
-#include "common/vpl/secrets.h"
+#include "common/vpl/syntax/secrets.h"
 #include "coordinator/api/api_common.h"
 #include "coordinator/api/inject.h"
 

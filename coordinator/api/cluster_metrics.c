@@ -6,10 +6,10 @@
 
 #include "common/base/log.h"
 #include "common/base/version.h"
-#include "coordinator/control/liveness.h"
+#include "coordinator/control/plan/liveness.h"
 #include "coordinator/sessions/ws_hub.h"
 #include "common/base/clock.h"
-#include "coordinator/control/health.h"
+#include "coordinator/control/state/health.h"
 
 #define NAME(suffix) "perun_cluster_" suffix
 

@@ -4,14 +4,14 @@
 #include "common/base/clock.h"
 #include "common/base/mem.h"
 #include "common/catalog/connector_type.h"
-#include "common/vpl/feedback.h"
-#include "common/vpl/program_key.h"
+#include "common/vpl/program/feedback.h"
+#include "common/vpl/program/program_key.h"
 #include "coordinator/api/default_shards.h"
 #include "coordinator/api/outline.h"
 #include "common/base/tzdata.h"
 #include "coordinator/api/zone_rules.h"
-#include "coordinator/control/health.h"
-#include "coordinator/control/instance_index.h"
+#include "coordinator/control/state/health.h"
+#include "coordinator/control/state/instance_index.h"
 
 /* ---- Feedback loops and mismatches between pipelines ---- */
 

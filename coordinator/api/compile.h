@@ -3,8 +3,8 @@
  */
 #pragma once
 
-#include "common/vpl/program.h"
-#include "coordinator/control/plan.h"
+#include "common/vpl/program/program.h"
+#include "coordinator/control/plan/plan.h"
 
 enum shard_change {
     SHARDS_KEPT, /* No instance takes over input of another. */

@@ -2,7 +2,7 @@
 #include "coordinator/api/default_shards.h"
 
 #include "common/catalog/shard.h"
-#include "common/vpl/program_key.h"
+#include "common/vpl/program/program_key.h"
 
 static bool is_division_open(const struct spec_pipeline *pipeline)
 {

@@ -2,8 +2,8 @@
  * stored in the spec, and stays until a client sets `shards`. */
 #pragma once
 
-#include "common/vpl/program.h"
-#include "coordinator/control/state.h"
+#include "common/vpl/program/program.h"
+#include "coordinator/control/state/state.h"
 
 /* Copies the stored count to each pipeline of `spec` that leaves its division open. `group` may be NULL. */
 void default_shards_inherit(struct spec *spec, const struct group *group);

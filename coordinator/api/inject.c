@@ -4,7 +4,7 @@
 #include "common/base/mem.h"
 #include "common/base/partition.h"
 #include "coordinator/api/api.h"
-#include "coordinator/control/instance_index.h"
+#include "coordinator/control/state/instance_index.h"
 
 #define GET_TIMEOUT_MS_MAX 3000u /* Maximum time that a GET waits for an unresponsive worker. */
 

@@ -5,7 +5,7 @@
 
 #include "common/catalog/connector_params.h"
 #include "common/json/value.h"
-#include "common/vpl/feedback.h"
+#include "common/vpl/program/feedback.h"
 
 #define OUTLINE_FORMAT 1u
 

@@ -1,9 +1,9 @@
 /* An outline describes the sources and sinks of a program and the routes between its streams. It is stored at
- * deployment, so that later deployments can check for feedback loops (common/vpl/feedback.h) without compiling other
- * groups. Connector secrets are masked. */
+ * deployment, so that later deployments can check for feedback loops (common/vpl/program/feedback.h) without compiling
+ * other groups. Connector secrets are masked. */
 #pragma once
 
-#include "common/vpl/program.h"
+#include "common/vpl/program/program.h"
 
 /* Returns the outline, allocated in `arena`, or "" if it would exceed bytes_max. */
 const char *outline_write(struct arena *arena, const struct program *program, size_t bytes_max);

@@ -11,7 +11,7 @@
 #include "common/base/restricted.h"
 #include "common/net/http_client.h"
 #include "coordinator/api/api_common.h"
-#include "coordinator/control/idempotency.h"
+#include "coordinator/control/state/idempotency.h"
 
 #define PROPOSE_RESERVE_MS 200u /* Time reserved before the deadline for reporting that a proposal timed out. */
 /* Time reserved before the deadline when waiting for a request with the same idempotency key. */

@@ -10,7 +10,7 @@
  *
  * The response to a write is deferred until a Raft quorum backs it:
  * - With an idempotency key, the response is committed to the log before it is sent
- *   (coordinator/control/idempotency.h).
+ *   (coordinator/control/state/idempotency.h).
  * - A rejected or no-op write has no log entry, and could have been decided by a deposed leader. Its response waits
  *   until a quorum confirms the leadership, as for a linearizable read (Raft paper, section 8). */
 #pragma once

@@ -3,7 +3,7 @@
 
 #include "common/base/mem.h"
 #include "common/base/url.h"
-#include "common/vpl/secrets.h"
+#include "common/vpl/syntax/secrets.h"
 #include "common/base/clock.h"
 
 /* ---- Sorting ---- */

@@ -3,7 +3,7 @@
 #pragma once
 
 #include "common/json/value.h"
-#include "coordinator/control/health.h"
+#include "coordinator/control/state/health.h"
 #include "coordinator/sessions/telemetry.h"
 
 void view_worker(struct json_writer *w, const struct worker *worker, const struct telemetry *telemetry);

@@ -2,8 +2,8 @@
  * spec already contains are kept, for example in a rollback. */
 #pragma once
 
-#include "common/vpl/program.h"
-#include "coordinator/control/spec.h"
+#include "common/vpl/program/program.h"
+#include "coordinator/control/state/spec.h"
 
 /* Returns the name and the rules of each named zone on alternating lines, allocated in `arena`. */
 const char *zone_rules_list(struct arena *arena, const struct program *program);

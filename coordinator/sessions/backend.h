@@ -10,7 +10,7 @@
 #include "common/base/forked_child.h"
 #include "common/base/metadata.h"
 #include "common/net/loop.h"
-#include "coordinator/control/command.h"
+#include "coordinator/control/state/command.h"
 #include "coordinator/sessions/auth.h"
 #include "raft/status.h"
 

@@ -4,7 +4,7 @@
 #include "common/base/clock.h"
 #include "common/base/mem.h"
 #include "common/base/version.h"
-#include "coordinator/control/liveness.h"
+#include "coordinator/control/plan/liveness.h"
 #include "coordinator/sessions/peer_http.h"
 #include "coordinator/sessions/telemetry.h"
 #include "coordinator/sessions/telemetry_share.h"

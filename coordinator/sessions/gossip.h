@@ -3,7 +3,7 @@
  * coordinator's heartbeat, so the much larger per-pipeline data is sent separately (telemetry_share.h). All functions
  * run on the event loop.
  *
- * Gossip also lists the workers that failed a probe (see coordinator/control/liveness.h). */
+ * Gossip also lists the workers that failed a probe (see coordinator/control/plan/liveness.h). */
 #pragma once
 
 #include "coordinator/sessions/backend.h"

@@ -3,7 +3,7 @@
 
 #include "common/base/clock.h"
 #include "common/base/mem.h"
-#include "coordinator/control/liveness.h"
+#include "coordinator/control/plan/liveness.h"
 #include "coordinator/sessions/peer_http.h"
 
 #define POST_TIMEOUT_MS 3000u

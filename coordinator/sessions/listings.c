@@ -2,8 +2,8 @@
 #include "coordinator/sessions/listings.h"
 
 #include "common/base/clock.h"
-#include "coordinator/control/copies.h"
-#include "coordinator/control/health.h"
+#include "coordinator/control/state/copies.h"
+#include "coordinator/control/state/health.h"
 
 /* Returns a zeroed copy if the worker has none, and NULL if the list does not tell. */
 static const struct run_copy *find(const struct control *control, const struct wire_heartbeat *heartbeat,

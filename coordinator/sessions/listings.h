@@ -2,7 +2,7 @@
 #pragma once
 
 #include "common/wire/heartbeat.h"
-#include "coordinator/control/command.h"
+#include "coordinator/control/state/command.h"
 
 /* Returns a COPIES_LISTED command, which the caller owns, or NULL if no instance needs the worker's list. */
 struct command *listings_command(const struct control *control, const struct worker *worker,

@@ -3,8 +3,8 @@
 #pragma once
 
 #include "common/net/loop.h"
-#include "coordinator/control/liveness.h"
-#include "coordinator/control/plan.h"
+#include "coordinator/control/plan/liveness.h"
+#include "coordinator/control/plan/plan.h"
 #include "coordinator/sessions/backend.h"
 
 struct plan_loop;

@@ -8,8 +8,8 @@
 #include "common/base/state_budget.h"
 #include "common/catalog/shard.h"
 #include "common/net/ticket.h"
-#include "coordinator/control/copies.h"
-#include "coordinator/control/instance_index.h"
+#include "coordinator/control/state/copies.h"
+#include "coordinator/control/state/instance_index.h"
 
 /* The program's connectors plus the dead letter connector. */
 #define CONNECTORS_OF_INSTANCE_MAX (LIMIT_VPL_CONNECTORS_MAX + 1u)

@@ -4,7 +4,7 @@
 #pragma once
 
 #include "common/wire/ws_frame.h"
-#include "coordinator/control/state.h"
+#include "coordinator/control/state/state.h"
 
 struct push { /* Tracks the assignments sent on one session. Initialize to zero. */
     bool has_sent; /* A Desired message has been sent. */

@@ -5,7 +5,7 @@
 
 #include "common/base/clock.h"
 #include "common/base/mem.h"
-#include "coordinator/control/copies.h"
+#include "coordinator/control/state/copies.h"
 
 #define REPORTS_PER_COMMAND_MAX 1000u
 #define REPORT_BYTES 512u /* Estimated size of a report, excluding its error message and session layout. */

@@ -5,7 +5,7 @@
 #include "common/base/map.h"
 #include "common/json/value.h"
 #include "common/wire/heartbeat.h"
-#include "coordinator/control/state.h"
+#include "coordinator/control/state/state.h"
 #include "coordinator/sessions/rate_history.h"
 
 struct telemetry_row {

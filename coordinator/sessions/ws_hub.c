@@ -4,7 +4,7 @@
 #include "common/base/clock.h"
 #include "common/base/log.h"
 #include "common/base/mem.h"
-#include "coordinator/control/liveness.h"
+#include "coordinator/control/plan/liveness.h"
 #include "coordinator/sessions/listings.h"
 #include "coordinator/sessions/push.h"
 #include "coordinator/sessions/telemetry.h"

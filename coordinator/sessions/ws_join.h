@@ -2,8 +2,8 @@
 #pragma once
 
 #include "common/wire/register.h"
-#include "coordinator/control/command.h"
-#include "coordinator/control/liveness.h"
+#include "coordinator/control/state/command.h"
+#include "coordinator/control/plan/liveness.h"
 #include "coordinator/sessions/auth.h"
 
 struct join_context { /* Inputs to the admission check. All pointers are borrowed. */

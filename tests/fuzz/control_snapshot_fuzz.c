@@ -6,8 +6,8 @@
 #include <stdio.h>
 
 #include "common/base/macros.h"
-#include "coordinator/control/new_cluster.h"
-#include "coordinator/control/snapshot.h"
+#include "coordinator/control/apply/new_cluster.h"
+#include "coordinator/control/state/snapshot.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 

@@ -6,9 +6,9 @@
 #include <stdio.h>
 #include <stdlib.h>
 
-#include "common/vpl/program.h"
+#include "common/vpl/program/program.h"
 #include "tests/fuzz/expression.h"
-#include "worker/engine/pipeline.h"
+#include "common/engine/pipeline.h"
 
 #define TIME_MS 1772359203123
 #define NODES_MAX 60u

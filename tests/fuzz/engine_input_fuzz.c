@@ -1,8 +1,8 @@
 /* Passes arbitrary bytes to pipeline_input as an MQTT payload, for every kind of source. Each event must have exactly
  * one outcome, built outputs must be valid JSON, and the resulting state must be restorable. */
 #include "common/json/scan.h"
-#include "common/vpl/program.h"
-#include "worker/engine/pipeline.h"
+#include "common/vpl/program/program.h"
+#include "common/engine/pipeline.h"
 
 #define START_MS UINT64_C(1772359203123)
 #define CONNECTOR "connector Mq = mqtt(host: \"h\")\n"

@@ -7,8 +7,8 @@
 #include <stdio.h>
 
 #include "common/json/scan.h"
-#include "common/vpl/program.h"
-#include "worker/engine/pipeline.h"
+#include "common/vpl/program/program.h"
+#include "common/engine/pipeline.h"
 
 #define START_MS UINT64_C(1772359203123)
 #define OUTPUTS_MAX 200000u /* Detects runaway output. Valid state produces far fewer outputs. */

@@ -5,7 +5,7 @@
 
 Each neutral operator is inserted at each position of each rule, with arrival time and with event time. The outputs must
 equal those of the original rule, including their times and their order. Every supported operator in
-common/vpl/operator_names.def must be listed in NEUTRAL or in NEVER_NEUTRAL.
+common/vpl/syntax/operator_names.def must be listed in NEUTRAL or in NEVER_NEUTRAL.
 """
 import argparse
 import collections
@@ -17,7 +17,7 @@ import subprocess
 import sys
 import tempfile
 
-OPERATOR_TABLE = pathlib.Path(__file__).resolve().parents[2] / "common/vpl/operator_names.def"
+OPERATOR_TABLE = pathlib.Path(__file__).resolve().parents[2] / "common/vpl/syntax/operator_names.def"
 TIMEOUT_S = 600  # Only guards against hangs.
 MINUTE_MS = 60000
 START, START_MS = "2026-03-28T23:00:00Z", 1774738800000  # Midnight in Berlin, before a day of 23 hours.

@@ -273,7 +273,7 @@ def readme_with(index):
 
 
 def check_coverage(scripts):
-    codes = re.findall(r"^X\(([EW]\d+)", (ROOT / "common/vpl/diagnostics.def").read_text(), re.M)
+    codes = re.findall(r"^X\(([EW]\d+)", (ROOT / "common/vpl/syntax/diagnostics.def").read_text(), re.M)
     triggered = {location.split()[0] for script in scripts for location, _ in script.fails + script.warns}
     rules = reference_rules()
     documented = re.findall(r"^\| ([EW]\d+) \|", (REFERENCE / "diagnostics.md").read_text(encoding="utf-8"), re.M)

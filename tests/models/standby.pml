@@ -4,7 +4,7 @@
  * random bit. An input that is processed twice can therefore produce two different outputs.
  *
  * The corresponding code is in takeover.c and deferred.c in worker/runtime, worker/connectors/mqtt/client.c and
- * coordinator/control/standby.c. */
+ * coordinator/control/apply/standby.c. */
 #ifndef INPUTS
 #define INPUTS 2
 #endif

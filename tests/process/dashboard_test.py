@@ -546,7 +546,9 @@ def test_editor_preserves_passwords_and_offers_completions(deployed, page):
         "pipelines": [{"name": "p", "source": program + '.where(x > 1).to(own, topic: "out/own")'}],
     }
     assert deployed.api().post("explain", edited).json["changes"] is False
-    built = re.findall(r'^X\(\w+, "(\w+)", \w+, true,', (ROOT / "common/vpl/operator_names.def").read_text(), re.M)
+    built = re.findall(
+        r'^X\(\w+, "(\w+)", \w+, true,', (ROOT / "common/vpl/syntax/operator_names.def").read_text(), re.M
+    )
     assert sorted(page.run("import('./vpl.js').then(vpl => vpl.OPERATORS)")) == sorted([*built, "from"])
     assert page.problems == []
 

@@ -9,10 +9,10 @@
  * - In a converged cluster, each worker runs the programs that the control state assigns to it. */
 #pragma once
 
-#include "coordinator/control/apply.h"
-#include "coordinator/control/plan.h"
+#include "coordinator/control/apply/apply.h"
+#include "coordinator/control/plan/plan.h"
 #include "common/wire/assignment.h"
-#include "coordinator/control/snapshot.h"
+#include "coordinator/control/state/snapshot.h"
 #include "tests/sim/sim.h"
 
 #define CLUSTER_PIPELINES_MAX 1024u

@@ -24,6 +24,7 @@ LAYERS = {
     "common/json": ["common/base"],
     "common/codec": ["common/json", "common/base"],
     "common/vpl": ["common/catalog", "common/codec", "common/json", "common/base"],
+    "common/engine": ["common/vpl", "common/catalog", "common/codec", "common/json", "common/base"],
     "common/wire": ["common/json", "common/base"],
     "common/net": ["common/json", "common/base"],
     "raft": ["common/base"],
@@ -52,36 +53,42 @@ LAYERS = {
         "coordinator/sessions",
         "coordinator/control",
         "raft",
-        "worker/engine",
+        "common/engine",
         "common/net",
         "common/wire",
         "common/json",
         "common/base",
     ],
-    "worker/engine": ["common/vpl", "common/catalog", "common/codec", "common/json", "common/base"],
     "worker/agent": ["common/wire", "common/net", "common/json", "common/base"],
-    "worker/connector": ["common/net", "common/json", "common/catalog", "common/base"],
-    "worker/connectors/mqtt": ["worker/connector", "common/catalog", "common/net", "common/json", "common/base"],
+    "worker/connectors/api": ["common/net", "common/json", "common/catalog", "common/base"],
+    "worker/connectors/log": ["worker/connectors/api", "common/catalog", "common/net", "common/json", "common/base"],
+    "worker/connectors/mqtt": ["worker/connectors/api", "common/catalog", "common/net", "common/json", "common/base"],
     "worker/connectors/paho": [
         "worker/connectors/mqtt",
-        "worker/connector",
+        "worker/connectors/api",
         "common/catalog",
         "common/net",
         "common/json",
         "common/base",
     ],
     "worker/connectors/http": [
-        "worker/connector",
+        "worker/connectors/api",
         "common/codec",
         "common/catalog",
         "common/net",
         "common/json",
         "common/base",
     ],
-    "worker/connectors/kafka": ["worker/connector", "common/base"],
-    "worker/connectors/nats": ["worker/connector", "common/catalog", "common/json", "common/base"],
-    "worker/connectors/postgres": ["worker/connector", "common/json", "common/base"],
-    "worker/connectors/file": ["worker/connector", "common/catalog", "common/net", "common/json", "common/base"],
+    "worker/connectors/kafka": ["worker/connectors/log", "worker/connectors/api", "common/base"],
+    "worker/connectors/nats": [
+        "worker/connectors/log",
+        "worker/connectors/api",
+        "common/catalog",
+        "common/json",
+        "common/base",
+    ],
+    "worker/connectors/postgres": ["worker/connectors/api", "common/json", "common/base"],
+    "worker/connectors/file": ["worker/connectors/api", "common/catalog", "common/net", "common/json", "common/base"],
     "worker/connectors": [
         "worker/connectors/file",
         "worker/connectors/kafka",
@@ -89,17 +96,18 @@ LAYERS = {
         "worker/connectors/postgres",
         "worker/connectors/http",
         "worker/connectors/mqtt",
-        "worker/connector",
+        "worker/connectors/api",
         "common/catalog",
         "common/base",
     ],
-    "worker/replication": ["worker/connector", "common/net", "common/json", "common/base"],
+    "worker/replication": ["worker/connectors/api", "common/net", "common/json", "common/base"],
     "worker/runtime": [
         "worker/replication",
+        "worker/connectors/log",
         "worker/connectors",
-        "worker/engine",
+        "common/engine",
         "common/vpl",
-        "worker/connector",
+        "worker/connectors/api",
         "common/catalog",
         "common/net",
         "common/json",
@@ -109,20 +117,20 @@ LAYERS = {
         "worker/runtime",
         "worker/replication",
         "worker/connectors",
-        "worker/connector",
-        "worker/engine",
+        "worker/connectors/api",
+        "common/engine",
         "common/vpl",
         "common/net",
         "common/json",
         "common/catalog",
         "common/base",
     ],
-    "worker/api": ["worker/host", "worker/engine", "common/vpl", "common/net", "common/json", "common/base"],
+    "worker/api": ["worker/host", "common/engine", "common/vpl", "common/net", "common/json", "common/base"],
     "worker": [
         "worker/api",
         "worker/host",
         "worker/agent",
-        "worker/engine",
+        "common/engine",
         "common/wire",
         "common/net",
         "common/vpl",
@@ -133,7 +141,7 @@ LAYERS = {
         "coordinator",
         "worker",
         "worker/host",
-        "worker/engine",
+        "common/engine",
         "common/vpl",
         "common/net",
         "common/wire",
@@ -147,17 +155,18 @@ ONLY_FILES = {
     ("cli", "coordinator"): {"coordinator/node.h", "coordinator/options.def"},
     ("cli", "worker"): {"worker/node.h", "worker/options.def"},
     ("coordinator/sessions", "raft"): {"raft/status.h"},
-    ("coordinator", "worker/engine"): {"worker/engine/explanation.h"},
+    ("coordinator", "common/engine"): {"common/engine/diagnose/explanation.h"},
+    ("worker/runtime", "worker/connectors/log"): {"worker/connectors/log/log_coverage.h"},
     ("worker/api", "worker/host"): {"worker/host/host.h", "worker/host/host_inspect.h"},
-    ("worker/engine", "common/vpl"): {
-        "common/vpl/program.h",
-        "common/vpl/program_key.h",
-        "common/vpl/program_time.h",
-        "common/vpl/opcodes.def",
-        "common/vpl/builtins.def",
-        "common/vpl/operators.def",
-        "common/vpl/aggregates.def",
-        "common/vpl/builtin_aliases.def",
+    ("common/engine", "common/vpl"): {
+        "common/vpl/program/program.h",
+        "common/vpl/program/program_key.h",
+        "common/vpl/program/program_time.h",
+        "common/vpl/program/opcodes.def",
+        "common/vpl/program/builtins.def",
+        "common/vpl/program/operators.def",
+        "common/vpl/program/aggregates.def",
+        "common/vpl/program/builtin_aliases.def",
     },
 }
 # Library headers and the folders that may include them.
@@ -165,7 +174,8 @@ FOREIGN = {
     "uv.h": {
         "common/net",
         "raft",
-        "worker/connector",
+        "worker/connectors/api",
+        "worker/connectors/log",
         "worker/connectors/mqtt",
         "worker/connectors/paho",
         "worker/connectors/http",
@@ -196,7 +206,7 @@ PURE = [
     "common/vpl",
     "common/wire",
     "coordinator/control",
-    "worker/engine",
+    "common/engine",
 ]
 PURE_FILES = {"worker/agent/session.c", "worker/agent/session.h"}
 PURE_BANNED_INCLUDES = {
@@ -252,7 +262,7 @@ PURE_BANNED_CALLS = [
 TEMPLATE_HEADERS = {"common/json/shape_walk.h"}
 FOREIGN_PREFIXES = re.compile(r"^(raft_|uv_|lws_|MQTT|cJSON_)")
 # The dispatch loop of the virtual machine cannot be split.
-LONG_FUNCTIONS_ALLOWED = {("worker/engine/vm.c", "vm_run")}
+LONG_FUNCTIONS_ALLOWED = {("common/engine/vm/vm.c", "vm_run")}
 # Spelled in parts, so that this file passes its own check.
 MACHINE_PATHS = ["/" + "work" + "/", "/" + "farm" + "/", "." + "library"]
 REGISTRY_HOSTS = [".".join(parts) for parts in (("deb", "debian", "org"), ("pypi", "org"), ("crates", "io"))]
@@ -273,11 +283,10 @@ def sources():
 
 
 def folder_of(path):
-    """Returns the layer of a file. The subfolders of cli/ form one layer, as do those of common/codec/."""
-    if path.startswith("cli/"):
-        return "cli"
-    if path.startswith("common/codec/"):
-        return "common/codec"
+    """Returns the component of a file. Some components include their subfolders."""
+    for component in ("cli", "common/codec", *structure.SUBFOLDERS):
+        if path.startswith(component + "/"):
+            return component
     return path.rsplit("/", 1)[0] if "/" in path else ""
 
 

@@ -1,12 +1,32 @@
-"""Checks call cycles, the layers of the control state machine, and the worker's independence from MQTT."""
-import fnmatch
-import pathlib
+"""Checks call cycles, the layers inside components, and the worker's independence from MQTT."""
 import re
 
 CYCLE_FILES_MAX = 3
 CONTROL = "coordinator/control/"
 CORE = ("worker/host/", "worker/runtime/", "worker/replication/")
-ACYCLIC = (*CORE, "worker/connector/", "worker/connectors/")
+ACYCLIC = (*CORE, "worker/connectors/")
+ANY = None
+# The subfolders that each subfolder of a component may include and call. "" is the top level of the component.
+SUBFOLDERS = {
+    "common/vpl": {
+        "program": [],
+        "syntax": ["program"],
+        "check": ["syntax", "program"],
+        "emit": ["syntax", "program"],
+        "": ANY,
+    },
+    "common/engine": {
+        "value": [],
+        "store": ["value"],
+        "vm": ["store", "value"],
+        "aggregates": ["", "vm", "store", "value"],
+        "time": ANY,
+        "operators": ANY,
+        "diagnose": ANY,
+        "": ANY,
+    },
+    "coordinator/control": {"state": [], "apply": ["state"], "plan": ["state"]},
+}
 MQTT_TERMS = re.compile(r"mqtt|qos|packet[_ ]id|pub(?:ack|rec|rel|comp)|suback|connack|paho|\$share", re.I)
 # A function or constant with external linkage.
 DEFINITION = re.compile(r"^(?!static|extern|typedef)\w[^\n;(){}=]*?\b(\w+)(?:\([^;{}]*\)\s*\n\{|(?:\[\w*\])? =)", re.M)
@@ -33,22 +53,19 @@ def cycles(graph):
     return {tuple(sorted(other for other in reachable[path] if path in reachable[other])) for path in graph}
 
 
-def check_control_layers(graph, find):
-    """A file may call only its own layer and the state layer."""
-    readme = (pathlib.Path(__file__).resolve().parents[2] / CONTROL / "README.md").read_text()
-    layers = {
-        path: layer.lower()
-        for layer, table in re.findall(r"^### (\w+)\n\n((?:\|.*\n)+)", readme, re.M)
-        for pattern in re.findall(r"`([\w*]+\.c)`", table)
-        for path in fnmatch.filter(graph, CONTROL + pattern)
-    }
-    for path, callees in graph.items():
-        if path not in layers:
-            find(path, 1, f"add this file to a layer in {CONTROL}README.md")
-            continue
-        for callee in sorted(callees & layers.keys()):
-            if layers[callee] not in (layers[path], "state"):
-                find(path, 1, f"the {layers[path]} layer must not call {callee} in the {layers[callee]} layer")
+def check_subfolders(component, calls, texts, find):
+    def subfolder(path):
+        return path.removeprefix(component + "/").rpartition("/")[0]
+
+    rules = SUBFOLDERS[component]
+    for path in filter(lambda path: path.startswith(component + "/"), texts):
+        own = subfolder(path)
+        if own not in rules:
+            find(path, 1, f"move this file to a subfolder of {component}: {', '.join(filter(None, rules))}")
+        elif rules[own] is not ANY:
+            for used in sorted(calls.get(path, set()) | set(re.findall(f'#include "({component}/.+)"', texts[path]))):
+                if subfolder(used) not in (own, *rules[own]):
+                    find(path, 1, f"{component}/{own} must not use {used}")
 
 
 def check(texts, strip_comments, find):
@@ -56,9 +73,9 @@ def check(texts, strip_comments, find):
         paths = [path for path in texts if path.startswith(folders) and path.endswith(".c")]
         return references({path: strip_comments(texts[path]) for path in paths})
 
-    control = graph_of(CONTROL)
-    check_control_layers(control, find)
-    for cycle in cycles(graph_of(ACYCLIC)) | cycles(control):
+    for component in SUBFOLDERS:
+        check_subfolders(component, graph_of(component + "/"), texts, find)
+    for cycle in cycles(graph_of(ACYCLIC)) | cycles(graph_of(CONTROL)):
         if len(cycle) > CYCLE_FILES_MAX:
             find(cycle[0], 1, f"call cycle across more than {CYCLE_FILES_MAX} files: {', '.join(cycle)}")
     for path in texts:
@@ -66,6 +83,8 @@ def check(texts, strip_comments, find):
             continue
         for number, line in enumerate(texts[path].split("\n"), 1):
             if match := MQTT_TERMS.search(line):
-                find(path, number, f'"{match.group()}" is specific to MQTT; use the interfaces in worker/connector')
+                find(
+                    path, number, f'"{match.group()}" is specific to MQTT; use the interfaces in worker/connectors/api'
+                )
             if '"worker/runtime/runtime.h"' in line and not re.fullmatch(r"worker/runtime/\w+\.c", path):
                 find(path, number, "only the C files of worker/runtime may access the data thread's structs")

@@ -4,7 +4,7 @@
 
 #include "common/base/clock.h"
 #include "common/base/version.h"
-#include "common/vpl/program.h"
+#include "common/vpl/program/program.h"
 #include "worker/api/call.h"
 
 #define LAG_MS_MAX 5000u /* /livez fails if the event loop lags by more than this. */

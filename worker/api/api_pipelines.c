@@ -2,8 +2,8 @@
 
 #include "common/base/clock.h"
 #include "common/base/mem.h"
-#include "common/vpl/program.h"
-#include "common/vpl/secrets.h"
+#include "common/vpl/program/program.h"
+#include "common/vpl/syntax/secrets.h"
 #include "worker/api/call.h"
 #include "common/base/tzdata.h"
 

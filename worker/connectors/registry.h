@@ -1,7 +1,7 @@
 /* Finds the implementation of a connector type. */
 #pragma once
 
-#include "worker/connector/connector.h"
+#include "worker/connectors/api/connector.h"
 
 /* Returns the matching class, or NULL. A NULL client selects the type's default class. */
 const struct connection_class *connector_class_find(struct text type, const char *client);

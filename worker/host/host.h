@@ -17,7 +17,7 @@
 #include "common/base/metrics.h"
 #include "common/base/run_assignment.h"
 #include "common/base/text.h"
-#include "worker/engine/pipeline.h"
+#include "common/engine/pipeline.h"
 #include "worker/replication/input_log.h"
 #include "worker/runtime/results.h"
 

@@ -4,7 +4,7 @@
  * brokers that it adds. The old instance keeps running in the meantime, so a mistyped address or an unavailable broker
  * causes no outage. The reason for the wait is reported, and the coordinator may roll back.
  *
- * The check uses a probe with its own session id (worker/connector/probe.h). The new address may lead to the
+ * The check uses a probe with its own session id (worker/connectors/api/probe.h). The new address may lead to the
  * same broker, where the pipeline's own id would disconnect the running instance. */
 #include <stdlib.h>
 

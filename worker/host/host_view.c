@@ -2,8 +2,8 @@
 
 #include "common/base/limits.h"
 #include "common/base/mem.h"
-#include "common/vpl/program.h"
-#include "worker/engine/rule_metrics.h"
+#include "common/vpl/program/program.h"
+#include "common/engine/operators/rule_metrics.h"
 #include "worker/host/host_internal.h"
 
 static const char *const error_reasons[] = {"eval", "publish", "state"};

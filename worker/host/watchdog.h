@@ -3,7 +3,7 @@
 #pragma once
 
 #include "common/net/loop.h"
-#include "worker/connector/activity.h"
+#include "worker/connectors/api/activity.h"
 #include "worker/host/host.h"
 
 struct watchdog;

@@ -7,7 +7,7 @@
 
 #include "common/base/mem.h"
 #include "common/base/forked_child.h"
-#include "worker/connector/activity.h"
+#include "worker/connectors/api/activity.h"
 #include "worker/replication/standby.h"
 
 struct fork_snapshot {

@@ -9,7 +9,7 @@
 #include "common/base/bytes.h"
 #include "common/base/text.h"
 #include "common/base/version.h"
-#include "worker/connector/record.h"
+#include "worker/connectors/api/record.h"
 
 /* The HTTP Upgrade token. */
 #define REPLICATION_PROTOCOL "perun-standby-9"

@@ -8,7 +8,7 @@
 #include "common/base/file.h"
 #include "common/base/log.h"
 #include "common/base/mem.h"
-#include "worker/connector/activity.h"
+#include "worker/connectors/api/activity.h"
 #include "worker/replication/fork_snapshot.h"
 #include "worker/replication/standby.h"
 

@@ -9,8 +9,8 @@
 #include "common/base/mem.h"
 #include "common/base/url.h"
 #include "common/net/http_head.h"
-#include "worker/connector/activity.h"
-#include "worker/connector/tcp_link.h"
+#include "worker/connectors/api/activity.h"
+#include "worker/connectors/api/tcp_link.h"
 #include "worker/replication/fork_snapshot.h"
 
 #define RETRY_FIRST_MS 20u /* Short, because a newly assigned standby only needs time to compile. */

@@ -4,7 +4,7 @@
 
 #include "common/base/err.h"
 #include "common/base/metrics.h"
-#include "worker/connector/data_thread.h"
+#include "worker/connectors/api/data_thread.h"
 #include "worker/replication/input_log.h"
 
 struct tls_files;

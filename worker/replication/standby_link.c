@@ -5,7 +5,7 @@
 
 #include "common/base/log.h"
 #include "common/base/mem.h"
-#include "worker/connector/tcp_link.h"
+#include "worker/connectors/api/tcp_link.h"
 #include "worker/replication/standby.h"
 #include "worker/replication/journal.h"
 #include "worker/replication/fork_snapshot.h"

@@ -2,7 +2,7 @@
 #include <inttypes.h>
 
 #include "common/base/log.h"
-#include "worker/engine/rule_metrics.h"
+#include "common/engine/operators/rule_metrics.h"
 #include "worker/runtime/runtime.h"
 
 #define MISTYPED_LINES_MAX 10u /* Operators logged per interval. The statistics list all of them. */

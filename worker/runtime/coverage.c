@@ -1,6 +1,6 @@
 /* Runs the checks for missing shards on the instance that the coordinators have chosen. */
 #include "common/base/mem.h"
-#include "worker/connector/log_coverage.h"
+#include "worker/connectors/log/log_coverage.h"
 #include "worker/runtime/runtime.h"
 
 struct coverage {

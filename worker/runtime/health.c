@@ -3,8 +3,8 @@
 
 #include "common/base/clock.h"
 #include "common/base/mem.h"
-#include "worker/engine/field_watch.h"
-#include "worker/engine/value_watch.h"
+#include "common/engine/diagnose/field_watch.h"
+#include "common/engine/diagnose/value_watch.h"
 #include "worker/runtime/runtime.h"
 
 #define BEHIND_SAMPLES 9u /* Out of SUSTAINED_CHECKS. */

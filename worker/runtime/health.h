@@ -2,7 +2,7 @@
  * only. */
 #pragma once
 
-#include "worker/connector/problem.h"
+#include "worker/connectors/api/problem.h"
 #include "worker/runtime/conditions.h"
 #include "worker/runtime/instance.h"
 

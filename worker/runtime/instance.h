@@ -7,9 +7,9 @@
 
 #include <stdatomic.h>
 
-#include "common/vpl/program.h"
-#include "worker/connector/connector.h"
-#include "worker/engine/pipeline.h"
+#include "common/vpl/program/program.h"
+#include "worker/connectors/api/connector.h"
+#include "common/engine/pipeline.h"
 #include "worker/replication/replication.h"
 #include "worker/runtime/report.h"
 #include "worker/runtime/reshard.h"

@@ -2,7 +2,7 @@
  * event. */
 #include "common/base/log.h"
 #include "common/base/mem.h"
-#include "worker/engine/key.h"
+#include "common/engine/store/key.h"
 #include "worker/runtime/runtime.h"
 #include "worker/runtime/tail.h"
 #include "worker/runtime/trace_delivery.h"

@@ -4,7 +4,7 @@
 #include "common/base/base64.h"
 #include "common/base/clock.h"
 #include "common/base/payload_text.h"
-#include "worker/engine/inspect.h"
+#include "common/engine/diagnose/inspect.h"
 
 #define TOPIC_BYTES_MAX 1024u
 

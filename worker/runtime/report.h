@@ -2,7 +2,7 @@
 #pragma once
 
 #include "common/base/condition.h"
-#include "worker/connector/connector.h"
+#include "worker/connectors/api/connector.h"
 
 struct instance;
 

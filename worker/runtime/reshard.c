@@ -3,7 +3,7 @@
 
 #include "common/base/clock.h"
 #include "common/base/mem.h"
-#include "common/vpl/program_key.h"
+#include "common/vpl/program/program_key.h"
 #include "worker/replication/standby.h"
 #include "worker/runtime/runtime.h"
 #include "worker/runtime/snapshot.h"

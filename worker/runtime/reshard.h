@@ -3,7 +3,7 @@
 #pragma once
 
 #include "common/base/run_assignment.h"
-#include "worker/engine/pipeline.h"
+#include "common/engine/pipeline.h"
 
 struct instance;
 

@@ -2,11 +2,11 @@
  * call order: a file calls the files of earlier sections. */
 #pragma once
 
-#include "worker/connector/activity.h"
-#include "worker/connector/outbox.h"
-#include "worker/engine/gap_watch.h"
-#include "worker/engine/tables.h"
-#include "worker/engine/time_field.h"
+#include "worker/connectors/api/activity.h"
+#include "worker/connectors/api/outbox.h"
+#include "common/engine/diagnose/gap_watch.h"
+#include "common/engine/operators/tables.h"
+#include "common/engine/time/time_field.h"
 #include "worker/replication/primary.h"
 #include "worker/runtime/circuit_breaker.h"
 #include "worker/runtime/health.h"

@@ -7,7 +7,7 @@
  * four hexadecimal 32-bit numbers: the session's tag, and hashes of the broker, the connector name and the filter. */
 #pragma once
 
-#include "worker/connector/session.h"
+#include "worker/connectors/api/session.h"
 
 struct layout_subscription {
     uint32_t connection; /* Only subscriptions with the same connection can share a session. */

@@ -3,7 +3,7 @@
 
 #include "common/base/clock.h"
 #include "common/base/mem.h"
-#include "worker/engine/inspect.h"
+#include "common/engine/diagnose/inspect.h"
 #include "worker/runtime/preview.h"
 
 #define PREVIEW_READERS_MAX 16u

@@ -5,7 +5,7 @@
 #include "common/base/mem.h"
 #include "common/base/payload_text.h"
 #include "common/json/value.h"
-#include "worker/engine/explanation.h"
+#include "common/engine/diagnose/explanation.h"
 #include "worker/runtime/runtime.h"
 
 /* Sampling is limited by both rate and CPU time, so an expensive input is followed by a long pause. The traced

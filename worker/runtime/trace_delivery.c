@@ -2,7 +2,7 @@
 #include "worker/runtime/trace_delivery.h"
 
 #include "common/base/mem.h"
-#include "worker/engine/inspect.h"
+#include "common/engine/diagnose/inspect.h"
 #include "worker/runtime/preview.h"
 #include "worker/runtime/runtime.h"
 

@@ -7,7 +7,7 @@
 
 #include "common/base/limits.h"
 #include "common/base/mem.h"
-#include "worker/connector/sink_queue.h"
+#include "worker/connectors/api/sink_queue.h"
 #include "worker/connectors/file/file_sink.h"
 
 enum file_phase {

@@ -2,7 +2,7 @@
  * requests cannot reorder the outputs of a key. No I/O. */
 #pragma once
 
-#include "worker/connector/outbox.h"
+#include "worker/connectors/api/outbox.h"
 
 #define BATCHER_KEYS 4096u /* Keys with equal hashes modulo this number are ordered like a single key. */
 

@@ -4,8 +4,8 @@
 
 #include "common/base/limits.h"
 #include "common/base/mem.h"
-#include "worker/connector/problem.h"
-#include "worker/connector/sink_queue.h"
+#include "worker/connectors/api/problem.h"
+#include "worker/connectors/api/sink_queue.h"
 #include "worker/connectors/http/probe.h"
 #include "worker/connectors/http/request.h"
 

@@ -1,6 +1,6 @@
 /* A sink that sends outputs as HTTP requests. */
 #pragma once
 
-#include "worker/connector/connector.h"
+#include "worker/connectors/api/connector.h"
 
 extern const struct connection_class http_class;

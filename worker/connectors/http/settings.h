@@ -1,7 +1,7 @@
 /* The parameters of an HTTP connector. */
 #pragma once
 
-#include "worker/connector/connector.h"
+#include "worker/connectors/api/connector.h"
 #include "worker/connectors/http/transfers.h"
 
 struct http_settings {

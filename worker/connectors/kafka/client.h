@@ -4,7 +4,7 @@
 #include <librdkafka/rdkafka.h>
 
 #include "common/base/shared_library.h"
-#include "worker/connector/log_driver.h"
+#include "worker/connectors/log/log_driver.h"
 
 #define LIBRDKAFKA_FUNCTIONS(X) \
     X(rd_kafka_ListConsumerGroupOffsets) \

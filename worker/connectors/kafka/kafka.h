@@ -1,6 +1,6 @@
 /* Kafka as a source and a sink. */
 #pragma once
 
-#include "worker/connector/connector.h"
+#include "worker/connectors/api/connector.h"
 
 extern const struct connection_class kafka_class;

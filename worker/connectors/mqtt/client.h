@@ -4,10 +4,10 @@
 
 #include <stdatomic.h>
 
-#include "worker/connector/connector.h"
+#include "worker/connectors/api/connector.h"
 #include "worker/connectors/mqtt/mqtt_outbox.h"
-#include "worker/connector/spill.h"
-#include "worker/connector/tcp_link.h"
+#include "worker/connectors/api/spill.h"
+#include "worker/connectors/api/tcp_link.h"
 #include "worker/connectors/mqtt/publish_limits.h"
 #include "worker/connectors/mqtt/codec.h"
 #include "worker/connectors/mqtt/qos2.h"

@@ -4,7 +4,7 @@
 #include "common/base/limits.h"
 #include "common/base/mem.h"
 #include "common/base/topic.h"
-#include "worker/connector/outbox_record.h"
+#include "worker/connectors/api/outbox_record.h"
 
 static uint32_t tag_of(uint16_t input, uint16_t id)
 {

@@ -1,7 +1,7 @@
 /* Adds topic validation, packet ids and MQTT's rules for resending to the outbox. */
 #pragma once
 
-#include "worker/connector/outbox.h"
+#include "worker/connectors/api/outbox.h"
 
 /* Returns the packet id of the input that caused a publication, or 0 if there is no unacknowledged input. */
 static inline uint16_t mqtt_tag_input(uint32_t tag)

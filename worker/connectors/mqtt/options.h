@@ -4,8 +4,8 @@
 #include <stdbool.h>
 #include <stdint.h>
 
-#include "worker/connector/connector.h"
-#include "worker/connector/tcp_link.h"
+#include "worker/connectors/api/connector.h"
+#include "worker/connectors/api/tcp_link.h"
 
 /* The connector's `client` parameter selects one of these classes. */
 extern const struct connection_class mqtt_native_class;

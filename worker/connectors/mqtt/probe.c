@@ -6,7 +6,7 @@
 #include <stdlib.h>
 
 #include "common/base/mem.h"
-#include "worker/connector/tcp_link.h"
+#include "worker/connectors/api/tcp_link.h"
 #include "worker/connectors/mqtt/codec.h"
 #include "worker/connectors/mqtt/options.h"
 #include "worker/connectors/mqtt/shared_ops.h"

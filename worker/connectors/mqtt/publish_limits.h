@@ -19,7 +19,7 @@
 #include <stddef.h>
 #include <stdint.h>
 
-#include "worker/connector/outbox.h"
+#include "worker/connectors/api/outbox.h"
 
 #define PUBLISH_LIMITS_STABLE_MS 500u /* Minimum age of a connection before a suspect is tested on it. */
 #define PUBLISH_LIMITS_DISCONNECTS 3u /* Consecutive disconnects before a suspect is first discarded. */

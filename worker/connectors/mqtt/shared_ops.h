@@ -1,7 +1,7 @@
 /* The operations that do not depend on a connection, which both MQTT clients use. */
 #pragma once
 
-#include "worker/connector/connector.h"
+#include "worker/connectors/api/connector.h"
 
 extern const struct session_ops mqtt_session_ops;
 extern const struct progress_ops mqtt_progress_ops;

@@ -10,7 +10,7 @@
  * This module does no I/O. All times must come from the same clock. */
 #pragma once
 
-#include "worker/connector/outbox.h"
+#include "worker/connectors/api/outbox.h"
 
 struct throttle { /* Per-connection state, which survives reconnects. A zeroed struct limits nothing. */
     uint32_t window; /* Maximum number of outputs in flight, or 0 if there is no limit. */

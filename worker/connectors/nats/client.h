@@ -7,7 +7,7 @@
 #include "common/base/map.h"
 #include "common/base/shared_library.h"
 #include "common/json/value.h"
-#include "worker/connector/log_driver.h"
+#include "worker/connectors/log/log_driver.h"
 
 /* clang-format off */
 #define LIBNATS_FUNCTIONS(X) \

@@ -2,7 +2,7 @@
  * and its offsets are stream sequences. These functions implement struct log_driver. */
 #pragma once
 
-#include "worker/connector/log_driver.h"
+#include "worker/connectors/log/log_driver.h"
 
 bool jetstream_count_partitions(struct log_client *client, const char *filter, uint32_t *count);
 bool jetstream_describe(struct log_client *client, struct log_partitions partitions);

@@ -7,7 +7,7 @@
 #include <stdio.h>
 
 #include "common/base/mem.h"
-#include "worker/connector/tcp_link.h"
+#include "worker/connectors/api/tcp_link.h"
 #include "worker/connectors/mqtt/publish_limits.h"
 #include "worker/connectors/mqtt/throttle.h"
 #include "worker/connectors/mqtt/codec.h"

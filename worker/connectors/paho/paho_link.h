@@ -6,7 +6,7 @@
 #include <stdbool.h>
 #include <stdint.h>
 
-#include "worker/connector/connector.h"
+#include "worker/connectors/api/connector.h"
 #include "worker/connectors/mqtt/mqtt_outbox.h"
 #include "worker/connectors/mqtt/publish_limits.h"
 #include "worker/connectors/mqtt/options.h"

@@ -1,7 +1,7 @@
 /* The PostgreSQL connector. */
 #pragma once
 
-#include "worker/connector/connector.h"
+#include "worker/connectors/api/connector.h"
 
 extern const struct connection_class postgres_class;
 

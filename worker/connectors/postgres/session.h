@@ -4,7 +4,7 @@
 
 #include <libpq-fe.h>
 
-#include "worker/connector/connector.h"
+#include "worker/connectors/api/connector.h"
 
 #define PG_STATEMENT_TIMEOUT "57014"
 

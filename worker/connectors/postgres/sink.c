@@ -1,8 +1,8 @@
 /* The connection class. It passes one batch at a time to the writer's thread. The next batch consists of the outputs
  * that were queued in the meantime, so batches grow with the load and no timer delays a row. */
 #include "common/base/mem.h"
-#include "worker/connector/problem.h"
-#include "worker/connector/sink_queue.h"
+#include "worker/connectors/api/problem.h"
+#include "worker/connectors/api/sink_queue.h"
 #include "worker/connectors/postgres/postgres.h"
 #include "worker/connectors/postgres/thread.h"
 #include "worker/connectors/postgres/writer.h"

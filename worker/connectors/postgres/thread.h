@@ -4,7 +4,7 @@
  * The thread owns the session and the job's data while `jobs.is_busy` is set. Otherwise the loop owns them. */
 #pragma once
 
-#include "worker/connector/job_thread.h"
+#include "worker/connectors/api/job_thread.h"
 #include "worker/connectors/postgres/session.h"
 
 struct pg_thread;

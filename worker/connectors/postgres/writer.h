@@ -1,7 +1,7 @@
 /* Stores batches of outputs exactly once, and isolates the rows that the database rejects. */
 #pragma once
 
-#include "worker/connector/outbox.h"
+#include "worker/connectors/api/outbox.h"
 #include "worker/connectors/postgres/progress.h"
 #include "worker/connectors/postgres/table.h"
 

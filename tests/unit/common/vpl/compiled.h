@@ -1,7 +1,7 @@
 /* Test helpers that compile VPL and return the diagnostics or the program as a string. */
 #pragma once
 
-#include "common/vpl/program.h"
+#include "common/vpl/program/program.h"
 #include "tests/unit/test.h"
 
 /* Returns codes and positions, such as "E030 1:24|W013 2:5", or "" if there are no diagnostics. The result is valid

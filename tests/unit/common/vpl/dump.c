@@ -6,7 +6,7 @@ static enum operand_kind operand_of(uint16_t opcode)
 {
     static const enum operand_kind operands[OP_COUNT] = {
 #define X(name, text, operand, pops, pushes) OPERAND_##operand,
-#include "common/vpl/opcodes.def"
+#include "common/vpl/program/opcodes.def"
 #undef X
     };
     return operands[opcode];
@@ -279,7 +279,7 @@ static void dump_operator(const struct program *p, const struct program_operator
 {
     static const char *const names[] = {
 #define X(name, text) text,
-#include "common/vpl/operators.def"
+#include "common/vpl/program/operators.def"
 #undef X
     };
     static const char *const levels[] = {"debug", "info", "warn", "error"};

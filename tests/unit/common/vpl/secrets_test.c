@@ -1,5 +1,5 @@
 /* Tests masking and restoring connector secrets in source text. */
-#include "common/vpl/secrets.h"
+#include "common/vpl/syntax/secrets.h"
 
 #include "tests/unit/common/vpl/compiled.h"
 

@@ -2,8 +2,8 @@
  * compared as strings. */
 #pragma once
 
-#include "coordinator/control/apply.h"
-#include "coordinator/control/plan.h"
+#include "coordinator/control/apply/apply.h"
+#include "coordinator/control/plan/plan.h"
 
 #define FIXTURE_WALL_MS UINT64_C(1772359200000) /* 2026-03-01T10:00:00.000Z */
 

@@ -1,6 +1,6 @@
 /* Tests cluster-wide state (id, members, format version, leader, scaling policy, history) and the handling of malformed
  * commands. */
-#include "coordinator/control/scaling.h"
+#include "coordinator/control/plan/scaling.h"
 #include "tests/unit/coordinator/control/world.h"
 #include "tests/unit/test.h"
 

@@ -1,5 +1,5 @@
 /* Tests the parsing and validation of connector specifications. */
-#include "coordinator/control/connector_spec.h"
+#include "coordinator/control/state/connector_spec.h"
 
 #include <stdlib.h>
 

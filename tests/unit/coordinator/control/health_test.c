@@ -1,5 +1,5 @@
 /* Tests how reported conditions are stored, acknowledged and carried across epochs and snapshots. */
-#include "coordinator/control/health.h"
+#include "coordinator/control/state/health.h"
 #include "tests/unit/coordinator/control/world.h"
 #include "tests/unit/test.h"
 

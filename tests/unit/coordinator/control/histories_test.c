@@ -13,7 +13,7 @@
 #include <stdlib.h>
 
 #include "common/base/mem.h"
-#include "coordinator/control/new_cluster.h"
+#include "coordinator/control/apply/new_cluster.h"
 #include "tests/unit/coordinator/control/world.h"
 #include "tests/unit/test.h"
 

@@ -3,7 +3,7 @@
 #include <stdlib.h>
 
 #include "common/base/mem.h"
-#include "coordinator/control/idempotency.h"
+#include "coordinator/control/state/idempotency.h"
 #include "tests/unit/coordinator/control/world.h"
 #include "tests/unit/test.h"
 

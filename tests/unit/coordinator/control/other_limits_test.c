@@ -118,7 +118,7 @@ static int set_retention(struct world *w, uint32_t events, uint32_t versions)
 {
     struct command *cmd = world_command(w, COMMAND_RETENTION_SET);
 #define RETENTION(name, limit, first, least) cmd->retention_set.name = (limit);
-#include "coordinator/control/retention.def"
+#include "coordinator/control/state/retention.def"
     cmd->retention_set.events = events;
     cmd->retention_set.versions = versions;
     return world_apply(w, cmd);

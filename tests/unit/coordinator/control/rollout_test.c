@@ -1,8 +1,8 @@
 /* Tests rolling updates and automatic rollback. */
 #include <stdio.h>
 
-#include "coordinator/control/format.h"
-#include "coordinator/control/health.h"
+#include "coordinator/control/state/format.h"
+#include "coordinator/control/state/health.h"
 #include "tests/unit/coordinator/control/world.h"
 #include "tests/unit/test.h"
 

@@ -1,5 +1,5 @@
 /* Tests the parsing, error messages and normal form of pipeline group specifications. */
-#include "coordinator/control/spec.h"
+#include "coordinator/control/state/spec.h"
 
 #include <stdlib.h>
 

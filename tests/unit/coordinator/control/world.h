@@ -2,10 +2,10 @@
  * strings. */
 #pragma once
 
-#include "coordinator/control/apply.h"
-#include "coordinator/control/copies.h"
-#include "coordinator/control/plan.h"
-#include "coordinator/control/snapshot.h"
+#include "coordinator/control/apply/apply.h"
+#include "coordinator/control/state/copies.h"
+#include "coordinator/control/plan/plan.h"
+#include "coordinator/control/state/snapshot.h"
 
 struct world {
     struct control *control;

@@ -2,7 +2,7 @@
 #include <stdlib.h>
 
 #include "common/base/mem.h"
-#include "coordinator/control/plan.h"
+#include "coordinator/control/plan/plan.h"
 #include "coordinator/sessions/push.h"
 #include "tests/unit/coordinator/sessions/state.h"
 #include "tests/unit/test.h"

@@ -1,7 +1,7 @@
 /* Builds the replicated state for the session tests. */
 #include "tests/unit/coordinator/sessions/state.h"
 
-#include "coordinator/control/plan.h"
+#include "coordinator/control/plan/plan.h"
 
 void state_init(struct state *state)
 {

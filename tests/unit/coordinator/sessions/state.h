@@ -2,7 +2,7 @@
 #pragma once
 
 #include "common/base/rng.h"
-#include "coordinator/control/apply.h"
+#include "coordinator/control/apply/apply.h"
 
 struct state {
     struct control *control;

@@ -5,7 +5,7 @@
 #include <stdlib.h>
 
 #include "common/base/mem.h"
-#include "common/vpl/program.h"
+#include "common/vpl/program/program.h"
 #include "tests/unit/test.h"
 #include "worker/host/host_inspect.h"
 

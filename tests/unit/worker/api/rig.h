@@ -7,7 +7,7 @@
 #include "common/net/http_client.h"
 #include "common/net/http_server.h"
 #include "worker/api/api.h"
-#include "worker/engine/pipeline.h"
+#include "common/engine/pipeline.h"
 
 #define RIG_PIPELINES_MAX 64u
 

@@ -1,5 +1,5 @@
 /* Tests the resolution of env: and file: references in connector parameters. */
-#include "worker/connector/connector.h"
+#include "worker/connectors/api/connector.h"
 
 #include <stdio.h>
 #include <stdlib.h>

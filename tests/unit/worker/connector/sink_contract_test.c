@@ -1,4 +1,4 @@
-/* Tests the contract of worker/connector/sink.h on every connector. The test owns the connection and acts as its
+/* Tests the contract of worker/connectors/api/sink.h on every connector. The test owns the connection and acts as its
  * receiver. The console is the file sink with a different descriptor, so it has no fixture of its own. */
 #include <arpa/inet.h>
 #include <fcntl.h>

@@ -1,5 +1,5 @@
 /* Tests the backpressure notifications of a sink's queue. */
-#include "worker/connector/sink_queue.h"
+#include "worker/connectors/api/sink_queue.h"
 
 #include "tests/unit/test.h"
 

@@ -9,7 +9,7 @@
 #include "tests/unit/loop_until.h"
 #include "tests/unit/test.h"
 #include "tests/unit/worker/rig/script_broker.h"
-#include "worker/connector/tcp_link.h"
+#include "worker/connectors/api/tcp_link.h"
 
 /* A tcp_link and the server side of its connection. */
 struct wire {

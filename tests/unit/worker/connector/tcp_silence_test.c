@@ -10,7 +10,7 @@
 #include "common/base/macros.h"
 #include "tests/unit/test.h"
 #include "tests/unit/worker/rig/script_broker.h"
-#include "worker/connector/tcp_silence.h"
+#include "worker/connectors/api/tcp_silence.h"
 
 #define POLL_MS 5
 

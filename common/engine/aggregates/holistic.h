@@ -1,0 +1,29 @@
+/* Exact holistic aggregates, whose state grows with their input: percentiles and count_distinct().
+ *
+ * The state has two forms. A *batch* holds the values of a pane, or of a window that does not slide. A *total* indexes
+ * the values of all panes of a sliding window. Panes enter and leave the total, so a result needs no
+ * pass over the window. Zeroed memory is an empty batch or total. Use these functions only on the pipeline's thread. */
+#pragma once
+
+#include "common/engine/store/retained.h"
+
+#define HOLISTIC_VALUES 2u
+#define HOLISTIC_WORDS 2u
+struct holistic { /* Points to the state of one aggregate in a record. */
+    struct retained *values;
+    uint64_t *words;
+};
+struct holistic_class {
+    void (*add)(struct pool *pool, struct holistic batch, struct work *work, struct value v);
+    void (*merge)(struct pool *pool, struct holistic batch, struct holistic other);
+    /* Adds a pane to the total. Panes must leave in the order of `serial`, where 0 stands for the next number.
+     * Afterwards the pane can only leave, or be merged with another batch that has entered. */
+    void (*enter)(struct pool *pool, struct holistic total, struct work *work, struct holistic pane, uint64_t serial);
+    void (*leave)(struct pool *pool, struct holistic total, struct holistic pane);
+    bool (*is_valid)(struct holistic state, bool is_total); /* Validates state from a snapshot. */
+};
+
+extern const struct holistic_class percentile_class, distinct_count_class;
+/* Returns the percentile `p`, from 0 to 100, of the numbers. Uses the durations if there are no numbers. */
+struct value percentile_result(struct holistic state, double p);
+struct value distinct_count_result(struct holistic state);

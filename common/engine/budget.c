@@ -1,0 +1,402 @@
+/* Rejects events at the state budget and tracks the results that the rejections affect. */
+#include "common/engine/budget.h"
+
+#include "common/engine/time/ordering.h"
+#include "common/engine/streams.h"
+
+#define FOREVER_MS INT64_MAX
+#define ZONE_SHIFT_MS_MAX (2 * 3600000) /* Daylight saving time can lengthen a window by this much. */
+#define RENEWALS_NEVER UINT32_MAX
+
+/* ---- The effect of a missing event ---- */
+/* A missing event affects an operator's results for `length_ms`, and then for `renewals` calls of stage_renew(). */
+struct effect {
+    int64_t length_ms;
+    uint32_t renewals;
+    bool ends_with_cell; /* A cell that is created after `length_ms` is not affected. */
+    /* The operator starts each interval or match where the previous one ended, so a missing event moves the later ones.
+     * The effect lasts until the key has had no events for `length_ms`. */
+    bool ends_when_idle;
+};
+
+static struct effect window_effect(const struct program_window *window)
+{
+    switch (window->kind) {
+    case PROGRAM_WINDOW_ALL: return (struct effect){.length_ms = FOREVER_MS};
+    case PROGRAM_WINDOW_TIME:
+        if (!window->is_from_first) return (struct effect){.length_ms = window->length};
+        return (struct effect){.length_ms = window->length + window->slide + window->keep, .ends_when_idle = true};
+    case PROGRAM_WINDOW_TRAILING: return (struct effect){.length_ms = window->length - 1};
+    case PROGRAM_WINDOW_COUNT:
+        return (struct effect){.renewals = (uint32_t)window->length, .ends_with_cell = window->slide == 0};
+    case PROGRAM_WINDOW_SESSION: return (struct effect){window->length, RENEWALS_NEVER, .ends_with_cell = true};
+    case PROGRAM_WINDOW_WHILE: return (struct effect){.renewals = 1};
+    }
+    UNREACHABLE();
+}
+/* Time-weighted aggregates carry the latest sample into the next window, however late that window starts. */
+static struct effect weighted_effect(const struct program_window *window)
+{
+    struct effect effect = window_effect(window);
+    effect.renewals = effect.ends_with_cell ? 2 : effect.renewals + 1;
+    effect.ends_with_cell = false;
+    return effect;
+}
+/* A deadband or heartbeat is relative to the last forwarded event, which depends on all earlier events. */
+static struct effect changed_effect(const struct program_changed *changed)
+{
+    bool is_relative = changed->by != PROGRAM_NONE || changed->every_ms > 0;
+    return (struct effect){.length_ms = is_relative ? FOREVER_MS : 0, .renewals = 1};
+}
+static struct effect prev_effect(const struct program_prev *prev)
+{
+    struct effect effect = {.length_ms = prev->is_recursive ? FOREVER_MS : 0};
+    for (uint32_t i = 0; i < prev->values_count; i++)
+        if (prev->values[i].events > effect.renewals) effect.renewals = prev->values[i].events;
+    return effect;
+}
+/* Returns an upper bound for the lifetime of a partial match. */
+static int64_t match_length_ms(const struct program_match *match)
+{
+    int64_t length_ms = 0, gaps_ms = 0;
+    bool are_gaps_bounded = !match->is_absence;
+    for (uint32_t i = 0; i < match->steps_count; i++) {
+        const struct program_step *step = &match->steps[i];
+        length_ms = clock_later(length_ms, step->within_ms);
+        gaps_ms += step->since_previous_ms;
+        are_gaps_bounded &= step->loop == PROGRAM_LOOP_NONE && (i == 0 || step->since_previous_ms > 0);
+    }
+    if (match->steps[match->steps_count - 1].within_ms > 0) return length_ms + 1;
+    return are_gaps_bounded ? gaps_ms + 1 : FOREVER_MS;
+}
+static struct effect effect_of(const struct program_operator *op)
+{
+    switch (op->kind) {
+    case OPERATOR_WINDOW: return op->window->is_time_weighted ? weighted_effect(op->window) : window_effect(op->window);
+    case OPERATOR_PREV: return prev_effect(op->prev);
+    case OPERATOR_CHANGED: return changed_effect(op->changed);
+    case OPERATOR_DISTINCT:
+    case OPERATOR_LOOKUP: return (struct effect){.renewals = 1};
+    case OPERATOR_DEBOUNCE: return (struct effect){op->number, RENEWALS_NEVER, .ends_with_cell = true};
+    /* A pending event is emitted at the end of its interval and starts another interval. */
+    case OPERATOR_THROTTLE: return (struct effect){.length_ms = 2 * op->number, .ends_when_idle = true};
+    /* The partner of a missing event can arrive one window later. An outer join emits it after another window. */
+    case OPERATOR_JOIN: return (struct effect){.length_ms = op->join->length_ms * (op->join->is_outer ? 2 : 1) + 1};
+    case OPERATOR_MATCH:
+        return (struct effect){.length_ms = match_length_ms(op->match), .ends_when_idle = op->match->is_once};
+    default: return (struct effect){.length_ms = FOREVER_MS};
+    }
+}
+/* Returns the last time at which the operator's results depend on an event at `event_ms`, apart from renewals. */
+static int64_t affected_until_ms(const struct stage *stage, int64_t event_ms)
+{
+    const struct program_operator *op = stage->op;
+    const struct period *period = stage->timing.period;
+    int64_t until_ms;
+    if (period != NULL && event_ms <= CLOCK_MS_MAX) {
+        if (op->window->slide == 0) return period_end(period, event_ms);
+        if (period->zone != NULL) event_ms += ZONE_SHIFT_MS_MAX;
+    }
+    return __builtin_add_overflow(event_ms, effect_of(op).length_ms, &until_ms) ? FOREVER_MS : until_ms;
+}
+/* Returns the time up to which the stage's input counts as lost if it never sees an event at `event_ms`. Such an event
+ * moves all later boundaries of a count window, unless every event is a boundary. */
+static int64_t uncounted_until_ms(const struct stage *stage, int64_t event_ms)
+{
+    if (stage->op->kind != OPERATOR_WINDOW || stage->op->window->kind != PROGRAM_WINDOW_COUNT) return event_ms;
+    const struct program_window *window = stage->op->window;
+    return (window->slide > 0 ? window->slide : window->length) > 1 ? FOREVER_MS : event_ms;
+}
+/* Returns true if the key of each cell is the partition key of the operator's inputs and results. */
+static bool is_keyed_by_partition(const struct program_operator *op)
+{
+    switch (op->kind) {
+    case OPERATOR_WINDOW: return op->window->group.code.count == 0;
+    case OPERATOR_PREV:
+    case OPERATOR_CHANGED:
+    case OPERATOR_LIMIT:
+    case OPERATOR_DEBOUNCE:
+    case OPERATOR_THROTTLE: return true;
+    default: return false;
+    }
+}
+
+/* ---- Recording losses ---- */
+static void mark_cell(const struct stage *stage, struct cell *cell, int64_t until_ms)
+{
+    if (until_ms <= cell->incomplete_until_ms) return;
+    cell->incomplete_until_ms = until_ms;
+    cell->renewals_left = effect_of(stage->op).renewals;
+}
+/* Records that the stage misses input up to `lost_ms`, for one key or, if `key` is NULL, for all keys. Returns the time
+ * until which its results are affected. */
+static int64_t mark_stage(struct stage *stage, const struct key *key, int64_t lost_ms)
+{
+    struct losses *losses = losses_get_or_create(&stage->store.losses);
+    int64_t until_ms = affected_until_ms(stage, lost_ms);
+    if (key == NULL) {
+        if (until_ms > losses->all_until_ms) losses->all_until_ms = until_ms;
+        return until_ms;
+    }
+    struct cell *cell = store_find(&stage->store, *key);
+    if (cell != NULL) mark_cell(stage, cell, until_ms);
+    losses_add(losses, *key, until_ms);
+    return until_ms;
+}
+
+struct walk { /* A traversal of the operators downstream of a loss. */
+    struct pipeline *p;
+    int64_t lost_ms[LIMIT_VPL_STREAMS_MAX]; /* The latest loss passed on to each stream's consumers. */
+};
+static void begin_walk(struct walk *walk, struct pipeline *p)
+{
+    walk->p = p;
+    for (uint32_t i = 0; i < p->program->streams_count; i++) walk->lost_ms[i] = LOSSES_NONE;
+}
+static void mark_feed(struct walk *walk, struct program_feed feed, int64_t lost_ms);
+
+static void mark_operators(struct walk *walk, uint32_t index, uint32_t first, const struct key *key, int64_t lost_ms)
+{
+    const struct program_stream *stream = &walk->p->program->streams[index];
+    for (uint32_t i = first; i < stream->operators_count; i++) {
+        struct stage *stage = &walk->p->stages.by_stream[index][i];
+        if (stage->op->kind == OPERATOR_PARTITION_BY) key = NULL;
+        if (stage->class == NULL || stage->op->kind == OPERATOR_LOOKUP) continue;
+        if (!is_keyed_by_partition(stage->op)) key = NULL;
+        lost_ms = mark_stage(stage, key, uncounted_until_ms(stage, lost_ms));
+    }
+    if (lost_ms <= walk->lost_ms[index]) return;
+    walk->lost_ms[index] = lost_ms;
+    for (uint32_t i = 0; i < stream->consumers_count; i++) mark_feed(walk, stream->consumers[i], lost_ms);
+}
+static void mark_feed(struct walk *walk, struct program_feed feed, int64_t lost_ms)
+{
+    const struct program_stream *stream = &walk->p->program->streams[feed.stream];
+    uint32_t entry = stream->inputs[feed.input].entry_operator;
+    if (program_is_table_input(stream, feed.input))
+        (void)mark_stage(&walk->p->stages.by_stream[feed.stream][entry], NULL, lost_ms);
+    else
+        mark_operators(walk, feed.stream, entry, NULL, lost_ms);
+}
+/* Records that the stage's results for `key`, or for all keys if it is NULL, may be wrong or missing up to `lost_ms`.
+ * Marking only the events that flow downstream would not be enough, because a rollup is also wrong if one of its inputs
+ * never arrives. */
+__attribute__((noinline)) static void mark_downstream(struct pipeline *p, const struct stage *stage,
+                                                      const struct key *key, int64_t lost_ms)
+{
+    struct walk walk;
+    begin_walk(&walk, p);
+    mark_operators(&walk, stage->stream, stage->index + 1, is_keyed_by_partition(stage->op) ? key : NULL, lost_ms);
+}
+
+/* Like mark_stage(), but also marks all operators that depend on the stage. */
+static void record_loss(struct pipeline *p, struct stage *stage, const struct key *key, int64_t lost_ms)
+{
+    /* A match of a .once() pattern ends the runs of all alternatives. The others are downstream of the first. */
+    if (stage->op->kind == OPERATOR_MATCH && stage->op->match->is_once && stage->index > 0) {
+        lost_ms = affected_until_ms(stage, lost_ms);
+        stage = p->stages.by_stream[stage->stream];
+    }
+    mark_downstream(p, stage, key, mark_stage(stage, key, lost_ms));
+}
+
+static void reject(struct pipeline *p, struct stage *stage, struct key key, int64_t lost_ms)
+{
+    stage->store.rejected++;
+    stage->is_incomplete = true;
+    p->outcome.dropped++;
+    p->outcome.drop = (struct work_fault){"the state budget is exhausted", stage->stream};
+    p->outcome.drop_path = PROGRAM_NONE;
+    record_loss(p, stage, &key, lost_ms);
+}
+void stage_reject(struct pipeline *p, struct stage *stage, struct key key)
+{
+    reject(p, stage, key, uncounted_until_ms(stage, p->vm.now_ms));
+}
+
+static struct cell *selected_cell(const struct stage *stage)
+{
+    return stage->selected < stage->store.cells_used ? stage->store.cells[stage->selected] : NULL;
+}
+/* Returns true if an interruption can affect only the selected cell. Other operators may have computed a wrong key. */
+static bool has_reliable_key(const struct program_operator *op)
+{
+    if (op->kind == OPERATOR_MATCH) return op->code.count > 0 && op->path != PROGRAM_NONE;
+    return op->kind == OPERATOR_LOOKUP || is_keyed_by_partition(op);
+}
+__attribute__((noinline)) void stage_mark_interrupted(struct pipeline *p, struct stage *stage)
+{
+    p->vm.work.is_interrupted = false;
+    if (stage->op == NULL || stage->owner != NULL) return; /* Internal stages never record losses. */
+    const struct cell *cell = has_reliable_key(stage->op) ? selected_cell(stage) : NULL;
+    struct key key = cell != NULL ? cell_key(&stage->store, cell) : (struct key){0};
+    stage->is_incomplete = true;
+    record_loss(p, stage, cell != NULL ? &key : NULL, p->vm.now_ms);
+}
+
+void stage_mark_result(struct pipeline *p, struct stage *stage, struct key key)
+{
+    p->vm.work.is_interrupted = false;
+    stage->is_incomplete = true;
+    mark_downstream(p, stage, &key, p->vm.now_ms);
+}
+
+__attribute__((noinline)) void stage_mark_event(struct pipeline *p, const struct stage *stage, struct key key)
+{
+    struct walk walk;
+    p->vm.work.is_interrupted = false;
+    if (p->stages.stateful_count == 0) return;
+    bool has_key = key_is_set(key) && stage->op->kind != OPERATOR_PARTITION_BY;
+    begin_walk(&walk, p);
+    mark_operators(&walk, stage->stream, stage->index + 1, has_key ? &key : NULL, p->vm.now_ms);
+}
+
+__attribute__((noinline)) void budget_mark_input(struct pipeline *p, uint32_t stream, uint32_t input)
+{
+    struct walk walk;
+    p->vm.work.is_interrupted = false;
+    if (p->stages.stateful_count == 0) return;
+    begin_walk(&walk, p);
+    mark_feed(&walk, (struct program_feed){.stream = stream, .input = input}, p->vm.now_ms);
+}
+
+void budget_mark_forced(struct pipeline *p, int64_t to_ms)
+{
+    for (uint32_t i = 0; i < p->stages.stateful_count; i++) {
+        struct stage *stage = p->stages.stateful[i];
+        if (store_due_ms(&stage->store) > to_ms) continue;
+        if (ordering_is_buffer(stage)) record_loss(p, stage->owner, NULL, uncounted_until_ms(stage->owner, to_ms));
+        if (stage->owner != NULL || !(stage->timing.is_time_window || stage->timing.measures_silence)) continue;
+        struct losses *losses = losses_get_or_create(&stage->store.losses);
+        losses->all_until_ms = clock_later(losses->all_until_ms, to_ms);
+        mark_downstream(p, stage, NULL, to_ms);
+    }
+}
+
+void budget_mark_discarded(struct pipeline *p, struct stage *stage, int64_t lost_ms)
+{
+    if (stage->owner != NULL) stage = stage->owner;
+    if (stage->op->kind == OPERATOR_WINDOW && (stage->timing.is_time_window || stage->timing.measures_silence))
+        record_loss(p, stage, NULL, lost_ms);
+}
+
+/* ---- Clock steps and paused timers ---- */
+/* Aligned windows do not move with the clock. An active mark must then cover the windows at the new time. */
+static void shift_mark(const struct stage *stage, int64_t *until_ms, int64_t from_ms, int64_t by_ms)
+{
+    if (*until_ms == LOSSES_NONE || *until_ms == FOREVER_MS) return;
+    if (stage->timing.period != NULL && *until_ms > from_ms)
+        *until_ms = affected_until_ms(stage, from_ms + by_ms);
+    else if (__builtin_add_overflow(*until_ms, by_ms, until_ms))
+        *until_ms = FOREVER_MS;
+}
+void stage_shift_marks(struct stage *stage, int64_t from_ms, int64_t by_ms)
+{
+    struct store *store = &stage->store;
+    if (store->losses == NULL) return;
+    shift_mark(stage, &store->losses->all_until_ms, from_ms, by_ms);
+    for (uint32_t i = 0; i < LOSSES_SLOTS; i++) shift_mark(stage, &store->losses->until_ms[i], from_ms, by_ms);
+    for (uint32_t i = 0; i < store->cells_used; i++)
+        if (store->cells[i] != NULL) shift_mark(stage, &store->cells[i]->incomplete_until_ms, from_ms, by_ms);
+}
+void stage_propagate_marks(struct pipeline *p, const struct stage *stage)
+{
+    const struct losses *losses = stage->store.losses;
+    if (losses == NULL || stage->op == NULL) return;
+    int64_t until_ms = losses->all_until_ms;
+    for (uint32_t i = 0; i < LOSSES_SLOTS; i++) until_ms = clock_later(until_ms, losses->until_ms[i]);
+    /* Permanent marks do not move, and they are already recorded downstream. */
+    if (until_ms > p->scheduler.clock_ms && until_ms != FOREVER_MS) mark_downstream(p, stage, NULL, until_ms);
+}
+
+/* ---- Selecting cells ---- */
+__attribute__((noinline)) static bool is_cell_incomplete(struct pipeline *p, const struct stage *stage,
+                                                         struct cell *cell, struct key key)
+{
+    if (stage->op == NULL) return false; /* Internal stages never record losses. */
+    mark_cell(stage, cell, stage->store.losses->all_until_ms);
+    if (p->vm.now_ms <= cell->incomplete_until_ms) return true;
+    if (cell->renewals_left > 0) mark_downstream(p, stage, &key, p->vm.now_ms);
+    return cell->renewals_left > 0;
+}
+void stage_select(struct pipeline *p, struct stage *stage, struct cell *cell)
+{
+    stage->selected = cell->index;
+    stage->is_incomplete =
+        UNLIKELY(stage->store.losses != NULL) && is_cell_incomplete(p, stage, cell, cell_key(&stage->store, cell));
+}
+/* Handles an event for a key whose results are incomplete. See effect.ends_when_idle. */
+__attribute__((noinline)) static void extend_mark(struct pipeline *p, struct stage *stage, struct key key)
+{
+    if (effect_of(stage->op).ends_when_idle) record_loss(p, stage, &key, p->vm.now_ms);
+}
+/* Applies the earlier losses of a key to its new cell. */
+static void inherit_losses(const struct pipeline *p, const struct stage *stage, struct cell *cell, struct key key)
+{
+    mark_cell(stage, cell, losses_until_ms(stage->store.losses, key));
+    if (p->vm.now_ms > cell->incomplete_until_ms && effect_of(stage->op).ends_with_cell) cell->renewals_left = 0;
+}
+__attribute__((noinline)) static struct cell *admit_new_key(struct pipeline *p, struct stage *stage, struct key key)
+{
+    /* An operator without partitions has a single cell, so it cannot be the cause of too many keys. */
+    if (UNLIKELY(!budget_admits_keys(&p->budget)) && key_is_set(key)) {
+        stage_reject(p, stage, key);
+        return NULL;
+    }
+    struct cell *cell = store_create(&stage->store, key);
+    if (UNLIKELY(stage->store.losses != NULL)) inherit_losses(p, stage, cell, key);
+    stage_select(p, stage, cell);
+    if (UNLIKELY(stage->is_incomplete)) extend_mark(p, stage, key);
+    return cell;
+}
+struct cell *stage_admit(struct pipeline *p, struct stage *stage, struct key key)
+{
+    struct cell *cell = store_find(&stage->store, key);
+    if (UNLIKELY(cell == NULL)) return admit_new_key(p, stage, key);
+    stage_select(p, stage, cell);
+    if (UNLIKELY(stage->is_incomplete)) extend_mark(p, stage, key);
+    return cell;
+}
+struct cell *stage_find(struct pipeline *p, struct stage *stage, struct key key)
+{
+    struct cell *cell = store_find(&stage->store, key);
+    stage->is_incomplete = false;
+    if (cell != NULL) {
+        stage_select(p, stage, cell);
+    } else if (UNLIKELY(stage->store.losses != NULL)) {
+        struct cell absent = {.incomplete_until_ms = LOSSES_NONE};
+        inherit_losses(p, stage, &absent, key);
+        stage->is_incomplete = is_cell_incomplete(p, stage, &absent, key);
+    }
+    if (UNLIKELY(stage->is_incomplete)) extend_mark(p, stage, key);
+    return cell;
+}
+
+/* ---- Growth of existing cells ---- */
+bool stage_may_grow(struct pipeline *p, struct stage *stage, struct cell *cell)
+{
+    if (LIKELY(!budget_is_full(&p->budget))) return true;
+    reject(p, stage, cell_key(&stage->store, cell), p->vm.now_ms); /* A count window still counts the event. */
+    return false;
+}
+void stage_renew(const struct pipeline *p, struct cell *cell)
+{
+    if (UNLIKELY(cell->renewals_left > 0) && p->vm.now_ms > cell->incomplete_until_ms) cell->renewals_left--;
+}
+void stage_renew_sample(struct pipeline *p, struct stage *stage, struct cell *cell)
+{
+    if (cell->renewals_left == 0 || p->vm.now_ms <= cell->incomplete_until_ms) return;
+    struct key key = cell_key(&stage->store, cell);
+    cell->renewals_left = 0;
+    cell->incomplete_until_ms = affected_until_ms(stage, p->vm.now_ms);
+    mark_downstream(p, stage, &key, cell->incomplete_until_ms);
+}
+bool stage_shed(struct pipeline *p, struct stage *stage)
+{
+    struct store *store = &stage->store;
+    struct cell *cell = selected_cell(stage);
+    if (cell == NULL || p->budget.used_bytes * 10 <= p->budget.limit_bytes * 11) return false;
+    stage_reject(p, stage, cell_key(store, cell));
+    store_remove(store, cell);
+    return true;
+}

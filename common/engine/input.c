@@ -1,0 +1,886 @@
+/* Processes one input message. Matches it to sources, splits it into events, determines their types and delivers them
+ * to streams. */
+#include "common/base/partition.h"
+#include "common/engine/formats.h"
+#include "common/engine/diagnose/reason.h"
+#include "common/engine/value/sort.h"
+
+const char *const pipeline_reject_reasons[PIPELINE_REJECT_REASONS] = {
+#define X(name, code) name,
+#include "common/base/reject_reasons.def"
+#undef X
+};
+
+/* ---- Matching and delivery ---- */
+static inline void catch_up(struct pipeline *p, uint64_t now_ms)
+{
+    while (UNLIKELY(clock_may_be_due(p, now_ms)) && !pipeline_catch_up(p, now_ms)) continue;
+}
+
+static inline void begin_input(struct pipeline *p, uint64_t now_ms, struct pipeline_result *result)
+{
+    int64_t *wall_ms = p->event_time == NULL ? &p->scheduler.clock_ms : &p->watermark.wall_ms;
+    *wall_ms = clock_later(*wall_ms, (int64_t)now_ms);
+    p->vm.now_ms = p->scheduler.clock_ms;
+    work_begin(&p->vm.work);
+    p->current.number = p->vm.work.input_number << PIPELINE_ELEMENT_BITS;
+    p->outcome.outputs = 0;
+    p->outcome.dropped = 0;
+    p->outcome.is_buffered = false;
+    p->counters.last_event_ms = (uint64_t)*wall_ms;
+    *result = (struct pipeline_result){.outcome = PIPELINE_UNROUTED};
+}
+
+static inline void end_input(struct pipeline *p, struct pipeline_result *result)
+{
+    result->outputs = p->outcome.outputs;
+    evaluation_end(p);
+    if (UNLIKELY(result->is_postponed)) return;
+    if (p->event_time != NULL && UNLIKELY(p->event_time->is_unsettled || p->scheduler.due_ms <= p->scheduler.clock_ms))
+        event_time_settle(p, result);
+    p->counters.events_in++;
+    p->counters.events_by_outcome[result->outcome]++;
+    if (result->outcome == PIPELINE_PASSED && result->outputs == 0) p->counters.events_buffered++;
+}
+
+/* Like end_input(), for an input that may have been decoded. */
+static void end_decoded_input(struct pipeline *p, struct pipeline_result *result)
+{
+    end_input(p, result);
+    p->input.format = FORMAT_NATIVE;
+    p->input.raw = (struct bytes){0};
+}
+
+/* Postpones the watermark until the last event of the message has been delivered. */
+static void mark_as_batch(struct pipeline *p)
+{
+    if (p->event_time != NULL) p->event_time->is_unsettled = true;
+}
+
+/* The previous match is reused because consecutive messages often have the same topic. */
+static inline bool input_match(struct pipeline *p, uint32_t route, struct text topic)
+{
+    bool is_same = route == p->matched.route && text_equal_short(topic, text_builder_view(&p->matched.topic));
+    if (UNLIKELY(!is_same)) routes_mark_sources(p, route, topic);
+    return p->matched.has_sources;
+}
+
+static struct value read_partition_key(struct pipeline *p)
+{
+    struct text topic = text_builder_view(&p->matched.topic), name;
+    if (p->partition.field == PROGRAM_NONE)
+        return p->partition.level == PARTITION_WHOLE_TOPIC ? key_topic_whole(topic)
+                                                           : key_topic_level(p->program, topic, p->partition.level);
+    struct scan_value value = p->scanner.values[p->partition.field];
+    for (struct text path = p->partition.path; path.length > 0;) {
+        if (value.kind != SCAN_OBJECT) return value_null();
+        (void)text_cut(path, '.', &name, &path);
+        value = scan_member(value.text, name);
+    }
+    return value_of_scan(&p->vm.work, &value);
+}
+
+__attribute__((noinline)) static bool owns_partition(struct pipeline *p, bool is_event)
+{
+    if (p->options.partition_key == NULL || (p->matched.route == PIPELINE_INJECTED && !p->options.is_inject_broadcast))
+        return true;
+    if (!is_event) return p->options.replica == 0;
+    return replica_of_value(read_partition_key(p), p->options.replicas) == p->options.replica;
+}
+
+static void skip_for_other_replica(struct pipeline *p, struct pipeline_result *result)
+{
+    result->outcome = PIPELINE_FILTERED;
+    result->is_for_other_replica = true;
+    p->counters.events_for_other_replicas++;
+}
+
+void input_reject(struct pipeline *p, uint32_t reason, struct text payload, struct pipeline_result *result)
+{
+    result->outcome = PIPELINE_REJECTED;
+    result->reason = pipeline_reject_reasons[reason];
+    p->counters.rejected_by_reason[reason]++;
+    input_set_dead_letter(p, payload, result);
+}
+
+void input_set_dead_letter(const struct pipeline *p, struct text payload, struct pipeline_result *result)
+{
+    result->rejected = p->input.raw.data != NULL ? p->input.raw : bytes_of(payload.data, payload.length);
+    for (uint32_t i = 0; i < p->routes.sources_count; i++) {
+        const struct program_from *from = p->routes.sources[i].from;
+        if (!p->routes.sources[i].is_matched || from->dead_letter.length == 0) continue;
+        result->dead_letter_topic = from->dead_letter;
+        result->dead_letter_connector = from->connector;
+        return;
+    }
+}
+
+static void reject(struct pipeline *p, enum scan_status status, struct text payload, struct pipeline_result *result)
+{
+    if (p->partition.is_active && !owns_partition(p, false))
+        skip_for_other_replica(p, result);
+    else
+        input_reject(p, status - SCAN_MALFORMED, payload, result);
+}
+
+__attribute__((noinline)) static struct type_route *search_type_route(struct pipeline *p, struct text type)
+{
+    for (uint32_t i = 0; i < p->program->types_count; i++)
+        if (text_equal(p->routes.types[i].type, type)) return p->input.last_type_route = &p->routes.types[i];
+    return NULL;
+}
+
+static inline struct type_route *find_type_route(struct pipeline *p, struct text type)
+{
+    return LIKELY(p->input.last_type_route != NULL && text_equal_short(p->input.last_type_route->type, type))
+               ? p->input.last_type_route
+               : search_type_route(p, type);
+}
+
+static inline bool feed_matches(const struct feed *feed)
+{
+    return feed->source == NULL || feed->source->is_matched;
+}
+
+/* Delivers the event to one feed. Returns false if the feed's source does not match the message. */
+static inline bool deliver_to(struct pipeline *p, const struct event *event, const struct feed *feed)
+{
+    if (UNLIKELY(!feed_matches(feed))) return false;
+    stream_begin(p, feed->stream);
+    p->current.input = feed->input_index;
+    if (UNLIKELY(feed->input != NULL) && !stream_input_accepts(p, feed->stream, feed->input, event)) {
+        if (p->options.on_reason != NULL) reason_report_branch(p, feed->stream, feed->input, event);
+        return true;
+    }
+    p->vm.event = event;
+    if (feed->where != NULL) {
+        p->vm.work.mistyped = &p->stages.by_stream[feed->stream]->mistyped;
+        p->vm.work.is_interrupted = false;
+        bool is_true = predicate_is_true(p->predicates, &p->vm, feed->where);
+        stage_check_event(p, p->stages.by_stream[feed->stream]);
+        if (!is_true) return true;
+        counter_add(&p->stages.by_stream[feed->stream]->events_out, 1);
+    }
+    stream_run(p, feed->stream, feed->first_operator, event);
+    return true;
+}
+
+static inline bool deliver_to_all(struct pipeline *p, const struct event *event, const struct type_route *route)
+{
+    const struct feed *feed = route->feeds, *end = feed + route->feeds_count;
+    bool is_routed = false;
+    for (; feed < end; feed++) is_routed |= deliver_to(p, event, feed);
+    return is_routed;
+}
+
+__attribute__((noinline)) static bool deliver_to_candidates(struct pipeline *p, const struct event *event,
+                                                            const struct type_route *route)
+{
+    bool is_routed = false;
+    uint32_t feed;
+    uint64_t steps_left = work_suspend(&p->vm.work);
+    feed_index_find(route->index, &p->vm, event);
+    work_resume(&p->vm.work, steps_left);
+    while (feed_index_next(route->index, &feed)) is_routed |= deliver_to(p, event, &route->feeds[feed]);
+    /* If the index excluded a matching feed, the event counts as filtered rather than unrouted. */
+    for (uint32_t i = 0; i < route->feeds_count && !is_routed; i++) is_routed = feed_matches(&route->feeds[i]);
+    return is_routed;
+}
+
+static inline void determine_outcome(struct pipeline *p, bool is_routed, uint64_t faults_before,
+                                     struct pipeline_result *result)
+{
+    uint64_t faults = p->vm.work.faults - faults_before;
+    if (is_routed)
+        result->outcome = p->outcome.outputs > 0 || p->outcome.is_buffered ? PIPELINE_PASSED
+                          : faults + p->outcome.dropped > 0                ? PIPELINE_FAILED
+                                                                           : PIPELINE_FILTERED;
+    if (is_routed && result->outcome == PIPELINE_FAILED) result->reason = reason_format_failure(p, faults > 0);
+}
+
+/* When several event types share a topic, a source's own type may take a while to appear. Report a mismatch only after
+ * this many messages have gone to other streams. */
+#define MISMATCH_ROUTED_MIN 100u
+
+__attribute__((noinline)) static void record_mismatch(struct pipeline *p, struct source *source)
+{
+    const struct program_from *from = source->from;
+    struct mismatch *mismatch = &source->mismatch;
+    if (p->matched.route == PIPELINE_INJECTED || source->format != p->input.format) return;
+    struct text type = p->input.original.scan.type.text;
+    if (from->typing == PROGRAM_TYPING_BY_FIELD)
+        type = p->scanner.values[p->program->paths[from->type_path].field].text;
+    const struct type_route *route = find_type_route(p, type);
+    bool is_routed = false;
+    for (uint32_t i = 0; route != NULL && i < route->feeds_count; i++) is_routed |= feed_matches(&route->feeds[i]);
+    if (is_routed && ++mismatch->routed_count < MISMATCH_ROUTED_MIN) return;
+    mismatch->type_length = (uint32_t)text_prefix(type, sizeof mismatch->type).length;
+    memcpy(mismatch->type, type.data, mismatch->type_length);
+    mismatch->is_routed = is_routed;
+    mismatch->state = MISMATCH_FOUND;
+    p->input.has_mismatch = true;
+}
+
+static inline void count_at_source(struct pipeline *p, struct source *source, bool is_accepted)
+{
+    if (LIKELY(is_accepted)) {
+        counter_add(&source->events_out, 1);
+        if (UNLIKELY(source->field_watch.samples_left > 0)) field_watch_examine(p, source);
+        value_watch_offer(p, &source->value_watch, &p->input.original);
+    } else if (source->mismatch.state == MISMATCH_WATCHING) {
+        record_mismatch(p, source);
+    }
+}
+
+static inline void count_input(struct pipeline *p, struct type_route *route)
+{
+    counter_add(&route->events, 1);
+    for (struct source **source = p->matched.sources, **end = source + p->matched.sources_count; source != end;
+         source++)
+        count_at_source(p, *source, &p->routes.types[(*source)->type] == route);
+}
+
+static inline void deliver(struct pipeline *p, struct event *event, struct type_route *route,
+                           struct pipeline_result *result)
+{
+    uint64_t faults = p->vm.work.faults;
+    count_input(p, route);
+    event->type = route->type; /* Use the program's copy of the type name. */
+    bool is_routed =
+        LIKELY(route->index == NULL) ? deliver_to_all(p, event, route) : deliver_to_candidates(p, event, route);
+    determine_outcome(p, is_routed, faults, result);
+}
+
+static struct text type_text(struct pipeline *p, const struct scan_value *type)
+{
+    return value_text(value_of_scan(&p->vm.work, type));
+}
+
+/* ---- Determining the event type ---- */
+struct message_type {
+    bool is_explicit; /* The message specifies its type. */
+    struct type_route *route; /* The entry for the specified type. NULL if the program does not define it. */
+};
+
+static bool is_name(const struct scan_value *value)
+{
+    return (value->kind == SCAN_STRING || value->kind == SCAN_ESCAPED) && value->text.length > 0;
+}
+
+/* Returns true if the message has a non-empty `event_type`, which always specifies the type. A `type` field counts only
+ * if it names a type in the program, because devices also use that field for other purposes. */
+__attribute__((noinline)) static bool has_event_type(struct text source, const struct scan_value *found)
+{
+    /* In compact JSON, the bytes before the value show which field the scanner found. That saves a second scan. */
+    if (text_ends_with(text_slice(source.data, (size_t)(found->text.data - source.data)), "\"event_type\":\""))
+        return true;
+    struct scan_value type = scan_member(text_trim(source), TEXT("event_type"));
+    return is_name(&type);
+}
+
+static struct message_type read_message_type(struct pipeline *p, struct text source)
+{
+    const struct scan_value *type = &p->input.original.scan.type;
+    if (type->kind == SCAN_MISSING) return (struct message_type){.is_explicit = false};
+    struct type_route *route = find_type_route(p, type_text(p, type));
+    return (struct message_type){.is_explicit = route != NULL || has_event_type(source, type), .route = route};
+}
+
+/* Determines the message's type according to the rules of one source. Returns NULL if the program does not define that
+ * type. */
+static struct type_route *type_route_for(struct pipeline *p, const struct source *source,
+                                         const struct message_type *message_type)
+{
+    const struct program_from *from = source->from;
+    struct type_route *default_type = &p->routes.types[source->type];
+    if (from->typing == PROGRAM_TYPING_NONE) return default_type;
+    if (from->typing == PROGRAM_TYPING_DEFAULT) return message_type->is_explicit ? message_type->route : default_type;
+    const struct scan_value *member = &p->scanner.values[p->program->paths[from->type_path].field];
+    return is_name(member) ? find_type_route(p, type_text(p, member)) : default_type;
+}
+
+static void resolve_source_types(struct pipeline *p, const struct message_type *message_type)
+{
+    for (uint32_t i = 0; i < p->program->types_count; i++) p->routes.types[i].is_matched = false;
+    for (uint32_t i = 0; i < p->routes.sources_count; i++) {
+        struct source *source = &p->routes.sources[i];
+        bool is_eligible = source->is_matched && source->format == p->input.format;
+        struct type_route *route = is_eligible ? type_route_for(p, source, message_type) : NULL;
+        source->is_accepting = route == &p->routes.types[source->type];
+        if (LIKELY(route != NULL)) route->is_matched = true;
+    }
+    for (uint32_t i = 0; i < p->routes.sources_count; i++) {
+        struct type_route *route =
+            p->routes.sources[i].has_earlier_copy && p->routes.sources[i].format == p->input.format
+                ? type_route_for(p, &p->routes.sources[i], message_type)
+                : NULL;
+        if (LIKELY(route != NULL)) route->is_matched = false;
+    }
+    for (uint32_t i = 0; i < p->program->types_count; i++)
+        counter_add(&p->routes.types[i].events, p->routes.types[i].is_matched);
+    for (uint32_t i = 0; i < p->matched.sources_count; i++)
+        count_at_source(p, p->matched.sources[i], p->matched.sources[i]->is_accepting);
+}
+
+/* Delivers a message whose type depends on the source. Each accepting stream receives it as the type that the stream
+ * reads, in declaration order. */
+__attribute__((noinline)) static void deliver_to_each(struct pipeline *p, const struct message_type *message_type,
+                                                      struct pipeline_result *result)
+{
+    struct event *event = &p->input.original;
+    uint64_t faults = p->vm.work.faults;
+    bool is_routed = false;
+    resolve_source_types(p, message_type);
+    for (const struct feed *feed = p->routes.feeds, *end = feed + p->routes.feeds_count; feed < end; feed++) {
+        const struct type_route *route = &p->routes.types[feed->type];
+        if (feed->source == NULL ? !route->is_matched : !feed->source->is_accepting) continue;
+        if (p->input.rows_only != TABLES_NONE && !tables_need_input(p, feed->stream, feed->input_index)) continue;
+        event->type = route->type;
+        is_routed |= deliver_to(p, event, feed);
+    }
+    determine_outcome(p, is_routed, faults, result);
+}
+
+/* Scans the message again as a flat object. A `data` field indicates an envelope only if the message also specifies a
+ * type. */
+__attribute__((noinline)) static void read_flat(struct pipeline *p, struct text source)
+{
+    struct scan_event *scan = &p->input.original.scan;
+    enum scan_status status = scan_fields(p->scanner.keys, source, &scan->body, p->scanner.values);
+    INVARIANT(status == SCAN_OK); /* The same text has already been scanned successfully. */
+    scan->timestamp.kind = SCAN_MISSING;
+    scan->is_envelope = false;
+}
+
+__attribute__((noinline)) static void resolve_type_and_deliver(struct pipeline *p, struct text source,
+                                                               struct pipeline_result *result)
+{
+    struct message_type message_type = read_message_type(p, source);
+    if (!message_type.is_explicit && p->input.original.scan.is_envelope) read_flat(p, source);
+    struct type_route *route = message_type.is_explicit ? message_type.route : p->matched.default_type_route;
+    if (p->matched.has_source_rules || (route == NULL && !message_type.is_explicit))
+        deliver_to_each(p, &message_type, result);
+    else if (LIKELY(route != NULL))
+        deliver(p, &p->input.original, route, result);
+    else
+        for (uint32_t i = 0; i < p->matched.sources_count; i++) count_at_source(p, p->matched.sources[i], false);
+    if (route == NULL && message_type.is_explicit && result->outcome == PIPELINE_UNROUTED)
+        result->unknown_type = p->input.original.scan.type.text;
+}
+
+/* Fast type lookup for a message that names a known type and has no per-source rules. Returns NULL in all other
+ * cases. */
+static inline struct type_route *find_type_route_fast(struct pipeline *p)
+{
+    const struct scan_value *type = &p->input.original.scan.type;
+    return type->kind == SCAN_STRING && !p->matched.has_source_rules ? find_type_route(p, type->text) : NULL;
+}
+
+/* ---- Parsing payloads ---- */
+static void read_sequence_number(const struct pipeline *p, struct pipeline_result *result)
+{
+    const struct scan_value *value = &p->scanner.values[p->matched.sequence_field];
+    bool is_integer =
+        value->kind == SCAN_NUMBER && text_parse_u64(value->text, PIPELINE_SEQUENCE_MAX, &result->sequence_number) == 0;
+    result->sequence_status = is_integer ? PIPELINE_SEQUENCE_FOUND : PIPELINE_SEQUENCE_MISSING;
+}
+
+#define BYTE_ORDER_MARK "\xef\xbb\xbf"
+
+static void read_original_noinline(struct pipeline *p, struct text source, struct text payload,
+                                   struct pipeline_result *result);
+static struct source *timing_source(struct pipeline *p, const struct arrival *arrival);
+
+struct element { /* One event of a message. */
+    struct text json;
+    const struct codec_item *item; /* NULL for an element of a JSON array. It may be a rejection instead of an event. */
+    int64_t time_ms;
+};
+static bool is_earlier(const void *a, const void *b)
+{
+    return ((const struct element *)a)->time_ms < ((const struct element *)b)->time_ms;
+}
+
+static bool read_element_time(struct pipeline *p, struct text json, int64_t *time_ms)
+{
+    if (scan_event(p->scanner.keys, json, &p->input.original.scan, p->scanner.values) != SCAN_OK) return false;
+    const struct source *source = timing_source(p, &(struct arrival){.json = json, .payload = json});
+    return source != NULL && event_time_peek(p, source, time_ms);
+}
+
+/* Sorts the opened message by event time, so that its elements cannot make each other late. An element without a time
+ * follows its predecessor. The separate step budget gives a resumed message the same order. */
+static void sort_elements(struct pipeline *p)
+{
+    struct work *work = &p->vm.work;
+    size_t count = p->input.pending.elements_count;
+    if (p->event_time == NULL || count < 2) return;
+    struct work_mark mark = work_mark(work);
+    int64_t time_ms, previous_ms = INT64_MIN;
+    void *scratch = bytes_buffer_reserve(&p->input.elements, p->input.elements.length);
+    struct element *items = (void *)p->input.elements.data;
+    work_grant(work, LIMIT_EVALUATION_STEPS_MAX);
+    for (size_t i = 0; i < count; i++) {
+        if (read_element_time(p, items[i].json, &time_ms)) previous_ms = time_ms;
+        items[i].time_ms = previous_ms;
+        work_reclaim(work, mark);
+    }
+    sort_stable(items, scratch, count, sizeof *items, is_earlier);
+    work_grant(work, LIMIT_EVALUATION_STEPS_MAX);
+    p->vm.now_ms = p->scheduler.clock_ms;
+}
+
+static const struct element *take_element(struct pipeline *p)
+{
+    const struct element *end = (const void *)(p->input.elements.data + p->input.elements.length);
+    return end - p->input.pending.elements_count--;
+}
+
+/* Returns an index into pipeline_reject_reasons. */
+static uint32_t reason_of(enum codec_status status)
+{
+    return status < CODEC_MALFORMED ? status - CODEC_MALFORMED_JSON
+                                    : PIPELINE_REJECTED_UNDECODABLE + status - CODEC_MALFORMED;
+}
+
+static void read_decoded(struct pipeline *p, const struct element *element, struct pipeline_result *result)
+{
+    struct text json = element->json, payload = text_slice((const char *)p->formats.decoded->payload.data,
+                                                           p->formats.decoded->payload.length);
+    p->input.raw = element->item->raw;
+    if (element->item->status == CODEC_OK) {
+        bool is_wrapper = p->formats.items[p->input.format].from->format.type->traits & CODEC_WRAPS;
+        if (!is_wrapper) result->decoded = &element->json;
+        read_original_noinline(p, json, is_wrapper ? payload : json, result);
+    } else if (p->partition.is_active && !owns_partition(p, false)) {
+        skip_for_other_replica(p, result);
+    } else {
+        input_reject(p, reason_of(element->item->status), payload, result);
+        result->cause = json.length > 0 ? json.data : NULL;
+    }
+}
+
+static void read_element(struct pipeline *p, struct pipeline_result *result)
+{
+    const struct element *element = take_element(p);
+    bool has_more = p->input.pending.elements_count > 0 || p->input.pending.has_next_format;
+    if (has_more || element->item == NULL) mark_as_batch(p);
+    if (element->item == NULL)
+        read_original_noinline(p, element->json, element->json, result);
+    else
+        read_decoded(p, element, result);
+    result->has_more = has_more;
+}
+
+/* Prepares to read an array of objects as one event per element. Returns SCAN_NOT_OBJECT if the text is not such an
+ * array. */
+static enum scan_status open_array(struct pipeline *p, struct text source)
+{
+    struct scan_value root, element;
+    uint32_t count = 0;
+    if (scan_document(source, &root) != SCAN_OK || root.kind != SCAN_ARRAY) return SCAN_NOT_OBJECT;
+    p->input.elements.length = 0;
+    for (struct scan_cursor cursor = scan_cursor_of(root.text); scan_next_element(&cursor, &element); count++) {
+        if (element.kind != SCAN_OBJECT) return SCAN_NOT_OBJECT;
+        if (count == LIMIT_PAYLOAD_EVENTS_MAX) return SCAN_TOO_LARGE;
+        bytes_buffer_append(&p->input.elements, &(struct element){.json = element.text}, sizeof(struct element));
+    }
+    p->input.pending.format = FORMAT_NATIVE;
+    p->input.pending.elements_count = count;
+    return SCAN_OK;
+}
+
+/* Handles a payload that did not scan as a JSON object. It may be an array of objects or start with a byte order mark.
+ * Any other payload is rejected. */
+__attribute__((noinline)) static void read_non_object(struct pipeline *p, enum scan_status status, struct text source,
+                                                      struct text payload, struct pipeline_result *result)
+{
+    /* Skip a byte order mark only at the start of the payload. This also bounds the recursion. */
+    if (status == SCAN_MALFORMED && source.data == payload.data && text_starts_with(source, BYTE_ORDER_MARK)) {
+        read_original_noinline(p, text_slice(source.data + 3, source.length - 3), payload, result);
+        return;
+    }
+    if (status == SCAN_NOT_OBJECT) status = open_array(p, source);
+    if (status == SCAN_OK) sort_elements(p);
+    if (status == SCAN_OK && p->input.pending.elements_count > 0)
+        read_element(p, result);
+    else if (status == SCAN_OK)
+        result->outcome = PIPELINE_FILTERED; /* The array is empty. */
+    else
+        reject(p, status, payload, result);
+}
+
+/* Delivers a scanned message. `route` must be the result of find_type_route_fast(). */
+static inline void run_original(struct pipeline *p, struct type_route *route, struct text source, struct text payload,
+                                int64_t time_ms, struct pipeline_result *result)
+{
+    p->input.original.time_ms = time_ms;
+    p->input.original.payload = payload;
+    stream_clear_cache(p);
+    if (LIKELY(route != NULL))
+        deliver(p, &p->input.original, route, result);
+    else
+        resolve_type_and_deliver(p, source, result);
+}
+
+/* ---- Injected events and event time ---- */
+__attribute__((noinline)) static void run_injected(struct pipeline *p, struct text type, int64_t time_ms,
+                                                   struct pipeline_result *result)
+{
+    struct event event = p->input.original;
+    struct type_route *route = find_type_route(p, type);
+    event.kind = EVENT_INJECTED;
+    event.time_ms = time_ms;
+    stream_clear_cache(p);
+    if (LIKELY(route != NULL))
+        deliver(p, &event, route, result);
+    else
+        result->unknown_type = type;
+}
+
+/* Delivers the most recently scanned event to its streams. */
+__attribute__((noinline)) static void input_run(struct pipeline *p, const struct arrival *arrival, int64_t time_ms,
+                                                struct pipeline_result *result)
+{
+    if (arrival->type.length > 0)
+        run_injected(p, arrival->type, time_ms, result);
+    else
+        run_original(p, find_type_route_fast(p), arrival->json, arrival->payload, time_ms, result);
+}
+
+static enum scan_status scan_injected(struct pipeline *p, struct text fields)
+{
+    p->input.original.scan.timestamp.kind = SCAN_MISSING;
+    p->input.original.scan.is_envelope = false;
+    return scan_fields(p->scanner.keys, fields, &p->input.original.scan.body, p->scanner.values);
+}
+
+/* Returns the first source that accepts the event, whose `time:` expression applies, or NULL if there is none. */
+__attribute__((noinline)) static struct source *timing_source(struct pipeline *p, const struct arrival *arrival)
+{
+    bool is_injected = arrival->type.length > 0;
+    struct message_type message_type = {.is_explicit = true};
+    if (is_injected)
+        message_type.route = find_type_route(p, arrival->type);
+    else
+        message_type = read_message_type(p, arrival->json);
+    if (!message_type.is_explicit && p->input.original.scan.is_envelope) read_flat(p, arrival->json);
+    for (uint32_t i = 0; i < p->matched.sources_count; i++) {
+        struct source *source = p->matched.sources[i];
+        bool is_eligible = is_injected || source->format == p->input.format;
+        if (is_eligible && !source->from->is_table_only &&
+            (is_injected ? message_type.route : type_route_for(p, source, &message_type)) ==
+                &p->routes.types[source->type])
+            return source;
+    }
+    return NULL;
+}
+
+__attribute__((noinline)) static void observe_event_time(struct pipeline *p, const struct arrival *arrival)
+{
+    const struct source *source = timing_source(p, arrival);
+    if (source != NULL) event_time_observe(p, source);
+}
+
+__attribute__((noinline)) static void process_with_event_time(struct pipeline *p, const struct arrival *arrival,
+                                                              struct pipeline_result *result)
+{
+    struct type_route *route = arrival->type.length > 0 ? NULL : find_type_route_fast(p);
+    bool all_accept =
+        route != NULL && route == p->matched.default_type_route && !p->matched.sources[0]->from->is_table_only;
+    struct source *source = all_accept ? p->matched.sources[0] : timing_source(p, arrival);
+    if (LIKELY(source != NULL) && !event_time_admit(p, source, arrival->payload, result)) return;
+    if (LIKELY(route != NULL))
+        run_original(p, route, arrival->json, arrival->payload, p->vm.now_ms, result);
+    else
+        input_run(p, arrival, p->vm.now_ms, result);
+}
+
+/* Delivers the scanned event only to the tables within `scope`. */
+__attribute__((noinline)) static void deliver_rows(struct pipeline *p, enum table_scope scope, struct text source,
+                                                   int64_t time_ms)
+{
+    bool feeds_table = false;
+    for (uint32_t i = 0; i < p->routes.sources_count; i++)
+        feeds_table |= p->routes.sources[i].is_matched && p->routes.sources[i].from->feeds_table;
+    if (!feeds_table) return;
+    struct message_type message_type = read_message_type(p, source);
+    struct pipeline_result ignored;
+    if (!message_type.is_explicit && p->input.original.scan.is_envelope) read_flat(p, source);
+    p->vm.now_ms = p->input.original.time_ms = time_ms;
+    p->input.original.payload = source;
+    stream_clear_cache(p);
+    p->input.rows_only = scope;
+    deliver_to_each(p, &message_type, &ignored);
+    p->input.rows_only = TABLES_NONE;
+}
+
+/* Scans and processes one event. The source text is parsed, and the payload is published if the event is
+ * forwarded unchanged. */
+__attribute__((always_inline)) static inline void read_original(struct pipeline *p, struct text source,
+                                                                struct text payload, struct pipeline_result *result)
+{
+    enum scan_status status = scan_event(p->scanner.keys, source, &p->input.original.scan, p->scanner.values);
+    if (UNLIKELY(status != SCAN_OK)) {
+        read_non_object(p, status, source, payload, result);
+        return;
+    }
+    if (UNLIKELY(p->matched.sequence_field != PROGRAM_NONE)) read_sequence_number(p, result);
+    if (UNLIKELY(p->partition.is_active) && !owns_partition(p, true)) {
+        if (p->event_time != NULL) observe_event_time(p, &(struct arrival){.json = source, .payload = payload});
+        if (p->tables.count > 0) deliver_rows(p, TABLES_LOADABLE, source, p->vm.now_ms);
+        skip_for_other_replica(p, result);
+        return;
+    }
+    if (p->event_time != NULL)
+        process_with_event_time(p, &(struct arrival){.json = source, .payload = payload}, result);
+    else
+        run_original(p, find_type_route_fast(p), source, payload, p->vm.now_ms, result);
+}
+
+/* Out-of-line copy of read_original() for the uncommon paths, such as array elements. The common path inlines it. */
+__attribute__((noinline)) static void read_original_noinline(struct pipeline *p, struct text source,
+                                                             struct text payload, struct pipeline_result *result)
+{
+    read_original(p, source, payload, result);
+}
+
+/* ---- Payload formats ---- */
+/* An empty payload that deletes table rows is also an event for some formats, if the source has other uses. */
+static bool reads_deletion(const struct source *source)
+{
+    return source->format != FORMAT_NATIVE && (source->from->format.type->traits & CODEC_ACCEPTS_EMPTY) &&
+           !source->from->format.is_gzip && !source->from->is_table_only;
+}
+
+static bool has_tombstones(const struct pipeline *p)
+{
+    return p->matched.route != PIPELINE_INJECTED && p->matched.sources_count > 0 &&
+           p->matched.sources[0]->from->has_keys;
+}
+
+/* Returns the first format from `first` on in which a source reads the pending message, or PROGRAM_NONE. */
+static uint32_t next_format(struct pipeline *p, uint32_t first)
+{
+    bool is_deletion = p->input.pending.payload.length == 0 && (has_tombstones(p) || tables_match_message(p));
+    uint32_t next = PROGRAM_NONE;
+    for (uint32_t i = 0; i < p->matched.sources_count; i++) {
+        const struct source *source = p->matched.sources[i];
+        if (source->format >= first && source->format < next && (!is_deletion || reads_deletion(source)))
+            next = source->format;
+    }
+    return next;
+}
+
+static void select_format(struct pipeline *p, uint32_t format)
+{
+    p->input.format = p->input.pending.format = format;
+    p->input.pending.has_next_format = next_format(p, format + 1) != PROGRAM_NONE;
+}
+
+/* Decodes a payload in p->input.format and prepares to read its elements. */
+static void open_decoded(struct pipeline *p, struct text payload, bool may_publish)
+{
+    const struct codec_output *out = p->formats.decoded;
+    formats_decode(p, p->input.format, payload, may_publish);
+    p->input.elements.length = 0;
+    struct element *elements = (void *)bytes_buffer_reserve(&p->input.elements, out->count * sizeof *elements);
+    for (uint32_t i = 0; i < out->count; i++) {
+        const struct codec_item *item = &out->items[i];
+        elements[i] = (struct element){.json = text_slice(out->json.data + item->offset, item->length), .item = item};
+    }
+    p->input.elements.length = out->count * sizeof *elements;
+    p->input.pending.elements_count = out->count;
+}
+
+/* Processes the first event of the pending message in one format. */
+static void read_format(struct pipeline *p, uint32_t format, struct pipeline_result *result)
+{
+    struct pending_events *pending = &p->input.pending;
+    select_format(p, format);
+    if (pending->has_next_format) mark_as_batch(p);
+    if (format == FORMAT_NATIVE) {
+        read_original_noinline(p, pending->payload, pending->payload, result);
+    } else {
+        open_decoded(p, pending->payload, !p->partition.is_active || owns_partition(p, false));
+        sort_elements(p);
+        if (pending->elements_count > 0)
+            read_element(p, result);
+        else
+            result->outcome = PIPELINE_FILTERED;
+    }
+    result->has_more |= pending->has_next_format;
+}
+
+/* Reads a message under per-source rules, once in each format of its sources. An empty payload deletes table rows. */
+__attribute__((noinline)) static void read_with_source_rules(struct pipeline *p, struct text payload,
+                                                             struct pipeline_result *result)
+{
+    p->input.pending = (struct pending_events){.payload = payload};
+    uint32_t format = p->matched.sources_count == 0 ? FORMAT_NATIVE : next_format(p, FORMAT_NATIVE);
+    if (format != PROGRAM_NONE)
+        read_format(p, format, result);
+    else
+        result->outcome = PIPELINE_FILTERED;
+    if (payload.length == 0 && tables_match_message(p)) tables_delete_topic(p);
+    end_decoded_input(p, result);
+}
+
+void pipeline_input(struct pipeline *p, uint32_t route, struct text topic, struct bytes payload, uint64_t now_ms,
+                    struct pipeline_result *result)
+{
+    struct text source = text_slice((const char *)payload.data, payload.length);
+    catch_up(p, now_ms);
+    begin_input(p, now_ms, result);
+    if (route == PIPELINE_INJECTED) topic = text_slice(NULL, 0);
+    if (LIKELY(input_match(p, route, topic))) {
+        if (UNLIKELY(p->matched.has_source_rules || source.length == 0)) {
+            read_with_source_rules(p, source, result);
+            return;
+        }
+        read_original(p, source, source, result);
+    }
+    end_input(p, result);
+}
+
+void pipeline_next(struct pipeline *p, struct pipeline_result *result)
+{
+    uint64_t output_bytes_left = p->vm.work.output_bytes_left; /* All events of a message share one output budget. */
+    /* The watermark does not move between the events of a message. */
+    if (p->event_time == NULL) catch_up(p, p->counters.last_event_ms);
+    begin_input(p, p->counters.last_event_ms, result);
+    mark_as_batch(p);
+    p->vm.work.output_bytes_left = output_bytes_left;
+    p->input.format = p->input.pending.format;
+    if (p->input.pending.elements_count > 0)
+        read_element(p, result);
+    else
+        read_format(p, next_format(p, p->input.format + 1), result);
+    end_decoded_input(p, result);
+}
+
+static uint32_t bookmark_id(const struct pipeline *p, uint32_t format)
+{
+    return (uint32_t)p->formats.items[format].id | 1;
+}
+
+struct pipeline_bookmark pipeline_suspend(struct pipeline *p)
+{
+    struct pipeline_bookmark bookmark = {p->vm.work.output_bytes_left, p->input.pending.elements_count,
+                                         bookmark_id(p, p->input.pending.format)};
+    p->input.pending = (struct pending_events){0};
+    return bookmark;
+}
+
+bool pipeline_seek(struct pipeline *p, uint32_t route, struct text topic, struct bytes payload, uint64_t now_ms,
+                   struct pipeline_bookmark bookmark)
+{
+    struct pending_events *pending = &p->input.pending;
+    struct text source = text_slice((const char *)payload.data, payload.length);
+    if (!input_match(p, route, topic)) return false;
+    *pending = (struct pending_events){.payload = source};
+    uint32_t first = next_format(p, FORMAT_NATIVE), format = first;
+    if (first == PROGRAM_NONE) return false;
+    while (format != PROGRAM_NONE && bookmark_id(p, format) != bookmark.format) format = next_format(p, format + 1);
+    select_format(p, format == PROGRAM_NONE ? first : format); /* An update may have changed the schema. */
+    if (text_starts_with(source, BYTE_ORDER_MARK)) source = text_slice(source.data + 3, source.length - 3);
+    p->counters.last_event_ms = now_ms;
+    if (pending->format != FORMAT_NATIVE)
+        open_decoded(p, pending->payload, false);
+    else
+        (void)open_array(p, source);
+    sort_elements(p);
+    p->input.format = FORMAT_NATIVE;
+    if (pending->elements_count > bookmark.elements_left) pending->elements_count = bookmark.elements_left;
+    p->vm.work.output_bytes_left = bookmark.output_bytes_left;
+    return pending->elements_count > 0 || pending->has_next_format;
+}
+
+void pipeline_inject(struct pipeline *p, struct text event_type, struct bytes fields, uint64_t now_ms,
+                     struct pipeline_result *result)
+{
+    catch_up(p, now_ms);
+    begin_input(p, now_ms, result);
+    struct arrival arrival = {.json = fields.length == 0 ? TEXT("{}")
+                                                         : text_slice((const char *)fields.data, fields.length),
+                              .type = event_type};
+    p->input.original.payload = arrival.payload = arrival.json;
+    (void)input_match(p, PIPELINE_INJECTED, text_slice(NULL, 0));
+    enum scan_status status = scan_injected(p, arrival.json);
+    if (UNLIKELY(status != SCAN_OK))
+        reject(p, status, arrival.json, result);
+    else if (p->partition.is_active && !owns_partition(p, true))
+        skip_for_other_replica(p, result);
+    else if (p->event_time != NULL)
+        process_with_event_time(p, &arrival, result);
+    else
+        run_injected(p, event_type, p->vm.now_ms, result);
+    end_input(p, result);
+}
+
+/* ---- Loading table rows ---- */
+static enum scan_status load_object(struct pipeline *p, enum table_scope scope, struct text source, uint64_t now_ms)
+{
+    enum scan_status status = scan_event(p->scanner.keys, source, &p->input.original.scan, p->scanner.values);
+    work_begin(&p->vm.work);
+    if (status == SCAN_OK) deliver_rows(p, scope, source, (int64_t)now_ms);
+    evaluation_end(p);
+    return status;
+}
+
+/* Loads the rows of a payload in p->input.format. Returns the status of the last invalid row. */
+static enum codec_status load_objects(struct pipeline *p, enum table_scope scope, struct text source, uint64_t now_ms)
+{
+    enum codec_status result = CODEC_OK;
+    if (p->input.format != FORMAT_NATIVE) {
+        open_decoded(p, source, false);
+    } else {
+        if (text_starts_with(source, BYTE_ORDER_MARK)) source = text_slice(source.data + 3, source.length - 3);
+        enum scan_status status = load_object(p, scope, source, now_ms);
+        if (status != SCAN_NOT_OBJECT || (status = open_array(p, source)) != SCAN_OK) return (enum codec_status)status;
+    }
+    while (p->input.pending.elements_count > 0) {
+        const struct element *element = take_element(p);
+        enum codec_status status = element->item == NULL ? CODEC_OK : element->item->status;
+        if (status == CODEC_OK) status = (enum codec_status)load_object(p, scope, element->json, now_ms);
+        if (status != CODEC_OK) result = status;
+    }
+    return result;
+}
+
+static bool feeds_table_in(const struct pipeline *p, uint32_t format)
+{
+    for (const struct source *source = p->routes.sources; source < p->routes.sources + p->routes.sources_count;
+         source++)
+        if (source->is_matched && source->from->feeds_table && source->format == format) return true;
+    return false;
+}
+
+const char *pipeline_load_rows(struct pipeline *p, enum table_scope scope, uint32_t route, struct text topic,
+                               struct bytes payload, uint64_t now_ms)
+{
+    struct text source = text_slice((const char *)payload.data, payload.length);
+    enum codec_status status = CODEC_OK;
+    if (!input_match(p, route, topic)) return NULL;
+    if (source.length == 0) {
+        tables_load_deletion(p, scope);
+        return NULL;
+    }
+    p->input.load_ms = (int64_t)now_ms;
+    for (p->input.format = 0; p->input.format < p->formats.count; p->input.format++)
+        if (feeds_table_in(p, p->input.format)) status = load_objects(p, scope, source, now_ms);
+    p->input.format = FORMAT_NATIVE;
+    p->input.pending = (struct pending_events){0};
+    p->input.load_ms = 0;
+    return status == CODEC_OK ? NULL : pipeline_reject_reasons[reason_of(status)];
+}
+
+void pipeline_set_metadata(struct pipeline *p, const struct metadata *metadata)
+{
+    p->vm.metadata = p->input.metadata = metadata;
+}
+
+void pipeline_batch_end(struct pipeline *p)
+{
+    work_batch_end(&p->vm.work);
+}

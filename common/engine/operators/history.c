@@ -1,0 +1,369 @@
+/* Operators that depend on earlier events in a partition: prev(), changed, distinct, limit, debounce and throttle. */
+#include <float.h>
+#include <math.h>
+
+#include "common/base/mem.h"
+#include "common/engine/operators/retained_event.h"
+#include "common/engine/diagnose/cell_view.h"
+
+/* ---- prev() ---- */
+/* The history of one expression. The ring has one extra slot so that storing the current value does not overwrite a
+ * value that is still being read. */
+struct ring {
+    uint32_t first; /* Index of the ring's first slot in the cell head. */
+    uint32_t size;
+};
+struct history { /* Context of the implicit operator that is inserted before each operator that calls prev(). */
+    struct ring *rings; /* One ring per expression. */
+    struct value *given; /* The values that the next operator reads with OP_GIVEN. */
+};
+
+static void prev_open(struct stage *stage, struct store_layout *layout)
+{
+    const struct program_prev *program = stage->op->prev;
+    struct history *history = mem_zalloc(sizeof *history);
+    history->rings = mem_zalloc_array(program->values_count, sizeof *history->rings);
+    history->given = mem_zalloc_array(program->refs_count + program->values_count, sizeof *history->given);
+    for (uint32_t i = 0; i < program->values_count; i++) {
+        history->rings[i] = (struct ring){.first = layout->head.values, .size = program->values[i].events + 1};
+        layout->head.values += history->rings[i].size;
+    }
+    layout->head.bytes = program->values_count * sizeof(uint64_t); /* The number of values stored in each ring. */
+    stage->context = history;
+}
+static void prev_close(struct stage *stage)
+{
+    struct history *history = stage->context;
+    free(history->rings);
+    free(history->given);
+    free(history);
+}
+static bool prev_on_event(struct pipeline *p, struct stage *stage, const struct event *event)
+{
+    const struct program_prev *program = stage->op->prev;
+    const struct history *history = stage->context;
+    struct cell *cell = stage_admit(p, stage, p->current.key);
+    if (cell == NULL) return false;
+    uint64_t *seen = cell_bytes(&stage->store, cell);
+    struct value *now = history->given + program->refs_count;
+    for (uint32_t i = 0; i < program->refs_count; i++) {
+        struct ring ring = history->rings[program->refs[i].value];
+        history->given[i] = retained_get(
+            &cell->head[ring.first + (seen[program->refs[i].value] + ring.size - program->refs[i].back) % ring.size],
+            &p->vm.work);
+    }
+    p->vm.given = history->given;
+    for (uint32_t i = 0; i < program->values_count; i++)
+        now[i] = stage_read(p, event, &program->values[i].value.code, program->values[i].value.path);
+    uint32_t stored = 0;
+    for (uint32_t i = 0; i < program->values_count; i++) {
+        if (value_is_null(now[i]) && !program->values[i].keeps_nulls) continue;
+        retained_set(&stage->store.pool, &cell->head[history->rings[i].first + seen[i]++ % history->rings[i].size],
+                     &p->vm.work, now[i]);
+        stored++;
+    }
+    if (stored == program->values_count) stage_renew(p, cell);
+    return true;
+}
+static uint64_t ring_id(const struct program_prev_value *value)
+{
+    return SCHEMA_ID(value->value.id, value->keeps_nulls);
+}
+static void prev_describe(const struct program *program UNUSED, const struct stage *stage, struct schema *schema)
+{
+    const struct history *history = stage->context;
+    for (uint32_t i = 0; i < stage->op->prev->values_count; i++)
+        schema_add(schema, (struct column){.id = ring_id(&stage->op->prev->values[i]),
+                                           .at = {history->rings[i].first, i * (uint32_t)sizeof(uint64_t)},
+                                           .size = {history->rings[i].size, sizeof(uint64_t)}});
+}
+/* Copies the newest values of each ring whose size has changed. */
+static void prev_convert(const struct conversion *c, uint32_t area, struct record_view old, struct record_view new)
+{
+    const struct history *history = c->stage->context;
+    for (uint32_t i = 0; i < c->stage->op->prev->values_count; i++) {
+        struct ring ring = history->rings[i];
+        struct record_view from = conversion_get(c, area, ring_id(&c->stage->op->prev->values[i]), old);
+        uint32_t size = from.size.values;
+        if (from.size.bytes != sizeof(uint64_t) || size == ring.size) continue;
+        for (uint32_t back = 1; back < size && back < ring.size; back++)
+            retained_copy(&c->stage->store.pool, &new.values[ring.first + ring.size - back],
+                          &from.values[(*(uint64_t *)from.bytes + size - back) % size]);
+    }
+}
+/* Each row has the latest values of one expression, newest first. */
+static void prev_inspect(struct cell_view *view)
+{
+    const struct history *history = view->stage->context;
+    const uint64_t *seen = cell_bytes(&view->stage->store, view->cell);
+    for (uint32_t i = 0; i < view->stage->op->prev->values_count; i++) {
+        struct ring ring = history->rings[i];
+        struct value values[INSPECT_ROWS_MAX];
+        uint32_t count = 0;
+        for (; count < ring.size - 1 && count < INSPECT_ROWS_MAX; count++)
+            values[count] =
+                cell_view_stored(view, &view->cell->head[ring.first + (seen[i] + ring.size - 1 - count) % ring.size]);
+        cell_view_value_row(view, "previous", value_array(values, count));
+    }
+}
+const struct operator_class prev_class = {.open = prev_open,
+                                          .close = prev_close,
+                                          .on_event = prev_on_event,
+                                          .describe = prev_describe,
+                                          .inspect = prev_inspect,
+                                          .convert_record = prev_convert};
+
+/* ---- Changed ---- */
+/* Describes the last forwarded event and follows its values in the cell head. `changed` compares with that event rather
+ * than with the previous one, so that slow drift is detected. */
+struct forwarded {
+    int64_t at_ms;
+    int64_t is_set;
+};
+
+static void changed_open(struct stage *stage, struct store_layout *layout)
+{
+    uint32_t count = stage->op->changed->values_count;
+    layout->head = (struct store_record){.values = count == 0 ? 1 : count, .bytes = sizeof(struct forwarded)};
+}
+/* Returns true if a and b differ by less than the deadband `by`.
+ *
+ * The comparison follows decimal arithmetic. For example, 20.2 - 20.1 counts as 0.1, although the nearest doubles are
+ * slightly closer together. Each double, and their difference, has a relative error of at most DBL_EPSILON / 2, so a
+ * shortfall within that error is ignored. A real shortfall is at least one unit in the last decimal place. That is much
+ * larger than the error if all three numbers have at most 14 digits down to that place. */
+static bool is_within_deadband(struct value a, struct value b, struct value by)
+{
+    struct value difference = value_subtract(a, b);
+    if (value_compare(difference, value_int(0)) == VALUE_LESS) difference = value_subtract(b, a);
+    /* Integer differences are exact. */
+    if (difference.kind == VALUE_INT) return value_compare(difference, by) == VALUE_LESS;
+    double x = value_as_double(a), y = value_as_double(b), limit = value_as_double(by);
+    double rounding = 2 * DBL_EPSILON * (fabs(x) + fabs(y) + limit);
+    return x == y || fabs(x - y) < limit - rounding;
+}
+static bool is_same(struct pipeline *p, const struct program_changed *changed, struct value a, struct value b)
+{
+    if (changed->by == PROGRAM_NONE || !value_is_number(a) || !value_is_number(b))
+        return value_equal(&p->vm.work, a, b);
+    return is_within_deadband(a, b, p->vm.constants[changed->by]);
+}
+/* Returns true if every field of `a` has the same value in `b`. A missing field counts as null. */
+static bool are_fields_same(struct pipeline *p, const struct program_changed *changed, struct value a, struct value b)
+{
+    uint32_t count, other_count;
+    const struct value_member *fields = value_members(&p->vm.work, a, &count),
+                              *others = value_members(&p->vm.work, b, &other_count);
+    for (uint32_t i = 0; i < count; i++) {
+        bool is_in_place = i < other_count && text_equal(fields[i].key, others[i].key);
+        if (!is_same(p, changed, fields[i].value,
+                     is_in_place ? others[i].value : value_member(&p->vm.work, b, fields[i].key)))
+            return false;
+    }
+    return true;
+}
+static struct value all_fields(struct work *work, const struct event *event)
+{
+    struct value fields = event_as_part(work, event);
+    fields.has_time = false;
+    return fields;
+}
+static bool changed_on_event(struct pipeline *p, struct stage *stage, const struct event *event)
+{
+    const struct program_changed *changed = stage->op->changed;
+    struct work *work = &p->vm.work;
+    struct cell *cell = stage_admit(p, stage, p->current.key);
+    if (cell == NULL) return false;
+    struct forwarded *forwarded = cell_bytes(&stage->store, cell);
+    uint32_t count = changed->values_count;
+    struct value all, *values = count == 0 ? &all : work_alloc_uncharged(work, count * sizeof *values);
+    if (values == NULL) return false;
+    bool has_value = count == 0;
+    bool should_forward =
+        !forwarded->is_set || (changed->every_ms > 0 && stage->now_ms - forwarded->at_ms >= changed->every_ms);
+    if (count == 0) {
+        struct value before = retained_get(&cell->head[0], work);
+        all = all_fields(work, event);
+        should_forward =
+            should_forward || !are_fields_same(p, changed, all, before) || !are_fields_same(p, changed, before, all);
+    }
+    for (uint32_t i = 0; i < count; i++) {
+        values[i] = stage_read(p, event, &changed->values[i].code, changed->values[i].path);
+        if (value_is_null(values[i])) continue; /* Null means unchanged. */
+        has_value = true;
+        should_forward = should_forward || !is_same(p, changed, values[i], retained_get(&cell->head[i], work));
+    }
+    if (!should_forward || !has_value) return false;
+    for (uint32_t i = 0; i < stage->store.layout.head.values; i++)
+        if (!value_is_null(values[i])) retained_set(&stage->store.pool, &cell->head[i], work, values[i]);
+    *forwarded = (struct forwarded){.at_ms = stage->now_ms, .is_set = true};
+    stage_renew(p, cell);
+    return true;
+}
+static void changed_shift(struct pipeline *p, struct stage *stage, struct cell *cell, int64_t by_ms)
+{
+    struct forwarded *forwarded = cell_bytes(&stage->store, cell);
+    (void)p;
+    forwarded->at_ms = clock_shifted(forwarded->at_ms, by_ms);
+}
+static bool changed_validate(struct pipeline *p, const struct stage *stage, struct cell *cell)
+{
+    const struct forwarded *forwarded = cell_bytes(&stage->store, cell);
+    bool has_fields =
+        stage->op->changed->values_count > 0 || cell->head[0].kind == VALUE_MAP || cell->head[0].kind == VALUE_NULL;
+    (void)p;
+    return has_fields && clock_is_valid(forwarded->at_ms) && state_has_values(stage, cell);
+}
+static void changed_inspect(struct cell_view *view)
+{
+    for (uint32_t i = 0; i < view->stage->store.layout.head.values; i++)
+        cell_view_value_row(view, "value", cell_view_stored(view, &view->cell->head[i]));
+}
+const struct operator_class changed_class = {.open = changed_open,
+                                             .on_event = changed_on_event,
+                                             .shift = changed_shift,
+                                             .validate = changed_validate,
+                                             .inspect = changed_inspect};
+
+/* ---- Distinct, with one cell per partition and value ---- */
+/* Returns the event's non-null fields as a map, so that null and missing fields produce the same key. */
+static struct value present_fields(struct work *work, const struct event *event)
+{
+    uint32_t count, present_count = 0;
+    const struct value_member *fields = event_fields(work, event, &count);
+    struct value_member *found = work_alloc_uncharged(work, (count + 1) * sizeof *found);
+    for (uint32_t i = 0; found != NULL && i < count; i++)
+        if (fields[i].value.kind != VALUE_NULL) found[present_count++] = fields[i];
+    return value_map(found, present_count);
+}
+static bool distinct_on_event(struct pipeline *p, struct stage *stage, const struct event *event)
+{
+    const struct program_operator *op = stage->op;
+    struct work *work = &p->vm.work;
+    struct value v = op->is_all ? present_fields(work, event) : stage_read(p, event, &op->code, op->path);
+    stage->key.length = 0;
+    key_append(work, &stage->key, v);
+    bytes_buffer_append(&stage->key, p->current.key.data, p->current.key.length);
+    struct key seen = {.data = (const char *)stage->key.data, .length = (uint32_t)stage->key.length};
+    uint32_t count = stage->store.count;
+    struct cell *cell = stage_admit(p, stage, seen);
+    if (cell != NULL) stage_renew(p, cell);
+    return stage->store.count != count;
+}
+/* Arrays and maps cannot be decoded from the key, so they have no row. */
+static void distinct_inspect(struct cell_view *view)
+{
+    struct key key = cell_key(&view->stage->store, view->cell);
+    struct bytes in = bytes_of(key.data, key.length);
+    struct value seen;
+    if (key_read_component(&in, &seen) && seen.kind == (uint8_t)key.data[0]) cell_view_value_row(view, "value", seen);
+}
+const struct operator_class distinct_class = {.on_event = distinct_on_event, .inspect = distinct_inspect};
+
+/* ---- Limit ---- */
+static void limit_open(struct stage *stage, struct store_layout *layout)
+{
+    (void)stage;
+    layout->head.bytes = sizeof(int64_t);
+}
+static bool limit_on_event(struct pipeline *p, struct stage *stage, const struct event *event)
+{
+    struct cell *cell = stage_admit(p, stage, p->current.key);
+    if (cell == NULL) return false;
+    int64_t *forwarded = cell_bytes(&stage->store, cell);
+    (void)event;
+    if (*forwarded >= stage->op->number) return false;
+    (*forwarded)++;
+    return true;
+}
+static bool limit_validate(struct pipeline *p, const struct stage *stage, struct cell *cell)
+{
+    const int64_t *forwarded = cell_bytes(&stage->store, cell);
+    (void)p;
+    return *forwarded >= 0; /* The count exceeds the limit if an update has lowered the limit. */
+}
+static void limit_inspect(struct cell_view *view)
+{
+    cell_view_value_row(view, "forwarded", value_int(*(int64_t *)cell_bytes(&view->stage->store, view->cell)));
+}
+const struct operator_class limit_class = {
+    .open = limit_open, .on_event = limit_on_event, .validate = limit_validate, .inspect = limit_inspect};
+
+/* ---- Debounce and throttle, which buffer the latest event per partition ---- */
+static void pending_open(struct stage *stage, struct store_layout *layout)
+{
+    (void)stage;
+    layout->head.values = RETAINED_EVENT_VALUES;
+}
+static bool has_event(const struct cell *cell)
+{
+    return cell->head[RETAINED_EVENT_TYPE].kind != VALUE_NULL;
+}
+
+static void emit_pending(struct pipeline *p, struct stage *stage, struct cell *cell)
+{
+    if (has_event(cell)) retained_event_emit(p, stage, cell_key(&stage->store, cell), cell->head);
+}
+
+static bool pending_validate(struct pipeline *p, const struct stage *stage, struct cell *cell)
+{
+    return key_is_valid(cell_key(&stage->store, cell)) && retained_event_is_valid(p, cell->head);
+}
+
+static void pending_inspect(struct cell_view *view)
+{
+    cell_view_event_row(view, view->cell->head);
+}
+
+static bool debounce_on_event(struct pipeline *p, struct stage *stage, const struct event *event)
+{
+    struct cell *cell = stage_admit(p, stage, p->current.key);
+    if (cell == NULL) return false;
+    retained_event_set(p, stage, cell->head, event);
+    stage_set_due(p, stage, cell, stage->now_ms + stage->op->number);
+    return false;
+}
+static void debounce_on_timer(struct pipeline *p, struct stage *stage, struct cell *cell, int64_t due_ms)
+{
+    (void)due_ms;
+    emit_pending(p, stage, cell);
+    store_remove(&stage->store, cell);
+}
+const struct operator_class debounce_class = {.open = pending_open,
+                                              .on_event = debounce_on_event,
+                                              .on_timer = debounce_on_timer,
+                                              .inspect = pending_inspect,
+                                              .convert_cell = conversion_retime_cell,
+                                              .flush = emit_pending,
+                                              .validate = pending_validate};
+
+/* A throttle cell exists only during an interval. An event that finds no cell is forwarded and starts a new
+ * interval. */
+static bool throttle_on_event(struct pipeline *p, struct stage *stage, const struct event *event)
+{
+    struct cell *cell = stage_admit(p, stage, p->current.key);
+    if (cell == NULL) return false;
+    if (cell->due_ms != STORE_NEVER) {
+        retained_event_set(p, stage, cell->head, event);
+        return false;
+    }
+    stage_set_due(p, stage, cell, stage->now_ms + stage->op->number);
+    return true;
+}
+static void throttle_on_timer(struct pipeline *p, struct stage *stage, struct cell *cell, int64_t due_ms)
+{
+    if (!has_event(cell)) {
+        store_remove(&stage->store, cell);
+        return;
+    }
+    stage_set_due(p, stage, cell, due_ms + stage->op->number);
+    emit_pending(p, stage, cell);
+    for (uint32_t i = 0; i < RETAINED_EVENT_VALUES; i++) retained_clear(&stage->store.pool, &cell->head[i]);
+}
+const struct operator_class throttle_class = {.open = pending_open,
+                                              .on_event = throttle_on_event,
+                                              .on_timer = throttle_on_timer,
+                                              .inspect = pending_inspect,
+                                              .convert_cell = conversion_retime_cell,
+                                              .flush = emit_pending,
+                                              .validate = pending_validate};

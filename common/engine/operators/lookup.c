@@ -1,0 +1,439 @@
+/* Lookup tables and the .lookup operator.
+ *
+ * All lookups with the same source and key fields share one table. Its rows are the state of the first of these
+ * lookups. A table stores whole rows, so its state does not depend on the fields that the program reads. */
+
+#include "common/base/mem.h"
+#include "common/engine/streams.h"
+#include "common/engine/time/time_field.h"
+#include "common/engine/store/topic_index.h"
+#include "common/engine/diagnose/cell_view.h"
+
+/* The values of a row's cell. For a file, ROW_FIELDS is an index into program_table.rows. */
+enum { ROW_TOPIC = TOPIC_INDEX_VALUE, ROW_FIELDS, ROW_HAS_PARTS, ROW_VALUES };
+/* A cell with this key marks a table as loaded. No row has an empty key. */
+#define LOADED_KEY ((struct key){.data = ""})
+
+struct row_origin { /* The raw bytes of a row's cell. */
+    uint64_t source_id; /* The source that stores a message for the row's topic, or 0 if none is known. */
+    int64_t load_ms; /* The time of the last load that supplied the row, or 0. */
+};
+
+struct table {
+    struct stage *stage; /* The first lookup, whose store holds the rows. */
+    const struct program_lookup *lookup;
+    bool *has_source; /* Indexed like pipeline.routes.sources. */
+    struct topic_index topics;
+    struct budget file_budget; /* A file does not count against the state budget. */
+};
+
+/* ---- Keys ---- */
+
+/* CSV has no types, so the cell 42 must match both the number and the string, which may be a topic level. */
+static struct value as_csv_cell(struct value v)
+{
+    struct scan_value parsed;
+    if (v.kind != VALUE_STRING || v.count == 0 || (v.string[0] != '-' && (v.string[0] < '0' || v.string[0] > '9')))
+        return v;
+    if (scan_document(value_text(v), &parsed) != SCAN_OK || parsed.text.length != v.count) return v;
+    struct value number = value_of_number(parsed.text);
+    return number.kind == VALUE_INT || (number.kind == VALUE_FLOAT && memchr(v.string, '.', v.count) != NULL) ? number
+                                                                                                              : v;
+}
+
+/* Returns an unset key if any component is null, because null never matches. */
+static struct key read_key(struct pipeline *p, struct stage *stage, const struct program_argument *arguments,
+                           const struct event *event)
+{
+    const struct program_lookup *lookup = stage->op->lookup;
+    stage->key.length = 0;
+    for (uint32_t i = 0; i < lookup->fields_count; i++) {
+        struct value v = stage_read(p, event, &arguments[i].code, arguments[i].path);
+        if (v.kind == VALUE_NULL) return (struct key){0};
+        key_append(&p->vm.work, &stage->key, lookup->table->is_csv ? as_csv_cell(v) : v);
+    }
+    return (struct key){.data = (const char *)stage->key.data, .length = (uint32_t)stage->key.length};
+}
+
+/* ---- Reading rows ---- */
+
+static struct value file_row(struct work *work, const struct program_table *file, int64_t index)
+{
+    return value_of_scan(work, &(struct scan_value){.kind = SCAN_OBJECT, .text = file->rows[index]});
+}
+
+void lookup_run(struct pipeline *p, struct stage *stage, const struct event *event)
+{
+    const struct program_lookup *lookup = stage->op->lookup;
+    const struct table *table = stage->context;
+    struct event_lookup_result found = {.previous = event->lookups, .table = lookup->table};
+    p->vm.work.is_interrupted = false;
+    struct key key = read_key(p, stage, lookup->values, event);
+    const struct cell *cell = key_is_set(key) ? stage_find(p, table->stage, key) : NULL;
+    stage->is_incomplete = key_is_set(key) && table->stage->is_incomplete;
+    if (cell != NULL) {
+        found.row = retained_get(&cell->head[ROW_FIELDS], &p->vm.work);
+        found.has_parts = cell->head[ROW_HAS_PARTS].kind != VALUE_NULL;
+        if (lookup->kind == PROGRAM_TABLE_FILE) found.row = file_row(&p->vm.work, lookup->table, found.row.integer);
+        if (!found.has_parts) field_watch_offer_row(p, lookup->table->number, &found.row);
+    }
+    if (UNLIKELY(stage->value_watch.lookup != NULL))
+        value_watch_examine_lookup(&stage->value_watch, &table->stage->store, key, cell != NULL);
+    if (UNLIKELY(p->vm.work.is_interrupted)) stage_mark_result(p, stage, p->current.key);
+    struct event with_row = *event;
+    with_row.lookups = &found;
+    counter_add(&stage->events_in, 1);
+    stage_emit(p, stage, p->current.key, &with_row);
+}
+
+/* ---- Writing and deleting rows ---- */
+
+static void table_open(struct stage *stage, struct store_layout *layout)
+{
+    (void)stage;
+    layout->head = (struct store_record){.values = ROW_VALUES, .bytes = sizeof(struct row_origin)};
+}
+
+/* Returns an id that is not 0 and that stays the same across edits of other sources. */
+static uint64_t source_id_of(const struct pipeline *p, const struct source *source)
+{
+    struct text connector = p->program->connectors[source->from->connector].name;
+    return text_hash(text_hash(BYTES_HASH_SEED, connector), source->from->topic) | 1;
+}
+
+/* Returns the name under which a row can be deleted: its topic, followed by the record's key if the source has keys.
+ * A record without a key then gets an empty name. Overwrites the stage's key buffer. */
+static struct text row_address(const struct pipeline *p, const struct table *table, struct text topic)
+{
+    bool has_keys = false;
+    for (uint32_t i = 0; i < p->routes.sources_count; i++)
+        has_keys |= table->has_source[i] && p->routes.sources[i].from->has_keys &&
+                    text_equal(p->routes.sources[i].from->topic, topic);
+    if (!has_keys) return topic;
+    struct scan_value headers, key = {.kind = SCAN_MISSING};
+    if (p->vm.metadata != NULL && p->vm.metadata->headers.length > 0 &&
+        scan_document(p->vm.metadata->headers, &headers) == SCAN_OK && headers.kind == SCAN_OBJECT)
+        key = scan_member(headers.text, TEXT(METADATA_KEY));
+    if (key.kind == SCAN_MISSING) return TEXT("");
+    struct bytes_buffer *out = &table->stage->key;
+    out->length = 0;
+    bytes_buffer_append(out, topic.data, topic.length);
+    bytes_buffer_append(out, "#", 1);
+    bytes_buffer_append(out, key.text.data, key.text.length);
+    return text_slice((const char *)out->data, out->length);
+}
+
+/* Call before overwriting the row's topic. A message that is not stored leaves its topic's stored message in place. */
+static void record_origin(struct pipeline *p, const struct table *table, struct cell *cell, struct text address)
+{
+    struct row_origin *origin = cell_bytes(&table->stage->store, cell);
+    struct value topic = retained_get(&cell->head[ROW_TOPIC], &p->vm.work);
+    if (topic.kind != VALUE_STRING || !text_equal(value_text(topic), address)) origin->source_id = 0;
+    if (p->input.load_ms != 0) origin->load_ms = p->input.load_ms;
+    bool is_stored = p->input.load_ms != 0 || (p->input.metadata != NULL && p->input.metadata->is_retained);
+    for (uint32_t i = 0; is_stored && i < p->routes.sources_count; i++)
+        if (table->has_source[i] && p->routes.sources[i].is_matched)
+            origin->source_id = source_id_of(p, &p->routes.sources[i]);
+}
+
+/* Returns the `time:` of the current message, because rows can bypass the event-time clock. */
+static int64_t row_time_ms(struct pipeline *p, const struct table *table, int64_t fallback_ms)
+{
+    for (uint32_t i = 0; table->lookup->kind == PROGRAM_TABLE_LOADED && i < p->routes.sources_count; i++) {
+        const struct program_from *from = p->routes.sources[i].from;
+        int64_t ms;
+        if (!table->has_source[i] || !p->routes.sources[i].is_matched || from->row_time.code.count == 0) continue;
+        struct value time = stage_read(p, &p->input.original, &from->row_time.code, from->row_time.path);
+        if (time_field_read(time, from->time_unit, TEXT(""), NULL, &ms)) return ms;
+    }
+    return fallback_ms;
+}
+
+static bool table_on_row(struct pipeline *p, struct stage *stage, const struct event *event)
+{
+    struct table *table = stage->context;
+    struct work *work = &p->vm.work;
+    struct key key = read_key(p, stage, table->lookup->fields, event);
+    struct cell *cell = key_is_set(key) ? stage_admit(p, stage, key) : NULL;
+    if (cell == NULL) return false;
+    struct event row = *event;
+    row.time_ms = row_time_ms(p, table, event->time_ms);
+    /* Storing an event is free, so that it cannot affect the program's results. */
+    uint64_t steps_left = work_suspend(work);
+    bool has_parts = event->kind == EVENT_BUILT && event->has_parts;
+    struct text address = row_address(p, table, text_builder_view(p->vm.topic));
+    if (table->lookup->kind == PROGRAM_TABLE_LOADED) record_origin(p, table, cell, address);
+    retained_set(&stage->store.pool, &cell->head[ROW_TOPIC], work, value_string(address));
+    retained_set(&stage->store.pool, &cell->head[ROW_FIELDS], work, event_as_part(work, &row));
+    retained_set(&stage->store.pool, &cell->head[ROW_HAS_PARTS], work, has_parts ? value_bool(true) : value_null());
+    topic_index_update(&table->topics, &stage->store, work, cell);
+    work_resume(work, steps_left);
+    stage_renew(p, cell);
+    return false;
+}
+
+static bool table_validate(struct pipeline *p, const struct stage *stage, struct cell *cell)
+{
+    struct table *table = stage->context;
+    (void)p;
+    topic_index_free(&table->topics); /* The index does not contain restored cells. */
+    return state_has_values(stage, cell);
+}
+
+static void table_inspect(struct cell_view *view)
+{
+    const struct program_lookup *lookup = view->stage->op->lookup;
+    struct value row = cell_view_stored(view, &view->cell->head[ROW_FIELDS]);
+    if (lookup->kind == PROGRAM_TABLE_FILE) row = file_row(&view->p->vm.work, lookup->table, row.integer);
+    cell_view_value_row(view, "values", row);
+}
+
+const struct operator_class lookup_class = {
+    .open = table_open, .on_event = table_on_row, .validate = table_validate, .inspect = table_inspect};
+
+static bool matches_message(const struct pipeline *p, const struct table *table)
+{
+    for (uint32_t i = 0; i < p->routes.sources_count; i++)
+        if (table->has_source[i] && p->routes.sources[i].is_matched) return true;
+    return false;
+}
+
+bool tables_match_message(const struct pipeline *p)
+{
+    for (uint32_t i = 0; p->matched.route != PIPELINE_INJECTED && i < p->tables.count; i++)
+        if (matches_message(p, &p->tables.items[i])) return true;
+    return false;
+}
+
+static void delete_rows(struct pipeline *p, struct table *table)
+{
+    if (!matches_message(p, table)) return;
+    struct text address = row_address(p, table, text_builder_view(&p->matched.topic));
+    topic_index_delete(&table->topics, &table->stage->store, &p->vm.work, address);
+}
+
+void tables_delete_topic(struct pipeline *p)
+{
+    for (uint32_t i = 0; i < p->tables.count; i++) delete_rows(p, &p->tables.items[i]);
+}
+
+/* ---- Loading ---- */
+
+static bool is_in_scope(const struct table *table, enum table_scope scope)
+{
+    if (scope == TABLES_NONE || table->lookup->kind != PROGRAM_TABLE_LOADED) return false;
+    return scope == TABLES_LOADABLE || store_find(&table->stage->store, LOADED_KEY) == NULL;
+}
+
+void tables_load_deletion(struct pipeline *p, enum table_scope scope)
+{
+    for (uint32_t i = 0; i < p->tables.count; i++)
+        if (is_in_scope(&p->tables.items[i], scope)) delete_rows(p, &p->tables.items[i]);
+}
+
+bool tables_need_input(const struct pipeline *p, uint32_t stream, uint32_t input)
+{
+    const struct program_stream *definition = &p->program->streams[stream];
+    if (!program_is_table_input(definition, input)) return definition->feeds_table;
+    return is_in_scope(p->stages.by_stream[stream][definition->inputs[input].entry_operator].context,
+                       p->input.rows_only);
+}
+
+uint32_t table_rows_count(struct store *store)
+{
+    return store->count - (store_find(store, LOADED_KEY) != NULL);
+}
+
+uint32_t pipeline_tables_count(const struct pipeline *p)
+{
+    return p->tables.count;
+}
+
+struct pipeline_table pipeline_table(const struct pipeline *p, uint32_t table)
+{
+    return (struct pipeline_table){p->tables.items[table].lookup->table->name,
+                                   table_rows_count(&p->tables.items[table].stage->store)};
+}
+
+bool tables_have_rows_of(const struct pipeline *p, uint32_t source)
+{
+    for (uint32_t i = 0; i < p->tables.count; i++)
+        if (p->tables.items[i].has_source[source] && pipeline_table(p, i).rows > 0) return true;
+    return false;
+}
+
+bool pipeline_table_reads(const struct pipeline *p, uint32_t table, enum table_scope scope, uint32_t route)
+{
+    for (uint32_t i = 0; i < p->routes.sources_count; i++)
+        if (p->tables.items[table].has_source[i] && p->routes.sources[i].route == route)
+            return is_in_scope(&p->tables.items[table], scope);
+    return false;
+}
+
+struct text *pipeline_table_filters(const struct pipeline *p, enum table_scope scope, uint32_t route, uint32_t *count)
+{
+    struct text *filters = mem_zalloc_array(p->routes.sources_count + 1, sizeof *filters);
+    *count = 0;
+    for (uint32_t i = 0; i < p->routes.sources_count; i++) {
+        bool is_needed = false;
+        for (uint32_t k = 0; k < p->tables.count; k++)
+            is_needed |= p->tables.items[k].has_source[i] && is_in_scope(&p->tables.items[k], scope);
+        for (uint32_t k = 0; k < *count; k++) is_needed &= !text_equal(filters[k], p->routes.sources[i].from->topic);
+        if (is_needed && p->routes.sources[i].route == route) filters[(*count)++] = p->routes.sources[i].from->topic;
+    }
+    return filters;
+}
+
+static uint64_t sweep_source(struct store *store, struct row_origin loaded, bool may_be_empty)
+{
+    uint32_t count = store->count;
+    bool has_rows = may_be_empty;
+    for (uint32_t i = 0; !has_rows && i < store->cells_used; i++)
+        has_rows = store->cells[i] != NULL && memcmp(cell_bytes(store, store->cells[i]), &loaded, sizeof loaded) == 0;
+    for (uint32_t i = 0; has_rows && i < store->cells_used; i++) {
+        if (store->cells[i] == NULL) continue;
+        const struct row_origin *origin = cell_bytes(store, store->cells[i]);
+        if (origin->source_id == loaded.source_id && origin->load_ms != loaded.load_ms)
+            store_remove(store, store->cells[i]);
+    }
+    return count - store->count;
+}
+
+uint64_t pipeline_sweep_rows(struct pipeline *p, enum table_scope scope, uint32_t route, uint64_t load_ms)
+{
+    uint64_t deleted = 0;
+    for (uint32_t i = 0; i < p->routes.sources_count; i++) {
+        struct row_origin loaded = {source_id_of(p, &p->routes.sources[i]), (int64_t)load_ms};
+        for (uint32_t k = 0; p->routes.sources[i].route == route && k < p->tables.count; k++)
+            if (p->tables.items[k].has_source[i] && is_in_scope(&p->tables.items[k], scope))
+                deleted +=
+                    sweep_source(&p->tables.items[k].stage->store, loaded, p->routes.sources[i].from->query.length > 0);
+    }
+    return deleted;
+}
+
+static bool is_row_subscribed(struct pipeline *p, const struct table *table, const struct cell *cell)
+{
+    struct value topic = retained_get(&cell->head[ROW_TOPIC], &p->vm.work);
+    if (topic.kind != VALUE_STRING || topic.count == 0) return true; /* The row was injected. */
+    for (uint32_t i = 0; i < p->routes.sources_count; i++) {
+        const struct program_from *from = p->routes.sources[i].from;
+        if (table->has_source[i] &&
+            p->program->connectors[from->connector].topics->matches(from->topic, value_text(topic)))
+            return true;
+    }
+    return false;
+}
+
+void table_unload(struct pipeline *p, struct stage *stage)
+{
+    struct store *store = &stage->store;
+    const struct cell *mark = store_find(store, LOADED_KEY);
+    struct work_mark start = work_mark(&p->vm.work);
+    uint64_t steps_left = work_suspend(&p->vm.work);
+    for (uint32_t i = 0; i < store->cells_used; i++) {
+        struct cell *cell = store->cells[i];
+        if (cell == NULL) continue;
+        const struct row_origin *origin = cell_bytes(store, cell);
+        if (cell == mark || origin->source_id != 0 || !is_row_subscribed(p, stage->context, cell))
+            store_remove(store, cell);
+        work_reclaim(&p->vm.work, start);
+    }
+    work_resume(&p->vm.work, steps_left);
+}
+
+bool pipeline_mark_stale(struct pipeline *p, uint32_t route)
+{
+    bool has_changed = false;
+    for (uint32_t i = 0; i < p->tables.count; i++) {
+        struct store *store = &p->tables.items[i].stage->store;
+        struct cell *mark = pipeline_table_reads(p, i, TABLES_LOADABLE, route) ? store_find(store, LOADED_KEY) : NULL;
+        has_changed |= mark != NULL;
+        if (mark != NULL) store_remove(store, mark);
+    }
+    return has_changed;
+}
+
+bool pipeline_mark_loaded(struct pipeline *p, uint32_t table)
+{
+    if (table >= p->tables.count || !is_in_scope(&p->tables.items[table], TABLES_LOADABLE)) return false;
+    (void)store_get_or_create(&p->tables.items[table].stage->store, LOADED_KEY);
+    return true;
+}
+
+/* ---- Creating tables ---- */
+
+/* Marks the sources upstream of a stream input. `is_visited` is indexed by stream. */
+static void find_sources(const struct pipeline *p, struct table *table, struct program_feed feed, bool *is_visited)
+{
+    const struct program_input *input = &p->program->streams[feed.stream].inputs[feed.input];
+    for (uint32_t i = 0; i < p->routes.sources_count; i++)
+        table->has_source[i] |= input->kind == PROGRAM_INPUT_TYPE ? p->routes.sources[i].type == input->type
+                                                                  : p->routes.sources[i].from == &input->from;
+    if (input->kind != PROGRAM_INPUT_STREAM || is_visited[input->stream]) return;
+    const struct program_stream *upstream = &p->program->streams[input->stream];
+    is_visited[input->stream] = true;
+    for (uint32_t i = 0; !program_is_table_input(upstream, i); i++)
+        find_sources(p, table, (struct program_feed){input->stream, i}, is_visited);
+}
+
+static void index_file(struct pipeline *p, struct table *table)
+{
+    const struct program_table *file = table->lookup->table;
+    struct store *store = &table->stage->store;
+    struct work *work = &p->vm.work;
+    store_init(store, &(struct store_layout){.head.values = ROW_VALUES, .budget = &table->file_budget},
+               p->options.seed);
+    for (uint32_t i = 0; i < file->rows_count; i++) {
+        struct event row;
+        work_begin(work);
+        event_init(&row, file->name, 0);
+        row.fields = value_members_of_json(work, file->rows[i], false, &row.fields_count);
+        struct key key = read_key(p, table->stage, table->lookup->fields, &row);
+        if (key_is_set(key))
+            retained_set(&store->pool, &store_get_or_create(store, key)->head[ROW_FIELDS], work, value_int(i));
+        p->vm.event = NULL;
+        work_batch_end(work);
+    }
+}
+
+static struct table *table_of(struct pipeline *p, struct stage *stage)
+{
+    const struct program_lookup *lookup = stage->op->lookup;
+    for (uint32_t i = 0; i < p->tables.count; i++)
+        if (p->tables.items[i].lookup->table == lookup->table && p->tables.items[i].lookup->id == lookup->id)
+            return &p->tables.items[i];
+    struct table *table = &p->tables.items[p->tables.count++];
+    *table = (struct table){
+        .stage = stage, .lookup = lookup, .has_source = mem_zalloc_array(p->routes.sources_count + 1, sizeof(bool))};
+    if (lookup->kind == PROGRAM_TABLE_FILE)
+        index_file(p, table);
+    else
+        find_sources(p, table, (struct program_feed){stage->stream, lookup->input}, (bool[LIMIT_VPL_STREAMS_MAX]){0});
+    return table;
+}
+
+void tables_open(struct pipeline *p)
+{
+    const struct program_stream *streams = p->program->streams;
+    uint32_t lookups = 0;
+    for (uint32_t s = 0; s < p->program->streams_count; s++)
+        for (uint32_t i = 0; i < streams[s].operators_count; i++) lookups += streams[s].operators[i].lookup != NULL;
+    if (lookups == 0) return;
+    p->tables.items = mem_zalloc_array(lookups, sizeof *p->tables.items);
+    for (uint32_t s = 0; s < p->program->streams_count; s++)
+        for (uint32_t i = 0; i < streams[s].operators_count; i++)
+            if (streams[s].operators[i].lookup != NULL)
+                p->stages.by_stream[s][i].context = table_of(p, &p->stages.by_stream[s][i]);
+}
+
+void tables_close(struct pipeline *p)
+{
+    for (uint32_t i = 0; i < p->tables.count; i++) {
+        struct table *table = &p->tables.items[i];
+        if (table->lookup->kind == PROGRAM_TABLE_FILE) store_free(&table->stage->store);
+        topic_index_free(&table->topics);
+        free(table->has_source);
+    }
+    free(p->tables.items);
+}

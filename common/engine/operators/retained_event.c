@@ -1,0 +1,208 @@
+/* Converts events to retained values and back. */
+#include "common/engine/operators/retained_event.h"
+
+/* ---- Storing events ---- */
+static bool is_within(struct text part, struct text whole)
+{
+    return part.data >= whole.data && part.data + part.length <= whole.data + whole.length;
+}
+/* Returns the value for RETAINED_EVENT_SOURCE. An original event is normally parsed again from its payload. With
+ * format: "value", the generated JSON text has to be stored as well. */
+static struct value source_of(const struct event *event)
+{
+    if (event->kind == EVENT_BUILT) return value_bool(event->has_parts);
+    if (event->kind == EVENT_INJECTED || event->scan.is_envelope) return value_null();
+    return is_within(event->scan.body, event->payload) ? value_bool(true) : value_string(event->scan.body);
+}
+static struct value text_of_event(struct work *work, const struct event *event)
+{
+    uint32_t count;
+    if (event->kind == EVENT_ORIGINAL) return value_string(event->payload);
+    if (event->kind == EVENT_INJECTED)
+        return value_of_scan(work, &(struct scan_value){.kind = SCAN_OBJECT, .text = event->scan.body});
+    const struct value_member *fields = event_fields(work, event, &count);
+    return value_map(fields, count);
+}
+enum { LOOKUP_TABLE, LOOKUP_ROW, LOOKUP_HAS_PARTS, LOOKUP_VALUES };
+/* Encodes the lookup results as an array with LOOKUP_VALUES elements each, newest first. */
+static struct value encode_lookups(struct pipeline *p, const struct event *event)
+{
+    struct work *work = &p->vm.work;
+    uint32_t count = 0;
+    for (const struct event_lookup_result *found = event->lookups; found != NULL; found = found->previous)
+        count += LOOKUP_VALUES;
+    struct value *items = count == 0 ? NULL : work_alloc_uncharged(work, count * sizeof *items), *next = items;
+    if (items == NULL) return value_null();
+    for (const struct event_lookup_result *found = event->lookups; found != NULL; found = found->previous) {
+        next[LOOKUP_TABLE] = value_string(found->table->name);
+        next[LOOKUP_ROW] = found->row;
+        next[LOOKUP_HAS_PARTS] = value_bool(found->has_parts);
+        next += LOOKUP_VALUES;
+    }
+    return value_array(items, count);
+}
+/* Metadata shares the topic's value, so that it takes no memory in programs that do not read it. */
+static struct value encode_topic(struct pipeline *p)
+{
+    struct text topic = text_builder_view(p->vm.topic);
+    const struct metadata *metadata = p->vm.metadata;
+    if (!p->program->reads_metadata || metadata == NULL || metadata_is_empty(metadata)) return value_string(topic);
+    struct text_builder *out = &p->retained_topic;
+    text_builder_clear(out);
+    text_append(out, topic);
+    text_append_char(out, '\0');
+    text_append_char(out, metadata->is_retained ? '1' : '0');
+    text_append(out, metadata->headers);
+    return value_string(text_builder_view(out));
+}
+void retained_event_set(struct pipeline *p, struct stage *stage, struct retained *values, const struct event *event)
+{
+    struct pool *pool = &stage->store.pool;
+    struct work *work = &p->vm.work;
+    p->outcome.is_buffered = true;
+    /* Storing an event is free, so that it cannot affect the program's results. */
+    uint64_t steps_left = work_suspend(work);
+    retained_set(pool, &values[RETAINED_EVENT_TEXT], work, text_of_event(work, event));
+    retained_set(pool, &values[RETAINED_EVENT_TYPE], work, value_string(event->type));
+    retained_set(pool, &values[RETAINED_EVENT_TIME], work, value_int(event->time_ms));
+    retained_set(pool, &values[RETAINED_EVENT_TOPIC], work, encode_topic(p));
+    retained_set(pool, &values[RETAINED_EVENT_SOURCE], work, source_of(event));
+    retained_set(pool, &values[RETAINED_EVENT_LOOKUPS], work, encode_lookups(p, event));
+    work_resume(work, steps_left);
+}
+
+/* ---- Restoring events ---- */
+static bool read_original(struct pipeline *p, const struct retained *values, struct event *event,
+                          struct scan_value *found)
+{
+    const struct retained *retained = &values[RETAINED_EVENT_SOURCE];
+    struct text source = event->payload;
+    if (retained->kind == VALUE_STRING) source = value_text(retained_get(retained, &p->vm.work));
+    if (text_starts_with(source, "\xef\xbb\xbf")) source = text_slice(source.data + 3, source.length - 3);
+    enum scan_status status = scan_event(p->scanner.keys, source, &event->scan, found);
+    if (status == SCAN_OK && event->scan.is_envelope && retained->kind != VALUE_NULL) {
+        event->scan.is_envelope = false;
+        event->scan.timestamp.kind = SCAN_MISSING;
+        status = scan_fields(p->scanner.keys, source, &event->scan.body, found);
+    }
+    return status == SCAN_OK;
+}
+static bool read_scanned(struct pipeline *p, const struct retained *values, struct event *event)
+{
+    struct work *work = &p->vm.work;
+    struct scan_value *found = work_alloc_uncharged(work, (scan_keys_count(p->scanner.keys) + 1) * sizeof *found);
+    struct value *cache = work_alloc_uncharged(work, stream_cache_bytes(p->program));
+    struct value text = retained_get(&values[RETAINED_EVENT_TEXT], work);
+    if (found == NULL || cache == NULL) return false;
+    for (uint32_t i = 0; i < p->program->paths_count; i++) cache[i].kind = VALUE_UNSET;
+    event->values = found;
+    event->nested = p->scanner.nested;
+    event->cache = cache;
+    if (text.kind == VALUE_STRING) {
+        event->kind = EVENT_ORIGINAL;
+        event->payload = value_text(text);
+        return read_original(p, values, event, found);
+    }
+    event->kind = EVENT_INJECTED;
+    event->scan.timestamp.kind = SCAN_MISSING;
+    return scan_fields(p->scanner.keys, text.source->text, &event->scan.body, found) == SCAN_OK;
+}
+static const struct program_table *find_table(const struct program *program, struct value name)
+{
+    for (uint32_t i = 0; name.kind == VALUE_STRING && i < program->tables_count; i++)
+        if (text_equal(program->tables[i]->name, value_text(name))) return program->tables[i];
+    return NULL;
+}
+/* Skips the rows of tables that an update has removed. */
+static bool decode_lookups(struct pipeline *p, const struct retained *retained, struct event *event)
+{
+    struct work *work = &p->vm.work;
+    uint32_t count = 0;
+    if (retained->kind == VALUE_NULL) return true;
+    const struct value *items = value_items(work, retained_get(retained, work), &count);
+    struct event_lookup_result *found = work_alloc_uncharged(work, (count / LOOKUP_VALUES + 1) * sizeof *found);
+    if (items == NULL || found == NULL || count % LOOKUP_VALUES != 0) return false;
+    for (; count > 0; count -= LOOKUP_VALUES) {
+        const struct value *item = &items[count - LOOKUP_VALUES];
+        *found = (struct event_lookup_result){.previous = event->lookups,
+                                              .table = find_table(p->program, item[LOOKUP_TABLE]),
+                                              .row = item[LOOKUP_ROW],
+                                              .has_parts = value_is_true(item[LOOKUP_HAS_PARTS])};
+        if (found->table != NULL) event->lookups = found++;
+    }
+    return true;
+}
+static bool read_event(struct pipeline *p, const struct retained *values, struct event *event)
+{
+    struct work *work = &p->vm.work;
+    const struct retained *text = &values[RETAINED_EVENT_TEXT];
+    *event = (struct event){.kind = EVENT_BUILT,
+                            .type = value_text(retained_get(&values[RETAINED_EVENT_TYPE], work)),
+                            .time_ms = values[RETAINED_EVENT_TIME].integer};
+    if (!decode_lookups(p, &values[RETAINED_EVENT_LOOKUPS], event)) return false;
+    if (text->kind == VALUE_STRING || text->is_source) return read_scanned(p, values, event);
+    event->fields = value_members(work, retained_get(text, work), &event->fields_count);
+    event->has_parts = values[RETAINED_EVENT_SOURCE].boolean;
+    return true;
+}
+bool retained_event_get(struct pipeline *p, const struct retained *values, struct event *event)
+{
+    uint64_t steps_left = work_suspend(&p->vm.work);
+    bool is_read = read_event(p, values, event);
+    work_resume(&p->vm.work, steps_left);
+    return is_read;
+}
+static bool is_container(const struct retained *retained, uint8_t kind)
+{
+    return retained->kind == kind && !retained->is_source && retained_is_value(retained);
+}
+/* Checks the types of the stored values. The payload of an original event may be arbitrary bytes if the event was
+ * parsed from separate JSON text. */
+static bool has_valid_types(const struct retained *values)
+{
+    const struct retained *text = &values[RETAINED_EVENT_TEXT], *source = &values[RETAINED_EVENT_SOURCE],
+                          *found = &values[RETAINED_EVENT_LOOKUPS];
+    bool is_original = text->kind == VALUE_STRING, is_built = is_container(text, VALUE_MAP);
+    if (values[RETAINED_EVENT_TYPE].kind != VALUE_STRING || values[RETAINED_EVENT_TOPIC].kind != VALUE_STRING)
+        return false;
+    if (!retained_are_values(&values[RETAINED_EVENT_TYPE], RETAINED_EVENT_VALUES - RETAINED_EVENT_TYPE)) return false;
+    if (values[RETAINED_EVENT_TIME].kind != VALUE_INT ||
+        value_timestamp(values[RETAINED_EVENT_TIME].integer).kind == VALUE_NULL)
+        return false;
+    if (found->kind != VALUE_NULL && !is_container(found, VALUE_ARRAY)) return false;
+    if (is_built) return source->kind == VALUE_BOOL;
+    return is_original || (text->kind == VALUE_MAP && retained_is_value(text));
+}
+bool retained_event_is_valid(struct pipeline *p, const struct retained *values)
+{
+    struct event event;
+    return values[RETAINED_EVENT_TYPE].kind == VALUE_NULL ||
+           (has_valid_types(values) && retained_event_get(p, values, &event));
+}
+static struct text decode_topic(struct text encoded, struct metadata *metadata)
+{
+    struct text topic, rest;
+    if (!text_cut(encoded, '\0', &topic, &rest) || rest.length == 0) return encoded;
+    *metadata = (struct metadata){text_slice(rest.data + 1, rest.length - 1), rest.data[0] == '1'};
+    return topic;
+}
+void retained_event_deliver(struct pipeline *p, struct stage *stage, struct key key, const struct retained *values,
+                            retained_event_fn deliver)
+{
+    struct event event;
+    /* The memory budget is exhausted. The allocator has already counted the fault. */
+    if (!retained_event_get(p, values, &event)) return;
+    struct metadata metadata = {0};
+    struct text topic = decode_topic(value_text(retained_get(&values[RETAINED_EVENT_TOPIC], &p->vm.work)), &metadata);
+    struct text_builder event_topic = {.data = (char *)(uintptr_t)topic.data, .length = topic.length};
+    const struct text_builder *topic_before = p->vm.topic;
+    const struct metadata *metadata_before = p->vm.metadata;
+    struct value *cache_before = p->scanner.cache;
+    p->vm.topic = &event_topic;
+    p->vm.metadata = &metadata;
+    if (event.kind != EVENT_BUILT) p->scanner.cache = event.cache;
+    deliver(p, stage, key, &event);
+    p->scanner.cache = cache_before;
+    p->vm.topic = topic_before;
+    p->vm.metadata = metadata_before;
+}

@@ -1,0 +1,34 @@
+/* The engine's interface for loading lookup tables from their sources. The rules of pipeline.h apply. */
+#pragma once
+
+#include "common/engine/pipeline.h"
+
+enum table_scope {
+    TABLES_NONE = 0,
+    TABLES_UNLOADED = 1, /* The loadable tables that have not been loaded yet. */
+    TABLES_LOADABLE = 2, /* All tables that have only stateless operators between them and their sources. */
+};
+
+struct pipeline_table {
+    struct text name; /* Valid until pipeline_free(). */
+    uint32_t rows;
+};
+uint32_t pipeline_tables_count(const struct pipeline *pipeline);
+struct pipeline_table pipeline_table(const struct pipeline *pipeline, uint32_t table);
+/* Returns true if the table is within `scope` and has a source on `route`. */
+bool pipeline_table_reads(const struct pipeline *pipeline, uint32_t table, enum table_scope scope, uint32_t route);
+/* Returns the topic filters of those sources, which may overlap. The caller frees the array. */
+struct text *pipeline_table_filters(const struct pipeline *pipeline, enum table_scope scope, uint32_t route,
+                                    uint32_t *count);
+/* Writes the rows of one message to the tables within `scope`. This produces no output, does not advance the clock and
+ * does not count as an input. Returns NULL, or one of pipeline_reject_reasons if the payload is invalid. */
+const char *pipeline_load_rows(struct pipeline *pipeline, enum table_scope scope, uint32_t route, struct text topic,
+                               struct bytes payload, uint64_t now_ms);
+/* Call after pipeline_load_rows() has received all stored messages of `route` with the time `load_ms`. Deletes the rows
+ * whose stored message no longer exists, and returns their number. A topic that supplied no rows keeps all of its
+ * rows, because its broker has probably restarted without persistence. */
+uint64_t pipeline_sweep_rows(struct pipeline *pipeline, enum table_scope scope, uint32_t route, uint64_t load_ms);
+/* Records in the state that the tables of `route` must be loaded again. Returns false if this changes nothing. */
+bool pipeline_mark_stale(struct pipeline *pipeline, uint32_t route);
+/* Records in the state that the table is complete. Returns false if it is not a loadable table. */
+bool pipeline_mark_loaded(struct pipeline *pipeline, uint32_t table);

@@ -1,0 +1,1096 @@
+/* Tumbling, sliding, trailing, session and `while` windows.
+ *
+ * A window without aggregates stores its events as the rows of a cell. A window with aggregates stores a single
+ * aggregate record, or one record per pane if it slides. A pane is the span of time or events between two window
+ * boundaries. Values for aggregates such as collect are buffered in addition to the records.
+ *
+ * Sliding windows use the two-stacks algorithm, so the amortized cost of a result does not depend on the window length
+ * (Tangwongsan, Hirzel, Schneider and Wu, "General incremental sliding-window aggregation", 2015). Each front pane
+ * holds the aggregate of itself and all newer front panes. The cell head holds the aggregate of the back panes.
+ *
+ * On event time, a window that is aligned to the clock is unordered. It takes events in any order, so its closed panes
+ * are followed by any number of open ones, sorted by time. Each pane then buffers its own values. A tumbling window
+ * uses such panes for the events that are ahead of its current period.
+ *
+ * A trailing window slides by one event or millisecond, and closes its newest pane after each event.
+ *
+ * If partition_by follows the window, each group has its own cell. The window's cell then holds the timer and one row
+ * per group. */
+
+#include "common/base/mem.h"
+#include "common/engine/aggregates/aggregate.h"
+#include "common/engine/operators/retained_event.h"
+#include "common/engine/value/sort.h"
+#include "common/engine/diagnose/cell_view.h"
+
+#define GROUP_TAG '\xff' /* First byte of a group's key. No encoded value starts with this byte. */
+#define COMPACT_EXPIRED_MIN 64u
+#define EVENTS_SEEN_MAX (INT64_C(1) << 53) /* Limit for the event count in a snapshot. Unreachable in practice. */
+
+struct window { /* Record layout and scratch buffers of a window operator, created at load time. */
+    const struct program_window *program;
+    struct aggregates *aggregates; /* NULL if the window stores events instead of aggregates. */
+    /* Size of a pane, in milliseconds or events. For a sliding count window, this is the greatest common divisor of the
+     * length and the slide. */
+    int64_t step;
+    bool is_sliding, is_unordered, has_panes, has_head;
+    bool grows_per_event; /* The window stores events or their values. */
+    const struct event *current; /* In a trailing window, the event whose result is being built. */
+    bool adds_to_head; /* The head's aggregate record is all the state that the current window needs. */
+    struct span {
+        int64_t start, end;
+    } last_pane, last_window; /* Cache the most recent boundary calculations. */
+    uint32_t buffered_per_event; /* Number of values buffered per event. */
+    uint32_t buffer_index, record_index; /* Indexes of the value buffer and the aggregate record in the cell head. */
+    uint32_t pane_index; /* Index of the aggregate record in a row. */
+    uint32_t head_offset; /* Offset of struct window_head in the head's raw bytes. */
+    uint32_t row_end_offset; /* Offset of struct row_end in a row's raw bytes. */
+    struct value *values; /* The current event's aggregate arguments, followed by its time and its group value. */
+    struct value *given;
+    struct bytes_buffer group, group_key;
+};
+/* A cell head contains, as needed, the `while` value, the value buffer, the aggregate record and this struct. The
+ * struct is present if the window has panes, emits empty results, has groups or buffers values. */
+struct window_head {
+    int64_t last_ms; /* Time of the last event. */
+    int64_t seen; /* Number of events received. */
+    uint64_t listed_tick; /* For a group, the store tick at which it was added to the window's rows. */
+    uint32_t front, back; /* Number of front panes, and of back panes that have been merged into the head. */
+    /* Number of live events in the value buffer, and of expired events not yet removed from it. */
+    uint32_t buffered, expired;
+};
+struct row_end { /* Trailer of a row that holds a pane or an event. */
+    int64_t at; /* The end of the pane (see pane_end()), or the time of the event. */
+    int64_t last_ms[]; /* Present in an unordered window with `keep`. The time of the newest event in the pane. */
+};
+struct group_row { /* Trailer of a row that refers to a group. The row's first value is the group value. */
+    uint64_t listed_tick; /* Must equal listed_tick in the group's head. 0 marks the row for removal. */
+};
+
+/* ---- Creation and record layout ---- */
+static int64_t common_divisor(int64_t a, int64_t b)
+{
+    while (b != 0) {
+        int64_t rest = a % b;
+        a = b;
+        b = rest;
+    }
+    return a;
+}
+static bool has_group(const struct window *w)
+{
+    return UNLIKELY(w->program->group.code.count > 0);
+}
+static bool has_time_bounds(const struct stage *stage)
+{
+    return stage->timing.is_time_window || stage->op->window->kind == PROGRAM_WINDOW_TRAILING;
+}
+static bool has_pane_times(const struct window *w)
+{
+    return UNLIKELY(w->program->keep > 0) && w->is_unordered;
+}
+
+static void window_layout(struct window *w, struct store_layout *layout)
+{
+    uint32_t values = w->program->kind == PROGRAM_WINDOW_WHILE;
+    if (w->aggregates == NULL) {
+        layout->head.values = values;
+        layout->row.values = RETAINED_EVENT_VALUES;
+    } else {
+        struct store_record record = aggregates_record(w->aggregates);
+        w->buffer_index = values;
+        w->record_index = w->buffer_index + (w->buffered_per_event > 0);
+        layout->head = (struct store_record){.values = w->record_index + record.values, .bytes = record.bytes};
+        w->pane_index = (uint32_t)has_group(w) + (w->is_unordered && w->buffered_per_event > 0);
+        if (w->has_panes)
+            layout->row = (struct store_record){.values = w->pane_index + record.values, .bytes = record.bytes};
+        else if (has_group(w))
+            layout->row = (struct store_record){.values = 1, .bytes = sizeof(struct group_row)};
+    }
+    w->head_offset = layout->head.bytes;
+    w->row_end_offset = layout->row.bytes;
+    if (w->has_head) layout->head.bytes += sizeof(struct window_head);
+    if (w->has_panes || w->aggregates == NULL) layout->row.bytes += sizeof(struct row_end);
+    if (has_pane_times(w)) layout->row.bytes += sizeof(int64_t);
+}
+static void window_open(struct stage *stage, struct store_layout *layout)
+{
+    const struct program_window *program = stage->op->window;
+    struct window *w = mem_zalloc(sizeof *w);
+    stage->context = w;
+    *w = (struct window){.program = program, .is_sliding = program->slide > 0, .last_window.end = INT64_MIN};
+    w->is_unordered = stage->timing.has_open_panes;
+    w->has_panes = w->is_sliding || w->is_unordered;
+    w->step = !w->is_sliding                         ? program->length
+              : program->kind == PROGRAM_WINDOW_TIME ? program->slide
+                                                     : common_divisor(program->length, program->slide);
+    w->values = mem_zalloc_array(program->arguments_count + 2, sizeof *w->values);
+    w->given = mem_zalloc_array(program->aggregates_count + 1, sizeof *w->given);
+    if (program->has_aggregate) w->aggregates = aggregates_create(program, w->is_unordered);
+    if (program->has_aggregate) w->buffered_per_event = aggregates_buffered_count(w->aggregates);
+    w->grows_per_event = w->aggregates == NULL || aggregates_can_grow(w->aggregates);
+    w->adds_to_head = !w->is_sliding && program->keep == 0 && !has_group(w) && w->buffered_per_event == 0;
+    /* A count window also counts rejected events. It would otherwise never close and release its state. */
+    w->has_head = w->is_unordered || !w->adds_to_head || (program->kind == PROGRAM_WINDOW_COUNT && w->grows_per_event);
+    window_layout(w, layout);
+}
+static void window_close(struct stage *stage)
+{
+    struct window *w = stage->context;
+    aggregates_free(w->aggregates);
+    free(w->values);
+    free(w->given);
+    bytes_buffer_free(&w->group);
+    bytes_buffer_free(&w->group_key);
+    free(w);
+}
+static struct window_head *head_of(const struct stage *stage, struct cell *cell)
+{
+    const struct window *w = stage->context;
+    return (struct window_head *)(void *)((char *)cell_bytes(&stage->store, cell) + w->head_offset);
+}
+static struct retained *record_of(const struct window *w, struct cell *cell)
+{
+    return cell->head + w->record_index;
+}
+static struct row_end *end_of(const struct stage *stage, struct retained *row)
+{
+    const struct window *w = stage->context;
+    return (struct row_end *)(void *)((char *)row_bytes(&stage->store, row) + w->row_end_offset);
+}
+static struct retained *pane(const struct stage *stage, const struct cell *cell, uint32_t index)
+{
+    const struct window *w = stage->context;
+    return cell_row(&stage->store, cell, index) + w->pane_index;
+}
+static struct retained *last_row(const struct stage *stage, const struct cell *cell)
+{
+    return cell_row(&stage->store, cell, cell->rows_count - 1);
+}
+static int64_t row_at(const struct stage *stage, const struct cell *cell, uint32_t index)
+{
+    return end_of(stage, cell_row(&stage->store, cell, index))->at;
+}
+/* Returns the number of rows whose time or pane end is at most `at`. */
+static inline uint32_t rows_up_to(const struct stage *stage, const struct cell *cell, int64_t at)
+{
+    uint32_t low = 0, high = cell->rows_count;
+    if (LIKELY(high == 0 || row_at(stage, cell, high - 1) <= at)) return high;
+    while (low < high) {
+        uint32_t middle = low + (high - low) / 2;
+        if (row_at(stage, cell, middle) <= at)
+            low = middle + 1;
+        else
+            high = middle;
+    }
+    return low;
+}
+static uint32_t closed_panes(const struct stage *stage, struct cell *cell)
+{
+    return head_of(stage, cell)->front + head_of(stage, cell)->back;
+}
+/* Adds the current event to one of the cell's aggregate records. */
+static inline void add_to_record(struct pipeline *p, struct stage *stage, struct cell *cell, struct retained *record)
+{
+    const struct window *w = stage->context;
+    aggregates_add(w->aggregates, &stage->store.pool, record, &p->vm.work, w->values);
+    if (UNLIKELY(w->program->is_time_weighted))
+        aggregates_add_weighted(w->aggregates, record_of(w, cell), record, w->values, p->vm.now_ms);
+    if (UNLIKELY(cell->renewals_left > 0) && has_time_bounds(stage)) stage_renew_sample(p, stage, cell);
+}
+
+/* ---- Value buffer ---- */
+/* Expires the buffered values of the oldest `events` events. The buffer is compacted only when at least half of it has
+ * expired, which keeps the amortized cost constant. */
+static void expire_values(struct pipeline *p, struct stage *stage, struct cell *cell, uint32_t events)
+{
+    const struct window *w = stage->context;
+    struct window_head *head = head_of(stage, cell);
+    head->buffered -= events;
+    head->expired += events;
+    if (head->expired < COMPACT_EXPIRED_MIN || head->expired < head->buffered) return;
+    retained_shift(&stage->store.pool, &cell->head[w->buffer_index], &p->vm.work,
+                   head->expired * w->buffered_per_event);
+    head->expired = 0;
+}
+static void buffer_values(struct pipeline *p, struct stage *stage, struct cell *cell)
+{
+    const struct window *w = stage->context;
+    struct window_head *head = head_of(stage, cell);
+    for (uint32_t i = 0; i < w->buffered_per_event; i++)
+        retained_push(&stage->store.pool, &cell->head[w->buffer_index], &p->vm.work,
+                      w->values[aggregates_buffered_argument(w->aggregates, i)]);
+    head->buffered++;
+}
+/* In an unordered window, the value before a pane's record buffers the time and the values of each event. */
+static void buffer_pane_values(struct pipeline *p, struct stage *stage, struct retained *record)
+{
+    const struct window *w = stage->context;
+    retained_push(&stage->store.pool, record - 1, &p->vm.work, value_int(stage->now_ms));
+    for (uint32_t i = 0; i < w->buffered_per_event; i++)
+        retained_push(&stage->store.pool, record - 1, &p->vm.work,
+                      w->values[aggregates_buffered_argument(w->aggregates, i)]);
+}
+static bool is_earlier(const void *a, const void *b)
+{
+    return (*(const struct value *const *)a)->integer < (*(const struct value *const *)b)->integer;
+}
+/* Decodes the values of the closed panes in time order. Returns false if the memory budget is exhausted. */
+static bool load_pane_values(struct work *work, const struct stage *stage, struct cell *cell,
+                             struct aggregate_rows *out)
+{
+    const struct window *w = stage->context;
+    uint32_t width = w->buffered_per_event, panes = closed_panes(stage, cell);
+    size_t count = 0, listed = 0;
+    struct {
+        const struct value *items;
+        uint32_t count;
+    } *buffers = work_alloc_uncharged(work, (panes + 1) * sizeof *buffers);
+    if (buffers == NULL) return false;
+    for (uint32_t i = 0; i < panes; i++) {
+        buffers[i].items = retained_items(pane(stage, cell, i) - 1, work, &buffers[i].count);
+        if (buffers[i].items == NULL && pane(stage, cell, i)[-1].kind != VALUE_NULL) return false;
+        count += buffers[i].count / (width + 1);
+    }
+    const struct value **events = work_alloc_uncharged(work, (2 * count + 1) * sizeof(void *));
+    struct value *values = work_alloc_uncharged(work, (count * width + 1) * sizeof *values);
+    if (events == NULL || values == NULL) return false;
+    for (uint32_t i = 0; i < panes; i++)
+        for (uint32_t k = 0; k + width < buffers[i].count; k += width + 1) events[listed++] = &buffers[i].items[k];
+    sort_stable(events, events + count, count, sizeof(void *), is_earlier);
+    for (size_t i = 0; i < count; i++) memcpy(values + i * width, events[i] + 1, width * sizeof *values);
+    *out = (struct aggregate_rows){.values = values, .count = count};
+    return true;
+}
+/* Decodes the buffered values. Returns false if the memory budget is exhausted. */
+static bool load_values(struct pipeline *p, const struct stage *stage, struct cell *cell, struct aggregate_rows *out)
+{
+    const struct window *w = stage->context;
+    *out = (struct aggregate_rows){0};
+    if (LIKELY(w->buffered_per_event == 0)) return true;
+    if (w->is_unordered) return load_pane_values(&p->vm.work, stage, cell, out);
+    const struct window_head *head = head_of(stage, cell);
+    uint32_t count;
+    const struct value *values = retained_items(&cell->head[w->buffer_index], &p->vm.work, &count);
+    if (count != (head->buffered + head->expired) * w->buffered_per_event) return false;
+    *out = (struct aggregate_rows){.values = values + (size_t)head->expired * w->buffered_per_event,
+                                   .count = head->buffered};
+    return true;
+}
+
+/* ---- Panes ---- */
+/* Returns the first boundary of a time window after `ms`. With `align: "first"`, `ms` must be a boundary. */
+static inline int64_t boundary_after(struct window *w, int64_t ms)
+{
+    if (LIKELY(ms >= w->last_pane.start && ms < w->last_pane.end)) return w->last_pane.end;
+    if (w->program->is_from_first) return ms + w->step;
+    w->last_pane.end = period_end(&w->program->period, ms);
+    w->last_pane.start = period_start(&w->program->period, w->last_pane.end, 1);
+    return w->last_pane.end;
+}
+
+/* Returns the start of the time or count window that ends at `end`. */
+static inline int64_t window_start(struct window *w, int64_t end)
+{
+    if (w->program->kind != PROGRAM_WINDOW_TIME) return end - w->program->length;
+    if (UNLIKELY(end != w->last_window.end))
+        w->last_window = (struct span){period_start(&w->program->period, end, w->program->length / w->step), end};
+    return w->last_window.start;
+}
+int64_t window_start_of(const struct stage *stage, int64_t end_ms)
+{
+    return window_start(stage->context, end_ms);
+}
+
+/* Returns the end of the current event's pane, as a time in milliseconds or as an event count. */
+static int64_t pane_end(const struct stage *stage, struct cell *window)
+{
+    const struct window *w = stage->context;
+    if (LIKELY(w->program->kind == PROGRAM_WINDOW_TIME)) return window->due_ms;
+    if (w->program->kind == PROGRAM_WINDOW_TRAILING) return stage->now_ms;
+    int64_t before = head_of(stage, window)->seen - 1;
+    return before - before % w->step + w->step;
+}
+/* Moves all closed panes to the front stack. Each pane then holds the aggregate of itself and all newer panes. */
+static void panes_to_front(struct pipeline *p, struct stage *stage, struct cell *cell)
+{
+    const struct window *w = stage->context;
+    for (uint32_t i = closed_panes(stage, cell) - 1; i > 0; i--)
+        aggregates_merge(w->aggregates, &stage->store.pool, pane(stage, cell, i - 1), &p->vm.work,
+                         pane(stage, cell, i));
+    aggregates_clear_back(w->aggregates, &stage->store.pool, record_of(w, cell));
+    head_of(stage, cell)->front = closed_panes(stage, cell);
+    head_of(stage, cell)->back = 0;
+}
+static bool has_open_pane(const struct stage *stage, struct cell *cell)
+{
+    return cell->rows_count > closed_panes(stage, cell);
+}
+static struct closed_pane closed_pane_of(const struct stage *stage, struct retained *row)
+{
+    const struct window *w = stage->context;
+    return (struct closed_pane){row + w->pane_index,
+                                w->is_unordered ? (uint64_t)(end_of(stage, row)->at - CLOCK_MS_MIN) + 1 : 0};
+}
+/* Closes the open panes up to `end` and merges them into the back aggregate in the head. */
+static inline void close_panes(struct pipeline *p, struct stage *stage, struct cell *cell, int64_t end)
+{
+    const struct window *w = stage->context;
+    struct window_head *head = head_of(stage, cell);
+    for (uint32_t i = head->front + head->back; i < cell->rows_count; i++, head->back++) {
+        struct retained *row = cell_row(&stage->store, cell, i);
+        if (end_of(stage, row)->at > end) return;
+        aggregates_enter(w->aggregates, &stage->store.pool, record_of(w, cell), &p->vm.work,
+                         closed_pane_of(stage, row));
+        if (has_pane_times(w)) head->last_ms = clock_later(head->last_ms, *end_of(stage, row)->last_ms);
+    }
+}
+static uint64_t events_in_panes(const struct stage *stage, struct cell *cell)
+{
+    const struct window *w = stage->context;
+    uint64_t front = head_of(stage, cell)->front == 0 ? 0 : aggregates_count(w->aggregates, pane(stage, cell, 0));
+    return front + aggregates_count(w->aggregates, record_of(w, cell));
+}
+/* Closes the panes of the window that ends at `end`, and drops the panes or events before it. */
+static void slide_to(struct pipeline *p, struct stage *stage, struct cell *cell, int64_t end)
+{
+    const struct window *w = stage->context;
+    int64_t from = window_start(stage->context, end);
+    if (w->aggregates == NULL) {
+        while (cell->rows_count > 0 && end_of(stage, cell_row(&stage->store, cell, 0))->at < from)
+            cell_shift(&stage->store, cell, 1);
+        return;
+    }
+    close_panes(p, stage, cell, end);
+    while (closed_panes(stage, cell) > 0 && row_at(stage, cell, 0) <= from) {
+        if (head_of(stage, cell)->front == 0) panes_to_front(p, stage, cell);
+        head_of(stage, cell)->front--;
+        aggregates_leave(w->aggregates, &stage->store.pool, record_of(w, cell), pane(stage, cell, 0));
+        cell_shift(&stage->store, cell, 1);
+    }
+    if (LIKELY(w->buffered_per_event == 0)) return;
+    uint64_t events = events_in_panes(stage, cell);
+    if (head_of(stage, cell)->buffered > events)
+        expire_values(p, stage, cell, head_of(stage, cell)->buffered - (uint32_t)events);
+}
+static struct retained *get_or_create_pane(struct pipeline *p, struct stage *stage, struct cell *cell, int64_t end)
+{
+    const struct window *w = stage->context;
+    bool is_new = !has_open_pane(stage, cell) || end_of(stage, last_row(stage, cell))->at != end;
+    if (is_new) {
+        /* A time window can postpone sliding until its next result. With buffered values it slides now, to release them
+         * early. */
+        bool slides_soon = w->program->kind == PROGRAM_WINDOW_TIME && w->buffered_per_event == 0;
+        if (slides_soon)
+            close_panes(p, stage, cell, end);
+        else
+            slide_to(p, stage, cell, end);
+        end_of(stage, cell_push(&stage->store, cell))->at = end;
+    }
+    return pane(stage, cell, cell->rows_count - 1);
+}
+
+/* ---- Panes of unordered windows ---- */
+/* Inserts an empty pane. Among closed panes, it joins the stack that it lies in. */
+static inline void insert_pane(struct pipeline *p, struct stage *stage, struct cell *cell, uint32_t index, int64_t end)
+{
+    const struct window *w = stage->context;
+    struct window_head *head = head_of(stage, cell);
+    end_of(stage, cell_insert(&stage->store, cell, index))->at = end;
+    if (LIKELY(index >= head->front)) {
+        head->back += index < head->front + head->back;
+        return;
+    }
+    aggregates_merge(w->aggregates, &stage->store.pool, pane(stage, cell, index), &p->vm.work,
+                     pane(stage, cell, index + 1));
+    head->front++;
+}
+/* Adds the current event to the closed pane `index` and to the partial aggregates that include it. */
+__attribute__((noinline)) static void amend_stacks(struct pipeline *p, struct stage *stage, struct cell *cell,
+                                                   uint32_t index)
+{
+    const struct window *w = stage->context;
+    struct window_head *head = head_of(stage, cell);
+    head->last_ms = clock_later(head->last_ms, stage->now_ms);
+    if (index >= head->front)
+        aggregates_amend(w->aggregates, &stage->store.pool, record_of(w, cell), &p->vm.work, w->values);
+    for (uint32_t i = index < head->front ? 0 : index; i <= index; i++)
+        aggregates_amend(w->aggregates, &stage->store.pool, pane(stage, cell, i), &p->vm.work, w->values);
+    struct closed_pane closed = closed_pane_of(stage, cell_row(&stage->store, cell, index));
+    aggregates_amend_totals(w->aggregates, &stage->store.pool, record_of(w, cell), &p->vm.work, closed, w->values);
+}
+static inline void add_to_pane(struct pipeline *p, struct stage *stage, struct cell *cell, int64_t end)
+{
+    const struct window *w = stage->context;
+    uint32_t index = rows_up_to(stage, cell, end);
+    bool is_new = index == 0 || row_at(stage, cell, index - 1) != end;
+    if (is_new && !stage_may_grow(p, stage, cell)) return;
+    if (is_new)
+        insert_pane(p, stage, cell, index, end);
+    else
+        index--;
+    struct retained *row = cell_row(&stage->store, cell, index);
+    if (UNLIKELY(index < closed_panes(stage, cell)))
+        amend_stacks(p, stage, cell, index);
+    else
+        add_to_record(p, stage, cell, row + w->pane_index);
+    if (UNLIKELY(w->buffered_per_event > 0)) buffer_pane_values(p, stage, row + w->pane_index);
+    if (has_pane_times(w)) *end_of(stage, row)->last_ms = clock_later(*end_of(stage, row)->last_ms, stage->now_ms);
+}
+/* Returns the number of stored events that belong to the window ending at `end`, for a window without aggregates. */
+static uint32_t events_before(const struct stage *stage, const struct cell *cell, int64_t end)
+{
+    return ((const struct window *)stage->context)->is_unordered ? rows_up_to(stage, cell, end - 1) : cell->rows_count;
+}
+/* Removes a tumbling window that has been emitted, and keeps the later ones. */
+static void drop_window(struct stage *stage, struct cell *cell, int64_t end)
+{
+    const struct window *w = stage->context;
+    cell_shift(&stage->store, cell,
+               w->aggregates == NULL ? events_before(stage, cell, end) : closed_panes(stage, cell));
+    if (w->aggregates != NULL) aggregates_clear(w->aggregates, &stage->store.pool, record_of(w, cell));
+    head_of(stage, cell)->front = head_of(stage, cell)->back = 0;
+}
+/* Returns a lower bound for the end of the first window with one of the cell's panes or events, or STORE_NEVER. */
+static inline int64_t first_end(const struct stage *stage, const struct cell *cell)
+{
+    struct window *w = stage->context;
+    if (cell->rows_count == 0) return STORE_NEVER;
+    if (!w->is_unordered) return INT64_MIN;
+    return w->aggregates == NULL ? boundary_after(w, row_at(stage, cell, 0)) : row_at(stage, cell, 0);
+}
+
+/* ---- Results ---- */
+/* Builds the result from the aggregates in window.given. */
+static inline bool build_result(struct pipeline *p, const struct stage *stage, struct key key, const struct event *base,
+                                struct event *result)
+{
+    const struct window *w = stage->context;
+    w->given[0] = key_is_set(key) ? key_value(&p->vm.work, key) : value_null();
+    p->vm.given = w->given;
+    return build_run(stage->build, &p->vm, base, result);
+}
+static void emit_result(struct pipeline *p, struct stage *stage, struct key key)
+{
+    const struct window *w = stage->context;
+    struct event base, result;
+    event_init(&base, stage->op->type, stage->timing.is_time_window ? stage->now_ms : p->vm.now_ms);
+    if (!build_result(p, stage, key, w->current != NULL ? w->current : &base, &result)) return;
+    result.time_ms = base.time_ms;
+    /* As in `emit`, an item that exceeds a limit is null. The state is intact. */
+    if (UNLIKELY(p->vm.work.is_interrupted)) stage_mark_event(p, stage, key);
+    stage_emit(p, stage, key, &result);
+}
+/* Returns the time that the window ending at `end` covers. A window that is flushed ends at the current time. */
+static struct weighted_interval weighted_interval_of(const struct pipeline *p, struct window *w, int64_t end)
+{
+    int64_t now_ms = p->vm.now_ms;
+    if (w->program->kind == PROGRAM_WINDOW_TIME)
+        return (struct weighted_interval){window_start(w, end), end < now_ms ? end : now_ms};
+    if (w->program->kind == PROGRAM_WINDOW_TRAILING)
+        return (struct weighted_interval){now_ms - w->program->length, now_ms};
+    return (struct weighted_interval){
+        w->program->kind == PROGRAM_WINDOW_COUNT ? WEIGHTED_FROM_PREVIOUS : WEIGHTED_FROM_FIRST, now_ms};
+}
+
+/* Sets window.given to the aggregates of the window that ends at `end`. Returns true if the caller must call
+ * aggregates_release_merged() after using them. */
+static inline bool compute_aggregates(struct pipeline *p, struct stage *stage, struct cell *cell,
+                                      struct aggregate_rows rows, int64_t end)
+{
+    const struct window *w = stage->context;
+    const struct retained *record = record_of(w, cell);
+    bool has_front = w->is_sliding && head_of(stage, cell)->front > 0;
+    rows.end_ms = stage->timing.is_time_window ? end : p->vm.now_ms;
+    if (has_time_bounds(stage)) rows.start_ms = window_start(stage->context, end);
+    if (has_front)
+        record = aggregates_merged(w->aggregates, &stage->store.pool, pane(stage, cell, 0), &p->vm.work, record);
+    aggregates_results(w->aggregates, record, &p->vm.work, rows, w->given + 1);
+    if (UNLIKELY(w->program->is_time_weighted))
+        aggregates_weighted_results(w->aggregates, record_of(w, cell), record,
+                                    weighted_interval_of(p, stage->context, end), w->given + 1);
+    aggregates_hide_partial(w->aggregates, record, w->given + 1);
+    return has_front;
+}
+static void emit_aggregates(struct pipeline *p, struct stage *stage, struct cell *cell, struct key key, int64_t end)
+{
+    const struct window *w = stage->context;
+    struct aggregate_rows rows;
+    stage_check_interrupt(p, stage);
+    if (!load_values(p, stage, cell, &rows)) {
+        stage_mark_result(p, stage, key);
+        return;
+    }
+    bool is_merged = compute_aggregates(p, stage, cell, rows, end);
+    if (UNLIKELY(p->vm.work.is_interrupted)) stage_mark_result(p, stage, key);
+    emit_result(p, stage, key);
+    if (is_merged) aggregates_release_merged(w->aggregates, &stage->store.pool);
+}
+static void emit_events(struct pipeline *p, struct stage *stage, const struct cell *cell, struct key key, int64_t end)
+{
+    struct work_mark mark = work_mark(&p->vm.work);
+    for (uint32_t i = 0, count = events_before(stage, cell, end); i < count; i++) {
+        retained_event_emit(p, stage, key, cell_row(&stage->store, cell, i));
+        work_reclaim(&p->vm.work, mark);
+    }
+}
+
+/* ---- Groups ---- */
+static struct key key_of_group(struct pipeline *p, struct window *w, struct key window, struct value group)
+{
+    struct key key = key_of(&p->vm.work, &w->group, group);
+    struct bytes_buffer *memory = &w->group_key;
+    memory->length = 0;
+    bytes_buffer_append(memory, &(char){GROUP_TAG}, 1);
+    bytes_buffer_append(memory, &window.length, sizeof window.length);
+    bytes_buffer_append(memory, window.data, window.length);
+    bytes_buffer_append(memory, key.data, key.length + key.extra_length);
+    return (struct key){.data = (const char *)memory->data,
+                        .length = (uint32_t)memory->length - key.extra_length,
+                        .extra_length = key.extra_length};
+}
+static bool is_group(const struct stage *stage, const struct cell *cell)
+{
+    struct key key = cell_key(&stage->store, cell);
+    return key.length > 0 && key.data[0] == GROUP_TAG;
+}
+/* Returns the key of the group value, without the window's key prefix. */
+static struct key group_of(const struct stage *stage, const struct cell *cell)
+{
+    struct key key = cell_key(&stage->store, cell);
+    uint32_t before;
+    memcpy(&before, key.data + 1, sizeof before);
+    before += 1 + sizeof before;
+    return (struct key){.data = key.data + before, .length = key.length - before, .extra_length = key.extra_length};
+}
+static struct group_row *group_row_of(const struct stage *stage, struct retained *row)
+{
+    return row_bytes(&stage->store, row);
+}
+static void clear_all(struct stage *stage, struct cell *cell)
+{
+    const struct window *w = stage->context;
+    cell_shift(&stage->store, cell, cell->rows_count);
+    if (w->aggregates != NULL) aggregates_clear(w->aggregates, &stage->store.pool, record_of(w, cell));
+    if (w->buffered_per_event > 0) retained_clear(&stage->store.pool, &cell->head[w->buffer_index]);
+    if (w->has_head)
+        head_of(stage, cell)->front = head_of(stage, cell)->back = head_of(stage, cell)->buffered =
+            head_of(stage, cell)->expired = 0;
+}
+static struct cell *get_or_create_group(struct pipeline *p, struct stage *stage, struct cell *window,
+                                        struct value value)
+{
+    struct cell *cell = stage_admit(p, stage, key_of_group(p, stage->context, cell_key(&stage->store, window), value));
+    if (cell == NULL || head_of(stage, cell)->listed_tick > window->created_tick) return cell;
+    clear_all(stage, cell); /* The cell may contain data from an earlier window that was removed at the state budget. */
+    struct retained *row = cell_push(&stage->store, window);
+    retained_set(&stage->store.pool, &row[0], &p->vm.work, value);
+    group_row_of(stage, row)->listed_tick = head_of(stage, cell)->listed_tick = stage->store.tick;
+    return cell;
+}
+static bool is_group_removed(const void *bytes)
+{
+    return ((const struct group_row *)bytes)->listed_tick == 0;
+}
+/* Emits one result per group for the window ending at `end`, in order of first appearance. Removes the groups that have
+ * no data left. If `is_flush` is set, the caller removes their cells. Returns the earliest first_end(). */
+static int64_t emit_groups(struct pipeline *p, struct stage *stage, struct cell *window, int64_t end, bool is_flush)
+{
+    const struct window *w = stage->context;
+    struct work_mark mark = work_mark(&p->vm.work);
+    int64_t next_end = STORE_NEVER;
+    stage_select(p, stage, window);
+    bool is_window_incomplete = stage->is_incomplete;
+    for (uint32_t i = 0; i < window->rows_count; i++) {
+        struct retained *row = cell_row(&stage->store, window, i);
+        struct key key =
+            key_of_group(p, stage->context, cell_key(&stage->store, window), retained_get(&row[0], &p->vm.work));
+        struct cell *cell = store_find(&stage->store, key);
+        /* False if the group was removed at the state budget. */
+        bool is_listed = cell != NULL && head_of(stage, cell)->listed_tick == group_row_of(stage, row)->listed_tick;
+        if (is_listed) stage_select(p, stage, cell);
+        stage->is_incomplete |= is_window_incomplete;
+        if (is_listed && w->has_panes) slide_to(p, stage, cell, end);
+        if (is_listed && (!w->has_panes || closed_panes(stage, cell) > 0))
+            emit_aggregates(p, stage, cell, group_of(stage, cell), end);
+        if (is_listed && w->is_unordered && !w->is_sliding) drop_window(stage, cell, end);
+        bool has_data = is_listed && w->has_panes && cell->rows_count > 0;
+        if (has_data) next_end = clock_earlier(next_end, first_end(stage, cell));
+        if (!has_data) group_row_of(stage, row)->listed_tick = 0;
+        if (is_listed && !has_data && !is_flush) store_remove(&stage->store, cell);
+        work_reclaim(&p->vm.work, mark);
+    }
+    cell_filter(&stage->store, window, 0, window->rows_count, is_group_removed);
+    return next_end;
+}
+
+/* ---- Timers ---- */
+/* Emits the current contents of the cell as the window that ends at `end`. */
+static void emit_window(struct pipeline *p, struct stage *stage, struct cell *cell, int64_t end, bool is_flush)
+{
+    const struct window *w = stage->context;
+    struct key key = cell_key(&stage->store, cell);
+    if (has_group(w))
+        (void)emit_groups(p, stage, cell, end, is_flush);
+    else if (w->aggregates != NULL)
+        emit_aggregates(p, stage, cell, key, end);
+    else
+        emit_events(p, stage, cell, key, end);
+}
+static bool is_empty(const struct stage *stage, struct cell *cell)
+{
+    const struct window *w = stage->context;
+    if (has_group(w) || w->aggregates == NULL) return cell->rows_count == 0;
+    return w->is_sliding ? closed_panes(stage, cell) == 0 : aggregates_count(w->aggregates, record_of(w, cell)) == 0;
+}
+/* A window that a backward clock step closes early lies in the future, so it is not reported as empty. */
+static bool emits_empty(const struct pipeline *p, const struct stage *stage, struct cell *cell, int64_t end)
+{
+    int64_t keep = stage->op->window->keep;
+    return UNLIKELY(keep > 0) && end - head_of(stage, cell)->last_ms <= keep &&
+           end <= clock_later(p->scheduler.clock_ms, p->scheduler.target_ms);
+}
+/* Emits the window of a cell without groups. Returns a lower bound for the end of its next window, or STORE_NEVER. */
+static int64_t close_window(struct pipeline *p, struct stage *stage, struct cell *cell, int64_t end)
+{
+    const struct window *w = stage->context;
+    if (w->has_panes && cell->rows_count > 0) slide_to(p, stage, cell, end);
+    bool is_kept = emits_empty(p, stage, cell, end), has_events = !is_empty(stage, cell);
+    if (is_kept || has_events) emit_window(p, stage, cell, end, false);
+    if (w->is_sliding) return is_kept || (has_events && w->aggregates != NULL) ? end : first_end(stage, cell);
+    if (!is_kept && (!w->is_unordered || cell->rows_count == 0)) return STORE_NEVER;
+    if (w->is_unordered)
+        drop_window(stage, cell, end);
+    else
+        clear_all(stage, cell);
+    return is_kept ? end : first_end(stage, cell);
+}
+/* Time-weighted aggregates need the key's latest samples for its next window, so their cell stays without a timer. */
+static void discard_window(const struct pipeline *p, struct stage *stage, struct cell *cell)
+{
+    const struct window *w = stage->context;
+    if (LIKELY(!w->program->is_time_weighted)) {
+        store_remove(&stage->store, cell);
+        return;
+    }
+    clear_all(stage, cell);
+    if (!has_time_bounds(stage)) stage_renew(p, cell);
+    if (w->has_head) head_of(stage, cell)->seen = 0;
+}
+
+static void window_on_timer(struct pipeline *p, struct stage *stage, struct cell *cell, int64_t due_ms)
+{
+    struct window *w = stage->context;
+    bool is_expired = w->program->is_trailing; /* A trailing window emits nothing when its last event leaves. */
+    int64_t next_end = is_expired     ? STORE_NEVER
+                       : has_group(w) ? emit_groups(p, stage, cell, due_ms, false)
+                                      : close_window(p, stage, cell, due_ms);
+    if (next_end == STORE_NEVER)
+        discard_window(p, stage, cell);
+    else
+        stage_set_due(p, stage, cell, clock_later(next_end, boundary_after(w, due_ms)));
+}
+/* Only a trailing window or a window with `align: "first"` stores times that a clock step must move. */
+static void window_shift(struct pipeline *p, struct stage *stage, struct cell *cell, int64_t by_ms)
+{
+    const struct window *w = stage->context;
+    (void)p;
+    if (!has_time_bounds(stage) || !w->has_head) return;
+    head_of(stage, cell)->last_ms = clock_shifted(head_of(stage, cell)->last_ms, by_ms);
+    for (uint32_t i = 0; w->is_sliding && i < cell->rows_count; i++)
+        end_of(stage, cell_row(&stage->store, cell, i))->at = clock_shifted(row_at(stage, cell, i), by_ms);
+}
+
+/* ---- Event processing ---- */
+static void read_values(struct pipeline *p, const struct window *w, const struct event *event)
+{
+    for (uint32_t i = 0; i < w->program->arguments_count; i++) {
+        const struct program_argument *argument = &w->program->arguments[i];
+        w->values[i] = stage_read(p, event, &argument->code, argument->path);
+    }
+    aggregates_check_types(w->aggregates, &p->vm.work, w->values);
+    w->values[w->program->arguments_count] = (struct value){.kind = VALUE_TIMESTAMP, .integer = p->vm.now_ms};
+    if (has_group(w))
+        w->values[w->program->arguments_count + 1] =
+            stage_read(p, event, &w->program->group.code, w->program->group.path);
+}
+static void buffer_event(struct pipeline *p, struct stage *stage, struct cell *cell, const struct event *event)
+{
+    const struct program_window *program = stage->op->window;
+    bool replaces_oldest = program->kind == PROGRAM_WINDOW_COUNT && cell->rows_count >= program->length;
+    if (!replaces_oldest && !stage_may_grow(p, stage, cell)) return;
+    struct retained *row = cell_insert(&stage->store, cell, events_before(stage, cell, stage->now_ms + 1));
+    end_of(stage, row)->at = stage->now_ms;
+    retained_event_set(p, stage, row, event);
+}
+/* Returns true if an event for the pane ending at `end` adds values, or adds a pane without replacing an expired one.
+ */
+static bool enlarges_window(const struct stage *stage, struct cell *cell, int64_t end)
+{
+    struct window *w = stage->context;
+    if (w->grows_per_event || !w->is_sliding) return w->grows_per_event;
+    if (cell->rows_count == 0) return true;
+    return row_at(stage, cell, cell->rows_count - 1) != end && row_at(stage, cell, 0) > window_start(w, end);
+}
+/* In a trailing window, the events of one millisecond share a pane while it is on the back stack. */
+static bool shares_closed_pane(const struct stage *stage, struct cell *cell, int64_t end)
+{
+    const struct program_window *program = stage->op->window;
+    if (program->is_time_weighted) return false; /* Its aggregates cannot be amended. */
+    return program->kind == PROGRAM_WINDOW_TRAILING && head_of(stage, cell)->back > 0 && !has_open_pane(stage, cell) &&
+           row_at(stage, cell, cell->rows_count - 1) == end;
+}
+static void aggregate_event(struct pipeline *p, struct stage *stage, struct cell *window, const struct event *event)
+{
+    const struct window *w = stage->context;
+    int64_t end = w->is_sliding ? pane_end(stage, window) : 0;
+    read_values(p, w, event);
+    struct cell *cell =
+        has_group(w) ? get_or_create_group(p, stage, window, w->values[w->program->arguments_count + 1]) : window;
+    if (cell == NULL) return;
+    if (UNLIKELY(budget_is_full(&p->budget)) && enlarges_window(stage, cell, end) && !stage_may_grow(p, stage, cell))
+        return;
+    if (UNLIKELY(shares_closed_pane(stage, cell, end))) {
+        amend_stacks(p, stage, cell, cell->rows_count - 1);
+        if (w->buffered_per_event > 0) buffer_values(p, stage, cell);
+        return;
+    }
+    struct retained *record = w->is_sliding ? get_or_create_pane(p, stage, cell, end) : record_of(w, cell);
+    add_to_record(p, stage, cell, record);
+    if (w->buffered_per_event > 0) buffer_values(p, stage, cell);
+}
+static int64_t events_in(const struct stage *stage, struct cell *cell)
+{
+    const struct window *w = stage->context;
+    if (w->has_head) return head_of(stage, cell)->seen;
+    return w->aggregates == NULL ? cell->rows_count : (int64_t)aggregates_count(w->aggregates, record_of(w, cell));
+}
+static void advance_count_window(struct pipeline *p, struct stage *stage, struct cell *cell)
+{
+    const struct window *w = stage->context;
+    const struct program_window *program = w->program;
+    int64_t seen = events_in(stage, cell), first = program->length > program->slide ? program->length : program->slide;
+    if (!w->is_sliding) {
+        if (seen < program->length) return;
+        emit_window(p, stage, cell, seen, false);
+        discard_window(p, stage, cell);
+        return;
+    }
+    stage_renew(p, cell);
+    if (w->aggregates == NULL && cell->rows_count > program->length) cell_shift(&stage->store, cell, 1);
+    if ((seen < first && !program->is_trailing) || (seen - first) % program->slide != 0) return;
+    if (w->aggregates != NULL && !has_group(w)) slide_to(p, stage, cell, seen);
+    emit_window(p, stage, cell, seen, false);
+}
+/* Closes a `while` window and starts a new one if the event has a different value. Null means unchanged. */
+static void advance_while_window(struct pipeline *p, struct stage *stage, struct cell *cell, const struct event *event)
+{
+    const struct window *w = stage->context;
+    struct value value = stage_read(p, event, &w->program->value.code, w->program->value.path);
+    if (value_is_null(value)) return;
+    bool is_same = is_empty(stage, cell) || cell->head[0].kind == VALUE_NULL ||
+                   value_equal(&p->vm.work, value, retained_get(&cell->head[0], &p->vm.work));
+    if (!is_same) {
+        emit_window(p, stage, cell, p->vm.now_ms, false);
+        clear_all(stage, cell);
+        stage_renew(p, cell);
+    }
+    retained_set(&stage->store.pool, &cell->head[0], &p->vm.work, value);
+}
+/* Reports an event whose first window has closed. Returns the end of its first open window, or STORE_NEVER. */
+__attribute__((noinline)) static int64_t report_late(struct pipeline *p, struct stage *stage)
+{
+    int64_t end = period_end(stage->timing.period, p->scheduler.clock_ms);
+    event_time_report_late(p, stage);
+    return window_start(stage->context, end) <= stage->now_ms ? end : STORE_NEVER;
+}
+static void add_unordered(struct pipeline *p, struct stage *stage, const struct event *event)
+{
+    struct window *w = stage->context;
+    int64_t end = boundary_after(w, stage->now_ms), due_ms = end;
+    /* The result of an upstream window arrives just before the windows with the same end close. */
+    if (UNLIKELY(end <= p->scheduler.clock_ms) && p->current.window_end_ms == STORE_NEVER)
+        due_ms = report_late(p, stage);
+    struct cell *cell = UNLIKELY(due_ms == STORE_NEVER) ? NULL : stage_admit(p, stage, p->current.key);
+    if (cell == NULL) return;
+    p->outcome.is_buffered = true;
+    if (due_ms < cell->due_ms) stage_set_due(p, stage, cell, due_ms);
+    if (UNLIKELY(stage->now_ms > p->scheduler.clock_ms)) event_time_note_pending(p, stage->now_ms);
+    if (UNLIKELY(w->aggregates == NULL)) {
+        buffer_event(p, stage, cell, event);
+        return;
+    }
+    read_values(p, w, event);
+    if (has_group(w)) cell = get_or_create_group(p, stage, cell, w->values[w->program->arguments_count + 1]);
+    if (cell == NULL || (w->grows_per_event && !stage_may_grow(p, stage, cell))) return;
+    /* The head can hold the current window once no earlier window is open, unless the window already has a pane. */
+    if (w->adds_to_head && w->last_pane.start < p->scheduler.clock_ms && first_end(stage, cell) != end)
+        add_to_record(p, stage, cell, record_of(w, cell));
+    else
+        add_to_pane(p, stage, cell, end);
+}
+static bool window_on_event(struct pipeline *p, struct stage *stage, const struct event *event)
+{
+    struct window *w = stage->context;
+    const struct program_window *program = w->program;
+    if (w->is_unordered) {
+        add_unordered(p, stage, event);
+        return false;
+    }
+    struct cell *cell = stage_admit(p, stage, p->current.key);
+    if (cell == NULL) return false;
+    int64_t now_ms = stage->now_ms;
+    p->outcome.is_buffered = true;
+    if (cell->rows_count > 0) store_prefetch(last_row(stage, cell));
+    if (w->has_head) {
+        head_of(stage, cell)->last_ms = now_ms;
+        head_of(stage, cell)->seen++;
+    }
+    if (program->kind == PROGRAM_WINDOW_WHILE) advance_while_window(p, stage, cell, event);
+    if (program->kind == PROGRAM_WINDOW_TIME && cell->due_ms == STORE_NEVER)
+        stage_set_due(p, stage, cell, boundary_after(stage->context, now_ms));
+    if (program->kind == PROGRAM_WINDOW_SESSION || program->kind == PROGRAM_WINDOW_TRAILING)
+        stage_set_due(p, stage, cell, now_ms + program->length);
+    if (w->aggregates == NULL)
+        buffer_event(p, stage, cell, event);
+    else
+        aggregate_event(p, stage, cell, event);
+    if (program->is_trailing) w->current = event;
+    if (program->kind == PROGRAM_WINDOW_TRAILING) slide_to(p, stage, cell, now_ms);
+    if (program->kind == PROGRAM_WINDOW_COUNT) advance_count_window(p, stage, cell);
+    if (program->kind == PROGRAM_WINDOW_ALL || program->kind == PROGRAM_WINDOW_TRAILING)
+        emit_window(p, stage, cell, now_ms, false);
+    return false;
+}
+static void window_flush(struct pipeline *p, struct stage *stage, struct cell *cell)
+{
+    const struct window *w = stage->context;
+    if (has_group(w) && is_group(stage, cell)) return; /* Groups are flushed through their window's cell. */
+    if (w->program->kind == PROGRAM_WINDOW_TIME && cell->due_ms == STORE_NEVER) return; /* No window is open. */
+    if (w->has_panes && !has_group(w)) slide_to(p, stage, cell, cell->due_ms);
+    if (!is_empty(stage, cell)) emit_window(p, stage, cell, cell->due_ms, true);
+}
+
+/* ---- Validating snapshot data ---- */
+static bool is_key_valid(const struct stage *stage, const struct cell *cell, bool is_group_cell)
+{
+    struct key key = cell_key(&stage->store, cell);
+    uint32_t before;
+    if (!is_group_cell) return key_is_valid(key);
+    if (key.length <= 1 + sizeof before) return false;
+    memcpy(&before, key.data + 1, sizeof before);
+    return before < key.length - 1 - sizeof before && key_is_valid(group_of(stage, cell));
+}
+static bool is_buffer_valid(const struct retained *buffer)
+{
+    return buffer->kind == VALUE_NULL ||
+           (buffer->kind == VALUE_ARRAY && !buffer->is_source && retained_is_value(buffer));
+}
+static bool is_head_valid(const struct stage *stage, struct cell *cell, bool has_panes)
+{
+    const struct window *w = stage->context;
+    const struct window_head *head = head_of(stage, cell);
+    const struct retained *buffer = &cell->head[w->buffer_index];
+    uint64_t panes = (uint64_t)head->front + head->back;
+    if (!clock_is_valid(head->last_ms) || head->seen < 0 || head->seen > EVENTS_SEEN_MAX) return false;
+    if (has_panes ? panes > cell->rows_count || (!w->is_unordered && panes + 1 < cell->rows_count) : panes > 0)
+        return false;
+    if (w->buffered_per_event == 0) return head->buffered == 0 && head->expired == 0;
+    return is_buffer_valid(buffer);
+}
+static bool is_row_valid(struct pipeline *p, const struct stage *stage, struct retained *row, bool is_pane)
+{
+    const struct window *w = stage->context;
+    if (w->aggregates == NULL)
+        return row[RETAINED_EVENT_TYPE].kind != VALUE_NULL && retained_event_is_valid(p, row) &&
+               clock_is_valid(end_of(stage, row)->at);
+    if (!is_pane) return retained_are_values(row, stage->store.layout.row.values);
+    if (w->is_unordered && w->buffered_per_event > 0 && !is_buffer_valid(row + w->pane_index - 1)) return false;
+    if (has_pane_times(w) && !clock_is_valid(*end_of(stage, row)->last_ms)) return false;
+    int64_t end_max =
+        w->program->kind == PROGRAM_WINDOW_TIME ? CLOCK_MS_MAX + LIMIT_VPL_DURATION_MS_MAX : EVENTS_SEEN_MAX + w->step;
+    return aggregates_are_valid(w->aggregates, row + w->pane_index, false) && end_of(stage, row)->at <= end_max &&
+           end_of(stage, row)->at >= CLOCK_MS_MIN;
+}
+static bool window_validate(struct pipeline *p, const struct stage *stage, struct cell *cell)
+{
+    const struct window *w = stage->context;
+    bool is_group_cell = has_group(w) && is_group(stage, cell),
+         has_panes = w->aggregates != NULL && w->has_panes && is_group_cell == has_group(w);
+    if (!is_key_valid(stage, cell, is_group_cell) || (is_group_cell && cell->due_ms != STORE_NEVER)) return false;
+    bool may_be_idle = is_group_cell || (w->program->is_time_weighted && cell->rows_count == 0);
+    if (stage->timing.is_time_window && !may_be_idle && cell->due_ms == STORE_NEVER) return false;
+    if (!retained_are_values(cell->head, w->aggregates == NULL ? stage->store.layout.head.values : w->record_index))
+        return false;
+    if (w->aggregates != NULL && !aggregates_are_valid(w->aggregates, record_of(w, cell), true)) return false;
+    if (w->has_head && !is_head_valid(stage, cell, has_panes)) return false;
+    for (uint32_t i = 0; i < cell->rows_count; i++) {
+        if (!is_row_valid(p, stage, cell_row(&stage->store, cell, i), has_panes)) return false;
+        if (p->vm.work.bytes_used > WORK_RECLAIM_BYTES) work_batch_end(&p->vm.work);
+    }
+    return true;
+}
+
+/* ---- Updates ---- */
+enum { COLUMN_HEAD = 0, COLUMN_BUFFER = 1, COLUMN_PANE_TIME = 2 };
+
+static uint64_t buffered_id(const struct window *w, uint32_t index)
+{
+    return SCHEMA_ID(w->program->arguments[aggregates_buffered_argument(w->aggregates, index)].id);
+}
+static void window_describe(const struct program *program UNUSED, const struct stage *stage, struct schema *schema)
+{
+    const struct window *w = stage->context;
+    uint32_t width = w->buffered_per_event;
+    if (w->has_head)
+        schema_add(schema,
+                   (struct column){COLUMN_HEAD, .at.bytes = w->head_offset, .size.bytes = sizeof(struct window_head)});
+    if (has_pane_times(w))
+        schema_add(schema,
+                   (struct column){COLUMN_PANE_TIME, AREA_ROW, .at.bytes = w->row_end_offset + 8, .size.bytes = 8});
+    if (w->aggregates == NULL) return;
+    aggregates_describe(w->aggregates, AREA_HEAD, w->record_index, schema);
+    if (w->has_panes) aggregates_describe(w->aggregates, AREA_ROW, w->pane_index, schema);
+    if (width == 0) return;
+    schema_add(schema,
+               (struct column){COLUMN_BUFFER, AREA_HEAD, width, .at.values = w->buffer_index, .size.values = 1});
+    if (w->is_unordered)
+        schema_add(schema,
+                   (struct column){COLUMN_BUFFER, AREA_ROW, width, .at.values = w->pane_index - 1, .size.values = 1});
+    for (uint32_t i = 0; i < width; i++) schema_add(schema, (struct column){buffered_id(w, i), .number = i});
+}
+/* Rewrites a value buffer with the new arguments. In a pane, each event's values follow its time. */
+static void convert_buffer(const struct conversion *c, uint32_t area, struct record_view old, struct retained *buffer)
+{
+    const struct window *w = c->stage->context;
+    struct pool *pool = &c->stage->store.pool;
+    struct work *work = &c->p->vm.work;
+    struct record_view from = conversion_get(c, area, COLUMN_BUFFER, old);
+    if (from.size.values != 1 || !is_buffer_valid(from.values)) return;
+    uint32_t count = 0, first = area == AREA_ROW;
+    uint64_t width = conversion_find(c, area, COLUMN_BUFFER)->number;
+    const struct value *values = retained_items(from.values, work, &count);
+    retained_clear(pool, buffer);
+    for (uint64_t at = first; values != NULL && width > 0 && at + width <= count; at += first + width) {
+        if (first > 0) retained_push(pool, buffer, work, values[at - 1]);
+        for (uint32_t i = 0; i < w->buffered_per_event; i++) {
+            const struct column *column = conversion_find(c, AREA_HEAD, buffered_id(w, i));
+            retained_push(pool, buffer, work,
+                          column != NULL && column->number < width ? values[at + column->number] : value_null());
+        }
+    }
+}
+static void window_convert_record(const struct conversion *c, uint32_t area, struct record_view old,
+                                  struct record_view new)
+{
+    const struct window *w = c->stage->context;
+    if (w->aggregates == NULL || (area == AREA_ROW && !w->has_panes)) return;
+    struct retained *record = new.values + (area == AREA_ROW ? w->pane_index : w->record_index);
+    aggregates_convert(w->aggregates, c, area, old, record);
+    if (w->buffered_per_event > 0 && (area == AREA_HEAD || w->is_unordered)) convert_buffer(c, area, old, record - 1);
+}
+/* If the old program did not store the time of the last event, a new `keep` counts from the update. */
+static void window_convert_cell(const struct conversion *c, struct cell *cell)
+{
+    struct stage *stage = c->stage;
+    const struct window *w = stage->context;
+    if (w->program->kind == PROGRAM_WINDOW_SESSION) conversion_retime_cell(c, cell);
+    /* Only time-weighted calls keep a cell between windows. */
+    if (!w->program->is_time_weighted && cell->due_ms == STORE_NEVER && cell->rows_count == 0 &&
+        is_empty(stage, cell) && !(has_group(w) && is_group(stage, cell))) {
+        store_remove(&stage->store, cell);
+        return;
+    }
+    if (!w->has_head || w->aggregates == NULL) return;
+    struct window_head *head = head_of(stage, cell);
+    if (conversion_find(c, AREA_HEAD, COLUMN_HEAD) == NULL)
+        *head = (struct window_head){.last_ms = c->now_ms,
+                                     .seen = (int64_t)aggregates_count(w->aggregates, record_of(w, cell))};
+    if (has_pane_times(w) && conversion_find(c, AREA_ROW, COLUMN_PANE_TIME) == NULL) head->last_ms = c->now_ms;
+    if (w->buffered_per_event == 0) head->buffered = head->expired = 0;
+}
+
+/* ---- Inspection ---- */
+struct key window_result_key(const struct stage *stage, const struct cell *cell)
+{
+    return is_group(stage, cell) ? group_of(stage, cell) : cell_key(&stage->store, cell);
+}
+/* Returns the end of the cell's oldest open window, as a time or as an event count. */
+static int64_t open_end(const struct cell_view *view)
+{
+    const struct stage *stage = view->stage;
+    const struct window *w = stage->context;
+    struct cell *cell = view->cell;
+    if (is_group(stage, cell)) {
+        struct store store = stage->store; /* A search must not advance the tick of the real store. */
+        const char *prefix = cell_key(&store, cell).data + 1 + sizeof(uint32_t);
+        cell =
+            store_find(&store, (struct key){.data = prefix, .length = (uint32_t)(group_of(stage, cell).data - prefix)});
+    }
+    if (cell == NULL) return STORE_NEVER;
+    if (w->program->kind == PROGRAM_WINDOW_TIME) return cell->due_ms;
+    return w->program->kind == PROGRAM_WINDOW_COUNT && w->is_sliding ? pane_end(stage, cell) : view->p->vm.now_ms;
+}
+static void inspect_result(struct cell_view *view, struct stage *copy, struct cell *cell, int64_t end)
+{
+    struct pipeline *p = view->p;
+    struct window *w = copy->context;
+    struct aggregate_rows rows;
+    struct event base, result;
+    if (!cell_view_begin_row(view)) return;
+    if (has_time_bounds(copy)) cell_view_time(view, "start", window_start(w, end));
+    if (has_time_bounds(copy)) cell_view_time(view, "end", end);
+    p->vm.work.is_interrupted = false;
+    bool is_loaded = cell != NULL && load_values(p, copy, cell, &rows);
+    bool is_merged = is_loaded && compute_aggregates(p, copy, cell, rows, end);
+    event_init(&base, copy->op->type, copy->timing.is_time_window ? end : p->vm.now_ms);
+    bool is_built =
+        is_loaded && !p->vm.work.is_interrupted && build_result(p, copy, window_result_key(copy, cell), &base, &result);
+    cell_view_fields(view, is_built ? &result : NULL);
+    if (is_merged) aggregates_release_merged(w->aggregates, &copy->store.pool);
+    json_end_object(view->w);
+}
+/* Closes the windows in a copy of the cell. Of overlapping windows, only the next one is shown. */
+static void inspect_aggregates(struct cell_view *view, struct stage *copy, struct cell *cell, int64_t end)
+{
+    struct window *w = copy->context;
+    for (; end != STORE_NEVER; end = clock_later(first_end(copy, cell), boundary_after(w, end))) {
+        if (w->has_panes) slide_to(view->p, copy, cell, end);
+        bool has_events =
+            w->is_sliding ? closed_panes(copy, cell) > 0 : aggregates_count(w->aggregates, record_of(w, cell)) > 0;
+        if (has_events) inspect_result(view, copy, cell, end);
+        if (!w->is_unordered || (w->is_sliding && has_events)) return;
+        if (!w->is_sliding) drop_window(copy, cell, end);
+    }
+}
+static void window_inspect(struct cell_view *view)
+{
+    const struct window *w = view->stage->context;
+    if (w->aggregates == NULL) {
+        for (uint32_t i = 0, count = cell_view_limit_rows(view); i < count; i++)
+            cell_view_event_row(view, cell_row(&view->stage->store, view->cell, i));
+    } else if (has_group(w) && !is_group(view->stage, view->cell)) {
+        cell_view_value_row(view, "groups", value_int(view->cell->rows_count));
+    } else {
+        struct stage copy;
+        struct cell *cell = cell_view_copy(view, &copy);
+        int64_t end = open_end(view);
+        if (cell != NULL)
+            inspect_aggregates(view, &copy, cell, end);
+        else if (end != STORE_NEVER)
+            inspect_result(view, &copy, NULL, end);
+        store_free(&copy.store);
+    }
+}
+
+const struct operator_class window_class = {.open = window_open,
+                                            .close = window_close,
+                                            .on_event = window_on_event,
+                                            .on_timer = window_on_timer,
+                                            .shift = window_shift,
+                                            .flush = window_flush,
+                                            .validate = window_validate,
+                                            .inspect = window_inspect,
+                                            .describe = window_describe,
+                                            .convert_record = window_convert_record,
+                                            .convert_cell = window_convert_cell};

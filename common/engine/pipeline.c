@@ -1,0 +1,227 @@
+/* Creates and destroys pipelines. */
+#include "common/engine/pipeline.h"
+
+#include "common/base/mem.h"
+#include "common/base/partition.h"
+#include "common/engine/diagnose/blame.h"
+#include "common/engine/formats.h"
+#include "common/engine/time/ordering.h"
+
+#define SCAN_PATHS_MAX 64u
+
+static bool load_globals(struct pipeline *p, struct diag_list *why)
+{
+    bool is_ok = true;
+    work_begin(&p->vm.work); /* All globals share one budget, so loading has the same limits as one input. */
+    for (uint32_t i = 0; i < p->program->initializers_count; i++) {
+        const struct program_initializer *load = &p->program->initializers[i];
+        struct value v = vm_persist(&p->vm, vm_evaluate(&p->vm, &load->code));
+        p->vm.globals[load->global] = v;
+        if (!value_is_null(v) || load->is_null_literal) continue;
+        struct text name = p->program->globals[load->global].name;
+        OWNED(text_builder) hint = {0};
+        if (why->errors < LIMIT_VPL_DIAGNOSTICS_MAX) blame_append(&p->vm, load, &hint);
+        diag_add(why, DIAG_ERROR, "E042", load->line, load->column, text_builder_cstr(&hint), "`%.*s` has no value",
+                 TEXT_ARGS(name))
+            ->file = load->file;
+        is_ok = false;
+    }
+    work_batch_end(&p->vm.work);
+    return is_ok;
+}
+
+static const struct operator_class *class_of(const struct program_operator *op)
+{
+    switch (op->kind) {
+    case OPERATOR_WINDOW: return &window_class;
+    case OPERATOR_DISTINCT: return &distinct_class;
+    case OPERATOR_LIMIT: return &limit_class;
+    case OPERATOR_PREV: return &prev_class;
+    case OPERATOR_CHANGED: return &changed_class;
+    case OPERATOR_DEBOUNCE: return &debounce_class;
+    case OPERATOR_THROTTLE: return &throttle_class;
+    case OPERATOR_MATCH: return &match_class;
+    case OPERATOR_JOIN: return &join_class;
+    case OPERATOR_LOOKUP: return op->lookup->input == PROGRAM_NONE ? NULL : &lookup_class;
+    case OPERATOR_TIMER: return &timer_class;
+    default: return NULL;
+    }
+}
+
+static void add_stateful_stage(struct pipeline *p, struct stage *stage)
+{
+    if (stage->owner == NULL)
+        stage->key_topic = key_topic_create(p->program, &p->program->streams[stage->stream], stage->index);
+    struct store_layout layout = {.budget = &p->budget};
+    stage->paused_ms = STORE_NEVER;
+    if (stage->class->open != NULL) stage->class->open(stage, &layout);
+    store_init(&stage->store, &layout, p->options.seed);
+    if (stage->class->start != NULL) p->scheduler.due_ms = 0;
+    p->stages.stateful = mem_realloc_array(p->stages.stateful, p->stages.stateful_count + 1, sizeof(struct stage *));
+    p->stages.stateful[p->stages.stateful_count++] = stage;
+}
+
+static void open_stage(struct pipeline *p, struct stage *stage, uint32_t stream, uint32_t index)
+{
+    const struct program_operator *op = &p->program->streams[stream].operators[index];
+    *stage = (struct stage){.op = op, .class = class_of(op), .stream = stream, .index = index};
+    if (op->kind == OPERATOR_SELECT || op->kind == OPERATOR_EMIT || op->kind == OPERATOR_WINDOW)
+        stage->build = build_create(p->program, op);
+    stage->timing = timing_of(op, p->event_time != NULL); /* A lookup without state also needs it, in stage_emit(). */
+    if (stage->class == NULL) return;
+    add_stateful_stage(p, stage);
+    /* An update can remove a window's last ordered call while events are waiting, so every window has a buffer. */
+    if (p->event_time == NULL || (stage->timing.order != TIMING_ORDERED && op->kind != OPERATOR_WINDOW)) return;
+    ordering_create(stage);
+    add_stateful_stage(p, &stage->ordering->buffer);
+    add_stateful_stage(p, &stage->ordering->clocks);
+}
+
+static void open_stages(struct pipeline *p)
+{
+    const struct program *program = p->program;
+    p->scheduler.due_ms = STORE_NEVER;
+    p->stages.by_stream = mem_zalloc_array(program->streams_count + 1, sizeof *p->stages.by_stream);
+    for (uint32_t s = 0; s < program->streams_count; s++) {
+        uint32_t count = program->streams[s].operators_count;
+        p->stages.by_stream[s] = mem_zalloc_array(count + 1, sizeof **p->stages.by_stream);
+        for (uint32_t i = 0; i < count; i++) open_stage(p, &p->stages.by_stream[s][i], s, i);
+    }
+    p->stages.emits = mem_zalloc_array(program->emits_count + 1, sizeof *p->stages.emits);
+    for (uint32_t i = 0; i < program->emits_count; i++) p->stages.emits[i] = build_create(program, &program->emits[i]);
+    scheduler_open(p);
+}
+
+static void close_stage(struct stage *stage)
+{
+    build_free(stage->build);
+    key_topic_free(stage->key_topic);
+    bytes_buffer_free(&stage->key);
+    if (stage->class == NULL) return;
+    store_free(&stage->store);
+    schema_free(&stage->schema);
+    if (stage->class->close != NULL) stage->class->close(stage);
+    if (stage->ordering == NULL) return;
+    store_free(&stage->ordering->buffer.store);
+    store_free(&stage->ordering->clocks.store);
+    schema_free(&stage->ordering->buffer.schema);
+    schema_free(&stage->ordering->clocks.schema);
+    free(stage->ordering);
+}
+
+static void close_stages(struct pipeline *p)
+{
+    for (uint32_t s = 0; p->stages.by_stream != NULL && s < p->program->streams_count; s++) {
+        for (uint32_t i = 0; p->stages.by_stream[s] != NULL && i < p->program->streams[s].operators_count; i++)
+            close_stage(&p->stages.by_stream[s][i]);
+        free(p->stages.by_stream[s]);
+    }
+    free(p->stages.by_stream);
+    free(p->stages.stateful);
+    for (uint32_t i = 0; p->stages.emits != NULL && i < p->program->emits_count; i++) build_free(p->stages.emits[i]);
+    free(p->stages.emits);
+    scheduler_close(p);
+    free(p->event_time);
+}
+
+/* Registers the first SCAN_PATHS_MAX nested paths with the scanner. Any further paths are resolved on demand. */
+static void add_paths(struct pipeline *p)
+{
+    const struct program *program = p->program;
+    uint32_t count = 0, fields = scan_keys_count(p->scanner.keys), nested = 0;
+    for (uint32_t i = 0; i < program->paths_count; i++) nested += program->paths[i].segments_count > 1;
+    if (nested > 0)
+        p->scanner.paths =
+            mem_zalloc_array(nested < SCAN_PATHS_MAX ? nested : SCAN_PATHS_MAX, sizeof *p->scanner.paths);
+    p->scanner.nested = mem_zalloc_array(program->paths_count + 1, sizeof *p->scanner.nested);
+    for (uint32_t i = 0; i < program->paths_count; i++) {
+        const struct program_path *path = &program->paths[i];
+        p->scanner.nested[i] = PROGRAM_NONE;
+        if (path->segments_count == 1 || count == SCAN_PATHS_MAX) continue;
+        p->scanner.paths[count] = (struct scan_path){
+            .field = path->field, .segments = path->segments, .segments_count = path->segments_count};
+        p->scanner.nested[i] = fields + count++;
+    }
+    if (count > 0) scan_keys_add_paths(p->scanner.keys, p->scanner.paths, count);
+}
+
+/* Registers the fields that the scanner extracts. These are the fields that the program reads, plus the partition
+ * key. */
+static void create_keys(struct pipeline *p)
+{
+    const struct program *program = p->program;
+    struct text key = text_of(p->options.partition_key == NULL ? "" : p->options.partition_key);
+    bool is_topic = partition_parse_topic(key, &p->partition.level);
+    (void)text_cut(key, '.', &key, &p->partition.path);
+    struct text *names = mem_zalloc_array(program->fields_count + 1, sizeof *names);
+    uint32_t at = 0;
+    for (uint32_t i = 0; i < program->fields_count; i++) names[i] = program->fields[i];
+    while (at < program->fields_count && !text_equal(names[at], key)) at++;
+    names[at] = key;
+    p->partition.field = is_topic ? PROGRAM_NONE : at;
+    bool has_key = p->options.partition_key != NULL && !is_topic;
+    p->scanner.keys = scan_keys_create(names, program->fields_count + (has_key && at == program->fields_count));
+    add_paths(p);
+    p->scanner.values = mem_zalloc_array(scan_keys_count(p->scanner.keys) + 1, sizeof *p->scanner.values);
+    free(names);
+}
+
+int pipeline_create(struct pipeline **out, const struct program *program, const struct pipeline_options *options,
+                    struct diag_list *why)
+{
+    struct pipeline *p = mem_zalloc(sizeof *p);
+    p->program = program;
+    p->options = *options;
+    p->budget.limit_bytes = options->state_budget_bytes == 0 ? LIMIT_STATE_BYTES_DEFAULT : options->state_budget_bytes;
+    if (p->options.log_lines_per_s_max == 0) p->options.log_lines_per_s_max = LIMIT_LOG_LINES_PER_S;
+    p->partition.is_active = options->replicas > 1;
+    vm_init(&p->vm, program);
+    p->vm.topic = &p->matched.topic;
+    if (!load_globals(p, why)) {
+        pipeline_free(p);
+        return ERR_INVALID;
+    }
+    p->vm.work.faults = 0;
+    /* Set after the globals are evaluated, because no callback may run before *out is set. */
+    p->vm.on_print = stream_print_values;
+    p->vm.on_emit = stream_emit;
+    p->vm.self = p;
+    p->predicates = predicate_set_create(&p->vm);
+    create_keys(p);
+    p->scanner.cache = mem_zalloc(stream_cache_bytes(program));
+    routes_open(p);
+    event_time_open(p);
+    open_stages(p);
+    tables_open(p);
+    state_open(p);
+    stats_open(p);
+    rule_metrics_open(p);
+    p->input.original = (struct event){
+        .kind = EVENT_ORIGINAL, .values = p->scanner.values, .nested = p->scanner.nested, .cache = p->scanner.cache};
+    *out = p;
+    return 0;
+}
+
+void pipeline_free(struct pipeline *p)
+{
+    if (p == NULL) return;
+    formats_close(p);
+    routes_close(p);
+    tables_close(p);
+    rule_metrics_close(p);
+    close_stages(p);
+    vm_free(&p->vm);
+    predicate_set_free(p->predicates);
+    scan_keys_free(p->scanner.keys);
+    prefetch_free(&p->prefetch);
+    stats_close(p);
+    free(p->scanner.paths);
+    free(p->scanner.nested);
+    free(p->scanner.values);
+    free(p->scanner.cache);
+    bytes_buffer_free(&p->input.elements);
+    output_writer_free(&p->output);
+    text_builder_free(&p->retained_topic);
+    text_builder_free(&p->failure);
+    free(p);
+}

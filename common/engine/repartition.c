@@ -1,0 +1,90 @@
+/* Divides state when the shards change. Each new shard reads the snapshots of the instances that it replaces. It keeps
+ * its share, which consists of the cells whose key it owns. */
+#include <stdlib.h>
+
+#include "common/base/partition.h"
+#include "common/vpl/program/program_key.h"
+#include "common/engine/time/ordering.h"
+
+uint32_t replica_of_value(struct value value, uint32_t replicas)
+{
+    switch (value.kind) {
+    case VALUE_STRING: return partition_of_text(value_text(value), replicas);
+    case VALUE_INT: return partition_of_number((double)value.integer, replicas);
+    case VALUE_FLOAT: return partition_of_number(value.number, replicas);
+    case VALUE_BOOL: return partition_of_bool(value.boolean, replicas);
+    default: return 0;
+    }
+}
+
+bool repartition_is_supported(const struct pipeline *p, const struct stage *stage, struct pipeline_share share)
+{
+    return share.kind == SHARD_NONE || stage_is_replicated(stage) ||
+           program_is_divisible(&p->program->streams[stage->stream], share.kind);
+}
+
+struct selector { /* The components of a stage's keys that determine their shard. */
+    struct pipeline_share share;
+    const struct topic_syntax *syntax;
+    struct program_topic_position items[PROGRAM_TOPIC_POSITIONS_MAX];
+    uint32_t count; /* 0 selects all keys. */
+};
+
+static void selector_init(struct selector *out, const struct pipeline *p, const struct stage *stage,
+                          struct pipeline_share share)
+{
+    const struct program_stream *stream = &p->program->streams[stage->stream];
+    *out = (struct selector){.share = share};
+    if (share.kind == SHARD_NONE || stage_is_replicated(stage)) return;
+    if (share.kind == SHARD_HASH) {
+        out->count = program_key_position(stream, stage->index, &out->items->position);
+        return;
+    }
+    out->syntax = p->program->connectors[program_first_event_source(p->program)->connector].topics;
+    out->count = program_topic_positions(stream, stage->index, out->items);
+}
+
+static bool owns_value(const struct pipeline *p, const struct selector *selector, int32_t level, struct value value)
+{
+    const struct pipeline_share *share = &selector->share;
+    if (share->kind == SHARD_HASH) return replica_of_value(value, p->options.replicas) == p->options.replica;
+    if (value.kind != VALUE_STRING) return share->is_first;
+    if (level == PARTITION_WHOLE_TOPIC) return selector->syntax->matches(share->filter, value_text(value));
+    return shard_matches_level(selector->syntax, share->filter, (uint32_t)level, value_text(value));
+}
+
+/* Returns ERR_CORRUPT if the key is malformed. */
+static int owns_key(const struct pipeline *p, const struct selector *selector, struct key key, bool *is_owned)
+{
+    *is_owned = true;
+    for (uint32_t i = 0; i < selector->count && *is_owned; i++) {
+        struct value value;
+        if (!key_read_at(key, selector->items[i].position, &value)) return ERR_CORRUPT;
+        *is_owned = owns_value(p, selector, selector->items[i].level, value);
+    }
+    return 0;
+}
+
+int repartition_write(struct pipeline *p, const struct stage *stage, struct store *imported,
+                      struct pipeline_share share, struct bytes_buffer *out, bool *has_conflict)
+{
+    struct cell **cells = store_cells_by_age(&stage->store);
+    struct selector selector;
+    uint32_t owned_count = 0;
+    int rc = 0;
+    selector_init(&selector, p, stage, share);
+    /* Every instance has all rows of a loaded table, and a cell for each timer(). */
+    bool is_shared = stage_is_replicated(stage) || stage->class->start != NULL;
+    for (uint32_t i = 0; rc == 0 && i < stage->store.count; i++) {
+        struct key key = cell_key(&stage->store, cells[i]);
+        bool is_owned, is_known = !ordering_is_buffer(stage) && store_find(imported, key) != NULL;
+        rc = owns_key(p, &selector, ordering_is_buffer(stage) ? ordering_key(p, cells[i]) : key, &is_owned);
+        if (is_owned && !is_known) cells[owned_count++] = cells[i];
+        *has_conflict |= is_owned && is_known && !is_shared;
+        if (p->vm.work.bytes_used > WORK_RECLAIM_BYTES) work_batch_end(&p->vm.work);
+    }
+    if (rc == 0 && (owned_count > 0 || stage->store.losses != NULL))
+        store_write_cells(&stage->store, cells, owned_count, out);
+    free(cells);
+    return rc;
+}

@@ -1,0 +1,389 @@
+/* Writes operator state to snapshots, and validates and restores them.
+ *
+ * A snapshot consists of the clocks, the partitioning id, the program's state manifest and one section per store.
+ * The decoders and the point clock have further sections. */
+
+#include "common/base/condition.h"
+#include "common/base/mem.h"
+#include "common/engine/formats.h"
+#include "common/engine/time/ordering.h"
+#include "common/engine/time/wall_clock.h"
+
+#define STATE_MAGIC UINT64_C(0x3453445552455001) /* Identifies the snapshot format ("\1PERUDS4"). */
+
+static uint64_t partitioning_id_of(const struct pipeline *p, uint32_t replicas)
+{
+    /* The events are not partitioned. */
+    if (p->options.partition_key == NULL || replicas <= 1) return BYTES_HASH_SEED;
+    return bytes_hash(bytes_hash(BYTES_HASH_SEED, &replicas, sizeof replicas), p->options.partition_key,
+                      strlen(p->options.partition_key));
+}
+
+/* Distinguishes an operator's stage from its helper stages. The last two roles belong to no operator. */
+enum role { ROLE_OPERATOR = 0, ROLE_KEY_CLOCKS = 1, ROLE_REORDER_BUFFER = 2, ROLE_DECODERS = 3, ROLE_POINT_CLOCK = 4 };
+
+static enum role role_of(const struct stage *stage)
+{
+    return stage->owner == NULL ? ROLE_OPERATOR : ordering_is_buffer(stage) ? ROLE_REORDER_BUFFER : ROLE_KEY_CLOCKS;
+}
+
+void state_open(struct pipeline *p)
+{
+    p->snapshots.partitioning_id = partitioning_id_of(p, p->options.replicas);
+    for (uint32_t i = 0; i < p->stages.stateful_count; i++) schema_open(p->program, p->stages.stateful[i]);
+}
+
+/* ---- Writing snapshots ---- */
+bool pipeline_is_stateful(const struct pipeline *p)
+{
+    /* Unlike an arrival time, an event time can recur after a restart, so the point clock must survive. */
+    return p->stages.stateful_count > 0 || formats_are_stateful(p) ||
+           (p->event_time != NULL && encoding_uses_clock(p->program));
+}
+
+bool pipeline_has_state(const struct pipeline *p)
+{
+    for (uint32_t i = 0; i < p->stages.stateful_count; i++)
+        if (!store_is_empty(&p->stages.stateful[i]->store)) return true;
+    return formats_have_state(p);
+}
+
+/* Header of one stage's state in a snapshot. The schema and the store contents follow it. */
+struct section {
+    uint64_t bytes;
+    int64_t paused_ms; /* See stage.paused_ms. */
+    uint32_t identity; /* Index in the manifest. */
+    uint32_t role;
+};
+
+static void write_section(const struct stage *stage, struct bytes_buffer *out)
+{
+    struct section section = {
+        .paused_ms = stage->paused_ms, .identity = stage->op->identity->index, .role = role_of(stage)};
+    size_t at = out->length;
+    bytes_buffer_append(out, &section, sizeof section);
+    size_t begin = out->length;
+    schema_write(&stage->schema, out);
+    store_write(&stage->store, out);
+    section.bytes = out->length - begin;
+    memcpy(out->data + at, &section, sizeof section);
+}
+
+static void write_decoders(const struct pipeline *p, struct bytes_buffer *out)
+{
+    OWNED(bytes_buffer) content = {0};
+    formats_write_state(p, &content);
+    bytes_buffer_append(out, &(struct section){.bytes = content.length, .role = ROLE_DECODERS}, sizeof(struct section));
+    bytes_buffer_append(out, content.data, content.length);
+}
+
+static void write_point_clock(const struct point_clock *clock, struct bytes_buffer *out)
+{
+    OWNED(bytes_buffer) saved = {0};
+    point_clock_write(clock, &saved);
+    if (saved.length == 0) return;
+    bytes_buffer_append(out, &(struct section){.bytes = saved.length, .role = ROLE_POINT_CLOCK},
+                        sizeof(struct section));
+    bytes_buffer_append(out, saved.data, saved.length);
+}
+
+void pipeline_write_state(const struct pipeline *p, struct bytes_buffer *out)
+{
+    size_t begin = out->length;
+    bytes_buffer_append(out, &(uint64_t){STATE_MAGIC}, sizeof(uint64_t));
+    wall_clock_write(p, out);
+    bytes_buffer_append(out, &p->snapshots.partitioning_id, sizeof p->snapshots.partitioning_id);
+    state_manifest_write(&p->program->manifest, out);
+    for (uint32_t i = 0; i < p->stages.stateful_count; i++)
+        if (!store_is_empty(&p->stages.stateful[i]->store)) write_section(p->stages.stateful[i], out);
+    if (formats_are_stateful(p)) write_decoders(p, out);
+    write_point_clock(&p->output.encoding.clock, out);
+    bytes_buffer_append_crc(out, begin);
+}
+
+/* ---- Validating and restoring snapshots ---- */
+#define DUE_MS_MAX (CLOCK_MS_MAX + 2 * (LIMIT_VPL_DURATION_MS_MAX + 1))
+
+bool state_has_values(const struct stage *stage, const struct cell *cell)
+{
+    const struct store *store = &stage->store;
+    bool are_values = retained_are_values(cell->head, store->layout.head.values);
+    for (uint32_t i = 0; are_values && i < cell->rows_count; i++)
+        are_values = retained_are_values(cell_row(store, cell, i), store->layout.row.values);
+    return are_values;
+}
+/* Validates a cell's due time. A time before the snapshot's clock is invalid because the timer would fire repeatedly
+ * until it caught up. timer() is exempt because it starts from the wall clock, which may have been set back. */
+static bool is_due_time_valid(const struct pipeline *p, const struct stage *stage, int64_t due_ms)
+{
+    if (due_ms == STORE_NEVER) return true;
+    return stage->class->on_timer != NULL &&
+           due_ms >=
+               (stage->class->start != NULL ? CLOCK_MS_MIN : clock_earlier(p->scheduler.clock_ms, stage->paused_ms)) &&
+           due_ms <= DUE_MS_MAX;
+}
+static bool is_stage_valid(struct pipeline *p, const struct stage *stage)
+{
+    bool is_valid = true;
+    for (uint32_t i = 0; is_valid && i < stage->store.cells_used; i++) {
+        struct cell *cell = stage->store.cells[i];
+        if (cell == NULL) continue; /* The conversion has removed the cell. */
+        is_valid =
+            is_due_time_valid(p, stage, cell->due_ms) &&
+            (stage->class->validate == NULL ? state_has_values(stage, cell) : stage->class->validate(p, stage, cell));
+        if (p->vm.work.bytes_used > WORK_RECLAIM_BYTES) work_batch_end(&p->vm.work);
+    }
+    return is_valid;
+}
+
+static int read_store(struct pipeline *p, struct stage *stage, int64_t paused_ms, struct bytes content)
+{
+    if (!wall_clock_restore_pause(p, stage, paused_ms)) return ERR_CORRUPT;
+    int rc = stage->store.count > 0 ? ERR_CORRUPT : conversion_read(p, stage, &content);
+    return rc == 0 && (content.length > 0 || !is_stage_valid(p, stage)) ? ERR_CORRUPT : rc;
+}
+
+/* Imports a share of one section. The whole section is first loaded into a temporary store so that it gets the usual
+ * validation. Returns ERR_TYPE if some of the share was discarded. */
+static int import_stage_share(struct pipeline *p, struct stage *stage, int64_t paused_ms, struct bytes content,
+                              struct pipeline_share from)
+{
+    OWNED(bytes_buffer) owned = {0};
+    struct store imported = stage->store;
+    bool has_conflict = false;
+    store_init(&stage->store, &imported.layout, imported.seed);
+    int rc = read_store(p, stage, paused_ms, content);
+    /* The replicas may have paused at different times, so each share's pause ends at the clock of its snapshot. */
+    if (rc == 0 && stage_is_paused(stage)) wall_clock_shift_stage(p, stage, p->scheduler.clock_ms - paused_ms);
+    stage->paused_ms = STORE_NEVER;
+    if (rc == 0) rc = repartition_write(p, stage, &imported, from, &owned, &has_conflict);
+    store_free(&stage->store);
+    stage->store = imported;
+    content = bytes_buffer_view(&owned);
+    if (rc == 0 && owned.length > 0) rc = store_read(&stage->store, &content);
+    return rc == 0 && has_conflict ? ERR_TYPE : rc;
+}
+
+struct snapshot { /* A snapshot that is being restored. */
+    struct saved_clocks clocks;
+    struct bytes point_clock;
+    uint64_t partitioning_id;
+    struct state_manifest manifest;
+    struct bytes sections;
+    const struct state_change *changes; /* Indexed like manifest.operators. */
+    bool keeps_clock;
+    const struct pipeline_share *share; /* Set if only a share of the snapshot is imported. */
+    bool has_loss; /* Some state did not fit the program. */
+    struct arena arena;
+};
+
+static void snapshot_free(struct snapshot *snapshot)
+{
+    arena_free(&snapshot->arena);
+}
+
+static bool open_snapshot(const struct pipeline *p, struct bytes in, struct snapshot *out)
+{
+    uint64_t magic;
+    if (!bytes_strip_crc(&in) || !bytes_take(&in, &magic, sizeof magic) || magic != STATE_MAGIC ||
+        !wall_clock_read(&in, &out->clocks) || !bytes_take(&in, &out->partitioning_id, sizeof out->partitioning_id) ||
+        !state_manifest_read(&out->manifest, &in, &out->arena))
+        return false;
+    out->sections = in;
+    out->changes = state_manifest_compare(&out->manifest, &p->program->manifest, &out->arena);
+    out->keeps_clock = state_manifest_keeps_clock(&out->manifest, &p->program->manifest);
+    return true;
+}
+
+/* Adds a stream to the list in `reset_reason`, unless it is already listed. */
+static void report_reset(struct text_builder *reset_reason, struct text name, bool is_repartitioned)
+{
+    static const char *const causes[] = {CONDITION_UPDATE_PREFIX, CONDITION_UPDATE_PREFIX "the partitioning of "};
+    struct text listed, rest = text_builder_view(reset_reason);
+    size_t cause_bytes = rest.length == 0 ? 0 : strlen(causes[text_starts_with(rest, causes[1])]);
+    bool has_more = rest.length > cause_bytes;
+    if (has_more) rest = text_slice(rest.data + cause_bytes, rest.length - cause_bytes);
+    while (has_more) {
+        has_more = text_cut(rest, ',', &listed, &rest);
+        if (text_equal(text_trim(listed), name)) return;
+    }
+    text_append_format(reset_reason, "%s%.*s", cause_bytes == 0 ? causes[is_repartitioned] : ", ", TEXT_ARGS(name));
+}
+
+/* Returns the stage that receives a section, or NULL. The helper stages hold times, so they depend on the clock. */
+static struct stage *successor_of(const struct pipeline *p, const struct snapshot *snapshot, struct section section)
+{
+    const struct state_identity *identity = snapshot->changes[section.identity].successor;
+    /* Repartitioning needs the stored keys, which may not fit an edited operator. */
+    if (identity == NULL && section.role == ROLE_REORDER_BUFFER && snapshot->share == NULL &&
+        snapshot->partitioning_id == p->snapshots.partitioning_id)
+        identity = snapshot->changes[section.identity].replacement;
+    if (section.role != ROLE_OPERATOR && !snapshot->keeps_clock) return NULL;
+    for (uint32_t i = 0; i < p->stages.stateful_count; i++)
+        if (p->stages.stateful[i]->op->identity == identity && role_of(p->stages.stateful[i]) == section.role)
+            return p->stages.stateful[i];
+    return NULL;
+}
+
+/* Decoders cannot be merged, so a new shard keeps the first state that it gets. */
+static int read_decoders(struct pipeline *p, const struct snapshot *snapshot, struct bytes content,
+                         struct text_builder *reset_reason)
+{
+    if (snapshot->share == NULL || !formats_have_state(p)) return formats_read_state(p, content) ? 0 : ERR_CORRUPT;
+    if (!snapshot->share->has_all_decoders) report_reset(reset_reason, TEXT("the decoders"), true);
+    return 0;
+}
+
+/* Restores the next section. */
+static int read_section(struct pipeline *p, struct snapshot *snapshot, struct text_builder *reset_reason)
+{
+    const struct pipeline_share *from = snapshot->share;
+    struct section section;
+    struct bytes content;
+    if (!bytes_take(&snapshot->sections, &section, sizeof section) ||
+        !bytes_cut(&snapshot->sections, section.bytes, &content))
+        return ERR_CORRUPT;
+    if (section.role == ROLE_DECODERS) return read_decoders(p, snapshot, content, reset_reason);
+    if (section.role == ROLE_POINT_CLOCK) {
+        snapshot->point_clock = content;
+        return 0;
+    }
+    if (section.identity >= snapshot->manifest.count) return ERR_CORRUPT;
+    const struct state_identity *old = snapshot->manifest.operators[section.identity];
+    enum state_effect effect = snapshot->changes[section.identity].effect;
+    struct stage *stage = successor_of(p, snapshot, section);
+    bool is_repartitioned = stage != NULL && !stage_is_replicated(stage) &&
+                            (from != NULL ? !repartition_is_supported(p, stage, *from)
+                                          : snapshot->partitioning_id != p->snapshots.partitioning_id);
+    int rc = stage == NULL || is_repartitioned ? ERR_TYPE
+             : from != NULL                    ? import_stage_share(p, stage, section.paused_ms, content, *from)
+                                               : read_store(p, stage, section.paused_ms, content);
+    if (rc != 0 && rc != ERR_TYPE) return rc;
+    if (rc == 0 && stage->op->identity->is_loaded_table && stage->op->identity->inputs_id != old->inputs_id)
+        table_unload(p, stage);
+    if ((rc == 0 && effect == STATE_KEPT) || old->is_rebuilt || section.role == ROLE_KEY_CLOCKS) return 0;
+    snapshot->has_loss = true;
+    if (from != NULL && stage != NULL && rc != 0) budget_mark_discarded(p, stage, p->scheduler.clock_ms);
+    if (effect != STATE_REMOVED || section.role == ROLE_REORDER_BUFFER)
+        report_reset(reset_reason, old->stream, is_repartitioned);
+    return 0;
+}
+
+/* Restores all sections, and sets the clock to that of the snapshot if it still applies. Clears all state on error. */
+static int read_sections(struct pipeline *p, struct snapshot *snapshot, struct text_builder *reset_reason)
+{
+    int64_t clock_ms = p->scheduler.clock_ms;
+    int rc = 0;
+    p->vm.now_ms = p->scheduler.clock_ms = snapshot->clocks.header.clock_ms;
+    while (rc == 0 && snapshot->sections.length > 0) rc = read_section(p, snapshot, reset_reason);
+    if (rc != 0) pipeline_clear_state(p);
+    if (rc != 0 || !snapshot->keeps_clock) p->vm.now_ms = p->scheduler.clock_ms = clock_ms;
+    return rc;
+}
+
+void pipeline_clear_state(struct pipeline *p)
+{
+    formats_read_state(p, (struct bytes){0});
+    for (uint32_t i = 0; i < p->stages.stateful_count; i++) {
+        struct store *store = &p->stages.stateful[i]->store;
+        struct store_layout layout = store->layout;
+        uint64_t seed = store->seed;
+        store_free(store);
+        store_init(store, &layout, seed);
+    }
+}
+
+static int restore(struct pipeline *p, struct bytes state, struct snapshot *snapshot, struct text_builder *reset_reason)
+{
+    if (!open_snapshot(p, state, snapshot)) return ERR_CORRUPT;
+    int rc = read_sections(p, snapshot, reset_reason);
+    point_clock_free(&p->output.encoding.clock);
+    point_clock_merge(&p->output.encoding.clock, snapshot->point_clock);
+    if (rc == 0 && snapshot->keeps_clock) wall_clock_restore(p, &snapshot->clocks);
+    wall_clock_update_pauses(p);
+    return rc;
+}
+
+int pipeline_read_state(struct pipeline *p, struct bytes state, struct text_builder *reset_reason)
+{
+    OWNED(snapshot) snapshot = {0};
+    return restore(p, state, &snapshot, reset_reason);
+}
+
+static int read_whole_state(struct pipeline *p, struct bytes state)
+{
+    OWNED(snapshot) snapshot = {0};
+    OWNED(text_builder) reset_reason = {0};
+    int rc = restore(p, state, &snapshot, &reset_reason);
+    return rc == 0 && (snapshot.has_loss || !snapshot.keeps_clock) ? ERR_INVALID : rc;
+}
+
+/* The current stores are set aside unchanged, so that going back to them cannot fail. */
+int pipeline_replace_state(struct pipeline *p, struct bytes state)
+{
+    struct {
+        struct store store;
+        int64_t paused_ms;
+    } *before = mem_zalloc_array(p->stages.stateful_count + 1, sizeof *before);
+    OWNED(bytes_buffer) written_clocks = {0};
+    OWNED(bytes_buffer) decoders = {0};
+    struct point_clock point_clock = p->output.encoding.clock;
+    p->output.encoding.clock = (struct point_clock){0};
+    wall_clock_write(p, &written_clocks);
+    formats_write_state(p, &decoders);
+    for (uint32_t i = 0; i < p->stages.stateful_count; i++) {
+        before[i].store = p->stages.stateful[i]->store;
+        before[i].paused_ms = p->stages.stateful[i]->paused_ms;
+        store_init(&p->stages.stateful[i]->store, &before[i].store.layout, before[i].store.seed);
+    }
+    int rc = read_whole_state(p, state);
+    for (uint32_t i = 0; i < p->stages.stateful_count; i++) {
+        store_free(rc == 0 ? &before[i].store : &p->stages.stateful[i]->store);
+        if (rc == 0) continue;
+        p->stages.stateful[i]->store = before[i].store;
+        p->stages.stateful[i]->paused_ms = before[i].paused_ms;
+    }
+    free(before);
+    point_clock_free(rc == 0 ? &point_clock : &p->output.encoding.clock);
+    if (rc != 0) p->output.encoding.clock = point_clock;
+    if (rc != 0) formats_read_state(p, bytes_buffer_view(&decoders));
+    struct bytes in = bytes_buffer_view(&written_clocks);
+    struct saved_clocks clocks;
+    if (rc != 0 && wall_clock_read(&in, &clocks)) wall_clock_restore(p, &clocks);
+    return rc;
+}
+
+/* ---- Changing shards ---- */
+/* During the import, the clock stays at the earliest time of the snapshots that contributed state, so no timer is in
+ * the past. */
+int pipeline_import_share(struct pipeline *p, struct bytes state, struct pipeline_share share,
+                          struct text_builder *reset_reason)
+{
+    OWNED(snapshot) snapshot = {.share = &share};
+    int64_t earliest_ms = pipeline_has_state(p) ? p->scheduler.clock_ms : INT64_MAX;
+    int rc = open_snapshot(p, state, &snapshot) ? read_sections(p, &snapshot, reset_reason) : ERR_CORRUPT;
+    if (rc != 0) pipeline_clear_state(p);
+    if (rc == 0) point_clock_merge(&p->output.encoding.clock, snapshot.point_clock);
+    if (rc != 0 || !snapshot.keeps_clock) return rc;
+    wall_clock_merge(p, &snapshot.clocks);
+    p->scheduler.clock_ms = clock_earlier(p->scheduler.clock_ms, earliest_ms);
+    return 0;
+}
+
+void pipeline_miss_share(struct pipeline *p, uint64_t now_ms)
+{
+    bool has_event_clock = p->event_time != NULL && p->event_time->newest_ms > 0;
+    for (uint32_t i = 0; i < p->stages.stateful_count; i++)
+        budget_mark_discarded(p, p->stages.stateful[i], has_event_clock ? p->event_time->newest_ms : (int64_t)now_ms);
+}
+
+/* The limits are lifted here because the state is not a valid snapshot until the clock has fully advanced. */
+void pipeline_finish_import(struct pipeline *p)
+{
+    struct pipeline_options options = p->options;
+    p->options.outputs_per_advance = p->options.steps_per_advance = 0;
+    wall_clock_update_pauses(p);
+    if (p->snapshots.imported_clock_ms > 0) (void)clock_advance(p, p->snapshots.imported_clock_ms);
+    p->options = options;
+    p->snapshots.imported_clock_ms = 0;
+}

@@ -1,0 +1,20 @@
+/* Finds the cells of a store by the topic that they were written from. The index is a chained hash table over cell
+ * indexes. It is derived from the store on first use and is not part of snapshots. */
+#pragma once
+
+#include "common/engine/store/store.h"
+
+#define TOPIC_INDEX_VALUE 0 /* The head value that holds the topic. Cells without a string there are not indexed. */
+
+struct topic_index { /* A zeroed struct is an index that has not been built. */
+    struct topic_link *links; /* One circular list node per cell index, followed by one list head per bucket. */
+    uint32_t capacity; /* The store's cells_capacity when the index was built. */
+};
+
+/* Call after writing a cell's topic. Cells may be removed from the store without updating the index. */
+void topic_index_update(struct topic_index *index, const struct store *store, struct work *work,
+                        const struct cell *cell);
+/* Removes the topic's cells from the store. */
+void topic_index_delete(struct topic_index *index, struct store *store, struct work *work, struct text topic);
+/* Discards the index. Call this whenever cells are added to the store in any other way. */
+void topic_index_free(struct topic_index *index);

@@ -1,0 +1,719 @@
+/* Runs events through the operators of each stream and produces outputs. Execution is depth first, so all effects of
+ * one event are complete before the next event starts. */
+#include "common/engine/streams.h"
+
+#include "common/json/value.h"
+
+#include "common/engine/time/ordering.h"
+#include "common/engine/diagnose/reason.h"
+#include "common/engine/operators/unnest.h"
+
+/* ---- Outputs ---- */
+/* Initializes an output, except for the payload and the fields that deliver_output() sets. Fields are assigned
+ * individually because zeroing the whole struct takes longer than the rest of the output path. */
+static inline void begin_output(struct pipeline_output *output, enum pipeline_output_kind kind, uint32_t connector)
+{
+    output->kind = kind;
+    output->level = PIPELINE_DEBUG;
+    output->connector = connector;
+    output->topic = output->headers = text_slice(NULL, 0);
+    output->traits = (struct output_traits){0};
+    output->delivery = 0;
+    output->retain = false;
+}
+
+static void deliver_output(struct pipeline *p, struct pipeline_output *output, const struct event *event)
+{
+    struct output_context context = {.p = p, .event = event, .is_incomplete = p->current.is_incomplete};
+    output->stream = p->program->streams[p->vm.work.stream].name;
+    output->event = &context;
+    output->event_type = event->type;
+    output->time_ms = event->time_ms;
+    output->is_original = event->kind == EVENT_ORIGINAL && !p->current.is_incomplete;
+    p->outcome.outputs++;
+    if (LIKELY(p->options.on_output != NULL)) p->options.on_output(p->options.self, output);
+}
+
+/* Adds the field `_incomplete` to the JSON object at the end of `out`. */
+static void append_incomplete(struct text_builder *out)
+{
+    do out->length--;
+    while ((uint8_t)out->data[out->length - 1] <= ' ');
+    if (out->data[out->length - 1] != '{') text_append_char(out, ',');
+    text_append(out, TEXT("\"_incomplete\":true}"));
+}
+
+void pipeline_output_fields(const struct pipeline_output *output, struct text_builder *out)
+{
+    const struct output_context *context = output->event;
+    if (context == NULL) {
+        text_append(out, TEXT("{}"));
+        return;
+    }
+    if (event_append_fields(&context->p->vm.work, context->event, out) && context->is_incomplete)
+        append_incomplete(out);
+}
+
+/* Serializes the event. Returns false if it is too large or too deeply nested. */
+static bool write_payload(struct pipeline *p, const struct event *event, struct bytes *payload)
+{
+    if (event->kind == EVENT_ORIGINAL) {
+        *payload = bytes_of(event->payload.data, event->payload.length);
+        return true;
+    }
+    text_builder_clear(&p->output.payload);
+    if (!event_append_json(&p->vm.work, event, &p->output.payload) ||
+        p->output.payload.length > LIMIT_PAYLOAD_BYTES_MAX)
+        return false;
+    *payload = bytes_of(p->output.payload.data, p->output.payload.length);
+    return true;
+}
+
+static bool has_value(const struct event *event, struct text name)
+{
+    for (uint32_t i = 0; i < event->fields_count; i++)
+        if (text_equal_short(event->fields[i].key, name)) return event->fields[i].value.kind != VALUE_NULL;
+    return false;
+}
+
+/* Adds the null fields that write_payload() omitted. A database stores NULL for them, instead of using a default or
+ * keeping the previous value of an upsert. */
+__attribute__((noinline)) static void append_nulls(struct pipeline *p, const struct event *event,
+                                                   const struct program_sink *sink, struct bytes *payload)
+{
+    for (uint32_t i = 0; event->kind == EVENT_BUILT && event->captures == NULL && i < sink->fields_count; i++) {
+        if (has_value(event, sink->fields[i])) continue;
+        p->output.payload.data[p->output.payload.length - 1] = ',';
+        struct json_writer writer = json_writer_of(&p->output.payload);
+        json_put_text(&writer, sink->fields[i]);
+        text_append_cstr(&p->output.payload, ":null}");
+        *payload = bytes_of(p->output.payload.data, p->output.payload.length);
+    }
+}
+
+/* Evaluates `payload:`. The value is written as JSON, except for a string that needs no encoding. Returns false if the
+ * result is too large. */
+static bool write_value(struct pipeline *p, const struct event *event, const struct program_sink *sink,
+                        struct bytes *payload)
+{
+    /* Evaluate before clearing p->output.payload, because print() in the expression uses the same buffer. */
+    struct value v = stage_read(p, event, &sink->payload.code, sink->payload.path);
+    struct value_text_limits limits = {.depth = VALUE_DEPTH_MAX, .length = LIMIT_PAYLOAD_BYTES_MAX};
+    text_builder_clear(&p->output.payload);
+    if (v.kind == VALUE_STRING && sink->format == CODEC_JSON)
+        text_append(&p->output.payload, value_text(v));
+    else if (!value_append_json(&p->output.payload, v, limits))
+        return false;
+    *payload = bytes_of(text_builder_cstr(&p->output.payload), p->output.payload.length);
+    return payload->length <= LIMIT_PAYLOAD_BYTES_MAX;
+}
+
+/* Records why an output was dropped. Always returns false. */
+static bool drop_output(struct pipeline *p, const char *cause, uint32_t path)
+{
+    p->outcome.dropped++;
+    p->outcome.drop = (struct work_fault){cause, p->vm.work.stream};
+    p->outcome.drop_path = path;
+    return false;
+}
+
+/* Marks the payload as incomplete. A payload that is not a JSON object cannot be marked, so the output is dropped. */
+__attribute__((noinline)) static bool mark_incomplete(struct pipeline *p, struct bytes *payload)
+{
+    struct scan_value found;
+    struct text text = text_slice((const char *)payload->data, payload->length);
+    if (scan_document(text, &found) != SCAN_OK || found.kind != SCAN_OBJECT) {
+        p->counters.outputs_dropped_incomplete++;
+        return drop_output(p, "the result is incomplete, and only a JSON object can be marked as such", PROGRAM_NONE);
+    }
+    if (text.data != p->output.payload.data) {
+        text_builder_clear(&p->output.payload);
+        text_append(&p->output.payload, text);
+    }
+    p->output.payload.length = (size_t)(found.text.data - text.data) + found.text.length;
+    append_incomplete(&p->output.payload);
+    *payload = bytes_of(p->output.payload.data, p->output.payload.length);
+    return true;
+}
+
+/* Charges the payload to the output budget, or drops the output and returns false. The total size per input is limited
+ * because outputs stay in memory until the sinks accept them. */
+static bool finish_payload(struct pipeline *p, bool is_written, struct bytes *payload)
+{
+    if (UNLIKELY(p->current.is_incomplete) && is_written && !mark_incomplete(p, payload)) return false;
+    if (LIKELY(is_written && work_charge_output(&p->vm.work, p->program->streams_count, payload->length))) return true;
+    p->counters.outputs_dropped_size++;
+    return drop_output(p, "output is too large", PROGRAM_NONE);
+}
+
+static bool append_piece(struct pipeline *p, const struct event *event, const struct topic_syntax *syntax,
+                         const struct program_piece *piece)
+{
+    if (piece->code.count == 0) {
+        text_append(&p->output.topic, piece->literal);
+        return true;
+    }
+    struct value v = stage_read(p, event, &piece->code, piece->path);
+    if (v.kind == VALUE_NULL) return drop_output(p, "a value in the output topic is missing or null", piece->path);
+    if (v.kind == VALUE_ARRAY || v.kind == VALUE_MAP)
+        return drop_output(p, "a value in the output topic is an array or a map", piece->path);
+    text_builder_clear(&p->vm.work.text);
+    if (!value_append_text(&p->vm.work.text, v, UINT16_MAX))
+        return drop_output(p, "a value in the output topic is too long", piece->path);
+    syntax->append_level(&p->output.topic, text_builder_view(&p->vm.work.text));
+    return true;
+}
+
+static bool write_topic(struct pipeline *p, const struct event *event, const struct program_sink *sink,
+                        struct text *topic)
+{
+    if (sink->pieces_count == 0) { /* This connector type has no topics. */
+        *topic = text_slice(NULL, 0);
+        return true;
+    }
+    if (sink->pieces_count == 1 && sink->pieces[0].code.count == 0) {
+        *topic = sink->pieces[0].literal; /* The compiler has already validated a constant topic. */
+        return true;
+    }
+    const struct topic_syntax *syntax = p->program->connectors[sink->connector].topics;
+    text_builder_clear(&p->output.topic);
+    for (uint32_t i = 0; i < sink->pieces_count; i++)
+        if (!append_piece(p, event, syntax, &sink->pieces[i])) return false;
+    *topic = text_builder_view(&p->output.topic);
+    return syntax->is_valid(*topic) || drop_output(p, "output topic is invalid or too long", PROGRAM_NONE);
+}
+
+/* The ordering key is the `key` argument, else a computed topic, else the partition key. */
+__attribute__((noinline)) static struct output_traits keyed_traits(struct pipeline *p, const struct event *event,
+                                                                   const struct program_sink *sink, struct text topic)
+{
+    struct output_traits traits = {.has_computed_topic = sink->pieces_count > 1};
+    struct key key = p->current.key;
+    if (sink->key.code.count > 0)
+        key = key_of(&p->vm.work, &p->output.key, stage_read(p, event, &sink->key.code, sink->key.path));
+    else if (traits.has_computed_topic)
+        key = (struct key){.data = topic.data, .length = (uint32_t)topic.length};
+    if (key_is_set(key))
+        traits.key_hash = (uint16_t)(1 + bytes_hash(BYTES_HASH_SEED, key.data, key.length) % UINT16_MAX);
+    return traits;
+}
+
+/* Passes on the event whose output drop_output() has just dropped, so that it can become a dead letter. */
+__attribute__((noinline)) static void report_invalid_output(struct pipeline *p, const struct event *event,
+                                                            const struct pipeline_output *output)
+{
+    struct bytes payload = {0};
+    if (p->options.on_invalid_output == NULL) return;
+    if (!write_payload(p, event, &payload) ||
+        !work_charge_output(&p->vm.work, p->program->streams_count, payload.length))
+        payload = bytes_of("", 0);
+    p->options.on_invalid_output(p->options.self, output->connector, output->topic, payload,
+                                 reason_format_failure(p, false));
+}
+
+static struct value read_optional(struct pipeline *p, const struct event *event,
+                                  const struct program_argument *argument, struct value fallback)
+{
+    return argument->code.count == 0 ? fallback : stage_read(p, event, &argument->code, argument->path);
+}
+
+/* A null value adds no header. */
+static bool add_header(struct pipeline *p, struct text name, struct value v)
+{
+    struct text_builder *text = &p->vm.work.text;
+    if (v.kind == VALUE_NULL) return true;
+    text_builder_clear(text);
+    if (!value_append_text(text, v, UINT16_MAX)) return false;
+    json_object_add_text(&p->output.headers, name, text_builder_view(text));
+    return p->output.headers.length <= UINT16_MAX;
+}
+
+/* The key of a record is the `key` argument, else the partition key. */
+__attribute__((noinline)) static bool write_headers(struct pipeline *p, const struct event *event,
+                                                    const struct program_sink *sink, struct text *headers)
+{
+    struct work *work = &p->vm.work;
+    struct value map = read_optional(p, event, &sink->headers, value_null());
+    if (map.kind != VALUE_NULL && map.kind != VALUE_MAP)
+        return drop_output(p, "the headers of the output are not a map", sink->headers.path);
+    text_builder_clear(&p->output.headers);
+    bool fits = true;
+    uint32_t count = 0;
+    const struct value_member *members = map.kind == VALUE_MAP ? value_members(work, map, &count) : NULL;
+    for (uint32_t i = 0; fits && i < count; i++) fits = add_header(p, members[i].key, members[i].value);
+    if (fits && sink->is_keyed)
+        fits = add_header(p, TEXT(METADATA_KEY),
+                          read_optional(p, event, &sink->key,
+                                        key_is_set(p->current.key) ? key_value(work, p->current.key) : value_null()));
+    *headers = text_builder_view(&p->output.headers);
+    return (fits && work_charge_output(work, p->program->streams_count, headers->length)) ||
+           drop_output(p, "the key and headers of the output are too large", PROGRAM_NONE);
+}
+
+/* Writes the JSON that a codec receives. A point has its own places for the event's type and time. */
+static bool write_codec_input(struct pipeline *p, const struct event *event, const struct program_sink *sink,
+                              struct bytes *json)
+{
+    if (sink->payload.code.count > 0) return write_value(p, event, sink, json);
+    if (!(codec_types[sink->format].traits & CODEC_WRITES_POINTS)) return write_payload(p, event, json);
+    text_builder_clear(&p->output.payload);
+    bool is_written = event_append_fields(&p->vm.work, event, &p->output.payload);
+    *json = bytes_of(p->output.payload.data, p->output.payload.length);
+    return is_written;
+}
+
+__attribute__((noinline)) static void publish_encoded(struct pipeline *p, const struct event *event,
+                                                      const struct program_sink *sink, struct pipeline_output *output)
+{
+    struct point_source point = {.replica = p->options.replica};
+    point.measurement = read_optional(p, event, &sink->measurement, value_string(event->type));
+    point.time = read_optional(p, event, &sink->time, value_timestamp(event->time_ms));
+    if (!finish_payload(p, write_codec_input(p, event, sink, &output->payload), &output->payload)) return;
+    if (!encoding_run(&p->output.encoding, sink, &point, &output->payload)) {
+        p->counters.outputs_dropped_format++;
+        (void)drop_output(p, text_builder_cstr(&p->output.encoding.error), PROGRAM_NONE);
+        report_invalid_output(p, event, output);
+        return;
+    }
+    output->traits.format = sink->format;
+    p->counters.outputs_published++;
+    deliver_output(p, output, event);
+}
+
+__attribute__((noinline)) static void run_to(struct pipeline *p, const struct event *event,
+                                             const struct program_sink *sink)
+{
+    struct pipeline_output output;
+    if (UNLIKELY(p->input.rows_only != TABLES_NONE)) return;
+    begin_output(&output, PIPELINE_OUTPUT_PUBLISH, sink->connector);
+    output.delivery = sink->delivery;
+    output.retain = sink->is_retained;
+    if (!write_topic(p, event, sink, &output.topic) ||
+        (UNLIKELY(sink->has_headers) && !write_headers(p, event, sink, &output.headers))) {
+        p->counters.outputs_dropped_topic++;
+        report_invalid_output(p, event, &output);
+        return;
+    }
+    if (UNLIKELY(sink->is_keyed)) output.traits = keyed_traits(p, event, sink, output.topic);
+    if (UNLIKELY(sink->format != CODEC_JSON)) {
+        publish_encoded(p, event, sink, &output);
+        return;
+    }
+    bool is_written = LIKELY(sink->payload.code.count == 0) ? write_payload(p, event, &output.payload)
+                                                            : write_value(p, event, sink, &output.payload);
+    if (UNLIKELY(sink->fields_count > 0) && is_written) append_nulls(p, event, sink, &output.payload);
+    if (!finish_payload(p, is_written, &output.payload)) return;
+    p->counters.outputs_published++;
+    deliver_output(p, &output, event);
+}
+
+__attribute__((noinline)) static void run_terminal(struct pipeline *p, const struct event *event)
+{
+    struct pipeline_output output;
+    begin_output(&output, PIPELINE_OUTPUT_TERMINAL, PROGRAM_NONE);
+    if (!finish_payload(p, write_payload(p, event, &output.payload), &output.payload)) return;
+    p->counters.outputs_terminal++;
+    deliver_output(p, &output, event);
+}
+
+/* ---- Log lines ---- */
+static bool may_write_line(struct pipeline *p)
+{
+    uint64_t second = (uint64_t)(p->event_time == NULL ? p->scheduler.clock_ms : p->watermark.wall_ms) / 1000;
+    if (p->input.rows_only != TABLES_NONE) return false;
+    if (second != p->output.lines_second) {
+        p->output.lines_second = second;
+        p->output.lines_count = 0;
+    }
+    if (p->output.lines_count < p->options.log_lines_per_s_max) {
+        p->output.lines_count++;
+        return p->options.on_output != NULL;
+    }
+    p->counters.lines_dropped++;
+    return false;
+}
+
+static void begin_line(struct pipeline *p, const char *prefix)
+{
+    text_builder_clear(&p->output.payload);
+    text_append_cstr(&p->output.payload, prefix);
+    if (p->vm.work.stream != WORK_NO_STREAM) {
+        text_append_char(&p->output.payload, ' ');
+        text_append(&p->output.payload, p->program->streams[p->vm.work.stream].name);
+    }
+    text_append_char(&p->output.payload, ':');
+}
+
+static void append_word(struct pipeline *p, struct value v)
+{
+    text_append_char(&p->output.payload, ' ');
+    (void)value_append_text(&p->output.payload, v, LIMIT_PAYLOAD_BYTES_MAX);
+}
+
+static void deliver_line(struct pipeline *p, enum pipeline_level level)
+{
+    struct pipeline_output output = {.kind = PIPELINE_OUTPUT_LINE,
+                                     .level = level,
+                                     .connector = PROGRAM_NONE,
+                                     .payload = bytes_of(p->output.payload.data, p->output.payload.length)};
+    if (p->vm.work.stream != WORK_NO_STREAM) output.stream = p->program->streams[p->vm.work.stream].name;
+    p->options.on_output(p->options.self, &output);
+}
+
+void stream_print_values(void *pipeline, const struct value *args, uint32_t args_count)
+{
+    struct pipeline *p = pipeline;
+    if (!may_write_line(p)) return;
+    begin_line(p, "print");
+    for (uint32_t i = 0; i < args_count; i++) append_word(p, args[i]);
+    deliver_line(p, PIPELINE_INFO);
+}
+
+__attribute__((noinline)) static void run_print(struct pipeline *p, const struct event *event,
+                                                const struct program_operator *op)
+{
+    /* Evaluate all arguments before building the line, because a nested print() uses the same buffer. */
+    struct value words[LIMIT_VPL_ITEMS_MAX];
+    INVARIANT(op->items_count <= LIMIT_VPL_ITEMS_MAX);
+    for (uint32_t i = 0; i < op->items_count; i++)
+        words[i] = stage_read(p, event, &op->items[i].code, op->items[i].path);
+    if (!may_write_line(p)) return;
+    begin_line(p, "print");
+    for (uint32_t i = 0; i < op->items_count; i++) append_word(p, words[i]);
+    if (op->items_count == 0) {
+        text_append_char(&p->output.payload, ' ');
+        (void)event_append_json(&p->vm.work, event, &p->output.payload);
+    }
+    deliver_line(p, PIPELINE_INFO);
+}
+
+__attribute__((noinline)) static void run_log(struct pipeline *p, const struct event *event,
+                                              const struct program_log *log)
+{
+    static const enum pipeline_level levels[] = {[PROGRAM_LOG_DEBUG] = PIPELINE_DEBUG,
+                                                 [PROGRAM_LOG_INFO] = PIPELINE_INFO,
+                                                 [PROGRAM_LOG_WARN] = PIPELINE_WARN,
+                                                 [PROGRAM_LOG_ERROR] = PIPELINE_ERROR};
+    struct value message = value_null(), data = value_null();
+    if (log->message.count > 0) message = stage_read(p, event, &log->message, PROGRAM_NONE);
+    if (log->data.count > 0) data = stage_read(p, event, &log->data, PROGRAM_NONE);
+    if (!may_write_line(p)) return;
+    begin_line(p, "log");
+    if (log->message.count > 0) append_word(p, message);
+    if (log->data.count > 0) append_word(p, data);
+    deliver_line(p, levels[log->level]);
+}
+
+static inline void stage_enter(struct pipeline *p, struct stage *stage, const struct event *event)
+{
+    value_watch_offer(p, &stage->value_watch, event);
+    p->vm.work.mistyped = &stage->mistyped;
+    p->vm.work.is_interrupted = false;
+    if (UNLIKELY(stage->counts_passing)) counter_add(&stage->events_in, 1);
+}
+
+/* ---- Conditions ---- */
+static bool is_condition_true(struct pipeline *p, const struct event *event, const struct program_code *code,
+                              uint32_t predicate)
+{
+    p->vm.event = event;
+    if (predicate != PROGRAM_NONE)
+        return predicate_is_true(p->predicates, &p->vm, predicate_get(p->predicates, predicate));
+    return value_is_true(vm_evaluate(&p->vm, code));
+}
+
+static inline bool run_where(struct pipeline *p, uint32_t stream, struct stage *stage,
+                             const struct program_operator *op, const struct event *event)
+{
+    counter_add(&stage->events_in, 1);
+    bool is_true = is_condition_true(p, event, &op->code, op->predicate);
+    stage_check_event(p, stage);
+    if (!is_true) {
+        if (p->options.on_reason != NULL) reason_report_condition(p, stream, op, event);
+        return false;
+    }
+    counter_add(&stage->events_out, 1);
+    return true;
+}
+
+__attribute__((noinline)) bool stream_input_accepts(struct pipeline *p, uint32_t stream,
+                                                    const struct program_input *input, const struct event *event)
+{
+    if (input->code.count == 0) return true;
+    value_watch_offer(p, &p->stats.merges[stream].value_watch, event);
+    p->vm.work.mistyped = &p->stats.merges[stream].mistyped;
+    p->vm.work.is_interrupted = false;
+    bool is_accepted = is_condition_true(p, event, &input->code, input->predicate);
+    if (UNLIKELY(p->vm.work.is_interrupted)) budget_mark_input(p, stream, p->current.input);
+    counter_add(&p->stats.merges[stream].events_in, 1);
+    counter_add(&p->stats.merges[stream].events_out, is_accepted);
+    return is_accepted;
+}
+
+/* ---- The .process operator ---- */
+struct emission { /* An emitted event, queued in the arena until the function returns. */
+    struct event event;
+    struct emission *next;
+};
+
+void stream_emit(void *pipeline, uint32_t emit, const struct value *values)
+{
+    struct pipeline *p = pipeline;
+    struct emission *result =
+        p->current.emitted == LIMIT_PROCESS_EVENTS_MAX ? NULL : work_alloc_uncharged(&p->vm.work, sizeof *result);
+    if (result == NULL || !build_run_values(p->stages.emits[emit], &p->vm, values, &result->event)) {
+        work_fault(&p->vm.work, "`.process` exceeded the limit on the number or size of emitted events");
+        return;
+    }
+    result->next = NULL;
+    *p->current.emitted_end = result;
+    p->current.emitted_end = &result->next;
+    p->current.emitted++;
+}
+
+/* Calls the function and runs each emitted event through the rest of the stream. Raising the arena floor protects the
+ * queued events, while temporary data can still be freed between them. */
+__attribute__((noinline)) static void run_process(struct pipeline *p, uint32_t stream, uint32_t at,
+                                                  const struct event *event)
+{
+    struct work *work = &p->vm.work;
+    struct work_mark floor = work->floor;
+    struct emission *first = NULL;
+    struct key key = p->current.key;
+    p->current.emitted_end = &first;
+    p->current.emitted = 0;
+    (void)stage_read(p, event, &p->program->streams[stream].operators[at].code, PROGRAM_NONE);
+    stage_check_event(p, &p->stages.by_stream[stream][at]);
+    work->floor = work_mark(work);
+    counter_add(&p->stages.by_stream[stream][at].events_in, 1);
+    counter_add(&p->stages.by_stream[stream][at].events_out, p->current.emitted);
+    for (const struct emission *result = first; result != NULL; result = result->next) {
+        stream_begin(p, stream);
+        work_refill(work);
+        p->current.key = key;
+        stream_run(p, stream, at + 1, &result->event);
+    }
+    work->floor = floor;
+}
+
+/* ---- Passing events between streams ---- */
+void stream_switch(struct pipeline *p, uint32_t stream)
+{
+    struct work *work = &p->vm.work;
+    work_switch_stream(work, stream);
+    if (work->bytes_used - work->floor.bytes_used <= WORK_RECLAIM_BYTES) return;
+    work_rewind(work, work->floor);
+    stream_clear_cache(p);
+}
+
+/* Like stream_run(), but tests a leading condition first. Many events go no further. */
+static inline void run_consumer(struct pipeline *p, uint32_t index, uint32_t first, const struct event *event)
+{
+    const struct program_stream *stream = &p->program->streams[index];
+    if (first < stream->operators_count && stream->operators[first].kind == OPERATOR_WHERE) {
+        stage_enter(p, &p->stages.by_stream[index][first], event);
+        if (!run_where(p, index, &p->stages.by_stream[index][first], &stream->operators[first], event)) return;
+        first++;
+    }
+    stream_run(p, index, first, event);
+}
+
+__attribute__((noinline)) static void deliver_to_consumers(struct pipeline *p, const struct program_stream *stream,
+                                                           const struct event *event)
+{
+    struct work *work = &p->vm.work;
+    struct work_mark floor = work->floor;
+    work->floor = work_mark(work);
+    for (const struct program_feed *feed = stream->consumers, *end = feed + stream->consumers_count; feed < end;
+         feed++) {
+        const struct program_input *input = &p->program->streams[feed->stream].inputs[feed->input];
+        if (UNLIKELY(p->input.rows_only != TABLES_NONE) && !tables_need_input(p, feed->stream, feed->input)) continue;
+        stream_begin(p, feed->stream);
+        p->current.input = feed->input;
+        if (!work_charge(work, WORK_STEPS_PER_DELIVERY))
+            budget_mark_input(p, feed->stream, feed->input);
+        else if (LIKELY(input->code.count == 0) || stream_input_accepts(p, feed->stream, input, event))
+            run_consumer(p, feed->stream, input->entry_operator, event);
+        else if (p->options.on_reason != NULL)
+            reason_report_branch(p, feed->stream, input, event);
+    }
+    work->floor = floor;
+}
+
+/* ---- Stateful operators ---- */
+void stage_emit(struct pipeline *p, struct stage *stage, struct key key, const struct event *event)
+{
+    struct work *work = &p->vm.work;
+    struct work_mark floor = work->floor;
+    work->floor = work_mark(work);
+    stage_check_interrupt(p, stage);
+    counter_add(&stage->events_out, 1);
+    uint32_t input = p->current.input;
+    p->current.key = key;
+    work_refill_buffered(work);
+    /* The event's original input is unknown here. Input 0 is safe because it never carries lookup rows. */
+    p->current.input = 0;
+    bool was_incomplete = p->current.is_incomplete;
+    /* A lookup forwards the current event. The other operators emit from their state. */
+    p->current.is_incomplete = stage->is_incomplete || (UNLIKELY(was_incomplete) && stage->op->kind == OPERATOR_LOOKUP);
+    int64_t window_end_ms = p->current.window_end_ms;
+    if (!stage->timing.forwards_window) p->current.window_end_ms = STORE_NEVER;
+    stream_run(p, stage->stream, stage->index + 1, event);
+    p->current.window_end_ms = window_end_ms;
+    p->current.is_incomplete = was_incomplete;
+    stream_begin(p, stage->stream);
+    work->is_interrupted = false;
+    work->mistyped = &stage->mistyped;
+    p->current.input = input;
+    work->floor = floor;
+}
+
+/* Sets the stage's clock for the current event and fires the timers that precede the event. Returns false if the event
+ * has to wait or is late. */
+static inline bool stage_prepare(struct pipeline *p, struct stage *stage, const struct event *event)
+{
+    stage->now_ms = p->vm.now_ms;
+    if (UNLIKELY(p->current.window_end_ms != STORE_NEVER) && stage->timing.takes_windows)
+        stage->now_ms = p->current.window_end_ms - 1;
+    if (stage->timing.order != TIMING_ORDERED) return true;
+    if (UNLIKELY(stage_is_paused(stage))) {
+        /* A snapshot omits an empty stage, so the start of its pause must not matter. */
+        if (store_is_empty(&stage->store)) stage->paused_ms = stage->now_ms;
+        stage->now_ms = stage->paused_ms;
+    }
+    if (stage->ordering != NULL) {
+        stage->selected = PROGRAM_NONE;
+        bool is_admitted = ordering_admit(p, stage, event);
+        stage_check_interrupt(p, stage);
+        if (!is_admitted) return false;
+    }
+    if (UNLIKELY(store_may_be_due(&stage->store, stage->now_ms))) clock_fire_before_event(p, stage);
+    return true;
+}
+
+__attribute__((always_inline)) static inline bool stage_process(struct pipeline *p, struct stage *stage,
+                                                                const struct event *event)
+{
+    p->vm.work.is_interrupted = false;
+    if (!stage_prepare(p, stage, event)) return false;
+    bool is_row = stage->op->kind == OPERATOR_LOOKUP;
+    counter_add(&stage->events_in, !is_row); /* Lookup rows are never forwarded, so they are not counted. */
+    uint64_t events_out = stage->events_out;
+    bool was_buffered = p->outcome.is_buffered;
+    p->outcome.is_buffered = false;
+    size_t state_bytes = stage->store.pool.logical_bytes;
+    stage->selected = PROGRAM_NONE;
+    stage->is_incomplete = false;
+    bool is_passed = stage->class->on_event(p, stage, event);
+    stage_check_interrupt(p, stage);
+    if (UNLIKELY(budget_is_full(&p->budget)) && stage->store.pool.logical_bytes > state_bytes && stage_shed(p, stage))
+        is_passed = false;
+    if (UNLIKELY(p->options.on_reason != NULL && !is_passed)) reason_report_stage(p, stage, events_out);
+    p->outcome.is_buffered |= was_buffered;
+    p->current.is_incomplete |= is_passed && stage->is_incomplete;
+    if (is_passed) counter_add(&stage->events_out, 1);
+    return is_passed;
+}
+
+void stage_resume(struct pipeline *p, struct stage *stage, struct key key, const struct event *event)
+{
+    p->current.key = key;
+    if (stage_process(p, stage, event)) stream_run(p, stage->stream, stage->index + 1, event);
+    p->current.is_incomplete = false;
+}
+
+__attribute__((noinline)) static void run_lookup(struct pipeline *p, struct stage *stage, const struct event *event)
+{
+    if (p->current.input == stage->op->lookup->input)
+        (void)stage_process(p, stage, event);
+    else
+        lookup_run(p, stage, event);
+}
+
+static inline void run_end(struct pipeline *p, const struct program_stream *stream, const struct event *event)
+{
+    if (stream->is_terminal) run_terminal(p, event);
+    if (stream->consumers_count > 0) deliver_to_consumers(p, stream, event);
+}
+
+__attribute__((noinline)) static void run_operators(struct pipeline *p, uint32_t index, uint32_t first,
+                                                    const struct event *event)
+{
+    const struct program_stream *stream = &p->program->streams[index];
+    struct stage *stages = p->stages.by_stream[index];
+    struct event built[2]; /* Used alternately, because each built event is derived from the previous one. */
+    for (uint32_t i = first; i < stream->operators_count; i++) {
+        const struct program_operator *op = &stream->operators[i];
+        stage_enter(p, &stages[i], event);
+        switch (op->kind) {
+        case OPERATOR_WHERE:
+            if (!run_where(p, index, &stages[i], op, event)) return;
+            break;
+        case OPERATOR_SELECT:
+        case OPERATOR_EMIT: {
+            struct event *result = &built[event == &built[0]];
+            bool is_built = build_run(stages[i].build, &p->vm, event, result);
+            stage_check_event(p, &stages[i]);
+            if (!is_built) return;
+            event = result;
+            break;
+        }
+        case OPERATOR_PROCESS: run_process(p, index, i, event); return;
+        case OPERATOR_UNNEST: unnest_run(p, &stages[i], event); return;
+        case OPERATOR_TO: run_to(p, event, &op->sink); break;
+        case OPERATOR_PRINT: run_print(p, event, op); break;
+        case OPERATOR_LOG: run_log(p, event, &op->log); break;
+        case OPERATOR_TAP: rule_metrics_update(p, op, event); break;
+        case OPERATOR_PARTITION_BY:
+            p->current.key = key_of(&p->vm.work, &stages[i].key, stage_read(p, event, &op->code, op->path));
+            stage_check_event(p, &stages[i]);
+            break;
+        case OPERATOR_WINDOW:
+        case OPERATOR_DISTINCT:
+        case OPERATOR_LIMIT:
+        case OPERATOR_PREV:
+        case OPERATOR_CHANGED:
+        case OPERATOR_DEBOUNCE:
+        case OPERATOR_THROTTLE:
+        case OPERATOR_JOIN:
+            if (!stage_process(p, &stages[i], event)) return;
+            break;
+        case OPERATOR_LOOKUP: run_lookup(p, &stages[i], event); return;
+        case OPERATOR_MATCH:
+            if (first > 0) break; /* The event is the result of an earlier alternative, so skip the remaining ones. */
+            (void)stage_process(p, &stages[i], event);
+            if (i + 1 == stream->operators_count || stream->operators[i + 1].kind != OPERATOR_MATCH) return;
+            break;
+        /* Timer events start at the operator after timer(). */
+        case OPERATOR_TIMER:
+        case OPERATOR_COUNT: UNREACHABLE();
+        }
+    }
+    run_end(p, stream, event);
+}
+
+/* Avoids calling run_operators() in the common cases where no operator or only `.to` remains. */
+void stream_run(struct pipeline *p, uint32_t index, uint32_t first, const struct event *event)
+{
+    const struct program_stream *stream = &p->program->streams[index];
+    if (first + 1 == stream->operators_count && stream->operators[first].kind == OPERATOR_TO) {
+        stage_enter(p, &p->stages.by_stream[index][first], event);
+        run_to(p, event, &stream->operators[first++].sink);
+    }
+    if (first >= stream->operators_count) {
+        run_end(p, stream, event);
+        return;
+    }
+    bool was_incomplete = p->current.is_incomplete;
+    run_operators(p, index, first, event);
+    p->current.is_incomplete = was_incomplete;
+}
+
+void output_writer_free(struct output_writer *output)
+{
+    text_builder_free(&output->payload);
+    text_builder_free(&output->topic);
+    text_builder_free(&output->headers);
+    bytes_buffer_free(&output->key);
+    encoding_free(&output->encoding);
+}

@@ -1,0 +1,47 @@
+/* Converts the value of a source's `time:` expression to a timestamp, and explains times that are invalid or
+ * implausible. */
+#pragma once
+
+#include "common/vpl/program/program.h"
+#include "common/engine/value/value.h"
+
+/* Times from the year 2000 up to the year 2100 are plausible. A number is plausible in at most one unit. */
+#define TIME_PLAUSIBLE_MIN_MS INT64_C(946684800000)
+#define TIME_PLAUSIBLE_END_MS INT64_C(4102444800000)
+static inline bool time_is_plausible(int64_t ms)
+{
+    return ms >= TIME_PLAUSIBLE_MIN_MS && ms < TIME_PLAUSIBLE_END_MS;
+}
+
+/* Converts a timestamp, an ISO 8601 or SQL timestamp string, or a number of `unit`s since 1970, which may be quoted.
+ * Returns false for other values, and for times outside the years 1 to 9999. */
+bool time_field_convert(struct value field, enum program_time_unit unit, int64_t *ms);
+/* Converts a time with its full precision. The unit of a number is guessed, and is milliseconds by default. */
+bool time_field_convert_ns(struct value field, int64_t *ns);
+/* Returns the unit in which `field` is plausible, or `fallback` if there is none or `field` is not a number. */
+enum program_time_unit time_field_guess_unit(struct value field, enum program_time_unit fallback);
+
+enum time_problem_kind {
+    TIME_MISSING,
+    TIME_UNREADABLE,
+    TIME_WRONG_UNIT,
+    TIME_TOO_OLD, /* Before the year 2000. The event is still accepted. */
+    TIME_AHEAD, /* Beyond `max_ahead`, or after the year 2099. */
+    TIME_PROBLEM_KINDS,
+};
+struct time_problem {
+    uint64_t count;
+    /* The members below describe one of the events. Clear this flag to have the next event described. */
+    bool has_sample;
+    /* NUL-terminated. The topic and the cause contain untrusted input and may be truncated. */
+    char topic[128], cause[160], fix[128];
+};
+struct time_problems { /* A zeroed struct is empty. It is not part of the pipeline's state. */
+    struct time_problem of[TIME_PROBLEM_KINDS];
+};
+
+/* Like time_field_convert, but also records an invalid or implausible time. `problems` may be NULL. */
+bool time_field_read(struct value field, enum program_time_unit unit, struct text topic, struct time_problems *problems,
+                     int64_t *ms);
+/* Records an event that was rejected for exceeding `max_ahead`. `problems` may be NULL. */
+void time_field_record_ahead(struct time_problems *problems, struct text topic, int64_t time_ms, int64_t arrival_ms);

@@ -1,0 +1,30 @@
+/* Describes how each stateful operator depends on time. The scheduler, the reorder buffers and the handling of outages
+ * and clock steps act on this description only, so a new operator needs just an entry in timing_of(). */
+#pragma once
+
+#include "common/vpl/program/program.h"
+
+enum timing_order {
+    /* The operator needs the events of each key in time order. With event time, ordering.h provides that order. */
+    TIMING_ORDERED,
+    TIMING_ARRIVAL, /* The operator takes events as they arrive. No event waits or is late. */
+    TIMING_PANES, /* A window on event time that assigns each event to its pane at once, in any order. */
+};
+struct timing {
+    enum timing_order order;
+    /* The longest time after an event at which a timer that it started can be due. INT64_MAX if there is no limit. */
+    int64_t timeout_ms;
+    const struct period *period; /* The boundaries of a window that is aligned to the clock, otherwise NULL. */
+    /* An aligned window on event time. It uses the layout of TIMING_PANES even if its calls are ordered, so that an
+     * update can add or remove such calls. */
+    bool has_open_panes;
+    bool is_time_window; /* A tumbling or sliding time window. */
+    bool emits_windows; /* The outputs of a timer are the results of the window that ends at its deadline. */
+    bool takes_windows; /* The result of an upstream window counts at the last millisecond of that window. */
+    bool has_wildcard_key; /* An event with the empty key affects all keys. */
+    bool measures_silence; /* With processing time, the timers pause while a source is not listening. */
+    bool accepts_late; /* A late event is reported but still processed, unless its key has seen a newer event. */
+    bool forwards_window; /* The outputs keep current.window_end_ms, so that rollups assign them to that window. */
+};
+
+struct timing timing_of(const struct program_operator *op, bool is_event_time);

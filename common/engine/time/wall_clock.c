@@ -1,0 +1,255 @@
+/* Outages, clock steps and the clocks in snapshots. */
+#include "common/engine/time/wall_clock.h"
+
+#include "common/base/mem.h"
+
+/* ---- Connections ---- */
+void wall_clock_map_connections(struct pipeline *p)
+{
+    struct watermark *w = &p->watermark;
+    uint32_t *routes = mem_zalloc_array(p->routes.sources_count + 1, sizeof *routes);
+    w->connections = mem_realloc_array(w->connections, p->routes.sources_count + 1, sizeof *w->connections);
+    w->connections_count = 0;
+    for (struct source *source = p->routes.sources; source < p->routes.sources + p->routes.sources_count; source++) {
+        uint32_t i = 0;
+        while (p->routes.is_explicit && i < w->connections_count && routes[i] != source->route) i++;
+        if (i == w->connections_count)
+            w->connections[w->connections_count++] = (struct watermark_connection){
+                .id = source->id, .newest_ms = WATERMARK_NONE, .listening = PIPELINE_LISTENING};
+        routes[i] = source->route;
+        source->connection = &w->connections[i];
+        source->connection->is_timed |= source->from->time.code.count > 0;
+    }
+    free(routes);
+}
+
+/* With processing time, inputs advance only the program clock, so that clock may hold the latest reading. */
+static int64_t last_reading(const struct pipeline *p)
+{
+    return p->event_time != NULL ? p->watermark.wall_ms : clock_later(p->watermark.wall_ms, p->scheduler.clock_ms);
+}
+
+/* ---- Silence timers ---- */
+void wall_clock_shift_stage(struct pipeline *p, struct stage *stage, int64_t by_ms)
+{
+    for (uint32_t i = 0; by_ms != 0 && i < stage->store.cells_used; i++) {
+        struct cell *cell = stage->store.cells[i];
+        if (cell == NULL) continue;
+        if (cell->due_ms != STORE_NEVER) cell_set_due(&stage->store, cell, clock_shifted(cell->due_ms, by_ms));
+        if (stage->class->shift != NULL) stage->class->shift(p, stage, cell, by_ms);
+        if (p->vm.work.bytes_used > WORK_RECLAIM_BYTES) work_batch_end(&p->vm.work);
+    }
+    stage_shift_marks(stage, p->scheduler.clock_ms, by_ms);
+    p->scheduler.due_ms = INT64_MIN;
+}
+
+/* An event type without a source of its own can arrive on any connection. */
+static bool is_type_down(const struct pipeline *p, uint32_t type)
+{
+    for (const struct source *source = p->routes.sources; source < p->routes.sources + p->routes.sources_count;
+         source++)
+        if (source->connection->listening == PIPELINE_NOT_LISTENING && source->from->query.length == 0 &&
+            (source->type == type || !p->program->types[type].has_from))
+            return true;
+    return false;
+}
+
+/* Returns true if a connection that feeds the stream is not listening. `is_down` covers its upstream streams. */
+static bool is_stream_down(const struct pipeline *p, uint32_t index, const bool *is_down)
+{
+    const struct program_stream *stream = &p->program->streams[index];
+    for (uint32_t i = 0; i < stream->inputs_count && !program_is_table_input(stream, i); i++) {
+        const struct program_input *input = &stream->inputs[i];
+        uint32_t source = p->routes.source_of_input[p->routes.inputs_first[index] + i];
+        if (input->kind == PROGRAM_INPUT_STREAM && is_down[input->stream]) return true;
+        if (input->kind == PROGRAM_INPUT_TYPE && is_type_down(p, input->type)) return true;
+        if (source != PROGRAM_NONE && p->routes.sources[source].connection->listening == PIPELINE_NOT_LISTENING)
+            return true;
+    }
+    return false;
+}
+
+void wall_clock_update_pauses(struct pipeline *p)
+{
+    if (p->event_time != NULL) return;
+    bool *is_down = mem_zalloc_array(p->program->streams_count + 1, sizeof *is_down);
+    for (uint32_t i = 0; i < p->program->streams_count; i++)
+        is_down[p->scheduler.stream_order[i]] = is_stream_down(p, p->scheduler.stream_order[i], is_down);
+    for (uint32_t i = 0; i < p->stages.stateful_count; i++) {
+        struct stage *stage = p->stages.stateful[i];
+        if (!stage->timing.measures_silence || is_down[stage->stream] == stage_is_paused(stage)) continue;
+        if (stage_is_paused(stage)) {
+            wall_clock_shift_stage(p, stage, last_reading(p) - stage->paused_ms);
+            stage_propagate_marks(p, stage);
+        }
+        stage->paused_ms = is_down[stage->stream] ? p->scheduler.clock_ms : STORE_NEVER;
+    }
+    free(is_down);
+}
+
+bool pipeline_needs_listening(const struct pipeline *p)
+{
+    for (uint32_t i = 0; i < p->stages.stateful_count; i++)
+        if (p->stages.stateful[i]->timing.measures_silence) return true;
+    return p->event_time != NULL && p->stages.stateful_count > 0;
+}
+
+void pipeline_set_listening(struct pipeline *p, uint32_t route, enum pipeline_listening state, uint64_t now_ms)
+{
+    const struct source *source = p->routes.sources, *end = source + p->routes.sources_count;
+    while (source < end && source->route != route) source++;
+    if (source == end || source->connection->listening == state) return;
+    bool affects_pauses = state == PIPELINE_NOT_LISTENING || source->connection->listening == PIPELINE_NOT_LISTENING;
+    pipeline_advance(p, (uint64_t)clock_later((int64_t)now_ms, last_reading(p)));
+    watermark_set_listening(&p->watermark, source->connection, state);
+    if (affects_pauses) wall_clock_update_pauses(p);
+}
+
+/* ---- Clock steps ---- */
+/* Closes the windows that end at or before `to_ms`, and all windows of a key whose next window starts after it. */
+static void close_other_windows(struct pipeline *p, struct stage *stage, int64_t to_ms)
+{
+    int64_t due_ms;
+    p->scheduler.target_ms = to_ms;
+    /* All keys share their next boundary, because the timers up to the step have fired. */
+    while ((due_ms = store_due_ms(&stage->store)) != STORE_NEVER) {
+        if (due_ms > to_ms && window_start_of(stage, due_ms) <= to_ms) break;
+        clock_fire(p, stage, due_ms);
+    }
+}
+
+static void step_processing_time(struct pipeline *p, int64_t to_ms)
+{
+    int64_t by_ms = to_ms - p->scheduler.clock_ms;
+    for (uint32_t i = 0; i < p->scheduler.stages_count; i++)
+        if (p->scheduler.stages[i]->timing.period != NULL) close_other_windows(p, p->scheduler.stages[i], to_ms);
+    for (uint32_t i = 0; i < p->stages.stateful_count; i++) {
+        struct stage *stage = p->stages.stateful[i];
+        if (stage->class->start != NULL)
+            stage->class->start(p, stage, to_ms);
+        else if (stage->timing.period == NULL)
+            wall_clock_shift_stage(p, stage, by_ms);
+        else
+            stage_shift_marks(stage, p->scheduler.clock_ms, by_ms);
+        if (stage_is_paused(stage)) stage->paused_ms = clock_shifted(stage->paused_ms, by_ms);
+    }
+    p->scheduler.clock_ms = to_ms;
+    for (uint32_t i = 0; i < p->stages.stateful_count; i++) stage_propagate_marks(p, p->stages.stateful[i]);
+}
+
+static void step_event_time_back(struct pipeline *p, int64_t to_ms)
+{
+    int64_t from_ms = p->scheduler.clock_ms;
+    event_time_reset(p);
+    for (uint32_t i = 0; i < p->stages.stateful_count; i++)
+        stage_shift_marks(p->stages.stateful[i], from_ms, to_ms - from_ms);
+}
+
+void pipeline_step_clock(struct pipeline *p, uint64_t from_ms, uint64_t to_ms)
+{
+    int64_t before_ms = clock_later((int64_t)from_ms, last_reading(p));
+    pipeline_advance(p, (uint64_t)before_ms);
+    while (!pipeline_catch_up(p, (uint64_t)before_ms)) continue;
+    if (p->event_time == NULL)
+        step_processing_time(p, (int64_t)to_ms);
+    else if ((int64_t)to_ms < clock_earlier(before_ms, p->scheduler.clock_ms))
+        step_event_time_back(p, (int64_t)to_ms);
+    watermark_shift(&p->watermark, (int64_t)to_ms - before_ms);
+}
+
+int64_t pipeline_restart(struct pipeline *p, uint64_t now_ms)
+{
+    struct watermark *w = &p->watermark;
+    w->wall_ms = last_reading(p) == 0 ? (int64_t)now_ms : last_reading(p);
+    for (uint32_t i = 0; i < w->connections_count; i++)
+        watermark_set_listening(w, &w->connections[i], PIPELINE_NOT_LISTENING);
+    wall_clock_update_pauses(p);
+    int64_t step_ms = (int64_t)now_ms - w->wall_ms;
+    if (step_ms >= -LIMIT_CLOCK_STEP_MS) return 0;
+    pipeline_step_clock(p, (uint64_t)w->wall_ms, now_ms);
+    return step_ms;
+}
+
+/* ---- Snapshots ---- */
+void wall_clock_write(const struct pipeline *p, struct bytes_buffer *out)
+{
+    const struct event_time none = {.target_ms = WATERMARK_NONE}, *time = p->event_time == NULL ? &none : p->event_time;
+    struct clock_header header = {.clock_ms = p->scheduler.clock_ms,
+                                  .wall_ms = last_reading(p),
+                                  .target_ms = time->target_ms,
+                                  .newest_ms = time->newest_ms,
+                                  .input_number = p->vm.work.input_number,
+                                  .arrivals = time->arrivals,
+                                  .connections_count = pipeline_needs_listening(p) ? p->watermark.connections_count : 0,
+                                  .is_behind = time->is_behind};
+    bytes_buffer_append(out, &header, sizeof header);
+    bytes_buffer_append(out, p->watermark.connections, header.connections_count * sizeof *p->watermark.connections);
+}
+
+bool wall_clock_read(struct bytes *in, struct saved_clocks *out)
+{
+    struct clock_header *header = &out->header;
+    struct watermark_connection connection;
+    if (!bytes_take(in, header, sizeof *header) ||
+        !bytes_cut(in, header->connections_count * sizeof connection, &out->connections))
+        return false;
+    for (struct bytes rest = out->connections; bytes_take(&rest, &connection, sizeof connection);)
+        if (!watermark_connection_is_valid(&connection)) return false;
+    return clock_is_valid(header->clock_ms) && clock_is_valid(header->wall_ms) && clock_is_valid(header->newest_ms) &&
+           (header->target_ms == WATERMARK_NONE ? !header->is_behind : clock_is_valid(header->target_ms));
+}
+
+/* Copies the saved connections that still exist. If `is_merge` is set, only those that are further ahead are copied. */
+static void restore_connections(struct pipeline *p, struct bytes in, bool is_merge)
+{
+    struct watermark *w = &p->watermark;
+    for (struct watermark_connection saved; bytes_take(&in, &saved, sizeof saved);) {
+        struct watermark_connection *c = w->connections, *end = c + w->connections_count;
+        while (c < end && c->id != saved.id) c++;
+        if (c == end || (is_merge && saved.newest_ms < c->newest_ms)) continue;
+        saved.is_timed = c->is_timed;
+        *c = saved;
+        /* A simulation can start from the snapshot of a worker, but has no outages. */
+        if (p->options.is_replay) c->listening = PIPELINE_LISTENING, c->grace_end_ms = 0;
+    }
+    w->follows_wall = true;
+    p->scheduler.due_ms = INT64_MIN; /* The next advance recomputes the due time. */
+}
+
+void wall_clock_restore(struct pipeline *p, const struct saved_clocks *saved)
+{
+    const struct clock_header *header = &saved->header;
+    p->vm.now_ms = p->scheduler.clock_ms = header->clock_ms;
+    p->watermark.wall_ms = header->wall_ms;
+    p->vm.work.input_number = header->input_number;
+    restore_connections(p, saved->connections, false);
+    if (p->event_time == NULL) return;
+    p->event_time->target_ms = header->target_ms;
+    p->event_time->newest_ms = header->newest_ms;
+    p->event_time->arrivals = header->arrivals;
+    p->event_time->is_behind = header->is_behind != 0;
+}
+
+bool wall_clock_restore_pause(const struct pipeline *p, struct stage *stage, int64_t paused_ms)
+{
+    bool can_pause = p->event_time == NULL && stage->timing.measures_silence;
+    if (paused_ms != STORE_NEVER && (!can_pause || paused_ms < CLOCK_MS_MIN || paused_ms > p->scheduler.clock_ms))
+        return false;
+    stage->paused_ms = paused_ms;
+    return true;
+}
+
+void wall_clock_merge(struct pipeline *p, const struct saved_clocks *saved)
+{
+    const struct clock_header *header = &saved->header;
+    struct event_time *time = p->event_time;
+    p->snapshots.imported_clock_ms =
+        clock_later(p->snapshots.imported_clock_ms, clock_later(header->clock_ms, header->target_ms));
+    p->watermark.wall_ms = clock_later(p->watermark.wall_ms, header->wall_ms);
+    if (header->input_number > p->vm.work.input_number) p->vm.work.input_number = header->input_number;
+    restore_connections(p, saved->connections, true);
+    if (time == NULL) return;
+    time->target_ms = clock_later(time->target_ms, header->target_ms);
+    time->newest_ms = clock_later(time->newest_ms, header->newest_ms);
+    if (header->arrivals > time->arrivals) time->arrivals = header->arrivals;
+}

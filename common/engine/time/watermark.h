@@ -1,0 +1,51 @@
+/* Computes the event-time watermark from the progress of the source connections.
+ *
+ * The progress of a connection is its newest event time. The watermark is the lowest progress of the connections that
+ * are not quiet, or the highest progress if all are quiet. It is capped by the wall clock and then reduced by the
+ * allowed lateness. It stands still during an outage of any connection and for a grace period afterwards.
+ *
+ * All times are milliseconds since the Unix epoch. The functions read no clock and do not allocate. */
+#pragma once
+
+#include "common/engine/pipeline.h"
+
+#define WATERMARK_NONE INT64_MIN
+
+struct watermark_connection { /* Written to snapshots as it is, so it has no padding. */
+    uint64_t id; /* The id of the connection's first source. */
+    int64_t newest_ms; /* The newest accepted event time, or WATERMARK_NONE. */
+    int64_t raised_ms; /* Wall-clock time at which newest_ms last rose, plus the outages since then. */
+    int64_t down_ms; /* Wall-clock time at which the last outage began. */
+    int64_t grace_end_ms; /* Wall-clock time at which the grace period after the last outage ends. */
+    uint32_t listening; /* An enum pipeline_listening. */
+    uint32_t is_timed; /* If 0, no source of the connection uses event time, and the watermark ignores it. */
+};
+struct watermark {
+    struct watermark_connection *connections;
+    uint32_t connections_count;
+    int64_t lateness_ms;
+    int64_t idle_ms; /* Progress follows the wall clock after this long without a newer event. 0 disables this. */
+    int64_t wall_ms; /* The latest reading of the wall clock. */
+    bool is_capped; /* False for recorded events, whose arrival time says nothing about their event time. */
+    bool follows_wall; /* The last result of watermark_compute() may change when only wall_ms does. */
+};
+
+/* Records an accepted event. Returns true if the connection's progress rose. */
+static inline bool watermark_observe(const struct watermark *w, struct watermark_connection *c, int64_t time_ms)
+{
+    if (time_ms <= c->newest_ms) return false;
+    c->newest_ms = time_ms;
+    c->raised_ms = c->listening == PIPELINE_NOT_LISTENING ? c->down_ms : w->wall_ms;
+    return true;
+}
+/* Returns the watermark at w->wall_ms, or WATERMARK_NONE if it must stand still. The result can be lower than an
+ * earlier one, so the caller keeps the maximum. */
+int64_t watermark_compute(struct watermark *w);
+/* Returns the wall-clock time at which the watermark reaches `time_ms` without further input, or INT64_MAX. */
+int64_t watermark_reaches_at(const struct watermark *w, int64_t time_ms);
+/* Changes the state of a connection at w->wall_ms. */
+void watermark_set_listening(struct watermark *w, struct watermark_connection *c, enum pipeline_listening state);
+/* Moves all wall-clock times by `by_ms`, so that a clock step changes no duration. */
+void watermark_shift(struct watermark *w, int64_t by_ms);
+/* Validates a connection from a snapshot. */
+bool watermark_connection_is_valid(const struct watermark_connection *c);

@@ -1,0 +1,116 @@
+/* Dispatch table of the built-in functions, and the functions for types, time, messages and printing. */
+#include "common/engine/vm/builtins.h"
+
+#include "common/engine/store/key_topic.h"
+
+BUILTIN(BUILTIN_TYPE_OF)
+{
+    return value_string(text_of(value_kind_name((enum value_kind)args[0].kind)));
+}
+
+#define IS_KIND(name, value_kind) \
+    BUILTIN(name) \
+    { \
+        return value_bool(args[0].kind == value_kind); \
+    }
+IS_KIND(BUILTIN_IS_NULL, VALUE_NULL)
+IS_KIND(BUILTIN_IS_BOOL, VALUE_BOOL)
+IS_KIND(BUILTIN_IS_INT, VALUE_INT)
+IS_KIND(BUILTIN_IS_FLOAT, VALUE_FLOAT)
+IS_KIND(BUILTIN_IS_STRING, VALUE_STRING)
+IS_KIND(BUILTIN_IS_ARRAY, VALUE_ARRAY)
+IS_KIND(BUILTIN_IS_MAP, VALUE_MAP)
+
+BUILTIN(BUILTIN_COALESCE)
+{
+    for (uint32_t i = 0; i < count; i++)
+        if (!value_is_null(args[i])) return args[i];
+    return value_null();
+}
+
+BUILTIN(BUILTIN_NOW)
+{
+    return value_timestamp(vm->now_ms);
+}
+
+BUILTIN(BUILTIN_EVENT_TIME)
+{
+    return vm->event == NULL ? value_null() : value_timestamp(vm->event->time_ms);
+}
+
+BUILTIN(BUILTIN_TOPIC)
+{
+    struct text topic = vm->topic == NULL ? text_slice(NULL, 0) : text_builder_view(vm->topic);
+    if (topic.length == 0 || !work_charge(&vm->work, topic.length / 8)) return value_null();
+    if (count == 0) return key_topic_whole(topic);
+    return args[0].kind == VALUE_INT ? key_topic_level(vm->program, topic, args[0].integer) : value_null();
+}
+
+/* The text is validated here, because it may come from a snapshot. */
+static struct scan_value scan_headers(struct vm *vm)
+{
+    struct scan_value headers;
+    bool is_valid = vm->metadata != NULL && vm->metadata->headers.length > 0 &&
+                    work_charge(&vm->work, vm->metadata->headers.length / WORK_BYTES_PER_STEP) &&
+                    scan_document(vm->metadata->headers, &headers) == SCAN_OK && headers.kind == SCAN_OBJECT;
+    return is_valid ? headers : (struct scan_value){.kind = SCAN_OBJECT, .text = TEXT("{}")};
+}
+
+BUILTIN(BUILTIN_HEADER)
+{
+    if (args[0].kind != VALUE_STRING) return value_null();
+    struct scan_value found = scan_member(scan_headers(vm).text, value_text(args[0]));
+    return value_of_scan(&vm->work, &found);
+}
+
+BUILTIN(BUILTIN_HEADERS)
+{
+    struct value all = value_parse(&vm->work, scan_headers(vm).text);
+    uint32_t total = 0;
+    const struct value_member *members = all.kind == VALUE_MAP ? value_members(&vm->work, all, &total) : NULL;
+    return total > 0 && text_is(members[total - 1].key, METADATA_KEY) ? value_map(members, total - 1) : all;
+}
+
+BUILTIN(BUILTIN_MESSAGE_KEY)
+{
+    struct scan_value found = scan_member(scan_headers(vm).text, TEXT(METADATA_KEY));
+    return value_of_scan(&vm->work, &found);
+}
+
+BUILTIN(BUILTIN_IS_RETAINED)
+{
+    return value_bool(vm->metadata != NULL && vm->metadata->is_retained);
+}
+
+BUILTIN(BUILTIN_PRINT)
+{
+    if (vm->on_print != NULL) vm->on_print(vm->self, args, count);
+    return value_null();
+}
+
+/* if_null(a, b) is an alias for coalesce(a, b). prev() is compiled to a separate operator, so it is never called. */
+BUILTIN(BUILTIN_IF_NULL)
+{
+    return run_BUILTIN_COALESCE(vm, args, count);
+}
+/* The compiler passes prev(e) as a second argument. */
+BUILTIN(BUILTIN_LATEST)
+{
+    return run_BUILTIN_COALESCE(vm, args, count);
+}
+BUILTIN(BUILTIN_PREV)
+{
+    UNREACHABLE();
+}
+
+struct value builtin_call(struct vm *vm, enum builtin builtin, const struct value *args, uint32_t args_count)
+{
+    static struct value (*const builtins[BUILTIN_COUNT])(struct vm * vm, const struct value *args, uint32_t count) = {
+#define X(name, ...) run_##name,
+#include "common/vpl/program/builtins.def"
+#undef X
+    };
+    struct value result = builtins[builtin](vm, args, args_count);
+    if (UNLIKELY(value_is_null(result))) mistyped_count_call(&vm->work, builtin, args, args_count);
+    return result;
+}

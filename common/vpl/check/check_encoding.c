@@ -1,0 +1,107 @@
+/* Checks the parameters of .to that select and configure an output format. */
+#include "common/vpl/check/check.h"
+
+static const char *const point_params[] = {CHECK_POINT_PARAMS};
+
+bool check_is_encoding_param(struct text name)
+{
+    for (size_t i = 0; i < ARRAY_COUNT(point_params); i++)
+        if (text_is(name, point_params[i])) return true;
+    return text_is(name, "format");
+}
+
+static bool check_encoder(struct checker *c, const struct arg *arg, uint8_t *format)
+{
+    struct text name = {0};
+    const char *hint = "this build of perun can write \"json\"";
+    if (!check_param_text(c, arg, &name)) return false;
+    if (text_is(name, "json")) return true;
+    for (uint8_t i = 0; i < codec_types_count; i++) {
+        if (codec_encoder(i) == NULL) continue;
+        if (text_is(name, codec_types[i].name)) *format = i;
+        hint = front_format(c->front, "%s, \"%s\"", hint, codec_types[i].name);
+    }
+    if (*format == CODEC_JSON) report(c->front, E034, arg->value->at, hint, "invalid value for parameter `format`");
+    return *format != CODEC_JSON;
+}
+
+static bool contains(struct codec_names names, struct text name)
+{
+    for (uint32_t i = 0; i < names.count; i++)
+        if (text_equal(names.items[i], name)) return true;
+    return false;
+}
+
+/* Reads a field name, with or without quotes. Returns an empty string for any other expression. */
+static struct text read_name(struct checker *c, struct scope *scope, const struct sink *sink, struct expr *expr)
+{
+    struct constant value;
+    if (check_constant(c, expr, &value)) return value.kind == CONSTANT_STRING ? value.string : TEXT("");
+    if (expr->kind != EXPR_NAME) return TEXT("");
+    if (sink->payload == NULL) check_expr(c, scope, expr);
+    return expr->name;
+}
+
+static struct codec_names read_names(struct checker *c, struct scope *scope, const struct op *op, const char *param)
+{
+    const struct arg *arg = check_find_arg(&op->args, param);
+    if (arg == NULL) return (struct codec_names){0};
+    uint32_t count = arg->value->kind == EXPR_ARRAY ? arg->value->operands.count : 0;
+    struct text *items = arena_zalloc(&c->front->arena, (count + 1) * sizeof *items);
+    struct codec_names names = {.items = items};
+    for (; names.count < count; names.count++) {
+        struct expr *expr = arg->value->operands.items[names.count];
+        struct text name = read_name(c, scope, &op->sink, expr);
+        if (name.length == 0) break;
+        if (contains(names, name) || contains(op->sink.layout.tags, name))
+            report(c->front, E034, expr->at, "list each name once, as either a tag or a field",
+                   "invalid value for parameter `%s`", param);
+        items[names.count] = name;
+    }
+    if (count == 0 || names.count < count)
+        report(c->front, E034, arg->value->at,
+               "expected field names, such as [site, line]; compute values with `.emit`",
+               "invalid value for parameter `%s`", param);
+    return names;
+}
+
+/* A field that supplies the measurement or the time is not repeated among the point's fields. */
+static struct expr *read_point_value(struct checker *c, struct scope *scope, const struct arg *arg,
+                                     struct text *omitted)
+{
+    if (arg == NULL) return NULL;
+    if (arg->value->kind == EXPR_NAME) *omitted = arg->value->name;
+    check_expr(c, scope, arg->value);
+    return arg->value;
+}
+
+static void check_point(struct checker *c, struct stream_state *state, struct op *op)
+{
+    struct sink *sink = &op->sink;
+    struct text *omitted = arena_zalloc(&c->front->arena, 2 * sizeof *omitted);
+    sink->measurement = read_point_value(c, &state->scope, check_find_arg(&op->args, "measurement"), &omitted[0]);
+    sink->time = read_point_value(c, &state->scope, check_find_arg(&op->args, "time"), &omitted[1]);
+    sink->layout.omitted = (struct codec_names){omitted, sink->payload == NULL ? 2 : 0};
+    sink->layout.tags = read_names(c, &state->scope, op, "tags");
+    sink->layout.fields = read_names(c, &state->scope, op, "fields");
+    sink->layout.integers = read_names(c, &state->scope, op, "integers");
+    sink->layout.has_window_time =
+        state->window != NULL && state->window->window.kind == PROGRAM_WINDOW_TIME && state->aggregates > 0;
+}
+
+void check_encoding(struct checker *c, struct stream_state *state, struct op *op)
+{
+    const struct arg *format = check_find_arg(&op->args, "format");
+    if (format != NULL && !check_encoder(c, format, &op->sink.format)) return;
+    if (codec_types[op->sink.format].traits & CODEC_WRITES_POINTS) {
+        check_point(c, state, op);
+        return;
+    }
+    for (size_t i = 0; i < ARRAY_COUNT(point_params); i++) {
+        const struct arg *arg = check_find_arg(&op->args, point_params[i]);
+        if (arg != NULL)
+            report(c->front, E022, arg->name.at, "remove the parameter, or add `format: \"influx\"`",
+                   "parameter `%s` does not apply to the format `%s`", point_params[i],
+                   codec_types[op->sink.format].name);
+    }
+}

@@ -1,0 +1,165 @@
+/* Checks .lookup, and determines which sources feed each table. */
+#include <stdlib.h>
+
+#include "common/base/bytes.h"
+#include "common/vpl/check/check.h"
+
+static bool is_op(const struct op *op, enum op_id id)
+{
+    return op->info != NULL && op->info->id == id;
+}
+
+static struct table_role role_of(const struct checker *c, const struct step *step)
+{
+    if (step->stream != PROGRAM_NONE) return c->ast->streams.items[step->stream]->role;
+    return (struct table_role){.has_source = map_get(&c->types_with_source, step->source.text) != NULL};
+}
+
+static bool is_loadable(const struct checker *c, const struct step *table)
+{
+    struct table_role role = role_of(c, table);
+    return role.has_source && !role.has_state;
+}
+
+/* ---- The operator ---- */
+
+/* An unnamed key, such as `topic(1)` or `ids.dev`, is evaluated on both the event and the row. */
+static void check_lookup_key(struct checker *c, struct scope *scope, const struct op *op, struct arg *key)
+{
+    check_expr(c, scope, key->value);
+    if (key->name.text.length > 0) return;
+    struct text name = expr_key_name(c->front, key->value), first, rest;
+    (void)text_cut(name, '.', &first, &rest);
+    key->is_key = true;
+    if (name.length == 0 || check_find_part(scope, first) != NULL)
+        check_bad_args(c, op, key->value->at);
+    else
+        key->name = (struct name){.text = name, .at = key->value->at};
+}
+
+static int compare_names(const void *a, const void *b)
+{
+    return text_compare(((const struct arg *)a)->name.text, ((const struct arg *)b)->name.text);
+}
+
+void check_lookup(struct checker *c, struct stream_state *state, struct op *op)
+{
+    struct table_decl *file = op->table.file = map_get(&c->tables, op->step.source.text);
+    struct part part = {.name = op->step.source.text,
+                        .source = op->step.source.text,
+                        .shape = file != NULL ? file->shape : check_shape_of_step(c, &op->step),
+                        .is_looked_up = true};
+    op->table.kind = file != NULL                ? PROGRAM_TABLE_FILE
+                     : is_loadable(c, &op->step) ? PROGRAM_TABLE_LOADED
+                                                 : PROGRAM_TABLE_DERIVED;
+    if (op->args.count == 0) check_bad_args(c, op, op->name.at);
+    for (uint32_t i = 0; i < op->args.count; i++) {
+        struct arg *key = &op->args.items[i];
+        check_lookup_key(c, &state->scope, op, key);
+        if (!key->is_key && file == NULL)
+            check_field(c, &(struct scope){.kind = SCOPE_STREAM, .shape = part.shape}, key->name);
+    }
+    /* The order in which a reader lists the keys must not affect the table. */
+    if (op->args.count > 1) qsort(op->args.items, op->args.count, sizeof *op->args.items, compare_names);
+    op->table.id = text_hash(BYTES_HASH_SEED + op->table.kind, part.name);
+    for (uint32_t i = 0; i < op->args.count; i++) op->table.id = text_hash(op->table.id, op->args.items[i].name.text);
+    if (file != NULL && file->shape != NULL && op->args.count > 0) check_table_file_keys(c, op);
+    check_add_part(c, &state->scope, &part);
+}
+
+/* ---- The streams between sources and tables ---- */
+
+void check_table_role(struct checker *c, struct stream_decl *stream, bool is_stateful)
+{
+    struct table_role *role = &stream->role;
+    role->has_state = is_stateful || stream->source == SOURCE_TIMER;
+    for (uint32_t i = 0; i < stream->steps.count; i++) {
+        struct table_role upstream = role_of(c, stream->steps.items[i]);
+        role->has_state |= upstream.has_state;
+        role->has_source |= upstream.has_source;
+    }
+    role->has_other_use = role->has_state;
+    for (uint32_t i = 0; i < stream->ops.count; i++) {
+        const struct op *op = &stream->ops.items[i];
+        role->has_other_use |=
+            is_op(op, OP_ID_TO) || is_op(op, OP_ID_PRINT) || is_op(op, OP_ID_LOG) || is_op(op, OP_ID_TAP);
+    }
+    PUSH(c->front, &c->order, stream);
+}
+
+/* Returns the role of the stream or event type that a step reads. `types` is indexed by the values of c->type_ids. */
+static struct table_role *upstream_of(const struct checker *c, struct table_role *types, const struct step *step)
+{
+    if (step->stream != PROGRAM_NONE) return &c->ast->streams.items[step->stream]->role;
+    return &types[(uintptr_t)map_get(&c->type_ids, step->source.text)];
+}
+
+static bool is_own_source(const struct stream_decl *stream, const struct step *step)
+{
+    return stream->source == SOURCE_FROM && step == &stream->step;
+}
+
+static void propagate_uses(const struct checker *c, struct table_role *types, struct stream_decl *stream)
+{
+    struct table_role *role = &stream->role;
+    role->has_other_use |= !role->has_readers && (stream->source != SOURCE_FROM || stream->ops.count > 0);
+    for (uint32_t i = 0; i < stream->steps.count; i++) {
+        const struct step *step = stream->steps.items[i];
+        struct table_role *upstream = upstream_of(c, types, step);
+        if (is_own_source(stream, step)) continue;
+        upstream->has_readers = true;
+        upstream->feeds_table |= step->is_table ? is_loadable(c, step) : role->feeds_table;
+        upstream->has_other_use |= step->is_table ? !is_loadable(c, step) : role->has_other_use;
+    }
+}
+
+static uint64_t hash_word(uint64_t hash, uint64_t word)
+{
+    return bytes_hash(hash, &word, sizeof word);
+}
+
+static uint64_t hash_source(const struct program_from *from)
+{
+    if (from->query.length > 0) return text_hash(BYTES_HASH_SEED, from->query);
+    return hash_word(text_hash(text_hash(from->typing, from->topic), from->type_field), from->format_id);
+}
+
+/* A source also feeds the streams that read its event type by name. */
+static void finish_source(struct checker *c, struct table_role *type, struct stream_decl *stream)
+{
+    stream->from.feeds_table = stream->role.feeds_table || type->feeds_table;
+    stream->from.is_table_only = stream->from.feeds_table && !stream->role.has_other_use && !type->has_other_use;
+    if (stream->from.query.length > 0 && !stream->from.is_table_only)
+        report(c->front, E032, stream->source_at,
+               front_format(c->front, "read it with `.lookup(%.*s, ...)`, without a stateful operator in between",
+                            TEXT_ARGS(stream->name.text)),
+               "a query can only fill a lookup table");
+    type->lineage += hash_source(&stream->from);
+}
+
+/* An edit upstream of a loaded table changes its lineage, so that the table is loaded again. */
+static void hash_lineage(const struct checker *c, struct table_role *types, struct stream_decl *stream)
+{
+    uint64_t lineage = stream->rows_fingerprint;
+    for (uint32_t i = 0; i < stream->steps.count; i++) {
+        const struct step *step = stream->steps.items[i];
+        lineage = hash_word(lineage, is_own_source(stream, step) ? hash_source(&stream->from)
+                                                                 : upstream_of(c, types, step)->lineage);
+    }
+    for (uint32_t i = 0; i < stream->ops.count; i++) {
+        struct op *op = &stream->ops.items[i];
+        if (op->table.kind == PROGRAM_TABLE_FILE) lineage = hash_word(lineage, op->table.file->hash);
+        if (op->table.kind == PROGRAM_TABLE_LOADED) op->table.lineage = upstream_of(c, types, &op->step)->lineage;
+    }
+    stream->role.lineage = lineage;
+}
+
+void check_tables(struct checker *c)
+{
+    struct table_role *types = arena_zalloc(&c->front->arena, (c->type_ids.count + 1) * sizeof *types);
+    struct stream_decl **streams = c->order.items;
+    for (uint32_t i = c->order.count; i > 0; i--) propagate_uses(c, types, streams[i - 1]);
+    for (uint32_t i = 0; i < c->order.count; i++)
+        if (streams[i]->source == SOURCE_FROM) finish_source(c, upstream_of(c, types, &streams[i]->step), streams[i]);
+    for (uint32_t i = 0; i < c->order.count; i++) hash_lineage(c, types, streams[i]);
+}

@@ -1,0 +1,238 @@
+/* Reads the files of `table` declarations and checks their rows. */
+#include "common/base/bytes.h"
+#include "common/base/csv.h"
+#include "common/json/scan.h"
+#include "common/json/value.h"
+#include "common/vpl/check/check.h"
+
+#define TOO_LARGE_FIX "remove unused columns, or publish the rows as retained messages"
+#define JSON_FIX "the file must contain an array of objects, or one object per line"
+
+struct reader {
+    struct checker *c;
+    struct table_decl *table;
+    size_t file_bytes, row_bytes; /* Totals for all tables of the program. */
+};
+
+static void fail(const struct reader *r, uint64_t line, const char *problem, const char *fix)
+{
+    struct name path = r->table->path;
+    const char *place = line == 0 ? "" : front_format(r->c->front, ", line %u", (unsigned)line);
+    report(r->c->front, E095, path.at, fix, "table file `%.*s`%s: %s", TEXT_ARGS(path.text), place, problem);
+    r->table->has_error = true;
+}
+
+static void add_row(struct reader *r, struct text object, uint64_t line)
+{
+    struct front *front = r->c->front;
+    if (text_is(object, "{}")) return;
+    r->row_bytes += object.length;
+    if (r->row_bytes > LIMIT_TABLE_FILE_ROW_BYTES_MAX || r->table->rows.count == LIMIT_TABLE_FILE_ROWS_MAX) {
+        fail(r, line, "the table has too many rows", "publish the rows as retained messages");
+        return;
+    }
+    PUSH(front, &r->table->rows, arena_text(&front->arena, object));
+    PUSH(front, &r->table->lines, (uint32_t)line);
+}
+
+/* ---- Formats ---- */
+
+static void read_csv(struct reader *r, struct text content)
+{
+    OWNED(csv_reader) csv = {.rest = content};
+    OWNED(text_builder) object = {0};
+    int rc = csv_read_header(&csv);
+    for (uint32_t i = 0; rc == 0 && i < csv.columns_count; i++)
+        shape_put(r->table->shape, csv.columns[i].name, KIND_UNKNOWN);
+    while (rc == 0 && !r->table->has_error && (rc = csv_next(&csv)) == 0) {
+        text_builder_clear(&object);
+        csv_append_object(&csv, &object);
+        add_row(r, text_builder_view(&object), csv.line);
+    }
+    if (rc == ERR_PARSE) fail(r, csv.line, csv.error, "correct the file");
+}
+
+static uint64_t count_line_breaks(const char *from, const char *to)
+{
+    uint64_t count = 0;
+    for (; from < to; from++) count += *from == '\n';
+    return count;
+}
+
+/* Reads one object, or an array of objects, that starts on `line`. */
+static void read_json_value(struct reader *r, struct text source, uint64_t line)
+{
+    struct json *root = NULL;
+    struct json_error why = {0};
+    if (json_parse_bounded(&root, source, LIMIT_JSON_NODES_BATCH_MAX, &why) != 0) {
+        fail(r, line + why.line - 1, why.message, JSON_FIX);
+        return;
+    }
+    bool is_array = json_is(root, JSON_ARRAY);
+    struct scan_value element = {.text = text_trim(source)};
+    struct scan_cursor cursor = is_array ? scan_cursor_of(element.text) : (struct scan_cursor){0};
+    const char *counted = source.data;
+    for (const struct json *row = is_array ? json_first(root) : root; row != NULL && !r->table->has_error;
+         row = json_next(row)) {
+        if (is_array) (void)scan_next_element(&cursor, &element);
+        line += count_line_breaks(counted, element.text.data);
+        counted = element.text.data;
+        if (!json_is(row, JSON_OBJECT)) {
+            fail(r, line, "the row is not an object", JSON_FIX);
+            break;
+        }
+        for (const struct json *field = json_first(row); field != NULL; field = json_next(field))
+            shape_put(r->table->shape, text_of(json_key(field)), KIND_UNKNOWN);
+        add_row(r, element.text, line);
+    }
+    json_free(root);
+}
+
+static void read_json(struct reader *r, struct text content)
+{
+    if (text_starts_with(content, "\xef\xbb\xbf")) content = text_slice(content.data + 3, content.length - 3);
+    bool has_lines = text_starts_with(text_trim(content), "{");
+    if (!has_lines) read_json_value(r, content, 1);
+    for (uint64_t line = 1; has_lines && !r->table->has_error; line++) {
+        struct text row;
+        has_lines = text_cut(content, '\n', &row, &content);
+        if (text_trim(row).length > 0) read_json_value(r, row, line);
+    }
+    if (r->table->rows.count == 0) r->table->shape = NULL;
+}
+
+/* ---- Files ---- */
+
+static bool open_file(const struct reader *r, struct text *content)
+{
+    const struct front *front = r->c->front;
+    const struct vpl_files *files = front->options->files;
+    struct name path = r->table->path;
+    const char *bundled = file_bundle_find(&front->options->bundle, path.text), *why = NULL;
+    uint32_t number;
+    *content = text_of(bundled);
+    if (bundled != NULL || front->options->bundle.is_omitted) return bundled != NULL;
+    if (files == NULL) {
+        fail(r, 0, "the deployment does not contain this file",
+             "deploy to a cluster with `perun apply`, or add the content to `files` in the pipeline's specification");
+        return false;
+    }
+    const struct vpl_file *file = files->open(files->self, front_file(front, path.at), path.text, &number, &why);
+    if (file == NULL) fail(r, 0, why, "the path is relative to the program's file");
+    if (file != NULL) *content = file->source;
+    return file != NULL;
+}
+
+static bool check_content(struct reader *r, struct text content)
+{
+    OWNED(text_builder) encoded = {0};
+    struct text row, rest = content;
+    for (uint64_t line = 1; rest.length > 0; line++) {
+        (void)text_cut(rest, '\n', &row, &rest);
+        if (text_is_utf8(row) && memchr(row.data, '\0', row.length) == NULL) continue;
+        fail(r, line, "the text is not valid UTF-8", "save the file with the UTF-8 encoding");
+        return false;
+    }
+    json_append_text(&encoded, r->table->path.text);
+    json_append_text(&encoded, content);
+    r->file_bytes += encoded.length;
+    if (r->file_bytes <= LIMIT_BUNDLE_BYTES_MAX) return true;
+    fail(r, 0,
+         front_format(r->c->front, "the program's files need %zu KiB, but the limit is %u KiB",
+                      (r->file_bytes + 1023) >> 10, LIMIT_BUNDLE_BYTES_MAX >> 10),
+         TOO_LARGE_FIX);
+    return false;
+}
+
+void check_table_files(struct checker *c)
+{
+    struct reader r = {.c = c};
+    for (uint32_t i = 0; i < c->ast->tables.count && r.file_bytes <= LIMIT_BUNDLE_BYTES_MAX; i++) {
+        struct table_decl *table = r.table = c->ast->tables.items[i];
+        struct text content;
+        if (table->has_error || !open_file(&r, &content) || !check_content(&r, content)) continue;
+        table->hash = text_hash(BYTES_HASH_SEED, content);
+        table->shape = shape_new(c, table->name.text);
+        (table->is_csv ? read_csv : read_json)(&r, content);
+        if (table->has_error) table->shape = NULL;
+    }
+}
+
+/* ---- Keys ---- */
+
+static bool check_key_column(struct checker *c, const struct table_decl *table, struct name key)
+{
+    struct text column, nested;
+    enum vpl_kind kind;
+    if (key.text.length == 0) return false;
+    (void)text_cut(key.text, '.', &column, &nested);
+    if (shape_get(table->shape, column, &kind)) return true;
+    struct suggest suggest = suggest_start(c->front, column);
+    check_suggest_keys(&suggest, &table->shape->fields);
+    const char *usage = front_format(c->front, "write `.lookup(%.*s, column: value)`", TEXT_ARGS(table->name.text));
+    report(c->front, E095, key.at, suggest_hint(c->front, &suggest, usage), "table file `%.*s` has no column `%.*s`",
+           TEXT_ARGS(table->path.text), TEXT_ARGS(column));
+    return false;
+}
+
+/* Appends the row's key as text. Returns false if a key field is missing or null. */
+static bool append_row_key(struct text_builder *out, struct text row, const struct arg_list *keys)
+{
+    for (uint32_t i = 0; i < keys->count; i++) {
+        struct scan_value value = {.kind = SCAN_OBJECT, .text = row};
+        struct text segment, path = keys->items[i].name.text;
+        double number;
+        while (path.length > 0) {
+            (void)text_cut(path, '.', &segment, &path);
+            if (value.kind != SCAN_OBJECT) return false;
+            value = scan_member(value.text, segment);
+        }
+        if (value.kind == SCAN_MISSING || value.kind == SCAN_NULL) return false;
+        bool is_float = value.kind == SCAN_NUMBER && memchr(value.text.data, '.', value.text.length) != NULL;
+        if (is_float && text_parse_f64(value.text, &number) == 0)
+            text_append_format(out, "%d %.17g\n", (int)value.kind, number);
+        else
+            text_append_format(out, "%d %.*s\n", (int)value.kind, TEXT_ARGS(value.text));
+    }
+    return true;
+}
+
+/* Warns about the first row that no event can match. */
+static void check_row_keys(struct checker *c, const struct op *lookup)
+{
+    const struct table_decl *table = lookup->table.file;
+    OWNED(map) seen = {0};
+    OWNED(text_builder) key = {0};
+    for (uint32_t i = 0; i < table->rows.count; i++) {
+        uint32_t *line = &table->lines.items[i];
+        text_builder_clear(&key);
+        if (!append_row_key(&key, table->rows.items[i], &lookup->args)) {
+            report(c->front, W043, lookup->step.source.at, "fill in the key or remove the row",
+                   "table file `%.*s`, line %u: the row has no key and is ignored", TEXT_ARGS(table->path.text), *line);
+            return;
+        }
+        const uint32_t *earlier = map_put(&seen, text_builder_view(&key), line);
+        if (earlier == NULL) continue;
+        report(c->front, W043, lookup->step.source.at, "remove one of the rows, or add another key to the lookup",
+               "table file `%.*s`, line %u: the row replaces the row on line %u, which has the same key",
+               TEXT_ARGS(table->path.text), *line, *earlier);
+        return;
+    }
+}
+
+void check_table_file_keys(struct checker *c, const struct op *lookup)
+{
+    struct table_decl *table = lookup->table.file;
+    for (uint32_t i = 0; i < lookup->args.count; i++)
+        if (!check_key_column(c, table, lookup->args.items[i].name)) return;
+    for (uint32_t i = 0; i < table->checked_keys.count; i++)
+        if (table->checked_keys.items[i] == lookup->table.id) return;
+    if (table->checked_keys.count == LIMIT_TABLE_FILE_INDEXES_MAX) {
+        report(c->front, E094, lookup->step.source.at,
+               front_format(c->front, "the limit is %u", LIMIT_TABLE_FILE_INDEXES_MAX),
+               "too many different sets of keys for this table");
+        return;
+    }
+    PUSH(c->front, &table->checked_keys, lookup->table.id);
+    check_row_keys(c, lookup);
+}

@@ -1,0 +1,96 @@
+/* Emits lookups and their tables. */
+#include "common/vpl/emit/emit.h"
+
+static uint32_t table_of(struct emitter *e, struct text name)
+{
+    for (uint32_t i = 0; i < e->tables.count; i++)
+        if (text_equal(e->tables.items[i].out->name, name)) return i;
+    struct table table = {.out = arena_zalloc(&e->program->arena, sizeof *table.out)};
+    *table.out = (struct program_table){.name = emit_text(e, name), .number = e->tables.count};
+    PUSH(e->front, &e->tables, table);
+    return e->tables.count - 1;
+}
+
+static uint32_t column_of(struct emitter *e, struct table *table, const struct text *segments, uint32_t count)
+{
+    uint32_t path = count == 0 ? PROGRAM_NONE : emit_path(e, segments, count);
+    for (uint32_t i = 0; i < table->columns.count; i++)
+        if (table->columns.items[i] == path) return i;
+    PUSH(e->front, &table->columns, path);
+    return table->columns.count - 1;
+}
+
+void emit_looked_up(struct emitter *e, const struct text *segments, uint32_t count, bool is_existence_test)
+{
+    struct path_set *reads = e->reads;
+    uint32_t table = table_of(e, segments[0]), column = PROGRAM_ROW_EXISTS;
+    e->reads = e->own_reads; /* The path is read from the table row, not from the current event. */
+    if (!is_existence_test) column = column_of(e, &e->tables.items[table], segments + 1, count - 1);
+    e->reads = reads;
+    emit_op(e, OP_LOOKED_UP, table, column, 1);
+}
+
+static void emit_rows(struct emitter *e, const struct table_decl *file, struct program_table *out)
+{
+    struct text *rows = emit_copy(e, file->rows.items, file->rows.count, sizeof *rows);
+    for (uint32_t i = 0; i < file->rows.count; i++) rows[i] = emit_text(e, rows[i]);
+    out->rows = rows;
+    out->rows_count = file->rows.count;
+    out->is_csv = file->is_csv;
+}
+
+/* Returns true for the first lookup with this id. */
+static bool add_id(struct emitter *e, struct table *table, uint64_t id)
+{
+    for (uint32_t i = 0; i < table->ids.count; i++)
+        if (table->ids.items[i] == id) return false;
+    PUSH(e->front, &table->ids, id);
+    return true;
+}
+
+struct program_operator emit_lookup(struct emitter *e, const struct op *op, uint32_t input)
+{
+    struct program_lookup *lookup = arena_zalloc(&e->program->arena, sizeof *lookup);
+    struct program_argument *fields = arena_zalloc(&e->program->arena, op->args.count * sizeof *fields);
+    struct program_argument *values = arena_zalloc(&e->program->arena, op->args.count * sizeof *values);
+    struct path_set *reads = e->reads;
+    for (uint32_t i = 0; i < op->args.count; i++) {
+        const struct arg *key = &op->args.items[i];
+        struct expr field = {.kind = EXPR_NAME, .at = key->name.at, .name = key->name.text, .resolved = RESOLVED_FIELD};
+        e->reads = e->own_reads;
+        fields[i] = emit_argument(e, key->is_key ? key->value : &field);
+        e->reads = reads;
+        values[i] = emit_argument(e, key->value);
+    }
+    uint32_t number = table_of(e, op->step.source.text);
+    struct table *table = &e->tables.items[number];
+    if (op->table.file != NULL && table->out->rows == NULL) emit_rows(e, op->table.file, table->out);
+    *lookup = (struct program_lookup){.table = table->out,
+                                      .kind = op->table.kind,
+                                      .id = op->table.id,
+                                      .input = op->table.file == NULL && add_id(e, table, op->table.id) ? input
+                                                                                                        : PROGRAM_NONE,
+                                      .fields = fields,
+                                      .values = values,
+                                      .fields_count = op->args.count};
+    return (struct program_operator){.kind = OPERATOR_LOOKUP,
+                                     .path = PROGRAM_NONE,
+                                     .predicate = PROGRAM_NONE,
+                                     .lookup = lookup,
+                                     .key_names = {.count = op->args.count,
+                                                   .partition_index = op->key.index,
+                                                   .topic_parts = emit_topic_parts(e, &op->key)}};
+}
+
+void emit_tables(struct emitter *e)
+{
+    const struct program_table **tables = arena_zalloc(&e->program->arena, (e->tables.count + 1) * sizeof *tables);
+    for (uint32_t i = 0; i < e->tables.count; i++) {
+        const struct table *table = &e->tables.items[i];
+        table->out->columns = emit_copy(e, table->columns.items, table->columns.count, sizeof *table->out->columns);
+        table->out->columns_count = table->columns.count;
+        tables[i] = table->out;
+    }
+    e->program->tables = tables;
+    e->program->tables_count = e->tables.count;
+}

@@ -1,0 +1,165 @@
+/* Finds the paths from sources to sinks. The weakest of the source, the sink and the program limits each path. */
+#include "common/vpl/program/guarantee.h"
+
+#include "common/base/mem.h"
+
+#define STEPS_MAX 4000000u /* Bounds the search, which is quadratic in the size of a generated program. */
+
+#define BEST_EFFORT(reason) ((struct guarantee){GUARANTEE_BEST_EFFORT, reason})
+#define AT_LEAST_ONCE(reason) ((struct guarantee){GUARANTEE_AT_LEAST_ONCE, reason})
+static const struct guarantee exact = {GUARANTEE_EXACTLY_ONCE, NULL},
+                              unknown = {GUARANTEE_UNKNOWN, "a connector is not known; pass --server or --connectors"};
+
+struct search {
+    const struct program *program;
+    struct guarantee_context context;
+    struct guarantee_paths *paths;
+    struct guarantee_path current; /* The sink whose sources are being collected. */
+    const struct program_sink **visited_for; /* For each stream, the last sink whose search has reached it. */
+    uint32_t *pending, pending_count; /* A stack of streams. */
+    uint32_t steps;
+    bool numbers_outputs;
+};
+
+/* ---- Finding the paths ---- */
+
+static void add_path(struct search *s, const struct program_from *source)
+{
+    struct guarantee_paths *paths = s->paths;
+    paths->is_truncated |= paths->count == GUARANTEE_PATHS_MAX;
+    if (paths->is_truncated) return;
+    s->current.source = source;
+    paths->items[paths->count++] = s->current;
+}
+
+static void add_sources_of_type(struct search *s, const struct program_type *type)
+{
+    for (uint32_t i = 0; type->has_from && !s->paths->is_truncated && i < type->feeds_count; i++) {
+        const struct program_input *input = &s->program->streams[type->feeds[i].stream].inputs[type->feeds[i].input];
+        if (input->kind == PROGRAM_INPUT_FROM) add_path(s, &input->from);
+    }
+}
+
+static void visit(struct search *s, const struct program_stream *stream)
+{
+    s->steps += stream->inputs_count;
+    for (uint32_t i = 0; i < stream->inputs_count && !program_is_table_input(stream, i); i++) {
+        const struct program_input *input = &stream->inputs[i];
+        switch (input->kind) {
+        case PROGRAM_INPUT_FROM: add_path(s, &input->from); break;
+        case PROGRAM_INPUT_TIMER: add_path(s, NULL); break;
+        case PROGRAM_INPUT_TYPE: add_sources_of_type(s, &s->program->types[input->type]); break;
+        case PROGRAM_INPUT_STREAM:
+            if (s->visited_for[input->stream] != s->current.sink) s->pending[s->pending_count++] = input->stream;
+            s->visited_for[input->stream] = s->current.sink;
+            break;
+        }
+    }
+}
+
+static void add_paths_to(struct search *s, const struct program_stream *stream, uint32_t position)
+{
+    s->paths->is_truncated |= s->steps > STEPS_MAX;
+    if (s->paths->is_truncated) return;
+    s->current = (struct guarantee_path){.stream = stream, .sink = &stream->operators[position].sink};
+    visit(s, stream);
+    while (s->pending_count > 0) visit(s, &s->program->streams[s->pending[--s->pending_count]]);
+}
+
+/* ---- Limits ---- */
+
+struct guarantee guarantee_of_source(const struct program_connector *connector, uint8_t delivery)
+{
+    if (connector_type_find(connector->kind) == NULL) return unknown;
+    if (!program_connector_has(connector, CONNECTOR_SOURCE))
+        return (struct guarantee){GUARANTEE_UNKNOWN, "the connector cannot be a source"};
+    if (program_connector_has(connector, CONNECTOR_LOG)) return exact;
+    if (delivery == 0) return BEST_EFFORT("the source uses qos: 0");
+    if (program_connector_has(connector, CONNECTOR_ACKS_EARLY))
+        return BEST_EFFORT("the source's client acknowledges inputs before they are processed");
+    return program_connector_has(connector, CONNECTOR_CLEAN_SESSION) ? BEST_EFFORT("the source uses clean: true")
+                                                                     : exact;
+}
+
+static struct guarantee guarantee_of_from(const struct program_connector *connector, const struct program_from *from)
+{
+    if (program_connector_has(connector, CONNECTOR_QOS) && (from->format.type->traits & CODEC_SENT_AT_MOST_ONCE))
+        return BEST_EFFORT("devices publish this format with QoS 0, so messages can be lost during a failover");
+    struct guarantee source = guarantee_of_source(connector, from->delivery);
+    /* MQTT 5, section 4.8.2, allows a broker to pass an unacknowledged QoS 1 message to another member. */
+    if (source.level == GUARANTEE_EXACTLY_ONCE && from->share.length > 0 && from->delivery == 1)
+        source.reason = "if the broker redelivers a shared message only to the same client";
+    return source;
+}
+
+static struct guarantee guarantee_of_sink(const struct program_connector *connector, uint8_t delivery)
+{
+    if (connector_type_find(connector->kind) == NULL) return unknown;
+    if (program_connector_has(connector, CONNECTOR_TABLES)) return exact;
+    if (program_connector_has(connector, CONNECTOR_DEDUPLICATES))
+        return (struct guarantee){GUARANTEE_EXACTLY_ONCE, "within the duplicate window of the stream"};
+    if (!program_connector_has(connector, CONNECTOR_QOS)) return AT_LEAST_ONCE("the sink repeats unconfirmed outputs");
+    if (delivery == 0) return BEST_EFFORT("the sink uses qos: 0");
+    if (delivery == 1) return AT_LEAST_ONCE("the sink uses qos: 1");
+    if (program_connector_has(connector, CONNECTOR_ACKS_EARLY))
+        return AT_LEAST_ONCE("the sink's client cannot continue a QoS 2 exchange after a crash");
+    if (program_connector_has(connector, CONNECTOR_CLEAN_SESSION)) return AT_LEAST_ONCE("the sink uses clean: true");
+    return exact;
+}
+
+static struct guarantee guarantee_of_local(const struct search *s, const struct program_connector *source)
+{
+    if (s->context.is_stateful || source == NULL) return BEST_EFFORT("perun run keeps no state across a restart");
+    if (program_connector_has(source, CONNECTOR_LOG))
+        return BEST_EFFORT("perun run keeps no position across a restart");
+    if (program_connector_param(source, TEXT("client_id")).length == 0)
+        return BEST_EFFORT("perun run resumes the source's session only if it has a client_id");
+    return AT_LEAST_ONCE("perun run processes unacknowledged inputs again after a restart");
+}
+
+static struct guarantee guarantee_of_program(const struct search *s, const struct program_connector *source)
+{
+    if (s->context.is_local) return guarantee_of_local(s, source);
+    if (s->context.is_stateful || s->numbers_outputs || source == NULL) return exact;
+    return program_connector_has(source, CONNECTOR_LOG)
+               ? AT_LEAST_ONCE("the program is stateless and resumes at its last commit")
+               : AT_LEAST_ONCE("the program is stateless and processes unacknowledged inputs again");
+}
+
+static struct guarantee guarantee_of_path(const struct search *s, const struct guarantee_path *path)
+{
+    const struct program_connector *all = s->program->connectors,
+                                   *source = path->source == NULL ? NULL : &all[path->source->connector];
+    const struct guarantee limits[] = {source == NULL ? exact : guarantee_of_from(source, path->source),
+                                       guarantee_of_sink(&all[path->sink->connector], path->sink->delivery),
+                                       guarantee_of_program(s, source)};
+    struct guarantee weakest = exact;
+    for (size_t i = 0; i < ARRAY_COUNT(limits); i++)
+        if (limits[i].level < weakest.level || weakest.reason == NULL) weakest = limits[i];
+    return weakest;
+}
+
+struct guarantee_paths *guarantee_find_paths(const struct program *program, struct guarantee_context context)
+{
+    context.is_local |= program_has_sink_with(program, CONNECTOR_LOCAL);
+    struct search s = {.program = program,
+                       .context = context,
+                       .numbers_outputs = program_numbers_outputs(program),
+                       .paths = mem_zalloc(sizeof *s.paths),
+                       .visited_for = mem_zalloc_array(program->streams_count + 1, sizeof *s.visited_for),
+                       .pending = mem_zalloc_array(program->streams_count + 1, sizeof *s.pending)};
+    for (uint32_t i = 0; i < program->streams_count; i++)
+        for (uint32_t k = 0; k < program->streams[i].operators_count; k++)
+            if (program->streams[i].operators[k].kind == OPERATOR_TO) add_paths_to(&s, &program->streams[i], k);
+    for (uint32_t i = 0; i < s.paths->count; i++)
+        s.paths->items[i].guarantee = guarantee_of_path(&s, &s.paths->items[i]);
+    free((void *)s.visited_for);
+    free(s.pending);
+    return s.paths;
+}
+
+const char *guarantee_name(enum guarantee_level level)
+{
+    static const char *const names[] = {"unknown", "best effort", "at least once", "exactly once"};
+    return names[level];
+}

@@ -1,0 +1,43 @@
+/* Derives delivery guarantees from a program and the capabilities of its connectors. A guarantee is a lower bound that
+ * holds through a worker crash, under the assumptions in docs/concepts/guarantees.md. */
+#pragma once
+
+#include "common/vpl/program/program.h"
+
+enum guarantee_level { /* From weakest to strongest. */
+                       GUARANTEE_UNKNOWN,
+                       GUARANTEE_BEST_EFFORT, /* Results can be lost, and they can be duplicated. */
+                       GUARANTEE_AT_LEAST_ONCE,
+                       GUARANTEE_EXACTLY_ONCE
+};
+
+struct guarantee {
+    enum guarantee_level level;
+    const char *reason; /* Static. Explains the limit, or gives a condition for exactly once. May be NULL. */
+};
+
+struct guarantee_path { /* Borrows from the program. */
+    const struct program_from *source; /* NULL for a timer. */
+    const struct program_stream *stream; /* The stream that contains the sink. */
+    const struct program_sink *sink;
+    struct guarantee guarantee;
+};
+
+#define GUARANTEE_PATHS_MAX 1000u
+struct guarantee_paths {
+    struct guarantee_path items[GUARANTEE_PATHS_MAX];
+    uint32_t count;
+    bool is_truncated;
+};
+
+struct guarantee_context {
+    bool is_stateful; /* The engine has state for this program. */
+    bool is_local; /* The program is meant for `perun run`. */
+};
+
+/* Lists the paths from each source to each .to, in the order of the sinks. Rows of lookup tables and injected events
+ * start no path. The caller frees the result with free(). */
+struct guarantee_paths *guarantee_find_paths(const struct program *program, struct guarantee_context context);
+/* Returns the best guarantee that a source allows. `delivery` is its `qos` argument. */
+struct guarantee guarantee_of_source(const struct program_connector *connector, uint8_t delivery);
+const char *guarantee_name(enum guarantee_level level);

@@ -1,0 +1,108 @@
+/* The compilation context (struct front) and the diagnostic reporting that all compiler passes share. */
+#pragma once
+
+#include "common/base/arena.h"
+#include "common/base/diag.h"
+#include "common/base/limits.h"
+#include "common/base/nearest.h"
+#include "common/base/text.h"
+#include "common/vpl/program/program.h"
+
+struct position { /* A source position. Lines and columns start at 1, and columns count code points. */
+    uint32_t line;
+    uint32_t column;
+    uint32_t origin; /* 1 + an index into front.origins, or 0 if the text does not come from a loop or import. */
+};
+
+struct origin { /* The origin of expanded text: one iteration of a declaration loop, or an imported file. */
+    uint32_t outer; /* Origin of the enclosing loop or `import`, encoded like position.origin. */
+    uint32_t file; /* Number of the file that contains the text, as assigned by vpl_files. */
+    uint32_t loops, imports; /* Nesting depth of loops and of imports. */
+    struct text name; /* Name of the loop variable or the imported file. */
+    uint64_t value;
+    bool is_file;
+};
+
+struct source_mapping { /* A source map entry. Byte `from` of the expanded source was written at position `at`. */
+    uint32_t from;
+    struct position at;
+};
+
+/* A growable array in front.arena. Append with PUSH. The capacity is derived from the count. */
+#define LIST_OF(type) \
+    struct { \
+        type *items; \
+        uint32_t count; \
+    }
+
+enum code {
+#define X(code, severity, hint) code,
+#include "common/vpl/syntax/diagnostics.def"
+#undef X
+    CODE_COUNT
+};
+
+struct finding { /* A diagnostic that is buffered until report_finish(). */
+    enum code code;
+    struct position at;
+    const char *message;
+    const char *hint;
+};
+
+/* The state that all passes of the compiler front end share during one vpl_compile() call. */
+struct front {
+    struct arena arena; /* Holds the tokens, the AST and temporary tables. Freed after compilation. */
+    struct text source; /* The program text. expand_source() replaces it with the expanded text. */
+    LIST_OF(struct source_mapping) source_map; /* Sorted by offset. Empty if nothing was expanded. */
+    LIST_OF(struct origin) origins;
+    LIST_OF(uint32_t) imported; /* Numbers of the files imported so far. Each file is imported once. */
+    const struct vpl_options *options;
+    /* Sorted by position. When the array is full, errors take priority over warnings, and earlier positions over later
+     * ones. */
+    struct finding findings[LIMIT_VPL_DIAGNOSTICS_MAX];
+    uint32_t findings_count;
+    uint32_t errors; /* Total number of errors, including those dropped from `findings`. */
+    uint32_t dropped;
+    uint32_t suggest_work; /* Work spent on name suggestions, limited by WORK_MAX in report.c. */
+};
+
+/* Reports a diagnostic. A NULL `hint` selects the default from diagnostics.def. The hint must stay valid until
+ * report_finish(). A diagnostic that recurs in several iterations of a declaration loop is reported once. The total
+ * time is linear in the number of calls. */
+void report(struct front *front, enum code code, struct position at, const char *hint, const char *format, ...)
+    PRINTF_LIKE(5, 6);
+
+uint32_t front_file(const struct front *front, struct position at);
+/* Describes `at` for a diagnostic located at `from`. Returns "line 3", or "line 3 of lib.vpl" if the files differ. */
+const char *front_line(struct front *front, struct position at, struct position from);
+
+/* Adds the buffered diagnostics to `why` in position order. `written` is the source before expansion. */
+void report_finish(struct front *front, struct text written, struct diag_list *why);
+
+#define PUSH(front, list, value) \
+    ((list)->items = front_grow((front), (list)->items, (list)->count, sizeof *(list)->items), \
+     (list)->items[(list)->count++] = (value))
+void *front_grow(struct front *front, void *items, uint32_t count, size_t size_bytes);
+/* Returns a formatted, NUL-terminated string allocated in front->arena. */
+const char *front_format(struct front *front, const char *format, ...) PRINTF_LIKE(2, 3);
+
+/* ---- "Did you mean" suggestions ---- */
+
+/* A search for the most similar name. It finds nothing once the compilation has used up its work budget for
+ * suggestions. */
+struct suggest {
+    struct front *front;
+    struct nearest nearest;
+    bool is_over_budget;
+};
+
+enum foreign_name_context { FOREIGN_OPERATOR, FOREIGN_AGGREGATE, FOREIGN_FUNCTION, FOREIGN_PARAMETER, FOREIGN_WORD };
+
+/* Returns a hint with the VPL equivalent of a name from another language, or NULL. */
+const char *suggest_equivalent(enum foreign_name_context where, struct text word);
+
+struct suggest suggest_start(struct front *front, struct text wanted);
+void suggest_offer(struct suggest *suggest, struct text candidate);
+#define SUGGESTION_PREFIX "did you mean `"
+/* Returns "did you mean `X`?", or `otherwise` if no candidate is similar enough. */
+const char *suggest_hint(struct front *front, const struct suggest *suggest, const char *otherwise);

@@ -1,0 +1,203 @@
+/* Applies claims, declines and listings of state copies, and starts and ends the wait for state. */
+#include "common/base/mem.h"
+#include "coordinator/control/apply/machine.h"
+
+/* ---- Reports ---- */
+
+void copies_reported(struct change *change, struct instance *instance, const struct worker *worker,
+                     const struct command_report *report)
+{
+    bool is_processing = report->state == RUN_STARTING && report->claim == RUN_CLAIM_PROCESSING;
+    bool is_running = report->state == RUN_RUNNING || is_processing;
+    bool is_stateful = report->is_stateful || report->has_state;
+    if (!is_running && report->claim != RUN_CLAIM_READY) return;
+    if (is_stateful && copies_may_claim(instance, worker, report->epoch)) {
+        standby_end(change, instance, NULL, false);
+        holders_name_primary(change, instance, worker, report->epoch);
+    }
+    if (instance_desired_epoch(instance, worker) != report->epoch) return;
+    instance->is_stateful = is_stateful;
+    instance->has_state &= is_stateful;
+    if (!is_stateful) standby_end(change, instance, NULL, false);
+    instance->copies.lacks_share = false;
+    mem_free_at(&instance->copies.damage);
+    if (!is_stateful && (instance->copies.holders.count > 0 || copies_are_needed(instance)))
+        holders_release_all(change, instance, report->epoch);
+    if (is_running && copy_role_is(&instance->copies.primary, worker->id)) {
+        /* An update may have changed whether the state is on disk, and has made the worker's older copies stale. */
+        (void)holders_add(instance, worker);
+        instance->copies.primary.epoch = report->epoch;
+        if (is_processing) instance->processing_epoch = report->epoch;
+    }
+    standby_update_wanted(change->c, instance);
+}
+
+static void fail_unplaced(struct change *change, struct instance *instance, const char *why)
+{
+    rollout_postpone(change, instance);
+    instance_unplace(change, instance, INSTANCE_DEPLOYING, why);
+    instance_set_status(change, instance, INSTANCE_FAILED, why);
+}
+
+void copies_declined(struct change *change, struct instance *instance, const struct worker *worker,
+                     const struct command_report *report)
+{
+    const char *why = report->error != NULL ? report->error : "the worker has no in-sync copy of the state";
+    bool is_primary = copy_role_is(&instance->copies.primary, worker->id);
+    instance->copies.lacks_share = report->claim == RUN_CLAIM_NO_SHARE;
+    holders_forget_listings(instance);
+    if (rescale_declined(change, instance, report)) return;
+    if (is_primary && report->claim == RUN_CLAIM_NOT_IN_SYNC) {
+        history_add_instance(change, HISTORY_STANDBY_FAILED, instance, why);
+        holders_revert_promotion(instance);
+        fail_unplaced(change, instance, why);
+    } else if (is_primary && report->claim == RUN_CLAIM_UNREADABLE) {
+        history_add_error(change, HISTORY_PLACEMENT_FAILED, instance, why);
+        holders_note_unreadable(instance, worker, report->epoch, why);
+        fail_unplaced(change, instance, why);
+    } else if (is_primary && !instance->copies.lacks_share) {
+        history_add_error(change, HISTORY_PLACEMENT_FAILED, instance, why);
+        mem_replace(&instance->copies.damage, why);
+        holders_demote(change, instance, worker->id);
+        fail_unplaced(change, instance, why);
+    } else if (worker == instance->target.worker && instance->standby.is_in_sync) {
+        standby_force_takeover(change, instance, NULL);
+    } else if (copies_are_unreachable(change->c, instance)) {
+        fail_unplaced(change, instance, why);
+    } else {
+        instance_abort(change, instance, why, true);
+    }
+}
+
+/* ---- Listings ---- */
+
+static void record_listing(struct change *change, struct instance *instance, const struct worker *worker,
+                           const struct command_listing *item)
+{
+    const struct copies *copies = &instance->copies;
+    struct holder *holder = holders_add(instance, worker);
+    struct run_copy copy = {.held_epoch = item->held_epoch,
+                            .generation = item->generation,
+                            .epoch = item->epoch,
+                            .is_intact = item->is_intact};
+    if (item->obstacle != NULL) {
+        *holder = (struct holder){
+            .worker = holder->worker, .is_on_disk = true, .is_listed = true, .obstacle = mem_strdup(item->obstacle)};
+        return;
+    }
+    if (item->epoch == 0) {
+        holders_remove(change, instance, holder);
+        return;
+    }
+    *holder = (struct holder){.worker = holder->worker,
+                              .is_on_disk = item->is_on_disk,
+                              .is_listed = true,
+                              .held_epoch = item->held_epoch,
+                              .epoch = item->epoch,
+                              .index = item->index,
+                              .generation = item->generation,
+                              .replicas = item->replicas,
+                              .is_intact = item->is_intact};
+    const struct copy_role *roles[] = {&copies->primary, &copies->standby};
+    for (size_t i = 0; i < ARRAY_COUNT(roles); i++)
+        if (copy_role_is(roles[i], worker->id) && !copies_role_accepts(instance, roles[i], &copy))
+            holders_demote(change, instance, worker->id);
+}
+
+int apply_copies_listed(struct change *change, const struct command_copies_listed *cmd)
+{
+    const struct worker *worker = control_connected_worker(change->c, cmd->worker_id);
+    if (worker == NULL || worker->session != cmd->session) return ERR_STALE;
+    for (uint32_t i = 0; i < cmd->copies.count; i++) {
+        const struct command_listing *item = &cmd->copies.items[i];
+        struct instance *instance = control_instance(change->c, item->pipeline_id);
+        if (instance == NULL || instance->last_epoch != item->after_epoch || !copies_may_list(instance, worker))
+            continue;
+        if (item->copy_id == NULL || restored_adopt_id(change, instance, item->copy_id))
+            record_listing(change, instance, worker, item);
+    }
+    return 0;
+}
+
+/* ---- Waiting ---- */
+
+static void reset(struct change *change, struct instance *instance, const struct copies_wait *wait)
+{
+    OWNED(text_builder) why = {0};
+    if (wait->unreadable != NULL)
+        copies_wait_describe_obstacle(wait, &why);
+    else if (wait->missing > 0)
+        text_append_format(&why, "workers that may have the state did not return (%s)",
+                           text_builder_cstr(&wait->names));
+    else if (instance->copies.damage != NULL)
+        text_append_cstr(&why, instance->copies.damage);
+    else
+        text_append_cstr(&why, "no worker has a copy of the state that is known to be complete");
+    if (wait->unreadable != NULL) text_append_cstr(&why, "; the file is kept as ID.journal.aside-N");
+    const struct holder *best = holders_reset(change, instance);
+    if (best == NULL)
+        text_append_cstr(&why, "; the pipeline restarts with empty state");
+    else
+        text_append_format(&why, "; the pipeline continues from the copy on %s, which may lack the latest inputs",
+                           best->worker);
+    instance->states_lost++;
+    health_count(instance, CONDITION_STATE_LOST, 1, text_builder_cstr(&why), change->cmd->at_ms);
+    instance->has_state &= best != NULL;
+    history_add_instance(change, HISTORY_STATE_LOST, instance, text_builder_cstr(&why));
+}
+
+/* Each successor reports the loss when it starts without these shares. */
+static void abandon_shares(struct change *change, const struct instance *instance)
+{
+    uint32_t at = 0;
+    for (struct instance *old; (old = instance_next_predecessor(instance, &at)) != NULL;)
+        while (old->reshard == RESHARD_PREDECESSOR && copies_are_unreachable(change->c, old) &&
+               old->copies.holders.count > 0)
+            holders_remove(change, old, old->copies.holders.items);
+    rescale_abandon_holders(change->c, instance);
+}
+
+void copies_end_wait(struct change *change, struct instance *instance)
+{
+    OWNED(copies_wait) wait = copies_wait_of(change->c, instance);
+    const struct holder *restored = copies_restored_primary(change->c, instance);
+    if (restored != NULL)
+        holders_continue_from(instance, restored);
+    else if (copies_are_unreachable(change->c, instance))
+        reset(change, instance, &wait);
+    else if (wait.is_needed)
+        abandon_shares(change, instance);
+    instance->retry_at_ms = 0;
+    rollout_postpone(change, instance);
+    instance_unplace(change, instance, INSTANCE_DEPLOYING, "the wait for the pipeline's state ended");
+    restored_finish(change, instance);
+}
+
+/* A lost primary keeps its assignment, so that the same process continues without a restart if it reconnects. */
+static void keep_waiting(struct change *change, struct instance *instance, const struct copies_wait *wait)
+{
+    OWNED(text_builder) why = {0};
+    const struct worker *worker = instance->current.worker;
+    bool may_resume = worker != NULL && worker_is_lost(worker) && copy_role_is(&instance->copies.primary, worker->id);
+    copies_wait_describe(wait, &why);
+    if (instance->status != INSTANCE_WAITING_FOR_STATE) {
+        history_add_instance(change, HISTORY_PLACEMENT_WAITING, instance, text_builder_cstr(&why));
+        if (!may_resume) fail_unplaced(change, instance, text_builder_cstr(&why));
+    }
+    instance_set_status(change, instance, INSTANCE_WAITING_FOR_STATE, text_builder_cstr(&why));
+}
+
+int apply_state_awaited(struct change *change, const struct command_state_awaited *cmd)
+{
+    for (uint32_t i = 0; i < cmd->waits.count; i++) {
+        const struct command_wait *item = &cmd->waits.items[i];
+        struct instance *instance = control_instance(change->c, item->pipeline_id);
+        if (instance == NULL || instance->last_epoch != item->after_epoch || !instance_needs_worker(instance)) continue;
+        OWNED(copies_wait) wait = copies_wait_of(change->c, instance);
+        if (wait.is_needed && !item->is_expired && !copies_wait_is_over(&wait))
+            keep_waiting(change, instance, &wait);
+        else if (wait.is_needed || instance->status == INSTANCE_WAITING_FOR_STATE)
+            copies_end_wait(change, instance);
+    }
+    return 0;
+}

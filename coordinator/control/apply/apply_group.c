@@ -1,0 +1,353 @@
+/* Applies pipeline group commands. A command is fully validated before the state changes. Instances are matched by
+ * pipeline name and replica number, so unchanged instances keep running. */
+#include <stdlib.h>
+
+#include "common/base/mem.h"
+#include "coordinator/control/state/instance_index.h"
+#include "coordinator/control/apply/machine.h"
+#include "coordinator/control/state/snapshot_fields.h"
+
+struct put { /* Context for applying one GROUP_PUT. */
+    struct change *change;
+    const struct command_group_put *cmd;
+    struct spec *spec; /* Owned until it is moved into the group. */
+    struct text_list *connectors; /* Connector names per pipeline. Owned until they are moved into the group. */
+    struct group *group; /* NULL until a new group has been created. */
+    struct map existing; /* Maps "pipeline#replica" to the instance of the previous version. */
+};
+
+static void add_event(struct change *change, enum history_kind kind, const struct group *group)
+{
+    struct text_builder detail = {0};
+    struct json_writer w = json_writer_of(&detail);
+    json_begin_object(&w);
+    json_field_cstr(&w, "group_id", group->id);
+    json_field_u64(&w, "version", group->version);
+    json_field_u64(&w, "pipelines", group->instances.count);
+    json_end_object(&w);
+    history_add(change, kind, SUBJECT_GROUP, group->name, "", text_builder_cstr(&detail));
+    text_builder_free(&detail);
+}
+
+/* ---- Validation ---- */
+
+/* Reads the spec from the JSON tree of a decoded command. A command built in memory has no tree, so its spec string is
+ * parsed instead. */
+static int parse_spec(struct put *put)
+{
+    struct json *parsed = NULL;
+    const struct json *body = json_get(json_get(put->change->cmd->tree, "data"), "spec");
+    if (body == NULL) {
+        if (json_parse_trusted(&parsed, text_of(put->cmd->spec)) != 0) return ERR_INVALID;
+        body = parsed;
+    }
+    int rc = spec_read_stored(&put->spec, body);
+    json_free(parsed);
+    return rc == 0 ? 0 : ERR_INVALID;
+}
+
+static int check_identity(struct put *put)
+{
+    struct control *c = put->change->c;
+    const struct command_group_put *cmd = put->cmd;
+    if (cmd->version == 1) {
+        if (control_group(c, put->spec->name) != NULL || control_group(c, cmd->id) != NULL) return ERR_EXISTS;
+        return is_at_limit(c->groups.count, cmd->groups_max) ? ERR_FULL : 0;
+    }
+    put->group = map_get_cstr(&c->groups, cmd->id);
+    if (put->group == NULL) return ERR_NOT_FOUND;
+    if (strcmp(put->group->name, put->spec->name) != 0) return ERR_INVALID;
+    return put->group->last_version + 1 == cmd->version ? 0 : ERR_STALE;
+}
+
+static int copy_uses(const struct control *c, const struct text_list *from, struct text_list *to)
+{
+    to->items = mem_zalloc_array(from->count, sizeof *to->items);
+    for (uint32_t i = 0; i < from->count; i++) {
+        if (control_connector(c, from->items[i]) == NULL) return ERR_CONFLICT;
+        to->items[to->count++] = mem_strdup(from->items[i]);
+    }
+    return 0;
+}
+
+/* Checks that all referenced connectors exist. `uses` is in spec order and may omit pipelines. */
+static int check_connectors(struct put *put)
+{
+    const struct control *c = put->change->c;
+    uint32_t at = 0, count = put->spec->pipelines.count;
+    put->connectors = mem_zalloc_array(count, sizeof *put->connectors);
+    for (uint32_t i = 0; i < count && at < put->cmd->uses.count; i++) {
+        const struct command_use *use = &put->cmd->uses.items[at];
+        if (use->pipeline == NULL) return ERR_INVALID;
+        if (strcmp(use->pipeline, put->spec->pipelines.items[i].name) != 0) continue;
+        int rc = copy_uses(c, &use->connectors, &put->connectors[i]);
+        if (rc != 0) return rc;
+        at++;
+    }
+    if (at < put->cmd->uses.count) return ERR_INVALID;
+    const char *dead_letter = put->spec->dead_letter_connector;
+    return dead_letter != NULL && control_connector(c, dead_letter) == NULL ? ERR_CONFLICT : 0;
+}
+
+static int check_placement(const struct put *put, const struct command_placement *placement,
+                           const struct spec_pipeline *pipeline, uint32_t position, struct map *ids)
+{
+    if (placement->pipeline == NULL || strcmp(placement->pipeline, pipeline->name) != 0) return ERR_INVALID;
+    if (pipeline->shards.count == 0 && placement->replica != position) return ERR_INVALID;
+    if (instance_index_find(&put->existing, pipeline, position) != NULL) return 0;
+    if (placement->pipeline_id == NULL || control_instance(put->change->c, placement->pipeline_id) != NULL)
+        return ERR_INVALID;
+    return map_put_cstr(ids, placement->pipeline_id, ids) == NULL ? 0 : ERR_INVALID;
+}
+
+/* Checks that there is one placement per instance, in spec order, and that new instance ids are unique. */
+static int check_placements(const struct put *put)
+{
+    struct map ids = {0};
+    uint32_t at = 0;
+    int rc = put->cmd->placements.count == spec_instances(put->spec) ? 0 : ERR_INVALID;
+    for (uint32_t i = 0; rc == 0 && i < put->spec->pipelines.count; i++) {
+        const struct spec_pipeline *pipeline = &put->spec->pipelines.items[i];
+        for (uint32_t k = 0; rc == 0 && k < spec_pipeline_instances(pipeline); k++)
+            rc = check_placement(put, &put->cmd->placements.items[at++], pipeline, k, &ids);
+    }
+    map_free(&ids);
+    return rc;
+}
+
+static int check(struct put *put)
+{
+    if (put->cmd->id == NULL || put->cmd->spec == NULL || put->cmd->version == 0) return ERR_INVALID;
+    int rc = parse_spec(put);
+    if (rc == 0) rc = check_identity(put);
+    if (rc == 0) rc = check_connectors(put);
+    if (rc != 0) return rc;
+    if (put->group != NULL && group_reshard_conflict(put->group, put->spec) != NULL) return ERR_CONFLICT;
+    instance_index_build(&put->existing, put->group);
+    return check_placements(put);
+}
+
+/* ---- Execution ---- */
+
+static void create_group(struct put *put)
+{
+    struct control *c = put->change->c;
+    struct group *group = mem_zalloc(sizeof *group);
+    group->id = mem_strdup(put->cmd->id);
+    group->name = mem_strdup(put->spec->name);
+    group->has_keyed_replicas = c->format < CONTROL_FORMAT_RESHARDS;
+    group->created_at_ms = put->change->cmd->at_ms;
+    map_put_cstr(&c->groups, group->id, group);
+    map_put_cstr(&c->groups_by_name, group->name, group);
+    put->group = group;
+}
+
+/* Evicts the oldest version other than the rollback target. */
+static void evict_version(struct group *group)
+{
+    bool is_base = group->base != NULL && group->versions.items[0].version == group->base->version;
+    struct group_version *oldest = &group->versions.items[is_base];
+    fields_free(group_version_fields(), oldest);
+    memmove(oldest, oldest + 1, (size_t)(--group->versions.count - is_base) * sizeof *oldest);
+}
+
+/* Stores the outlines of the new version, and frees those of versions that a failed rollout cannot return to. */
+static void store_outlines(struct group *group, struct text_list *to, const struct text_list *from)
+{
+    for (uint32_t i = 0; i < group->versions.count; i++) {
+        struct group_version *old = &group->versions.items[i];
+        bool is_base = group->base != NULL && old->version == group->base->version;
+        if (!is_base && old->version != group->version) text_list_free(&old->outlines);
+    }
+    to->items = mem_zalloc_array(from->count, sizeof *to->items);
+    for (uint32_t i = 0; i < from->count; i++) to->items[to->count++] = mem_strdup(from->items[i]);
+}
+
+static void add_version(struct put *put)
+{
+    struct group *group = put->group;
+    const struct command *cmd = put->change->cmd;
+    for (uint32_t i = 0; i < group->versions.count; i++)
+        if (group->versions.items[i].state == VERSION_ACTIVE) group->versions.items[i].state = VERSION_SUPERSEDED;
+    while (group->versions.count >= put->change->c->retention.versions) evict_version(group);
+    group->versions.items =
+        mem_realloc_array(group->versions.items, group->versions.count + 1, sizeof *group->versions.items);
+    struct group_version *version = &group->versions.items[group->versions.count++];
+    *version = (struct group_version){.version = put->cmd->version, .action = put->cmd->action, .at_ms = cmd->at_ms};
+    version->actor = mem_strdup(cmd->actor == NULL ? "system" : cmd->actor);
+    mem_replace(&version->request_id, cmd->request_id);
+    version->spec = mem_strdup(put->cmd->spec); /* Already in normal form. */
+    store_outlines(group, &version->outlines, &put->cmd->outlines);
+}
+
+static void take_spec(struct put *put)
+{
+    struct group *group = put->group;
+    if (group->spec != NULL) rollout_take_base(group);
+    group->spec = put->spec;
+    group->connectors = put->connectors;
+    put->spec = NULL;
+    put->connectors = NULL;
+    group->version = put->cmd->version;
+    group->last_version = put->cmd->version;
+    group->updated_at_ms = put->change->cmd->at_ms;
+    mem_replace(&group->diagnostics, put->cmd->diagnostics);
+}
+
+/* Handles the instances that are not in the new spec. They keep running until the rollout completes. */
+static void add_leaving(struct put *put)
+{
+    struct group *group = put->group;
+    MAP_EACH (entry, &put->existing) {
+        struct instance *instance = entry->value;
+        if (instance->program == NULL) { /* The instance was never started, so remove it now. */
+            instance_remove(put->change, instance, "no longer part of its group");
+            continue;
+        }
+        instance->pipeline = UINT32_MAX;
+        group->instances.items[group->instances.count++] = instance;
+    }
+}
+
+static struct instance *make_instance(struct put *put, uint32_t pipeline, uint32_t position,
+                                      const struct command_placement *placement)
+{
+    struct instance *instance =
+        instance_new(put->change, put->group, pipeline, placement->replica, placement->pipeline_id);
+    OWNED(text_builder) name = {0};
+    const struct spec_pipeline *spec = &put->group->spec->pipelines.items[pipeline];
+    if (!put->group->has_keyed_replicas || spec->shards.count > 0)
+        mem_replace(&instance->shard, instance_shard_name(spec, position, &name));
+    struct worker *worker = control_worker(put->change->c, placement->worker_id);
+    if (put->cmd->version > 1)
+        instance->roll = ROLL_WAITING;
+    else if (worker != NULL && worker_is_ready(worker) && worker_has_capacity(worker))
+        instance_assign(put->change, instance, worker, MOVE_DEPLOY, NULL);
+    return instance;
+}
+
+/* Finds or creates each instance of the new spec, in spec order. */
+static void match_instances(struct put *put)
+{
+    struct group *group = put->group;
+    uint32_t at = 0;
+    free(group->instances.items);
+    group->instances.items =
+        mem_zalloc_array(put->cmd->placements.count + put->existing.count, sizeof *group->instances.items);
+    for (uint32_t i = 0; i < group->spec->pipelines.count; i++) {
+        const struct spec_pipeline *pipeline = &group->spec->pipelines.items[i];
+        for (uint32_t k = 0; k < spec_pipeline_instances(pipeline); k++, at++) {
+            struct instance *instance = instance_index_take(&put->existing, pipeline, k);
+            if (instance == NULL) instance = make_instance(put, i, k, &put->cmd->placements.items[at]);
+            instance->pipeline = i;
+            instance_rename(instance);
+            mem_replace(&instance->preferred_worker,
+                        instance->roll == ROLL_WAITING ? put->cmd->placements.items[at].worker_id : NULL);
+            group->instances.items[at] = instance;
+            group->instances.count = at + 1;
+        }
+    }
+    add_leaving(put);
+    for (uint32_t i = 0; put->cmd->version > 1 && i < at; i++)
+        if (group->instances.items[i]->last_epoch == 0) reshard_add(group->instances.items[i]);
+}
+
+static enum history_kind kind_of(const struct put *put, bool is_update)
+{
+    if (put->cmd->action == VERSION_ROLLBACK) return HISTORY_GROUP_ROLLED_BACK;
+    return is_update ? HISTORY_GROUP_UPDATED : HISTORY_GROUP_CREATED;
+}
+
+static void execute(struct put *put)
+{
+    bool is_update = put->group != NULL;
+    if (is_update)
+        rollout_pin_changed(put->group, put->spec, put->connectors);
+    else
+        create_group(put);
+    add_version(put);
+    take_spec(put);
+    put->group->instances.count = put->cmd->placements.count;
+    add_event(put->change, kind_of(put, is_update), put->group);
+    match_instances(put);
+    shard_history_update(put->change, put->group);
+    if (is_update) rollout_begin(put->change, put->group);
+    reshard_advance(put->change, put->group);
+}
+
+int apply_group_put(struct change *change, const struct command_group_put *cmd)
+{
+    struct put put = {.change = change, .cmd = cmd};
+    int rc = check(&put);
+    if (rc == 0) execute(&put);
+    if (put.spec != NULL) uses_free(put.connectors, put.spec->pipelines.count);
+    spec_free(put.spec);
+    map_free(&put.existing);
+    return rc;
+}
+
+int apply_group_deleted(struct change *change, const struct command_group_deleted *cmd)
+{
+    struct control *c = change->c;
+    struct group *group = cmd->id == NULL ? NULL : map_get_cstr(&c->groups, cmd->id);
+    if (group == NULL) return ERR_NOT_FOUND;
+    if (cmd->version != 0 && cmd->version != group->version) return ERR_STALE;
+    add_event(change, HISTORY_GROUP_DELETED, group);
+    for (uint32_t i = 0; i < group->instances.count; i++)
+        instance_remove(change, group->instances.items[i], "its group was deleted");
+    map_remove_cstr(&c->groups_by_name, group->name);
+    map_remove_cstr(&c->groups, group->id);
+    group_free(group);
+    return 0;
+}
+
+/* ---- Pausing and resetting ---- */
+
+int apply_group_paused(struct change *change, const struct command_group_paused *cmd)
+{
+    struct group *group = cmd->id == NULL ? NULL : map_get_cstr(&change->c->groups, cmd->id);
+    if (group == NULL) return ERR_NOT_FOUND;
+    if (cmd->is_paused == (group->paused_at_ms != 0)) return 0;
+    group->paused_at_ms = cmd->is_paused ? change->cmd->at_ms : 0;
+    add_event(change, cmd->is_paused ? HISTORY_GROUP_PAUSED : HISTORY_GROUP_RESUMED, group);
+    group_mark_desired_changed(change, group);
+    if (!cmd->is_paused && group->rollout.state != ROLLOUT_ROLLING) rescale_advance(change, group);
+    return 0;
+}
+
+static bool is_selected(const struct instance *instance, const struct command_state_reset *cmd)
+{
+    return (cmd->pipeline == NULL || strcmp(instance_spec(instance)->name, cmd->pipeline) == 0) &&
+           !instance_is_draining(instance);
+}
+
+/* An aborted move or update would continue at an old epoch, and a successor would import state again. */
+static bool can_reset(const struct instance *instance)
+{
+    return instance->target.worker == NULL && instance->current.program == NULL &&
+           instance->group->rollout.state != ROLLOUT_ROLLING && instance->reshard == RESHARD_NONE &&
+           !rescale_is_switching(instance);
+}
+
+/* The next epoch starts from the current copy as usual, so pending outputs and acknowledgements stay exact. */
+static void reset_state(struct change *change, struct instance *instance)
+{
+    instance->cleared_before = instance->last_epoch + 1;
+    instance->has_state = false;
+    history_add_instance(change, HISTORY_STATE_RESET, instance, "");
+    if (instance->status == INSTANCE_WAITING_FOR_STATE)
+        copies_end_wait(change, instance);
+    else
+        instance_reassign(change, instance, NULL);
+}
+
+int apply_state_reset(struct change *change, const struct command_state_reset *cmd)
+{
+    const struct group *group = cmd->id == NULL ? NULL : map_get_cstr(&change->c->groups, cmd->id);
+    if (group == NULL) return ERR_NOT_FOUND;
+    for (uint32_t i = 0; i < group->instances.count; i++)
+        if (is_selected(group->instances.items[i], cmd) && !can_reset(group->instances.items[i])) return ERR_BUSY;
+    for (uint32_t i = 0; i < group->instances.count; i++)
+        if (is_selected(group->instances.items[i], cmd)) reset_state(change, group->instances.items[i]);
+    return 0;
+}

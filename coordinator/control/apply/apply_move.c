@@ -1,0 +1,387 @@
+/* Applies moves from the planner and status reports from workers. */
+#include "common/base/mem.h"
+#include "coordinator/control/apply/machine.h"
+
+/* ---- Moves ---- */
+
+static bool target_fits(const struct instance *instance, const struct worker *target)
+{
+    if (target == NULL || !worker_is_ready(target)) return false;
+    return target == instance->current.worker || target == instance->target.worker || worker_has_capacity(target);
+}
+
+/* True if a move should be skipped because the instance is quarantined or is already running on the target. */
+static bool is_unnecessary(const struct instance *instance, const struct worker *target)
+{
+    return instance->status == INSTANCE_QUARANTINED ||
+           (target == instance->current.worker && instance->status == INSTANCE_RUNNING);
+}
+
+/* True if a planned move to the standby is in progress. The standby has the full state, so an older failover plan must
+ * not replace it. */
+static bool is_switching_to_standby(const struct instance *instance)
+{
+    return instance->target_was_standby && !worker_is_lost(instance->target.worker);
+}
+
+/* True if the standby took over after this move was planned. A new epoch would only delay the takeover. */
+static bool has_been_taken_over(const struct instance *instance, enum move_reason reason)
+{
+    bool predates_takeover =
+        reason == MOVE_MANUAL || reason == MOVE_DRAIN || reason == MOVE_REBALANCE || reason == MOVE_FAILOVER;
+    /* If the target has reported no error, the connector failure occurred on the lost worker. */
+    bool has_not_tried = instance->target.waiting.error == NULL;
+    predates_takeover |= reason == MOVE_CONNECTOR_FAILURE && has_not_tried;
+    bool is_arriving = instance->target.worker != NULL && instance_is_source_gone(instance) &&
+                       instance->copies.primary.epoch == instance->target.epoch;
+    return predates_takeover && is_arriving && !worker_is_lost(instance->target.worker);
+}
+
+/* Applies one move and returns false if it was skipped. In a failover, an in-sync standby overrides the planned target
+ * because it may have caught up since planning. */
+static bool move_apply(struct change *change, struct instance *instance, const struct command_move *move)
+{
+    struct worker *target = control_worker(change->c, move->worker_id);
+    if (move->reason == MOVE_STANDBY) return standby_begin(change, instance, target);
+    if (move->reason == MOVE_FAILOVER && is_switching_to_standby(instance)) return false;
+    if (has_been_taken_over(instance, move->reason)) return false;
+    if (move->reason == MOVE_FAILOVER && standby_take_over(change, instance, move->migration_id)) return true;
+    if (standby_switch(change, instance, target, move->reason, move->migration_id)) return true;
+    if (!target_fits(instance, target) || is_unnecessary(instance, target)) return false;
+    if (move->with_previous) rollout_postpone(change, instance);
+    instance_assign(change, instance, target, move->reason, move->migration_id);
+    return true;
+}
+
+uint32_t moves_apply(struct change *change, const struct command_move *moves, uint32_t count)
+{
+    uint32_t applied = 0;
+    for (uint32_t i = 0; i < count; i++) {
+        struct instance *instance = control_instance(change->c, moves[i].pipeline_id);
+        if (instance != NULL && instance->last_epoch == moves[i].after_epoch)
+            applied += move_apply(change, instance, &moves[i]);
+    }
+    return applied;
+}
+
+int apply_assigned(struct change *change, const struct command_assigned *cmd)
+{
+    return moves_apply(change, cmd->moves.items, cmd->moves.count) > 0 ? 0 : ERR_STALE;
+}
+
+int apply_migration_finished(struct change *change, const struct command_migration_finished *cmd)
+{
+    struct migration *migration = control_migration(change->c, cmd->id);
+    if (migration == NULL) return ERR_NOT_FOUND;
+    if (migration->finished_at_ms != 0 || migration->epoch != cmd->epoch) return ERR_STALE;
+    struct instance *instance = control_instance(change->c, migration->pipeline_id);
+    INVARIANT(instance != NULL && instance->migration == migration);
+    waiting_record_unreachable(change, instance, instance->target.worker, &instance->target.waiting);
+    instance_abort(change, instance, cmd->error == NULL ? "aborted" : cmd->error, true);
+    return 0;
+}
+
+/* ---- Reports ---- */
+
+/* Records that the instance runs its desired program. Its broker session no longer has old subscriptions, and its
+ * rollout step is complete. */
+static void mark_subscribed(struct change *change, struct instance *instance)
+{
+    instance->was_down = false;
+    if (instance_standby_has_previous(instance)) standby_end(change, instance, NULL, false);
+    program_list_free(&instance->previous);
+    instance->has_run = true;
+    rollout_running(change, instance);
+}
+
+/* Records that the source of a move runs an older program. The broker sessions now hold only that program's
+ * subscriptions. */
+static void mark_source_subscribed(struct instance *instance)
+{
+    program_list_free(&instance->previous);
+    program_list_add(&instance->previous, program_copy_of(program_view_of(instance->current.program)), UINT32_MAX);
+    instance->has_run = true;
+    instance->was_down = false;
+}
+
+static void mark_running(struct change *change, struct instance *instance)
+{
+    instance->failures = 0;
+    instance->retry_at_ms = 0;
+    mem_replace(&instance->logged_error, NULL);
+    instance->current.is_running = true;
+    instance_set_status(change, instance, INSTANCE_RUNNING, NULL);
+    mark_subscribed(change, instance);
+}
+
+/* Completes a move whose target is running by making the target the current assignment. */
+static void switch_over(struct change *change, struct instance *instance)
+{
+    struct worker *target = instance->target.worker;
+    bool is_probe_success = migration_is_probe(instance->migration) && instance->current.worker != NULL;
+    if (is_probe_success)
+        waiting_record_unreachable(change, instance, instance->current.worker, &instance->current.waiting);
+    bool has_record = instance->migration != NULL;
+    instance_take_over(change, instance, NULL);
+    mark_running(change, instance);
+    /* Place the instance before clearing the target, so that a draining worker never appears empty. */
+    instance_place(change, instance, target);
+    instance_set_target(change, instance, NULL, 0);
+    if (!has_record) history_add_instance(change, HISTORY_PLACEMENT_RUNNING, instance, "");
+}
+
+static const char *report_text(const struct command_report *report)
+{
+    if (report->error != NULL) return report->error;
+    if (report->state == RUN_FENCED) return "another client took over its broker session";
+    return report->state == RUN_STOPPED ? "stopped by the worker" : "failed on the worker";
+}
+
+/* Handles a failure report. A failure during the instance's rollout step triggers a rollback. Other failures are
+ * retried. */
+static void handle_failure(struct change *change, struct instance *instance, const struct command_report *report)
+{
+    if (report->state == RUN_FAILED && update_is_postponed(instance) && !instance->current.is_running) {
+        /* The failure belongs to the previous program, and the update may fix it. */
+        update_assign(change, instance);
+        return;
+    }
+    if (report->state == RUN_FAILED && rollout_failed(change, instance, report_text(report))) return;
+    if (draining_failed(change, instance, report_text(report))) return;
+    instance_abort(change, instance, report_text(report), true);
+}
+
+/* True if a move should complete even though its target is still waiting for a connector. This requires that the
+ * instance was not running on the source either. Otherwise the planner tries other workers first (plan_unreachable.c).
+ * A failed probe returns to its source. A target that is already changing the state and cannot return stays, because
+ * it needs a standby. */
+static bool should_stay_on_target(const struct instance *instance)
+{
+    bool is_probe = migration_is_probe(instance->migration) && handover_can_reverse(instance);
+    bool needs_standby = instance->processing_epoch == instance->target.epoch && !handover_can_reverse(instance);
+    return instance_is_source_gone(instance) && !is_probe && (!instance->current.is_running || needs_standby);
+}
+
+static void handle_target_waiting(struct change *change, struct instance *instance, const struct command_report *report)
+{
+    waiting_begin(change, instance, &instance->target.waiting, report);
+    if (instance->current.worker == NULL || should_stay_on_target(instance))
+        instance_settle_on_target(change, instance);
+}
+
+static void target_reported(struct change *change, struct instance *instance, const struct command_report *report)
+{
+    if (report->state == RUN_RUNNING)
+        switch_over(change, instance);
+    else if (report->state == RUN_PREPARED && instance->target_sync == TARGET_SYNC_CHECKING)
+        standby_target_prepared(change, instance);
+    else if (report->state == RUN_PREPARED)
+        handover_step(change, instance, HANDOVER_IS_PREPARED);
+    else if (report->state == RUN_STARTING)
+        handle_target_waiting(change, instance, report);
+    else
+        handle_failure(change, instance, report);
+}
+
+static void handle_current_waiting(struct change *change, struct instance *instance,
+                                   const struct command_report *report)
+{
+    bool has_ended = instance->current.is_running && !report->is_previous_running;
+    /* The previous program has stopped, so the outage starts now. */
+    if (has_ended) waiting_end(&instance->current.waiting);
+    instance->current.is_running = report->is_previous_running;
+    waiting_begin(change, instance, &instance->current.waiting, report);
+}
+
+static void owner_reported(struct change *change, struct instance *instance, const struct command_report *report)
+{
+    switch (report->state) {
+    case RUN_RUNNING:
+        mark_running(change, instance);
+        history_add_instance(change, HISTORY_PLACEMENT_RUNNING, instance, "");
+        return;
+    case RUN_STARTING:
+        instance_set_status(change, instance, INSTANCE_DEPLOYING, NULL);
+        handle_current_waiting(change, instance, report);
+        return;
+    case RUN_FAILED:
+    case RUN_STOPPED:
+    case RUN_DRAINED:
+    case RUN_STALE:
+    case RUN_FENCED: handle_failure(change, instance, report); return;
+    case RUN_CRASHED:
+    case RUN_PREPARED: return;
+    }
+    UNREACHABLE();
+}
+
+/* Handles a report from the source of a move. These reports determine whether the instance can return there. */
+static void source_reported(struct change *change, struct instance *instance, const struct command_report *report)
+{
+    bool is_probe = migration_is_probe(instance->migration) && instance->handover == HANDOVER_PREPARING;
+    if (report->state == RUN_STOPPED) standby_replace_with_target(change, instance);
+    if (report->state == RUN_RUNNING) {
+        instance->current.is_running = true;
+        if (instance->current.program != NULL) mark_source_subscribed(instance);
+    }
+    if (report->state == RUN_RUNNING && is_probe) {
+        instance_abort(change, instance, "the connector is reachable again from the current worker", false);
+        if (instance->current.epoch == report->epoch && instance->current.program == NULL)
+            owner_reported(change, instance, report);
+    } else if (report->state == RUN_RUNNING) {
+        waiting_end(&instance->current.waiting);
+        if (instance->current.program == NULL) mark_subscribed(change, instance);
+    } else if (report->state == RUN_STARTING) {
+        handle_current_waiting(change, instance, report);
+    } else if (report->state == RUN_STOPPED && handover_is_stop_requested(instance) &&
+               instance_has_usable_target(instance)) {
+        handover_step(change, instance, HANDOVER_SOURCE_GONE);
+    } else if (instance->target.worker != NULL) {
+        instance_lose_source(change, instance, report_text(report));
+    } else {
+        instance_unplace(change, instance, INSTANCE_DEPLOYING, report_text(report));
+    }
+}
+
+/* Returns true if this report or a newer one was already applied. Otherwise records its sequence number. */
+static bool is_outdated(struct instance *instance, const struct worker *worker, const struct command_report *report)
+{
+    const uint64_t *seq = instance_seq(instance, worker, report->epoch);
+    if (seq == NULL || report->seq == 0) return false;
+    if (report->seq <= *seq) return true;
+    *(uint64_t *)(uintptr_t)seq = report->seq; /* The cast is safe because `seq` points into the mutable instance. */
+    return false;
+}
+
+/* Records a lost broker session. Reports for past epochs also count, because a new epoch may have been assigned while
+ * the report was in flight. */
+static void session_reported(struct change *change, struct instance *instance, const struct command_report *report)
+{
+    if (!instance_session_loss_is_new(instance, report->epoch, report->sessions_lost)) return;
+    instance->sessions_lost = report->sessions_lost;
+    instance->sessions_lost_epoch = report->epoch;
+    health_count(instance, CONDITION_SESSION_LOST, 1, NULL, change->cmd->at_ms);
+    history_add_instance(change, HISTORY_SESSION_LOST, instance,
+                         "the broker lost the pipeline's session and the messages published while it was disconnected");
+}
+
+/* Pins all connector settings, so that the connectors can be changed or deleted. */
+static void retire_program(const struct control *c, struct instance *instance, const struct program_copy *previous)
+{
+    struct program_copy *program = program_copy_of(program_view_of(previous));
+    program->sessions = mem_strdup(instance->sessions);
+    for (uint32_t i = 0; i < program->connectors.count; i++) {
+        const struct connector *connector = control_connector(c, program->connectors.items[i]);
+        if (connector != NULL) connector_list_add(&program->contents, &connector->spec);
+    }
+    program_list_add(&instance->retired, program, c->retention.previous_programs);
+}
+
+/* Keeps the previous programs until their sessions are drained, so that another worker can continue the drain. Call it
+ * before the new layout is recorded. */
+static void retired_reported(struct change *change, struct instance *instance, const struct worker *worker,
+                             const struct command_report *report)
+{
+    if (report->state != RUN_RUNNING || instance_seq(instance, worker, report->epoch) == NULL) return;
+    if (report->has_retired_sessions) {
+        for (uint32_t i = 0; instance->sessions != NULL && i < instance->previous.count; i++)
+            retire_program(change->c, instance, &instance->previous.items[i]);
+    } else if (instance->retired.count > 0) {
+        program_list_free(&instance->retired);
+        /* The standby was built with the retired programs, and would connect to their brokers after a takeover. */
+        if (instance_runs_undisturbed(instance)) standby_end(change, instance, NULL, false);
+    }
+}
+
+/* An update's layout is recorded only when it runs, because a rollback must find the sessions of the previous one. */
+static void layout_reported(struct instance *instance, const struct worker *worker, const struct command_report *report)
+{
+    if (report->sessions == NULL || instance_seq(instance, worker, report->epoch) == NULL) return;
+    if (report->state == RUN_RUNNING || instance->sessions == NULL) mem_replace(&instance->sessions, report->sessions);
+}
+
+/* Records claims, and state that an update has discarded. */
+static void state_reported(struct change *change, struct instance *instance, const struct worker *worker,
+                           const struct command_report *report)
+{
+    if (instance_seq(instance, worker, report->epoch) == NULL) return;
+    if (report->state_lost != NULL && report->epoch > instance->state_lost_epoch) {
+        instance->state_lost_epoch = report->epoch;
+        instance->states_lost++;
+        instance->has_state = false;
+        bool is_expected = text_starts_with(text_of(report->state_lost), CONDITION_UPDATE_PREFIX);
+        health_count(instance, is_expected ? CONDITION_STATE_CHANGED : CONDITION_STATE_LOST, 1, report->state_lost,
+                     change->cmd->at_ms);
+        history_add_instance(change, HISTORY_STATE_LOST, instance, report->state_lost);
+    }
+    instance->has_state |= report->has_state;
+    copies_reported(change, instance, worker, report);
+}
+
+/* Handles the status of the standby or of a move's target in a report from the primary. */
+static void replication_reported(struct change *change, struct instance *instance, const struct worker *worker,
+                                 const struct command_report *report)
+{
+    if (instance_target_report_is_new(instance, worker, report->epoch, 0, report->standby_lost)) {
+        instance_abort(change, instance, "the source worker could not replicate the state to the target", true);
+        return;
+    }
+    if (instance_target_report_is_new(instance, worker, report->epoch, report->standby, 0))
+        standby_target_in_sync(change, instance);
+    standby_primary_reported(change, instance, worker, report);
+}
+
+static void report_apply(struct change *change, const struct command_report *report)
+{
+    struct instance *instance = control_instance(change->c, report->pipeline_id);
+    const struct worker *worker = control_worker(change->c, report->worker_id);
+    if (instance == NULL || worker == NULL || worker_is_lost(worker) || is_outdated(instance, worker, report)) return;
+    if (instance_seq(instance, worker, report->epoch) == &instance->standby.seq) {
+        standby_reported(change, instance, report);
+        return;
+    }
+    replication_reported(change, instance, worker, report);
+    session_reported(change, instance, report);
+    retired_reported(change, instance, worker, report);
+    layout_reported(instance, worker, report);
+    if ((report->state == RUN_RUNNING || report->state == RUN_STARTING) &&
+        instance_seq(instance, worker, report->epoch) != NULL)
+        instance->is_paused = report->is_paused;
+    state_reported(change, instance, worker, report);
+    struct report_view view = {.epoch = report->epoch,
+                               .state = report->state,
+                               .error = report->error,
+                               .is_previous_running = report->is_previous_running};
+    bool is_target_processing = worker == instance->target.worker && report->epoch == instance->target.epoch &&
+                                report->claim == RUN_CLAIM_PROCESSING && report->error != NULL;
+    if (!is_target_processing && !instance_report_changes_state(instance, worker, view)) return;
+    if (report->state == RUN_DRAINED && draining_ended(change, instance)) return;
+    if (report->state == RUN_STALE)
+        copies_declined(change, instance, worker, report);
+    else if (instance->target.worker == worker && report->epoch == instance->target.epoch)
+        target_reported(change, instance, report);
+    else if (instance->target.worker != NULL || instance_awaits_target(instance))
+        source_reported(change, instance, report);
+    else
+        owner_reported(change, instance, report);
+}
+
+int apply_reported(struct change *change, const struct command_reported *cmd)
+{
+    for (uint32_t i = 0; i < cmd->reports.count; i++) {
+        if (cmd->reports.items[i].state == RUN_CRASHED) {
+            quarantine_record_crash(change, &cmd->reports.items[i]);
+            continue;
+        }
+        struct instance *instance = control_instance(change->c, cmd->reports.items[i].pipeline_id);
+        if (instance == NULL) continue;
+        struct group *group = instance->group;
+        bool may_reshard = instance->reshard != RESHARD_NONE || instance->roll != ROLL_NONE;
+        report_apply(change, &cmd->reports.items[i]);
+        instance = control_instance(change->c, cmd->reports.items[i].pipeline_id);
+        if (instance != NULL) rescale_repeat_switch(change, instance);
+        if (instance != NULL) rollout_resume(change, instance);
+        if (may_reshard) reshard_advance(change, group);
+    }
+    return 0;
+}

@@ -1,0 +1,111 @@
+/* Removes replicas after a scale-down. A removed replica's broker session may hold inputs that no other replica
+ * receives. Once the update completes, the replica therefore unsubscribes (ROLL_DRAINING) and processes those inputs.
+ * It is deleted when its worker reports that it has drained. Until then it can move and fail over, and it counts
+ * against the worker's capacity.
+ *
+ * A replica that drains during a rollout stays in its group, stopped and unassigned, because a rollback would need
+ * it. So does a predecessor, whose state its successors need (reshard.c). */
+#include <stdlib.h>
+
+#include "common/base/mem.h"
+#include "coordinator/control/apply/machine.h"
+
+#define FAILURES_MAX 5u /* The broker session is abandoned after this many consecutive failures. */
+
+static bool has_successors(const struct instance *instance)
+{
+    for (uint32_t i = 0; i < instance->group->instances.count; i++) {
+        const struct instance *other = instance->group->instances.items[i];
+        if (other->pipeline != UINT32_MAX && instance_awaits_predecessors(other, UINT64_MAX) &&
+            strcmp(instance_spec(other)->name, instance_spec(instance)->name) == 0)
+            return true;
+    }
+    return false;
+}
+
+static void retire(struct change *change, struct instance *instance, const char *why)
+{
+    struct group *group = instance->group;
+    uint32_t count = 0;
+    health_keep_losses(instance);
+    if (instance->reshard == RESHARD_PREDECESSOR) {
+        /* The state no longer changes, so the standby's copy stays in sync even if it is only in memory. */
+        if (instance->standby.worker != NULL) standby_release(change, instance);
+        instance_unplace(change, instance, INSTANCE_STOPPED, why);
+        return;
+    }
+    if (group->rollout.state == ROLLOUT_ROLLING) {
+        instance_unplace(change, instance, INSTANCE_STOPPED, why);
+        instance->has_run = false; /* The replica's broker sessions no longer exist. */
+        holders_release_all(change, instance, instance->last_epoch + 1);
+        return;
+    }
+    for (uint32_t i = 0; i < group->instances.count; i++)
+        if (group->instances.items[i] != instance) group->instances.items[count++] = group->instances.items[i];
+    group->instances.count = count;
+    instance_remove(change, instance, why);
+}
+
+/* Lets the successors continue from the last copy of a predecessor that cannot run. */
+static void abandon_inputs(struct change *change, struct instance *instance)
+{
+    if (instance->reshard != RESHARD_PREDECESSOR) return;
+    health_count(instance, CONDITION_STATE_LOST, 1,
+                 "a replaced shard could not run, so its queued inputs and undelivered outputs were not passed on",
+                 change->cmd->at_ms);
+}
+
+/* The update may correct a selector that matches no worker, and the successors must not wait for such a worker. */
+static void adopt_selector(struct instance *instance)
+{
+    struct spec_pipeline *own = &instance->program->pipeline;
+    const struct label_list *next = &spec_pipeline_find(instance->group->spec, text_of(own->name))->worker_selector;
+    labels_free(&own->worker_selector);
+    own->worker_selector = (struct label_list){mem_zalloc_array(next->count + 1, sizeof *next->items), next->count};
+    for (uint32_t i = 0; i < next->count; i++)
+        own->worker_selector.items[i] =
+            (struct label){mem_strdup(next->items[i].key), mem_strdup(next->items[i].value)};
+}
+
+void draining_begin(struct change *change, struct instance *instance)
+{
+    instance->reshard = has_successors(instance) ? RESHARD_PREDECESSOR : RESHARD_NONE;
+    instance->first_epoch = 0;
+    if (instance->reshard == RESHARD_NONE) standby_end(change, instance, NULL, false);
+    instance->roll = ROLL_DRAINING;
+    instance->is_unsubscribed = true;
+    instance->pipeline = UINT32_MAX;
+    if (instance->current.worker != NULL) instance->current.worker->desired_index = change->index;
+    if (instance->target.worker != NULL) instance->target.worker->desired_index = change->index;
+    if (instance->reshard != RESHARD_PREDECESSOR) return;
+    if (instance->current.worker == NULL || instance_awaits_target(instance)) adopt_selector(instance);
+    if (instance->last_epoch == 0)
+        retire(change, instance, "never started");
+    else if (instance->status == INSTANCE_QUARANTINED)
+        draining_quarantined(change, instance);
+}
+
+void draining_quarantined(struct change *change, struct instance *instance)
+{
+    if (instance->reshard != RESHARD_PREDECESSOR) return;
+    abandon_inputs(change, instance);
+    retire(change, instance, "quarantined");
+}
+
+bool draining_ended(struct change *change, struct instance *instance)
+{
+    /* The report that would have completed this rollout step was missed. */
+    if (instance->is_unsubscribed && instance->roll == ROLL_STARTED) rollout_running(change, instance);
+    if (instance->roll != ROLL_DRAINING) return false;
+    retire(change, instance, "no longer part of its group");
+    return true;
+}
+
+bool draining_failed(struct change *change, struct instance *instance, const char *error)
+{
+    if (instance->roll != ROLL_DRAINING || instance->failures + 1 < FAILURES_MAX) return false;
+    history_add_instance(change, HISTORY_PLACEMENT_FAILED, instance, error);
+    abandon_inputs(change, instance);
+    retire(change, instance, error);
+    return true;
+}

@@ -1,0 +1,312 @@
+/* Changes the assignments and status of an instance. These functions keep the workers'
+ * lists, the groups' status counts, control.attention and desired_index consistent. */
+#include <stdlib.h>
+
+#include "common/base/mem.h"
+#include "coordinator/control/state/format.h"
+#include "coordinator/control/apply/machine.h"
+#include "coordinator/control/state/snapshot_fields.h"
+
+#define BACKOFF_MS_MIN 1000u
+#define BACKOFF_MS_MAX 30000u
+
+struct instance *instance_new(struct change *change, struct group *group, uint32_t pipeline, uint32_t replica,
+                              const char *pipeline_id)
+{
+    struct instance *instance = mem_zalloc(sizeof *instance);
+    *instance = (struct instance){
+        .pipeline_id = mem_strdup(pipeline_id),
+        .group = group,
+        .pipeline = pipeline,
+        .replica = replica,
+        .status = INSTANCE_DEPLOYING,
+        .version = group->version,
+        .since_ms = change->cmd->at_ms,
+        .assigned_at_ms = change->cmd->at_ms,
+    };
+    list_init(&instance->current.node);
+    list_init(&instance->target.node);
+    list_init(&instance->standby.node);
+    list_init(&instance->standby.wanted);
+    list_init(&instance->attention);
+    list_append(&change->c->attention, &instance->attention);
+    instance_rename(instance);
+    group->status_counts[INSTANCE_DEPLOYING]++;
+    map_put_cstr(&change->c->instances, pipeline_id, instance);
+    return instance;
+}
+
+void instance_remove(struct change *change, struct instance *instance, const char *why)
+{
+    quarantine_reset(change, instance);
+    migration_end(change, instance, why);
+    instance_set_target(change, instance, NULL, 0);
+    instance_place(change, instance, NULL);
+    instance->group->status_counts[instance->status]--;
+    list_remove(&instance->attention);
+    list_remove(&instance->standby.wanted);
+    map_remove_cstr(&change->c->instances, instance->pipeline_id);
+    instance_delete(instance);
+}
+
+void instance_set_status(struct change *change, struct instance *instance, enum instance_status status,
+                         const char *error)
+{
+    mem_replace(&instance->error, error);
+    if (status == INSTANCE_RUNNING || status == INSTANCE_FAILED || status == INSTANCE_QUARANTINED)
+        waiting_end(&instance->current.waiting);
+    if (instance->status != status) instance->since_ms = change->cmd->at_ms;
+    instance->group->status_counts[instance->status]--;
+    instance->group->status_counts[status]++;
+    instance->status = status;
+    bool needs_attention = status_needs_attention(status);
+    bool has_attention = !list_is_empty(&instance->attention);
+    if (needs_attention && !has_attention) list_append(&change->c->attention, &instance->attention);
+    if (!needs_attention && has_attention) list_remove(&instance->attention);
+    standby_update_wanted(change->c, instance);
+}
+
+void instance_clear_source_program(struct instance *instance)
+{
+    program_copy_free(instance->current.program);
+    instance->current.program = NULL;
+}
+
+void worker_mark_desired_changed(struct change *change, struct worker *worker)
+{
+    worker->desired_index = change->index;
+}
+
+void group_mark_desired_changed(struct change *change, const struct group *group)
+{
+    for (uint32_t i = 0; i < group->instances.count; i++) {
+        const struct instance *instance = group->instances.items[i];
+        if (instance->current.worker != NULL) worker_mark_desired_changed(change, instance->current.worker);
+        if (instance->target.worker != NULL) worker_mark_desired_changed(change, instance->target.worker);
+    }
+}
+
+void instance_place(struct change *change, struct instance *instance, struct worker *worker)
+{
+    struct worker *old = instance->current.worker;
+    if (worker != NULL) worker_mark_desired_changed(change, worker);
+    if (old == worker) return;
+    standby_end(change, instance, NULL, false);
+    if (old != NULL) {
+        list_remove(&instance->current.node);
+        old->assigned_count--;
+        worker_mark_desired_changed(change, old);
+    }
+    instance->current.worker = worker;
+    if (worker == NULL) instance_clear_source_program(instance);
+    if (worker != NULL) {
+        list_append(&worker->assigned, &instance->current.node);
+        worker->assigned_count++;
+        mem_replace(&instance->last_worker, worker->id);
+    }
+    if (old != NULL) worker_check_empty(change, old);
+}
+
+void instance_set_target(struct change *change, struct instance *instance, struct worker *target, uint64_t epoch)
+{
+    struct worker *old = instance->target.worker;
+    /* The source must close its replication link to the previous target. */
+    if (instance->target_sync == TARGET_SYNC_COPYING && instance->current.worker != NULL)
+        worker_mark_desired_changed(change, instance->current.worker);
+    instance->target_was_standby = false;
+    instance->target_sync = TARGET_SYNC_NONE;
+    instance->target.epoch = epoch;
+    instance->target.seq = 0;
+    waiting_end(&instance->target.waiting);
+    if (target != NULL) worker_mark_desired_changed(change, target);
+    if (old == target) return;
+    if (old != NULL) {
+        list_remove(&instance->target.node);
+        old->incoming_count--;
+        worker_mark_desired_changed(change, old);
+    }
+    instance->target.worker = target;
+    if (target != NULL) {
+        list_append(&target->incoming, &instance->target.node);
+        target->incoming_count++;
+    }
+    if (old != NULL) worker_check_empty(change, old);
+}
+
+/* ---- Assignments ---- */
+
+static bool makes_record(enum move_reason reason)
+{
+    return reason != MOVE_RETRY && reason != MOVE_DEPLOY;
+}
+
+/* True if the instance can be assigned without a handover from another worker. */
+static bool is_direct(const struct instance *instance, const struct worker *target, enum move_reason reason)
+{
+    if (instance->current.worker == target) return true;
+    if (instance->migration != NULL) return false;
+    return instance->current.worker == NULL || (reason == MOVE_RETRY && !worker_is_lost(instance->current.worker));
+}
+
+void instance_end_move(struct change *change, struct instance *instance, const char *why)
+{
+    migration_end(change, instance, why);
+    instance_set_target(change, instance, NULL, 0);
+}
+
+static void assign_directly(struct change *change, struct instance *instance, struct worker *target, uint64_t epoch)
+{
+    bool keeps_running =
+        instance->current.is_running && instance->current.worker == target && !instance_is_source_gone(instance);
+    /* In place, the previous program keeps running until the worker replaces it. */
+    instance->current.is_running = keeps_running;
+    instance_end_move(change, instance, "replaced by a new assignment");
+    instance->current.epoch = epoch;
+    instance->current.seq = 0;
+    waiting_end(&instance->current.waiting);
+    instance_clear_source_program(instance);
+    handover_step(change, instance, HANDOVER_OVER);
+    instance_place(change, instance, target);
+    instance_set_status(change, instance, INSTANCE_DEPLOYING, NULL);
+    if (instance->failures == 0) history_add_instance(change, HISTORY_PLACEMENT_ASSIGNED, instance, "");
+}
+
+static void start_move(struct change *change, struct instance *instance, struct worker *target, uint64_t epoch,
+                       enum move_reason reason, const char *migration_id)
+{
+    if (instance->current.worker == NULL || worker_is_lost(instance->current.worker) ||
+        instance->status == INSTANCE_FAILED)
+        handover_step(change, instance, HANDOVER_SOURCE_GONE);
+    if (reason == MOVE_CONNECTOR_FAILURE && instance->target.worker != NULL)
+        waiting_record_unreachable(change, instance, instance->target.worker, &instance->target.waiting);
+    instance_set_target(change, instance, target, epoch);
+    handover_step(change, instance, HANDOVER_BEGINS);
+    if (instance->current.worker != NULL) worker_mark_desired_changed(change, instance->current.worker);
+    /* A probe is not shown as migrating, because the instance moves only if the target can connect. */
+    bool is_probe = reason == MOVE_CONNECTOR_FAILURE && !instance_is_source_gone(instance);
+    instance_set_status(change, instance, is_probe ? INSTANCE_DEPLOYING : INSTANCE_MIGRATING, NULL);
+    if (instance->migration != NULL)
+        migration_retarget(change, instance);
+    else if (makes_record(reason))
+        migration_open(change, instance, migration_id, reason);
+    else if (instance->failures == 0)
+        history_add_instance(change, HISTORY_PLACEMENT_ASSIGNED, instance, move_reason_name(reason));
+}
+
+uint64_t instance_next_epoch(struct change *change, struct instance *instance)
+{
+    standby_end(change, instance, NULL, false);
+    return ++instance->last_epoch;
+}
+
+void instance_assign(struct change *change, struct instance *instance, struct worker *target, enum move_reason reason,
+                     const char *migration_id)
+{
+    bool moves_state = target != instance->current.worker && standby_moves_state(change->c, instance, reason);
+    bool is_standby = moves_state && instance->standby.is_in_sync && instance->standby.worker == target;
+    bool keeps_standby = moves_state ? instance->standby.is_in_sync : standby_stays(instance, target, reason);
+    if (!keeps_standby) standby_end(change, instance, NULL, false);
+    uint64_t epoch = is_standby ? instance->standby.epoch : ++instance->last_epoch;
+    const struct worker *source = copies_source(change->c, instance);
+    if (source != NULL && !copy_role_is(&instance->copies.primary, source->id)) {
+        holders_promote_standby(instance);
+        if (change->c->format >= CONTROL_FORMAT_TRACKS_STANDBYS) instance->copies.promoted_epoch = epoch;
+    }
+    holders_forget_listings(instance);
+    instance->assigned_at_ms = change->cmd->at_ms;
+    health_on_assigned(instance, instance->program != NULL || instance->version == instance->group->version,
+                       change->cmd->at_ms);
+    if (instance->program == NULL) instance->version = instance->group->version;
+    if (is_direct(instance, target, reason))
+        assign_directly(change, instance, target, epoch);
+    else
+        start_move(change, instance, target, epoch, reason, migration_id);
+    if (moves_state) instance->target_sync = TARGET_SYNC_CHECKING;
+    if (is_standby)
+        instance->target.seq = instance->standby.seq; /* Its earlier reports precede the check. */
+    else
+        standby_evict_excess(change, target);
+}
+
+void instance_fail_over(struct change *change, struct instance *instance, struct worker *target, uint64_t epoch,
+                        const char *migration_id)
+{
+    instance->assigned_at_ms = change->cmd->at_ms;
+    health_on_assigned(instance, true, change->cmd->at_ms);
+    handover_step(change, instance, HANDOVER_SOURCE_GONE);
+    start_move(change, instance, target, epoch, MOVE_FAILOVER, migration_id);
+}
+
+void instance_switch(struct change *change, struct instance *instance, struct worker *target, uint64_t epoch,
+                     enum move_reason reason, const char *migration_id)
+{
+    instance->assigned_at_ms = change->cmd->at_ms;
+    health_on_assigned(instance, true, change->cmd->at_ms);
+    start_move(change, instance, target, epoch, reason, migration_id);
+    instance->target_was_standby = true;
+    handover_step(change, instance, HANDOVER_IS_PREPARED);
+}
+
+uint64_t instance_backoff_ms(uint32_t failures)
+{
+    uint32_t doublings = failures > 6 ? 6 : failures;
+    uint64_t wait_ms = doublings == 0 ? 0 : (uint64_t)BACKOFF_MS_MIN << (doublings - 1);
+    return wait_ms > BACKOFF_MS_MAX ? BACKOFF_MS_MAX : wait_ms;
+}
+
+bool instance_has_usable_target(const struct instance *instance)
+{
+    bool lacks_state = instance->target_sync != TARGET_SYNC_NONE && !instance->target_was_standby;
+    return instance->target.worker != NULL && !instance_is_update_preparing(instance) && !lacks_state;
+}
+
+void instance_take_over(struct change *change, struct instance *instance, const char *error)
+{
+    instance->current.epoch = instance->target.epoch;
+    instance->current.seq = instance->target.seq;
+    instance->current.is_running = false; /* The caller sets this if the target is running. */
+    instance_clear_source_program(instance);
+    handover_step(change, instance, HANDOVER_OVER);
+    migration_end(change, instance, error);
+}
+
+void instance_settle_on_target(struct change *change, struct instance *instance)
+{
+    struct worker *target = instance->target.worker;
+    struct waiting waiting = instance->target.waiting;
+    instance->target.waiting = (struct waiting){0};
+    instance_take_over(change, instance, instance->current.is_running ? waiting.error : NULL);
+    waiting_end(&instance->current.waiting);
+    instance->current.waiting = waiting;
+    instance_set_status(change, instance, INSTANCE_DEPLOYING, NULL);
+    /* Place the instance before clearing the target, so that a draining worker never appears empty. */
+    instance_place(change, instance, target);
+    instance_set_target(change, instance, NULL, 0);
+    standby_update_wanted(change->c, instance);
+}
+
+void instance_unplace(struct change *change, struct instance *instance, enum instance_status status, const char *why)
+{
+    handover_step(change, instance, HANDOVER_ABORTED);
+    instance_end_move(change, instance, why);
+    instance_place(change, instance, NULL);
+    instance->current.is_running = false;
+    waiting_end(&instance->current.waiting);
+    instance_set_status(change, instance, status, NULL);
+}
+
+/* ---- out-of-memory counts ---- */
+
+void instance_set_oom_count(struct change *change, struct instance *instance, uint32_t count)
+{
+    change->c->suspects += count > 0;
+    change->c->suspects -= instance->oom_count > 0;
+    instance->oom_count = count;
+}
+
+void quarantine_reset(struct change *change, struct instance *instance)
+{
+    instance_set_oom_count(change, instance, 0);
+    instance->crashed_epoch = 0;
+    instance->cleared_epoch = instance->last_epoch;
+}

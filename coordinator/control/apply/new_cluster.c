@@ -1,0 +1,56 @@
+#include "coordinator/control/apply/new_cluster.h"
+
+#include "common/base/mem.h"
+#include "coordinator/control/apply/machine.h"
+#include "coordinator/control/state/snapshot_fields.h"
+
+/* More epochs than the old cluster can have used for one pipeline since the backup. */
+#define EPOCHS_SKIPPED 1000000u
+
+static void clear_members(struct control *c)
+{
+    while (c->members_count > 0) fields_free(member_fields(), &c->members[--c->members_count]);
+    c->members_removed = 0;
+    c->leader_node = 0;
+    c->leader_term = 0;
+}
+
+static void clear_workers(struct control *c)
+{
+    MAP_EACH (entry, &c->workers) worker_free(entry->value);
+    MAP_EACH (entry, &c->removed_workers) removed_worker_free(entry->value);
+    map_free(&c->workers);
+    map_free(&c->removed_workers);
+}
+
+/* Unassigns an instance. As in a failover, a pending update is postponed until the previous program runs again. */
+static void unplace(struct change *change, struct instance *instance)
+{
+    bool stays = instance->status == INSTANCE_STOPPED || instance->status == INSTANCE_QUARANTINED;
+    rollout_postpone(change, instance);
+    instance_unplace(change, instance, stays ? instance->status : INSTANCE_DEPLOYING,
+                     "the cluster was restored from a backup");
+    /* The pipeline may have moved since the backup, so none of its copies is known to be in sync. */
+    for (uint32_t i = 0; i < instance->copies.holders.count; i++)
+        holders_demote(change, instance, instance->copies.holders.items[i].worker);
+    if (copies_are_needed(instance)) restored_await_copies(change, instance, change->c->cluster_id);
+    /* The time also exceeds the epochs that were issued after an earlier restore of the same backup. */
+    uint64_t now_ms = change->cmd->at_ms;
+    bool is_clock_usable = now_ms > instance->last_epoch && now_ms > 2ull * EPOCHS_SKIPPED;
+    instance->last_epoch = is_clock_usable ? now_ms : instance->last_epoch + EPOCHS_SKIPPED;
+    instance->failures = 0;
+    instance->retry_at_ms = 0;
+    instance->rolled_at_ms = change->cmd->at_ms;
+}
+
+void control_move_to_new_cluster(struct control *c, const char *cluster_id, uint64_t now_ms)
+{
+    const struct command now = {.at_ms = now_ms};
+    struct change change = {.c = c, .index = c->applied_index + 1, .cmd = &now};
+    MAP_EACH (entry, &c->instances) unplace(&change, entry->value);
+    clear_workers(c);
+    clear_members(c);
+    mem_replace(&c->cluster_id, cluster_id);
+    c->applied_index = change.index;
+    c->applied_at_ms = now_ms;
+}

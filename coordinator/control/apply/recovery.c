@@ -1,0 +1,164 @@
+/* Decides how an instance continues after a failed move, the loss of its worker or a change of its program. */
+#include "common/base/mem.h"
+#include "coordinator/control/apply/machine.h"
+
+static bool fits_its_worker(const struct instance *instance)
+{
+    return labels_match(&instance->current.worker->labels, &instance_spec(instance)->worker_selector);
+}
+
+/* Handles an aborted move that was part of an update. The update is retried on the current worker if its labels match.
+ * Otherwise that worker runs the previous program until another target is found, at a new epoch if it had been
+ * stopped. */
+static void return_from_update(struct change *change, struct instance *instance, bool was_stopped)
+{
+    if (fits_its_worker(instance)) {
+        instance_assign(change, instance, instance->current.worker, MOVE_RETRY, NULL);
+        return;
+    }
+    if (was_stopped) {
+        instance->current.epoch = instance_next_epoch(change, instance);
+        instance->current.seq = 0;
+        handover_step(change, instance, HANDOVER_OVER);
+        instance->current.is_running = false;
+        worker_mark_desired_changed(change, instance->current.worker);
+    }
+    instance_set_status(change, instance, INSTANCE_DEPLOYING, NULL);
+}
+
+void instance_abort(struct change *change, struct instance *instance, const char *error, bool is_failure)
+{
+    bool was_move = instance->target.worker != NULL, can_reverse = handover_can_reverse(instance);
+    bool can_return = was_move && instance->current.worker != NULL && !instance_is_source_gone(instance);
+    bool keeps_running = can_return && !can_reverse && !worker_is_lost(instance->current.worker);
+    if (!keeps_running && standby_take_over(change, instance, NULL)) {
+        if (is_failure) history_add_error(change, HISTORY_PLACEMENT_FAILED, instance, error);
+        return;
+    }
+    if (!keeps_running) standby_end(change, instance, NULL, false);
+    instance->failures += is_failure;
+    instance->retry_at_ms = is_failure ? change->cmd->at_ms + instance_backoff_ms(instance->failures) : 0;
+    handover_step(change, instance, HANDOVER_ABORTED);
+    instance_end_move(change, instance, error);
+    if (can_reverse) rollout_postpone(change, instance);
+    if (instance->current.program != NULL && (can_reverse || can_return)) {
+        return_from_update(change, instance, can_reverse);
+        return;
+    }
+    if (can_reverse) {
+        /* Preserve the wait record, so that other instances waiting for this connector do not repeat the probe. */
+        struct waiting waiting = instance->current.waiting;
+        instance->current.waiting = (struct waiting){0};
+        instance_assign(change, instance, instance->current.worker, MOVE_RETRY, NULL);
+        instance->current.waiting = waiting;
+        return;
+    }
+    if (can_return) {
+        instance_set_status(change, instance, instance_source_status(instance), NULL);
+        rollout_resume(change, instance);
+        return;
+    }
+    /* Keep the flag set if the retry must start with the previous program. */
+    instance->current.is_running = instance_previous_program(instance) != NULL;
+    instance_set_status(change, instance, INSTANCE_FAILED, error);
+    history_add_error(change, HISTORY_PLACEMENT_FAILED, instance, error);
+}
+
+void instance_lose_source(struct change *change, struct instance *instance, const char *why)
+{
+    if (standby_take_over(change, instance, NULL)) return;
+    bool has_usable_target = instance_has_usable_target(instance);
+    handover_step(change, instance, HANDOVER_SOURCE_GONE);
+    if (!has_usable_target) instance_abort(change, instance, why, false);
+}
+
+/* True if the older program assigned to the current worker has become the desired program again. */
+static bool has_desired_program(const struct instance *instance)
+{
+    return instance->current.program != NULL && !worker_is_lost(instance->current.worker) &&
+           program_views_same(program_view_of(instance->current.program), instance_program(instance));
+}
+
+/* True if a rollback restored the program that the source of a move is still running or starting, so no restart is
+ * needed. */
+static bool can_keep_assignment(const struct instance *instance)
+{
+    bool is_active = instance->current.is_running || instance->current.waiting.error != NULL;
+    return is_active && instance->roll == ROLL_NONE && !instance_is_source_gone(instance) &&
+           !handover_is_stop_requested(instance) && has_desired_program(instance);
+}
+
+static void keep_assignment(struct change *change, struct instance *instance)
+{
+    instance->version = instance->current.program->version;
+    instance_clear_source_program(instance);
+    handover_step(change, instance, HANDOVER_ABORTED);
+    instance_end_move(change, instance, "the group was rolled back to the running version");
+    /* No other program has subscribed in the meantime. */
+    if (instance->current.is_running) program_list_free(&instance->previous);
+    instance_set_status(change, instance, instance_source_status(instance), NULL);
+}
+
+void instance_drop_update(struct change *change, struct instance *instance)
+{
+    bool is_at_worker = instance->current.worker != NULL && !worker_is_lost(instance->current.worker) &&
+                        !instance_is_source_gone(instance);
+    waiting_end(&instance->current.waiting);
+    if (has_desired_program(instance)) instance_clear_source_program(instance);
+    if (handover_is_stop_requested(instance)) return;
+    handover_step(change, instance, HANDOVER_ABORTED);
+    instance_end_move(change, instance, "the update is waiting for a connector; the previous version keeps running");
+    if (!is_at_worker) return;
+    instance_set_status(change, instance,
+                        instance->current.program == NULL ? instance_source_status(instance) : INSTANCE_DEPLOYING,
+                        NULL);
+}
+
+/* Handles an update for which no worker is available. A live worker keeps running the previous program. A lost worker
+ * must not resume that program if it returns. */
+static void await_target(struct change *change, struct instance *instance)
+{
+    static const char why[] = "the new version cannot run on the selected worker";
+    if (instance->current.worker != NULL && worker_is_lost(instance->current.worker))
+        handover_step(change, instance, HANDOVER_SOURCE_GONE);
+    if (instance->target.worker != NULL)
+        instance_abort(change, instance, why, false);
+    else if (instance_awaits_target(instance))
+        instance_set_status(change, instance, INSTANCE_DEPLOYING, NULL);
+    else if (instance->current.worker == NULL || !worker_is_lost(instance->current.worker))
+        instance_unplace(change, instance, INSTANCE_DEPLOYING, why);
+}
+
+/* True if the pipeline's worker_affinity names `preferred`. */
+static bool has_affinity_for(const struct instance *instance, const struct worker *preferred)
+{
+    const char *affinity = instance_spec(instance)->worker_affinity;
+    return affinity != NULL && strcmp(affinity, preferred->id) == 0;
+}
+
+void instance_reassign(struct change *change, struct instance *instance, struct worker *preferred)
+{
+    quarantine_reset(change, instance);
+    mem_replace(&instance->logged_error, NULL);
+    instance->failures = 0;
+    instance->retry_at_ms = 0;
+    const struct label_list *selector = &instance_spec(instance)->worker_selector;
+    struct worker *worker = instance->current.worker;
+    bool may_stay =
+        worker != NULL && !worker_is_lost(worker) && !instance_is_source_gone(instance) && fits_its_worker(instance);
+    bool may_move =
+        preferred != NULL && worker_is_ready(preferred) && (preferred == worker || worker_has_capacity(preferred));
+    if (can_keep_assignment(instance)) {
+        keep_assignment(change, instance);
+        return;
+    }
+    if (instance->target.worker != NULL && worker_is_ready(instance->target.worker) &&
+        labels_match(&instance->target.worker->labels, selector))
+        instance_assign(change, instance, instance->target.worker, MOVE_DEPLOY, NULL);
+    else if (may_stay && !(may_move && has_affinity_for(instance, preferred)))
+        instance_assign(change, instance, worker, MOVE_DEPLOY, NULL);
+    else if (may_move)
+        instance_assign(change, instance, preferred, MOVE_DEPLOY, NULL);
+    else
+        await_target(change, instance);
+}

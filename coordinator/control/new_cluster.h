@@ -1,8 +1,0 @@
-/* Adapts a state restored from a backup to a new cluster. The old coordinators and workers are removed and must
- * register again. Pipelines keep their ids, and therefore their broker sessions and queued messages. They are
- * reassigned at much higher epochs, which fences any worker that still runs them for the old cluster. */
-#pragma once
-
-#include "coordinator/control/state.h"
-
-void control_move_to_new_cluster(struct control *c, const char *cluster_id, uint64_t now_ms);

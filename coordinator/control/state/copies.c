@@ -1,0 +1,245 @@
+/* Answers which copies of an instance's state may run, which are awaited and which may be deleted. */
+#include "coordinator/control/state/copies.h"
+
+bool copy_role_is(const struct copy_role *role, const char *worker_id)
+{
+    return role->worker != NULL && text_is(text_of(worker_id), role->worker);
+}
+
+struct holder *copies_holder(const struct instance *instance, const char *worker_id)
+{
+    for (uint32_t i = 0; worker_id != NULL && i < instance->copies.holders.count; i++) {
+        struct holder *holder = &instance->copies.holders.items[i];
+        if (text_is(text_of(holder->worker), worker_id)) return holder;
+    }
+    return NULL;
+}
+
+const struct worker *control_connected_worker(const struct control *c, const char *id)
+{
+    const struct worker *worker = control_worker(c, id);
+    return worker == NULL || worker_is_lost(worker) ? NULL : worker;
+}
+
+const struct worker *copies_reachable_worker(const struct control *c, const struct instance *instance, const char *id)
+{
+    const struct holder *holder = copies_holder(instance, id);
+    return holder != NULL && holder->obstacle != NULL ? NULL : control_connected_worker(c, id);
+}
+
+bool instance_is_on_disk_of(const struct instance *instance, const struct worker *worker)
+{
+    const char *disk = instance_spec_for_move(instance)->state_disk;
+    return worker->keeps_state && (disk == NULL || strcmp(disk, "off") != 0);
+}
+
+/* ---- Starting ---- */
+
+bool copies_are_needed(const struct instance *instance)
+{
+    return instance->copies.primary.epoch != 0;
+}
+
+const struct worker *copies_source(const struct control *c, const struct instance *instance)
+{
+    const struct worker *primary = copies_reachable_worker(c, instance, instance->copies.primary.worker);
+    return primary != NULL ? primary : copies_reachable_worker(c, instance, instance->copies.standby.worker);
+}
+
+bool copies_are_unreachable(const struct control *c, const struct instance *instance)
+{
+    return copies_are_needed(instance) && copies_source(c, instance) == NULL;
+}
+
+const struct holder *copies_awaited_holder(const struct control *c, const struct instance *instance)
+{
+    if (!copies_are_unreachable(c, instance)) return NULL;
+    const struct holder *primary = copies_holder(instance, instance->copies.primary.worker);
+    return primary != NULL ? primary : copies_holder(instance, instance->copies.standby.worker);
+}
+
+bool copies_may_claim(const struct instance *instance, const struct worker *worker, uint64_t epoch)
+{
+    bool is_primary = instance->copies.generation != 0 && copy_role_is(&instance->copies.primary, worker->id);
+    return worker != instance->standby.worker && !is_primary && !worker_is_lost(worker) &&
+           instance_desired_epoch(instance, worker) == epoch;
+}
+
+/* ---- After a backup was restored ---- */
+
+/* The pipeline can have continued elsewhere only through a move or through its standby. The newest copy is therefore
+ * trusted if its primary wrote it, and the copy of that primary's standby has not run since. */
+const struct holder *copies_restored_primary(const struct control *c, const struct instance *instance)
+{
+    const struct copies *copies = &instance->copies;
+    const struct holder *primary = NULL;
+    uint64_t newest = 0;
+    uint32_t witnesses = copies->had_one_worker && c->workers.count == 1;
+    if (copies->restored_from == NULL) return NULL;
+    for (uint32_t i = 0; i < copies->holders.count; i++) {
+        const struct holder *holder = &copies->holders.items[i];
+        if (!holder->is_listed || copies_reachable_worker(c, instance, holder->worker) == NULL) return NULL;
+        if (holder->epoch > newest) newest = holder->epoch;
+    }
+    for (uint32_t i = 0; i < copies->holders.count; i++) {
+        const struct holder *holder = &copies->holders.items[i];
+        if (holder->epoch != newest || !holder->is_intact) continue;
+        if (holder->held_epoch == newest)
+            primary = holder;
+        else
+            witnesses++;
+    }
+    return witnesses > 0 && primary != NULL && primary->generation >= copies->generation ? primary : NULL;
+}
+
+bool copies_await_first_replica(const struct instance *instance)
+{
+    if (instance->copies.restored_from == NULL || instance->replica == 0 || instance_spec(instance)->shards.count > 0)
+        return false;
+    const struct instance *first = instance_sibling(instance, 0);
+    return first != NULL && first->copies.restored_from != NULL && instance_needs_worker(first);
+}
+
+bool copies_is_later_replica(const struct control *c, const struct instance *instance, const struct run_copy *copy)
+{
+    const struct copies *copies = &instance->copies;
+    const struct spec_pipeline *pipeline = instance_spec(instance);
+    if (copies->restored_from == NULL || pipeline->partition_key == NULL) return false;
+    for (uint32_t i = 0; i < copies->holders.count; i++)
+        if (copies->holders.items[i].is_listed && copies->holders.items[i].epoch >= copy->epoch) return false;
+    OWNED(text_builder) name = {0};
+    spec_instance_name(&name, &(struct spec_pipeline){.name = pipeline->name, .replicas = copy->replicas},
+                       instance->replica);
+    return copy->name_hash == run_name_hash(instance->group->name, text_builder_cstr(&name)) &&
+           (instance->replica == 0 || copy->replicas == pipeline->replicas) &&
+           text_is(text_of(copy->cluster_id), copies->restored_from) && control_instance(c, copy->pipeline_id) == NULL;
+}
+
+/* ---- Waiting ---- */
+
+bool instance_needs_worker(const struct instance *instance)
+{
+    if (instance->target.worker != NULL) return false;
+    return instance->status == INSTANCE_FAILED || instance->status == INSTANCE_WAITING_FOR_STATE ||
+           (instance->status == INSTANCE_DEPLOYING && instance->current.worker == NULL);
+}
+
+static void add_missing(struct copies_wait *wait, const char *worker_id, bool is_on_disk)
+{
+    if (wait->missing++ > 0) text_append_cstr(&wait->names, ", ");
+    text_append(&wait->names, text_of(worker_id));
+    wait->has_missing_disk |= is_on_disk;
+}
+
+static void add_unreadable(struct copies_wait *wait, const struct copies *copies, const struct holder *holder)
+{
+    wait->has_missing_disk = true;
+    if (wait->is_unreadable_in_sync) return;
+    wait->unreadable = holder;
+    wait->is_unreadable_in_sync =
+        copy_role_is(&copies->primary, holder->worker) || copy_role_is(&copies->standby, holder->worker);
+}
+
+static void add_missing_shares(const struct control *c, const struct instance *instance, struct copies_wait *wait)
+{
+    uint32_t at = 0;
+    for (const struct instance *old; (old = instance_next_predecessor(instance, &at)) != NULL;) {
+        const struct holder *holder = copies_awaited_holder(c, old);
+        if (holder != NULL && old->reshard == RESHARD_PREDECESSOR)
+            add_missing(wait, holder->worker, holder->is_on_disk);
+    }
+    for (uint32_t i = 0; instance->group->has_keyed_replicas && i < instance->group->instances.count; i++) {
+        const struct instance *other = instance->group->instances.items[i];
+        const struct worker *worker = control_worker(c, other->rescale.holder);
+        if (worker != NULL && worker_is_lost(worker) && instance_sibling(instance, other->replica) == other)
+            add_missing(wait, worker->id, instance_is_on_disk_of(other, worker));
+    }
+}
+
+struct copies_wait copies_wait_of(const struct control *c, const struct instance *instance)
+{
+    struct copies_wait wait = {.is_needed = copies_are_unreachable(c, instance)};
+    for (uint32_t i = 0; wait.is_needed && i < instance->copies.holders.count; i++) {
+        const struct holder *holder = &instance->copies.holders.items[i];
+        if (control_connected_worker(c, holder->worker) == NULL)
+            add_missing(&wait, holder->worker, holder->is_on_disk);
+        else if (holder->obstacle != NULL)
+            add_unreadable(&wait, &instance->copies, holder);
+        else
+            wait.unlisted += !holder->is_listed;
+    }
+    if (!wait.is_needed && instance->copies.lacks_share) add_missing_shares(c, instance, &wait);
+    wait.is_needed |= wait.missing > 0;
+    wait.expects_unknown = instance->copies.restored_from != NULL &&
+                           (copies_restored_primary(c, instance) == NULL || copies_await_first_replica(instance));
+    if (wait.expects_unknown)
+        MAP_EACH (entry, &c->workers) wait.has_missing_disk |= instance_is_on_disk_of(instance, entry->value);
+    return wait;
+}
+
+bool copies_wait_is_over(const struct copies_wait *wait)
+{
+    return wait->missing + wait->unlisted == 0 && wait->unreadable == NULL && !wait->expects_unknown;
+}
+
+void copies_wait_describe_obstacle(const struct copies_wait *wait, struct text_builder *out)
+{
+    text_append_format(out, "worker %s cannot read %s", wait->unreadable->worker, wait->unreadable->obstacle);
+}
+
+void copies_wait_describe(const struct copies_wait *wait, struct text_builder *out)
+{
+    if (wait->unreadable != NULL) {
+        copies_wait_describe_obstacle(wait, out);
+        if (wait->missing == 0) return;
+        text_append_cstr(out, "; also ");
+    }
+    if (wait->missing > 0)
+        text_append_format(out, "waiting for workers that may have the pipeline's state: %s",
+                           text_builder_cstr(&wait->names));
+    else if (wait->unlisted == 0 && wait->expects_unknown)
+        text_append_cstr(out, "waiting for workers that joined after the backup and may have the pipeline's state");
+    else
+        text_append_cstr(out, "waiting for the workers to list their copies of the pipeline's state");
+}
+
+void copies_wait_free(struct copies_wait *wait)
+{
+    text_builder_free(&wait->names);
+}
+
+/* ---- Copies that workers list ---- */
+
+bool copies_may_list(const struct instance *instance, const struct worker *worker)
+{
+    bool is_down = instance->status == INSTANCE_WAITING_FOR_STATE || instance->status == INSTANCE_FAILED;
+    return is_down && copies_are_needed(instance) && instance_desired_epoch(instance, worker) == 0;
+}
+
+bool copies_role_accepts(const struct instance *instance, const struct copy_role *role, const struct run_copy *copy)
+{
+    return run_copy_matches(copy,
+                            &(struct run_origin){.epoch = role->epoch, .generation = instance->copies.generation});
+}
+
+bool copies_listing_is_new(const struct instance *instance, const struct worker *worker, const struct run_copy *copy)
+{
+    const struct holder *holder = copies_holder(instance, worker->id);
+    if (holder == NULL) return copy->epoch != 0;
+    return !holder->is_listed || holder->epoch != copy->epoch || holder->index != copy->index ||
+           holder->replicas != copy->replicas || !text_equal(text_of(holder->obstacle), text_of(copy->obstacle));
+}
+
+/* Another cluster has no record of the pipeline, so only the cluster that assigned it can tell that it was deleted. */
+bool copy_is_released(const struct control *c, const struct worker *worker, const struct run_copy *copy)
+{
+    const struct instance *instance = control_instance(c, copy->pipeline_id);
+    if (copy->is_changing) return false;
+    if (instance == NULL) return c->cluster_id != NULL && text_is(text_of(copy->cluster_id), c->cluster_id);
+    const struct copies *copies = &instance->copies;
+    /* A standby keeps its earlier copy in memory until the new one is confirmed. */
+    if (copy_role_is(&copies->standby, worker->id))
+        return !copy->is_on_disk && copy->held_epoch < copies->standby.epoch;
+    if (copies_holder(instance, worker->id) != NULL || copies_are_unreachable(c, instance)) return false;
+    return copy->held_epoch < (copy->is_on_disk ? copies->released_on_disk : copies->released_in_memory);
+}

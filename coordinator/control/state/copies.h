@@ -1,0 +1,66 @@
+/* Queries on the copies of an instance's state. docs/internals/adr/0016-state-copies.md has the rules.
+ *
+ * Placement decides where an instance should run, and struct copies decides which state it may run with. The target
+ * of a planned move gets the state as a standby. Any other assigned worker that is not the primary downloads the
+ * primary's copy and claims it. It runs only after the claim is committed. */
+#pragma once
+
+#include "coordinator/control/state/state.h"
+
+bool copy_role_is(const struct copy_role *role, const char *worker_id);
+struct holder *copies_holder(const struct instance *instance, const char *worker_id); /* NULL if it is not a holder. */
+/* Returns the worker with this id if it is connected, otherwise NULL. Accepts NULL. */
+const struct worker *control_connected_worker(const struct control *c, const char *id);
+/* Like control_connected_worker, but also returns NULL if the worker cannot read its copy of the instance's state. */
+const struct worker *copies_reachable_worker(const struct control *c, const struct instance *instance, const char *id);
+/* True if `worker` would store this instance's state on disk as primary or standby. */
+bool instance_is_on_disk_of(const struct instance *instance, const struct worker *worker);
+
+/* True if the next start needs a copy. False for a stateless or new pipeline, and after a reset without a copy. */
+bool copies_are_needed(const struct instance *instance);
+/* Returns a connected worker with a readable in-sync copy, preferring the primary, or NULL. */
+const struct worker *copies_source(const struct control *c, const struct instance *instance);
+/* True if the instance needs a copy and no in-sync copy is reachable. */
+bool copies_are_unreachable(const struct control *c, const struct instance *instance);
+/* Returns the holder of an in-sync copy if no such copy is reachable. Otherwise returns NULL. */
+const struct holder *copies_awaited_holder(const struct control *c, const struct instance *instance);
+
+/* True if the instance should run, but no worker is trying to start it. Only such an instance waits for state. */
+bool instance_needs_worker(const struct instance *instance);
+
+struct copies_wait { /* The reasons why an instance cannot start. */
+    bool is_needed;
+    uint32_t missing; /* Disconnected workers that may have a copy. */
+    uint32_t unlisted; /* Connected holders that have not described their copies yet. */
+    const struct holder *unreadable; /* A connected holder that cannot read its copy, or NULL. */
+    bool is_unreadable_in_sync; /* That holder is the primary or the standby. */
+    bool expects_unknown; /* After a restore, a worker that the backup does not list may have a newer copy. */
+    bool has_missing_disk;
+    struct text_builder names; /* The ids of the missing workers, separated by commas. */
+};
+struct copies_wait copies_wait_of(const struct control *c, const struct instance *instance);
+bool copies_wait_is_over(const struct copies_wait *wait); /* True if no further copy is expected. */
+void copies_wait_describe(const struct copies_wait *wait, struct text_builder *out);
+/* Describes wait->unreadable, which must not be NULL. */
+void copies_wait_describe_obstacle(const struct copies_wait *wait, struct text_builder *out);
+void copies_wait_free(struct copies_wait *wait);
+
+/* True if a report at `epoch` may make `worker` the primary, which it is not yet. */
+bool copies_may_claim(const struct instance *instance, const struct worker *worker, uint64_t epoch);
+/* True if the instance is down and `worker` has no assignment that could change its copy. */
+bool copies_may_list(const struct instance *instance, const struct worker *worker);
+/* True if the worker's copy differs from what is recorded. A zeroed `copy` means that the worker has none. */
+bool copies_listing_is_new(const struct instance *instance, const struct worker *worker, const struct run_copy *copy);
+/* True if `copy` is the one that `role` refers to, and is still in sync. */
+bool copies_role_accepts(const struct instance *instance, const struct copy_role *role, const struct run_copy *copy);
+/* True if `worker` must delete a copy that it has listed. */
+bool copy_is_released(const struct control *c, const struct worker *worker, const struct run_copy *copy);
+
+/* ---- After a backup was restored ---- */
+
+/* Returns the holder whose copy can continue without a reset, or NULL. */
+const struct holder *copies_restored_primary(const struct control *c, const struct instance *instance);
+/* True until replica 0 has chosen its copy, which determines the number of replicas. */
+bool copies_await_first_replica(const struct instance *instance);
+/* True if `copy` has an unknown pipeline id because the number of hash shards changed after the backup. */
+bool copies_is_later_replica(const struct control *c, const struct instance *instance, const struct run_copy *copy);

@@ -1,0 +1,167 @@
+/* Derives the health of an instance. */
+#include "coordinator/control/state/health.h"
+
+#include <stdio.h>
+
+#include "coordinator/control/state/state_internal.h"
+
+#define UPDATE_MS 5000u /* A new count or cause of a visible condition is committed at most once per period. */
+#define START_GRACE_MS 10000u
+#define STANDBY_GRACE_MS 3000u
+#define SYNC_GRACE_MS 15000u /* Time without an in-sync standby, over all attempts, that degrades a pipeline. */
+#define SYNC_FIX "check the network between the workers, and the load and the log of the standby's worker"
+
+/* ---- Records ---- */
+
+struct condition_record *health_record(const struct instance *instance, enum condition_type type)
+{
+    for (uint32_t i = 0; i < instance->conditions.count; i++)
+        if (instance->conditions.items[i].type == type) return &instance->conditions.items[i];
+    return NULL;
+}
+
+bool health_is_present(const struct condition_record *record, uint64_t epoch, uint64_t wall_ms)
+{
+    enum condition_kind kind = condition_defs[record->type].kind;
+    if (kind != CONDITION_KIND_ONGOING && record->count == 0) return false;
+    return kind == CONDITION_KIND_LOSS ||
+           (record->is_active && (record->epoch >= epoch || wall_ms < record->retained_until_ms));
+}
+
+bool health_is_newer(const struct condition_record *record, uint64_t epoch, uint64_t seq)
+{
+    return record == NULL || epoch > record->epoch || (epoch == record->epoch && seq > record->seq);
+}
+
+bool health_report_is_due(const struct control *c, const struct worker *worker, const struct condition_report *report,
+                          uint64_t wall_ms)
+{
+    const struct instance *instance = control_instance(c, report->pipeline_id);
+    enum condition_type type = condition_find(report->type);
+    if (instance == NULL || type == CONDITION_TYPES) return false;
+    bool is_past_loss = condition_defs[type].kind == CONDITION_KIND_LOSS && report->epoch < instance->current.epoch;
+    if (!is_past_loss && instance_seq(instance, worker, report->epoch) == NULL) return false;
+    const struct condition_record *record = health_record(instance, type);
+    if (!health_is_newer(record, report->epoch, report->seq)) return false;
+    return record == NULL || is_past_loss || record->epoch != report->epoch ||
+           health_is_present(record, report->epoch, wall_ms) != report->is_active ||
+           wall_ms / UPDATE_MS != record->reported_ms / UPDATE_MS;
+}
+
+bool health_selects(const struct instance *instance, const char *name)
+{
+    return name == NULL || strcmp(instance->name, name) == 0 || strcmp(instance_spec(instance)->name, name) == 0;
+}
+
+/* ---- Derived conditions ---- */
+
+const char *health_placement_reason(const struct instance *instance)
+{
+    const char *error = instance_error(instance);
+    bool is_unplaced =
+        instance->status == INSTANCE_DEPLOYING && instance->current.worker == NULL && instance->target.worker == NULL;
+    if (error != NULL || !is_unplaced) return error;
+    if (instance->roll == ROLL_WAITING) return "waiting for its turn in the rolling update";
+    if (instance->oom_count >= QUARANTINE_OOM_COUNT)
+        return "workers ran out of memory while running this pipeline, so it is waiting for a worker with no other "
+               "suspect pipeline";
+    return "no ready worker has free capacity and the required labels";
+}
+
+static void add(struct instance_health *health, enum condition_type type, uint64_t since_ms, const char *cause)
+{
+    health->conditions[type] = (struct health_condition){.is_present = true, .since_ms = since_ms, .cause = cause};
+}
+
+/* Returns CONDITION_TYPES if the placement has no condition. */
+static enum condition_type placement_condition(const struct instance *instance, bool has_reason, uint64_t wall_ms)
+{
+    if (instance->status == INSTANCE_QUARANTINED) return CONDITION_QUARANTINED;
+    if (instance->status == INSTANCE_WAITING_FOR_STATE) return CONDITION_WAITING_FOR_STATE;
+    if (instance->status == INSTANCE_FAILED) return CONDITION_NOT_RUNNING;
+    if (instance->status == INSTANCE_STOPPED) return CONDITION_TYPES;
+    if (instance_is_running(instance)) return has_reason ? CONDITION_UPDATE_BLOCKED : CONDITION_TYPES;
+    if (instance_next(instance)->worker == NULL)
+        return instance->roll == ROLL_WAITING && !instance->has_run ? CONDITION_STARTING : CONDITION_UNPLACED;
+    if (instance_awaits_target(instance)) return CONDITION_UNPLACED;
+    if (has_reason) return CONDITION_CONNECTOR_DOWN;
+    uint64_t down_ms = instance->handover_at_ms > instance->since_ms ? instance->handover_at_ms : instance->since_ms;
+    bool is_overdue = instance->failures > 0 || wall_ms >= down_ms + START_GRACE_MS;
+    return is_overdue ? CONDITION_NOT_RUNNING : CONDITION_STARTING;
+}
+
+static void add_standby(struct instance_health *health, const struct control *c, const struct instance *instance,
+                        uint64_t wall_ms)
+{
+    const struct standby *standby = &instance->standby;
+    struct health_condition *missing = &health->conditions[CONDITION_STANDBY_MISSING];
+    const char *reported = missing->is_present ? missing->cause : NULL; /* The primary reports why a sync fails. */
+    missing->is_present = false;
+    if (!instance_is_stateful(instance) || !instance_is_processing(instance) || standby->is_in_sync) return;
+    uint64_t since_ms = standby->since_ms > instance->since_ms ? standby->since_ms : instance->since_ms;
+    uint64_t alone_ms = standby->lost_at_ms > instance->since_ms ? standby->lost_at_ms : instance->since_ms;
+    if (standby->worker == NULL && (c->workers.count < 2 || wall_ms >= since_ms + STANDBY_GRACE_MS)) {
+        add(health, CONDITION_STANDBY_MISSING, since_ms, instance_standby_obstacle(c, instance));
+    } else if (standby->failures > 2 && reported == NULL) {
+        add(health, CONDITION_STANDBY_MISSING, since_ms, standby->error);
+    } else if (reported != NULL || wall_ms >= alone_ms + SYNC_GRACE_MS) {
+        const char *cause = reported != NULL ? reported : standby->error;
+        add(health, CONDITION_STANDBY_MISSING, alone_ms, cause != NULL ? cause : "the standby is not in sync yet");
+        missing->fix = SYNC_FIX;
+    } else {
+        add(health, CONDITION_STANDBY_COPYING, since_ms, NULL);
+    }
+}
+
+/* Only the name of the differing parameter is reported, because its value may be a secret. */
+static void add_outdated_connector(struct instance_health *health, const struct control *c,
+                                   const struct instance *instance)
+{
+    if (instance->roll != ROLL_NONE || instance->program == NULL) return;
+    for (uint32_t i = 0; i < instance->program->contents.count; i++) {
+        const struct connector_spec *in_use = &instance->program->contents.items[i];
+        const struct connector *stored = control_connector(c, in_use->name);
+        const char *parameter = stored == NULL ? NULL : connector_spec_difference(in_use, &stored->spec);
+        if (parameter == NULL) continue;
+        snprintf(health->difference, sizeof health->difference,
+                 "connector \"%s\": the pipeline uses an earlier value of \"%s\"", in_use->name, parameter);
+        add(health, CONDITION_CONNECTOR_OUTDATED, instance->group->updated_at_ms, health->difference);
+        return;
+    }
+}
+
+/* A worker cannot distinguish a wrong event type from a rare one. The type is rare if it arrived in an earlier epoch.
+ */
+static void excuse_rare_type(struct instance_health *health, const struct instance *instance)
+{
+    struct health_condition *all = health->conditions, *unrouted = &all[CONDITION_INPUTS_UNROUTED];
+    if (!unrouted->is_present || !health_record(instance, CONDITION_INPUTS_UNROUTED)->has_cleared) return;
+    add(health, CONDITION_NO_INPUT, unrouted->since_ms, unrouted->cause);
+    unrouted->is_present = false;
+    all[CONDITION_INPUTS_UNUSABLE].is_present &= all[CONDITION_INPUTS_REJECTED].is_present;
+}
+
+void health_of_instance(const struct control *c, const struct instance *instance, uint64_t wall_ms,
+                        struct instance_health *out)
+{
+    *out = (struct instance_health){0};
+    uint64_t epoch = instance->current.worker == NULL ? UINT64_MAX : instance->current.epoch;
+    for (uint32_t i = 0; i < instance->conditions.count; i++) {
+        const struct condition_record *record = &instance->conditions.items[i];
+        out->conditions[record->type] = (struct health_condition){
+            health_is_present(record, epoch, wall_ms), record->since_ms, record->count, record->cause, record->fix};
+    }
+    excuse_rare_type(out, instance);
+    const char *reason = health_placement_reason(instance);
+    enum condition_type placement = placement_condition(instance, reason != NULL, wall_ms);
+    if (placement != CONDITION_TYPES)
+        add(out, placement, instance->since_ms, reason != NULL ? reason : instance->logged_error);
+    if (placement == CONDITION_TYPES && instance_awaits_predecessors(instance, epoch))
+        add(out, wall_ms < instance->since_ms + START_GRACE_MS ? CONDITION_STARTING : CONDITION_STALLED,
+            instance->since_ms, "waiting for the replaced shards to deliver their outputs and stop");
+    add_standby(out, c, instance, wall_ms);
+    add_outdated_connector(out, c, instance);
+    for (enum condition_type type = 0; type < CONDITION_TYPES; type++)
+        if (out->conditions[type].is_present && condition_defs[type].severity > out->worst)
+            out->worst = condition_defs[type].severity;
+}

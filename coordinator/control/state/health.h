@@ -1,0 +1,36 @@
+/* The health of instances. It depends only on the replicated state and the time, so all coordinators agree on it.
+ * Conditions of the placement are derived when they are read. The others are stored in instance.conditions. */
+#pragma once
+
+#include "coordinator/control/state/command.h"
+
+struct health_condition { /* The strings are valid until the next apply. */
+    bool is_present;
+    uint64_t since_ms;
+    uint64_t count; /* Unacknowledged occurrences, or 0 for an ongoing condition. */
+    const char *cause; /* May be NULL. */
+    const char *fix; /* NULL selects the fix in conditions.def. */
+};
+
+struct instance_health {
+    enum severity worst;
+    struct health_condition conditions[CONDITION_TYPES];
+    char difference[256]; /* Storage for the cause of CONDITION_CONNECTOR_OUTDATED. */
+};
+
+void health_of_instance(const struct control *c, const struct instance *instance, uint64_t wall_ms,
+                        struct instance_health *out);
+/* Returns the reason why the instance is not running, or NULL if it is running or the reason is unknown. */
+const char *health_placement_reason(const struct instance *instance);
+/* True if `name` is NULL, or is the name of the instance or of its pipeline. */
+bool health_selects(const struct instance *instance, const char *name);
+/* Returns true if a worker's report should be committed now. */
+bool health_report_is_due(const struct control *c, const struct worker *worker, const struct condition_report *report,
+                          uint64_t wall_ms);
+
+/* Returns NULL if the condition was never reported. */
+struct condition_record *health_record(const struct instance *instance, enum condition_type type);
+/* True if the stored condition applies to an instance that runs at `epoch`. */
+bool health_is_present(const struct condition_record *record, uint64_t epoch, uint64_t wall_ms);
+/* True if a report is newer than `record`, which may be NULL. */
+bool health_is_newer(const struct condition_record *record, uint64_t epoch, uint64_t seq);

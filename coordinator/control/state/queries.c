@@ -1,0 +1,245 @@
+/* Conditions on the replicated state that command handlers, the planner and the API share. */
+#include <string.h>
+
+#include "common/catalog/shard.h"
+#include "coordinator/control/state/copies.h"
+#include "coordinator/control/state/state_internal.h"
+
+bool is_at_limit(size_t count, uint32_t count_max)
+{
+    return count_max != 0 && count >= count_max;
+}
+
+bool status_needs_attention(enum instance_status status)
+{
+    return status != INSTANCE_RUNNING && status != INSTANCE_STOPPED && status != INSTANCE_QUARANTINED;
+}
+
+/* ---- Moves and updates ---- */
+
+bool instance_is_source_gone(const struct instance *instance)
+{
+    return instance->handover == HANDOVER_RELEASED || instance->handover == HANDOVER_GONE;
+}
+
+bool handover_is_stop_requested(const struct instance *instance)
+{
+    return instance->handover == HANDOVER_STOPPING || instance->handover == HANDOVER_RELEASED;
+}
+
+bool handover_can_reverse(const struct instance *instance)
+{
+    return handover_is_stop_requested(instance) && instance->current.worker != NULL &&
+           !worker_is_lost(instance->current.worker);
+}
+
+bool instance_must_update(const struct instance *instance, struct program_view next)
+{
+    bool has_old_contents = instance->program != NULL && instance->program->contents.count > 0;
+    /* The subscriptions of an instance that is not running are unknown. */
+    bool is_starting = instance->program != NULL && instance->status != INSTANCE_RUNNING;
+    return instance_is_draining(instance) || has_old_contents || is_starting ||
+           !program_views_equal(instance_program(instance), next);
+}
+
+bool instance_has_old_connector(const struct instance *instance, const char *connector)
+{
+    return instance->program != NULL && connector_list_find(&instance->program->contents, connector) != NULL;
+}
+
+/* ---- Standbys ---- */
+
+bool instance_is_stateful(const struct instance *instance)
+{
+    return instance->is_stateful || instance->has_state;
+}
+
+bool instance_is_in_place(const struct instance *instance)
+{
+    bool is_preparing = instance->handover == HANDOVER_PREPARING &&
+                        (migration_is_probe(instance->migration) || instance->target_sync != TARGET_SYNC_NONE);
+    bool is_stable =
+        (instance->target.worker == NULL || is_preparing) && instance->roll == ROLL_NONE && !instance->is_unsubscribed;
+    return is_stable && instance->current.program == NULL && !worker_is_lost(instance->current.worker);
+}
+
+bool instance_runs_undisturbed(const struct instance *instance)
+{
+    return instance_is_processing(instance) && instance->target.worker == NULL && instance_is_in_place(instance);
+}
+
+bool instance_can_replicate(const struct instance *instance)
+{
+    bool is_disconnected = instance->status == INSTANCE_DEPLOYING && instance->current.waiting.error != NULL &&
+                           instance->previous.count == 0;
+    return instance_is_stateful(instance) && (instance_is_processing(instance) || is_disconnected) &&
+           instance->target.worker == NULL && instance->retired.count == 0 && instance_is_in_place(instance) &&
+           copy_role_is(&instance->copies.primary, instance->current.worker->id);
+}
+
+bool instance_is_target_copying(const struct instance *instance)
+{
+    return instance->target_sync == TARGET_SYNC_COPYING && instance_is_target_paused(instance);
+}
+
+bool instance_target_report_is_new(const struct instance *instance, const struct worker *worker, uint64_t epoch,
+                                   uint64_t standby, uint64_t standby_lost)
+{
+    bool is_from_source = instance->current.worker == worker && instance->current.epoch == epoch;
+    return is_from_source && instance_is_target_copying(instance) &&
+           (standby_lost == instance->target.epoch ||
+            (standby == instance->target.epoch && instance->handover == HANDOVER_PREPARING));
+}
+
+bool instance_standby_has_previous(const struct instance *instance)
+{
+    return instance->standby.worker != NULL && instance->standby.epoch < instance->current.epoch &&
+           instance->previous.count > 0;
+}
+
+bool instance_can_fail_over(const struct instance *instance)
+{
+    return instance->standby.is_in_sync && instance_is_in_place(instance);
+}
+
+bool worker_is_in_standby_pair(const struct worker *worker)
+{
+    LIST_EACH (node, &worker->assigned)
+        if (instance_can_fail_over(container_of(node, struct instance, current.node))) return true;
+    LIST_EACH (node, &worker->standbys)
+        if (instance_runs_undisturbed(container_of(node, struct instance, standby.node))) return true;
+    return false;
+}
+
+bool instance_standby_report_is_new(const struct instance *instance, const struct worker *worker, uint64_t epoch,
+                                    uint64_t standby, uint64_t standby_lost)
+{
+    if (instance_target_report_is_new(instance, worker, epoch, standby, standby_lost)) return true;
+    if (instance->standby.worker == NULL)
+        return standby_lost != 0 && standby_lost == instance->copies.standby.epoch &&
+               copy_role_is(&instance->copies.primary, worker->id) && instance_desired_epoch(instance, worker) == epoch;
+    bool is_from_primary = instance->current.worker == worker && instance->current.epoch == epoch;
+    return is_from_primary && (standby_lost == instance->standby.epoch ||
+                               (standby == instance->standby.epoch && !instance->standby.is_in_sync));
+}
+
+static bool has_another_worker(const struct control *c, const struct worker *excluded)
+{
+    MAP_EACH (entry, &c->workers)
+        if (entry->value != excluded && worker_is_ready(entry->value)) return true;
+    return false;
+}
+
+const char *instance_standby_obstacle(const struct control *c, const struct instance *instance)
+{
+    if (!instance_is_stateful(instance) || instance->standby.worker != NULL) return NULL;
+    if (!instance_is_processing(instance))
+        return instance->current.is_running ? "an update is pending" : "the pipeline is not running";
+    if (!has_another_worker(c, instance->current.worker)) return "only one worker";
+    return instance->standby.error != NULL ? instance->standby.error
+                                           : "no other worker has free capacity and matching labels";
+}
+
+/* ---- Replicas and shards ---- */
+
+/* True if the number of the instance is its position. */
+static bool is_numbered(const struct instance *instance)
+{
+    return instance->shard == NULL || shard_kind_of(instance->shard) == SHARD_HASH;
+}
+
+bool instances_are_siblings(const struct instance *a, const struct instance *b)
+{
+    return is_numbered(a) == is_numbered(b) && strcmp(instance_spec(a)->name, instance_spec(b)->name) == 0;
+}
+
+struct instance *instance_sibling(const struct instance *instance, uint32_t replica)
+{
+    const struct group *group = instance->group;
+    for (uint32_t i = 0; i < group->instances.count; i++) {
+        struct instance *other = group->instances.items[i];
+        if (other->replica == replica && instances_are_siblings(other, instance)) return other;
+    }
+    return NULL;
+}
+
+bool instance_awaits_predecessors(const struct instance *instance, uint64_t epoch)
+{
+    return instance->reshard == RESHARD_SUCCESSOR && (instance->first_epoch == 0 || epoch < instance->first_epoch);
+}
+
+/* Removed instances come last. Those that never stopped waiting have neither input nor state of their own. */
+struct instance *instance_next_predecessor(const struct instance *successor, uint32_t *at)
+{
+    const struct group *group = successor->group;
+    while (*at < group->instances.count) {
+        struct instance *old = group->instances.items[(*at)++];
+        if (old->pipeline == UINT32_MAX && !instance_awaits_predecessors(old, UINT64_MAX) &&
+            (old->shard != NULL || successor->shard != NULL) &&
+            strcmp(instance_spec(old)->name, instance_spec(successor)->name) == 0)
+            return old;
+    }
+    return NULL;
+}
+
+bool group_is_resharding(const struct group *group)
+{
+    for (uint32_t i = 0; i < group->instances.count; i++)
+        if (group->instances.items[i]->reshard != RESHARD_NONE) return true;
+    return false;
+}
+
+const struct spec_pipeline *group_reshard_conflict(const struct group *group, const struct spec *next)
+{
+    for (uint32_t i = 0; i < group->instances.count; i++) {
+        const struct instance *instance = group->instances.items[i];
+        if (instance->reshard != RESHARD_PREDECESSOR && instance->first_epoch == 0) continue;
+        const struct spec_pipeline *pipeline = spec_pipeline_find(next, text_of(instance_spec(instance)->name));
+        if (pipeline == NULL) continue;
+        const struct spec_pipeline *now = spec_pipeline_find(group->spec, text_of(pipeline->name));
+        if (now == NULL || !spec_has_same_division(now, pipeline)) return pipeline;
+    }
+    return NULL;
+}
+
+/* ---- Quarantine and unreachable connectors ---- */
+
+bool instance_is_suspect(const struct instance *instance, uint64_t now_ms)
+{
+    bool has_run = instance->status == INSTANCE_RUNNING && now_ms >= instance->since_ms &&
+                   now_ms - instance->since_ms >= QUARANTINE_CLEAR_MS;
+    return instance->oom_count > 0 && !has_run;
+}
+
+bool instance_is_prime_suspect(const struct instance *instance, uint32_t pending_ooms, uint64_t now_ms)
+{
+    return instance_is_suspect(instance, now_ms) && instance->oom_count + pending_ooms >= QUARANTINE_OOM_COUNT;
+}
+
+/* True if the record applies to the instance. A cluster connector's record applies to all its users. The record of a
+ * connector declared in a program applies only to that pipeline. */
+static bool applies_to(const struct unreachable_connector *record, const struct instance *instance,
+                       const char *connector)
+{
+    if (strcmp(record->connector, connector) != 0) return false;
+    if (record->declared_by == NULL) return instance_uses(instance, connector);
+    size_t group_length = strlen(instance->group->name);
+    return strncmp(record->declared_by, instance->group->name, group_length) == 0 &&
+           record->declared_by[group_length] == '/' &&
+           strcmp(record->declared_by + group_length + 1, instance_spec(instance)->name) == 0;
+}
+
+struct unreachable_connector *worker_find_unreachable(const struct worker *worker, const struct instance *instance,
+                                                      const char *connector)
+{
+    for (uint32_t i = 0; i < worker->unreachable_connectors.count; i++)
+        if (applies_to(&worker->unreachable_connectors.items[i], instance, connector))
+            return &worker->unreachable_connectors.items[i];
+    return NULL;
+}
+
+uint64_t worker_unreachable_at_ms(const struct worker *worker, const struct instance *instance, const char *connector)
+{
+    const struct unreachable_connector *record = worker_find_unreachable(worker, instance, connector);
+    return record == NULL ? 0 : record->at_ms;
+}

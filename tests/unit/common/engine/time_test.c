@@ -1,0 +1,318 @@
+/* Tests the watermark, outages and clock steps. Times in this file are in seconds.
+ *
+ * Every action is applied to two pipelines. The second is restored from a snapshot before each action, and must produce
+ * the same outputs and state as the first. */
+#include <inttypes.h>
+
+#include "common/vpl/program/program.h"
+#include "tests/unit/test.h"
+#include "common/engine/pipeline.h"
+
+struct twins {
+    struct program *program;
+    struct pipeline_options options;
+    struct pipeline *pipelines[2];
+    struct text_builder outputs[2];
+};
+struct action {
+    enum { SEND, WAIT, LISTEN, RESTART, STEP } kind;
+    uint64_t at_s;
+    uint32_t route;
+    uint64_t value; /* The event time, the listening state or the time after the step. */
+    uint32_t key;
+};
+
+static void on_output(void *self, const struct pipeline_output *output)
+{
+    text_append_format(self, "%.*s@%" PRId64, TEXT_ARGS(output->stream), output->time_ms / 1000);
+    if (!output->is_original) pipeline_output_fields(output, self);
+    text_append_char(self, ' ');
+}
+
+static void create(struct twins *t, uint32_t index)
+{
+    OWNED(diag_list) why = {0};
+    uint32_t count;
+    pipeline_free(t->pipelines[index]);
+    t->options.on_output = on_output;
+    t->options.self = &t->outputs[index];
+    INVARIANT(pipeline_create(&t->pipelines[index], t->program, &t->options, &why) == 0);
+    (void)pipeline_subscriptions(t->pipelines[index], &count);
+    for (uint32_t i = 0; i < count; i++) pipeline_set_route(t->pipelines[index], i, i, i);
+}
+
+static void twins_open(struct twins *t, const char *streams)
+{
+    OWNED(diag_list) why = {0};
+    OWNED(text_builder) source = {0};
+    text_append_format(&source, "connector M = mqtt(host: \"h\")\n%s\n", streams);
+    INVARIANT(vpl_compile(&t->program, text_builder_view(&source), NULL, &why) == 0);
+    create(t, 0);
+    create(t, 1);
+}
+
+static void twins_free(struct twins *t)
+{
+    for (uint32_t i = 0; i < 2; i++) {
+        pipeline_free(t->pipelines[i]);
+        text_builder_free(&t->outputs[i]);
+    }
+    program_free(t->program);
+}
+
+static void apply(struct pipeline *p, struct action a, struct text_builder *output)
+{
+    OWNED(text_builder) json = {0};
+    struct pipeline_result result = {0};
+    uint64_t now_ms = a.at_s * 1000;
+    text_builder_clear(output);
+    text_append_format(&json, "{\"ts\":%" PRIu64 ",\"k\":%u}", a.value * 1000, a.key);
+    switch (a.kind) {
+    case SEND:
+        pipeline_input(p, a.route, text_of(a.route == 0 ? "a" : "b"), bytes_of(json.data, json.length), now_ms,
+                       &result);
+        break;
+    case WAIT: pipeline_advance(p, now_ms); break;
+    case LISTEN: pipeline_set_listening(p, a.route, (enum pipeline_listening)a.value, now_ms); break;
+    case RESTART: (void)pipeline_restart(p, now_ms); break;
+    case STEP: pipeline_step_clock(p, now_ms, a.value * 1000); break;
+    }
+    if (result.is_late) text_append_cstr(output, "late");
+    pipeline_batch_end(p);
+}
+
+static const char *act(struct twins *t, struct action a)
+{
+    OWNED(bytes_buffer) before = {0}, first = {0}, second = {0};
+    pipeline_write_state(t->pipelines[1], &before);
+    create(t, 1);
+    if (pipeline_replace_state(t->pipelines[1], bytes_buffer_view(&before)) != 0) return "the snapshot was refused";
+    for (uint32_t i = 0; i < 2; i++) apply(t->pipelines[i], a, &t->outputs[i]);
+    pipeline_write_state(t->pipelines[0], &first);
+    pipeline_write_state(t->pipelines[1], &second);
+    if (first.length != second.length || memcmp(first.data, second.data, first.length) != 0) return "the states differ";
+    bool is_same = strcmp(text_builder_cstr(&t->outputs[0]), text_builder_cstr(&t->outputs[1])) == 0;
+    return is_same ? text_builder_cstr(&t->outputs[0]) : "the outputs differ";
+}
+#define EXPECT(output, ...) CHECK_STR(act(&t, (struct action){.kind = __VA_ARGS__}), output)
+#define EXPECT_DUE(ms) CHECK_INT(pipeline_due_ms(t.pipelines[0]), ms)
+#define TIMED(options) "stream In = A.from(M, topic: \"a\", time: ts" options ")\n"
+#define UNTIMED "stream In = A.from(M, topic: \"a\")\n"
+#define COUNT ".window(10s).aggregate(n: count())\n"
+
+/* ---- Event time ---- */
+TEST(a_fast_device_cannot_close_a_window_before_the_wall_clock)
+{
+    OWNED(twins) t = {0};
+    twins_open(&t, TIMED(", allowed_lateness: 1s") "stream W = In" COUNT);
+    EXPECT("", SEND, 101, 0, 130);
+    EXPECT("", SEND, 102, 0, 102);
+    EXPECT_DUE(111000);
+    EXPECT("W@110{\"n\":1} ", WAIT, 111);
+    EXPECT("late", SEND, 112, 0, 109);
+    CHECK_INT(pipeline_operator(t.pipelines[0], 1).late, 1);
+    EXPECT("", WAIT, 500);
+}
+
+TEST(the_slowest_busy_connection_holds_the_watermark)
+{
+    OWNED(twins) t = {0};
+    twins_open(&t, TIMED("") "stream Other = B.from(M, topic: \"b\", time: ts)\nstream W = merge(In, Other)" COUNT);
+    EXPECT("", SEND, 100, 0, 50);
+    EXPECT("", SEND, 100, 1, 5);
+    EXPECT("W@10{\"n\":1} ", SEND, 100, 1, 15);
+    EXPECT("", LISTEN, 101, 0, PIPELINE_QUIET);
+    EXPECT("", WAIT, 101);
+    EXPECT("", LISTEN, 101, 1, PIPELINE_QUIET);
+    EXPECT("W@20{\"n\":1} ", WAIT, 101);
+}
+
+TEST(the_watermark_waits_for_the_backlog_after_an_outage)
+{
+    OWNED(twins) t = {0};
+    twins_open(&t, TIMED("") "stream W = In" COUNT);
+    EXPECT("", SEND, 101, 0, 101);
+    EXPECT("", RESTART, 200);
+    EXPECT("", LISTEN, 200, 0, PIPELINE_LISTENING);
+    EXPECT("", SEND, 200, 0, 200);
+    EXPECT("", SEND, 209, 0, 105);
+    EXPECT_DUE(210000);
+    EXPECT("W@110{\"n\":2} ", WAIT, 210);
+}
+
+TEST(idle_counts_only_listening_time)
+{
+    OWNED(twins) t = {0};
+    twins_open(&t, TIMED(", idle: 5s") "stream D = In.debounce(20s)");
+    EXPECT("", SEND, 100, 0, 50);
+    EXPECT_DUE(120000);
+    EXPECT("", LISTEN, 104, 0, PIPELINE_NOT_LISTENING);
+    EXPECT("", LISTEN, 300, 0, PIPELINE_QUIET);
+    EXPECT("", WAIT, 315);
+    EXPECT("D@50 ", WAIT, 316);
+}
+
+TEST(a_step_back_before_the_watermark_flushes_and_restarts_it)
+{
+    OWNED(twins) t = {0};
+    twins_open(&t, TIMED("") "stream W = In" COUNT
+                             "stream P = In.emit(p: prev(ts))\nstream R = In.aggregate(e: ema(k, 3))");
+    EXPECT("P@901{} R@901{\"e\":4.0} ", SEND, 901, 0, 901, 4);
+    EXPECT("W@901{\"n\":1} ", STEP, 902, 0, 100);
+    EXPECT("P@101{\"p\":901000} R@101{\"e\":2.0} ", SEND, 101, 0, 101);
+    EXPECT("W@110{\"n\":1} P@110{\"p\":101000} R@110{\"e\":1.0} ", SEND, 110, 0, 110);
+}
+
+TEST(a_tight_budget_forces_the_watermark_and_loses_nothing)
+{
+    static const char *const programs[] = {TIMED(", allowed_lateness: 1d") "stream S = In.changed(ts)",
+                                           TIMED(", allowed_lateness: 1d") "stream S = In" COUNT};
+    for (size_t i = 0; i < ARRAY_COUNT(programs); i++) {
+        OWNED(twins) t = {.options.state_budget_bytes = 4096};
+        twins_open(&t, programs[i]);
+        for (uint64_t s = 10; s <= 4000; s += 10) {
+            const char *output = act(&t, (struct action){.kind = SEND, 5000, 0, s});
+            CHECK(output[0] == '\0' || output[0] == 'S');
+        }
+        pipeline_flush(t.pipelines[0]);
+        const struct pipeline_counters *c = pipeline_counters(t.pipelines[0]);
+        CHECK(c->watermark_forced > 0 && c->events_late == 0 && pipeline_measure(t.pipelines[0]) == 0);
+        CHECK_INT(c->outputs_terminal, 400);
+    }
+}
+
+/* ---- Processing time ---- */
+#define SILENCE \
+    UNTIMED "stream D = In.debounce(20s)\nstream S = In.window(session: 20s).aggregate(n: count())\n" \
+            "stream N = In as a .not(In where k == 9).within(20s).emit(k: a.k)\n"
+
+TEST(silence_timers_pause_while_their_connection_is_not_listening)
+{
+    OWNED(twins) t = {0};
+    twins_open(&t, SILENCE "stream W = In" COUNT "stream Other = B.from(M, topic: \"b\").debounce(20s)");
+    EXPECT("", SEND, 100, 0);
+    EXPECT("", SEND, 100, 1);
+    EXPECT("", LISTEN, 105, 0, PIPELINE_NOT_LISTENING);
+    EXPECT("W@110{\"n\":1} Other@100 ", WAIT, 400);
+    EXPECT("", LISTEN, 500, 0, PIPELINE_LISTENING);
+    EXPECT("", WAIT, 514);
+    EXPECT("D@100 S@515{\"n\":1} N@515{\"k\":0} ", WAIT, 516);
+}
+
+TEST(an_outer_join_waits_for_partners_that_an_outage_delays)
+{
+    OWNED(twins) t = {0};
+    twins_open(&t, UNTIMED "stream Pay = B.from(M, topic: \"b\")\n"
+                           "stream J = join(In, Pay?).on(k).window(20s).emit(k: In.k, paid: Pay.k)");
+    EXPECT("", SEND, 100, 0, 0, 1);
+    EXPECT("", SEND, 100, 0, 0, 2);
+    EXPECT("", LISTEN, 105, 1, PIPELINE_NOT_LISTENING);
+    EXPECT("", WAIT, 400);
+    EXPECT("", LISTEN, 500, 1, PIPELINE_LISTENING);
+    EXPECT("J@501{\"k\":1,\"paid\":1} ", SEND, 501, 1, 0, 1);
+    EXPECT("J@515{\"k\":2} ", WAIT, 516);
+}
+
+TEST(an_event_during_a_pause_starts_a_full_timeout)
+{
+    OWNED(twins) t = {0};
+    twins_open(&t, SILENCE);
+    EXPECT("", RESTART, 50);
+    EXPECT("", SEND, 100, 0);
+    EXPECT("", SEND, 200, 0, 0, 1);
+    EXPECT("", LISTEN, 500, 0, PIPELINE_LISTENING);
+    EXPECT("D@200 S@520{\"n\":2} N@520{\"k\":0} N@520{\"k\":1} ", WAIT, 521);
+}
+
+TEST(timeouts_keep_their_remaining_duration_across_steps_and_restarts)
+{
+    OWNED(twins) t = {0};
+    twins_open(&t, SILENCE "stream F = In.window(20s, align: \"first\").aggregate(n: count())");
+    EXPECT("", SEND, 100, 0);
+    EXPECT("", STEP, 105, 0, 9000);
+    EXPECT("", STEP, 9005, 0, 700);
+    EXPECT("", RESTART, 50);
+    EXPECT("", LISTEN, 50, 0, PIPELINE_LISTENING);
+    EXPECT("", WAIT, 59);
+    EXPECT("F@60{\"n\":1} D@100 S@60{\"n\":1} N@60{\"k\":0} ", WAIT, 61);
+}
+
+TEST(joins_and_sequences_span_a_step)
+{
+    OWNED(twins) t = {0};
+    twins_open(&t, UNTIMED "stream Other = B.from(M, topic: \"b\")\n"
+                           "stream J = join(In, Other).on(k).window(10s).emit(k)\n"
+                           "stream Q = all In as a -> Other as b .within(10s).emit(n: len(a))");
+    EXPECT("", SEND, 100, 0);
+    EXPECT("", SEND, 106, 0);
+    EXPECT("", STEP, 107, 0, 9000);
+    EXPECT("J@9005{\"k\":0} Q@9005{\"n\":1} ", SEND, 9005, 1);
+    EXPECT("", STEP, 9005, 0, 50);
+    EXPECT("", SEND, 55, 1);
+}
+
+TEST(a_step_closes_the_windows_that_do_not_contain_the_new_time)
+{
+    OWNED(twins) t = {0};
+    twins_open(&t, UNTIMED "stream W = In" COUNT "stream Each = W.emit(n)\n"
+                           "stream Hour = W.window(1h).aggregate(n: sum(n))\nstream T = timer(1000s).emit()");
+    EXPECT("", SEND, 105, 0);
+    EXPECT("", STEP, 106, 0, 102);
+    EXPECT("Each@110{\"n\":1} ", STEP, 103, 0, 2500);
+    EXPECT("", SEND, 2501, 0);
+    EXPECT("Each@2510{\"n\":1} ", STEP, 2502, 0, 1500);
+    EXPECT("T@2000{} T@3000{} Hour@3600{\"n\":2} ", WAIT, 3600);
+}
+
+/* ---- Incomplete results ---- */
+/* Exhausts the budget at 1001 s, so that key 100 is rejected. */
+static void overload(struct twins *t, const char *streams)
+{
+    t->options.state_budget_bytes = 1024;
+    twins_open(t, streams);
+    for (uint32_t key = 80; key <= 100; key++) (void)act(t, (struct action){.kind = SEND, 1001, 0, 0, key});
+}
+
+TEST(incomplete_marks_follow_a_forward_clock_step)
+{
+    OWNED(twins) t = {0};
+    overload(&t, UNTIMED "stream K = In.partition_by(k).throttle(1s)\n"
+                         "stream S = K.window(last: 20s).aggregate(k, n: count()).where(k == 1).emit(k)");
+    EXPECT("", STEP, 1005, 0, 5005);
+    EXPECT("S@5006{\"k\":1,\"_incomplete\":true} ", SEND, 5006, 0, 0, 1);
+    EXPECT("S@5030{\"k\":1} ", SEND, 5030, 0, 0, 1);
+}
+
+TEST(incomplete_marks_expire_after_a_backward_clock_step)
+{
+    OWNED(twins) t = {0};
+    overload(&t, UNTIMED "stream S = In.partition_by(k).window(10s).aggregate(k, n: count()).where(k == 100).emit(n)");
+    EXPECT("", STEP, 1005, 0, 105);
+    EXPECT("", SEND, 121, 0, 0, 100);
+    EXPECT("S@130{\"n\":1} ", WAIT, 130);
+}
+
+TEST(a_forced_watermark_marks_the_results_of_ordered_operators)
+{
+    OWNED(twins) t = {.options.state_budget_bytes = 4096};
+    twins_open(&t, TIMED(", allowed_lateness: 1d") "stream S = In.window(last: 1m).aggregate(n: count())");
+    const char *output = "";
+    for (uint64_t s = 10; s <= 4000 && output[0] == '\0'; s += 10)
+        output = act(&t, (struct action){.kind = SEND, 5000, 0, s});
+    CHECK(strstr(output, "S@10{\"n\":1,\"_incomplete\":true}") == output);
+}
+
+/* ---- Batches ---- */
+TEST(a_resumed_array_continues_in_time_order)
+{
+    OWNED(twins) t = {0};
+    struct pipeline_result result;
+    struct text json = TEXT("[{\"ts\":3000},{\"ts\":1000},{\"ts\":4000},{\"ts\":2000}]");
+    twins_open(&t, TIMED("") "stream S = In.where(ts > 0)");
+    pipeline_input(t.pipelines[0], 0, TEXT("a"), bytes_of(json.data, json.length), 9000, &result);
+    struct pipeline_bookmark bookmark = pipeline_suspend(t.pipelines[0]);
+    CHECK(pipeline_seek(t.pipelines[1], 0, TEXT("a"), bytes_of(json.data, json.length), 9000, bookmark));
+    while (result.has_more) pipeline_next(t.pipelines[1], &result);
+    CHECK_STR(text_builder_cstr(&t.outputs[0]), "S@1 ");
+    CHECK_STR(text_builder_cstr(&t.outputs[1]), "S@2 S@3 S@4 ");
+}
