@@ -47,7 +47,7 @@ def test_update_matches_its_dry_run(fresh_cluster, add_worker):
     group_spec["pipelines"][1]["source"] = SOURCE.replace("50", "60")
     group_spec["pipelines"][2]["worker_affinity"] = "w-2"
     group_spec["pipelines"][3]["name"] = "young"
-    plan, rest = dry_run(api, group_spec), {"has_state": False, "keeps_state": True}
+    plan, rest = dry_run(api, group_spec), {"has_state": False, "keeps_state": True, "may_duplicate": False}
     assert (plan["version"], plan["changes"]) == (2, True) and plan["pipelines"] == [
         {"name": "same", "change": None},
         {"name": "text", "change": "program", "restarts": True, "moves": False, "worker_id": "w-1", **rest},
