@@ -259,7 +259,7 @@ static const char *drain_obstacle(const struct control *control, const struct gr
     return NULL;
 }
 
-/* Responds with 409 and returns false if the update must not change the shards now. */
+/* Responds with an error and returns false if the update must not change the shards now. */
 static bool check_shard_changes(struct request *req, const struct put *put, const uint8_t *changes)
 {
     bool allows_duplicates = false;
@@ -275,7 +275,7 @@ static bool check_shard_changes(struct request *req, const struct put *put, cons
                          obstacle);
         else if (changes[i] == SHARDS_REPLACED_WITH_LOSS)
             request_fail(req, 422, "invalid_spec",
-                         "In pipeline '%s', " COMPILE_LOSS_ERROR ". Remove `client` from its sources first",
+                         "In pipeline '%s', " COMPILE_LOSS_ERROR ". Remove `client` from the connector",
                          pipeline->name);
         else if (changes[i] == SHARDS_REPLACED_WITH_DUPLICATES && !allows_duplicates)
             request_fail(req, 409, "confirmation_required",

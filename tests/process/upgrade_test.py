@@ -43,11 +43,11 @@ def test_the_checkpoints_cover_every_aggregate_operator_and_window_kind():
 
     programs = "".join(path.read_text() for path in CHECKPOINTS)
     patterns = {name: rf"\w: {name}\(" for name in find(r'^X\(\w+,[^"]*"(\w+)"', "program/aggregates.def")}
-    patterns |= {name: rf"\b{name}\(" for name in find(r'^X\(\w+, "(\w+)"', "operators.def")}
+    patterns |= {name: rf"\b{name}\(" for name in find(r'^X\(\w+, "(\w+)"', "program/operators.def")}
     patterns |= {
         f".{name}": rf"\.{name}\(" for name in find(r'^X\(\w+, "(\w+)", \w+, true', "syntax/operator_names.def")
     }
-    patterns |= {name: name for name in find(r"^    (PROGRAM_WINDOW_\w+)", "program.h")}
+    patterns |= {name: name for name in find(r"^    (PROGRAM_WINDOW_\w+)", "program/program.h")}
     assert {name for name, pattern in (patterns | SPELLINGS).items() if not re.search(pattern, programs)} == UNRELEASED
 
 
