@@ -126,6 +126,15 @@ static bool is_proven(const struct search *s, uint32_t candidate)
     return s->reach->by_candidate[candidate].proven_at_ms >= s->waiting->since_ms;
 }
 
+/* A move to the standby's worker leaves the pipeline without a standby for a while. Avoid that early in an outage,
+ * because the broker may only be restarting. */
+static bool is_protected_standby(const struct search *s, const struct worker *worker)
+{
+    uint64_t outage_ms = s->planner->in->policy->outage_ms;
+    bool is_standby = s->instance->standby.is_in_sync && s->instance->standby.worker == worker;
+    return is_standby && !planner_is_past(s->planner, s->instance->current.waiting.since_ms + outage_ms, 2 * outage_ms);
+}
+
 /* True if a candidate with unproven reachability should be tried. An instance that has no source to return to skips
  * unstable workers and those that recently failed to connect. So does one whose state would lose its standby. */
 static bool is_probe_candidate(const struct search *s, uint32_t candidate)
@@ -138,7 +147,7 @@ static bool is_probe_candidate(const struct search *s, uint32_t candidate)
     bool can_probe = s->instance->current.worker == s->here && !costs_standby;
     uint64_t tried_at_ms = worker_unreachable_at_ms(there->worker, s->instance, s->waiting->connector);
     bool is_doubtful = there->is_unsteady || placement_is_recent(placement, tried_at_ms, PLACEMENT_UNREACHABLE_MS);
-    return !is_known_unreachable && (can_probe || !is_doubtful);
+    return !is_known_unreachable && !is_protected_standby(s, there->worker) && (can_probe || !is_doubtful);
 }
 
 /* Marks the candidates, other than the waiting worker, that satisfy `predicate`. Returns true if there are any. */
