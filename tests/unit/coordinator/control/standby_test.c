@@ -789,7 +789,9 @@ TEST(probe_of_the_standbys_worker_keeps_the_standby)
     setup_in_sync(&w);
     CHECK_INT(world_lose(&w, "w3"), 0);
     CHECK_INT(world_report_waiting(&w, "w1", "g", "p0", 1, "away", 0), 0);
-    world_advance(&w, 5000);
+    world_advance(&w, 4999);
+    CHECK_STR(world_plan(&w), ""); /* The broker may only be restarting. */
+    world_advance(&w, 1);
     CHECK_INT(world_run(&w), 1);
     CHECK_STR(world_show(&w, "p0"), "p0 Deploying w1@1>w2@2+w2@2");
     teardown(&w);
