@@ -39,7 +39,7 @@ def read_promises(rule, connectors, folder):
 
 
 class Ledger:
-    """The results that one sink still has to receive. Their first copies must arrive in order for each stream and key."""
+    """The pending results of one sink. Apart from duplicates, they must arrive in order for each stream and key."""
 
     def __init__(self, promise):
         self.promise = promise

@@ -55,7 +55,7 @@ def connector(kind, **params):
 
 @contextlib.contextmanager
 def deployed(cluster, spec):
-    """Deploys a pipeline that writes to the connector. Yields a function that waits for a text in its error."""
+    """Deploys a pipeline that writes to the connector. Yields a function that waits for an error substring."""
     api, kind = cluster.api(), spec["connector_type"]
     params = ", ".join(f"{name}: {json.dumps(value)}" for name, value in spec["params"].items())
     source = f"connector c = {kind}({params})\nstream S = E.emit(v: 1).to(c{CONNECTORS[kind][1]})\n"
