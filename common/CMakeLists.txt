@@ -1,6 +1,6 @@
 perun_library(common_base base LTO m PkgConfig::CRYPTO PkgConfig::PCRE2)
 perun_library(common_json json HOT common_base PkgConfig::CJSON)
-perun_library(common_catalog catalog common_base)
+perun_library(common_catalog catalog common_json)
 add_subdirectory(codec)
 perun_library(common_vpl vpl RECURSE common_catalog common_codec common_json)
 perun_library(common_engine engine RECURSE HOT common_vpl common_json)

@@ -8,6 +8,7 @@
 #include "common/base/log.h"
 #include "common/base/mem.h"
 #include "common/base/state_budget.h"
+#include "common/catalog/session_list.h"
 #include "worker/node_internal.h"
 
 #define STATE_FILE "pipelines.json"
@@ -169,9 +170,14 @@ void standalone_record_crash(struct node *node, const char *id)
 void standalone_record_sessions(struct node *node, const struct run_report *report)
 {
     struct standalone_pipeline *pipeline = map_get_cstr(&node->standalone, report->pipeline_id);
-    if (pipeline == NULL || report->sessions == NULL || text_is(text_of(pipeline->sessions), report->sessions)) return;
-    if (report->state != RUN_RUNNING && pipeline->sessions != NULL) return;
-    mem_replace(&pipeline->sessions, report->sessions);
+    if (pipeline == NULL || report->sessions == NULL) return;
+    OWNED(text_builder) before = {0};
+    text_append(&before, text_of(pipeline->sessions));
+    (void)session_list_add(&pipeline->sessions, report->sessions, LIMIT_SESSION_RECORDS_MAX);
+    if (report->state == RUN_RUNNING)
+        session_list_set_running(&pipeline->sessions, report->sessions,
+                                 report->has_retired_sessions ? SESSION_LIST_RETIRE : SESSION_LIST_REMOVE);
+    if (text_equal(text_builder_view(&before), text_of(pipeline->sessions))) return;
     save(node);
 }
 

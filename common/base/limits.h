@@ -82,8 +82,11 @@
 /* During an update, removed shards still have their numbers. */
 #define LIMIT_SHARD_NUMBERS_MAX (2 * LIMIT_SHARDS_MAX)
 #define LIMIT_SHARD_BYTES_MAX 1024u /* The topic filter of a shard. */
-/* Earlier program versions tracked for an instance since it last ran. Every assignment includes all of them. */
-#define LIMIT_PREVIOUS_PROGRAMS_MAX 4u
+/* The session records of an instance (common/catalog/session_list.h). Every assignment includes all of them. One record
+ * fits about 1,500 subscriptions. */
+#define LIMIT_SESSION_RECORD_BYTES_MAX (192u << 10)
+#define LIMIT_SESSION_LIST_BYTES_MAX (2 * LIMIT_SESSION_RECORD_BYTES_MAX + 2)
+#define LIMIT_SESSION_RECORDS_MAX 32u
 /* Total replicas in a pipeline group. Their placements must fit into one Raft command. */
 #define LIMIT_INSTANCES_PER_GROUP_MAX 10000u
 #define LIMIT_GROUPS_MAX 10000u

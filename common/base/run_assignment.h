@@ -10,18 +10,6 @@
 #include "common/base/run_state.h"
 #include "common/base/text.h"
 
-struct run_previous { /* An earlier version of the pipeline that may have used the same broker sessions. */
-    const char *source;
-    const struct connector_def *connectors;
-    uint32_t connectors_count;
-    uint32_t replicas; /* 0 is treated as 1. */
-    const char *partition_key; /* Optional. */
-    bool has_run; /* This version has run, so its broker sessions exist. */
-    /* Set for a retired version, which is listed only because its sessions may still be draining. It replaces
-     * run_assignment.sessions. Otherwise NULL. */
-    const char *sessions;
-};
-
 struct run_dead_letter {
     const char *connector; /* NULL if no dead letter topic is configured. */
     const char *topic;
@@ -139,8 +127,6 @@ static inline struct run_history run_history_copy(struct run_history history, st
     return history;
 }
 
-#define RUN_SESSIONS_BYTES_MAX (64u << 10) /* A session layout with about 2,000 subscriptions. */
-
 struct run_assignment {
     const char *pipeline_id; /* UUID of the instance. */
     const char *cluster_id; /* Stored with each copy of the state. Optional. */
@@ -169,14 +155,13 @@ struct run_assignment {
     /* Unsubscribe, process the queued messages, delete the broker sessions and report RUN_DRAINED. */
     bool is_draining;
     bool is_group_paused; /* Connect and replicate as usual, but take no input and fire no timer. */
-    bool has_run; /* The instance has run with this source and these connectors, so its broker sessions exist. */
-    /* The session layout of the last version that ran (worker/runtime/session_layout.h). Optional. */
+    bool has_run; /* A version has run, so the sessions of the first record in `sessions` exist. */
+    /* The session list (common/catalog/session_list.h). A version that is not listed must report its record and wait
+     * for it to be listed before it subscribes. Optional. */
     const char *sessions;
     struct run_origin origin;
     struct run_standby standby;
     struct run_standby target; /* The target of a move, which replicates the state as a second standby. */
-    const struct run_previous *previous; /* Earlier versions, whose subscriptions must also be removed. */
-    uint32_t previous_count;
 };
 
 /* A worker's status report for one instance. */
@@ -187,7 +172,7 @@ struct run_report {
     const char *error; /* Optional. Truncated to 4 KiB when decoded. */
     const char *connector; /* The connector that `error` refers to. Optional. */
     uint64_t seq; /* Increases with every change that the worker process reports. 0 if unknown. */
-    const char *sessions; /* The session layout of this epoch, once its instance is open. Optional. */
+    const char *sessions; /* The session record of this epoch, once its instance is ready to open. Optional. */
     uint64_t sessions_lost; /* Broker sessions lost during this epoch, together with their queued messages. */
     bool is_stateful; /* The pipeline has stateful operators, so its state must be passed to the next worker. */
     bool has_state; /* The operators have held state at some point in this epoch. */

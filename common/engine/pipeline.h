@@ -130,9 +130,9 @@ void pipeline_set_previous_route(struct pipeline *pipeline, uint32_t route, stru
 void pipeline_exclude_route(struct pipeline *pipeline, const struct program_from *from, uint32_t route);
 /* The opposite of pipeline_exclude_route(). It takes precedence over previous routes and origins. */
 void pipeline_include_route(struct pipeline *pipeline, const struct program_from *from, uint32_t route);
-/* Returns true if the source `from` receives messages from `route`. A retired route has no current subscriptions. */
-bool pipeline_reads_route(const struct pipeline *pipeline, const struct program_from *from, uint32_t route,
-                          bool is_retired);
+uint32_t pipeline_route_of(const struct pipeline *pipeline, const struct program_from *from);
+/* Returns true if the source `from` receives the messages that `route` queued for a previous program version. */
+bool pipeline_accepts_leftovers(const struct pipeline *pipeline, const struct program_from *from, uint32_t route);
 /* Assigns an origin id to each route. Routes to the same broker have the same id. Messages queued for a previous
  * program version then go only to sources with the same origin. The array is copied. */
 void pipeline_set_origins(struct pipeline *pipeline, const uint32_t *origins, uint32_t count);

@@ -269,9 +269,14 @@ static bool accepts_leftovers(const struct pipeline *p, const struct source *sou
            (source->excluded_routes & route_bit(route)) == 0;
 }
 
-bool pipeline_reads_route(const struct pipeline *p, const struct program_from *from, uint32_t route, bool is_retired)
+uint32_t pipeline_route_of(const struct pipeline *p, const struct program_from *from)
 {
-    return is_retired ? accepts_leftovers(p, source_of(p, from), route) : source_of(p, from)->route == route;
+    return source_of(p, from)->route;
+}
+
+bool pipeline_accepts_leftovers(const struct pipeline *p, const struct program_from *from, uint32_t route)
+{
+    return accepts_leftovers(p, source_of(p, from), route);
 }
 
 /* Marks the sources that match the message and returns true if there are any. `is_leftover` means that only a previous

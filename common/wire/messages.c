@@ -17,7 +17,7 @@ static const struct wire_field report_rows[] = {
     {.key = "error", WIRE_TRUNCATED, AT(run_report, error)},
     {.key = "connector", WIRE_STRING, AT(run_report, connector), .max = LIMIT_CONNECTOR_NAME_BYTES_MAX},
     {.key = "seq", WIRE_U64, AT(run_report, seq)},
-    {.key = "sessions", WIRE_STRING, AT(run_report, sessions), .max = RUN_SESSIONS_BYTES_MAX},
+    {.key = "sessions", WIRE_STRING, AT(run_report, sessions), .max = LIMIT_SESSION_RECORD_BYTES_MAX},
     {.key = "sessions_lost", WIRE_U64, AT(run_report, sessions_lost)},
     {.key = "is_stateful", WIRE_BOOL, AT(run_report, is_stateful)},
     {.key = "has_state", WIRE_BOOL, AT(run_report, has_state)},
@@ -44,21 +44,6 @@ static const struct wire_field file_rows[] = {
     {.key = "content", WIRE_STRING, AT(named_text, value), WIRE_REQUIRED, .max = LIMIT_BUNDLE_BYTES_MAX},
 };
 static const struct wire_fields file_fields = WIRE_FIELDS(named_text, file_rows);
-
-static const struct wire_field previous_rows[] = {
-    {.key = "source", WIRE_STRING, AT(run_previous, source), WIRE_REQUIRED, .max = LIMIT_VPL_SOURCE_BYTES_MAX},
-    {.key = "connectors",
-     WIRE_LIST,
-     ENTRIES(run_previous, connectors),
-     WIRE_REQUIRED,
-     .max = LIMIT_CONNECTORS_MAX,
-     .inner = &connector_fields},
-    {.key = "replicas", WIRE_U32, AT(run_previous, replicas), .min = 1, .max = LIMIT_REPLICAS_MAX, .fallback = 1},
-    {.key = "partition_key", WIRE_STRING, AT(run_previous, partition_key), .max = LIMIT_CONNECTOR_PARAM_BYTES_MAX},
-    {.key = "has_run", WIRE_BOOL, AT(run_previous, has_run)},
-    {.key = "sessions", WIRE_STRING, AT(run_previous, sessions), .max = RUN_SESSIONS_BYTES_MAX},
-};
-static const struct wire_fields previous_fields = WIRE_FIELDS(run_previous, previous_rows);
 
 static const struct wire_field origin_rows[] = {
     {.key = "epoch", WIRE_U64, AT(run_origin, epoch), WIRE_REQUIRED, .min = 1},
@@ -170,15 +155,10 @@ static const struct wire_field assignment_rows[] = {
     {.key = "drain", WIRE_BOOL, AT(run_assignment, is_draining)},
     {.key = "paused", WIRE_BOOL, AT(run_assignment, is_group_paused)},
     {.key = "has_run", WIRE_BOOL, AT(run_assignment, has_run)},
-    {.key = "sessions", WIRE_STRING, AT(run_assignment, sessions), .max = RUN_SESSIONS_BYTES_MAX},
+    {.key = "sessions", WIRE_STRING, AT(run_assignment, sessions), .max = LIMIT_WS_MESSAGE_BYTES_MAX},
     {.key = "origin", WIRE_OBJECT, AT(run_assignment, origin), .inner = &origin_fields},
     {.key = "standby", WIRE_OBJECT, AT(run_assignment, standby), .inner = &standby_fields},
     {.key = "target", WIRE_OBJECT, AT(run_assignment, target), .inner = &standby_fields},
-    {.key = "previous",
-     WIRE_LIST,
-     ENTRIES(run_assignment, previous),
-     .max = LIMIT_PREVIOUS_PROGRAMS_MAX,
-     .inner = &previous_fields},
 };
 const struct wire_fields wire_assignment_fields = WIRE_FIELDS(run_assignment, assignment_rows);
 

@@ -5,6 +5,7 @@
 #include "common/base/log.h"
 #include "common/base/mem.h"
 #include "common/base/url.h"
+#include "common/catalog/session_list.h"
 #include "common/vpl/syntax/secrets.h"
 #include "coordinator/api/api.h"
 
@@ -38,6 +39,14 @@ static void hide_program(struct program_copy *program)
     if (program == NULL) return;
     hide_source(&program->pipeline.source);
     hide_contents(&program->contents);
+}
+
+static void hide_sessions(char **list)
+{
+    OWNED(text_builder) masked = {0};
+    if (*list == NULL) return;
+    session_list_append_masked(&masked, *list, vpl_append_masked);
+    mem_replace(list, text_builder_cstr(&masked));
 }
 
 static void hide_spec(struct spec *spec)
@@ -81,6 +90,7 @@ void backup_hide_secrets(struct control *c)
         hide_program(instance->current.program);
         for (uint32_t i = 0; i < instance->previous.count; i++) hide_program(&instance->previous.items[i]);
         for (uint32_t i = 0; i < instance->retired.count; i++) hide_program(&instance->retired.items[i]);
+        hide_sessions(&instance->sessions);
     }
 }
 

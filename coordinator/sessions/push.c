@@ -11,20 +11,7 @@
 #include "coordinator/control/state/copies.h"
 #include "coordinator/control/state/instance_index.h"
 
-/* The program's connectors plus the dead letter connector. */
-#define CONNECTORS_OF_INSTANCE_MAX (LIMIT_VPL_CONNECTORS_MAX + 1u)
-
 /* ---- Building assignments from the replicated state ---- */
-static struct connector_def connector_of(const struct connector_spec *connector, struct arena *arena)
-{
-    const struct label_list *params = &connector->params;
-    struct named_text *pairs = arena_alloc(arena, (params->count + 1) * sizeof *pairs);
-    for (uint32_t i = 0; i < params->count; i++)
-        pairs[i] = (struct named_text){.name = params->items[i].key, .value = params->items[i].value};
-    return (struct connector_def){
-        .name = connector->name, .type = connector->type, .params = pairs, .params_count = params->count};
-}
-
 static bool is_standby(const struct instance *instance, uint64_t epoch)
 {
     bool is_target = instance_is_target_paused(instance) && epoch == instance->target.epoch;
@@ -64,57 +51,6 @@ static bool must_reach(const struct instance *instance, uint64_t epoch)
 static uint64_t target_epoch_of(const struct instance *instance, uint64_t epoch)
 {
     return epoch == instance->current.epoch && instance_is_target_copying(instance) ? instance->target.epoch : 0;
-}
-
-static const struct connector_def *connectors_of(const struct control *control, struct program_view program,
-                                                 struct arena *arena, uint32_t *count)
-{
-    const struct connector_spec *used[CONNECTORS_OF_INSTANCE_MAX];
-    *count = program_connectors(control, program, used, CONNECTORS_OF_INSTANCE_MAX);
-    if (*count > CONNECTORS_OF_INSTANCE_MAX) *count = CONNECTORS_OF_INSTANCE_MAX;
-    struct connector_def *connectors = arena_alloc(arena, (*count + 1) * sizeof *connectors);
-    for (uint32_t i = 0; i < *count; i++) connectors[i] = connector_of(used[i], arena);
-    return connectors;
-}
-
-static bool uses_shared_subscription(const struct spec_pipeline *pipeline)
-{
-    return pipeline->replicas > 1 && pipeline->partition_key == NULL;
-}
-
-/* Returns true if the previous program may have different subscriptions. An unchanged program has the same
- * subscriptions, unless its replicas start or stop using a shared subscription. */
-static bool may_change_subscriptions(const struct program_copy *previous, const struct spec_pipeline *current)
-{
-    bool is_same = previous->contents.count == 0 && strcmp(previous->pipeline.source, current->source) == 0;
-    return !is_same || uses_shared_subscription(&previous->pipeline) != uses_shared_subscription(current);
-}
-
-static void add_previous_programs(const struct control *control, const struct instance *instance,
-                                  const struct spec_pipeline *current, struct arena *arena, struct run_assignment *out)
-{
-    out->has_run = instance->has_run && instance->previous.count == 0;
-    uint32_t count = instance->previous.count + instance->retired.count;
-    if (count == 0) return;
-    struct run_previous *list = arena_zalloc(arena, count * sizeof *list);
-    for (uint32_t i = 0; i < count && out->previous_count < LIMIT_PREVIOUS_PROGRAMS_MAX; i++) {
-        bool is_retired = i >= instance->previous.count;
-        const struct program_copy *previous =
-            is_retired ? &instance->retired.items[i - instance->previous.count] : &instance->previous.items[i];
-        bool has_run = is_retired || (instance->has_run && i == 0);
-        if (!is_retired && !may_change_subscriptions(previous, current)) {
-            out->has_run |= has_run;
-            continue;
-        }
-        struct run_previous *to = &list[out->previous_count++];
-        *to = (struct run_previous){.source = previous->pipeline.source,
-                                    .replicas = previous->pipeline.replicas,
-                                    .partition_key = previous->pipeline.partition_key,
-                                    .sessions = previous->sessions,
-                                    .has_run = has_run};
-        to->connectors = connectors_of(control, program_view_of(previous), arena, &to->connectors_count);
-    }
-    out->previous = list;
 }
 
 /* Appends the URL on `worker` for transferring the pipeline's state from epoch `from` to epoch `to`. */
@@ -243,7 +179,7 @@ static struct run_assignment assignment_of(const struct control *control, const 
     struct program_view program = instance_program_at(instance, epoch);
     const struct spec_pipeline *pipeline = program.pipeline;
     uint32_t count;
-    const struct connector_def *connectors = connectors_of(control, program, arena, &count);
+    const struct connector_def *connectors = program_connector_defs(control, program, arena, &count);
     struct run_assignment assignment = {
         .pipeline_id = instance->pipeline_id,
         .cluster_id = control->cluster_id,
@@ -268,6 +204,7 @@ static struct run_assignment assignment_of(const struct control *control, const 
         .must_reach_brokers = must_reach(instance, epoch),
         .is_draining = program.is_draining,
         .is_group_paused = instance->group->paused_at_ms != 0,
+        .has_run = instance->has_run,
         .sessions = instance->sessions,
         .origin = origin_of(instance, epoch),
         .is_standby = is_standby(instance, epoch),
@@ -276,7 +213,6 @@ static struct run_assignment assignment_of(const struct control *control, const 
     };
     if (!assignment.origin.is_local && !assignment.is_standby)
         assignment.origin.url = state_url(control, instance, epoch, arena);
-    add_previous_programs(control, instance, pipeline, arena, &assignment);
     return assignment;
 }
 
@@ -339,6 +275,7 @@ struct sent_assignment {
     uint64_t coverage_version; /* The version of the group that run_assignment.history describes, or 0. */
     uint64_t target; /* The epoch in run_assignment.target. */
     bool must_reach;
+    uint64_t sessions_hash;
 };
 
 static uint64_t coverage_version_of(const struct instance *instance)
@@ -358,7 +295,8 @@ static bool is_same(const struct sent_assignment *a, const struct sent_assignmen
     return a->epoch == b->epoch && a->standby == b->standby && a->is_paused == b->is_paused &&
            a->is_draining == b->is_draining && a->is_primary == b->is_primary &&
            a->has_standby_url == b->has_standby_url && a->is_group_paused == b->is_group_paused &&
-           a->coverage_version == b->coverage_version && a->target == b->target && a->must_reach == b->must_reach;
+           a->coverage_version == b->coverage_version && a->target == b->target && a->must_reach == b->must_reach &&
+           a->sessions_hash == b->sessions_hash;
 }
 
 static void free_records(struct map *records)
@@ -381,11 +319,11 @@ static void send_full_set(struct push *push, const struct control *control, cons
     for (uint32_t i = 0; i < desired.assignments_count; i++) {
         const struct run_assignment *sent = &desired.assignments[i];
         record_sent(&push->sent, sent->pipeline_id,
-                    (struct sent_assignment){sent->epoch, sent->standby.epoch, sent->is_paused, sent->is_draining,
-                                             run_origin_is_primary(&sent->origin), sent->standby.url != NULL,
-                                             sent->is_group_paused, worker->desired_index,
-                                             coverage_version_of(control_instance(control, sent->pipeline_id)),
-                                             sent->target.epoch, sent->must_reach_brokers});
+                    (struct sent_assignment){
+                        sent->epoch, sent->standby.epoch, sent->is_paused, sent->is_draining,
+                        run_origin_is_primary(&sent->origin), sent->standby.url != NULL, sent->is_group_paused,
+                        worker->desired_index, coverage_version_of(control_instance(control, sent->pipeline_id)),
+                        sent->target.epoch, sent->must_reach_brokers, text_hash(0, text_of(sent->sessions))});
     }
     ws_desired_send(&desired, sink);
     free_records(&before);
@@ -425,7 +363,8 @@ static void assign_if_new(void *arg, const struct instance *instance, uint64_t e
                                               difference->worker->desired_index,
                                               coverage_version_of(instance),
                                               target_epoch_of(instance, epoch),
-                                              must_reach(instance, epoch)};
+                                              must_reach(instance, epoch),
+                                              text_hash(0, text_of(instance->sessions))};
     struct sent_assignment *stored = map_get_cstr(&difference->push->sent, instance->pipeline_id);
     if (stored != NULL && is_same(stored, &sent_assignment)) {
         stored->index = sent_assignment.index;

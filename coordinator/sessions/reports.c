@@ -5,6 +5,7 @@
 
 #include "common/base/clock.h"
 #include "common/base/mem.h"
+#include "common/catalog/session_list.h"
 #include "coordinator/control/state/copies.h"
 
 #define REPORTS_PER_COMMAND_MAX 1000u
@@ -192,10 +193,19 @@ static bool needs_commit(const struct instance *instance, const struct worker *w
     if (!worker_is_lost(worker) &&
         instance_standby_report_is_new(instance, worker, pending->epoch, pending->standby, pending->standby_lost))
         return true;
+    if (instance_session_record_is_new(instance, worker, pending->epoch, pending->sessions)) return true;
     if (instance_report_changes_state(instance, worker, view_of(pending))) return true;
     bool is_informative = pending->state != RUN_STARTING || pending->error != NULL ||
                           (pending->claim == RUN_CLAIM_READY && copies_may_claim(instance, worker, pending->epoch));
     return is_informative && seq != NULL && *seq < pending->seq && !worker_is_lost(worker);
+}
+
+/* True if the source of a move waits for its session record to be stored, which happens only if the move is aborted. */
+static bool awaits_record(const struct instance *instance, const struct worker *worker, const struct pending *pending)
+{
+    return pending->sessions != NULL && instance->current.worker == worker &&
+           instance->current.epoch == pending->epoch && !worker_is_lost(worker) &&
+           !session_list_contains(instance->sessions, pending->sessions);
 }
 
 static bool arrived_in_current_period(const struct pending *pending, uint64_t period_ms, uint64_t now_ms)
@@ -213,8 +223,9 @@ static bool is_due(const struct instance *instance, const struct pending *pendin
                           (instance->current.worker != NULL &&
                            instance_standby_report_is_new(instance, instance->current.worker, pending->epoch,
                                                           pending->standby, pending->standby_lost));
-    bool only_updates_error = !changes_copies && pending->state == RUN_STARTING && instance->target.worker == NULL &&
-                              instance->current.waiting.error != NULL;
+    bool has_new_record = pending->sessions != NULL && !session_list_contains(instance->sessions, pending->sessions);
+    bool only_updates_error = !changes_copies && !has_new_record && pending->state == RUN_STARTING &&
+                              instance->target.worker == NULL && instance->current.waiting.error != NULL;
     bool is_bulk_migration = pending->state == RUN_RUNNING && pending->epoch == instance->target.epoch &&
                              instance->target.worker != NULL &&
                              instance->target.worker->incoming_count >= BULK_MIGRATION_MIN;
@@ -240,7 +251,8 @@ static enum verdict evaluate(const struct control *control, const struct pending
     /* A worker reports its pipelines as soon as it connects. Wait until its new session is registered, because until
      * then the loss of its old session may still be applied and make these reports necessary. */
     if (worker->session != pending->session && is_recent) return VERDICT_WAIT;
-    if (!needs_commit(instance, worker, pending)) return VERDICT_DROP;
+    if (!needs_commit(instance, worker, pending))
+        return awaits_record(instance, worker, pending) ? VERDICT_WAIT : VERDICT_DROP;
     return is_due(instance, pending, now_ms) ? VERDICT_SEND : VERDICT_WAIT;
 }
 
@@ -331,7 +343,7 @@ static uint32_t take_due(struct reports *reports, const struct pending **due, ui
         move_to(&reports->waiting, pending);
         if (verdict != VERDICT_SEND) continue;
         pending->send_at_ms = now_ms + REPORT_RETRY_MS;
-        bytes += REPORT_BYTES + text_of(pending->error).length + text_of(pending->sessions).length;
+        bytes += REPORT_BYTES + text_of(pending->error).length + 2 * text_of(pending->sessions).length;
         due[count++] = pending;
     }
     return count;

@@ -156,6 +156,37 @@ def test_drain_of_a_removed_broker_continues_after_crashes():
             assert cluster.api().get(f"events?kind={kind}").json["events"] == []
 
 
+def test_drain_of_a_removed_broker_survives_many_updates_and_a_missing_secret(tmp_path):
+    """Neither the number of later versions nor the rest of the old program affects a stored session."""
+    secret = tmp_path / "token"
+    secret.write_text("secret")
+    secret.chmod(0o600)
+    with Cluster(coordinators=1, workers=1, worker_flags=["--secrets-dir", tmp_path]) as cluster:
+        (worker,) = cluster.workers
+        old = Broker(cluster.folder, name="old").start()
+        bridge = Bridge(old.port).open()
+        cluster.add_mqtt_connector()
+        cluster.add_mqtt_connector("old", port=str(bridge.port))
+        cluster.add_mqtt_connector("other", username="u", password="file:token")
+        unrelated = 'stream U = SensorReading.from(mq, topic: "u").to(other, topic: "y")\n'
+        deploy(cluster, COUNT.replace("from(mq", "from(old") + relay("mq") + unrelated)
+        sink = Sink(cluster.broker.port, ["out"])
+        bridge.cut()
+        Source(old.port, ["in/0"]).publish(50).close()
+        for version in range(8):
+            deploy(cluster, COUNT + relay("mq", f"x/{version}"))
+        worker.kill()
+        secret.unlink()
+        bridge.open()
+        worker.start()
+        assert sink.wait_distinct(50)
+        sink.wait_quiet()
+        sink.close()
+        bridge.cut()
+        old.stop()
+        assert sink.seen("out") == set(range(50))
+
+
 WIDER = 'stream W = SensorReading.from(mq, topic: "+/+").to(mq, topic: "z")'
 
 

@@ -20,7 +20,7 @@ PAGE_COLUMNS_MAX = 120
 # The folders that each folder may include, in addition to itself.
 LAYERS = {
     "common/base": [],
-    "common/catalog": ["common/base"],
+    "common/catalog": ["common/json", "common/base"],
     "common/json": ["common/base"],
     "common/codec": ["common/json", "common/base"],
     "common/vpl": ["common/catalog", "common/codec", "common/json", "common/base"],
@@ -134,6 +134,7 @@ LAYERS = {
         "common/wire",
         "common/net",
         "common/vpl",
+        "common/catalog",
         "common/json",
         "common/base",
     ],

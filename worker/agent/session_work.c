@@ -95,9 +95,10 @@ static bool should_report(const struct session *s, const struct instance *instan
     return is_live(instance) || (include_stopped && s->now_ms - instance->stopped_ms < STOPPED_REPORTED_MS);
 }
 
+/* Escaping can double the size of a session record. */
 static size_t report_bytes_max(const struct run_report *report)
 {
-    return REPORT_BYTES + text_of(report->error).length + text_of(report->sessions).length;
+    return REPORT_BYTES + text_of(report->error).length + 2 * text_of(report->sessions).length;
 }
 
 const struct run_report *session_work_running(struct session *s, bool include_stopped, uint32_t *count)

@@ -4,6 +4,7 @@
 #include "common/base/map.h"
 #include "common/base/url.h"
 #include "common/catalog/connector_params.h"
+#include "common/catalog/session_list.h"
 
 #define NO_STRING UINT32_MAX
 
@@ -113,15 +114,39 @@ static void code_files(struct codec *c, struct file_bundle *files)
     }
 }
 
+/* Converts the earlier programs in a journal of release 0.2 to session records. */
+static void read_release_0_2_programs(struct codec *c, struct run_assignment *a, uint32_t count)
+{
+    OWNED(text_builder) list = {0};
+    a->has_run = false;
+    for (uint32_t i = 0; i < count && !c->has_failed; i++) {
+        struct session_program program = {0};
+        uint8_t has_run = 0;
+        code_string(c, &program.source);
+        code_optional(c, &program.partition_key);
+        code_optional(c, &program.layout);
+        code_bytes(c, &program.replicas, sizeof program.replicas);
+        code_bytes(c, &has_run, sizeof has_run);
+        program.connectors = code_connectors(c, NULL, &program.connectors_count);
+        program.is_retired = program.layout != NULL;
+        if (!program.is_retired) program.layout = a->sessions;
+        if (i == 0 && program.is_retired)
+            session_list_append(&list, (struct session_record){.layout = text_of(a->sessions)});
+        a->has_run |= has_run != 0 && !program.is_retired;
+        session_list_append_program(&list, &program);
+    }
+    a->sessions = arena_text(c->arena, text_builder_view(&list)).data;
+}
+
 /* The unused fields keep the layout of release 0.2. */
 static void code_assignment(struct codec *c, struct run_assignment *a)
 {
     const char *unused_strings[2] = {0};
-    uint32_t unused_numbers[3] = {0};
+    uint32_t has_run = a->has_run, unused_numbers[2] = {0};
     const char **strings[] = {&a->cluster_id, &a->pipeline_id, &a->group, &a->name, &unused_strings[0]};
     const char **optionals[] = {&a->source,   &a->partition_key, &a->dead_letter.connector, &a->dead_letter.topic,
                                 &a->sessions, &a->shard,         &unused_strings[1]};
-    uint32_t *numbers[] = {&a->replica, &a->replicas, &unused_numbers[0], &unused_numbers[1], &unused_numbers[2]};
+    uint32_t *numbers[] = {&a->replica, &a->replicas, &unused_numbers[0], &unused_numbers[1], &has_run};
     for (size_t i = 0; i < ARRAY_COUNT(strings); i++) code_string(c, strings[i]);
     for (size_t i = 0; i < ARRAY_COUNT(optionals); i++) code_optional(c, optionals[i]);
     for (size_t i = 0; i < ARRAY_COUNT(numbers); i++) code_bytes(c, numbers[i], sizeof *numbers[i]);
@@ -130,25 +155,36 @@ static void code_assignment(struct codec *c, struct run_assignment *a)
     code_bytes(c, &(uint64_t){0}, sizeof(uint64_t));
     a->connectors = code_connectors(c, a->connectors, &a->connectors_count);
     code_files(c, &a->files);
-    struct run_previous *all = code_array(c, a->previous, &a->previous_count, sizeof *all);
-    a->previous = all;
-    for (struct run_previous *previous = all; previous < all + a->previous_count; previous++) {
-        uint8_t has_run = previous->has_run;
-        code_string(c, &previous->source);
-        code_optional(c, &previous->partition_key);
-        code_optional(c, &previous->sessions);
-        code_bytes(c, &previous->replicas, sizeof previous->replicas);
-        code_bytes(c, &has_run, sizeof has_run);
-        previous->has_run = has_run != 0;
-        previous->connectors = code_connectors(c, previous->connectors, &previous->connectors_count);
-    }
+    uint32_t programs_count = 0;
+    code_bytes(c, &programs_count, sizeof programs_count);
+    a->has_run = has_run != 0;
+    if (c->out == NULL && programs_count > 0) read_release_0_2_programs(c, a, programs_count);
 }
 
-void copy_program_write(struct bytes_buffer *out, const struct run_assignment *assignment)
+/* A replay cannot recognize its own record without the secrets, so that record is reduced to its layout. */
+static void append_sessions(struct text_builder *out, const char *list, const char *own_line)
+{
+    OWNED(text_builder) others = {0};
+    struct session_record own = session_list_first(own_line), record;
+    struct text rest = text_of(list);
+    struct text last = session_list_first(list).description;
+    if (last.length == 0 || text_equal(last, own.description)) {
+        session_list_append(&others, (struct session_record){.layout = own.layout});
+        (void)session_list_next(&rest, &record);
+    }
+    while (session_list_next(&rest, &record))
+        if (!text_equal(record.description, own.description)) session_list_append(&others, record);
+    session_list_append_masked(out, text_builder_cstr(&others), NULL);
+}
+
+void copy_program_write(struct bytes_buffer *out, const struct run_assignment *assignment, const char *session_record)
 {
     OWNED(arena) arena = {0};
+    OWNED(text_builder) sessions = {0};
     struct codec codec = {.out = out, .arena = &arena};
     struct run_assignment copy = *assignment;
+    if (session_record != NULL) append_sessions(&sessions, assignment->sessions, session_record);
+    copy.sessions = session_record == NULL ? NULL : text_builder_cstr(&sessions);
     code_assignment(&codec, &copy);
     map_free(&codec.secrets);
 }

@@ -197,7 +197,7 @@ static void slot_open_next(struct pipeline_slot *slot)
 {
     slot_stop_preflight(slot);
     if (slot->standby_session != NULL || slot_awaits_state(slot)) return;
-    if (slot_request_standby_removal(slot)) {
+    if (slot_request_permission(slot)) {
         slot_set_state(slot, RUN_STARTING, NULL, NULL, false);
         return;
     }
@@ -326,6 +326,7 @@ void slot_on_built(struct pipeline_slot *slot, const struct build_result *made)
 {
     slot->job = NULL;
     slot->next = made->instance;
+    slot->record = made->is_recorded ? RECORD_STORED : RECORD_UNREPORTED;
     if (slot->next != NULL) {
         slot->next->on_report = host_on_report;
         slot->next->status.owner = slot;
@@ -368,6 +369,19 @@ void host_set_paused(struct host *host, const struct run_assignment *spec)
 {
     struct pipeline_slot *slot = host_slot(host, spec->pipeline_id);
     if (slot != NULL && slot->epoch == spec->epoch) slot_set_paused(slot, spec);
+}
+static void on_recorded_task(struct thread_task *task)
+{
+    struct pipeline_slot *slot = slot_of_task(task);
+    if (slot->next != NULL && slot->phase == SLOT_ACTIVE && !slot->is_instance_closing) slot_on_permission(slot);
+}
+void host_set_sessions(struct host *host, const struct run_assignment *spec)
+{
+    struct pipeline_slot *slot = host_slot(host, spec->pipeline_id);
+    if (slot == NULL || slot->epoch != spec->epoch || slot->next == NULL || slot->record != RECORD_REPORTED) return;
+    if (!instance_is_recorded(slot->next, spec)) return;
+    slot->record = RECORD_STORED;
+    if (slot->phase == SLOT_ACTIVE) slot_post(slot, on_recorded_task);
 }
 static void on_prepare_task(struct thread_task *task)
 {

@@ -43,20 +43,6 @@ static struct connector_def *copy_connectors(struct arena *arena, const struct c
     }
     return to;
 }
-static const struct run_previous *copy_previous(struct arena *arena, const struct run_previous *from, size_t count)
-{
-    struct run_previous *to = arena_zalloc(arena, (count + 1) * sizeof *to);
-    for (size_t i = 0; i < count; i++)
-        to[i] =
-            (struct run_previous){.source = copy_cstr(arena, from[i].source),
-                                  .connectors = copy_connectors(arena, from[i].connectors, from[i].connectors_count),
-                                  .connectors_count = from[i].connectors_count,
-                                  .replicas = from[i].replicas,
-                                  .partition_key = copy_cstr(arena, from[i].partition_key),
-                                  .sessions = copy_cstr(arena, from[i].sessions),
-                                  .has_run = from[i].has_run};
-    return to;
-}
 static struct run_reshard copy_reshard(struct arena *arena, struct run_reshard reshard)
 {
     struct run_predecessor *predecessors = arena_zalloc(arena, (reshard.predecessors_count + 1) * sizeof *predecessors);
@@ -92,7 +78,6 @@ static void spec_copy(struct run_assignment *to, const struct run_assignment *fr
     to->connectors = copy_connectors(arena, from->connectors, from->connectors_count);
     to->dead_letter = (struct run_dead_letter){copy_cstr(arena, from->dead_letter.connector),
                                                copy_cstr(arena, from->dead_letter.topic)};
-    to->previous = copy_previous(arena, from->previous, from->previous_count);
 }
 static void on_build(uv_work_t *work)
 {
@@ -103,9 +88,8 @@ static void on_build(uv_work_t *work)
     struct replication *replication = job->built->replication;
     replication->copy.generation = job->spec.origin.generation;
     if (job->spec.is_standby) instance_make_stateful(job->built);
-    /* Session ids can depend on references, which a replay may be unable to resolve. */
-    if (job->spec.previous_count == 0) job->spec.sessions = job->built->sessions;
-    if (replication->state_dir != NULL) copy_program_write(&replication->copy.program, &job->spec);
+    if (replication->state_dir != NULL)
+        copy_program_write(&replication->copy.program, &job->spec, job->built->sessions);
 }
 static void job_end(struct build_job *job)
 {
@@ -126,6 +110,7 @@ static void on_built(uv_work_t *work, int status)
 {
     struct build_job *job = container_of(work, struct build_job, work);
     struct build_result built = {.instance = job->built, .why = text_builder_cstr(&job->why), .rc = job->rc};
+    built.is_recorded = job->rc == 0 && (job->spec.cluster_id == NULL || instance_is_recorded(job->built, &job->spec));
     (void)status;
     if (!is_superseded(job)) {
         job->built = NULL;

@@ -104,6 +104,9 @@ struct restore {
     struct state_job *download; /* The job that awaits host_take_state, or NULL. */
 };
 /* The control loop's record of one pipeline_id. It outlives a stop, so that stale epochs can be rejected. */
+/* The coordinators must store the session record of pipeline_slot.next before that instance subscribes. */
+enum record_phase { RECORD_STORED, RECORD_UNREPORTED, RECORD_REPORTED };
+
 struct pipeline_slot {
     struct host *host;
     struct list stopped; /* Node in host->stopped. */
@@ -148,6 +151,7 @@ struct pipeline_slot {
     uint32_t thread_index;
     struct build_job *job; /* The job that is building the instance for `epoch`. */
     struct instance *next; /* The built successor, which waits for `instance` to close. */
+    enum record_phase record;
     struct instance *instance; /* The open instance. */
     /* Non-NULL while `next` waits for its brokers. The old instance keeps running in the meantime. */
     struct preflight *preflight;
@@ -197,9 +201,9 @@ static inline bool is_same_text(const char *a, const char *b)
 /* slot.c */
 void slot_enter(struct pipeline_slot *slot, enum slot_phase phase);
 struct pipeline_slot *host_slot(const struct host *host, const char *pipeline_id); /* NULL if unknown. */
-/* Returns true if `next` must wait until the previous standby is removed. The next report requests the removal, and
- * slot_on_standby_removed follows. */
-bool slot_request_standby_removal(struct pipeline_slot *slot);
+/* Returns true if `next` must wait until the coordinators have removed the previous standby and stored its session
+ * record. The next report requests both, and slot_on_permission follows. */
+bool slot_request_permission(struct pipeline_slot *slot);
 void host_finish_if_closed(struct host *host);
 
 /* host.c */
@@ -208,6 +212,7 @@ struct build_result {
     struct instance *instance; /* Ownership passes to slot_on_built. NULL on error. */
     const char *why; /* The error message if rc is not 0. */
     int rc;
+    bool is_recorded; /* See instance_is_recorded. Always true without a cluster. */
 };
 void slot_on_built(struct pipeline_slot *slot, const struct build_result *build_result);
 void slot_drained(struct pipeline_slot *slot); /* Stops a drained pipeline and deletes its broker sessions. */
@@ -225,8 +230,8 @@ void slot_replace(
     struct pipeline_slot *slot); /* Calls callbacks->replace once the brokers that `next` adds are reachable. */
 /* Reports RUN_PREPARED for a paused assignment, after the reachability check if one is required. */
 void slot_prepare(struct pipeline_slot *slot);
-/* Continues an update that was waiting for previous_standby to be removed. */
-void slot_on_standby_removed(struct pipeline_slot *slot);
+/* Continues a start that was waiting in slot_request_permission. */
+void slot_on_permission(struct pipeline_slot *slot);
 void slot_stop_preflight(struct pipeline_slot *slot); /* Call before dropping `next` or closing `instance`. */
 /* Reports why the preflight check is waiting and whether `instance` needs confirmation to reconnect. */
 void slot_report_waiting(struct pipeline_slot *slot);

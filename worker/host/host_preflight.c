@@ -87,7 +87,7 @@ static bool is_connected_to(const struct instance *instance, const char *address
 }
 static void finish_preflight(struct pipeline_slot *slot)
 {
-    if (slot_request_standby_removal(slot)) {
+    if (slot_request_permission(slot)) {
         slot_report_waiting(slot);
         return;
     }
@@ -123,7 +123,7 @@ static void begin(struct pipeline_slot *slot, uint32_t first_channel)
     (void)uv_timer_init(slot->host->control_loop, &check->retry_timer);
     try_next(check);
 }
-void slot_on_standby_removed(struct pipeline_slot *slot)
+void slot_on_permission(struct pipeline_slot *slot)
 {
     if (slot->preflight != NULL && slot->preflight->channel == slot->next->channels_count)
         finish_preflight(slot);

@@ -93,7 +93,7 @@ void host_set_standby(struct host *host, const char *pipeline_id, uint64_t epoch
     if (standby->epoch != 0 && standby->epoch == slot->standby_lost) return;
     note_standby(slot, standby);
     slot_configure_replication(slot);
-    if (ends_previous) slot_on_standby_removed(slot);
+    if (ends_previous) slot_on_permission(slot);
 }
 void slot_assign_target(struct pipeline_slot *slot, const struct run_standby *target)
 {

@@ -19,6 +19,11 @@ static bool is_stateful(const struct pipeline_slot *slot)
 {
     return has_current_instance(slot) && slot->instance->is_stateful;
 }
+static const char *session_record(const struct pipeline_slot *slot)
+{
+    if (slot->next != NULL && slot->record == RECORD_REPORTED) return slot->next->sessions;
+    return has_current_instance(slot) ? slot->instance->sessions : NULL;
+}
 static bool has_retired_sessions(const struct instance *instance)
 {
     for (uint32_t i = 0; instance != NULL && i < instance->channels_count; i++)
@@ -56,7 +61,7 @@ void slot_set_state(struct pipeline_slot *slot, enum run_state state, const char
                                 .state = state,
                                 .error = slot->error,
                                 .connector = connector,
-                                .sessions = has_current_instance(slot) ? slot->instance->sessions : NULL,
+                                .sessions = session_record(slot),
                                 .sessions_lost = sessions_lost,
                                 .is_stateful = is_stateful(slot) || slot->claim == RUN_CLAIM_READY,
                                 .claim = slot->claim,

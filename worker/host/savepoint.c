@@ -96,10 +96,12 @@ static struct journal_file *store(const struct savepoint *savepoint, const struc
 {
     const struct savepoint_head *head = savepoint_head(savepoint);
     OWNED(bytes_buffer) program = {0};
-    copy_program_write(&program, &(struct run_assignment){.cluster_id = owner->cluster_id,
-                                                          .group = owner->group,
-                                                          .name = owner->name,
-                                                          .replicas = savepoint_describe(savepoint).replicas});
+    copy_program_write(&program,
+                       &(struct run_assignment){.cluster_id = owner->cluster_id,
+                                                .group = owner->group,
+                                                .name = owner->name,
+                                                .replicas = savepoint_describe(savepoint).replicas},
+                       NULL);
     struct journal_status status = {.generation = head->generation,
                                     .held_epoch = head->held_epoch,
                                     .version = head->version,

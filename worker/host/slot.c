@@ -24,13 +24,19 @@ struct pipeline_slot *host_slot(const struct host *host, const char *pipeline_id
 }
 
 /* The old standby must be removed first, or it could take over with state from before the update. */
-bool slot_request_standby_removal(struct pipeline_slot *slot)
+bool slot_request_permission(struct pipeline_slot *slot)
 {
-    if (slot->previous_standby == 0) return false;
-    slot->standby = 0;
-    slot->standby_lost = slot->previous_standby;
-    slot->needs_report = true;
-    return true;
+    if (slot->record == RECORD_UNREPORTED) {
+        slot->record = RECORD_REPORTED;
+        slot->needs_report = true;
+    }
+    if (slot->previous_standby != 0) {
+        slot->standby = 0;
+        slot->standby_lost = slot->previous_standby;
+        slot->needs_report = true;
+    }
+    /* A paused assignment does not subscribe yet. */
+    return slot->previous_standby != 0 || (slot->record != RECORD_STORED && slot->phase != SLOT_PAUSED);
 }
 
 void host_finish_if_closed(struct host *host)

@@ -1,4 +1,7 @@
-/* Passes the sessions of an earlier version of a pipeline to the next one, so that an update loses no queued input. */
+/* Passes the sessions of an earlier version of a pipeline to the next one, so that an update loses no queued input.
+ * `before` is either the closed instance of that version or the result of session_record_read, which has no program. */
+#include "common/base/limits.h"
+#include "common/base/log.h"
 #include "common/base/mem.h"
 #include "worker/runtime/runtime.h"
 
@@ -67,26 +70,29 @@ static const struct channel *find_source(const struct instance *instance, uint32
     return named;
 }
 
-static const struct channel *source_of(const struct instance *instance, const struct program_input *input)
+static uint32_t broker_of(const struct instance *instance, const struct source_input *input)
 {
-    return input->kind == PROGRAM_INPUT_FROM
-               ? &instance->channels[instance->channel_of_connector[input->from.connector]]
-               : NULL;
+    return instance->channels[input->channel].data->session.broker;
+}
+
+/* Returns the input of `next` that has the place of an earlier version's input, or NULL. */
+static const struct source_input *find_input(const struct instance *next, const struct source_input *was)
+{
+    for (uint32_t i = 0; i < next->inputs_count; i++)
+        if (next->inputs[i].index == was->index && strcmp(next->inputs[i].stream, was->stream) == 0)
+            return &next->inputs[i];
+    return NULL;
 }
 
 /* Finds a stream input that previously read from the broker `origin` and returns its new channel, or NULL. */
 static const struct channel *find_replacement_source(const struct instance *next, const struct instance *before,
                                                      uint32_t origin)
 {
-    const struct program *old = before->program, *program = next->program;
-    for (const struct program_stream *was = old->streams; was < old->streams + old->streams_count; was++)
-        for (uint32_t i = 0; i < was->inputs_count; i++) {
-            const struct channel *read = source_of(before, &was->inputs[i]);
-            const struct program_stream *stream =
-                read == NULL || read->data->session.broker != origin ? NULL : program_stream_find(program, was->name);
-            if (stream != NULL && i < stream->inputs_count && source_of(next, &stream->inputs[i]) != NULL)
-                return source_of(next, &stream->inputs[i]);
-        }
+    for (uint32_t i = 0; i < before->inputs_count; i++) {
+        const struct source_input *was = &before->inputs[i];
+        const struct source_input *input = broker_of(before, was) == origin ? find_input(next, was) : NULL;
+        if (input != NULL) return &next->channels[input->channel];
+    }
     return NULL;
 }
 
@@ -108,12 +114,11 @@ static uint32_t origin_of(const struct instance *next, const struct instance *be
     return successor == NULL ? from->origin : successor->data->session.broker;
 }
 
-static bool reads_broker(const struct instance *instance, const struct program_stream *stream, uint32_t broker)
+static bool reads_broker(const struct instance *instance, const char *stream, uint32_t broker)
 {
-    for (uint32_t i = 0; i < stream->inputs_count; i++) {
-        const struct channel *source = source_of(instance, &stream->inputs[i]);
-        if (source != NULL && source->data->session.broker == broker) return true;
-    }
+    for (uint32_t i = 0; i < instance->inputs_count; i++)
+        if (broker_of(instance, &instance->inputs[i]) == broker && strcmp(instance->inputs[i].stream, stream) == 0)
+            return true;
     return false;
 }
 
@@ -121,16 +126,12 @@ static bool reads_broker(const struct instance *instance, const struct program_s
  * that already read from that broker. */
 static void exclude_unmoved_sources(struct instance *next, const struct instance *before, const struct channel *retired)
 {
-    const struct program *old = before->program;
     if (retired->origin == retired->data->session.broker) return;
-    for (const struct program_stream *was = old->streams; was < old->streams + old->streams_count; was++) {
-        const struct program_stream *stream = program_stream_find(next->program, was->name);
-        if (stream == NULL || !reads_broker(before, was, retired->origin) ||
-            reads_broker(before, was, retired->data->session.broker))
-            continue;
-        for (uint32_t i = 0; i < stream->inputs_count; i++)
-            if (stream->inputs[i].kind == PROGRAM_INPUT_FROM)
-                pipeline_exclude_route(next->pipeline, &stream->inputs[i].from, retired->index);
+    for (uint32_t i = 0; i < next->inputs_count; i++) {
+        const struct source_input *input = &next->inputs[i];
+        if (reads_broker(before, input->stream, retired->origin) &&
+            !reads_broker(before, input->stream, retired->data->session.broker))
+            pipeline_exclude_route(next->pipeline, input->from, retired->index);
     }
 }
 
@@ -139,17 +140,16 @@ static void exclude_unmoved_sources(struct instance *next, const struct instance
 static void include_moved_sources(struct instance *next, const struct channel *from, const struct channel *retired)
 {
     const struct instance *before = from->instance;
-    const struct program *old = before->program;
-    for (const struct program_stream *was = old->streams; was < old->streams + old->streams_count; was++) {
-        const struct program_stream *stream = program_stream_find(next->program, was->name);
-        for (uint32_t i = 0; stream != NULL && i < stream->inputs_count && i < was->inputs_count; i++) {
-            const struct channel *source = source_of(next, &stream->inputs[i]);
-            if (source == NULL || source_of(before, &was->inputs[i]) == NULL) continue;
-            if (!from->is_retired && source->data->session.broker == from->data->session.broker) continue;
-            if (pipeline_reads_route(before->pipeline, &was->inputs[i].from, from->index, from->is_retired))
-                pipeline_include_route(next->pipeline, &stream->inputs[i].from, retired->index);
-            else if (from->is_retired)
-                pipeline_exclude_route(next->pipeline, &stream->inputs[i].from, retired->index);
+    for (uint32_t i = 0; i < before->inputs_count; i++) {
+        const struct source_input *was = &before->inputs[i], *input = find_input(next, was);
+        if (input == NULL) continue;
+        if (!from->is_retired) {
+            if (was->channel == from->index && broker_of(next, input) != from->data->session.broker)
+                pipeline_include_route(next->pipeline, input->from, retired->index);
+        } else if (pipeline_accepts_leftovers(before->pipeline, was->from, from->index)) {
+            pipeline_include_route(next->pipeline, input->from, retired->index);
+        } else {
+            pipeline_exclude_route(next->pipeline, input->from, retired->index);
         }
     }
 }
@@ -239,4 +239,62 @@ void instance_inherit(struct instance *next, const struct instance *before, uint
     }
     mark_new_addresses(next, before);
     instance_set_origins(next);
+}
+
+/* ---- Stored sessions ---- */
+
+static void inherit_record(struct instance *next, const struct instance_spec *from, struct session_record record,
+                           bool has_run)
+{
+    struct json *description;
+    struct instance *before = NULL;
+    if (json_parse_bounded(&description, record.description, LIMIT_JSON_NODES_BATCH_MAX, NULL) == 0) {
+        before = json_get(description, "source") != NULL
+                     ? release_0_2_read_sessions(description, record.layout, *from, has_run)
+                     : session_record_read(description, from, has_run);
+        json_free(description);
+    }
+    if (before != NULL) {
+        before->is_retired = record.is_retired;
+        instance_inherit(next, before, 0);
+        instance_free(before);
+    } else if (has_run && !from->is_replay) {
+        log_event(EVENT_SESSION_RECORD_UNREADABLE, "pipeline=%s fix=%s", log_quote(next->label),
+                  log_quote("delete the obsolete sessions at the broker, or let them expire"));
+    }
+}
+
+/* A retired session is drained even during a pause, so its queued inputs would be processed. */
+static int refuse_retired_sessions(struct instance **instance, struct text_builder *why)
+{
+    for (uint32_t i = 0; i < (*instance)->channels_count; i++) {
+        const struct channel *channel = &(*instance)->channels[i];
+        if (!channel->is_retired || !channel->data->has_session) continue;
+        text_append_format(why,
+                           "connector %s: the update closes a broker session that queues messages for the paused "
+                           "group; resume the group first",
+                           channel->name);
+        instance_free(*instance);
+        *instance = NULL;
+        return ERR_BUSY;
+    }
+    return 0;
+}
+
+int instance_create_inheriting(struct instance **out, const struct instance_spec *from, struct text_builder *why)
+{
+    int rc = instance_create(out, from, why);
+    if (rc != 0) return rc;
+    struct text own = session_list_first((*out)->sessions).description, rest = text_of(from->spec->sessions);
+    struct session_record record;
+    for (bool is_first = true; session_list_next(&rest, &record); is_first = false)
+        if (record.description.length > 0 && !text_equal(record.description, own))
+            inherit_record(*out, from, record, record.is_retired || (is_first && from->spec->has_run));
+    return from->spec->is_group_paused ? refuse_retired_sessions(out, why) : 0;
+}
+
+bool instance_is_recorded(const struct instance *instance, const struct run_assignment *spec)
+{
+    return instance->inputs_count == 0 || instance_ran_last(instance, spec) ||
+           session_list_contains(spec->sessions, instance->sessions);
 }

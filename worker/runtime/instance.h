@@ -94,6 +94,12 @@ struct dead_letter_target {
     uint32_t channel; /* PROGRAM_NONE if no destination is configured. */
     char *topic;
 };
+struct source_input { /* A `.from` that subscribes. */
+    char *stream;
+    uint32_t index; /* Index among the inputs of the stream. */
+    uint32_t channel;
+    const struct program_from *from; /* NULL if the instance was read from a session record. */
+};
 struct instance_shared { /* Any thread. */
     struct shared_counts counts;
     _Atomic uint64_t backpressure_percent, output_age_ms, lag_records; /* As of the last health check. */
@@ -132,7 +138,9 @@ struct instance {
     struct program *program;
     uint32_t *channel_of_connector; /* Indexed like program->connectors. */
     uint32_t *channel_of_subscription; /* Indexed like the result of pipeline_subscriptions. */
-    char *sessions; /* The session layout (session_layout.h), or NULL if the program has no subscription. */
+    char *sessions; /* The session record of this version (common/catalog/session_list.h). */
+    struct source_input *inputs;
+    uint32_t inputs_count;
     struct dead_letter_target *dead_letters; /* Indexed like program->connectors. */
     bool is_retired; /* The instance only describes a retired version, whose sessions may already be deleted. */
     bool is_load_balanced; /* Replicas use a shared subscription, so gaps in sequence numbers are expected. */
@@ -174,9 +182,11 @@ struct instance_spec {
 /* Compiles the program, resolves parameters and assigns connectors to channels. The caller owns *out. On error, *why
  * contains a message. */
 MUST_CHECK int instance_create(struct instance **out, const struct instance_spec *spec, struct text_builder *why);
-/* Like instance_create, but also inherits the broker sessions of the assignment's earlier versions. */
+/* Like instance_create, but also inherits the broker sessions in the assignment's session list. */
 MUST_CHECK int instance_create_inheriting(struct instance **out, const struct instance_spec *from,
                                           struct text_builder *why);
+/* True if the instance may subscribe, because the assignment's session list already covers its subscriptions. */
+bool instance_is_recorded(const struct instance *instance, const struct run_assignment *spec);
 /* Gives the instance a journal and a standby even if its program is stateless. Its state then consists of the pending
  * outputs and the progress of its sources. Call before loading a snapshot. */
 void instance_make_stateful(struct instance *instance);

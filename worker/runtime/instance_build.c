@@ -19,6 +19,7 @@ struct build_context {
     struct instance *instance;
     const struct instance_spec *spec;
     struct text_builder *why;
+    struct text_builder record; /* Becomes instance.sessions. */
 };
 
 /* ---- Compilation ---- */
@@ -137,17 +138,15 @@ static uint32_t channel_find(const struct instance *instance, const struct conne
             return i;
     return PROGRAM_NONE;
 }
-/* The placeholder differs for each reference, and is valid wherever a reference can determine the channel layout. */
 static int add_param(const struct build_context *build, struct connector_params *params,
                      const struct program_param *param)
 {
-    OWNED(text_builder) placeholder = {0};
     int rc = connector_params_add(params, param->name, param->value, build->spec->secrets_dir, build->why);
     if (rc == 0 || !build->spec->is_replay) return rc;
     build->instance->has_placeholders = true;
-    text_append_format(&placeholder, "ws://%08x.invalid", bytes_crc32c(0, param->value.data, param->value.length));
     text_builder_clear(build->why);
-    return connector_params_add(params, param->name, text_builder_view(&placeholder), NULL, build->why);
+    connector_params_add_placeholder(params, param->name, param->value);
+    return 0;
 }
 static int make_channel(struct build_context *build, struct text name, struct text type,
                         const struct program_param *params, uint32_t params_count, uint32_t *out)
@@ -339,12 +338,13 @@ static int make_filters(struct build_context *build)
     for (; count > 0 && all[count - 1].query != NULL; count--)
         make_query_channel(instance, count - 1, all[count - 1].query);
     for (uint32_t i = 0; i < count && rc == 0; i++) rc = describe_subscription(build, &all[i], &planned[i]);
-    if (rc == 0) session_layout_plan(&layout, build->spec->spec->sessions, planned, count);
+    struct text previous = session_list_first(build->spec->spec->sessions).layout;
+    if (rc == 0) session_layout_plan(&layout, previous, planned, count);
     for (uint32_t i = 0; i < layout.count && rc == 0; i++)
         rc = make_session_filters(build, planned, i, layout.sessions[i].tag);
     for (uint32_t i = 0; i < count && rc == 0; i++)
         pipeline_set_route(instance->pipeline, i, channels[i], planned[i].connection);
-    if (layout.text.length > 0) instance->sessions = text_builder_take(&layout.text);
+    text_append(&build->record, text_builder_view(&layout.text));
     free(planned);
     return rc;
 }
@@ -356,9 +356,8 @@ static const struct session_ops *session_ops_of(const struct channel *channel)
 }
 
 /* Lets the connector of `channel` name all of its sessions at once, because their ids must differ. */
-static void identify_sessions(const struct build_context *build, const struct channel *channel)
+static void identify_sessions(const struct instance *instance, const struct channel *channel)
 {
-    const struct instance *instance = build->instance;
     const struct session_ops *ops = session_ops_of(channel);
     if (ops == NULL) {
         struct text_builder id = {0};
@@ -372,21 +371,74 @@ static void identify_sessions(const struct build_context *build, const struct ch
         if (session_ops_of(other) == ops)
             requests[i] = (struct session_request){&other->data->session, &other->params, other->name};
     }
-    ops->identify(requests, instance->channels_count, instance->pipeline_id, build->spec->is_local);
+    ops->identify(requests, instance->channels_count, instance->pipeline_id, instance->is_local);
     free(requests);
 }
 
-static void make_sessions(const struct build_context *build)
+static void channel_expect_session(struct channel *channel)
 {
-    for (uint32_t i = 0; i < build->instance->channels_count; i++) {
-        struct channel *channel = &build->instance->channels[i];
-        if (channel->data->session.id == NULL) identify_sessions(build, channel);
+    channel->data->has_session = channel->data->session.is_persistent;
+    if (channel->data->has_session) source_session_mark_subscribed(&channel->data->session);
+}
+
+void instance_identify_sessions(struct instance *instance, bool has_run)
+{
+    for (uint32_t i = 0; i < instance->channels_count; i++) {
+        struct channel *channel = &instance->channels[i];
+        if (channel->data->session.id == NULL) identify_sessions(instance, channel);
         channel->origin = channel->data->session.broker;
         channel->has_inputs = channel->data->session.filters_count > 0;
-        channel->data->has_session = channel->data->session.is_persistent && build->spec->spec->has_run;
-        if (channel->data->has_session) source_session_mark_subscribed(&channel->data->session);
+        if (has_run) channel_expect_session(channel);
     }
 }
+
+void instance_add_input(struct instance *instance, struct text stream, uint32_t index, uint32_t channel,
+                        const struct program_from *from)
+{
+    instance->inputs = mem_realloc_array(instance->inputs, instance->inputs_count + 1, sizeof *instance->inputs);
+    instance->inputs[instance->inputs_count++] =
+        (struct source_input){mem_strndup(stream.data, stream.length), index, channel, from};
+}
+
+static void collect_inputs(struct instance *instance)
+{
+    const struct program *program = instance->program;
+    for (const struct program_stream *stream = program->streams; stream < program->streams + program->streams_count;
+         stream++)
+        for (uint32_t i = 0; i < stream->inputs_count; i++) {
+            if (stream->inputs[i].kind != PROGRAM_INPUT_FROM) continue;
+            uint32_t channel = pipeline_route_of(instance->pipeline, &stream->inputs[i].from);
+            if (instance->channels[channel].has_inputs)
+                instance_add_input(instance, stream->name, i, channel, &stream->inputs[i].from);
+        }
+}
+
+static int make_sessions(struct build_context *build)
+{
+    struct instance *instance = build->instance;
+    const struct run_assignment *spec = build->spec->spec;
+    instance_identify_sessions(instance, false);
+    collect_inputs(instance);
+    session_record_describe(&build->record, instance);
+    if (build->record.length > LIMIT_SESSION_RECORD_BYTES_MAX && !build->spec->is_replay && !instance->is_local) {
+        text_append_format(build->why,
+                           "the program's %u sources are too many to record; replace some of them with one wider "
+                           "filter, or split the program",
+                           instance->inputs_count);
+        return ERR_TOO_BIG;
+    }
+    instance->sessions = text_builder_take(&build->record);
+    if (instance_ran_last(instance, spec)) instance_identify_sessions(instance, true);
+    instance_set_origins(instance);
+    return 0;
+}
+
+bool instance_ran_last(const struct instance *instance, const struct run_assignment *spec)
+{
+    struct text last = session_list_first(spec->sessions).description;
+    return spec->has_run && (last.length == 0 || text_equal(last, session_list_first(instance->sessions).description));
+}
+
 void instance_set_origins(struct instance *instance)
 {
     uint32_t *origins = mem_zalloc_array(instance->channels_count + 1, sizeof *origins);
@@ -513,19 +565,24 @@ void instance_make_stateful(struct instance *instance)
 {
     instance->is_stateful = instance->replication->is_stateful = true;
 }
-int instance_create(struct instance **out, const struct instance_spec *spec, struct text_builder *why)
+struct instance *instance_create_empty(const struct instance_spec *spec)
 {
     struct instance *instance = mem_zalloc(sizeof *instance);
-    struct build_context build_context = {.instance = instance, .spec = spec, .why = why};
     instance->data = mem_zalloc(sizeof *instance->data);
     instance->replication = mem_zalloc(sizeof *instance->replication);
     make_identity(instance, spec);
+    return instance;
+}
+int instance_create(struct instance **out, const struct instance_spec *spec, struct text_builder *why)
+{
+    struct instance *instance = instance_create_empty(spec);
+    struct build_context build_context = {.instance = instance, .spec = spec, .why = why};
     int rc = make_program(&build_context);
     if (rc == 0) rc = make_channels(&build_context);
     if (rc == 0) rc = make_filters(&build_context);
     if (rc == 0) rc = make_dead_letters(&build_context);
-    if (rc == 0) make_sessions(&build_context);
-    if (rc == 0) instance_set_origins(instance);
+    if (rc == 0) rc = make_sessions(&build_context);
+    text_builder_free(&build_context.record);
     if (rc == 0) count_sinks(instance);
     if (rc == 0) reshard_init(instance, spec->spec);
     if (rc == 0) configure_journal(instance, spec);
@@ -549,6 +606,8 @@ void instance_free(struct instance *instance)
     free(instance->channel_of_connector);
     free(instance->channel_of_subscription);
     free(instance->sessions);
+    for (uint32_t i = 0; i < instance->inputs_count; i++) free(instance->inputs[i].stream);
+    free(instance->inputs);
     reshard_free(&instance->reshard);
     tracer_free(instance->data->tracer);
     trace_delivery_stop(instance);
@@ -566,53 +625,4 @@ void instance_free(struct instance *instance)
     free(instance->partition_key);
     free(instance->data);
     free(instance);
-}
-
-/* Compiles an earlier version only to find its subscriptions. A version that fails to compile never subscribed. */
-static void inherit_previous(struct instance *next, struct instance_spec from, const struct run_previous *previous)
-{
-    OWNED(text_builder) why = {0};
-    struct run_assignment spec = *from.spec;
-    struct instance *before;
-    spec.source = previous->source;
-    spec.files = (struct file_bundle){.is_omitted = true};
-    spec.connectors = previous->connectors;
-    spec.connectors_count = previous->connectors_count;
-    spec.partition_key = previous->partition_key;
-    spec.reshard = (struct run_reshard){0};
-    spec.has_run = previous->has_run;
-    if (previous->sessions != NULL) spec.sessions = previous->sessions;
-    spec.replicas = previous->replicas > spec.replica ? previous->replicas : spec.replica + 1;
-    spec.dead_letter = (struct run_dead_letter){0};
-    from.spec = &spec;
-    if (instance_create(&before, &from, &why) == 0) {
-        before->is_retired = previous->sessions != NULL;
-        instance_inherit(next, before, 0);
-        instance_free(before);
-    }
-}
-
-/* A retired session is drained even during a pause, so its queued inputs would be processed. */
-static int refuse_retired_sessions(struct instance **instance, struct text_builder *why)
-{
-    for (uint32_t i = 0; i < (*instance)->channels_count; i++) {
-        const struct channel *channel = &(*instance)->channels[i];
-        if (!channel->is_retired || !channel->data->has_session) continue;
-        text_append_format(why,
-                           "connector %s: the update closes a broker session that queues messages for the paused "
-                           "group; resume the group first",
-                           channel->name);
-        instance_free(*instance);
-        *instance = NULL;
-        return ERR_BUSY;
-    }
-    return 0;
-}
-
-int instance_create_inheriting(struct instance **out, const struct instance_spec *from, struct text_builder *why)
-{
-    int rc = instance_create(out, from, why);
-    for (uint32_t i = 0; rc == 0 && i < from->spec->previous_count; i++)
-        inherit_previous(*out, *from, &from->spec->previous[i]);
-    return rc == 0 && from->spec->is_group_paused ? refuse_retired_sessions(out, why) : rc;
 }

@@ -4,6 +4,7 @@
 
 #include "worker/connectors/api/activity.h"
 #include "worker/connectors/api/outbox.h"
+#include "common/catalog/session_list.h"
 #include "common/engine/diagnose/gap_watch.h"
 #include "common/engine/operators/tables.h"
 #include "common/engine/time/time_field.h"
@@ -392,9 +393,28 @@ void instance_check_settled(struct instance *instance); /* Continues a drain or 
 
 extern const struct replication_events instance_replication_events;
 
+/* ---- session_record.c, writing ---- */
+
+void session_record_describe(struct text_builder *out, const struct instance *instance);
+
 /* ---- instance_build.c ---- */
 
+struct instance *
+instance_create_empty(const struct instance_spec *spec); /* Returns an instance without a program or channels. */
 /* Appends a channel and takes ownership of `params`. This reallocates the array, so call it before instance_open. */
 struct channel *channel_add(struct instance *instance, const struct connection_class *class,
                             struct connector_params params, struct text name);
 void instance_set_origins(struct instance *instance); /* Passes each channel's origin to the engine. */
+/* Derives the session ids and addresses. With `has_run`, the brokers are expected to have the sessions. */
+void instance_identify_sessions(struct instance *instance, bool has_run);
+void instance_add_input(struct instance *instance, struct text stream, uint32_t index, uint32_t channel,
+                        const struct program_from *from);
+/* True if the last version that ran had the same sessions as this one. */
+bool instance_ran_last(const struct instance *instance, const struct run_assignment *spec);
+
+/* ---- session_record.c and release_0_2.c ---- */
+
+/* These return an instance that only instance_inherit may use, or NULL if this worker cannot read the description. */
+struct instance *session_record_read(const struct json *description, const struct instance_spec *from, bool has_run);
+struct instance *release_0_2_read_sessions(const struct json *description, struct text layout,
+                                           struct instance_spec from, bool has_run);

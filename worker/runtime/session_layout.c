@@ -5,7 +5,6 @@
 #include <stdio.h>
 
 #include "common/base/mem.h"
-#include "common/base/run_assignment.h"
 
 #define ENTRY_BYTES 32u
 
@@ -59,9 +58,12 @@ static uint32_t add_session(struct session_layout *layout, uint32_t tag)
 
 /* ---- Entries ---- */
 
-static void read_previous(struct planner *p, const char *text)
+static void read_previous(struct planner *p, struct text layout)
 {
-    p->previous = mem_zalloc_array(strlen(text) / ENTRY_BYTES + 1, sizeof *p->previous);
+    OWNED(text_builder) copy = {0};
+    text_append(&copy, layout);
+    const char *text = text_builder_cstr(&copy);
+    p->previous = mem_zalloc_array(layout.length / ENTRY_BYTES + 1, sizeof *p->previous);
     for (;;) {
         struct entry *entry = &p->previous[p->previous_count];
         uint32_t tag;
@@ -90,7 +92,7 @@ static void write_session(const struct planner *p, uint32_t session)
 {
     struct text_builder *out = &p->layout->text;
     const char *separator = out->length == 0 ? "" : " ";
-    for (uint32_t i = 0; i < p->count && out->length + ENTRY_BYTES < RUN_SESSIONS_BYTES_MAX; i++) {
+    for (uint32_t i = 0; i < p->count; i++) {
         if (p->subscriptions[i].session != session) continue;
         text_append_format(out, "%s%08x%08x%08x%08x", separator, p->layout->sessions[session].tag, p->entries[i].broker,
                            p->entries[i].connector, p->entries[i].filter);
@@ -192,13 +194,13 @@ static bool retire_one(struct planner *p)
     return false;
 }
 
-void session_layout_plan(struct session_layout *out, const char *previous, struct layout_subscription *subscriptions,
+void session_layout_plan(struct session_layout *out, struct text previous, struct layout_subscription *subscriptions,
                          uint32_t count)
 {
     struct planner p = {.layout = out, .subscriptions = subscriptions, .count = count};
     *out = (struct session_layout){0};
     p.entries = mem_zalloc_array(count + 1, sizeof *p.entries);
-    read_previous(&p, previous == NULL ? "" : previous);
+    read_previous(&p, previous);
     p.previous_sessions = out->count;
     for (uint32_t i = 0; i < count; i++) describe(&p, i);
     do place_all(&p);

@@ -3,7 +3,7 @@
  * A subscription that changes its session is briefly in both, which duplicates inputs. Each version of a pipeline
  * therefore starts from the layout of the last version that ran, and leaves subscriptions in their sessions.
  *
- * A layout is a string that the coordinators store. Spaces separate its sessions, oldest first. Each subscription is
+ * A layout is the start of a session record. Spaces separate its sessions, oldest first. Each subscription is
  * four hexadecimal 32-bit numbers: the session's tag, and hashes of the broker, the connector name and the filter. */
 #pragma once
 
@@ -25,12 +25,12 @@ struct session_layout {
         uint32_t connection; /* LAYOUT_NONE if only the previous layout uses the session. */
     } * sessions;
     uint32_t count;
-    struct text_builder text; /* At most RUN_SESSIONS_BYTES_MAX. Later subscriptions are omitted. */
+    struct text_builder text;
 };
 
-/* Plans the sessions. `previous` is NULL for a new pipeline, and is ignored from its first malformed entry. The result
+/* Plans the sessions. `previous` is empty for a new pipeline, and is ignored from its first malformed entry. The result
  * depends only on the arguments, and planning again from the resulting text gives the same sessions in the same order.
  * The caller frees *out. */
-void session_layout_plan(struct session_layout *out, const char *previous, struct layout_subscription *subscriptions,
+void session_layout_plan(struct session_layout *out, struct text previous, struct layout_subscription *subscriptions,
                          uint32_t count);
 void session_layout_free(struct session_layout *layout);

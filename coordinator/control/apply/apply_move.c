@@ -265,39 +265,14 @@ static void session_reported(struct change *change, struct instance *instance, c
                          "the broker lost the pipeline's session and the messages published while it was disconnected");
 }
 
-/* Pins all connector settings, so that the connectors can be changed or deleted. */
-static void retire_program(const struct control *c, struct instance *instance, const struct program_copy *previous)
+static void sessions_reported(struct change *change, struct instance *instance, const struct worker *worker,
+                              const struct command_report *report)
 {
-    struct program_copy *program = program_copy_of(program_view_of(previous));
-    program->sessions = mem_strdup(instance->sessions);
-    for (uint32_t i = 0; i < program->connectors.count; i++) {
-        const struct connector *connector = control_connector(c, program->connectors.items[i]);
-        if (connector != NULL) connector_list_add(&program->contents, &connector->spec);
-    }
-    program_list_add(&instance->retired, program, c->retention.previous_programs);
-}
-
-/* Keeps the previous programs until their sessions are drained, so that another worker can continue the drain. Call it
- * before the new layout is recorded. */
-static void retired_reported(struct change *change, struct instance *instance, const struct worker *worker,
-                             const struct command_report *report)
-{
-    if (report->state != RUN_RUNNING || instance_seq(instance, worker, report->epoch) == NULL) return;
-    if (report->has_retired_sessions) {
-        for (uint32_t i = 0; instance->sessions != NULL && i < instance->previous.count; i++)
-            retire_program(change->c, instance, &instance->previous.items[i]);
-    } else if (instance->retired.count > 0) {
-        program_list_free(&instance->retired);
-        /* The standby was built with the retired programs, and would connect to their brokers after a takeover. */
-        if (instance_runs_undisturbed(instance)) standby_end(change, instance, NULL, false);
-    }
-}
-
-/* An update's layout is recorded only when it runs, because a rollback must find the sessions of the previous one. */
-static void layout_reported(struct instance *instance, const struct worker *worker, const struct command_report *report)
-{
-    if (report->sessions == NULL || instance_seq(instance, worker, report->epoch) == NULL) return;
-    if (report->state == RUN_RUNNING || instance->sessions == NULL) mem_replace(&instance->sessions, report->sessions);
+    if (instance_seq(instance, worker, report->epoch) == NULL) return;
+    if (change->c->format < CONTROL_FORMAT_RECORDS_SESSIONS)
+        release_0_2_sessions_reported(change, instance, report);
+    else if (report->state == RUN_RUNNING && report->sessions != NULL)
+        session_records_running(change, instance, report);
 }
 
 /* Records claims, and state that an update has discarded. */
@@ -334,16 +309,17 @@ static void replication_reported(struct change *change, struct instance *instanc
 static void report_apply(struct change *change, const struct command_report *report)
 {
     struct instance *instance = control_instance(change->c, report->pipeline_id);
-    const struct worker *worker = control_worker(change->c, report->worker_id);
-    if (instance == NULL || worker == NULL || worker_is_lost(worker) || is_outdated(instance, worker, report)) return;
+    struct worker *worker = control_worker(change->c, report->worker_id);
+    if (instance == NULL || worker == NULL || worker_is_lost(worker)) return;
+    if (change->c->format >= CONTROL_FORMAT_RECORDS_SESSIONS) session_records_add(change, instance, worker, report);
+    if (is_outdated(instance, worker, report)) return;
     if (instance_seq(instance, worker, report->epoch) == &instance->standby.seq) {
         standby_reported(change, instance, report);
         return;
     }
     replication_reported(change, instance, worker, report);
     session_reported(change, instance, report);
-    retired_reported(change, instance, worker, report);
-    layout_reported(instance, worker, report);
+    sessions_reported(change, instance, worker, report);
     if ((report->state == RUN_RUNNING || report->state == RUN_STARTING) &&
         instance_seq(instance, worker, report->epoch) != NULL)
         instance->is_paused = report->is_paused;

@@ -260,6 +260,19 @@ void reshard_add(struct instance *instance); /* Call for a new instance, once th
 /* Takes the steps that are due. It can free instances, so call it at the end of a command. */
 void reshard_advance(struct change *change, struct group *group);
 
+/* ---- session_records.c ---- */
+void session_records_add(struct change *change, struct instance *instance, struct worker *worker,
+                         const struct command_report *report);
+/* Handles a RUN_RUNNING report with a record, from the current assignment or the target. */
+void session_records_running(struct change *change, struct instance *instance, const struct command_report *report);
+
+/* ---- release_0_2_sessions.c ---- */
+void release_0_2_sessions_reported(struct change *change, struct instance *instance,
+                                   const struct command_report *report);
+void release_0_2_record_programs(const struct control *c, struct instance *instance); /* Part of release_0_2_upgrade. */
+/* Records the sessions of instance.previous if that program has not run since the upgrade. */
+void release_0_2_record_previous(const struct control *c, struct instance *instance);
+
 /* ---- release_0_2.c ---- */
 void release_0_2_upgrade(struct change *change); /* Call when the format is raised to CONTROL_FORMAT_RESHARDS. */
 void release_0_2_note_predecessors(struct instance *instance);

@@ -1,5 +1,6 @@
 /* Decides how an instance continues after a failed move, the loss of its worker or a change of its program. */
 #include "common/base/mem.h"
+#include "common/catalog/session_list.h"
 #include "coordinator/control/apply/machine.h"
 
 static bool fits_its_worker(const struct instance *instance)
@@ -95,7 +96,10 @@ static void keep_assignment(struct change *change, struct instance *instance)
     handover_step(change, instance, HANDOVER_ABORTED);
     instance_end_move(change, instance, "the group was rolled back to the running version");
     /* No other program has subscribed in the meantime. */
-    if (instance->current.is_running) program_list_free(&instance->previous);
+    if (instance->current.is_running) {
+        program_list_free(&instance->previous);
+        if (change->c->format >= CONTROL_FORMAT_RECORDS_SESSIONS) session_list_remove_unused(&instance->sessions);
+    }
     instance_set_status(change, instance, instance_source_status(instance), NULL);
 }
 

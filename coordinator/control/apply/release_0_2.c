@@ -249,6 +249,7 @@ static void upgrade_group(struct change *change, struct group *group)
 {
     for (uint32_t i = 0; i < group->instances.count; i++) {
         struct instance *instance = group->instances.items[i];
+        release_0_2_record_programs(change->c, instance);
         adopt_waiting_shard(instance);
         if (instance->shard != NULL || !is_unfinished(instance)) continue;
         quarantine_unfinished(change, instance);

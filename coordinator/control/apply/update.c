@@ -9,9 +9,10 @@ void update_pin_program(struct instance *instance)
 
 void update_add_previous(const struct control *c, struct instance *instance)
 {
-    if (instance->last_epoch > 0)
-        program_list_add(&instance->previous, program_copy_of(instance_program(instance)),
-                         c->retention.previous_programs);
+    bool has_records = c->format >= CONTROL_FORMAT_RECORDS_SESSIONS;
+    if (instance->last_epoch == 0 || (has_records && instance->previous.count > 0)) return;
+    program_list_add(&instance->previous, program_copy_of(instance_program(instance)), c->retention.previous_programs);
+    if (has_records) release_0_2_record_previous(c, instance);
 }
 
 void update_pin_current_program(struct change *change, struct instance *instance)

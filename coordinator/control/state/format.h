@@ -20,6 +20,8 @@
 #define CONTROL_FORMAT_MOVES_BY_STANDBY 9u
 /* From this format on, keyed replicas are hash shards, and reshard.c changes all shards. */
 #define CONTROL_FORMAT_RESHARDS 9u
+/* From this format on, instance.sessions is a session list, and instance.previous has at most one program. */
+#define CONTROL_FORMAT_RECORDS_SESSIONS 9u
 
 static inline bool control_format_is_obsolete(uint32_t format)
 {

@@ -2,6 +2,7 @@
 #include <string.h>
 
 #include "common/catalog/shard.h"
+#include "common/catalog/session_list.h"
 #include "coordinator/control/state/copies.h"
 #include "coordinator/control/state/state_internal.h"
 
@@ -73,8 +74,8 @@ bool instance_can_replicate(const struct instance *instance)
     bool is_disconnected = instance->status == INSTANCE_DEPLOYING && instance->current.waiting.error != NULL &&
                            instance->previous.count == 0;
     return instance_is_stateful(instance) && (instance_is_processing(instance) || is_disconnected) &&
-           instance->target.worker == NULL && instance->retired.count == 0 && instance_is_in_place(instance) &&
-           copy_role_is(&instance->copies.primary, instance->current.worker->id);
+           instance->target.worker == NULL && !session_list_has_retired(instance->sessions) &&
+           instance_is_in_place(instance) && copy_role_is(&instance->copies.primary, instance->current.worker->id);
 }
 
 bool instance_is_target_copying(const struct instance *instance)
@@ -95,6 +96,14 @@ bool instance_standby_has_previous(const struct instance *instance)
 {
     return instance->standby.worker != NULL && instance->standby.epoch < instance->current.epoch &&
            instance->previous.count > 0;
+}
+
+bool instance_session_record_is_new(const struct instance *instance, const struct worker *worker, uint64_t epoch,
+                                    const char *record)
+{
+    const struct assignment *newest = instance_next(instance);
+    return text_of(record).length > 0 && newest->worker == worker && newest->epoch == epoch &&
+           !worker_is_lost(worker) && !session_list_contains(instance->sessions, record);
 }
 
 bool instance_can_fail_over(const struct instance *instance)

@@ -286,13 +286,10 @@ struct instance {
     char *preferred_worker; /* The worker planned for a pending update, or NULL. */
     /* The desired program if it differs from the group's active version, otherwise NULL. */
     struct program_copy *program;
-    /* The last program that ran and those assigned since, until the desired one runs. The broker session may still hold
-     * their subscriptions. */
+    /* The last program that ran, until the desired one runs. Release 0.2 also listed the programs assigned since. */
     struct program_list previous;
-    /* Earlier programs whose broker sessions were still draining when a later program began to run. */
-    struct program_list retired;
-    /* Broker sessions exist, created by the first entry of `previous` or, if that is empty, by the desired program. */
-    bool has_run;
+    struct program_list retired; /* Needed only to replay the log of release 0.2. It is empty from format 9 on. */
+    bool has_run; /* The broker sessions of the first record in `sessions` exist. */
     struct list attention; /* Node in control.attention. */
 };
 
@@ -528,6 +525,9 @@ bool instance_is_draining(const struct instance *instance);
  * appears once, with a separate dead letter connector last. `out` may be NULL. */
 uint32_t program_connectors(const struct control *c, struct program_view program, const struct connector_spec **out,
                             uint32_t out_max);
+/* Like program_connectors, but returns definitions that borrow their strings from the state. */
+const struct connector_def *program_connector_defs(const struct control *c, struct program_view program,
+                                                   struct arena *arena, uint32_t *count);
 /* True if the target of a move should prepare but not connect yet. */
 bool instance_is_target_paused(const struct instance *instance);
 /* True if the target must reach its connectors before it reports as prepared. This applies to probes, to
@@ -565,6 +565,10 @@ bool instance_is_stateful(const struct instance *instance);
 const char *instance_standby_obstacle(const struct control *c, const struct instance *instance);
 /* True if a report contains broker session losses that are not recorded yet. The count restarts at 0 in each epoch. */
 bool instance_session_loss_is_new(const struct instance *instance, uint64_t epoch, uint64_t sessions_lost);
+/* True if a report contains a session record that must be stored. Only the newest assignment can add a record, because
+ * that assignment would not inherit the sessions of a record that an older one adds later. `record` may be NULL. */
+bool instance_session_record_is_new(const struct instance *instance, const struct worker *worker, uint64_t epoch,
+                                    const char *record);
 /* Returns a pointer to the latest report sequence number for this worker and epoch. Returns NULL unless they match the
  * current, target or standby assignment. */
 const uint64_t *instance_seq(const struct instance *instance, const struct worker *worker, uint64_t epoch);

@@ -33,6 +33,8 @@ struct connector_params { /* Owns its strings. A zeroed struct is empty. */
  * *why, or ERR_INVALID if a file is not regular or fails file_check_credential. */
 MUST_CHECK int connector_params_add(struct connector_params *params, struct text name, struct text value,
                                     const char *secrets_dir, struct text_builder *why);
+/* Adds a stand-in for a reference that cannot be resolved. It differs for each reference, and is a valid URL. */
+void connector_params_add_placeholder(struct connector_params *params, struct text name, struct text reference);
 /* Repeats the check of the file parameters. Call it before a library reads the files for a new connection. */
 MUST_CHECK int connector_params_check_files(const struct connector_params *params, struct text_builder *why);
 /* Reads the `file:` references again, in case a secret was rotated. A value stays if its file cannot be read. */

@@ -114,6 +114,15 @@ int connector_params_add(struct connector_params *params, struct text name, stru
     return check_file(param, why);
 }
 
+void connector_params_add_placeholder(struct connector_params *params, struct text name, struct text reference)
+{
+    struct text_builder value = {0};
+    text_append_format(&value, "ws://%08x.invalid", bytes_crc32c(0, reference.data, reference.length));
+    params->items = mem_realloc_array(params->items, params->count + 1, sizeof *params->items);
+    params->items[params->count++] =
+        (struct connector_param){.name = mem_strndup(name.data, name.length), .value = text_builder_take(&value)};
+}
+
 int connector_params_check_files(const struct connector_params *params, struct text_builder *why)
 {
     int rc = 0;

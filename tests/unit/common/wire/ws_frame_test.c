@@ -81,7 +81,7 @@ TEST(assignments_round_trip)
         "1\",\"replica\":1,"
         "\"epoch\":2,\"source\":\"s\",\"connectors\":[],\"version\":3,\"replicas\":2,\"partition_key\":\"id\","
         "\"dead_letter\":{\"connector\":\"mq\",\"topic\":\"dl\"},\"has_run\":true,"
-        "\"previous\":[{\"source\":\"t\",\"connectors\":[],\"replicas\":2,\"partition_key\":\"id\",\"has_run\":true}]}"
+        "\"sessions\":\"{}\"}"
         "}");
 }
 

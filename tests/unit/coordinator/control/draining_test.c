@@ -238,67 +238,6 @@ TEST(drained_replica_is_deleted_when_the_next_update_ends)
     }
 }
 
-/* ---- Previous programs, whose subscriptions may remain in the broker session ---- */
-
-static const char *previous_programs(struct world *w, const char *name)
-{
-    static struct text_builder text;
-    const struct program_list *list = &world_instance(w, name)->previous;
-    text_builder_clear(&text);
-    for (uint32_t i = 0; i < list->count; i++)
-        text_append_format(&text, "%s%s/%u", i == 0 ? "" : " ", list->items[i].pipeline.source,
-                           list->items[i].pipeline.replicas);
-    return text_builder_cstr(&text);
-}
-
-TEST(previous_program_is_recorded_until_the_new_version_runs)
-{
-    struct world w;
-    start(&w, REPLICAS(1));
-    CHECK_STR(previous_programs(&w, "p"), "");
-    CHECK_INT(world_put(&w, "{'name':'g','pipelines':[{'name':'p','source':'b'}]}", NULL), 0);
-    CHECK_STR(previous_programs(&w, "p"), "a/1");
-    CHECK_INT(world_put(&w, "{'name':'g','pipelines':[{'name':'p','source':'c'}]}", NULL), 0);
-    CHECK_INT(world_lose(&w, "w1"), 0);
-    (void)world_run(&w);
-    (void)world_run(&w);
-    check_snapshot(&w);
-    CHECK(strncmp(previous_programs(&w, "p"), "a/1", 3) == 0);
-    world_settle(&w);
-    world_settle(&w);
-    CHECK_STR(instance_spec(world_instance(&w, "p"))->source, "c");
-    CHECK_STR(previous_programs(&w, "p"), "");
-    world_free(&w);
-}
-
-TEST(failed_program_is_recorded_during_rollback)
-{
-    struct world w;
-    start(&w, REPLICAS(1));
-    CHECK_INT(world_put(&w, "{'name':'g','pipelines':[{'name':'p','source':'b'}]}", NULL), 0);
-    CHECK_INT(world_report(&w, "w1", "g", "p", 2, RUN_FAILED), 0);
-    CHECK_STR(instance_spec(world_instance(&w, "p"))->source, "a");
-    CHECK_STR(previous_programs(&w, "p"), "a/1 b/1");
-    check_snapshot(&w);
-    world_settle(&w);
-    CHECK_STR(previous_programs(&w, "p"), "");
-    world_free(&w);
-}
-
-TEST(previous_program_list_is_bounded_and_keeps_the_oldest_entry)
-{
-    struct world w;
-    char spec[128];
-    start(&w, REPLICAS(1));
-    for (unsigned i = 0; i < 2 * LIMIT_PREVIOUS_PROGRAMS_MAX; i++) {
-        (void)snprintf(spec, sizeof spec, "{'name':'g','pipelines':[{'name':'p','source':'b%u'}]}", i);
-        CHECK_INT(world_put(&w, spec, NULL), 0);
-        CHECK(world_instance(&w, "p")->previous.count <= LIMIT_PREVIOUS_PROGRAMS_MAX);
-        CHECK_STR(world_instance(&w, "p")->previous.items[0].pipeline.source, "a");
-    }
-    world_free(&w);
-}
-
 /* ---- Changing shards ---- */
 
 TEST(new_shards_start_after_the_old_instance_drains_and_then_remove_it)

@@ -312,7 +312,7 @@ TEST_EACH_CLIENT(update_deletes_the_session_of_a_removed_connector)
     CHECK(host_stop(rig.host, "p1", one.epoch, false) && rig_until_state(&rig, RUN_STOPPED));
     CHECK(peer_connect(&peer, &broker, "t") && peer_subscribe(&peer, "out") && peer_publish(&peer, "in", "{}"));
     both.epoch = one.epoch;
-    both.previous_source = PASS;
+    both.has_run = true;
     CHECK(start_next_epoch(&rig, &both));
     CHECK_INT(receive_all(&peer, 1), 1);
     CHECK(peer_publish(&peer, "in", "{}"));
@@ -337,7 +337,7 @@ TEST_EACH_CLIENT(update_that_adds_a_connector_keeps_the_existing_session)
           rig_until_state(&rig, RUN_STOPPED));
     CHECK(peer_connect(&peer, &broker, "t") && peer_subscribe(&peer, "out") && peer_publish(&peer, "in", "{}"));
     start.keepalive = "33"; /* A different keepalive gives mq its own connection. */
-    start.previous_source = alone;
+    start.has_run = true;
     start.source = "stream New = Ev.from(mq, topic: \"new\").to(mq, topic: \"out\")\n"
                    "stream Out = Ev.from(sink, topic: \"in\").to(sink, topic: \"out\")";
     CHECK(start_next_epoch(&rig, &start));

@@ -1,7 +1,9 @@
 /* Tests how programs map to broker sessions. An update must not lose events, even if connectors are renamed.
  * Overlapping topic filters must not duplicate events. */
 #include <stdio.h>
+#include <stdlib.h>
 
+#include "common/catalog/session_list.h"
 #include "tests/unit/test.h"
 #include "tests/unit/worker/rig/rig.h"
 
@@ -104,7 +106,7 @@ static void check_backlog(const char *next, unsigned expected)
     struct scene scene;
     scene_open(&scene, NULL, "x");
     CHECK(run(&scene, OF_MQ "stream Y = Ev.from(mq, topic: \"in/+/1\").to(mq, topic: \"y\")\n"));
-    scene.start.previous_source = scene.start.source;
+    scene.start.has_run = true;
     CHECK(host_stop(scene.rig.host, "p1", scene.start.epoch, false) && rig_until_state(&scene.rig, RUN_STOPPED));
     for (int i = 0; i < 5; i++) CHECK(peer_publish(&scene.in, "in/a/1", "{\"event_type\":\"Ev\"}"));
     CHECK(run(&scene, next));
@@ -129,7 +131,7 @@ static void check_two_brokers(const char *before, const char *next, unsigned exp
     broker_start(&other);
     scene.start.sink = &other;
     CHECK(run(&scene, before));
-    scene.start.previous_source = before;
+    scene.start.has_run = true;
     CHECK(host_stop(scene.rig.host, "p1", scene.start.epoch, false) && rig_until_state(&scene.rig, RUN_STOPPED));
     for (int i = 0; i < 5; i++) CHECK(peer_publish(&scene.in, "in/a/1", "{\"event_type\":\"Ev\",\"ts\":1000}"));
     CHECK(peer_publish(&scene.in, "in/a/1", "{\"event_type\":\"Ev\",\"ts\":9000,\"is_last\":true}"));
@@ -162,14 +164,60 @@ TEST_EACH_CLIENT_ALWAYS(backlog_at_the_previous_broker_address_is_drained)
           rig_until_state(&scene.rig, RUN_STOPPED));
     CHECK(peer_connect(&in, &first, "t-in") && peer_publish(&in, "in/a/1", "{}"));
     scene.start.broker = &second;
-    scene.start.previous_source = source;
-    scene.start.previous_broker = &first;
+    scene.start.has_run = true;
     CHECK(run(&scene, source));
     CHECK_INT(count(&scene, "x", 1), 1);
     peer_close(&in);
     scene_close(&scene);
     broker_destroy(&first);
     broker_destroy(&second);
+}
+TEST(version_subscribes_only_after_its_sessions_are_recorded)
+{
+    struct scene scene;
+    scene_open(&scene, NULL, "x");
+    scene.start.cluster_id = "c";
+    const char *const sources[] = {OF_MQ, FROM("X", "mq", "in/b/+", "")}, *const topics[] = {"in/a/1", "in/b/1"};
+    for (uint32_t i = 0; i < 2; i++) {
+        uint32_t reports = scene.rig.reports;
+        scene.start.source = sources[i];
+        scene.start.epoch++;
+        CHECK_INT(rig_start(&scene.rig, &scene.start), 0);
+        while (scene.rig.reports == reports) rig_run_loop(&scene.rig, UV_RUN_ONCE);
+        CHECK(scene.rig.state == RUN_STARTING && strstr(scene.rig.sessions, i == 0 ? "in/a/+" : "in/b/+") != NULL);
+        CHECK(peer_publish(&scene.in, topics[0], "{}") && peer_publish(&scene.in, topics[1], "{}"));
+        CHECK_INT(count(&scene, "x", i), i); /* The previous version keeps running. */
+        CHECK(rig_start(&scene.rig, &scene.start) == 0 && rig_until_state(&scene.rig, RUN_RUNNING));
+        CHECK(peer_publish(&scene.in, topics[i], "{}"));
+        CHECK_INT(count(&scene, "x", 1), 1);
+    }
+    scene_close(&scene);
+}
+TEST(backlog_of_a_program_stored_by_release_0_2_is_drained)
+{
+    struct scene scene;
+    struct broker other = {0};
+    struct text_builder list = {0};
+    const char *source = OF_MQ FROM("Y", "sink", "b", "");
+    char port[8], other_port[8];
+    scene_open(&scene, NULL, "x");
+    broker_start(&other);
+    scene.start.sink = &other;
+    CHECK(run(&scene, source) && host_stop(scene.rig.host, "p1", 1, false) && rig_until_state(&scene.rig, RUN_STOPPED));
+    CHECK(peer_publish(&scene.in, "in/a/1", "{}"));
+    (void)snprintf(port, sizeof port, "%u", scene.broker.port);
+    (void)snprintf(other_port, sizeof other_port, "%u", other.port);
+    struct named_text params[] = {{"host", "127.0.0.1"}, {"port", port}};
+    struct named_text other_params[] = {params[0], {"port", other_port}};
+    struct connector_def connectors[] = {{"mq", "mqtt", params, 2}, {"sink", "mqtt", other_params, 2}};
+    session_list_append_program(&list, &(struct session_program){source, connectors, 2, .layout = scene.rig.sessions});
+    free(scene.rig.sessions);
+    scene.rig.sessions = text_builder_take(&list);
+    scene.start.has_run = true;
+    CHECK(run(&scene, FROM("Y", "sink", "b", "") FROM("X", "sink", "in/a/+", "")));
+    CHECK_INT(count(&scene, "x", 1), 1);
+    scene_close(&scene);
+    broker_destroy(&other);
 }
 #define TIMED ", time: ts, allowed_lateness: 1s"
 #define TIMED_X FROM("X", "mq", "in/a/+", TIMED)

@@ -5,12 +5,21 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "common/base/limits.h"
+#include "common/catalog/session_list.h"
 #include "common/base/macros.h"
 #include "tests/unit/loop_until.h"
 #include "tests/unit/test.h"
 
 const char *rig_client = "native";
 
+static void record_sessions(struct rig *rig, const struct run_report *report)
+{
+    (void)session_list_add(&rig->sessions, report->sessions, LIMIT_SESSION_RECORDS_MAX);
+    if (report->state == RUN_RUNNING)
+        session_list_set_running(&rig->sessions, report->sessions,
+                                 report->has_retired_sessions ? SESSION_LIST_RETIRE : SESSION_LIST_REMOVE);
+}
 static void on_state(void *self, const struct run_report *report, bool needs_confirm)
 {
     struct rig *rig = self;
@@ -22,8 +31,7 @@ static void on_state(void *self, const struct run_report *report, bool needs_con
     rig->sessions_lost = report->sessions_lost;
     (void)snprintf(rig->error, sizeof rig->error, "%s", report->error == NULL ? "" : report->error);
     if (report->state_lost != NULL) (void)snprintf(rig->state_lost, sizeof rig->state_lost, "%s", report->state_lost);
-    if (report->state == RUN_RUNNING && report->sessions != NULL)
-        (void)snprintf(rig->sessions, sizeof rig->sessions, "%s", report->sessions);
+    if (report->sessions != NULL && strcmp(report->pipeline_id, "p1") == 0) record_sessions(rig, report);
     if (!needs_confirm) return;
     rig->confirm_requests++;
     if (rig->confirms) host_confirm(rig->host, report->pipeline_id, report->epoch);
@@ -120,6 +128,7 @@ void rig_close(struct rig *rig)
     metrics_free(rig->metrics);
     text_builder_free(&rig->outputs);
     rig->host = NULL;
+    free(rig->sessions);
 }
 int rig_start(struct rig *rig, const struct rig_start *start)
 {
@@ -154,18 +163,6 @@ int rig_start(struct rig *rig, const struct rig_start *start)
     struct connector_def connectors[] = {
         {.name = "mq", .type = "mqtt", .params = params, .params_count = count},
         {.name = "sink", .type = "mqtt", .params = sink_params, .params_count = sink_count}};
-    char previous_port[8];
-    struct named_text previous_params[ARRAY_COUNT(params)];
-    struct connector_def previous_connectors[] = {connectors[0], connectors[1]};
-    if (start->previous_broker != NULL) {
-        (void)snprintf(previous_port, sizeof previous_port, "%u", start->previous_broker->port);
-        previous_connectors[0].params = memcpy(previous_params, params, sizeof params);
-        previous_params[1] = (struct named_text){"port", previous_port};
-    }
-    struct run_previous previous = {.source = start->previous_source,
-                                    .connectors = previous_connectors,
-                                    .connectors_count = start->sink == NULL ? 1 : 2,
-                                    .has_run = true};
     struct run_assignment spec = {
         .pipeline_id = start->id == NULL ? "p1" : start->id,
         .group = "grp",
@@ -179,10 +176,11 @@ int rig_start(struct rig *rig, const struct rig_start *start)
         .source = start->source,
         .connectors = connectors,
         .connectors_count = start->sink == NULL ? 1 : 2,
-        .sessions = rig->sessions,
-        .previous = &previous,
-        .previous_count = start->previous_source != NULL,
+        .cluster_id = start->cluster_id,
+        .has_run = start->has_run,
+        .sessions = start->id == NULL ? rig->sessions : NULL,
         .dead_letter = {start->dead_letter_topic == NULL ? NULL : "mq", start->dead_letter_topic}};
+    host_set_sessions(rig->host, &spec);
     return host_start(rig->host, &spec);
 }
 

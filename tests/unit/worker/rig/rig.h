@@ -48,7 +48,7 @@ struct rig {
     uint64_t epoch;
     bool is_previous_running; /* True if the last report showed that the previous version is still running. */
     char error[512];
-    char sessions[512]; /* The session layout of the last version that ran. */
+    char *sessions; /* The session list of pipeline p1, as the coordinators would store it. */
     char state_lost[128]; /* The most recently reported reason for a state loss. */
     uint64_t sessions_lost; /* Number of lost broker sessions in the last report. */
     /* Result of the last injection. */
@@ -83,9 +83,8 @@ struct rig_start {
     const char *dead_letter_topic; /* Dead letters are published through `mq`. */
     uint32_t replica, replicas;
     const char *partition_key;
-    /* Source of the previous version. May be NULL if there is none or if this host ran it. */
-    const char *previous_source;
-    const struct broker *previous_broker; /* Broker of `mq` in the previous version. NULL if unchanged. */
+    bool has_run;
+    const char *cluster_id; /* If set, a new version waits until an assignment lists its session record. */
 };
 int rig_start(struct rig *rig, const struct rig_start *start);
 bool rig_inject(struct rig *rig, const char *id, const char *type, const char *fields);

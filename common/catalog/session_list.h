@@ -1,0 +1,67 @@
+/* The stored record of an instance's broker sessions (docs/internals/adr/0005-client-id-fencing.md).
+ *
+ * A worker describes the sessions of each version in a session record, and the coordinators store it before that
+ * version subscribes. A later version uses the records to unsubscribe and to drain obsolete sessions.
+ *
+ * A session list is a string with one record per line. The first record belongs to the last version that ran, if any
+ * has. A line consists of:
+ * - "-" if the record is retired. A later version has run, and may already have deleted these sessions.
+ * - The session layout (worker/runtime/session_layout.h).
+ * - The description, a JSON object (worker/runtime/session_record.c). It identifies the record, and is the same on all
+ *   workers. Release 0.2 stored only a layout.
+ *
+ * The functions do no I/O. A NULL list is empty. */
+#pragma once
+
+#include "common/base/connector_def.h"
+#include "common/json/value.h"
+
+struct session_record { /* Borrows from a list. */
+    bool is_retired;
+    struct text layout;
+    struct text description; /* Empty if release 0.2 stored the record. */
+};
+
+/* Returns the first record of a list, or an empty record. */
+struct session_record session_list_first(const char *list);
+/* Removes the first record from *list. Returns false if the list is empty. */
+bool session_list_next(struct text *list, struct session_record *out);
+void session_list_append(struct text_builder *list, struct session_record record);
+/* True if a record of `list` has the same description as the record `line`. */
+bool session_list_contains(const char *list, const char *line);
+bool session_list_has_retired(const char *list);
+
+/* ---- Changing a list. The functions replace *list, which is allocated. ---- */
+
+/* Appends a record unless the list contains it. Beyond `count_max` records or LIMIT_SESSION_LIST_BYTES_MAX, evicts the
+ * oldest records after the first. Returns false if it evicted one. */
+bool session_list_add(char **list, const char *line, uint32_t count_max);
+
+enum session_list_others { SESSION_LIST_KEEP, SESSION_LIST_RETIRE, SESSION_LIST_REMOVE };
+/* Makes a record the first one, because its version is running. `others` applies to the remaining records. */
+void session_list_set_running(char **list, const char *line, enum session_list_others others);
+/* Removes all records except for the first and the retired ones. Their versions must never have subscribed. */
+void session_list_remove_unused(char **list);
+
+/* ---- Descriptions ---- */
+
+/* Writes an element of a description's "connectors" array, whose parameters are not resolved. */
+void session_record_put_connector(struct json_writer *w, const struct connector_def *connector);
+
+/* Appends the list with CONNECTOR_DUMMY in place of each secret. `mask_source` masks the programs of release 0.2, which
+ * stay unchanged if it is NULL. */
+void session_list_append_masked(struct text_builder *out, const char *list,
+                                void (*mask_source)(struct text_builder *out, struct text source));
+
+/* Release 0.2 stored earlier programs instead of their sessions. */
+struct session_program {
+    const char *source;
+    const struct connector_def *connectors;
+    uint32_t connectors_count;
+    uint32_t replicas;
+    const char *partition_key; /* Optional. */
+    const char *layout; /* The layout that the program was planned from. Optional. */
+    bool is_retired;
+};
+/* Appends a record whose description is the program itself. worker/runtime/release_0_2.c reads it. */
+void session_list_append_program(struct text_builder *list, const struct session_program *program);

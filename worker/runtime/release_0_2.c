@@ -1,0 +1,41 @@
+/* Finds the sessions of a program that release 0.2 stored in place of a session record. Such a record exists only if
+ * that release was updating the pipeline, or draining an obsolete session, when it stopped. */
+#include "common/base/mem.h"
+#include "worker/runtime/runtime.h"
+
+static struct connector_def read_connector(const struct json *connector, struct arena *arena)
+{
+    const struct json *params = json_get(connector, "params");
+    struct named_text *items = arena_zalloc(arena, (json_count(params) + 1) * sizeof *items);
+    uint32_t count = 0;
+    for (const struct json *param = json_first(params); param != NULL; param = json_next(param))
+        items[count++] = (struct named_text){json_key(param), json_text_or(params, json_key(param), "")};
+    return (struct connector_def){json_text_or(connector, "name", ""), json_text_or(connector, "type", ""), items,
+                                  count};
+}
+
+struct instance *release_0_2_read_sessions(const struct json *description, struct text layout,
+                                           struct instance_spec from, bool has_run)
+{
+    OWNED(arena) arena = {0};
+    OWNED(text_builder) why = {0};
+    const struct json *list = json_get(description, "connectors");
+    struct connector_def *connectors = arena_zalloc(&arena, (json_count(list) + 1) * sizeof *connectors);
+    uint32_t replicas = (uint32_t)json_u64_or(description, "replicas", 1);
+    struct run_assignment spec = *from.spec;
+    spec.connectors = connectors;
+    spec.connectors_count = 0;
+    for (const struct json *at = json_first(list); at != NULL; at = json_next(at))
+        connectors[spec.connectors_count++] = read_connector(at, &arena);
+    spec.source = json_text_or(description, "source", "");
+    spec.partition_key = json_text_or(description, "partition_key", NULL);
+    spec.replicas = replicas > spec.replica ? replicas : spec.replica + 1;
+    spec.sessions = arena_text(&arena, layout).data;
+    spec.has_run = has_run;
+    spec.files = (struct file_bundle){.is_omitted = true};
+    spec.reshard = (struct run_reshard){0};
+    spec.dead_letter = (struct run_dead_letter){0};
+    from.spec = &spec;
+    struct instance *instance;
+    return instance_create(&instance, &from, &why) == 0 ? instance : NULL;
+}
