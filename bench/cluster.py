@@ -5,18 +5,13 @@ import os
 import subprocess
 import time
 
+from tests.drills.drill import quantile
 from tests.harness.cluster import Cluster, binary
 from tests.harness.http import Api
 from tests.harness.load import Sink, Source
 from tests.harness.process import wait_until
 
 KILLS_QUICK = 10
-
-
-def quantile(values, q):
-    """Returns the q-quantile, using the nearest-rank method."""
-    ordered = sorted(values)
-    return ordered[min(len(ordered) - 1, max(0, int(-(-q * len(ordered) // 1)) - 1))]
 
 
 def stats(name, values, unit, gates=None):

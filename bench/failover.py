@@ -8,7 +8,6 @@ import time
 from bench import standby
 from tests.drills import report
 from tests.drills.drill import Drill, quantile
-from tests.drills.runner import RUNNERS
 from tests.harness.process import wait_until
 
 SCENARIOS = (
@@ -88,7 +87,7 @@ def drills(quick):
     rows = []
     for scenario, prefix, n, n_quick in SCENARIOS:
         module = importlib.import_module(f"tests.drills.scenarios.{scenario}")
-        drill = Drill(module.ABOUT, n_quick if quick else n, seed=1, runner=RUNNERS["local"])
+        drill = Drill(module.ABOUT, n_quick if quick else n, seed=1)
         print(f"  {module.ABOUT['title']}, n = {drill.n}", flush=True)
         module.run(drill)
         drill.close_counts()

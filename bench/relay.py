@@ -14,7 +14,7 @@ import threading
 import time
 
 from bench.cluster import quantile
-from tests.drills.ledger import Load
+from tests.harness.ledger import Load
 from tests.harness.cluster import Broker, Cluster, binary
 from tests.harness.process import Process
 

@@ -13,7 +13,7 @@ import subprocess
 import time
 
 from bench.standby import cpu_seconds
-from tests.drills.ledger import Load
+from tests.harness.ledger import Load
 from tests.drills.proxy import Proxy
 from tests.harness.broker import mosquitto_path
 from tests.harness.cluster import Cluster

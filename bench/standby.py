@@ -10,7 +10,7 @@ import time
 
 from bench.cluster import quantile
 from bench.relay import latencies
-from tests.drills.ledger import Load
+from tests.harness.ledger import Load
 from tests.harness.cluster import Cluster
 from tests.harness.load import Source
 from tests.harness.process import wait_until

@@ -6,7 +6,7 @@ import time
 
 import websocket
 
-from tests.drills.sockets import sockets
+from tests.harness.sockets import sockets
 
 PING_S = 0.1
 RECEIVE_BYTES = 4096

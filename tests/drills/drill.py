@@ -5,6 +5,8 @@ import datetime
 import pathlib
 import shutil
 
+from tests.harness.cluster import Processes
+
 
 def quantile(values, q):
     """Return the q-quantile, using the nearest-rank method."""
@@ -17,7 +19,9 @@ P99_N_MIN = 300  # A p99 from fewer samples is marked as indicative.
 
 
 class Drill:
-    def __init__(self, about, n, seed, is_quick=False, logs=None, writes_s=0, runner=None, duration=0.0, only=()):
+    def __init__(
+        self, about, n, seed, is_quick=False, logs=None, writes_s=0, backend=Processes(), duration=0.0, only=()
+    ):
         self.about = about
         self.id = about["id"]
         self.n = n
@@ -25,7 +29,7 @@ class Drill:
         self.is_quick = is_quick
         self.logs = logs
         self.writes_s = writes_s  # Background control-plane operations per second.
-        self.runner = runner  # One of runner.RUNNERS.
+        self.backend = backend  # Where the nodes run.
         self.duration = duration  # Run time in seconds for time-based drills. 0 selects the drill's default.
         self.only = list(only)  # Names of the faults to inject. An empty list selects all faults.
         self.gates = []

@@ -6,7 +6,7 @@ import random
 import subprocess
 import time
 
-from tests.drills.rig import EVENTS_S, EVENTS_S_QUICK, HANG_S, wait_current
+from tests.drills.rig import HANG_S, Rig
 from tests.harness.cluster import binary
 from tests.harness.load import Sink, Source
 from tests.harness.process import wait_until
@@ -125,51 +125,27 @@ def simulated(directory, payloads):
     }
 
 
-class StatefulRig:
-    """Context manager for a cluster that runs the given stateful programs under load, each with a standby."""
+class StatefulRig(Rig):
+    """Runs the given stateful programs under load on three workers, each program with a standby."""
 
-    def __init__(self, drill, programs, **cluster_options):
-        self.drill = drill
+    def __init__(self, drill, programs, **options):
+        super().__init__(drill, with_firewall=drill.backend.can_partition_network(), workers=3, **options)
         self.programs = programs
-        self.random = random.Random(drill.seed)
-        self.cluster = drill.runner.cluster(coordinators=3, **cluster_options)
-        self.wall = drill.runner.wall(self.cluster) if drill.runner.can_partition_network() else None
         self.source = self.results = None
         self.losses = 0  # Number of state resets that are expected because of program updates.
 
-    def __enter__(self):
-        try:
-            self.cluster.start()
-            self.cluster.add_mqtt_connector()
-            self.cluster.add_mqtt_connector("exact", qos="2")
-            spec = {
-                "name": "state",
-                "pipelines": [{"name": name, "source": source} for name, source in self.programs.items()],
-            }
-            response = self.cluster.api().post("pipeline-groups?wait=9", spec)
-            assert response.status == 201 and response.json["status"] == "running", response
-            self.results = Results(
-                self.cluster.broker.port, ["out/totals", *(PATTERN_TOPICS if "patterns" in self.programs else [])]
-            )
-            self.source = Readings(self.cluster.broker, self.drill.seed, self.results).start(
-                EVENTS_S_QUICK if self.drill.is_quick else EVENTS_S
-            )
-            self.wait_in_sync()
-            return self
-        except BaseException:
-            self.__exit__(None, None, None)
-            raise
-
-    def __exit__(self, kind, *_):
-        self.drill.keep_logs(self.cluster.folder)
-        if self.source:
-            self.source.stop()
-        self.cluster.stop()
-        if self.wall:
-            self.wall.close()
+    def start_load(self):
+        self.cluster.add_mqtt_connector()
+        self.cluster.add_mqtt_connector("exact", qos="2")
+        self.cluster.deploy("state", self.programs)
+        topics = ["out/totals", *(PATTERN_TOPICS if "patterns" in self.programs else [])]
+        self.results = Results(self.cluster.broker.port, topics)
+        self.source = Readings(self.cluster.broker, self.drill.seed, self.results).start(self.rate)
+        self.callback(self.source.stop)
+        self.wait_in_sync()
 
     def placements(self):
-        return {p["pipeline_name"]: p for p in self.cluster.api().get("pipeline-groups/state").json["placements"]}
+        return self.cluster.placements_of("state")
 
     def owner(self):
         return self.cluster.worker(self.placements()["totals"]["worker_id"])
@@ -180,31 +156,24 @@ class StatefulRig:
         return self.cluster.worker(placement["worker_id"]), self.cluster.worker(placement["standby"]["worker_id"])
 
     def wait_in_sync(self):
-        def are_in_sync():
-            return all(
-                p["status"].lower() == "running" and (p["standby"] or {}).get("in_sync")
-                for p in self.placements().values()
-            )
-
-        self.cluster.wait_leader(HANG_S)
-        wait_current(self.cluster)
-        self.cluster.wait_workers_ready(HANG_S)
-        wait_until(are_in_sync, HANG_S, "a standby in sync for each pipeline", every=0.02)
+        self.cluster.wait_recovered(HANG_S)
+        self.cluster.wait_standbys("state", HANG_S)
 
     def pause(self):
         """Wait for a random number of results, to vary the timing of the next fault."""
         self.results.wait_distinct(self.results.distinct("out/totals") + self.random.randint(2, 40), topic="out/totals")
 
-    def wait_results(self, moment, since=None):
-        """Wait for the first result triggered by an input sent after `moment` (monotonic seconds). Return the time in
-        ms from `since`, which defaults to `moment`."""
+    def wait_results(self, moment=None, since=None):
+        """Wait for the first result triggered by an input sent after `moment`, which defaults to now. Return the time
+        in ms from `since`, which defaults to `moment`."""
+        moment = moment or time.monotonic_ns()
         first = wait_until(
-            lambda: self.results.first_sent_after("out/totals", self.source, moment),
+            lambda: self.results.first_sent_after("out/totals", self.source, moment / 1e9),
             HANG_S,
             "results to resume",
             every=0.002,
         )
-        return (first - (since or moment)) * 1000
+        return first * 1000 - (since or moment) / 1e6
 
     def finish(self):
         """Stop the load and wait for the remaining results. Return topic -> expected results of PATTERNS."""

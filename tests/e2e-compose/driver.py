@@ -2,7 +2,6 @@
 """Tests the unmodified Compose files in docker/. Each must start, process events and shut down as documented.
 
 run.sh starts this driver and passes the Compose command and project name in the environment."""
-import argparse
 import json
 import os
 import pathlib
@@ -14,7 +13,7 @@ import urllib.request
 
 sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[2]))
 from tests.harness.http import Api  # noqa: E402
-from tests.harness.phases import Suite  # noqa: E402
+from tests.harness.phases import Suite, parse_options  # noqa: E402
 from tests.harness.process import ROOT, free_port, wait_until  # noqa: E402
 
 DOCKER = ROOT / "docker"
@@ -219,7 +218,7 @@ def check_hardened(project):
 
 
 def build(project):
-    suite = Suite("e2e-compose", project.results)
+    suite = Suite("e2e-compose", project.version())
 
     @suite.phase(0, "cluster: one command starts eight healthy containers")
     def _(note):
@@ -351,17 +350,5 @@ def build(project):
     return suite
 
 
-def main():
-    parser = argparse.ArgumentParser()
-    parser.add_argument("--phase", type=int, action="append", default=[])
-    parser.add_argument("--short", action="store_true")
-    options = parser.parse_args()
-    results = pathlib.Path(os.environ["RESULTS"])
-    project = Project(os.environ["PROJECT"], results)
-    suite = build(project)
-    suite.facts = {"kernel": os.uname().release, "processors": os.cpu_count(), "compose": project.version()}
-    return 0 if suite.run(options.phase, ("slow",) if options.short else ()) else 1
-
-
 if __name__ == "__main__":
-    sys.exit(main())
+    sys.exit(build(Project(os.environ["PROJECT"], pathlib.Path(os.environ["RESULTS"]))).run(parse_options()))

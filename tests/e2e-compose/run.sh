@@ -45,12 +45,7 @@ PROJECT=$project RESULTS=$results COMPOSE=$compose \
 driver=$!
 wait "$driver" || code=$?
 driver=""
-read -r passed failed skipped 2>/dev/null <"$results/counts" || { passed=0 failed=1 skipped=0; }
-[ "$code" = 0 ] || [ "$failed" -gt 0 ] || failed=1
+read_counts "$code"
 sweep "$project"  # A run with --phase leaves its cluster up. The phases themselves verify that `down` cleans up.
-left=$(left_over "$project" | sort -u | grep -c . || true)
-echo "cleanup: $left containers, networks and volumes left"
-if [ "$left" = 0 ]; then passed=$((passed + 1)); else left_over "$project"; failed=$((failed + 1)); fi
-echo "report: $results/report.md"
-echo "$passed passed, $failed failed, $skipped skipped"
-[ "$failed" = 0 ]
+check_cleanup
+print_summary report.md

@@ -1,14 +1,16 @@
-"""Runs a test cluster of local processes, consisting of a broker, coordinators and workers."""
+"""The test cluster, which consists of a broker, coordinators and workers.
+
+A backend decides where the nodes run: `Processes` in this file, or `Containers` in compose.py."""
 import os
 import pathlib
 import shutil
 import ssl
 import tempfile
 
+from . import wall
 from .broker import LOGINS, START_TIMEOUT_S, Broker, kind, new_broker  # noqa: F401 (Broker is re-exported)
 from .http import Api
-from .process import ROOT, Process, free_port, wait_until
-
+from .process import ROOT, Process, Skip, free_port, wait_until
 
 LAST_LINES = 40
 RELAXED_PINGS = ["--ping-misses", "50"]  # Close a worker connection only after 5 s without a message.
@@ -28,86 +30,125 @@ def binary():
     return os.path.abspath(os.environ.get("PERUN_BINARY") or ROOT / "build/release/perun")
 
 
-class Coordinator:
-    def __init__(self, cluster, node_id, port, flags):
-        self.cluster = cluster
-        self.id = node_id
-        self.name = f"c{node_id}"
-        self.port, self.raft_port = port, port + 1
-        self.url = cluster.url_of(port)
-        self.flags = flags
+class Processes:
+    """The backend that runs each node as a local process on the loopback interface."""
+
+    is_local = True
+
+    def name_of(self, role, number):
+        return f"{role[0]}{number}"
+
+    def host_of(self, _name):
+        return "127.0.0.1"
+
+    def new_port(self, role):
+        return free_port(2 if role == "coordinator" else 1)
+
+    def home_of(self, number, coordinators):
+        """Returns the coordinator to which the worker with this number connects first."""
+        return coordinators[(number - 1) % len(coordinators)]
+
+    def new_process(self, node):
+        return Process(node.name, node.argv(), node.cluster.folder, env=node.cluster.env)
+
+    def new_broker(self, folder):
+        return new_broker(folder)
+
+    def prepare(self):
+        """Does nothing, because each cluster has its own folder."""
+
+    def can_partition_network(self):
+        return wall.has_namespaces()
+
+    def new_wall(self, cluster):
+        return wall.Wall(cluster)
+
+
+class Node:
+    """A coordinator or worker. `process` is its latest run, and has methods to signal, freeze and thaw it."""
+
+    def __init__(self, cluster, node_id, port, flags, api_prefix):
+        self.cluster, self.id, self.port, self.flags = cluster, node_id, port, flags
+        self.url = f"{'https' if cluster.tls else 'http'}://{cluster.backend.host_of(self.name)}:{port}"
+        self.api = Api(self.url, cluster.key, api_prefix, cluster.tls)
         self.prefix = []  # Optional wrapper command, for example to run the process under a different group id.
-        self.data_dir = cluster.folder / f"{self.name}-data"
-        self.api = Api(self.url, cluster.key, tls=cluster.tls)
         self.process = None
 
-    def start(self, wait=True):
-        argv = [
-            *self.prefix,
-            binary(),
-            "coordinator",
-            "--port",
-            self.port,
-            "--raft-node-id",
-            self.id,
-            "--data-dir",
-            self.data_dir,
-        ]
-        if len(self.cluster.peer_urls) > 1 and not {"--join", "--raft-join"} & set(self.flags):
-            argv += ["--raft-peers", ",".join(self.cluster.peer_urls)]
-        if self.cluster.key:
-            argv += ["--api-key", self.cluster.key]
+    def argv(self):
+        key = ["--api-key", self.cluster.key] if self.cluster.key else []
+        return [*self.prefix, binary(), self.role, "--port", self.port, *self.role_flags(), *key, *self.flags]
+
+    def start(self):
+        """Starts a new process. Its `lines` begin with the output of the earlier ones."""
         lines = self.process.lines if self.process else []
-        self.process = Process(self.name, argv + self.flags, self.cluster.folder, env=self.cluster.env)
+        self.process = self.cluster.backend.new_process(self)
         self.process.lines = lines
         self.process.start()
-        if wait:
-            wait_until(lambda: self.api.get("/health").status == 200, START_TIMEOUT_S, f"/health of {self.name}")
         return self
 
     def kill(self):
         self.process.kill()
+
+    def is_alive(self):
+        return self.process is not None and self.process.is_alive()
+
+    def wait_responding(self, path, timeout=START_TIMEOUT_S):
+        wait_until(lambda: self.api.get(path).status == 200, timeout, f"{path} of {self.name}")
+
+    def health(self):
+        return self.api.get("/health").json
+
+    def metric(self, name, **labels):
+        """Returns the sum of the metric's series that have these labels."""
+        return sum(
+            float(line.rsplit(" ", 1)[1])
+            for line in self.api.get("/metrics").body.decode().splitlines()
+            if line.startswith((name + "{", name + " ")) and all(f'{k}="{v}"' in line for k, v in labels.items())
+        )
+
+
+class Coordinator(Node):
+    role = "coordinator"
+
+    def __init__(self, cluster, node_id, port, flags):
+        self.name = cluster.backend.name_of(self.role, node_id)
+        super().__init__(cluster, node_id, port, flags, "/api/v1/cluster/")
+        self.raft_port = port + 1
+        self.data_dir = cluster.folder / f"{self.name}-data"
+
+    def role_flags(self):
+        flags = ["--raft-node-id", self.id, "--data-dir", self.data_dir]
+        if len(self.cluster.peer_urls) > 1 and not {"--join", "--raft-join"} & set(self.flags):
+            flags += ["--raft-peers", ",".join(self.cluster.peer_urls)]
+        return flags
+
+    def start(self, wait=True):
+        super().start()
+        if wait:
+            self.wait_responding("/health")
+        return self
 
     def raft(self):
         return self.api.get("raft").json
 
+    def raft_metrics(self):
+        return self.api.get("/raft/metrics").json
 
-class Worker:
+
+class Worker(Node):
+    role = "worker"
+
     def __init__(self, cluster, worker_id, home, flags, port=None):
-        self.cluster = cluster
-        self.id = worker_id
+        super().__init__(cluster, worker_id, port or cluster.backend.new_port(self.role), flags, "/api/v1/pipelines/")
         self.home = home
-        self.port = port or free_port()
-        self.url = cluster.url_of(self.port)
-        self.flags = flags
-        self.api = Api(self.url, cluster.key, prefix="/api/v1/pipelines/", tls=cluster.tls)
-        self.process = None
-        self.prefix = []  # Optional wrapper command, for example to run the process under a different group id.
 
-    def start(self):
-        argv = [
-            *self.prefix,
-            binary(),
-            "worker",
-            "--port",
-            self.port,
-            "--worker-id",
-            self.id,
-            "--workdir",
-            self.cluster.folder,
-        ]
-        if self.home is not None:
-            argv += ["--coordinator", self.home.url]
-        if self.cluster.key:
-            argv += ["--api-key", self.cluster.key]
-        lines = self.process.lines if self.process else []
-        self.process = Process(self.id, argv + self.flags, self.cluster.folder, env=self.cluster.env)
-        self.process.lines = lines
-        self.process.start()
-        return self
+    @property
+    def name(self):
+        return self.id
 
-    def kill(self):
-        self.process.kill()
+    def role_flags(self):
+        home = [] if self.home is None else ["--coordinator", self.home.url]
+        return ["--worker-id", self.id, "--workdir", self.cluster.folder, *home]
 
 
 class Cluster:
@@ -116,7 +157,9 @@ class Cluster:
     By default, failure detection is slowed down so that a stall on a busy machine does not trigger a failover. Tests
     that measure the detection time must pass relaxed_timeouts=False.
 
-    `certificates` enables mTLS. It is a folder with ca.crt, server.crt, server.key, client.crt and client.key."""
+    `certificates` enables mTLS. It is a folder with ca.crt, server.crt, server.key, client.crt and client.key.
+    `broker_extra` contains further lines for mosquitto.conf. Methods with an `api` parameter send their requests to
+    that coordinator, or by default to the first one that is running."""
 
     def __init__(
         self,
@@ -127,11 +170,15 @@ class Cluster:
         env=None,
         coordinator_flags=(),
         worker_flags=(),
-        homes=None,
         keep=None,
         relaxed_timeouts=True,
         certificates=None,
+        broker_extra="",
+        backend=Processes(),
     ):
+        if not backend.is_local and any([key, env, coordinator_flags, worker_flags, certificates, broker_extra]):
+            raise Skip("the Compose file fixes the settings of the containers")
+        self.backend = backend
         flags = [*RELAXED_PINGS] if relaxed_timeouts else []
         self.tls = None
         if certificates:
@@ -143,19 +190,29 @@ class Cluster:
         self.keep_files = keep is not None
         self.key = key
         self.env = env
-        ports = [free_port(2) for _ in range(coordinators)]
-        self.peer_urls = [self.url_of(port) for port in ports]
-        self.broker = new_broker(self.folder) if broker else None
+        self.wall = None
+        self.broker = backend.new_broker(self.folder) if broker else None
+        if broker_extra:
+            with open(self.broker.config, "a", encoding="utf-8") as file:
+                file.write(broker_extra)
         self.coordinators = [
-            Coordinator(self, n + 1, ports[n], [*flags, *coordinator_flags]) for n in range(coordinators)
+            Coordinator(self, n, backend.new_port("coordinator"), [*flags, *coordinator_flags])
+            for n in range(1, coordinators + 1)
         ]
-        homes = homes or [n % coordinators for n in range(workers)]
+        self.peer_urls = [c.url for c in self.coordinators]
         self.workers = [
-            Worker(self, f"w{n + 1}", self.coordinators[homes[n]], [*flags, *worker_flags]) for n in range(workers)
+            Worker(self, backend.name_of("worker", n), backend.home_of(n, self.coordinators), [*flags, *worker_flags])
+            for n in range(1, workers + 1)
         ]
 
-    def url_of(self, port):
-        return f"{'https' if self.tls else 'http'}://127.0.0.1:{port}"
+    def add_wall(self):
+        """Returns the firewall that partitions this cluster. Local nodes must not have started yet."""
+        if not self.backend.can_partition_network():
+            raise Skip(wall.NO_NAMESPACES)
+        self.wall = self.backend.new_wall(self)
+        return self.wall
+
+    # ---- Lifecycle ----
 
     def __enter__(self):
         try:
@@ -168,6 +225,9 @@ class Cluster:
         if failure is not None:
             self.print_last_lines()
         self.stop()
+        self.check_logs()
+
+    def check_logs(self):
         diverged = [
             line for c in self.coordinators if c.process for line in c.process.lines if " state_diverged " in line
         ]
@@ -176,33 +236,30 @@ class Cluster:
     def print_last_lines(self):
         """Prints the end of each node's log. pytest includes it in the failure report, which helps to debug rare
         failures."""
-        for node in self.coordinators + self.workers:
+        for node in self.nodes():
             lines = node.process.lines if node.process else []
             print(
                 "",
-                f"the last {LAST_LINES} of {len(lines)} lines of {node.name if node in self.coordinators else node.id}:",
+                f"the last {LAST_LINES} of {len(lines)} lines of {node.name}:",
                 *lines[-LAST_LINES:],
                 sep="\n",
             )
 
     def start(self):
+        self.backend.prepare()
         if self.broker:
             self.broker.start()
         for coordinator in self.coordinators:
             coordinator.start(wait=False)
         for coordinator in self.coordinators:
-            wait_until(
-                lambda c=coordinator: c.api.get("/health").status == 200,
-                START_TIMEOUT_S,
-                f"/health of {coordinator.name}",
-            )
+            coordinator.wait_responding("/health")
         self.wait_leader()
         self.wait_voters()
         for worker in self.workers:
             worker.start()
         self.wait_workers_ready()
         for worker in self.workers:  # The coordinator marks a worker ready before the worker itself reports readiness.
-            wait_until(lambda w=worker: w.api.get("/readyz").status == 200, START_TIMEOUT_S, f"/readyz of {worker.id}")
+            worker.wait_responding("/readyz")
         return self
 
     def stop(self):
@@ -211,12 +268,19 @@ class Cluster:
                 node.process.stop()
         if self.broker:
             self.broker.stop()
+        if self.wall:
+            self.wall.heal()
         if not self.keep_files:
             shutil.rmtree(self.folder, ignore_errors=True)
 
+    # ---- Nodes ----
+
+    def nodes(self):
+        return self.coordinators + self.workers
+
     def alive(self):
         """Returns the coordinators that are running and not frozen."""
-        return [c for c in self.coordinators if c.process and not c.process.is_frozen and c.process.is_alive()]
+        return [c for c in self.coordinators if c.is_alive() and not c.process.is_frozen]
 
     def leader(self, among=None):
         """Returns the leader if all coordinators in `among` (default: all running ones) agree on it, otherwise None."""
@@ -229,6 +293,10 @@ class Cluster:
 
     def wait_leader(self, timeout=START_TIMEOUT_S, among=None):
         return wait_until(lambda: self.leader(among), timeout, "all coordinators to agree on a leader")
+
+    def followers(self):
+        leader = self.wait_leader()
+        return [c for c in self.alive() if c is not leader]
 
     def wait_voters(self):
         """Waits until all coordinators are voters. A new Raft cluster adds its members one at a time, and may not
@@ -248,6 +316,99 @@ class Cluster:
     def api(self):
         return self.alive()[0].api
 
+    def worker(self, worker_id):
+        return next(w for w in self.workers if w.id == worker_id)
+
+    def worker_states(self, api=None):
+        return {w["id"]: w["status"] for w in (api or self.api()).get("workers?limit=1000").json["workers"]}
+
+    def wait_status(self, worker, status, api=None):
+        wait_until(lambda: self.worker_states(api)[worker.id] == status, START_TIMEOUT_S, f"{worker.id} to be {status}")
+
+    def wait_workers_ready(self, timeout=START_TIMEOUT_S, api=None):
+        ids = {w.id for w in self.workers if w.is_alive()}
+
+        def all_ready():
+            states = self.worker_states(api)
+            return all(states.get(i) == "ready" for i in ids)
+
+        return wait_until(all_ready, timeout, f"workers {sorted(ids)} to be ready")
+
+    def wait_recovered(self, timeout=START_TIMEOUT_S):
+        """Waits until there is a leader and the running workers are ready.
+
+        A coordinator shows a killed worker as "ready" until it has applied the log entry for the loss. The workers are
+        therefore asked first, and a strong read ensures that the coordinator has caught up."""
+        self.wait_leader(timeout)
+        for worker in self.workers:
+            if worker.is_alive():
+                worker.wait_responding("/readyz", timeout)
+        wait_until(lambda: self.api().get("workers?consistency=strong").require_success(), timeout, "a strong read")
+        self.wait_workers_ready(timeout)
+
+    # ---- Pipelines ----
+
+    def post(self, path, body, api=None, **options):
+        """Sends a request that is safe to repeat, and repeats it during a leader change."""
+
+        def attempt():
+            response = (api or self.api()).post(path, body, **options)
+            if response.status in (421, 503):
+                raise ValueError(response)
+            return response
+
+        return wait_until(attempt, START_TIMEOUT_S, f"a response to POST {path}")
+
+    def add_connector(self, name, connector_type, params, api=None):
+        response = self.post("connectors", {"name": name, "connector_type": connector_type, "params": params}, api)
+        assert response.status in (200, 201), response
+        return response
+
+    def add_mqtt_connector(self, name="mq", api=None, **params):
+        if "url" not in params:
+            params = {"host": self.broker.host, "port": str(self.broker.port), **LOGINS.get(kind(), {}), **params}
+        return self.add_connector(name, "mqtt", params, api)
+
+    def deploy(self, group, pipelines, api=None, **settings):
+        """Creates a group and waits until it runs. `pipelines` maps each name to a program or to a dict of fields."""
+        specs = [{"name": name, **({"source": p} if isinstance(p, str) else p)} for name, p in pipelines.items()]
+        response = self.post("pipeline-groups?wait=9", {"name": group, "pipelines": specs, **settings}, api)
+        assert response.status in (200, 201) and response.json["status"] == "running", response
+
+    def placements(self, api=None, fields=("worker_id", "status")):
+        """Returns a map from "group/pipeline" to a tuple of these fields, for all pipelines."""
+        groups = (api or self.api()).get("topology").json["groups"]
+        return {f"{g['group_name']}/{p['name']}": tuple(p[f] for f in fields) for g in groups for p in g["pipelines"]}
+
+    def placements_of(self, group):
+        """Returns a map from pipeline name to the complete placement, for one group."""
+        return {p["pipeline_name"]: p for p in self.api().get(f"pipeline-groups/{group}").json["placements"]}
+
+    def are_running(self, names=None, api=None):
+        """Returns True if these pipelines are running. By default, there must be pipelines and all must be running."""
+        placements = self.placements(api)
+        return bool(placements) and all(placements[n][0] and placements[n][1] == "Running" for n in names or placements)
+
+    def wait_running(self, names=None, api=None, timeout=START_TIMEOUT_S):
+        wait_until(lambda: self.are_running(names, api), timeout, "the pipelines to run", every=0.01)
+
+    def wait_migrations(self, timeout=START_TIMEOUT_S):
+        wait_until(lambda: not self.api().get("migrations?active=true").json["migrations"], timeout, "all migrations")
+
+    def wait_standbys(self, group, timeout=START_TIMEOUT_S):
+        """Waits until every pipeline of the group runs and has a standby in sync, both on running workers."""
+        alive = {w.id for w in self.workers if w.is_alive()}
+
+        def are_in_sync():
+            for p in self.placements_of(group).values():
+                standby = p["standby"] or {}
+                holders = {p["worker_id"], standby.get("worker_id")}
+                if p["status"] != "Running" or not standby.get("in_sync") or not holders <= alive:
+                    raise ValueError(p)
+            return True
+
+        wait_until(are_in_sync, timeout, f"a standby in sync for each pipeline of {group}")
+
     def events_of(self, kind):
         return [e for e in self.api().get("events?limit=1000").json["events"] if e["kind"] == kind]
 
@@ -255,41 +416,3 @@ class Cluster:
         """Returns the events of a kind once there are at least `count`. Outputs can arrive before the events."""
         wait_until(lambda: len(self.events_of(kind)) >= count, 30, f"{count} {kind} events")
         return self.events_of(kind)
-
-    def worker(self, worker_id):
-        return next(w for w in self.workers if w.id == worker_id)
-
-    def worker_states(self):
-        return {w["id"]: w["status"] for w in self.api().get("workers?limit=1000").json["workers"]}
-
-    def wait_workers_ready(self, timeout=START_TIMEOUT_S):
-        ids = {w.id for w in self.workers if w.process and w.process.is_alive()}
-
-        def all_ready():
-            states = self.worker_states()
-            return all(states.get(i) == "ready" for i in ids)
-
-        return wait_until(all_ready, timeout, f"workers {sorted(ids)} to be ready")
-
-    def placements(self):
-        """Returns a map from "group/pipeline" to (worker id, status) for all pipelines."""
-        topology = self.api().get("topology").json
-        return {
-            f"{g['group_name']}/{p['name']}": (p["worker_id"], p["status"])
-            for g in topology["groups"]
-            for p in g["pipelines"]
-        }
-
-    def add_mqtt_connector(self, name="mq", api=None, **params):
-        if "url" not in params:
-            params = {"host": self.broker.host, "port": str(self.broker.port), **LOGINS.get(kind(), {}), **params}
-        spec = {"name": name, "connector_type": "mqtt", "params": params}
-        last = []
-
-        def try_create():  # Retry during a leader change. Repeating the request is safe and returns 200.
-            last[:] = [(api or self.api()).post("connectors", spec)]
-            assert last[0].status in (200, 201, 421, 503), last[0]
-            return last[0].status in (200, 201)
-
-        wait_until(try_create, 30, f"connector {name} to be created")
-        return last[0]

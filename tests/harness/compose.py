@@ -1,35 +1,34 @@
-"""A cluster of containers with the same interface as cluster.Cluster, so that fault drills can run on either."""
-import concurrent.futures
+"""The backend that runs the nodes of a Cluster as containers of a Compose project.
+
+The test runs inside the project's network. It addresses nodes by service name and controls them through the Docker
+API."""
 import os
-import pathlib
-import shutil
 import signal
-import tempfile
+import socket
 import threading
 import time
 
 from . import engine
-from .cluster import Cluster, Coordinator, Worker
-from .http import Api
-from .phases import Skip
-from .process import FATAL_MARKERS, TIMEOUT_S_MIN, Process, fatal_errors, wait_until
+from .compose_wall import ContainerWall
+from .process import TIMEOUT_S_MIN, Process, Skip, wait_until
 
 BROKER = "mosquitto"
-TOOLS_IMAGE = f"perun-driver:{os.environ.get('PERUN_IMAGE_TAG', 'local')}"
 EXIT_BY_SIGNAL = 128
 
 
 class ContainerProcess(Process):
     """One run of a container's main process, from start to exit."""
 
-    def __init__(self, container, log_dir, lines=()):
+    def __init__(self, container, log_dir):
         super().__init__(container.service, [], log_dir)
         self.container = container
-        self.lines = list(lines)
+        self.was_stopped = False  # True if the test has ended this run.
 
     def start(self):
-        since_ns = time.time_ns()
+        """Starts the container. If Compose has already started it, reads its output from the beginning."""
+        since_ns = 0 if self.container.is_running() else time.time_ns()
         self.container.start()
+        self.was_stopped = False
         self._reader = threading.Thread(target=self._follow, args=(since_ns,), daemon=True)
         self._reader.start()
         return self
@@ -40,12 +39,8 @@ class ContainerProcess(Process):
             for chunk in self.container.follow(since_ns):
                 log.write(chunk)
                 *complete_lines, rest = (rest + chunk).split(b"\n")
-                with self._changed:
-                    for line in complete_lines:
-                        self.lines.append(line.decode(errors="replace"))
-                        if any(word in self.lines[-1] for word in FATAL_MARKERS):
-                            fatal_errors.append((self, len(self.lines) - 1))
-                    self._changed.notify_all()
+                for line in complete_lines:
+                    self._add_line(line)
 
     @property
     def pid(self):
@@ -55,6 +50,7 @@ class ContainerProcess(Process):
         return self.container.is_running()
 
     def kill(self):
+        self.was_stopped = True
         self.container.kill()
         self.wait(60)
 
@@ -77,6 +73,7 @@ class ContainerProcess(Process):
         return code
 
     def terminate(self, timeout=TIMEOUT_S_MIN):
+        self.was_stopped = True
         self.container.stop(int(timeout))
         return self.wait(60)
 
@@ -101,45 +98,10 @@ class ContainerProcess(Process):
         return len(self.container.run("ls", "/proc/1/fd").split())
 
 
-class ContainerCoordinator(Coordinator):
-    def __init__(self, cluster, container):
-        self.cluster, self.container = cluster, container
-        self.name = container.service
-        self.id = int(self.name.rsplit("-", 1)[1])
-        self.port, self.raft_port = 9100, 9101
-        self.url = f"http://{self.name}:{self.port}"
-        self.api = Api(self.url)
-        self.process = None
-
-    def start(self, wait=True):
-        self.process = ContainerProcess(
-            self.container, self.cluster.folder, self.process.lines if self.process else ()
-        ).start()
-        if wait:
-            wait_until(lambda: self.api.get("/health").status == 200, 20, f"/health of {self.name}")
-        return self
-
-
-class ContainerWorker(Worker):
-    def __init__(self, cluster, container, home):
-        self.cluster, self.container, self.home = cluster, container, home
-        self.id = container.service
-        self.port = 9000
-        self.url = f"http://{self.id}:{self.port}"
-        self.api = Api(self.url, prefix="/api/v1/pipelines/")
-        self.process = None
-
-    def start(self):
-        self.process = ContainerProcess(
-            self.container, self.cluster.folder, self.process.lines if self.process else ()
-        ).start()
-        return self
-
-
 class ContainerBroker:
-    def __init__(self, cluster, container):
-        self.host, self.port, self.container = BROKER, 1883, container
-        self.process = ContainerProcess(container, cluster.folder)
+    def __init__(self, container, folder):
+        self.host, self.port = BROKER, 1883
+        self.process = ContainerProcess(container, folder)
         # The IP address must stay the same across restarts. Load generators connect by address, because resolving the
         # name of a stopped container takes seconds.
         self.address = None
@@ -148,11 +110,9 @@ class ContainerBroker:
         since = len(self.process.lines)
         self.process.start()
         self.process.wait_line("running", 20, since=since)
-        now = self.container.address()
-        assert self.address in (
-            None,
-            now,
-        ), f"the broker's address changed from {self.address} to {now} during the restart"
+        wait_until(lambda: socket.create_connection((self.host, self.port), 3).close() or True, what="the broker")
+        now = self.process.container.address()
+        assert self.address in (None, now), f"the broker's address changed from {self.address} to {now}"
         self.address = now
         return self
 
@@ -160,68 +120,44 @@ class ContainerBroker:
         self.process.stop()
 
 
-class ComposeCluster(Cluster):
-    """Context manager for containers of the Compose project named by the PROJECT environment variable. The containers
-    start with empty volumes and are killed on exit."""
+class Containers:
+    """Uses the project in the environment variable PROJECT, which e2e.sh creates. See cluster.Processes."""
 
-    def __init__(self, coordinators=3, workers=4, **options):
-        if options:
-            raise Skip(f"the container runner does not support the options {', '.join(sorted(options))}")
+    is_local = False
+
+    def __init__(self):
         self.project = os.environ["PROJECT"]
-        self.parts = engine.containers(self.project)
-        self.folder = pathlib.Path(tempfile.mkdtemp(prefix="perun-"))
-        self.keep_files, self.key = False, None
-        names = [f"coordinator-{n + 1}" for n in range(coordinators)], [f"worker-{n + 1}" for n in range(workers)]
-        missing = [n for n in sum(names, []) if n not in self.parts]
-        if missing:
-            raise Skip(f"the compose file has no {', '.join(missing)}")
-        self.broker = ContainerBroker(self, self.parts[BROKER])
-        self.coordinators = [ContainerCoordinator(self, self.parts[n]) for n in names[0]]
-        self.peer_urls = [c.url for c in self.coordinators]
-        self.workers = [ContainerWorker(self, self.parts[n], self._home(n)) for n in names[1]]
+        self.containers = engine.containers(self.project)
 
-    def _home(self, worker):
-        """Returns the coordinator that the worker's --coordinator flag refers to."""
-        command = self.parts[worker].inspect()["Config"]["Cmd"]
-        return next(c for c in self.coordinators if c.url == command[command.index("--coordinator") + 1])
+    def name_of(self, role, number):
+        if f"{role}-{number}" not in self.containers:
+            raise Skip(f"the Compose file has no {role}-{number}")
+        return f"{role}-{number}"
 
-    def start(self):
-        self._kill_all()
-        self._empty_volumes()
-        with concurrent.futures.ThreadPoolExecutor(max_workers=4) as pool:
-            list(pool.map(lambda part: part.start(), [self.broker]))
-            list(pool.map(lambda c: c.start(wait=False), self.coordinators))
-        for coordinator in self.coordinators:
-            wait_until(lambda c=coordinator: c.api.get("/health").status == 200, 30, f"/health of {coordinator.name}")
-        self.wait_leader(30)
-        with concurrent.futures.ThreadPoolExecutor(max_workers=4) as pool:
-            list(pool.map(lambda w: w.start(), self.workers))
-        self.wait_workers_ready(30)
-        return self
+    def host_of(self, name):
+        return name
 
-    def stop(self):
-        self._kill_all()
-        for part in [*self.workers, *self.coordinators, self.broker]:
-            if part.process:
-                part.process.stop()
-        shutil.rmtree(self.folder, ignore_errors=True)
+    def new_port(self, role):
+        return 9100 if role == "coordinator" else 9000
 
-    def _kill_all(self):
-        def kill(container):
-            if container.is_running():
-                container.kill()
-                container.wait()
+    def home_of(self, number, coordinators):
+        command = self.containers[self.name_of("worker", number)].inspect()["Config"]["Cmd"]
+        return next(c for c in coordinators if c.url == command[command.index("--coordinator") + 1])
 
-        with concurrent.futures.ThreadPoolExecutor(max_workers=4) as pool:
-            list(pool.map(kill, self.parts.values()))
+    def new_process(self, node):
+        return ContainerProcess(self.containers[node.name], node.cluster.folder)
 
-    def _empty_volumes(self):
-        volumes = sorted({v for container in self.parts.values() for v in container.volumes()})
-        argv = ["sh", "-c", "rm -rf /volumes/*/*"]
-        engine.run_helper(
-            self.project,
-            TOOLS_IMAGE,
-            argv,
-            Binds=[f"{v}:/volumes/{n}" for n, v in enumerate(volumes)],
-            CapAdd=["DAC_OVERRIDE"],
-        )
+    def new_broker(self, folder):
+        return ContainerBroker(self.containers[BROKER], folder)
+
+    def prepare(self):
+        """Empties the volumes, which the previous cluster has used."""
+        volumes = sorted({v for container in self.containers.values() for v in container.volumes()})
+        binds = [f"{v}:/volumes/{n}" for n, v in enumerate(volumes)]
+        engine.run_helper(self.project, ["sh", "-c", "rm -rf /volumes/*/*"], Binds=binds, CapAdd=["DAC_OVERRIDE"])
+
+    def can_partition_network(self):
+        return True
+
+    def new_wall(self, _cluster):
+        return ContainerWall(self.project)

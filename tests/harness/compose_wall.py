@@ -6,7 +6,6 @@ import concurrent.futures
 import json
 
 from . import engine, link
-from .compose import TOOLS_IMAGE
 from .process import wait_until
 
 TOOL = ["python3", "/perun/tests/harness/link.py"]
@@ -32,7 +31,7 @@ class ContainerWall:
         self.delays = []
 
     def _run_in_namespace(self, container, argv, run=engine.run_helper):
-        return run(self.project, TOOLS_IMAGE, TOOL + argv, NetworkMode=f"container:{container.id}", CapAdd=CAPABILITIES)
+        return run(self.project, TOOL + argv, NetworkMode=f"container:{container.id}", CapAdd=CAPABILITIES)
 
     def _apply(self, rules):
         """Installs `rules`, a map from Container to nft script. Returns the monotonic time in nanoseconds at which the
@@ -46,28 +45,28 @@ class ContainerWall:
 
     def cut(self, nodes, servers):
         """Drops all traffic between `nodes` and the listening ports of `servers`, in both directions."""
-        endpoints = [(server.container.address(), server.port) for server in servers]
-        return self._apply({node.container: "".join(drop(*end) for end in endpoints) for node in nodes})
+        endpoints = [(server.process.container.address(), server.port) for server in servers]
+        return self._apply({node.process.container: "".join(drop(*end) for end in endpoints) for node in nodes})
 
     def cut_peers(self, node, peers):
         """Drops Raft traffic between the coordinator `node` and `peers`. Other traffic is not affected."""
         rules = "".join(
             drop(a, p.raft_port) + drop(a, node.raft_port, is_local_port=True)
-            for p, a in ((p, p.container.address()) for p in peers)
+            for p, a in ((p, p.process.container.address()) for p in peers)
         )
-        return self._apply({node.container: rules})
+        return self._apply({node.process.container: rules})
 
     def cut_server(self, node):
         """Drops all incoming traffic to the listening port of `node`."""
         return self._apply(
-            {node.container: f"add rule {link.TABLE} in tcp dport {node.port} counter name dropped drop\n"}
+            {node.process.container: f"add rule {link.TABLE} in tcp dport {node.port} counter name dropped drop\n"}
         )
 
     def delay(self, coordinators, delay_ms, jitter_ms):
         """Delays every Raft packet by delay_ms, plus or minus jitter_ms, in each direction."""
         for node in coordinators:
             argv = ["delay", str(node.raft_port), str(delay_ms), str(jitter_ms)]
-            self.delays.append(self._run_in_namespace(node.container, argv, run=engine.helper))
+            self.delays.append(self._run_in_namespace(node.process.container, argv, run=engine.helper))
         for helper in self.delays:
             wait_until(lambda h=helper: "delaying" in h.logs(), 15, "the delay to take effect")
 
@@ -97,8 +96,5 @@ class ContainerWall:
 
     def connections_of(self, node):
         """Returns (local port, peer port) for each established TCP connection of `node`."""
-        rows = [line.split() for line in node.container.run("cat", "/proc/1/net/tcp").split("\n")[1:] if line]
+        rows = [line.split() for line in node.process.container.run("cat", "/proc/1/net/tcp").split("\n")[1:] if line]
         return {tuple(int(end.rsplit(":", 1)[1], 16) for end in row[1:3]) for row in rows if row[3] == "01"}
-
-    def close(self):
-        self.heal()

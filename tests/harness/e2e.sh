@@ -16,7 +16,7 @@ suite=$1 && shift
 root=$(cd "$(dirname "$0")/../.." && pwd)
 results=$root/results/$suite${TOPOLOGY:+-$TOPOLOGY}
 compose_file=$root/tests/$suite/docker-compose.yml
-driver=("tests/$suite/driver.py" --results /results)
+driver=("tests/$suite/driver.py")
 if [ "$suite" = drills ]; then  # The drill runner starts and stops the containers itself.
     compose_file=$root/tests/e2e-raft/docker-compose.yml
     driver=(tests/drills/run --runner compose)
@@ -80,17 +80,12 @@ docker run --rm --name "$project-driver" --network "${project}_default" -v "$soc
 wait $! || code=$?  # The driver runs in the background so that this shell handles signals immediately.
 docker run --rm --name "$project-driver" --network none -v "$results:/results" --entrypoint chown \
     "perun-driver:$PERUN_IMAGE_TAG" -R "$(id -u):$(id -g)" /results
-read -r passed failed skipped 2>/dev/null <"$results/counts" || { passed=0 failed=1 skipped=0; }
-[ "$code" = 0 ] || [ "$failed" -gt 0 ] || failed=1
+read_counts "$code"
 if [ -n "$keep_cluster" ]; then
     echo "the cluster is still running; remove it with:" \
         "${DOCKER_CONFIG:+DOCKER_CONFIG=$DOCKER_CONFIG }COMPOSE_PROJECT_NAME=$project $compose -f $compose_file down -v"
 else
     take_down
-    left=$(left_over "$project" | sort -u | grep -c . || true)
-    echo "cleanup: $left containers, networks and volumes left"
-    if [ "$left" = 0 ]; then passed=$((passed + 1)); else left_over "$project"; failed=$((failed + 1)); fi
+    check_cleanup
 fi
-echo "report: $results/report.$([ "$suite" = drills ] && echo html || echo md)"
-echo "$passed passed, $failed failed, $skipped skipped"
-[ "$failed" = 0 ]
+print_summary "report.$([ "$suite" = drills ] && echo html || echo md)"

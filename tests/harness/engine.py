@@ -9,6 +9,7 @@ import urllib.parse
 
 
 HELPER_LABEL = "perun.helper-of"
+HELPER_IMAGE = f"perun-driver:{os.environ.get('PERUN_IMAGE_TAG', 'local')}"
 SOCKET = os.environ.get("DOCKER_SOCKET", "/var/run/docker.sock")
 
 
@@ -84,9 +85,6 @@ class Container:
     def is_running(self):
         return self.inspect()["State"]["Running"]
 
-    def exit_code(self):
-        return self.inspect()["State"]["ExitCode"]
-
     def kill(self, signal="SIGKILL"):
         call("POST", f"/containers/{self.id}/kill", signal=signal)
 
@@ -94,9 +92,8 @@ class Container:
         call("POST", f"/containers/{self.id}/start")
 
     def stop(self, grace_s=10):
-        """Sends SIGTERM, then SIGKILL after grace_s seconds. Returns the exit code."""
+        """Sends SIGTERM, then SIGKILL after grace_s seconds."""
         call("POST", f"/containers/{self.id}/stop", t=grace_s)
-        return self.exit_code()
 
     def wait(self, timeout=60.0):
         """Waits until the container has stopped and returns its exit code."""
@@ -138,23 +135,20 @@ class Container:
 
     def disconnect(self):
         """Disconnects the container from its network. Pass the return value to connect() to reconnect it."""
-        name, settings = next(iter(self.inspect()["NetworkSettings"]["Networks"].items()))
+        settings = next(iter(self.inspect()["NetworkSettings"]["Networks"].values()))
         call("POST", f"/networks/{settings['NetworkID']}/disconnect", {"Container": self.id, "Force": True})
-        return {"network": settings["NetworkID"], "name": name, "address": settings["IPAddress"]}
+        return settings["NetworkID"]
 
-    def connect(self, endpoint):
-        settings = {
-            "Aliases": [self.service],
-            "IPAMConfig": {"IPv4Address": endpoint["address"]} if endpoint.get("keep_address") else None,
-        }
-        call("POST", f"/networks/{endpoint['network']}/connect", {"Container": self.id, "EndpointConfig": settings})
+    def connect(self, network):
+        settings = {"Aliases": [self.service]}
+        call("POST", f"/networks/{network}/connect", {"Container": self.id, "EndpointConfig": settings})
 
 
-def helper(project, image, argv, **host_config):
+def helper(project, argv, **host_config):
     """Starts a helper container, which the caller must remove. The container is labeled so that the project cleanup
     finds it."""
     body = {
-        "Image": image,
+        "Image": HELPER_IMAGE,
         "Entrypoint": argv[:1],
         "Cmd": argv[1:],
         "User": "0:0",
@@ -176,9 +170,9 @@ def helper(project, image, argv, **host_config):
     return created
 
 
-def run_helper(project, image, argv, **host_config):
+def run_helper(project, argv, **host_config):
     """Runs a command in a helper container, waits for it to finish and returns its output."""
-    created = helper(project, image, argv, **host_config)
+    created = helper(project, argv, **host_config)
     try:
         code, output = created.wait(), created.logs()
     finally:

@@ -76,3 +76,18 @@ left_over() {  # Lists the remaining containers, networks and volumes of a proje
     docker network ls -q --filter "label=com.docker.compose.project=$1"
     docker volume ls -q --filter "label=com.docker.compose.project=$1"
 }
+read_counts() {  # Sets passed, failed and skipped from the driver's results. $1 is the driver's exit status.
+    read -r passed failed skipped 2>/dev/null <"$results/counts" || { passed=0 failed=1 skipped=0; }
+    [ "$1" = 0 ] || [ "$failed" -gt 0 ] || failed=1
+}
+check_cleanup() {  # Counts as one more test, which fails if the project has left anything behind.
+    local left
+    left=$(left_over "$project" | sort -u | grep -c . || true)
+    echo "cleanup: $left containers, networks and volumes left"
+    if [ "$left" = 0 ]; then passed=$((passed + 1)); else left_over "$project"; failed=$((failed + 1)); fi
+}
+print_summary() {  # $1 is the name of the report file. Fails if a test has failed.
+    echo "report: $results/$1"
+    echo "$passed passed, $failed failed, $skipped skipped"
+    [ "$failed" = 0 ]
+}

@@ -7,7 +7,6 @@ import time
 import paho.mqtt.client as mqtt
 
 from .broker import LOGINS, kind
-from .process import wait_until
 
 
 INFLIGHT_MAX = 1000  # Maximum number of unacknowledged messages, including those queued in Paho.
@@ -119,6 +118,16 @@ class Sink:
         with self._changed:
             times = [t for arrived in self.arrivals.get(topic, {}).values() for t in arrived if t > moment]
         return min(times) if times else None
+
+    def gap_ms(self, topics, since, until=float("inf")):
+        """Returns the longest interval between two outputs on any of `topics` that ends between the monotonic times
+        `since` and `until`. This is an upper bound on the outage."""
+        longest = 0.0
+        for topic in topics:
+            with self._changed:
+                times = sorted(t for arrived in self.arrivals.get(topic, {}).values() for t in arrived)
+            longest = max([longest] + [b - a for a, b in zip(times, times[1:]) if since < b <= until])
+        return longest * 1000
 
     def close(self):
         self.client.disconnect()
@@ -254,4 +263,10 @@ def compare(source, sink, pairs):
     }
 
 
-__all__ = ["Sink", "Source", "compare", "wait_until"]
+def settle(source, sink, pairs):
+    """Stops publishing, waits for the remaining outputs, closes both clients and returns the result of compare()."""
+    source.close()
+    sink.wait_distinct(sum(len(source.expected(topic)) for topic in pairs))
+    sink.wait_quiet()
+    sink.close()
+    return compare(source, sink, pairs)

@@ -1,17 +1,26 @@
 """Runs a suite of sequential test phases. Reports the results as console text, JSON, JUnit XML and Markdown."""
+import argparse
 import json
+import os
 import pathlib
 import time
 import traceback
 import xml.sax.saxutils as xml
 
-
-class Skip(Exception):
-    """Raised with a reason if a phase cannot run in this environment. The phase counts as skipped."""
-
+from .process import Skip
 
 # A slow phase takes too long for a short run. A destructive phase kills or disconnects containers.
 MARKS = ("slow", "destructive")
+
+
+def parse_options():
+    """Parses the flags that run.sh passes to a driver."""
+    parser = argparse.ArgumentParser()
+    parser.add_argument("--phase", type=int, action="append", default=[])
+    parser.add_argument("--short", action="store_true")
+    parser.add_argument("--skip", action="append", choices=MARKS, default=[])
+    parser.add_argument("--kills", type=int, default=20)
+    return parser.parse_args()
 
 
 class Phase:
@@ -51,11 +60,18 @@ class PhaseLog:
 
 
 class Suite:
-    def __init__(self, name, results):
-        self.name = name
-        self.results = pathlib.Path(results)
+    """Writes its reports to the folder in the environment variable RESULTS. `check` is called after each phase."""
+
+    def __init__(self, name, compose_version, check=lambda: None):
+        self.name, self.check = name, check
+        self.results = pathlib.Path(os.environ["RESULTS"])
         self.phases = []
-        self.facts = {}
+        self.facts = {
+            "kernel": os.uname().release,
+            "processors": os.cpu_count(),
+            "compose": compose_version,
+            "load at start": round(os.getloadavg()[0], 1),
+        }
 
     def phase(self, number, title, *marks):
         def register(function):
@@ -64,9 +80,10 @@ class Suite:
 
         return register
 
-    def run(self, only=(), skip_marks=()):
+    def run(self, options):
         """Runs phase 0 and the selected phases. Stops if phase 0 does not pass, because all other phases depend on
-        it."""
+        it. Returns the exit status."""
+        only, skip_marks = options.phase, options.skip + (["slow"] if options.short else [])
         started = time.monotonic()
         unknown = sorted(set(only) - {p.number for p in self.phases})
         if unknown:
@@ -81,17 +98,14 @@ class Suite:
                 break
         self.seconds = time.monotonic() - started
         self.report()
-        return not any(p.state == "FAIL" for p in self.phases)
-
-    def run_next(self):
-        """Runs the most recently registered phase. Used by suites that add phases while running."""
-        self._run_one(self.phases[-1])
+        return 1 if self.count("FAIL") else 0
 
     def _run_one(self, phase):
         print(f"--- phase {phase.number}: {phase.title}", flush=True)
         started = time.monotonic()
         try:
             phase.function(PhaseLog(phase))
+            self.check()
             phase.state = "PASS"
         except Skip as why:
             phase.state, phase.problem = "SKIP", str(why)

@@ -33,6 +33,10 @@ os.environ.setdefault("PERUN_TIMEOUT", "60")  # CLI commands also need long time
 os.environ.setdefault("PERUN_WAIT", "30")
 
 
+class Skip(Exception):
+    """Raised with a reason if a drill or phase cannot run in this environment."""
+
+
 class WaitTimeout(AssertionError):
     """A wait timed out. The message contains the condition and the last observed value."""
 
@@ -145,16 +149,19 @@ class Process:
         with open(self.log_path, "ab", buffering=0) as log:
             for raw in child.stdout:
                 log.write(raw)
-                line = raw.decode(errors="replace").rstrip("\n")
-                with self._changed:
-                    self.lines.append(line)
-                    if any(word in line for word in FATAL_MARKERS):
-                        fatal_errors.append((self, len(self.lines) - 1))
-                    self._changed.notify_all()
+                self._add_line(raw)
         # Close the pipe now. A long run starts thousands of children, and select(2) cannot handle descriptors above
         # 1023.
         child.stdout.close()
         with self._changed:
+            self._changed.notify_all()
+
+    def _add_line(self, raw):
+        line = raw.decode(errors="replace").rstrip("\n")
+        with self._changed:
+            self.lines.append(line)
+            if any(word in line for word in FATAL_MARKERS):
+                fatal_errors.append((self, len(self.lines) - 1))
             self._changed.notify_all()
 
     def wait_line(self, part, timeout=TIMEOUT_S_MIN, since=0):

@@ -3,7 +3,6 @@ import contextlib
 import signal
 import time
 
-from tests.drills.wall import Wall
 from tests.harness.cluster import Cluster
 from tests.harness.process import fatal_errors
 from tests.operations.connectors import servers_of
@@ -30,13 +29,14 @@ class ProcessCluster(contextlib.ExitStack):
         self.connectors = {name: spec for server in self.servers.values() for name, spec in server.connectors.items()}
 
         cluster = Cluster(3, 3, broker=False, keep=self.folder, relaxed_timeouts=False, certificates=certificates)
+        self.callback(cluster.check_logs)
         self.callback(cluster.stop)
-        self.nodes = dict(zip(NODES, cluster.coordinators + cluster.workers))
+        self.nodes = dict(zip(NODES, cluster.nodes()))
         urls = cluster.peer_urls
         for i, worker in enumerate(cluster.workers):
             worker.home = None
             worker.flags += ["--coordinator", ",".join(urls[i:] + urls[:i]), "--state-dir", self.folder / worker.id]
-        self.wall = self.enter_context(contextlib.closing(Wall(cluster)))
+        self.wall = cluster.add_wall()
         cluster.start()
         self.started = time.monotonic()
 

@@ -8,9 +8,9 @@ The broker's in-flight limit is disabled so that outputs never queue for the sin
 and no pipeline could detect that."""
 import time
 
-from tests.drills.rig import Rig
-from tests.drills.sockets import connections, sockets
+from tests.drills.filter_rig import FilterRig
 from tests.harness.process import wait_until
+from tests.harness.sockets import connections, sockets
 
 ABOUT = {"id": "D-B02", "title": "Broker crash", "n": 50, "quick": 3, "relaxed_timeouts": True}
 RATE = 1000
@@ -36,7 +36,7 @@ def crash(broker, load):
 
 def run(drill):
     settings = "max_inflight_messages 0\nautosave_interval 1\n"
-    with Rig(drill, rate=RATE, is_numbered=True, broker_extra=settings) as rig:
+    with FilterRig(drill, rate=RATE, is_numbered=True, broker_extra=settings) as rig:
         everything = list(range(rig.load.topics))
         rig.load.run_for(SAVED_S)
         for _ in drill.repeat():
@@ -53,7 +53,6 @@ def run(drill):
             duplicates_max=float("inf"), duplicates_mean_max=float("inf"), lost_max=float("inf"), is_ordered=False
         )
         reported = rig.metric("perun_pipeline_input_gap_total")
-        rig.check_invariants()
     drill.gate(
         "lost in the worst crash",
         max(rig.lost_per_fault(result).values(), default=0),

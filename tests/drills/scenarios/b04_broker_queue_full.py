@@ -1,5 +1,7 @@
 """D-B04: Freeze a worker until its queue at the broker overflows. perun must report every dropped event as a gap."""
-from tests.drills.rig import EVENTS_S, HANG_S, INFLIGHT, Rig
+from tests.drills.filter_rig import FilterRig
+from tests.drills.rig import EVENTS_S, HANG_S
+from tests.harness.filters import INFLIGHT
 from tests.harness.process import wait_until
 
 ABOUT = {"id": "D-B04", "title": "Broker queue full", "n": 3, "quick": 1, "relaxed_timeouts": True}
@@ -10,13 +12,13 @@ REPORTED_S_MAX = 5
 
 def run(drill):
     # Use the full event rate even in a quick run, so that the queue fills before the worker is declared lost.
-    with Rig(drill, rate=EVENTS_S, broker_extra=f"max_queued_messages {QUEUE}\n", is_numbered=True) as rig:
+    with FilterRig(drill, rate=EVENTS_S, broker_extra=f"max_queued_messages {QUEUE}\n", is_numbered=True) as rig:
         for _ in drill.repeat():
             victim = rig.loaded_worker()
-            rig.freeze_worker(victim)
+            rig.freeze(victim)
             enough = len(rig.load.read().acked) + rig.load.topics * (INFLIGHT + QUEUE + MISSED)
             wait_until(lambda: len(rig.load.read().acked) >= enough, HANG_S, "the broker queue to overflow")
-            rig.thaw_worker(victim)
+            rig.thaw(victim)
             rig.wait_healthy()
             rig.load.run_for(1.0)
         result = rig.settle(lost_max=float("inf"))
@@ -30,7 +32,6 @@ def run(drill):
         except AssertionError as problem:
             drill.note(str(problem))
         reported = rig.metric("perun_pipeline_input_gap_total")
-        rig.check_invariants()
     drill.confirm_fault("queue overflow", len(result["lost"]) > 0)
     drill.gate(
         "difference between lost events and reported gaps",

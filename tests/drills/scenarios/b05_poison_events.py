@@ -5,7 +5,7 @@ import base64
 import json
 import threading
 
-from tests.drills.rig import Rig
+from tests.drills.filter_rig import FilterRig
 from tests.harness import load as harness_load
 
 ABOUT = {"id": "D-B05", "title": "Poison events", "n": 400, "quick": 60, "relaxed_timeouts": True}
@@ -63,7 +63,7 @@ def key(payload):
 
 
 def run(drill):
-    with Rig(drill, rate=2000, group_settings={"dead_letter": {"connector": "mq", "topic": DEAD}}) as rig:
+    with FilterRig(drill, rate=2000, group_settings={"dead_letter": {"connector": "mq", "topic": DEAD}}) as rig:
         dead = DeadLetters(rig.cluster.broker)
         sent = {}
         for number in drill.repeat():
@@ -78,7 +78,6 @@ def run(drill):
         for letter in dead.letters:
             got.setdefault(key(base64.b64decode(letter["payload"])), []).append(letter["reason"])
         rig.settle(duplicates_max=0, duplicates_mean_max=0)
-        rig.check_invariants()
     wrong = [(k, sent[k], got[k]) for k in sent if k in got and set(got[k]) != {sent[k]}]
     drill.gate(
         "invalid events without a dead letter", sum(k not in got for k in sent), 0, "events", n=len(sent), is_exact=True

@@ -4,7 +4,8 @@ The cause must be visible within 2 s, retries must use almost no CPU, and other 
 import pathlib
 import time
 
-from tests.drills.rig import HANG_S, Rig
+from tests.drills.filter_rig import FilterRig
+from tests.drills.rig import HANG_S
 from tests.harness.cluster import Broker
 from tests.harness.process import free_port, wait_until
 
@@ -60,7 +61,7 @@ def cause_of(rig, name):
 
 
 def run(drill):
-    with Rig(drill, workers=2) as rig:
+    with FilterRig(drill, workers=2) as rig:
         names = []
         guarded = Broker(rig.cluster.folder, name="guarded")
         guarded.config.write_text(guarded.config.read_text().replace("allow_anonymous true", "allow_anonymous false"))
@@ -101,7 +102,6 @@ def run(drill):
             assert response.status == 200, response
         guarded.stop()
         rig.settle(duplicates_max=0, duplicates_mean_max=0)
-        rig.check_invariants()
     drill.gate(
         "bad connectors with a visible cause",
         len(drill.samples.get("cause_visible_ms", [])),

@@ -4,7 +4,8 @@ Events must keep flowing, and writes must fail instead of hanging. When quorum r
 import threading
 import time
 
-from tests.drills.rig import HANG_S, Rig
+from tests.drills.filter_rig import FilterRig
+from tests.drills.rig import HANG_S
 from tests.harness.process import wait_until
 
 ABOUT = {"id": "D-C06", "title": "Quorum lost", "n": 20, "quick": 1, "relaxed_timeouts": True}
@@ -36,11 +37,9 @@ def inject_fault(drill, rig):
 
 def run(drill):
     drill.writes_s = 0  # Disable the background writers, which would count the expected rejections as failures.
-    with Rig(drill) as rig:
-        for _ in drill.repeat():
-            rig.pause()
+    with FilterRig(drill) as rig:
+        for _ in rig.repeat():
             inject_fault(drill, rig)
         rig.settle(duplicates_max=0, duplicates_mean_max=0)
-        rig.check_invariants()
     drill.gate_samples("refused_ms", max=REFUSED_MS_MAX)
     drill.gate_samples("leader_after_return_ms", max=3000)

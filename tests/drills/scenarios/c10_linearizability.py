@@ -12,7 +12,7 @@ import time
 
 from tests.drills import history
 from tests.drills.history import Operation
-from tests.drills.rig import wait_for_zero
+from tests.drills.rig import Rig, wait_for_zero
 from tests.harness.http import Api
 from tests.harness.process import wait_until
 
@@ -22,6 +22,7 @@ ABOUT = {
     "n": 1000,
     "quick": 6,
     "namespace": True,
+    "relaxed_timeouts": True,
     "local_only": "corrupts Raft log files",
 }
 CLIENTS, PAUSE_S = 8, 0.01
@@ -233,13 +234,5 @@ def run_faults(drill, cluster, wall):
 
 
 def run(drill):
-    cluster = drill.runner.cluster(coordinators=3, workers=0, broker=False, relaxed_timeouts=drill.is_quick)
-    wall = drill.runner.wall(cluster)
-    try:
-        with cluster:
-            try:
-                run_faults(drill, cluster, wall)
-            finally:
-                drill.keep_logs(cluster.folder)
-    finally:
-        wall.close()
+    with Rig(drill, with_firewall=True, workers=0, broker=False) as rig:
+        run_faults(drill, rig.cluster, rig.wall)

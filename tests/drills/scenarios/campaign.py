@@ -1,5 +1,5 @@
 """Kill many random workers under load and account for every event. A fault-free baseline runs first."""
-from tests.drills.rig import Rig
+from tests.drills.filter_rig import FilterRig
 
 ABOUT = {"id": "campaign", "title": "Worker kill campaign", "n": 200, "quick": 0}
 EVENTS_PER_KILL = 1000
@@ -28,20 +28,18 @@ def baseline(drill, rig):
 
 
 def run(drill):
-    with Rig(drill) as rig:
+    with FilterRig(drill) as rig:
         baseline(drill, rig)
         before = len(rig.load.sent_times)
-        for number in drill.repeat():
-            rig.pause()
+        for number in rig.repeat():
             victim = rig.loaded_worker()
             drill.sample("worker_rss_mib", victim.process.rss_bytes() / 2**20)
-            moment, topics = rig.kill_worker(victim)
+            moment, topics = rig.kill(victim)
             drill.sample("elsewhere_ms", rig.measure_failover(moment, victim, topics))
             victim.start()
             rig.wait_healthy()
             rig.load.wait_sent(before + number * EVENTS_PER_KILL, 30)
         result = rig.settle()
-        rig.check_invariants()
     drill.gate("duplicates per kill, mean", len(result["duplicates"]) / drill.n, 1, "events", n=drill.n, is_exact=True)
     drill.gate(
         "events published",

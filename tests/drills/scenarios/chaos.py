@@ -1,7 +1,7 @@
 """Inject faults from the other scenarios in random order under continuous load. The cluster must recover from each."""
 import time
 
-from tests.drills.rig import INFLIGHT, Rig
+from tests.drills.filter_rig import FilterRig
 from tests.drills.scenarios import (
     b01_graceful_broker_restart,
     c01_leader_crash,
@@ -14,6 +14,7 @@ from tests.drills.scenarios import (
     w02_crash_under_load,
     w05_zombie_returns,
 )
+from tests.harness.filters import INFLIGHT
 
 ABOUT = {"id": "chaos", "title": "Chaos", "n": 1, "quick": 0}
 FAILURES = {
@@ -36,7 +37,7 @@ def possible(drill):
     names = [
         n
         for n, scenario in FAILURES.items()
-        if drill.runner.can_partition_network() or not scenario.ABOUT.get("namespace")
+        if drill.backend.can_partition_network() or not scenario.ABOUT.get("namespace")
     ]
     missing = [n for n in drill.only if n not in names]
     assert not missing, f"faults {missing} are not available; choose from {', '.join(names)}"
@@ -63,10 +64,8 @@ def failures(rig, names):
 
 def run(drill):
     names = possible(drill)
-    with Rig(drill, with_firewall=drill.runner.can_partition_network()) as rig:
-        drill.log(
-            f"chaos for {drill.duration or DURATION_S:.0f} s, seed {drill.seed}, on {drill.runner.name}: {health(rig)}"
-        )
+    with FilterRig(drill, with_firewall=drill.backend.can_partition_network()) as rig:
+        drill.log(f"chaos for {drill.duration or DURATION_S:.0f} s, seed {drill.seed}: {health(rig)}")
         deadline = time.monotonic() + (drill.duration or DURATION_S)
         for name in failures(rig, names):
             started = time.monotonic()
@@ -80,7 +79,6 @@ def run(drill):
             if time.monotonic() > deadline:
                 break
         result = rig.settle(duplicates_mean_max=INFLIGHT)
-        rig.check_invariants()
         drill.log(
             f"expected {result['expected']}, received {result['received']}, lost {len(result['lost'])}, duplicates {len(result['duplicates'])}"
         )

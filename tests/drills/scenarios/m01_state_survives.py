@@ -5,8 +5,8 @@ import re
 import threading
 import time
 
-from tests.drills.stateful_rig import PATTERN_TOPICS, PATTERNS, TOTALS, StatefulRig, totals_of
 from tests.drills.rig import HANG_S
+from tests.drills.stateful_rig import PATTERN_TOPICS, PATTERNS, TOTALS, StatefulRig, totals_of
 from tests.harness.process import wait_until
 
 ABOUT = {
@@ -22,165 +22,155 @@ EXTRA = 'stream Extra = In.window({size}s, sliding: 1000s).aggregate(n: count())
 RESULTS_BETWEEN = 30  # Results to wait for between two consecutive kills.
 
 
-def kill(load, worker):
-    moment = time.monotonic()
-    worker.process.kill()
-    load.drill.confirm_fault("SIGKILL", worker.process.returncode == -9)
-    return moment
-
-
-def wait_moved(load, primary):
+def wait_moved(rig, primary):
     wait_until(
-        lambda: load.placements()["totals"]["worker_id"] not in ("", None, primary.id),
+        lambda: rig.placements()["totals"]["worker_id"] not in ("", None, primary.id),
         HANG_S,
         f"the pipeline to leave {primary.id}",
         every=0.005,
     )
 
 
-def kill_owner(load):
-    primary, successor = load.pair()
-    load.drill.sample("recovery after primary crash", load.wait_results(kill(load, primary)))
-    wait_moved(load, primary)
-    load.drill.check_never("not taken over by the standby", load.owner() is not successor)
+def kill_owner(rig):
+    primary, successor = rig.pair()
+    rig.drill.sample("recovery after primary crash", rig.wait_results(rig.kill(primary)[0]))
+    wait_moved(rig, primary)
+    rig.drill.check_never("not taken over by the standby", rig.owner() is not successor)
     primary.start()
 
 
-def kill_standby(load):
-    _, standby = load.pair()
-    load.drill.sample("recovery after standby crash", load.wait_results(kill(load, standby)))
+def kill_standby(rig):
+    _, standby = rig.pair()
+    rig.drill.sample("recovery after standby crash", rig.wait_results(rig.kill(standby)[0]))
     standby.start()
 
 
-def kill_one_after_the_other(load):
+def kill_one_after_the_other(rig):
     """Kill the primary, then kill the new primary shortly after its own standby is in sync."""
-    first, _ = load.pair()
-    load.wait_results(kill(load, first))
-    wait_moved(load, first)
-    load.wait_in_sync()
-    load.results.wait_distinct(load.results.distinct() + RESULTS_BETWEEN)
-    second, _ = load.pair()
-    load.wait_results(kill(load, second))
+    first, _ = rig.pair()
+    rig.wait_results(rig.kill(first)[0])
+    wait_moved(rig, first)
+    rig.wait_in_sync()
+    rig.results.wait_distinct(rig.results.distinct() + RESULTS_BETWEEN)
+    second, _ = rig.pair()
+    rig.wait_results(rig.kill(second)[0])
     first.start()
     second.start()
 
 
-def freeze_owner(load):
+def freeze_owner(rig):
     """Freeze the primary until the standby has taken over. The old primary must publish nothing when it resumes."""
-    primary, moment = load.owner(), time.monotonic()
-    primary.process.freeze()
-    load.drill.confirm_fault("SIGSTOP", primary.process.is_frozen)
-    load.drill.sample("recovery after primary freeze", load.wait_results(time.monotonic(), since=moment))
-    wait_moved(load, primary)
-    load.pause()
-    primary.process.thaw()
+    primary = rig.owner()
+    moment, _ = rig.freeze(primary)
+    rig.drill.sample("recovery after primary freeze", rig.wait_results(since=moment))
+    wait_moved(rig, primary)
+    rig.pause()
+    rig.thaw(primary)
 
 
-def freeze_standby(load):
-    _, standby = load.pair()
-    moment = time.monotonic()
-    standby.process.freeze()
-    load.drill.confirm_fault("SIGSTOP", standby.process.is_frozen)
-    load.drill.sample("recovery after standby freeze", load.wait_results(moment))
-    standby.process.thaw()
+def freeze_standby(rig):
+    _, standby = rig.pair()
+    moment, _ = rig.freeze(standby)
+    rig.drill.sample("recovery after standby freeze", rig.wait_results(moment))
+    rig.thaw(standby)
 
 
-def cut_link(load):
+def cut_link(rig):
     """Partition the primary from its standby. The pipeline must stay on the primary."""
-    primary, standby = load.pair()
-    load.wall.cut([primary], [standby])
-    load.drill.sample("recovery after replication link loss", load.wait_results(time.monotonic()))
-    load.drill.check_never(
-        "failovers caused by replication link loss", load.placements()["totals"]["worker_id"] != primary.id
+    primary, standby = rig.pair()
+    rig.wall.cut([primary], [standby])
+    rig.drill.sample("recovery after replication link loss", rig.wait_results())
+    rig.drill.check_never(
+        "failovers caused by replication link loss", rig.placements()["totals"]["worker_id"] != primary.id
     )
-    load.drill.confirm_fault("partition from the standby", load.wall.heal() > 0)
+    rig.heal("partition from the standby")
 
 
-def cut_from_coordinators(load):
+def cut_from_coordinators(rig):
     """Partition the primary from the coordinators. The primary and the standby can still reach the broker."""
-    primary = load.owner()
-    load.wall.cut([primary], load.cluster.coordinators)
-    wait_moved(load, primary)
-    load.pause()
-    load.drill.confirm_fault("partition from the coordinators", load.wall.heal() > 0)
+    primary = rig.owner()
+    rig.wall.cut([primary], rig.cluster.coordinators)
+    wait_moved(rig, primary)
+    rig.pause()
+    rig.heal("partition from the coordinators")
 
 
-def lose_coordinators(load):
+def lose_coordinators(rig):
     """Kill all coordinators and then the standby.
 
     No coordinator can record the loss, so the primary stalls until the coordinators return."""
-    _, standby = load.pair()
-    load.pause()
-    for coordinator in load.cluster.coordinators:
+    _, standby = rig.pair()
+    rig.pause()
+    for coordinator in rig.cluster.coordinators:
         coordinator.kill()
-    kill(load, standby)
-    for coordinator in load.cluster.coordinators:
+    rig.kill(standby)
+    for coordinator in rig.cluster.coordinators:
         coordinator.start(wait=False)
-    load.cluster.wait_leader(HANG_S)
+    rig.cluster.wait_leader(HANG_S)
     standby.start()
 
 
-def move(load):
+def move(rig):
     """Migrate the pipeline, then drain its worker. Planned migrations must not produce duplicates."""
-    repeated = load.results.duplicate_count()
-    primary, target = load.pair()  # Target the standby, because another worker may be rejected as flapping.
-    assert load.cluster.api().post("pipelines/state/totals/migrate", {"target_worker_id": target.id}).status in (
+    repeated = rig.results.duplicate_count()
+    primary, target = rig.pair()  # Target the standby, because another worker may be rejected as flapping.
+    assert rig.cluster.api().post("pipelines/state/totals/migrate", {"target_worker_id": target.id}).status in (
         200,
         202,
     )
-    wait_moved(load, primary)
-    load.wait_results(time.monotonic())
-    load.wait_in_sync()
-    primary = load.owner()
-    assert load.cluster.api().post(f"workers/{primary.id}/drain?wait=9", {}).json["status"] == "drained"
-    load.wait_results(time.monotonic())
-    assert load.cluster.api().post(f"workers/{primary.id}/undrain", {}).status == 200
-    load.drill.confirm_fault("drain", True)
-    load.drill.check_never("planned migrations with duplicate results", load.results.duplicate_count() > repeated)
+    wait_moved(rig, primary)
+    rig.wait_results()
+    rig.wait_in_sync()
+    primary = rig.owner()
+    assert rig.cluster.api().post(f"workers/{primary.id}/drain?wait=9", {}).json["status"] == "drained"
+    rig.wait_results()
+    assert rig.cluster.api().post(f"workers/{primary.id}/undrain", {}).status == 200
+    rig.drill.confirm_fault("drain", True)
+    rig.drill.check_never("planned migrations with duplicate results", rig.results.duplicate_count() > repeated)
 
 
-def kill_while_moving(load):
+def kill_while_moving(rig):
     """Kill the primary at a random point of a migration. The standby must have the full state at every point."""
-    primary, target = load.pair()
+    primary, target = rig.pair()
     request = threading.Thread(
-        target=lambda: load.cluster.api().post("pipelines/state/totals/migrate", {"target_worker_id": target.id})
+        target=lambda: rig.cluster.api().post("pipelines/state/totals/migrate", {"target_worker_id": target.id})
     )
     request.start()
-    time.sleep(load.random.random() / 100)
-    moment = kill(load, primary)
+    time.sleep(rig.random.random() / 100)
+    moment, _ = rig.kill(primary)
     request.join()
-    load.drill.sample("recovery after crash during migration", load.wait_results(moment))
-    wait_moved(load, primary)
+    rig.drill.sample("recovery after crash during migration", rig.wait_results(moment))
+    wait_moved(rig, primary)
     primary.start()
 
 
-def update(load):
+def update(rig):
     """Apply three updates, all of which must preserve the state of Totals. Only the stream whose window changes is
     reset, and the response must name that stream."""
     for more, expected_resets in (
-        (f"# {load.source.sent}\n", []),
+        (f"# {rig.source.sent}\n", []),
         (EXTRA.format(size=5000), []),
         (EXTRA.format(size=6000), ["Extra"]),
     ):
-        programs = {**load.programs, "totals": TOTALS + more}
+        programs = {**rig.programs, "totals": TOTALS + more}
         spec = {"name": "state", "pipelines": [{"name": name, "source": source} for name, source in programs.items()]}
-        response = load.cluster.api().put("pipeline-groups/state", spec)
+        response = rig.cluster.api().put("pipeline-groups/state", spec)
         assert response.status == 200, response
         notes = [d["message"] for d in response.json["diagnostics"]]
-        load.drill.check_never(
+        rig.drill.check_never(
             "updates that reported the wrong state resets",
             re.findall(r"in `(\w+)` is reset because", "\n".join(notes)) != expected_resets,
         )
         wait_until(
-            lambda: load.cluster.api().get("pipeline-groups/state").json["rollout"]["state"] == "done",
+            lambda: rig.cluster.api().get("pipeline-groups/state").json["rollout"]["state"] == "done",
             HANG_S,
             "the rollout to finish",
         )
-        load.wait_results(time.monotonic())
-        load.wait_in_sync()
-        wait_until(lambda: load.placements()["totals"]["has_state"], HANG_S, "the placement to report has_state")
-        load.losses += len(expected_resets)
-    load.drill.confirm_fault("update", True)
+        rig.wait_results()
+        rig.wait_in_sync()
+        wait_until(lambda: rig.placements()["totals"]["has_state"], HANG_S, "the placement to report has_state")
+        rig.losses += len(expected_resets)
+    rig.drill.confirm_fault("update", True)
 
 
 FAULTS = {
@@ -199,20 +189,20 @@ FAULTS = {
 NEEDS_FIREWALL = ("cut-link", "cut-from-coordinators")
 
 
-def gate_exactly_once(load):
+def gate_exactly_once(rig):
     """Require exactly-once results. If the broker does not support QoS 2, require a log message about that instead."""
-    if load.cluster.broker.has_qos_2:
-        load.drill.gate(
+    if rig.cluster.broker.has_qos_2:
+        rig.drill.gate(
             "duplicate results at QoS 2",
-            load.results.duplicate_count(PATTERN_TOPICS),
+            rig.results.duplicate_count(PATTERN_TOPICS),
             0,
             "",
             is_exact=True,
-            n=load.results.count,
+            n=rig.results.count,
         )
         return
-    is_logged = any('unsupported="QoS 2"' in line for worker in load.cluster.workers for line in worker.process.lines)
-    load.drill.check_never("missing QoS 2 support not logged", not is_logged)
+    is_logged = any('unsupported="QoS 2"' in line for worker in rig.cluster.workers for line in worker.process.lines)
+    rig.drill.check_never("missing QoS 2 support not logged", not is_logged)
 
 
 def run(drill, only=(), gates=None, ping_flags=RELAXED_PINGS):
@@ -220,34 +210,34 @@ def run(drill, only=(), gates=None, ping_flags=RELAXED_PINGS):
     names = (
         list(only)
         or drill.only
-        or [name for name in FAULTS if drill.runner.can_partition_network() or name not in NEEDS_FIREWALL]
+        or [name for name in FAULTS if drill.backend.can_partition_network() or name not in NEEDS_FIREWALL]
     )
     unknown = [name for name in names if name not in FAULTS]
     assert not unknown, f"unknown faults {unknown}; choose from {', '.join(FAULTS)}"
     programs = {"totals": TOTALS, "patterns": PATTERNS}
     flags = {"coordinator_flags": ping_flags, "worker_flags": ping_flags}
-    with StatefulRig(drill, programs, workers=3, **flags) as load:
+    with StatefulRig(drill, programs, **flags) as rig:
         for _ in drill.repeat():
-            for name in load.random.sample(names, len(names)):
-                started, repeated = time.monotonic(), load.results.duplicate_count()
+            for name in rig.random.sample(names, len(names)):
+                started, repeated = time.monotonic(), rig.results.duplicate_count()
                 # Drain the backlog from the previous fault, so that it does not distort the next measurement.
-                load.wait_results(time.monotonic())
-                load.pause()
-                load.wait_in_sync()  # On a busy machine, a standby may have fallen out of sync in the meantime.
-                FAULTS[name](load)
-                load.wait_in_sync()
-                more = load.results.duplicate_count() - repeated
+                rig.wait_results()
+                rig.pause()
+                rig.wait_in_sync()  # On a busy machine, a standby may have fallen out of sync in the meantime.
+                FAULTS[name](rig)
+                rig.wait_in_sync()
+                more = rig.results.duplicate_count() - repeated
                 drill.log(
-                    f"{name:<26}{time.monotonic() - started:6.1f} s  {load.results.count} results, {more} duplicates"
+                    f"{name:<26}{time.monotonic() - started:6.1f} s  {rig.results.count} results, {more} duplicates"
                 )
         # Use the placement counters, because the event history drops its oldest entries.
-        lost = sum(p["states_lost"] for p in load.placements().values())
-        patterns = load.finish()
-        drill.gate("states lost", abs(lost - load.losses), 0, "", is_exact=True)
-        gate_exactly_once(load)
-        load.compare("out/totals", load.totals(), totals_of(load.source.sent))
+        lost = sum(p["states_lost"] for p in rig.placements().values())
+        patterns = rig.finish()
+        drill.gate("states lost", abs(lost - rig.losses), 0, "", is_exact=True)
+        gate_exactly_once(rig)
+        rig.compare("out/totals", rig.totals(), totals_of(rig.source.sent))
         for topic, wanted in patterns.items():
-            load.compare(topic, load.results.deduplicated(topic), wanted)
+            rig.compare(topic, rig.results.deduplicated(topic), wanted)
     for name in list(drill.samples):
         if gates:
             drill.gate_samples(name, **gates)

@@ -1,8 +1,9 @@
 """D-M02: Kill the primary and the standby at the same time, without disks.
 
 The state must be reset exactly once and the loss must be reported. Later results must come from complete windows."""
+from tests.drills.rig import HANG_S
 from tests.drills.stateful_rig import TOTALS, WINDOW, StatefulRig
-from tests.drills.rig import HANG_S, INFLIGHT
+from tests.harness.filters import INFLIGHT
 from tests.harness.process import wait_until
 
 ABOUT = {
@@ -20,38 +21,34 @@ def result_of(first, total):
     return first + WINDOW - 1, sum(range(first, first + WINDOW)), total
 
 
-def inject_fault(load):
-    victims, lost = load.pair(), len(load.cluster.events_of("state_lost"))
+def inject_fault(rig):
+    victims, lost = rig.pair(), len(rig.cluster.events_of("state_lost"))
     # Freeze both workers first, or the standby could take over and replicate its state between the two kills.
     for victim in victims:
-        victim.process.freeze()
+        rig.freeze(victim)
     for victim in victims:
-        victim.process.child.kill()
-    for victim in victims:
-        load.drill.confirm_fault("SIGKILL", victim.process.wait() == -9)
-    wait_until(lambda: len(load.cluster.events_of("state_lost")) > lost, HANG_S, "the state_lost event")
-    load.pause()
+        rig.kill(victim)
+    wait_until(lambda: len(rig.cluster.events_of("state_lost")) > lost, HANG_S, "the state_lost event")
+    rig.pause()
     for victim in victims:
         victim.start()
-    load.wait_in_sync()
+    rig.wait_in_sync()
 
 
 def run(drill):
     with StatefulRig(
         drill,
         {"totals": TOTALS},
-        workers=3,
         worker_flags=["--state-dir", "off"],
         coordinator_flags=["--state-wait", "0"],
-        relaxed_timeouts=drill.is_quick,
-    ) as load:
+    ) as rig:
         for _ in drill.repeat():
-            load.pause()
-            load.wait_in_sync()
-            inject_fault(load)
-        lost = load.cluster.events_of("state_lost")
-        load.finish()
-        received = load.totals()
+            rig.pause()
+            rig.wait_in_sync()
+            inject_fault(rig)
+        lost = rig.cluster.events_of("state_lost")
+        rig.finish()
+        received = rig.totals()
     begins = wrong = missing = again = next_first = total = 0
     for first, last, numbers, so_far in received:
         is_first = so_far == numbers
@@ -64,9 +61,5 @@ def run(drill):
     drill.gate("missing or extra state_lost events", abs(len(lost) - drill.n), 0, "", is_exact=True, n=drill.n)
     drill.gate("wrong results", wrong, 0, "", is_exact=True, n=len(received))
     drill.gate("missing or extra resets of the total", abs(begins - 1 - drill.n), 0, "", is_exact=True, n=drill.n)
-    drill.gate(
-        "inputs missing from the results", missing, drill.n * (WINDOW - 1), "", is_exact=True, n=load.source.sent
-    )
-    drill.gate(
-        "inputs counted twice after a lost ack", again, drill.n * INFLIGHT, "", is_exact=True, n=load.source.sent
-    )
+    drill.gate("inputs missing from the results", missing, drill.n * (WINDOW - 1), "", is_exact=True, n=rig.source.sent)
+    drill.gate("inputs counted twice after a lost ack", again, drill.n * INFLIGHT, "", is_exact=True, n=rig.source.sent)

@@ -3,7 +3,8 @@
 The leader must step down, another coordinator must take over, and no write may be lost."""
 import time
 
-from tests.drills.rig import HANG_S, Rig
+from tests.drills.filter_rig import FilterRig
+from tests.drills.rig import HANG_S
 from tests.harness.process import wait_until
 from tests.harness.writer import Writer
 
@@ -18,10 +19,6 @@ ABOUT = {
 CUT_S = (1.0, 4.0)
 
 
-def state(coordinator):
-    return coordinator.api.get("/raft/metrics").json["state"]
-
-
 def is_refused(coordinator, number):
     """Send a write to the isolated coordinator and return True if it is rejected."""
     body = {"name": f"cut_{number}", "connector_type": "console", "params": {}}
@@ -34,7 +31,9 @@ def inject_fault(drill, rig):
     before = rig.owners()
     with Writer(others) as writer:
         moment = rig.cut_peers(old, "partition from peers")
-        wait_until(lambda: "Leader" not in state(old), HANG_S, "the isolated leader to step down", every=0.002)
+        wait_until(
+            lambda: "Leader" not in old.raft_metrics()["state"], HANG_S, "the isolated leader to step down", every=0.002
+        )
         drill.sample("step_down_ms", max(0.0, (time.monotonic_ns() - moment) / 1e6))
         rig.cluster.wait_leader(among=others)
         writer.wait_after(time.monotonic())
@@ -49,12 +48,10 @@ def inject_fault(drill, rig):
 
 
 def run(drill):
-    with Rig(drill, with_firewall=True) as rig:
-        for _ in drill.repeat():
-            rig.pause()
+    with FilterRig(drill, with_firewall=True) as rig:
+        for _ in rig.repeat():
             inject_fault(drill, rig)
         rig.settle(duplicates_max=0, duplicates_mean_max=0)
-        rig.check_invariants()
     drill.gate_samples("write_gap_ms", p99=1200)
     drill.gate_samples("step_down_ms")
     drill.gate_samples("agreed_after_healing_ms", p99=2000)

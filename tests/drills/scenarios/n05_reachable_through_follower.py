@@ -3,7 +3,8 @@
 Deployments must still succeed, because commands use the connection that the worker opened to a follower."""
 import time
 
-from tests.drills.rig import Rig, filter_program
+from tests.drills.filter_rig import FilterRig
+from tests.harness.filters import filter_program
 
 ABOUT = {
     "id": "D-N05",
@@ -16,7 +17,7 @@ ABOUT = {
 
 
 def run(drill):
-    with Rig(drill, with_firewall=True) as rig:
+    with FilterRig(drill, with_firewall=True) as rig:
         leader = rig.cluster.wait_leader()
         worker = next(w for w in rig.cluster.workers if w.home is not leader)
         begin = rig.cut([worker], [leader], "partition from the leader")
@@ -44,7 +45,6 @@ def run(drill):
         lost = rig.lines().all("worker_lost", begin)
         rig.heal("partition")
         rig.settle(duplicates_max=0, duplicates_mean_max=0)
-        rig.check_invariants()
     drill.gate("failed deployments", failed, 0, "", n=drill.n, is_exact=True)
     drill.gate("workers declared lost", len(lost), 0, "", is_exact=True)
     drill.gate_samples("deploy_ms", max=500)

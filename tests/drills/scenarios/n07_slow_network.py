@@ -1,7 +1,7 @@
 """D-N07: Delay every packet between coordinators by 30 to 70 ms.
 
 Writes become slower, but there must be no election and no lost or duplicated event."""
-from tests.drills.rig import Rig
+from tests.drills.filter_rig import FilterRig
 from tests.harness.writer import Writer
 
 ABOUT = {
@@ -35,12 +35,10 @@ def inject_fault(drill, rig):
 
 
 def run(drill):
-    with Rig(drill, with_firewall=True) as rig:
-        for _ in drill.repeat():
-            rig.pause()
+    with FilterRig(drill, with_firewall=True) as rig:
+        for _ in rig.repeat():
             inject_fault(drill, rig)
         rig.settle(duplicates_max=0, duplicates_mean_max=0)
-        rig.check_invariants()
     drill.gate("elections", sum(drill.samples.pop("elections")), 0, "", n=drill.n)
     drill.gate(
         "fastest write",

@@ -1,7 +1,7 @@
 """D-S01: Drain two of four workers under load. Pipelines must spread evenly, without losses or duplicates."""
 import time
 
-from tests.drills.rig import Rig
+from tests.drills.filter_rig import FilterRig
 
 ABOUT = {"id": "D-S01", "title": "Scale down 4 to 2 under load", "n": 10, "quick": 1, "relaxed_timeouts": True}
 PIPELINES = 8
@@ -13,7 +13,7 @@ def spread(rig, workers):
 
 
 def run(drill):
-    with Rig(drill, pipelines=PIPELINES) as rig:
+    with FilterRig(drill, pipelines=PIPELINES) as rig:
         api = rig.cluster.api()
         for _ in drill.repeat():
             leaving = rig.random.sample(rig.cluster.workers, 2)
@@ -35,6 +35,5 @@ def run(drill):
             rig.wait_settled()
         failures = rig.lines().all("pipeline_state", 0, state="failed")
         rig.settle(duplicates_max=0, duplicates_mean_max=0)
-        rig.check_invariants()
     drill.gate("failed pipelines", len(failures), 0, "", is_exact=True)
     drill.gate_samples("drain_ms", max=5000)

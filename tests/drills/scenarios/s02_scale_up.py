@@ -1,7 +1,8 @@
 """D-S02: Scale from two to five workers under load. Rebalancing must even out the load with the fewest migrations."""
 import time
 
-from tests.drills.rig import HANG_S, Rig
+from tests.drills.filter_rig import FilterRig
+from tests.drills.rig import HANG_S
 from tests.harness.process import wait_until
 
 ABOUT = {"id": "D-S02", "title": "Scale up 2 to 5 under load", "n": 10, "quick": 1, "relaxed_timeouts": True}
@@ -17,7 +18,7 @@ def spread(rig):
 def runs_on(rig, workers):
     """Return True if all pipelines run on exactly these workers. The status alone is not enough, because it stays
     Running for a moment after a kill."""
-    return rig.all_running() and set(rig.owners().values()) == {w.id for w in workers}
+    return rig.cluster.are_running(rig.names) and set(rig.owners().values()) == {w.id for w in workers}
 
 
 def are_stable(rig, workers):
@@ -27,11 +28,11 @@ def are_stable(rig, workers):
 
 
 def run(drill):
-    with Rig(drill, workers=5, pipelines=PIPELINES) as rig:
+    with FilterRig(drill, workers=5, pipelines=PIPELINES) as rig:
         for _ in drill.repeat():
             staying, extra = rig.cluster.workers[:2], rig.cluster.workers[2:]
             for worker in extra:
-                rig.kill_worker(worker)
+                rig.kill(worker)
             wait_until(lambda: runs_on(rig, staying), HANG_S, "all pipelines on two workers")
             needed = PIPELINES - 2 * (PIPELINES // 5)
             for worker in extra:
@@ -42,9 +43,8 @@ def run(drill):
             response = rig.cluster.api().post("rebalance")
             drill.confirm_fault("rebalance", response.status == 200)
             drill.check_never("rebalances with unnecessary migrations", response.json["migrations_started"] > needed)
-            wait_until(lambda: spread(rig) <= 1 and rig.all_running(), HANG_S, "an even spread")
+            wait_until(lambda: spread(rig) <= 1 and rig.cluster.are_running(rig.names), HANG_S, "an even spread")
             drill.sample("even_ms", (time.monotonic_ns() - moment) / 1e6)
             rig.wait_settled()
         rig.settle()
-        rig.check_invariants()
     drill.gate_samples("even_ms", max=SPREAD_MS_MAX)

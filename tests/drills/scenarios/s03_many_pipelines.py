@@ -4,7 +4,7 @@ Its pipelines must fail over promptly, writes must stay fast, and the other pipe
 import threading
 import time
 
-from tests.drills.rig import Rig
+from tests.drills.filter_rig import FilterRig
 
 ABOUT = {"id": "D-S03", "title": "Failover with 1,000 pipelines", "n": 3, "quick": 0}
 PIPELINES = 1000
@@ -27,7 +27,7 @@ def write_probes(drill, rig, stop_event):
 
 
 def run(drill):
-    with Rig(drill, pipelines=PIPELINES, worker_flags=["--max-pipelines", "1000"]) as rig:
+    with FilterRig(drill, pipelines=PIPELINES, worker_flags=["--max-pipelines", "1000"]) as rig:
         rig.cluster.api().post("connectors", {"name": "probe", "connector_type": "console", "params": {}})
         received, due = 0, 0
         for _ in drill.repeat():
@@ -36,10 +36,9 @@ def run(drill):
             stop_event = threading.Event()
             writer = threading.Thread(target=write_probes, args=(drill, rig, stop_event), daemon=True)
             writer.start()
-            moment, topics = rig.kill_worker(victim)
+            moment, topics = rig.kill(victim)
             drill.figure("pipelines of the killed worker", len(topics), "")
-            rig.wait_running_lines(moment, victim, topics, 30)
-            last = max(rig._running_elsewhere(moment, victim, t).ns for t in topics)
+            last = max(line.ns for line in rig.wait_running_lines(moment, victim, topics, 30))
             drill.sample("all_running_ms", (last - moment) / 1e6)
             stop_event.set()
             writer.join()
@@ -50,7 +49,6 @@ def run(drill):
             victim.start()
             rig.wait_healthy(30)
         rig.settle()
-        rig.check_invariants()
     drill.gate_samples("all_running_ms", max=RUNNING_MS_MAX)
     drill.gate_samples("write_ms", p99=WRITE_MS_P99_MAX)
     drill.gate("relative throughput of unaffected pipelines", received / max(1, due), 0.95, "", n=due, is_minimum=True)

@@ -8,7 +8,7 @@ import subprocess
 import sys
 import types
 
-from tests.drills.scenarios import m01_state_survives as m01, m02_primary_and_standby_crash as m02
+from tests.drills.scenarios import m01_state_survives as m01
 from tests.harness.process import ROOT
 
 ABOUT = {"local_only": m01.ABOUT["local_only"], "quick": 0}
@@ -59,7 +59,6 @@ DRILLS = [
             20,
             faults("cut-link", "cut-from-coordinators"),
         ),
-        ("S-07", "The primary and the standby are killed together", 50, m02.run),
         (
             "S-08",
             "The primary connects after its standby took over",

@@ -1,5 +1,6 @@
 """D-W01: Kill a random worker. The loss must be committed immediately and exactly once."""
-from tests.drills.rig import HANG_S, Rig
+from tests.drills.filter_rig import FilterRig
+from tests.drills.rig import HANG_S
 from tests.harness.process import wait_until
 
 ABOUT = {"id": "D-W01", "title": "Crash detection", "n": 300, "quick": 8, "relaxed_timeouts": True}
@@ -10,13 +11,12 @@ def sockets(cluster):
 
 
 def run(drill):
-    with Rig(drill) as rig:
+    with FilterRig(drill) as rig:
         events_off, gauge_off = 0, 0
-        for _ in drill.repeat():
-            rig.pause()
+        for _ in rig.repeat():
             victim = rig.random.choice(rig.cluster.workers)
             before = sockets(rig.cluster)
-            moment, _ = rig.kill_worker(victim)
+            moment, _ = rig.kill(victim)
             lost = rig.wait_log("worker_lost", moment, worker=victim.id)
             wait_until(lambda: sockets(rig.cluster) == before - 1, HANG_S, "ws_connections to decrease by one")
             gauge_off += sockets(rig.cluster) != before - 1
@@ -26,7 +26,6 @@ def run(drill):
             # Count distinct log indexes, because a new leader may log the same entry again.
             events_off += len({line.fields["index"] for line in rig.lines().all("worker_lost", moment)}) - 1
         rig.settle()
-        rig.check_invariants()
     drill.gate_samples("detection_ms", p99=20)
     drill.gate("extra worker_lost events", events_off, 0, "", n=drill.n, is_exact=True)
     drill.gate("kills with a wrong ws_connections count", gauge_off, 0, "", n=drill.n, is_exact=True)

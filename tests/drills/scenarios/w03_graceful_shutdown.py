@@ -4,7 +4,8 @@ No event may be lost or duplicated, and output gaps must be short."""
 import signal
 import time
 
-from tests.drills.rig import HANG_S, Rig
+from tests.drills.filter_rig import FilterRig
+from tests.drills.rig import HANG_S
 
 ABOUT = {"id": "D-W03", "title": "Drain and graceful shutdown", "n": 100, "quick": 5, "relaxed_timeouts": True}
 
@@ -36,10 +37,9 @@ def stop(drill, rig, victim, topics):
 
 
 def run(drill):
-    with Rig(drill) as rig:
+    with FilterRig(drill) as rig:
         gaps = []
-        for number in drill.repeat():
-            rig.pause()
+        for number in rig.repeat():
             victim = rig.loaded_worker()
             topics = rig.topics_of(victim.id)
             is_drain = number % 2 == 0
@@ -52,7 +52,6 @@ def run(drill):
                 undrain(rig, victim)
             rig.wait_healthy()
         result = rig.settle(duplicates_max=0, duplicates_mean_max=0)
-        rig.check_invariants()
         for is_drain, begin, end, topics in gaps:
             drill.sample(
                 "drain_gap_ms" if is_drain else "sigterm_gap_ms",

@@ -4,7 +4,8 @@ The first process must keep the id while it is alive. The second process must lo
 register after the first process is killed."""
 import time
 
-from tests.drills.rig import HANG_S, Rig
+from tests.drills.filter_rig import FilterRig
+from tests.drills.rig import HANG_S
 from tests.harness.cluster import Worker
 
 ABOUT = {
@@ -18,9 +19,8 @@ ABOUT = {
 
 
 def run(drill):
-    with Rig(drill) as rig:
-        for _ in drill.repeat():
-            rig.pause()
+    with FilterRig(drill) as rig:
+        for _ in rig.repeat():
             first, owners = rig.loaded_worker(), rig.owners()
             second = Worker(rig.cluster, first.id, first.home, first.flags)
             second.start()
@@ -38,5 +38,4 @@ def run(drill):
             rig.wait_healthy()
             rig.load.wait_after(topics, time.monotonic_ns())
         rig.settle()
-        rig.check_invariants()
     drill.gate_samples("taken_over_ms", max=5000)

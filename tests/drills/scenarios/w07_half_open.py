@@ -6,7 +6,8 @@ import threading
 import time
 
 from tests.drills.deaf_worker import DeafWorker
-from tests.drills.rig import HANG_S, Rig
+from tests.drills.filter_rig import FilterRig
+from tests.drills.rig import HANG_S
 from tests.harness.process import wait_until
 
 ABOUT = {"id": "D-W07", "title": "Half-open TCP", "n": 20, "quick": 1, "namespace": True, "relaxed_timeouts": True}
@@ -101,14 +102,13 @@ def zero_window(drill, rig, number):
 
 
 def run(drill):
-    with Rig(drill, with_firewall=True) as rig:
+    with FilterRig(drill, with_firewall=True) as rig:
         for number in drill.repeat():
             cut(drill, rig)
             # The fake worker and `ss` must run in the coordinators' network namespace.
-            if drill.runner.name == "local":
+            if drill.backend.is_local:
                 zero_window(drill, rig, number)
         rig.settle()
-        rig.check_invariants()
     for side in (
         "noticed_by_coordinator_ms",
         "noticed_by_worker_ms",

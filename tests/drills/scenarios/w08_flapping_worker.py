@@ -3,7 +3,9 @@
 The worker must get no new pipelines until it is stable, and other workers must be unaffected."""
 import time
 
-from tests.drills.rig import HANG_S, Rig, filter_program
+from tests.drills.filter_rig import FilterRig
+from tests.drills.rig import HANG_S
+from tests.harness.filters import filter_program
 from tests.harness.process import wait_until
 
 ABOUT = {"id": "D-W08", "title": "Flapping worker", "n": 200, "quick": 8, "relaxed_timeouts": True}
@@ -43,13 +45,13 @@ def check_new_placements(drill, rig, victim):
 
 
 def run(drill):
-    with Rig(drill) as rig:
+    with FilterRig(drill) as rig:
         victim = rig.loaded_worker()
         others = [w for w in rig.cluster.workers if w is not victim]
         before = [w.process for w in others]
         begin = time.monotonic_ns()
         for number in drill.repeat():
-            moment, _ = rig.kill_worker(victim)
+            moment, _ = rig.kill(victim)
             victim.start()
             # A kill counts as a loss only if the worker had registered.
             last = rig.wait_log("agent_registered", moment)
@@ -74,7 +76,6 @@ def run(drill):
             "worker_stable events", len(cluster_events(rig, "worker_stable")), 1, "", is_exact=True, is_minimum=True
         )
         rig.settle()
-        rig.check_invariants()
         drill.gate(
             "other workers restarted",
             sum(w.process is not p or not p.is_alive() for w, p in zip(others, before)),

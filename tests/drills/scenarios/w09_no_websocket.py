@@ -4,8 +4,9 @@ Workers must fall back to REST, crashes must still be detected, and workers must
 import signal
 import time
 
+from tests.drills.filter_rig import FilterRig
 from tests.drills.proxy import behind_proxies
-from tests.drills.rig import HANG_S, Rig
+from tests.drills.rig import HANG_S
 from tests.harness.process import wait_until
 
 ABOUT = {
@@ -59,12 +60,11 @@ def crash_over_rest(drill, rig, victim, topics):
 
 
 def run(drill):
-    rig = Rig(drill, coordinator_flags=FLAGS)
+    rig = FilterRig(drill, coordinator_flags=FLAGS)
     proxies = behind_proxies(rig.cluster)
     with rig:
         ids = [w.id for w in rig.cluster.workers]
-        for _ in drill.repeat():
-            rig.pause()
+        for _ in rig.repeat():
             for proxy in proxies:
                 proxy.block_upgrades()
             started = rig.fault("upgrade blocked", list(range(rig.load.topics)))
@@ -84,7 +84,6 @@ def run(drill):
             drill.sample("returned_ms", (time.monotonic_ns() - healed) / 1e6)
             rig.wait_healthy()
         rig.settle()
-        rig.check_invariants()
     for proxy in proxies:
         proxy.stop()
     drill.gate_samples("usable_ms", max=USABLE_MS)

@@ -2,12 +2,10 @@
 
 All pipeline state transitions must be legal, every migration must finish, buffers must stay bounded, and out-of-order
 messages must be counted."""
-import re
 import time
 
+from tests.drills.filter_rig import FilterRig
 from tests.drills.proxy import Shuffler, behind_proxies
-from tests.drills.rig import HANG_S, Rig
-from tests.harness.process import wait_until
 
 ABOUT = {
     "id": "D-W10",
@@ -32,22 +30,8 @@ LEGAL = {
 }
 
 
-def metric(text, name, **labels):
-    """Return the sum of the samples that have these labels."""
-    rows = [
-        line
-        for line in text.split("\n")
-        if re.match(rf"{name}[ {{]", line) and all(f'{k}="{v}"' in line for k, v in labels.items())
-    ]
-    return sum(float(row.rsplit(" ", 1)[1]) for row in rows)
-
-
 def coordinator_metric(rig, name, **labels):
-    return [metric(c.api.get("/metrics").body.decode(), name, **labels) for c in rig.cluster.alive()]
-
-
-def workers_metric(rig, name):
-    return sum(metric(w.api.get("/metrics").body.decode(), name) for w in rig.cluster.workers)
+    return [c.metric(name, **labels) for c in rig.cluster.alive()]
 
 
 def check_trace(drill, rig):
@@ -84,7 +68,7 @@ def change_cluster(drill, rig, number):
 
 
 def run(drill):
-    rig = Rig(drill, coordinator_flags=FLAGS, worker_flags=["--ping-misses", "60"])
+    rig = FilterRig(drill, coordinator_flags=FLAGS, worker_flags=["--ping-misses", "60"])
     proxies = behind_proxies(rig.cluster, Shuffler)
     pending = []
     with rig:
@@ -97,17 +81,13 @@ def run(drill):
                 rig.load.run_for(0.3)
                 pending += coordinator_metric(rig, "perun_cluster_reports_pending")
             moment = time.monotonic_ns()
-            wait_until(
-                lambda: not rig.cluster.api().get("migrations?active=true").json["migrations"] and rig.all_running(),
-                HANG_S,
-                "migrations to finish",
-            )
+            rig.wait_settled()
             drill.sample("settled_ms", (time.monotonic_ns() - moment) / 1e6)
             rig.load.wait_after(range(rig.load.topics), time.monotonic_ns())
         moves = rig.cluster.api().get("migrations?limit=1000").json["migrations"]
         counts = {k: sum(p.counts[k] for p in proxies) for k in proxies[0].counts}
-        stale = sum(coordinator_metric(rig, "perun_cluster_reports_total")) + workers_metric(
-            rig, "perun_worker_stale_commands_total"
+        stale = sum(coordinator_metric(rig, "perun_cluster_reports_total")) + rig.metric(
+            "perun_worker_stale_commands_total"
         )
         for proxy in proxies:
             proxy.is_on = False
@@ -117,7 +97,6 @@ def run(drill):
         check_trace(drill, rig)
         rig.wait_healthy()
         rig.settle(is_ordered=True)
-        rig.check_invariants()
     for proxy in proxies:
         proxy.stop()
     assert started > 0

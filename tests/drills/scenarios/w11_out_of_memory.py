@@ -16,12 +16,12 @@ import threading
 
 import paho.mqtt.publish as publish
 
-from tests.drills.rig import HANG_S, Rig
-from tests.drills.sockets import sockets
+from tests.drills.filter_rig import FilterRig
+from tests.drills.rig import HANG_S
 from tests.harness.broker import Bridge
 from tests.harness.cluster import Broker
-from tests.harness.phases import Skip
-from tests.harness.process import free_port, wait_until
+from tests.harness.process import Skip, free_port, wait_until
+from tests.harness.sockets import sockets
 
 ABOUT = {"id": "D-W11", "title": "Worker out of memory", "n": 5, "quick": 1, "local_only": "needs to create cgroups"}
 LIMIT_BYTES = 96 << 20
@@ -263,7 +263,7 @@ def clean_up(drill, rig):
 
 def run(drill):
     hierarchy()
-    rig = Rig(drill, rate=1000, coordinator_flags=FLAGS + RARE_HEARTBEATS, worker_flags=FLAGS)
+    rig = FilterRig(drill, rate=1000, coordinator_flags=FLAGS + RARE_HEARTBEATS, worker_flags=FLAGS)
     limits, sink, source = (
         Limits(rig.cluster),
         SilentSink(),
@@ -274,8 +274,7 @@ def run(drill):
         with rig:
             source.start()
             add_connectors(rig, valve if drill.is_quick else source, sink)
-            for _ in drill.repeat():
-                rig.pause()
+            for _ in rig.repeat():
                 run_once(drill, rig, limits, source)
                 wait_until(
                     lambda: not any(w.get("flapping") for w in rig.cluster.api().get("workers").json["workers"]),
@@ -283,7 +282,6 @@ def run(drill):
                     "stable workers",
                 )
             rig.settle()
-            rig.check_invariants()
     finally:
         valve.cut()
         source.stop()

@@ -1,5 +1,6 @@
 """D-W12: Kill all workers. The broker queues the events, and none may be lost when the first worker returns."""
-from tests.drills.rig import HANG_S, Rig
+from tests.drills.filter_rig import FilterRig
+from tests.drills.rig import HANG_S
 from tests.harness.process import wait_until
 
 ABOUT = {"id": "D-W12", "title": "All workers crash", "n": 20, "quick": 2, "relaxed_timeouts": True}
@@ -7,12 +8,11 @@ OUTAGE_S = 1.0
 
 
 def run(drill):
-    with Rig(drill) as rig:
+    with FilterRig(drill) as rig:
         everything = list(range(rig.load.topics))
-        for _ in drill.repeat():
-            rig.pause()
+        for _ in rig.repeat():
             for worker in rig.cluster.workers:
-                rig.kill_worker(worker)
+                rig.kill(worker)
             wait_until(
                 lambda: not any(status == "Running" for _, status in rig.cluster.placements().values()),
                 HANG_S,
@@ -30,5 +30,4 @@ def run(drill):
                     worker.start()
             rig.wait_healthy()
         rig.settle()
-        rig.check_invariants()
     drill.gate_samples("running_after_registration_ms", max=500)

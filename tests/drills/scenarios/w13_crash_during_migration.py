@@ -4,8 +4,8 @@ A migration takes only a few milliseconds, so the kill comes at a random time 0 
 import threading
 import time
 
-from tests.drills.rig import HANG_S, Rig
-from tests.harness.process import wait_until
+from tests.drills.filter_rig import FilterRig
+from tests.drills.rig import HANG_S
 
 ABOUT = {"id": "D-W13", "title": "Crash during migration", "n": 160, "quick": 6, "relaxed_timeouts": True}
 MOMENT_S_MAX = 0.012
@@ -26,33 +26,27 @@ def migrate(rig, topic, target):
 
 def run(drill):
     clock = threading.Event()
-    with Rig(drill) as rig:
-        for number in drill.repeat():
-            rig.pause()
+    with FilterRig(drill) as rig:
+        for number in rig.repeat():
             topic, source, target = choose(rig)
             victims = [[target], [source], [source, target]][number % 3]
             moves = threading.Thread(target=migrate, args=(rig, topic, target), daemon=True)
             moves.start()
             clock.wait(rig.random.uniform(0, MOMENT_S_MAX))
             for victim in victims:
-                moment, _ = rig.kill_worker(victim)
-            wait_until(rig.all_running, HANG_S, "every pipeline to run", every=0.005)
+                moment, _ = rig.kill(victim)
+            rig.cluster.wait_running(timeout=HANG_S)
             rig.load.wait_after([topic], time.monotonic_ns())
             drill.sample("finished_ms", (time.monotonic_ns() - moment) / 1e6)
             moves.join()
             for victim in victims:
                 victim.start()
             rig.wait_healthy()
-            wait_until(
-                lambda: not rig.cluster.api().get("migrations?active=true").json["migrations"],
-                HANG_S,
-                "migrations to finish",
-            )
+            rig.cluster.wait_migrations(HANG_S)
         owners = {}
         for line in rig.lines().all("pipeline_state", 0, state="running"):
             owners.setdefault((line.fields["pipeline"], line.fields["epoch"]), set()).add(line.process)
         rig.settle()
-        rig.check_invariants()
     drill.gate(
         "epochs with more than one owner", sum(len(o) > 1 for o in owners.values()), 0, "", n=len(owners), is_exact=True
     )

@@ -1,23 +1,32 @@
-"""A fault campaign for shards on a three-node JetStream cluster: python3 -m tests.drills.jetstream
+"""D-M03: Kill and freeze workers, kill servers of a three-node JetStream cluster, and scale, one fault at a time.
 
-Keyed event-time windows from 16 partitions are written to PostgreSQL while faults occur one at a time. Every row must
-equal both the result computed from the inputs and an undisturbed replay of the stream."""
-import argparse
+Keyed event-time windows from 16 partitions are written to PostgreSQL. Every row must equal both the result computed
+from the inputs and an undisturbed replay of the stream."""
 import collections
 import concurrent.futures
 import contextlib
 import itertools
 import json
 import random
-import sys
 import threading
 import time
 
-from tests.harness.cluster import Cluster, Worker
+from tests.drills.rig import Rig
+from tests.harness.cluster import Worker
 from tests.harness.nats import PASSWORD, USERS, Client, Server
-from tests.harness.postgres import Postgres
 from tests.harness.process import fatal_errors, free_port, wait_until
 
+ABOUT = {
+    "id": "D-M03",
+    "title": "Shards on a JetStream cluster",
+    "n": 160,
+    "quick": 0,
+    "relaxed_timeouts": True,
+    "local_only": "needs NATS servers and PostgreSQL",
+}
+# The number of times that each fault occurs in a full run.
+FAULTS = {"kill_worker": 100, "freeze_worker": 30, "kill_server": 6, "scale": 24}
+DEVICES = 200
 PARTITIONS, WORKERS_MIN, WORKERS_MAX = 16, 2, 8
 EPOCH_MS, TICK_MS, WINDOW_MS, TIMEOUT_S = 1_700_000_000_000, 500, 2000, 120
 PROGRAM = """stream Totals = Reading.from(log, topic: "p.*.*", start: "earliest", time: at, allowed_lateness: 1s)
@@ -27,16 +36,15 @@ PROGRAM = """stream Totals = Reading.from(log, topic: "p.*.*", start: "earliest"
     .to(db, table: "TABLE")"""
 
 
-class Campaign(contextlib.ExitStack):
-    def __init__(self, options):
-        super().__init__()
-        self.options, self.random, self.ids = options, random.Random(options.seed), itertools.count(WORKERS_MIN + 1)
+class ShardsRig(Rig):
+    def __init__(self, drill):
+        super().__init__(drill, workers=WORKERS_MIN, broker=False)
+        self.ids = itertools.count(WORKERS_MIN + 1)
         self.windows, self.should_stop, self.is_growing = collections.defaultdict(list), threading.Event(), True
 
-    def start(self):
-        self.cluster = self.enter_context(
-            Cluster(workers=WORKERS_MIN, broker=False, relaxed_timeouts=self.options.relaxed, keep=self.options.keep)
-        )
+    def start_load(self):
+        from tests.harness.postgres import Postgres  # The other drills must not require psycopg2.
+
         self.api, self.database = self.cluster.api(), self.enter_context(Postgres())
         self.servers, ports = [], [free_port() for _ in range(3)]
         routes = json.dumps([f"nats://127.0.0.1:{port}" for port in ports])
@@ -49,8 +57,11 @@ class Campaign(contextlib.ExitStack):
         addresses = ",".join(f"127.0.0.1:{server.port}" for server in self.servers)
         log = {"servers": addresses, "username": "perun", "password": PASSWORD}
         for name, kind, params in ("log", "nats", log), ("db", "postgres", self.database.params()):
-            params = {key: str(value) for key, value in params.items()}
-            self.api.post("connectors", {"name": name, "connector_type": kind, "params": params}).require_success()
+            self.cluster.add_connector(name, kind, {key: str(value) for key, value in params.items()})
+        self.deploy("disturbed")
+        self.settle()
+        self.producer = self.enter_context(concurrent.futures.ThreadPoolExecutor()).submit(self.produce)
+        self.callback(self.should_stop.set)
 
     def call(self, request):
         """Repeats a request on random servers until its result is true."""
@@ -70,7 +81,7 @@ class Campaign(contextlib.ExitStack):
     # ---- Inputs and results ----
 
     def publish(self, at):
-        values = {f"d{n}": random.randrange(1000) for n in range(self.options.devices)}
+        values = {f"d{n}": random.randrange(1000) for n in range(DEVICES)}
         messages = [
             (f"in.{device}", json.dumps({"at": at, "value": value}).encode(), {"Nats-Msg-Id": f"{device}-{at}"})
             for device, value in values.items()
@@ -95,31 +106,20 @@ class Campaign(contextlib.ExitStack):
             wait_until(lambda: self.count_rows(table) >= len(expected), TIMEOUT_S, "all rows", every=1)
         found = collections.Counter(self.database.sql(f"SELECT * FROM {table}"))
         missing, surplus = expected - found, found - expected
-        print(f"{table}: {len(expected)} rows expected, {missing.total()} missing, {surplus.total()} wrong or repeated")
+        self.drill.gate(f"{table}: rows expected", len(expected), 1, "", is_exact=True, is_minimum=True)
         for label, rows in ("missing", missing), ("wrong or repeated", surplus):
-            for row in sorted(rows)[:5]:
-                print(f"  {label}: {row}")
-        return bool(expected) and found == expected
+            self.drill.gate(f"{table}: rows {label}", rows.total(), 0, "", n=len(expected), is_exact=True)
+            if rows:
+                self.drill.note(f"{table}, {label}: {sorted(rows)[:5]}")
 
     # ---- Faults ----
 
     def placements(self):
-        return self.api.get("pipeline-groups/disturbed").json["placements"]
+        return list(self.cluster.placements_of("disturbed").values())
 
     def settle(self):
-        """Waits until every shard has two copies on live workers."""
-        alive = {worker.id for worker in self.cluster.workers}
-
-        def is_settled():
-            for p in self.placements():
-                standby = p["standby"] or {}
-                holders = {p["worker_id"], standby.get("worker_id")}
-                if p["status"] != "Running" or not standby.get("in_sync") or not holders <= alive:
-                    raise ValueError(p)
-            return True
-
         self.cluster.wait_workers_ready(TIMEOUT_S)
-        wait_until(is_settled, TIMEOUT_S, "all shards to run with a standby", every=0.2)
+        self.cluster.wait_standbys("disturbed", TIMEOUT_S)
 
     def pick_owner(self):
         return self.cluster.worker(self.random.choice(self.placements())["worker_id"])
@@ -130,17 +130,17 @@ class Campaign(contextlib.ExitStack):
 
     def kill_worker(self):
         worker = self.pick_owner()
-        worker.kill()
+        self.kill(worker)
         self.cluster.workers.remove(worker)
         self.add_worker()
 
     def freeze_worker(self):
         """The worker thaws as a deposed owner that the servers have not disconnected."""
         worker = self.pick_owner()
-        worker.process.freeze()
+        self.freeze(worker)
         wait_until(lambda: all(p["worker_id"] != worker.id for p in self.placements()), TIMEOUT_S, every=0.2)
         time.sleep(self.random.random())
-        worker.process.thaw()
+        self.thaw(worker)
 
     def kill_server(self):
         def leader_if_current(client):
@@ -150,7 +150,8 @@ class Campaign(contextlib.ExitStack):
         leader = self.call(leader_if_current)
         server = self.random.choices(self.servers, [4 if s.name == leader else 1 for s in self.servers])[0]
         server.process.kill()
-        rows = self.count_rows("disturbed") + 2 * self.options.devices
+        self.drill.confirm_fault("server SIGKILL", not server.process.is_alive())
+        rows = self.count_rows("disturbed") + 2 * DEVICES
         wait_until(lambda: self.count_rows("disturbed") >= rows, TIMEOUT_S, "rows without the server", every=1)
         server.start()
         self.call(leader_if_current)
@@ -161,51 +162,31 @@ class Campaign(contextlib.ExitStack):
         if self.is_growing:
             self.add_worker()
             self.cluster.wait_workers_ready(TIMEOUT_S)
-            wait_until(lambda: self.api.post("rebalance").require_success(), TIMEOUT_S, "the rebalance")
+            self.drill.confirm_fault("rebalance", self.cluster.post("rebalance", None).status == 200)
         else:
             worker = self.pick_owner()
-            assert worker.process.terminate(TIMEOUT_S) == 0
+            self.drill.confirm_fault("SIGTERM", worker.process.terminate(TIMEOUT_S) == 0)
             self.cluster.workers.remove(worker)
 
-    def disturb(self):
-        options, started = self.options, time.monotonic()
-        faults = [self.kill_worker] * options.kills + [self.freeze_worker] * options.freezes
-        faults += [self.kill_server] * options.server_kills + [self.scale] * options.scalings
-        self.random.shuffle(faults)
-        for number, fault in enumerate(faults, 1):
-            time.sleep(self.random.random())
-            fault()
-            self.settle()
-            elapsed, workers = time.monotonic() - started, len(self.cluster.workers)
-            print(f"{elapsed:4.0f} s  {number}/{len(faults)} {fault.__name__}, {workers} workers", flush=True)
 
-    def run(self):
-        self.start()
-        self.deploy("disturbed")
-        self.settle()
-        producer = self.enter_context(concurrent.futures.ThreadPoolExecutor()).submit(self.produce)
-        try:
-            self.disturb()
-        finally:
-            self.should_stop.set()
-        producer.result()
-        self.deploy("replayed")
-        is_exact = self.compare("replayed") & self.compare("disturbed")
-        losses = [c for p in self.placements() for c in p["conditions"] if c["type"].endswith("_lost")]
-        print(f"{sum(map(len, self.windows.values()))} events, {len(fatal_errors)} crashes, reported losses: {losses}")
-        return is_exact and not losses and not fatal_errors
-
-
-def main():
-    parser = argparse.ArgumentParser(description=__doc__)
-    counts = {"kills": 100, "freezes": 30, "server-kills": 6, "scalings": 24, "devices": 200, "seed": 1}
-    for name, default in counts.items():
-        parser.add_argument(f"--{name}", type=int, default=default, help=f"default: {default}")
-    parser.add_argument("--relaxed", action="store_true", help="detect failures slowly, for an overloaded machine")
-    parser.add_argument("--keep", metavar="FOLDER", help="keep the logs in this new folder")
-    with Campaign(parser.parse_args()) as campaign:
-        return 0 if campaign.run() else 1
-
-
-if __name__ == "__main__":
-    sys.exit(main())
+def run(drill):
+    with ShardsRig(drill) as rig:
+        faults = [name for name, count in FAULTS.items() if name in (drill.only or FAULTS) for _ in range(count)]
+        assert faults, f"unknown faults {drill.only}; choose from {', '.join(FAULTS)}"
+        rig.random.shuffle(faults)
+        for _, name in zip(drill.repeat(), itertools.cycle(faults)):
+            time.sleep(rig.random.random())
+            getattr(rig, name)()
+            rig.settle()
+            drill.log(f"{name}, {len(rig.cluster.workers)} workers")
+        rig.should_stop.set()
+        rig.producer.result()
+        rig.deploy("replayed")
+        rig.compare("replayed")
+        rig.compare("disturbed")
+        losses = [c for p in rig.placements() for c in p["conditions"] if c["type"].endswith("_lost")]
+    drill.figure("inputs", sum(map(len, rig.windows.values())), "")
+    drill.gate("reported losses", len(losses), 0, "", is_exact=True)
+    drill.gate("broken invariants and sanitizer reports", len(fatal_errors), 0, "", is_exact=True)
+    if losses:
+        drill.note(str(losses))

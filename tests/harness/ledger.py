@@ -1,4 +1,6 @@
-"""Runs the load generator and reads its ledger, which records when each event was sent, acknowledged and received."""
+"""Runs bench/load.c and reads its ledger, which records when each event was sent, acknowledged and received.
+
+Use it for high rates and for time measurements. load.py is slower, but can send and inspect any payload."""
 import os
 import pathlib
 import struct
@@ -6,8 +8,8 @@ import subprocess
 import threading
 import time
 
-from tests.harness.cluster import binary
-from tests.harness.process import TIMEOUT_S_MIN, ROOT, Process, WaitTimeout, wait_until
+from .cluster import binary
+from .process import TIMEOUT_S_MIN, ROOT, Process, wait_until
 
 RECORD = struct.Struct("=QIHBB")
 RECEIVED, SENT, ACKED, SENT_AGAIN = range(4)
@@ -119,14 +121,14 @@ class Load(Process):
 
     def wait_after(self, topics, ns, timeout=60.0):
         """Wait until each topic has delivered an event sent at or after `ns`. Return topic -> arrival time in ns."""
-        deadline = time.monotonic() + timeout
-        while True:
+
+        def arrivals():
             firsts = {t: self.first_sent_after(t, ns) for t in topics}
-            if None not in firsts.values():
-                return firsts
-            if time.monotonic() > deadline:
-                raise WaitTimeout(f"no output within {timeout} s on {[t for t, f in firsts.items() if f is None]}")
-            self._pause.wait(0.004)
+            if None in firsts.values():
+                raise ValueError(f"no output on {[t for t, first in firsts.items() if first is None]}")
+            return [firsts]  # The list is true even without topics.
+
+        return wait_until(arrivals, timeout, "output on every topic", every=0.004)[0]
 
     def wait_arrival(self, topic, ns, timeout):
         """Wait for the first arrival on `topic` at or after `ns`, regardless of send time. Return the arrival time."""

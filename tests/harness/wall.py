@@ -2,13 +2,41 @@
 
 Each node runs under its own group id, which lets nftables match its packets. The rules count dropped packets, so that a
 drill can verify that a partition had an effect. Use this only in a private network namespace."""
+import os
+import subprocess
+import sys
 import time
 
-from tests.drills.sockets import connections
-from tests.harness import link
-from tests.harness.process import ROOT, Process
+from . import link
+from .process import ROOT, Process
+from .sockets import connections
 
 GROUP_FIRST = 20001
+INSIDE = "PERUN_DRILLS_INSIDE"  # This environment variable is non-empty inside the private namespaces.
+NO_NAMESPACES = "needs network namespaces (unshare --net), which are not permitted here"
+UNSHARE = ["unshare", "--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc", "--propagation", "private"]
+
+
+def has_namespaces():
+    return bool(os.environ.get(INSIDE))
+
+
+def enter_namespaces():
+    """Re-execute the script in private network, mount and PID namespaces, if permitted. Firewall rules and processes
+    then disappear when the run ends."""
+    if INSIDE in os.environ:
+        return
+    prefix = UNSHARE + ([] if os.geteuid() == 0 else ["--map-root-user"])
+    inner = ["sh", "-c", 'ip link set lo up && nft list ruleset >/dev/null && exec "$@"', "sh"]
+    is_possible = (
+        subprocess.run(
+            [*prefix, *inner, "true"], stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL, check=False
+        ).returncode
+        == 0
+    )
+    os.environ[INSIDE] = "yes" if is_possible else ""
+    if is_possible:
+        os.execvp(prefix[0], [*prefix, *inner, sys.executable, os.path.abspath(sys.argv[0]), *sys.argv[1:]])
 
 
 class Wall:
@@ -94,6 +122,3 @@ class Wall:
     def connections_of(node):
         """Return (local port, peer port) for the node's connections, including those that are opening or closing."""
         return connections(node.process.pid)
-
-    def close(self):
-        self.heal()
