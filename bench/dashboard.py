@@ -6,9 +6,9 @@ import time
 from bench.sizing import row
 from tests.harness.browser import Page
 from tests.harness.cluster import Cluster
+from tests.harness.filters import filter_program
 from tests.harness.load import Source
 from tests.harness.process import wait_until
-from tests.process.conftest import filter_program
 
 QUICK = 1000, 3, 1  # Numbers of pipelines, page loads and killed workers.
 SCREENS = ["pipelines", "events", "connectors", "cluster", "g/g", "p/g/p0", "p/g/p0/inputs", "graph", "deploy", ""]

@@ -28,13 +28,6 @@ def metric(node, prefix):
     )
 
 
-def deploy(cluster, source):
-    response = cluster.api().post(
-        "pipeline-groups?wait=9", {"name": "g", "pipelines": [{"name": "p", "source": source}]}
-    )
-    assert response.json["status"] == "running", response
-
-
 def written_bytes(node):
     """Returns the number of bytes that the process has written to files and sockets."""
     lines = pathlib.Path(f"/proc/{node.process.pid}/io").read_text(encoding="ascii").splitlines()
@@ -47,7 +40,7 @@ def cost_of_events(source, count, make_payload, worker_flags=()):
     written."""
     with Cluster(coordinators=1, workers=1, worker_flags=worker_flags) as cluster:
         cluster.add_mqtt_connector()
-        deploy(cluster, source)
+        cluster.deploy("g", {"p": source})
         worker = cluster.workers[0]
         events = Source(cluster.broker.port, ["in"])
 
@@ -98,11 +91,7 @@ def disk_of_changes(count):
         coordinator = cluster.coordinators[0]
         before = written_bytes(coordinator)
         for n in range(count):
-            response = cluster.api().post(
-                "pipeline-groups?wait=9",
-                {"name": f"d{n}", "pipelines": [{"name": "p", "source": program(f"in/{n}", f"out/{n}")}]},
-            )
-            assert response.json["status"] == "running", response
+            cluster.deploy(f"d{n}", {"p": program(f"in/{n}", f"out/{n}")})
             # A pipeline without any input would commit the condition no_input.
             first = Source(cluster.broker.port, [f"in/{n}"]).publish(1)
             first.wait_acked()

@@ -12,12 +12,12 @@ import pytest
 
 from scripted_coordinator import ScriptedCoordinator, assignment
 from tests.harness.broker import LOGINS, Bridge, kind, new_broker
+from tests.harness.certificates import create_ca
 from tests.harness.cluster import RELAXED_PINGS, binary
 from tests.harness.http import Api
 from tests.harness.load import Sink
 from tests.harness.process import ROOT, Process, free_port, on_small_disk, wait_until
-from tests.process.format_test import crc32c
-from tests.process.tls_test import create_ca
+from tests.upgrade.stopped_cluster import crc32c
 
 PROGRAM = """stream Fives = Reading.from(mq, topic: "in/#")
     .window(5)

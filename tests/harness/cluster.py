@@ -4,11 +4,11 @@ A backend decides where the nodes run: `Processes` in this file, or `Containers`
 import os
 import pathlib
 import shutil
-import ssl
 import tempfile
 
 from . import wall
 from .broker import LOGINS, START_TIMEOUT_S, Broker, kind, new_broker  # noqa: F401 (Broker is re-exported)
+from .certificates import client_context
 from .http import Api
 from .process import ROOT, Process, Skip, free_port, wait_until
 
@@ -180,10 +180,8 @@ class Cluster:
             raise Skip("the Compose file fixes the settings of the containers")
         self.backend = backend
         flags = [*RELAXED_PINGS] if relaxed_timeouts else []
-        self.tls = None
+        self.tls = client_context(certificates, certificates) if certificates else None
         if certificates:
-            self.tls = ssl.create_default_context(cafile=certificates / "ca.crt")
-            self.tls.load_cert_chain(certificates / "client.crt", certificates / "client.key")
             flags += [word for flag, file in TLS_FILES.items() for word in (flag, certificates / file)]
         self.folder = pathlib.Path(keep or tempfile.mkdtemp(prefix="perun-"))
         self.folder.mkdir(parents=True, exist_ok=True)
@@ -370,10 +368,12 @@ class Cluster:
         return self.add_connector(name, "mqtt", params, api)
 
     def deploy(self, group, pipelines, api=None, **settings):
-        """Creates a group and waits until it runs. `pipelines` maps each name to a program or to a dict of fields."""
+        """Creates a group, waits until it runs, and returns the response. `pipelines` maps each pipeline name to a
+        program or to a dict of fields."""
         specs = [{"name": name, **({"source": p} if isinstance(p, str) else p)} for name, p in pipelines.items()]
         response = self.post("pipeline-groups?wait=9", {"name": group, "pipelines": specs, **settings}, api)
         assert response.status in (200, 201) and response.json["status"] == "running", response
+        return response
 
     def placements(self, api=None, fields=("worker_id", "status")):
         """Returns a map from "group/pipeline" to a tuple of these fields, for all pipelines."""

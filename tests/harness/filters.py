@@ -54,7 +54,7 @@ class Traffic:
         return self.result
 
 
-def exact_events(cluster, pairs, count, qos):
+def exact_events(cluster, pairs, count, qos=1):
     """Publishes exactly `count` events in batches of 50, and returns the result of load.compare()."""
     traffic = Traffic(cluster, pairs, qos=qos)
     for begin in range(0, count, 50):

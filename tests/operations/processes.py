@@ -3,12 +3,12 @@ import contextlib
 import signal
 import time
 
+from tests.harness.certificates import create_ca
 from tests.harness.cluster import Cluster
 from tests.harness.process import fatal_errors
 from tests.operations.connectors import servers_of
 from tests.operations.servers import SERVERS, MqttServer
 from tests.operations.steps import NODES, WORKERS
-from tests.process.tls_test import create_ca
 
 
 class ProcessCluster(contextlib.ExitStack):

@@ -8,10 +8,10 @@ import subprocess
 import threading
 
 from tests.harness.cluster import STABLE_LEADER, Cluster, binary
+from tests.harness.filters import deploy_filters, filter_program
 from tests.harness.http import Api
 from tests.harness.load import Sink, Source
 from tests.harness.process import ROOT, Process, free_port, wait_until
-from tests.process.conftest import deploy_filters, filter_program
 
 SECRET, PASSPHRASE = "s3cr3t-of-mq", "correct horse battery stäple"
 HTTP = {"connector_type": "http", "params": {"url": "http://h/"}}

@@ -10,10 +10,9 @@ import pytest
 
 from tests.harness.broker import Bridge
 from tests.harness.cluster import STABLE_LEADER, Cluster
+from tests.harness.filters import INFLIGHT, exact_events, filter_program
 from tests.harness.load import Sink, Source, compare, new_client
 from tests.harness.process import wait_until
-from tests.process.cluster_test import INFLIGHT
-from tests.process.conftest import filter_program
 
 FAST_HEARTBEAT = ["--heartbeat-interval", "1"]
 
@@ -28,14 +27,7 @@ def health(cluster):
 
 
 def assert_all_delivered(cluster, count=200):
-    sink = Sink(cluster.broker.port, ["out/0"])
-    source = Source(cluster.broker.port, ["in/0"]).publish(count)
-    source.wait_acked()
-    sink.wait_distinct(count // 2)
-    sink.wait_quiet()
-    result = compare(source, sink, {"in/0": "out/0"})
-    source.close()
-    sink.close()
+    result = exact_events(cluster, {"in/0": "out/0"}, count)
     assert (result["lost"], result["duplicates"], result["received"]) == ([], [], count // 2)
 
 
@@ -343,14 +335,7 @@ def test_output_rejected_by_the_broker_is_logged_and_counted(tmp_path):
             config.write(f"acl_file {tmp_path}/acl\n")
         with cluster:
             cluster.add_mqtt_connector(client=client)
-            spec = {
-                "name": "g",
-                "pipelines": [
-                    {"name": "p", "source": filter_program("in/0", "kept/out")},
-                    {"name": "q", "source": filter_program("in/0", "out/0")},
-                ],
-            }
-            assert cluster.api().post("pipeline-groups", spec).json["status"] == "running"
+            cluster.deploy("g", {"p": filter_program("in/0", "kept/out"), "q": filter_program("in/0", "out/0")})
             assert_all_delivered(cluster)
             worker = cluster.workers[0]
             worker.process.wait_line(
@@ -385,12 +370,7 @@ def test_input_overflow_does_not_block_output_acks(qos):
     ) as cluster:
         cluster.add_mqtt_connector(inflight="1000", window="2", response_timeout_ms="60000")
         source = f'stream S = E.from(mq, topic: "in", qos: {qos}).emit(n: 1).to(mq, topic: "out", qos: 1)'
-        assert (
-            cluster.api()
-            .post("pipeline-groups", {"name": "g", "pipelines": [{"name": "p", "source": source}]})
-            .json["status"]
-            == "running"
-        )
+        cluster.deploy("g", {"p": source})
         worker, arrived, device = cluster.workers[0], [], new_client("device")
         device.on_message = lambda *_: arrived.append(1)
         device.connect(cluster.broker.host, cluster.broker.port)
@@ -471,12 +451,7 @@ def test_injected_events_produce_the_same_outputs_as_mqtt_events():
     with Cluster(coordinators=1, workers=1, coordinator_flags=FAST_HEARTBEAT) as cluster:
         cluster.add_mqtt_connector()
         program = 'stream S = E.from(mq, topic: "in").emit(half: x * 0.5, sum: x + 1, kind: type_of(x), big: big + 1, d: d).to(mq, topic: "out")\n'
-        assert (
-            cluster.api()
-            .post("pipeline-groups", {"name": "g", "pipelines": [{"name": "p", "source": program}]})
-            .json["status"]
-            == "running"
-        )
+        cluster.deploy("g", {"p": program})
         outputs = []
         sink = Sink(cluster.broker.port, ["out"])
         sink.client.message_callback_add(
@@ -513,14 +488,8 @@ def test_injected_events_produce_the_same_outputs_as_mqtt_events():
 def test_undecodable_inputs_become_dead_letters_and_the_pipeline_continues():
     with Cluster(coordinators=1, workers=1, coordinator_flags=FAST_HEARTBEAT) as cluster:
         cluster.add_mqtt_connector(dead_letter_topic="dead/default")
-        spec = {"name": "g", "pipelines": [{"name": "p", "source": filter_program("in/0", "out/0")}]}
-        assert cluster.api().post("pipeline-groups", spec).json["status"] == "running"
-        routed = {
-            "name": "h",
-            "dead_letter": {"connector": "mq", "topic": "dead/h"},
-            "pipelines": [{"name": "q", "source": filter_program("in/1", "out/1")}],
-        }
-        assert cluster.api().post("pipeline-groups", routed).json["status"] == "running"
+        cluster.deploy("g", {"p": filter_program("in/0", "out/0")})
+        cluster.deploy("h", {"q": filter_program("in/1", "out/1")}, dead_letter={"connector": "mq", "topic": "dead/h"})
         letters = []
         sink = Sink(cluster.broker.port, ["dead/#"])  # The constructor waits for the SUBACK.
         sink.client.message_callback_add(
@@ -588,12 +557,7 @@ def test_inputs_redelivered_after_a_disconnect_count_once():
     bridge = Bridge(cluster.broker.port).open()
     with cluster:
         cluster.add_mqtt_connector(port=str(bridge.port))
-        assert (
-            cluster.api()
-            .post("pipeline-groups", {"name": "g", "pipelines": [{"name": "p", "source": STATEFUL_PROGRAM}]})
-            .json["status"]
-            == "running"
-        )
+        cluster.deploy("g", {"p": STATEFUL_PROGRAM})
         sink, source = Sink(cluster.broker.port, ["out/count", "out/first"]), Source(
             cluster.broker.port, ["in/0"]
         ).start(2000)

@@ -2,7 +2,6 @@
 import fcntl
 import json
 import os
-import pathlib
 import pty
 import re
 import socket
@@ -11,20 +10,11 @@ import subprocess
 import termios
 import threading
 
+from tests.harness.cli import perun
 from tests.harness.cluster import Cluster, binary
+from tests.harness.filters import deploy_filters, filter_program
 from tests.harness.load import Source
-from tests.harness.process import Process, free_port, wait_until
-from tests.process.conftest import deploy_filters, filter_program
-
-
-def perun(cluster, *argv, stdin=None):
-    env = {
-        "PERUN_SERVER": ",".join(cluster.peer_urls) if cluster else f"http://127.0.0.1:{free_port()}",
-        "PATH": "/usr/bin:/bin",
-        "PERUN_TIMEOUT": "60",
-        "PERUN_WAIT": "30",
-    }
-    return subprocess.run([binary(), *argv], env=env, input=stdin, capture_output=True, text=True, timeout=60)
+from tests.harness.process import ROOT, Process, free_port, wait_until
 
 
 def write_specs(tmp_path, cluster):
@@ -89,7 +79,7 @@ def test_apply_get_describe_migrate_drain_delete(cluster, tmp_path):
 
 def test_documented_commands_produce_the_documented_output(single, tmp_path):
     """Runs the commands in order in one directory, as a reader would. Only the broker port is changed."""
-    docs = pathlib.Path(__file__).resolve().parents[2] / "docs"
+    docs = ROOT / "docs"
     pages = ["getting-started/first-rule.md", "how-to/test-rules.md", "how-to/deploy-rules.md"]
     guide = "".join((docs / page).read_text() for page in pages)
     blocks = re.findall(r"^```(\w+)\n(.*?)^```$", guide, re.M | re.S)
@@ -598,7 +588,7 @@ def test_the_next_server_is_tried_when_one_is_down(cluster):
 
 def test_the_manual_page_has_every_flag_of_every_command():
     page = subprocess.run(
-        [pathlib.Path(__file__).resolve().parents[2] / "deploy/manual", binary()],
+        [ROOT / "deploy/manual", binary()],
         capture_output=True,
         text=True,
         check=True,

@@ -6,8 +6,8 @@ import subprocess
 import pytest
 
 from tests.harness.cluster import Broker, Cluster, binary
+from tests.harness.filters import deploy_filters, filter_program
 from tests.harness.process import TIMEOUT_S_MIN, wait_until
-from tests.process.conftest import deploy_filters, filter_program
 
 LOG_READS = ["--log-level", "debug"]
 

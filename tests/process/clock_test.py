@@ -11,8 +11,7 @@ from tests.harness.cluster import Cluster
 from tests.harness.load import new_client
 from tests.harness.preload import rewindable_clock
 from tests.harness.process import wait_until
-from tests.process.standby_test import wait_in_sync
-from tests.process.state_test import placement_of, wait_moved
+from tests.harness.stateful import placement_of, wait_in_sync, wait_moved
 
 ECHO = """stream In = R.from(mq, topic: "in"%s)
 stream Echo = In.emit(n, at: to_int(now())).to(mq, topic: "out/echo", qos: 1)
@@ -61,9 +60,7 @@ def running(source, client="native", workers=1, env=None):
     with Cluster(coordinators=1, workers=workers, env=env) as cluster:
         cluster.add_mqtt_connector(client=client)
         cluster.add_mqtt_connector("other", client=client, keepalive="33")
-        group = {"name": "g", "pipelines": [{"name": "p", "source": source}]}
-        response = cluster.api().post("pipeline-groups?wait=9", group)
-        assert response.status == 201 and response.json["status"] == "running", response
+        cluster.deploy("g", {"p": source})
         if workers > 1:
             wait_in_sync(cluster)
         with contextlib.closing(Device(cluster.broker)) as device:

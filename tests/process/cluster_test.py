@@ -5,36 +5,9 @@ import subprocess
 import time
 
 from tests.harness.cluster import Cluster
-from tests.harness.load import Sink, Source, compare
+from tests.harness.filters import INFLIGHT, assert_exact, deploy_filters, drive, filter_program
+from tests.harness.load import Sink, Source
 from tests.harness.process import ROOT, wait_until
-from tests.process.conftest import deploy_filters, filter_program
-
-INFLIGHT = 40  # Maximum number of unacknowledged inputs per pipeline, which bounds the duplicates after a kill.
-
-
-def drive(cluster, pairs, events, during=None, rate=1000):
-    """Publishes numbered events at `rate` per second and returns the result of compare(). Calls during() after half of
-    `events`, while publishing continues. The other half is published after during() returns."""
-    sink = Sink(cluster.broker.port, list(pairs.values()))
-    source = Source(cluster.broker.port, list(pairs))
-    source.start(rate)
-    wait_until(lambda: source.sent >= events // 2, 60, "half of the events")
-    if during:
-        during(sink)
-    last = source.sent + events // 2
-    wait_until(lambda: source.sent >= last, 60, "all events")
-    source.close()
-    sink.wait_distinct(sum(len(source.expected(t)) for t in pairs))
-    sink.wait_quiet()
-    sink.close()
-    return compare(source, sink, pairs)
-
-
-def assert_exact(result):
-    assert result["lost"] == [] and result["duplicates"] == [] and result["unexpected"] == [], {
-        k: v if isinstance(v, int) else v[:20] for k, v in result.items()
-    }
-    assert result["received"] == result["expected"]
 
 
 def test_each_matching_event_is_delivered_once_without_failures(cluster):
@@ -63,7 +36,7 @@ def test_worker_failover_loses_nothing_and_duplicates_only_inflight_inputs(clust
 
     def kill(_):
         victim.kill()
-        wait_until(lambda: cluster.worker_states()[victim.id] == "unhealthy", 10, "the worker to be unhealthy")
+        cluster.wait_status(victim, "unhealthy")
         assert all(where != victim.id and status == "Running" for where, status in cluster.placements().values())
 
     result = drive(cluster, pairs, 2000, kill)
@@ -166,7 +139,7 @@ def test_frozen_worker_is_detected_by_the_ping_timeout(cluster):
     wait_until(lambda: cluster.placements()["filters/p0"][0] not in (victim.id, ""), 14, "the pipeline to fail over")
     assert cluster.api().get(f"workers/{victim.id}").json["status_reason"] == "pong_timeout"
     victim.process.signal(signal.SIGCONT)
-    wait_until(lambda: cluster.worker_states()[victim.id] == "ready", 10, "the thawed worker to be ready")
+    cluster.wait_status(victim, "ready")
     wait_until(
         lambda: victim.api.get("/api/v1/pipelines").json["pipelines"] == [],
         10,
@@ -258,7 +231,7 @@ def test_worker_shuts_down_gracefully_with_status_0(cluster):
     deploy_filters(cluster)
     worker = cluster.workers[0]
     assert worker.process.terminate() == 0
-    wait_until(lambda: cluster.worker_states()[worker.id] == "unhealthy", 10, "the worker to be unhealthy")
+    cluster.wait_status(worker, "unhealthy")
     assert all(where != worker.id and status == "Running" for where, status in cluster.placements().values())
 
 
@@ -294,13 +267,7 @@ def test_compose_load_generator_counts_its_events():
 
 
 def gossip_count(coordinator):
-    """Returns the number of gossip requests that the coordinator has received."""
-    lines = coordinator.api.get("/metrics").body.decode().splitlines()
-    return sum(
-        float(line.split()[-1])
-        for line in lines
-        if line.startswith("perun_http_requests_total") and 'route="/internal/v1/gossip"' in line
-    )
+    return coordinator.metric("perun_http_requests_total", route="/internal/v1/gossip")
 
 
 def test_worker_reports_do_not_trigger_gossip(cluster):
@@ -308,8 +275,7 @@ def test_worker_reports_do_not_trigger_gossip(cluster):
     cluster.add_mqtt_connector()
     started, before = time.monotonic(), [gossip_count(c) for c in cluster.coordinators]
     for n in range(30):
-        spec = {"name": f"g{n}", "pipelines": [{"name": "p", "source": filter_program(f"in/{n}", f"out/{n}")}]}
-        assert cluster.api().post("pipeline-groups?wait=9", spec).json["status"] == "running"
+        cluster.deploy(f"g{n}", {"p": filter_program(f"in/{n}", f"out/{n}")})
     received = [gossip_count(c) - b for c, b in zip(cluster.coordinators, before)]
     recent_joins = len(cluster.workers)  # Allow for gossip about workers that connected just before the test.
     assert max(received) <= 2 * (time.monotonic() - started + 1) + recent_joins, received

@@ -13,12 +13,12 @@ import urllib.request
 import pytest
 
 from tests.api.scripted_worker import ScriptedWorker
+from tests.harness import stateful
 from tests.harness.browser import Page
 from tests.harness.cluster import Cluster
+from tests.harness.filters import deploy_filters, filter_program
 from tests.harness.load import Source
 from tests.harness.process import ROOT, wait_until
-from tests.process import standby_test, state_test
-from tests.process.conftest import deploy_filters, filter_program
 
 # JavaScript that returns, for each pipeline tile, its text and whether its worker is lost.
 TILES = "[...document.querySelectorAll('.tile')].map(t => { const card = t.closest('.worker'); return [t.textContent, card.classList.contains('gone')]; })"
@@ -61,9 +61,9 @@ def test_overview_shows_a_worker_failover(cluster, page):
 def test_outage_of_a_frozen_worker_counts_from_its_last_message(page):
     """The standby takes over before the worker is declared lost. Both events belong to one failover."""
     with Cluster(coordinators=1, workers=2, coordinator_flags=["--ping-misses", "25"]) as cluster:
-        state_test.deploy(cluster)
-        standby_test.wait_in_sync(cluster)
-        victim = cluster.worker(state_test.placement_of(cluster)[0])
+        stateful.deploy(cluster)
+        stateful.wait_in_sync(cluster)
+        victim = cluster.worker(stateful.placement_of(cluster)[0])
         victim.process.freeze()
         kinds = ("worker_silent", "migration_completed", "worker_lost")
         silence, move, _ = (cluster.wait_events(kind)[0] for kind in kinds)
@@ -142,12 +142,7 @@ def test_lost_broker_session_is_shown_everywhere_until_it_is_acknowledged(single
 def test_repeated_inputs_are_counted_as_duplicates(single, page):
     single.add_mqtt_connector()
     numbered = filter_program("in/0", "out/0").replace('"in/0"', '"in/0", sequence: "seq"')
-    assert (
-        single.api()
-        .post("pipeline-groups?wait=9", {"name": "g", "pipelines": [{"name": "p", "source": numbered}]})
-        .json["status"]
-        == "running"
-    )
+    single.deploy("g", {"p": numbered})
     page.open(f"{single.coordinators[0].url}/ui")
     source = Source(single.broker.port, [])
     for seq in 5, 6, 6, 7, 5, 8:

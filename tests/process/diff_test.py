@@ -6,12 +6,13 @@ import subprocess
 
 import pytest
 
+from tests.harness import stateful
+from tests.harness.cli import perun
 from tests.harness.cluster import Cluster, binary
+from tests.harness.filters import filter_program
 from tests.harness.load import Source
 from tests.harness.process import wait_until
-from tests.process import state_test
-from tests.process.cli_test import perun, write_specs
-from tests.process.conftest import filter_program
+from tests.process.cli_test import write_specs
 
 
 def change(spec, **changed):
@@ -404,8 +405,8 @@ def test_connector_update_keeps_state_and_a_viewer_gets_a_partial_diff(tmp_path)
     with Cluster(
         coordinators=1, workers=1, key="boss", coordinator_flags=["--api-keys", str(tmp_path / "keys")]
     ) as cluster:
-        state_test.deploy(cluster)
-        results, source = state_test.Results(cluster.broker.port), Source(cluster.broker.port, ["in/0"]).publish(7)
+        stateful.deploy(cluster)
+        results, source = stateful.Results(cluster.broker.port), Source(cluster.broker.port, ["in/0"]).publish(7)
         assert results.wait_distinct(1)
         connector, path = cluster.api().get("connectors/mq").json, tmp_path / "x.json"
         connector["params"]["keepalive"] = "30"
@@ -420,6 +421,4 @@ def test_connector_update_keeps_state_and_a_viewer_gets_a_partial_diff(tmp_path)
             in perun(cluster, "diff", "-f", path, "--api-key", "boss").stdout
         )
         assert perun(cluster, "apply", "-f", path, "--api-key", "boss").returncode == 0
-        assert (
-            state_test.finish(source.publish(13), results) == results.results and cluster.events_of("state_lost") == []
-        )
+        assert stateful.finish(source.publish(13), results) == results.results and cluster.events_of("state_lost") == []

@@ -9,10 +9,11 @@ import urllib.request
 
 import pytest
 
+from tests.harness.certificates import client_context, sign
 from tests.harness.cluster import RELAXED_PINGS, Cluster, binary
 from tests.harness.load import Source
 from tests.harness.process import ROOT, Process, free_port, wait_until
-from tests.process.tls_test import client_context, folder, sign  # noqa: F401 (folder is a fixture)
+from tests.process.tls_test import folder  # noqa: F401 (folder is a fixture)
 
 PAGES = [
     ROOT / "README.md",
@@ -470,12 +471,7 @@ def test_trace_and_why_examples_match_output(single, tmp_path):
         1
     ]
     single.add_mqtt_connector(name="plant")
-    assert (
-        single.api()
-        .post("pipeline-groups", {"name": "ovens", "pipelines": [{"name": "hot", "source": program}]})
-        .json["status"]
-        == "running"
-    )
+    single.deploy("ovens", {"hot": program})
     _, message, command, expected = why.splitlines()
     (tmp_path / "message.evt").write_text(message + "\n")
     env = {**os.environ, "PERUN_SERVER": single.peer_urls[0]}

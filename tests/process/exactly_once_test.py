@@ -14,7 +14,7 @@ import pytest
 from tests.harness.cluster import Broker, Cluster, binary
 from tests.harness.load import Sink, Source
 from tests.harness.process import Process
-from tests.process.state_test import placement_of
+from tests.harness.stateful import placement_of
 
 DEATHS = int(os.environ.get("DEATHS", "12"))
 SEED = os.environ.get("SEED", "1")

@@ -1,11 +1,11 @@
 """Deploys the rules in examples/ to a real cluster."""
-import pathlib
 import shutil
 import subprocess
 
-from tests.process.cli_test import perun
+from tests.harness.cli import perun
+from tests.harness.process import ROOT
 
-EXAMPLES = pathlib.Path(__file__).resolve().parents[2] / "examples"
+EXAMPLES = ROOT / "examples"
 
 
 def test_all_examples_deploy_without_warnings_and_command_a_device(single, tmp_path):

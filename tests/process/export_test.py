@@ -6,9 +6,9 @@ import subprocess
 import pytest
 import yaml
 
+from tests.harness.cli import perun
 from tests.harness.cluster import Cluster
 from tests.harness.process import ROOT
-from tests.process.cli_test import perun
 from tests.process.pause_test import run
 
 RULE = "stream Hot = Reading.where(t > 80)\n"

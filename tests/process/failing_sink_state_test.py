@@ -5,10 +5,9 @@ from tests.harness.broker import Broker
 from tests.harness.cluster import Cluster
 from tests.harness.load import Source
 from tests.harness.process import free_port, wait_until
+from tests.harness.stateful import Results, pair, placement_field, placement_of, wait_in_sync
 from tests.process.http_sink_test import Server
-from tests.process.standby_test import wait_in_sync
-from tests.process.state_copies_test import PROGRAM, Sum, pair, update
-from tests.process.state_test import Results, placement_field, placement_of
+from tests.process.state_copies_test import PROGRAM, Sum, update
 
 TWO_SINKS = PROGRAM.strip() + ".to(hook)"
 DISKLESS = ["--state-dir", "off"]

@@ -3,7 +3,7 @@ import json
 
 import pytest
 
-from tests.process.cli_test import perun
+from tests.harness.cli import perun
 
 CONNECTORS = """
 connector mq = mqtt(host: "a")

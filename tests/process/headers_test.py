@@ -4,13 +4,12 @@ import subprocess
 
 import pytest
 
+from tests.harness.cli import perun
 from tests.harness.cluster import Cluster
 from tests.harness.load import Sink
 from tests.harness.process import wait_until
-from tests.process.cli_test import perun
+from tests.harness.stateful import placement_of, wait_in_sync, wait_moved, with_state_dirs
 from tests.process.examples_test import EXAMPLES
-from tests.process.standby_test import wait_in_sync, with_state_dirs
-from tests.process.state_test import placement_of, wait_moved
 from tests.process.trace_test import Tracing
 
 
@@ -44,22 +43,14 @@ def publish(cluster, topic, *headers, payload="{}", retain=False):
     subprocess.run(argv, check=True, timeout=60)
 
 
-def deploy(cluster, name, program):
-    response = cluster.api().post(
-        "pipeline-groups?wait=9", {"name": name, "pipelines": [{"name": "p", "source": program}]}
-    )
-    assert response.json["status"] == "running", response
-
-
 @pytest.mark.parametrize("client", ["native", "paho"])
 def test_rules_and_trace_read_headers_and_the_retain_flag(plant, client):
     plant.add_mqtt_connector(client, client=client)
     outputs = Outputs(plant, "out")
     publish(plant, client, ("a", "1"), ('"é', "\\"), ("a", "2"), ("empty", ""), retain=True)
     sink = f'to({client}, topic: "out", payload: [header("a"), headers(), is_retained()])'
-    deploy(
-        plant, client, f'stream S = E.from({client}, topic: "{client}").where(header("a") != "skip" or v == 1).{sink}'
-    )
+    source = f'stream S = E.from({client}, topic: "{client}").where(header("a") != "skip" or v == 1).{sink}'
+    plant.deploy(client, {"p": source})
     publish(plant, client, payload='{"v":1}', retain=True)
     assert outputs.wait(2) == [["2", {"a": "2", '"é': "\\", "empty": ""}, True], [None, {}, False]]
     with Tracing(plant, f"{client}/p") as trace:
@@ -86,7 +77,7 @@ def test_standby_and_journal_keep_the_metadata_of_buffered_events_and_table_rows
 stream In = E.from(plant, topic: "in").to(plant, topic: "seen", qos: 2)
 stream Out = In.window(4).lookup(Rows, header("id"))
     .to(plant, topic: "buffered", qos: 2, payload: [header("n"), Rows.site, is_retained()])"""
-    deploy(plant, "g", program)
+    plant.deploy("g", {"p": program})
     wait_in_sync(plant)
     publish(plant, "in", ("id", "a"), ("n", "1"))
     seen.wait(2)

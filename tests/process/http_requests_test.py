@@ -10,11 +10,11 @@ import urllib.parse
 
 import pytest
 
+from tests.harness.certificates import create_ca
 from tests.harness.cluster import Cluster
 from tests.harness.process import wait_until
 from tests.harness.sink_scene import SinkScene
 from tests.harness.webhook import Webhook
-from tests.process.tls_test import create_ca
 
 COUNTER = ".emit(seq, n: (prev(n) ?? 0) + 1)"
 

@@ -6,12 +6,12 @@ import pytest
 import yaml
 
 from tests.harness.broker import Bridge
+from tests.harness.cli import perun
 from tests.harness.cluster import Cluster
 from tests.harness.influxdb import InfluxDB
 from tests.harness.process import ROOT, wait_until
 from tests.harness.sink_scene import SinkScene
 from tests.harness.webhook import Webhook
-from tests.process.cli_test import perun
 
 NS = 1_700_000_000_000_000_000
 PASSWORD = "influx-password"

@@ -11,10 +11,10 @@ import threading
 import pytest
 
 from tests.harness.broker import Broker
+from tests.harness.cli import perun
 from tests.harness.cluster import Cluster, binary
 from tests.harness.load import new_client
 from tests.harness.process import TIMEOUT_S_MIN, free_port, wait_until
-from tests.process.cli_test import perun
 
 SOURCE = 'stream In = E.from(mq, topic: "in")\n'
 

@@ -6,9 +6,9 @@ import subprocess
 import pytest
 
 from tests.harness.cluster import Broker, Cluster
+from tests.harness.filters import filter_program
 from tests.harness.http import Api
 from tests.harness.process import free_port
-from tests.process.conftest import filter_program
 
 
 def has_ipv6():
@@ -55,7 +55,4 @@ def test_coordinators_a_worker_and_a_broker_on_ipv6():
         assert shown["params"]["url"] == f"mqtt://us%40er:***@[::1]:{port}/"
         # The mask "***" keeps the stored password.
         assert cluster.api().put("connectors/mq", shown).json["rolled_pipelines"] == []
-        response = cluster.api().post(
-            "pipeline-groups?wait=9", {"name": "g", "pipelines": [{"name": "p", "source": filter_program("in", "out")}]}
-        )
-        assert response.json["status"] == "running", response
+        cluster.deploy("g", {"p": filter_program("in", "out")})

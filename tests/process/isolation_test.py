@@ -10,8 +10,7 @@ from tests.harness.cluster import Cluster, Worker
 from tests.harness.load import new_client
 from tests.harness.preload import faulty_sin, slow_snapshot
 from tests.harness.process import wait_until
-from tests.process.standby_test import wait_in_sync, with_state_dirs
-from tests.process.state_test import Results
+from tests.harness.stateful import Results, wait_in_sync, with_state_dirs
 
 RELAY = 'stream S = E.from(mq, topic: "relay").to(mq, topic: "out/long")'
 FIB = "fn fib(n): if n < 2 then n else fib(n - 1) + fib(n - 2)\n"
@@ -26,8 +25,7 @@ def program(operators):
 
 def deploy(cluster, **sources):
     cluster.add_mqtt_connector()
-    spec = {"name": "g", "pipelines": [{"name": name, "source": source} for name, source in sources.items()]}
-    assert cluster.api().post("pipeline-groups?wait=9", spec).json["status"] == "running"
+    cluster.deploy("g", sources)
     return Results(cluster.broker.port, qos=2)
 
 

@@ -242,8 +242,8 @@ def matches(selector, pod):
     return selector.items() <= pod.labels.items()
 
 
-class Cluster:
-    """Simulates a cluster from rendered manifests. Resolves names through the Services and checks connections against
+class Namespace:
+    """Simulates a Kubernetes namespace from rendered manifests. Resolves names through the Services and checks connections against
     the NetworkPolicies."""
 
     def __init__(self, found, folder):
@@ -327,7 +327,7 @@ def make(tmp_path):
     clusters = []
 
     def cluster(found):
-        clusters.append(Cluster(found, tmp_path))
+        clusters.append(Namespace(found, tmp_path))
         return clusters[-1]
 
     yield cluster

@@ -4,9 +4,9 @@ import os
 import time
 
 from tests.harness.cluster import Cluster
+from tests.harness.filters import deploy_filters
 from tests.harness.load import Sink, Source, compare
 from tests.harness.process import wait_until
-from tests.process.conftest import deploy_filters
 
 MOVES = int(os.environ.get("PERUN_MOVES", "3"))
 RATE = 1000

@@ -9,9 +9,8 @@ from tests.harness.broker import PACKAGES
 from tests.harness.cluster import Cluster
 from tests.harness.load import Sink, Source, compare
 from tests.harness.process import Process, free_port, wait_until
+from tests.harness.stateful import PROGRAM, Results, deduplicated, expected, standby, wait_in_sync
 from tests.process.doctor_test import wait_for
-from tests.process.standby_test import standby, wait_in_sync
-from tests.process.state_test import PROGRAM, Results, expected, deduplicated
 
 KILLS = int(os.environ.get("PERUN_KILLS", "3"))
 # Events published before each kill. The burst is small because ejabberd delivers one message at a time and discards a
@@ -92,8 +91,7 @@ def test_late_redelivery_by_nats_server_is_reported(tmp_path):
         nats.wait_line("Server is ready")
         with Cluster(coordinators=1, workers=2) as cluster:
             cluster.add_mqtt_connector(port=str(port))
-            spec = {"name": "g", "pipelines": [{"name": "state", "source": PROGRAM}]}
-            assert cluster.api().post("pipeline-groups?wait=9", spec).json["status"] == "running"
+            cluster.deploy("g", {"state": PROGRAM})
             source = Source(port, ["in/0"]).publish(5)
             wait_in_sync(cluster, "state")
             victim = cluster.worker(cluster.placements()["g/state"][0])

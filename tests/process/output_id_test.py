@@ -7,9 +7,8 @@ import pytest
 from tests.harness.cluster import Cluster
 from tests.harness.load import Source, new_client
 from tests.harness.process import wait_until
+from tests.harness.stateful import placement_of, wait_in_sync
 from tests.process.http_sink_test import Server, deploy
-from tests.process.standby_test import wait_in_sync
-from tests.process.state_test import placement_of
 
 COUNTER = 'stream C = SensorReading.from(mq, topic: "in/0").emit(seq, n: (prev(n) ?? 0) + 1)'
 

@@ -4,12 +4,11 @@ import time
 
 import pytest
 
+from tests.harness.cli import perun
 from tests.harness.cluster import Cluster
 from tests.harness.load import Sink, Source
 from tests.harness.process import free_port, wait_until
-from tests.process.cli_test import perun
-from tests.process.standby_test import wait_in_sync, with_state_dirs
-from tests.process.state_test import Results, placement_of
+from tests.harness.stateful import Results, placement_of, wait_in_sync, with_state_dirs
 
 INPUT = 'stream In = SensorReading.from(mq, topic: "in/0")\n'
 SUMS = INPUT + 'stream Sums = In.emit(seq, sum: (prev(sum) ?? 0) + seq).to(mq, topic: "out/fives", qos: 2)\n'

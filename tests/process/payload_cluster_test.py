@@ -7,11 +7,11 @@ from concurrent.futures import ThreadPoolExecutor, wait
 
 import pytest
 
+from tests.harness.cli import perun
 from tests.harness.cluster import Cluster
 from tests.harness.load import new_client
 from tests.harness.payloads import descriptor_set, protobuf, sparkplug
 from tests.harness.process import wait_until
-from tests.process.cli_test import perun
 from tests.process.payload_formats_test import INT16, TEMPLATE, birth, data, schema
 from tests.process.trace_test import Tracing
 

@@ -12,8 +12,8 @@ import cbor2
 import msgpack
 import pytest
 
+from tests.harness.cli import perun
 from tests.harness.payloads import descriptor_set, message_type, protobuf, sparkplug
-from tests.process.cli_test import perun
 
 INT8, INT16, INT32, INT64, UINT32, UINT64, FLOAT, DOUBLE, BOOLEAN, STRING, TABLE, TEMPLATE = (
     1,

@@ -11,12 +11,12 @@ import pytest
 
 from tests.drills.scenarios.m01_state_survives import RELAXED_PINGS
 from tests.harness.broker import Bridge
+from tests.harness.cli import perun
 from tests.harness.cluster import Cluster
 from tests.harness.load import Source
 from tests.harness.postgres import PASSWORD, Postgres
 from tests.harness.process import ROOT, wait_until
 from tests.harness.sink_scene import SinkScene
-from tests.process.cli_test import perun
 
 KEY = "postgres-test-key-0123456789"
 SYNC = b"S\0\0\0\4"

@@ -4,9 +4,9 @@ import re
 import pytest
 
 from tests.harness.cluster import Cluster
+from tests.harness.filters import filter_program
 from tests.harness.load import Sink, Source, compare
 from tests.harness.process import wait_until
-from tests.process.conftest import filter_program
 
 ROUND = 200  # Events per round. Half of them pass the filter.
 

@@ -10,9 +10,8 @@ from tests.harness.broker import Bridge
 from tests.harness.cluster import Cluster
 from tests.harness.load import Source
 from tests.harness.process import wait_until
-from tests.process.headers_test import Outputs, deploy
-from tests.process.standby_test import wait_in_sync
-from tests.process.state_test import cut_power, placement_of, wait_moved
+from tests.harness.stateful import cut_power, placement_of, wait_in_sync, wait_moved
+from tests.process.headers_test import Outputs
 
 KILLS = int(os.environ.get("PERUN_KILLS", "3"))
 BATCH = 400
@@ -42,7 +41,7 @@ def test_results_are_exact_when_the_primary_dies_with_a_wide_window_in_flight():
     with Cluster(coordinators=1, workers=2) as cluster:
         bridge = Bridge(cluster.broker.port).open()
         cluster.add_mqtt_connector(port=str(bridge.port), response_timeout_ms="60000")
-        deploy(cluster, "g", PROGRAM)
+        cluster.deploy("g", {"p": PROGRAM})
         outputs, device, expected = Outputs(cluster, "exact"), Source(cluster.broker.port, ["in"]), []
         for at in range(KILLS):
             wait_in_sync(cluster)
@@ -78,7 +77,7 @@ def test_new_outputs_do_not_collide_with_unreleased_ones_after_a_loss_of_state(
         cluster.add_mqtt_connector()
         cluster.add_mqtt_connector("far", port=str(bridge.port), response_timeout_ms="60000")
         program = 'stream S = E.from(mq, topic: "in", qos: 0).emit(seq, last: prev(seq))'
-        deploy(cluster, "g", program + '.to(far, topic: "exact", qos: 2, payload: seq)')
+        cluster.deploy("g", {"p": program + '.to(far, topic: "exact", qos: 2, payload: seq)'})
         outputs, device = Outputs(cluster, "exact"), Source(cluster.broker.port, ["in"])
 
         def send(first, count):

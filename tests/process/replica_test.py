@@ -2,18 +2,16 @@
 import json
 
 from tests.harness.cluster import Cluster
+from tests.harness.filters import exact_events, filter_program
 from tests.harness.load import Sink, Source, compare
 from tests.harness.process import wait_until
-from tests.process.conftest import filter_program
 
 WINDOW = 20
 
 
 def deploy(cluster, **settings):
     cluster.add_mqtt_connector()
-    spec = {"name": "g", "pipelines": [{"name": "p", "source": filter_program("in/0", "out/0"), **settings}]}
-    response = cluster.api().post("pipeline-groups?wait=8", spec)
-    assert response.status == 201 and response.json["status"] == "running", response
+    response = cluster.deploy("g", {"p": {"source": filter_program("in/0", "out/0"), **settings}})
     return {p["pipeline_name"]: p["worker_id"] for p in response.json["placements"]}
 
 
@@ -32,14 +30,7 @@ def replica_counters(cluster):
 
 
 def assert_all_delivered(cluster, count):
-    sink = Sink(cluster.broker.port, ["out/0"])
-    source = Source(cluster.broker.port, ["in/0"]).publish(count)
-    source.wait_acked()
-    assert sink.wait_distinct(count // 2)
-    sink.wait_quiet()
-    result = compare(source, sink, {"in/0": "out/0"})
-    source.close()
-    sink.close()
+    result = exact_events(cluster, {"in/0": "out/0"}, count)
     assert (result["lost"], result["duplicates"], result["received"]) == ([], [], count // 2)
 
 

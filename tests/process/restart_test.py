@@ -6,8 +6,7 @@ import pytest
 from tests.harness.cluster import Cluster, binary
 from tests.harness.load import Source
 from tests.harness.process import Process, wait_until
-from tests.process.standby_test import SUMS, with_state_dirs, wait_in_sync
-from tests.process.state_test import Results, deploy
+from tests.harness.stateful import SUMS, Results, deploy, wait_in_sync, with_state_dirs
 
 # Each order lists the groups of processes that stop together.
 ORDERS = {

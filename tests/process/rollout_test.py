@@ -5,10 +5,9 @@ import pytest
 
 from tests.harness.broker import Broker
 from tests.harness.cluster import Cluster
+from tests.harness.filters import INFLIGHT, deploy_filters, drive, filter_program
 from tests.harness.load import Sink, Source
 from tests.harness.process import wait_until
-from tests.process.cluster_test import INFLIGHT, drive
-from tests.process.conftest import deploy_filters, filter_program
 
 
 def spec_of(pairs, **programs):

@@ -1,5 +1,4 @@
 """Tests the metrics that rules define with `.tap`."""
-
 import collections
 import json
 import re
@@ -8,9 +7,8 @@ import urllib.request
 from tests.harness.cluster import Cluster
 from tests.harness.load import Source
 from tests.harness.process import wait_until
-from tests.process.standby_test import wait_in_sync
+from tests.harness.stateful import deploy, placement_of, wait_in_sync, wait_moved
 from tests.process.state_budget_test import BALLAST, overload, simulate
-from tests.process.state_test import deploy, placement_of, wait_moved
 
 OWNER = 'group="g",pipeline="p"'
 

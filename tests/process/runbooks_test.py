@@ -9,9 +9,10 @@ import subprocess
 
 from tests.api.scripted_worker import ScriptedWorker
 from tests.harness.cluster import Cluster, Coordinator, binary
+from tests.harness.filters import filter_program
 from tests.harness.load import Source
 from tests.harness.process import ROOT, free_port, wait_until
-from tests.process.conftest import GRACE, filter_program
+from tests.process.conftest import GRACE
 
 DOCUMENTED_COMMANDS = set(
     re.findall(r"`(perun [a-z][^`]*)`", " ".join((ROOT / "docs/operations/runbooks.md").read_text().split()))

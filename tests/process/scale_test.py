@@ -6,9 +6,9 @@ import threading
 import time
 
 from tests.harness.cluster import Cluster
-from tests.harness.load import Sink, Source, compare
+from tests.harness.filters import filter_program
+from tests.harness.load import Sink, Source, settle
 from tests.harness.process import free_port, wait_until
-from tests.process.conftest import filter_program
 
 # Maximum number of in-flight inputs per replica. These inputs may be redelivered when the replica restarts.
 REPLICA_WINDOW = 20
@@ -84,18 +84,6 @@ def wait_instances(cluster, names):
     wait_until(lambda: instances(cluster) == names, 60, f"the instances to be {names}, not {instances(cluster)}")
 
 
-def finish(source, sink):
-    """Stops publishing, waits for the remaining outputs and returns the result of compare()."""
-    source.stop()
-    source.wait_acked()
-    sink.wait_distinct(len(source.expected("in/0")))
-    sink.wait_quiet()
-    result = compare(source, sink, PAIRS)
-    source.close()
-    sink.close()
-    return result
-
-
 def scales_with_a_backlog(before, after, rate=0, events=900, delay_s=0.02, **source_params):
     with Cluster(coordinators=1, workers=3) as cluster, SlowLink(cluster.broker.port, delay_s) as slow:
         cluster.add_mqtt_connector(**source_params)
@@ -112,7 +100,7 @@ def scales_with_a_backlog(before, after, rate=0, events=900, delay_s=0.02, **sou
             source.start(rate)
         deploy(cluster, program, **after)
         wait_instances(cluster, ["p"] if after["replicas"] == 1 else [f"p#{n}" for n in range(after["replicas"])])
-        result = finish(source, sink)
+        result = settle(source, sink, PAIRS)
         print(
             f"\n{before} -> {after}: {result['expected']} expected, {len(result['lost'])} lost, {len(result['duplicates'])} duplicates"
         )
@@ -159,7 +147,7 @@ def scales_under_load(counts, rate=1000, **settings):
             deploy(cluster, program, replicas=count, **settings)
             wait_instances(cluster, ["p"] if count == 1 else [f"p#{n}" for n in range(count)])
         assert sink.wait_distinct(sink.distinct() + 200)
-        result = finish(source, sink)
+        result = settle(source, sink, PAIRS)
         print(f"\nreplicas {counts}: {result['expected']} expected, {len(result['duplicates'])} duplicates")
         assert (result["lost"], result["unexpected"]) == ([], []), result["lost"][:20]
         return len(result["duplicates"])
@@ -189,5 +177,5 @@ def test_backlog_of_a_slow_sink_survives_an_update():
         source.wait_acked()
         # The new version produces outputs before the slow sink has reconnected.
         deploy(cluster, program.replace("> 50.0", "> 49.0"))
-        result = finish(source, sink)
+        result = settle(source, sink, PAIRS)
         assert (result["lost"], result["unexpected"]) == ([], []), result

@@ -7,9 +7,9 @@ import pytest
 
 from tests.drills.proxy import behind_proxies
 from tests.harness.cluster import Broker, Cluster
+from tests.harness.filters import filter_program
 from tests.harness.load import Sink, Source
 from tests.harness.process import TIMEOUT_S_MIN, wait_until
-from tests.process.conftest import filter_program
 
 FAST_HEARTBEAT = ["--heartbeat-interval", "1"]
 
@@ -29,10 +29,7 @@ def has_session(port, client_id):
 def deploy(cluster, **connector):
     """Deploys a group with one pipeline and returns the pipeline's MQTT client id."""
     cluster.add_mqtt_connector(**connector)
-    response = cluster.api().post(
-        "pipeline-groups?wait=8", {"name": "g", "pipelines": [{"name": "p", "source": filter_program("in/0", "out/0")}]}
-    )
-    assert response.status == 201 and response.json["status"] == "running", response
+    response = cluster.deploy("g", {"p": filter_program("in/0", "out/0")})
     return f"perun-{response.json['placements'][0]['pipeline_id']}"
 
 
@@ -103,12 +100,7 @@ def test_loss_of_inputs_acknowledged_by_paho_is_logged():
         cluster.add_mqtt_connector(client="paho")
         cluster.add_mqtt_connector("away", port=str(sink_broker.port))
         program = 'stream A = Ev.from(mq, topic: "in/0").to(away, topic: "out")'
-        assert (
-            cluster.api()
-            .post("pipeline-groups?wait=8", {"name": "g", "pipelines": [{"name": "p", "source": program}]})
-            .json["status"]
-            == "running"
-        )
+        cluster.deploy("g", {"p": program})
         sink_broker.process.kill()
         for _ in range(5):
             source.client.publish("in/0", "{}", qos=1)

@@ -3,11 +3,11 @@ import json
 
 import pytest
 
+from tests.harness.cli import perun
 from tests.harness.cluster import Cluster
 from tests.harness.logs import LogScene, Record
 from tests.harness.nats import JetStream
 from tests.harness.process import wait_until
-from tests.process.cli_test import perun
 
 
 class Scene(LogScene):

@@ -6,10 +6,10 @@ import threading
 
 import pytest
 
+from tests.harness.cli import perun
 from tests.harness.cluster import Cluster
 from tests.harness.load import new_client
 from tests.harness.process import ROOT, wait_until
-from tests.process.cli_test import perun
 
 INPUT = 'stream In = Reading.from(mq, topic: "plant/+/+")\n'
 TOTALS = f"""{INPUT}stream Factor = Row.from(mq, topic: "factors/+")

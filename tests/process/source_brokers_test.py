@@ -8,8 +8,7 @@ from tests.harness.broker import Bridge, Broker
 from tests.harness.cluster import Cluster
 from tests.harness.load import Sink, Source, new_client
 from tests.harness.process import wait_until
-from tests.process.standby_test import wait_in_sync
-from tests.process.state_copies_test import pair
+from tests.harness.stateful import pair, wait_in_sync
 
 # The output's seq is a running count, so a duplicated input produces an extra number.
 COUNT = 'stream C = SensorReading.from(mq, topic: "in/+").emit(seq: (prev(n) ?? 0), n: (prev(n) ?? 0) + 1)'

@@ -7,9 +7,9 @@ import subprocess
 
 import pytest
 
+from tests.harness.certificates import create_ca
 from tests.harness.cluster import Cluster, binary
 from tests.harness.process import ROOT, Process, free_port, wait_until
-from tests.process.tls_test import create_ca
 
 FILE_PARAMS = re.findall(
     r'^X\("(\w+)", "(\w+)", FILE,', (ROOT / "common/catalog/connector_params.def").read_text(), re.M

@@ -18,33 +18,26 @@ from tests.harness.cluster import Cluster
 from tests.harness.load import Sink, Source, new_client
 from tests.harness.preload import PowerCut
 from tests.harness.process import free_port, wait_until
-from tests.process.state_test import (
+from tests.harness.stateful import (
     LONG,
     PROGRAM,
     RATE,
+    SUMS,
     Results,
+    deduplicated,
     deduplicated_unless_exact,
     deploy,
     differences,
     finish,
-    deduplicated,
-    placement_of,
     placement_field,
+    placement_of,
+    standby,
+    wait_in_sync,
     wait_moved,
+    with_state_dirs,
 )
 
 KILLS = int(os.environ.get("PERUN_KILLS", "4"))
-
-
-def standby(cluster, name="p"):
-    return placement_field(cluster, "standby")[name]
-
-
-def wait_in_sync(cluster, name="p"):
-    """Waits until the pipeline has an in-sync standby, and returns the standby's worker id."""
-    return wait_until(
-        lambda: (info := standby(cluster, name) or {}).get("in_sync") and info["worker_id"], 30, "an in-sync standby"
-    )
 
 
 @pytest.mark.parametrize("qos", [1, 2])
@@ -300,13 +293,6 @@ def test_migration_target_becomes_a_standby_and_takes_over():
         assert not any("standby_diverged" in line for worker in cluster.workers for line in worker.process.lines)
 
 
-def with_state_dirs(cluster, folder):
-    """Gives each worker its own state directory."""
-    for worker in cluster.workers:
-        worker.flags += ["--state-dir", folder / worker.id]
-    return cluster
-
-
 @pytest.mark.parametrize("qos", [1, 2])
 def test_state_survives_a_simultaneous_crash_of_all_workers(tmp_path, qos):
     """The last primary has the complete state on disk. The pipeline waits for that worker, even if other workers
@@ -371,7 +357,6 @@ def test_pipeline_restarts_without_state_after_state_wait_expires(tmp_path):
         ]
 
 
-SUMS = 'stream Sums = SensorReading.from(mq, topic: "in/0").emit(seq, sum: (prev(sum) ?? 0) + seq).to(mq, topic: "out/fives")\n'
 LARGE, LARGE_BYTES = 700, 100000  # Enough data to trigger a journal compaction.
 
 

@@ -8,9 +8,8 @@ import pytest
 from tests.harness.cluster import Cluster, binary
 from tests.harness.load import Source
 from tests.harness.process import Process, free_port, on_small_disk, wait_until
+from tests.harness.stateful import SUMS, Results, deploy, pair, placement_field, placement_of, wait_in_sync
 from tests.process import rescale_state_test as rescaling
-from tests.process.standby_test import SUMS, wait_in_sync
-from tests.process.state_test import Results, deploy, placement_field, placement_of
 
 PROGRAM = SUMS.replace('fives")', 'fives", qos: 2)')
 
@@ -37,11 +36,6 @@ class Sum:
         assert len(self.cluster.wait_events("state_lost", losses)) == losses
         if missing:
             self.cluster.coordinators[0].process.wait_line(" state_lost ")
-
-
-def pair(cluster):
-    standby = wait_in_sync(cluster)
-    return cluster.worker(placement_of(cluster)[0]), cluster.worker(standby)
 
 
 def wait_for_state_of(cluster, worker, name="p"):

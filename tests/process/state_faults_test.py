@@ -10,8 +10,7 @@ import pytest
 from tests.harness.cluster import Cluster, binary
 from tests.harness.load import Source
 from tests.harness.process import wait_until
-from tests.process.standby_test import wait_in_sync
-from tests.process.state_test import (
+from tests.harness.stateful import (
     PROGRAM,
     Results,
     deduplicated_unless_exact,
@@ -19,6 +18,7 @@ from tests.process.state_test import (
     differences,
     finish,
     placement_of,
+    wait_in_sync,
     wait_moved,
 )
 

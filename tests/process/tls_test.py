@@ -2,105 +2,27 @@
 import contextlib
 import http.client
 import json
-import os
 import re
 import socket
-import ssl
 import subprocess
 import time
 import urllib.request
 
 import pytest
 
+from tests.harness.certificates import ADDRESS, sign, create_ca, client_context
 from tests.harness.cluster import RELAXED_PINGS, binary
 from tests.harness.process import Process, free_port, wait_until
 from tests.process import coordinators_test
 
-ADDRESS = "subjectAltName=IP:127.0.0.1"
 SERVER = ["--tls-cert", "server.crt", "--tls-key", "server.key", "--tls-ca-cert", "ca.crt"]
 CLIENT = ["--tls-ca-cert", "ca.crt", "--tls-client-cert", "client.crt", "--tls-client-key", "client.key"]
-
-
-def openssl(folder, *argv):
-    subprocess.run(["openssl", *map(str, argv)], cwd=folder, check=True, capture_output=True, timeout=60)
-
-
-def sign(folder, name, extension=ADDRESS):
-    """Issues a new certificate `name` from the test CA and replaces any existing files, as a renewal does."""
-    openssl(
-        folder,
-        "req",
-        "-newkey",
-        "ec",
-        "-pkeyopt",
-        "ec_paramgen_curve:prime256v1",
-        "-nodes",
-        "-keyout",
-        f"{name}.key.new",
-        "-out",
-        f"{name}.csr",
-        "-subj",
-        f"/CN={name}",
-        "-addext",
-        extension,
-    )
-    openssl(
-        folder,
-        "x509",
-        "-req",
-        "-in",
-        f"{name}.csr",
-        "-CA",
-        "ca.crt",
-        "-CAkey",
-        "ca.key",
-        "-CAcreateserial",
-        "-days",
-        9,
-        "-copy_extensions",
-        "copy",
-        "-out",
-        f"{name}.crt.new",
-    )
-    for suffix in ("crt", "key"):
-        os.replace(folder / f"{name}.{suffix}.new", folder / f"{name}.{suffix}")
-
-
-def create_ca(folder):
-    openssl(
-        folder,
-        "req",
-        "-x509",
-        "-newkey",
-        "ec",
-        "-pkeyopt",
-        "ec_paramgen_curve:prime256v1",
-        "-nodes",
-        "-keyout",
-        "ca.key",
-        "-out",
-        "ca.crt",
-        "-days",
-        9,
-        "-subj",
-        "/CN=authority",
-    )
-    for name in ("server", "client"):
-        sign(folder, name)
 
 
 @pytest.fixture
 def folder(tmp_path):
     create_ca(tmp_path)
     return tmp_path
-
-
-def client_context(folder, issuer=None):
-    """Trusts the CA in `folder`, and presents the client certificate in the folder `issuer`, if given."""
-    context = ssl.create_default_context(cafile=folder / "ca.crt")
-    if issuer is not None:
-        context.load_cert_chain(issuer / "client.crt", issuer / "client.key")
-    return context
 
 
 @pytest.fixture

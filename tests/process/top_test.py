@@ -12,11 +12,12 @@ import termios
 
 import pytest
 
+from tests.harness.cli import perun, read_until
 from tests.harness.cluster import Cluster, binary
+from tests.harness.filters import deploy_filters, filter_program
 from tests.harness.load import Source
 from tests.harness.process import wait_until
-from tests.process.cli_test import perun
-from tests.process.conftest import GRACE, deploy_filters, filter_program, read_until
+from tests.process.conftest import GRACE
 
 LEAVE_SCREEN = b"\x1b[?25h\x1b[?1049l"  # Escape sequences that show the cursor and leave the alternate screen.
 TOKEN = re.compile(r"\x1b\[(\d+);(\d+)H|\x1b\[([?\d]*[A-Za-z])|([^\x1b])")
@@ -100,12 +101,7 @@ def test_top_restores_the_terminal_on_exit(single):
 def test_wide_layout_shows_all_sections_and_redraws_only_changes(single):
     single.add_mqtt_connector()
     program = 'stream A = SensorReading.from(mq, topic: "in/0").where(seq < 0).to(mq, topic: "out")\n'
-    assert (
-        single.api()
-        .post("pipeline-groups", {"name": "alerts", "pipelines": [{"name": "hot", "source": program}]})
-        .json["status"]
-        == "running"
-    )
+    single.deploy("alerts", {"hot": program})
     deploy_unplaceable(single)
     source = Source(single.broker.port, ["in/0"]).start(50)
     busy = r"● alerts/hot {14}w1 {14}[ \d.]{6} {7}0  seq < 0 {23}100 %"

@@ -13,13 +13,14 @@ import urllib.request
 
 import pytest
 
+from tests.harness.cli import perun, read_until
 from tests.harness.cluster import Cluster, binary
+from tests.harness.filters import deploy_filters
 from tests.harness.http import Api
 from tests.harness.load import Sink, Source
 from tests.harness.process import wait_until
-from tests.process.cli_test import perun
-from tests.process.conftest import GRACE, deploy_filters, read_until
-from tests.process.state_test import deploy, placement_of
+from tests.harness.stateful import deploy, placement_of
+from tests.process.conftest import GRACE
 
 PROGRAM = """stream Hot = Reading.from(mq, topic: "in/+")
     .where(celsius > 80 and ok)

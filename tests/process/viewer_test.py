@@ -3,6 +3,7 @@ import json
 import re
 import urllib.request
 
+from tests.harness.cli import perun
 from tests.harness.cluster import Api, Cluster
 from tests.harness.nats import JetStream
 from tests.harness.payloads import sparkplug
@@ -10,7 +11,6 @@ from tests.harness.postgres import Postgres
 from tests.harness.process import ROOT, wait_until
 from tests.harness.sink_scene import SinkScene
 from tests.harness.webhook import Webhook
-from tests.process.cli_test import perun
 
 DATA, HIDDEN = "Patient4711", "the details require an operator key"
 FROM = 'stream S = E.from(mq, topic: "in")'

@@ -6,11 +6,10 @@ import time
 import pytest
 
 from tests.harness.cluster import Broker, Cluster
-from tests.harness.load import Sink, Source, compare
+from tests.harness.filters import deploy_filters
+from tests.harness.load import Sink, Source, settle
 from tests.harness.process import TIMEOUT_S_MIN, free_port, wait_until
-from tests.process.conftest import deploy_filters
-from tests.process.standby_test import wait_in_sync
-from tests.process.state_test import PROGRAM, Results, deploy, differences, finish, placement_of
+from tests.harness.stateful import PROGRAM, Results, deploy, differences, finish, placement_of, wait_in_sync
 
 RATE = 500
 # Longest allowed gap in the outputs. It tolerates a busy machine, but is below the 30 s after which the update is
@@ -87,11 +86,7 @@ class PendingUpdate:
         return max(b - a for a, b in zip(times, times[1:]))
 
     def end(self):
-        self.source.close()
-        self.sink.wait_distinct(len(self.source.expected("in/0")))
-        self.sink.wait_quiet()
-        self.sink.close()
-        result = compare(self.source, self.sink, self.pairs)
+        result = settle(self.source, self.sink, self.pairs)
         assert result["lost"] == [] and result["unexpected"] == [], result
         print(f"\nlongest output gap: {self.longest_gap() * 1000:.0f} ms")
         assert self.longest_gap() < GAP_S_MAX

@@ -3,12 +3,12 @@ import os
 
 import pytest
 
+from tests.harness import certificates, stateful
 from tests.harness.cluster import Cluster
+from tests.harness.filters import filter_program
 from tests.harness.load import Sink, Source
 from tests.harness.process import free_port, wait_until
-from tests.process import state_test, tls_test
-from tests.process.conftest import filter_program
-from tests.process.standby_test import standby, wait_in_sync
+from tests.harness.stateful import standby, wait_in_sync
 
 FAILOVERS = int(os.environ.get("PERUN_KILLS", "2"))
 
@@ -18,8 +18,8 @@ def plant(tmp_path_factory):
     """A cluster whose broker has a listener for each scheme. `connectors` has the parameters to reach them."""
     folder, ws, wss = tmp_path_factory.mktemp("tls"), free_port(), free_port()
     key = "-newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes -keyout ca.key".split()
-    tls_test.openssl(folder, "req", "-x509", *key, "-out", "ca.crt", "-subj", "/CN=ca")
-    tls_test.sign(folder, "broker")
+    certificates.openssl(folder, "req", "-x509", *key, "-out", "ca.crt", "-subj", "/CN=ca")
+    certificates.sign(folder, "broker")
     cluster = Cluster(coordinators=1, workers=3)
     with open(cluster.broker.config, "a", encoding="utf-8") as config:
         config.write(f"listener {ws} 127.0.0.1\nprotocol websockets\nlistener {wss} 127.0.0.1\nprotocol websockets\n")
@@ -36,9 +36,7 @@ def plant(tmp_path_factory):
 def deploy(plant):
     def create(program, **params):
         plant.add_mqtt_connector(**params)
-        spec = {"name": "g", "pipelines": [{"name": "p", "source": program}]}
-        response = plant.api().post("pipeline-groups?wait=9", spec)
-        assert response.json["status"] == "running", response
+        plant.deploy("g", {"p": program})
 
     yield create
     plant.api().delete("pipeline-groups/g").require_success()
@@ -47,17 +45,17 @@ def deploy(plant):
 
 def fail_over(cluster, is_freeze):
     wait_in_sync(cluster)
-    primary = cluster.worker(state_test.placement_of(cluster)[0])
+    primary = cluster.worker(stateful.placement_of(cluster)[0])
     (primary.process.freeze if is_freeze else primary.process.kill)()
-    state_test.wait_moved(cluster, primary.id)
+    stateful.wait_moved(cluster, primary.id)
     (primary.process.thaw if is_freeze else primary.start)()
 
 
 @pytest.mark.parametrize("scheme", ["ws", "wss"])
 def test_results_are_exact_through_kills_freezes_and_a_lost_standby(plant, deploy, scheme):
-    deploy(state_test.PROGRAM.replace(")\n", ", qos: 2)\n"), **plant.connectors[scheme])
-    results = state_test.Results(plant.broker.port, qos=2)
-    source = Source(plant.broker.port, ["in/0"]).start(state_test.RATE // 2)
+    deploy(stateful.PROGRAM.replace(")\n", ", qos: 2)\n"), **plant.connectors[scheme])
+    results = stateful.Results(plant.broker.port, qos=2)
+    source = Source(plant.broker.port, ["in/0"]).start(stateful.RATE // 2)
     for at in range(FAILOVERS):
         results.wait_distinct(results.distinct() + 30)
         fail_over(plant, is_freeze=at % 2 == 1)
@@ -65,9 +63,9 @@ def test_results_are_exact_through_kills_freezes_and_a_lost_standby(plant, deplo
     victim.process.kill()
     wait_until(lambda: (standby(plant) or {}).get("worker_id") != victim.id, 30, "the standby to be replaced")
     victim.start()
-    wait_until(lambda: source.sent > state_test.LONG, 30, "the long window to be full")
+    wait_until(lambda: source.sent > stateful.LONG, 30, "the long window to be full")
     traffic = Source(plant.broker.port, ["other"], qos=0, client_id="traffic").start(500)  # Keeps Mosquitto polling.
-    assert state_test.differences(results.results, state_test.finish(source, results)) == []
+    assert stateful.differences(results.results, stateful.finish(source, results)) == []
     traffic.close()
     assert plant.events_of("state_lost") == []
 
