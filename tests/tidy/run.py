@@ -420,7 +420,7 @@ def check_dead_headers(paths, texts):
 
 
 def check_readmes():
-    suites = [f"tests/{name}" for name in ("unit", "sim", "lang", "fuzz", "drills", "tidy", "e2e-scaling", "e2e-raft")]
+    suites = [f"tests/{name}" for name in "unit sim lang fuzz drills harness tidy e2e-scaling e2e-raft".split()]
     for folder in list(LAYERS) + ["tests", "bench", "docker", "docs", "web"] + suites:
         path = ROOT / folder
         if not path.exists() or not any(path.iterdir()):
