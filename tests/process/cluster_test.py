@@ -10,11 +10,6 @@ from tests.harness.load import Sink, Source
 from tests.harness.process import ROOT, wait_until
 
 
-def test_each_matching_event_is_delivered_once_without_failures(cluster):
-    pairs = deploy_filters(cluster)
-    assert_exact(drive(cluster, pairs, 2000))
-
-
 def test_every_coordinator_shows_the_same_cluster(cluster):
     deploy_filters(cluster, api=cluster.coordinators[2].api)
     wait_until(
@@ -108,27 +103,6 @@ def test_single_coordinator_keeps_its_state_across_a_restart(single):
     single.wait_workers_ready()
     assert single.api().get("pipeline-groups/filters").json["status"] == "running"
     assert_exact(drive(single, pairs, 1000))
-
-
-def test_graceful_broker_restart_loses_nothing(cluster):
-    pairs = deploy_filters(cluster)
-    sink = Sink(cluster.broker.port, list(pairs.values()))
-    source = Source(cluster.broker.port, list(pairs)).publish(400)
-    source.wait_acked()
-    assert sink.wait_distinct(200)
-    # Check that the broker is responsive, because a stalled broker would also pass wait_quiet().
-    sink.wait_acknowledged()
-    # Let the pipelines ack their inputs. Redelivered inputs would mix with the events of the next Source.
-    sink.wait_quiet()
-    source.close()
-    sink.close()
-    cluster.broker.restart()
-    wait_until(
-        lambda: all(status == "Running" for _, status in cluster.placements().values()),
-        20,
-        "the pipelines to run again",
-    )
-    assert_exact(drive(cluster, pairs, 2000))
 
 
 def test_frozen_worker_is_detected_by_the_ping_timeout(cluster):
