@@ -54,7 +54,7 @@ def runbook(c):
         "Diagnosis": f"`perun get conditions` shows the details of `{c.name}`.",
         "First step": sentence(f"{fix} `perun {command}`" if command else fix),
         "Follow-up": c.notes + clearing,
-        "Drill": DRILLS.get(c.name, "`tests/process/health_test.py`"),
+        "Drill": DRILLS.get(c.name, "`tests/process/health/health_test.py`"),
     }
     wrap = textwrap.TextWrapper(120, subsequent_indent="  ", break_on_hyphens=False).fill
     lines = [wrap(f"- **{title}:** {text}") + "\n" for title, text in items.items()]

@@ -74,9 +74,18 @@ ALL_SUITES = [
 CORE_SUITES = ["tidy", "unit", "lang", "demo"]
 CORE_FILES = {
     "api": ["auth", "connectors", "forwarding", "groups", "openapi", "roles", "workers"],
-    "process": ["cli", "cluster", "exactly_once", "migration", "restart", "standby", "state", "upgrade"],
+    "process": [
+        "cli/cli",
+        "cluster/cluster",
+        "cluster/migration",
+        "cluster/upgrade",
+        "mqtt/exactly_once",
+        "state/restart",
+        "state/standby",
+        "state/state",
+    ],
 }
-THREADED_UNITS = ["unit_worker_host", "unit_worker_mqtt", "unit_worker_connector"]
+THREADED_UNITS = ["unit_worker_host", "unit_worker_connectors", "unit_worker_connectors_mqtt"]
 NETWORK_UNITS = [*THREADED_UNITS, "unit_worker_agent", "unit_worker_api", "unit_raft", "unit_common_net"]
 
 # Sanitizers are slow, so their builds run fewer repetitions.
@@ -141,7 +150,7 @@ def pytest_jobs(suite, build, paths):
         Job(
             suite,
             build,
-            {f"{path.parent.name} {path.stem.removesuffix('_test')}": pytest_command(path)},
+            {str(path.relative_to(TESTS)).removesuffix("_test.py"): pytest_command(path)},
             ["perun", "net_echo_server", "bench_load"],
         )
         for path in sorted(paths, key=lambda path: (-path.stat().st_size, path))
@@ -211,7 +220,7 @@ def suite_jobs(suite, build):
         case "hostile":
             return pytest_jobs(suite, build, TESTS.glob("api/hostile_*_test.py"))
         case "process":
-            return pytest_jobs(suite, build, TESTS.glob("process/*_test.py"))
+            return pytest_jobs(suite, build, TESTS.glob("process/*/*_test.py"))
         case "drills":
             return [Job(suite, build, {suite: [TESTS / "drills/run", "quick"]}, ["perun", "bench_load"])]
         case "ops":

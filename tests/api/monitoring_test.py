@@ -47,7 +47,7 @@ def expressions():
 
 def known():
     """Map each series name that a query may use to its labels."""
-    # The certificate metric is checked in tests/process/tls_test.py.
+    # The certificate metric is checked in tests/process/cluster/tls_test.py.
     found = {"up": set(), "perun_certificate_expiry_timestamp_seconds": {"use"}}
     for name, (labels, buckets) in {**expected(COORDINATOR), **expected(WORKER)}.items():
         if buckets is None:

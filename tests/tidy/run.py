@@ -420,7 +420,7 @@ def check_dead_headers(paths, texts):
 
 
 def check_readmes():
-    suites = [f"tests/{name}" for name in "unit sim lang fuzz drills harness tidy e2e-scaling e2e-raft".split()]
+    suites = [f"tests/{name}" for name in "unit sim lang fuzz drills harness process tidy e2e-scaling e2e-raft".split()]
     for folder in list(LAYERS) + ["tests", "bench", "docker", "docs", "web"] + suites:
         path = ROOT / folder
         if not path.exists() or not any(path.iterdir()):
@@ -428,6 +428,14 @@ def check_readmes():
         readme = path / "README.md"
         if not readme.exists():
             find(folder + "/README.md", 1, "missing: describe the purpose, invariants and allowed includes")
+
+
+def check_process_tests():
+    """tests/run.py runs only the files that are one folder below tests/process."""
+    for path in ROOT.glob("tests/process/**/*_test.py"):
+        if path.parent.parent != ROOT / "tests/process":
+            name = path.relative_to(ROOT).as_posix()
+            find(name, 1, "move this file to one of the folders that tests/process/README.md lists")
 
 
 def check_pages():
@@ -490,6 +498,7 @@ def main():
             check_globals(path, code)
     check_dead_headers(paths, texts)
     check_readmes()
+    check_process_tests()
     check_pages()
     check_generated_docs()
     check_error_codes(texts)

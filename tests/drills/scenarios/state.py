@@ -45,7 +45,7 @@ def tests(*names, times=None):
     return run
 
 
-STANDBY = "tests/process/standby_test.py::test_"
+STANDBY = "tests/process/state/standby_test.py::test_"
 DRILLS = [
     types.SimpleNamespace(ABOUT={**ABOUT, "id": name, "title": title, "n": n}, run=run)
     for name, title, n, run in (
@@ -82,13 +82,13 @@ DRILLS = [
             "S-14",
             "The broker restarts or is killed",
             10,
-            tests("tests/process/state_faults_test.py::test_windows_survive_a_broker_restart"),
+            tests("tests/process/state/state_faults_test.py::test_windows_survive_a_broker_restart"),
         ),
         (
             "S-15",
             "A primary that writes to PostgreSQL is killed or frozen",
             100,
-            tests("tests/process/postgres_test.py", "-k", "campaign or stall", times="POSTGRES_KILLS"),
+            tests("tests/process/connectors/postgres_test.py", "-k", "campaign or stall", times="POSTGRES_KILLS"),
         ),
     )
 ]

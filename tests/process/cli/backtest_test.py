@@ -8,8 +8,8 @@ import pytest
 
 from tests.harness.cluster import binary
 from tests.harness.process import ROOT
-from tests.process.docs_test import BLOCK
-from tests.process.local_commands_test import perun, summary
+from tests.process.cli.local_commands_test import perun, summary
+from tests.process.docs.docs_test import BLOCK
 
 START_S = 1772323200  # 2026-03-01T00:00:00Z
 SOURCE = 'connector mq = mqtt(host: "localhost")\nstream S = R.from(mq, topic: "m/+"%s)'

@@ -12,7 +12,7 @@ from tests.harness.cluster import Cluster, binary
 from tests.harness.filters import filter_program
 from tests.harness.load import Source
 from tests.harness.process import wait_until
-from tests.process.cli_test import write_specs
+from tests.process.cli.cli_test import write_specs
 
 
 def change(spec, **changed):

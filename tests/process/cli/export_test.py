@@ -9,7 +9,7 @@ import yaml
 from tests.harness.cli import perun
 from tests.harness.cluster import Cluster
 from tests.harness.process import ROOT
-from tests.process.pause_test import run
+from tests.process.state.pause_test import run
 
 RULE = "stream Hot = Reading.where(t > 80)\n"
 

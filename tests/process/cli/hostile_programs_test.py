@@ -13,7 +13,7 @@ import pytest
 if __name__ == "__main__":
     import pathlib
 
-    sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[2]))
+    sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[3]))
 from tests.harness.cluster import binary  # noqa: E402
 
 SIZE = 65536

@@ -13,7 +13,7 @@ import pytest
 
 from tests.harness.cluster import Cluster
 from tests.harness.process import wait_until
-from tests.process.members_test import connector_names, write
+from tests.process.cluster.members_test import connector_names, write
 
 # Enough log entries to trigger one state comparison between the coordinators (see node_state_check.c).
 COMPARED_ENTRIES = 1100

@@ -7,7 +7,7 @@ import pytest
 from tests.api.scripted_coordinator import ScriptedCoordinator
 from tests.api.scripted_worker import ScriptedWorker
 from tests.harness.cluster import Cluster, Worker
-from tests.process.members_test import write
+from tests.process.cluster.members_test import write
 from tests.upgrade.stopped_cluster import crc32c
 
 HEADER_BYTES = 56  # Header size of a log file.

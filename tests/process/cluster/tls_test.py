@@ -13,7 +13,7 @@ import pytest
 from tests.harness.certificates import ADDRESS, sign, create_ca, client_context
 from tests.harness.cluster import RELAXED_PINGS, binary
 from tests.harness.process import Process, free_port, wait_until
-from tests.process import coordinators_test
+from tests.process.cluster import coordinators_test
 
 SERVER = ["--tls-cert", "server.crt", "--tls-key", "server.key", "--tls-ca-cert", "ca.crt"]
 CLIENT = ["--tls-ca-cert", "ca.crt", "--tls-client-cert", "client.crt", "--tls-client-key", "client.key"]

@@ -12,8 +12,8 @@ from tests.harness.cluster import Cluster
 from tests.harness.load import new_client
 from tests.harness.payloads import descriptor_set, protobuf, sparkplug
 from tests.harness.process import wait_until
-from tests.process.payload_formats_test import INT16, TEMPLATE, birth, data, schema
-from tests.process.trace_test import Tracing
+from tests.process.cli.trace_test import Tracing
+from tests.process.connectors.payload_formats_test import INT16, TEMPLATE, birth, data, schema
 
 NODES = [f"n{i}" for i in range(8)]
 RULE = """stream S = Metric.from(mq, topic: "spBv1.0/#", format: "sparkplug", rebirth: true, dead_letter: "out/raw")

@@ -13,7 +13,7 @@ from tests.harness.certificates import client_context, sign
 from tests.harness.cluster import RELAXED_PINGS, Cluster, binary
 from tests.harness.load import Source
 from tests.harness.process import ROOT, Process, free_port, wait_until
-from tests.process.tls_test import folder  # noqa: F401 (folder is a fixture)
+from tests.process.cluster.tls_test import folder  # noqa: F401 (folder is a fixture)
 
 PAGES = [
     ROOT / "README.md",
@@ -25,7 +25,7 @@ PAGES = [
     ROOT / "docker/README.md",
 ]
 QUICKSTART = ROOT / "docs/getting-started/quickstart.md"
-THIS_FILE = "tests/process/docs_test.py"
+THIS_FILE = "tests/process/docs/docs_test.py"
 BLOCK = re.compile(r"^```\w*\n(.*?)^```$", re.M | re.S)
 
 
@@ -126,23 +126,25 @@ TESTED_BY = {
             "Connect to the cluster",
             "Regenerate the manifest",
         ],
-        "tests/process/kubernetes_test.py",
+        "tests/process/kubernetes/kubernetes_test.py",
     ),
     "docker/README.md": {"Deploy a rule": "tests/e2e-compose/driver.py"},
     "docs/reference/api/README.md": {"Example": THIS_FILE},
     "docs/getting-started/dashboard.md": {"Browse topics": THIS_FILE},
-    "docs/getting-started/first-rule.md": {"Simulate the rule": "tests/process/cli_test.py"},
-    "docs/how-to/test-rules.md": {"Record the expected output": "tests/process/cli_test.py"},
-    "docs/how-to/backtest.md": {"Run a rule on a CSV file": "tests/process/backtest_test.py"},
+    "docs/getting-started/first-rule.md": {"Simulate the rule": "tests/process/cli/cli_test.py"},
+    "docs/how-to/test-rules.md": {"Record the expected output": "tests/process/cli/cli_test.py"},
+    "docs/how-to/backtest.md": {"Run a rule on a CSV file": "tests/process/cli/backtest_test.py"},
     "docs/how-to/deploy-rules.md": {
-        "Deploy to a cluster": "tests/process/cli_test.py",
-        "Deploy a rule without a spec file": "tests/process/export_test.py",
+        "Deploy to a cluster": "tests/process/cli/cli_test.py",
+        "Deploy a rule without a spec file": "tests/process/cli/export_test.py",
     },
     "docs/getting-started/quickstart.md": dict.fromkeys(
         ["Start a cluster", "Deploy a rule", "Publish events", "Trigger a failover", "Check a rule for errors"],
         THIS_FILE,
     ),
-    "docs/operations/backup.md": dict.fromkeys(["Create a backup", "Restore a backup"], "tests/process/backup_test.py"),
+    "docs/operations/backup.md": dict.fromkeys(
+        ["Create a backup", "Restore a backup"], "tests/process/cluster/backup_test.py"
+    ),
     "docs/operations/cluster.md": dict.fromkeys(["Start a cluster", "Add or remove coordinators"], THIS_FILE),
     "docs/operations/security.md": dict.fromkeys(["TLS and mTLS", "Connector secrets"], THIS_FILE),
     "docs/operations/monitoring.md": {"Check cluster health": THIS_FILE},

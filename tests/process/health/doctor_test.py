@@ -9,7 +9,7 @@ from tests.harness.filters import deploy_filters, filter_program
 from tests.harness.load import Source
 from tests.harness.preload import rewindable_clock
 from tests.harness.process import TIMEOUT_S_MIN, ROOT, Process, free_port, on_small_disk, wait_until
-from tests.process.tls_test import folder  # noqa: F401 (pytest fixture)
+from tests.process.cluster.tls_test import folder  # noqa: F401 (pytest fixture)
 
 WINDOW = 'stream W = SensorReading.from(mq, topic: "in/0").window(50).aggregate(n: count()).to(mq, topic: "out")\n'
 

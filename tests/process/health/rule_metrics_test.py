@@ -8,7 +8,7 @@ from tests.harness.cluster import Cluster
 from tests.harness.load import Source
 from tests.harness.process import wait_until
 from tests.harness.stateful import deploy, placement_of, wait_in_sync, wait_moved
-from tests.process.state_budget_test import BALLAST, overload, simulate
+from tests.process.state.state_budget_test import BALLAST, overload, simulate
 
 OWNER = 'group="g",pipeline="p"'
 

@@ -9,8 +9,8 @@ from tests.harness.cluster import Cluster
 from tests.harness.load import Sink
 from tests.harness.process import wait_until
 from tests.harness.stateful import placement_of, wait_in_sync, wait_moved, with_state_dirs
-from tests.process.examples_test import EXAMPLES
-from tests.process.trace_test import Tracing
+from tests.process.cli.trace_test import Tracing
+from tests.process.docs.examples_test import EXAMPLES
 
 
 class Outputs(Sink):

@@ -10,7 +10,7 @@ from tests.harness.cluster import Cluster
 from tests.harness.load import Sink, Source, compare
 from tests.harness.process import Process, free_port, wait_until
 from tests.harness.stateful import PROGRAM, Results, deduplicated, expected, standby, wait_in_sync
-from tests.process.doctor_test import wait_for
+from tests.process.health.doctor_test import wait_for
 
 KILLS = int(os.environ.get("PERUN_KILLS", "3"))
 # Events published before each kill. The burst is small because ejabberd delivers one message at a time and discards a

@@ -11,7 +11,7 @@ from tests.harness.cluster import Cluster
 from tests.harness.load import Source
 from tests.harness.process import wait_until
 from tests.harness.stateful import cut_power, placement_of, wait_in_sync, wait_moved
-from tests.process.headers_test import Outputs
+from tests.process.mqtt.headers_test import Outputs
 
 KILLS = int(os.environ.get("PERUN_KILLS", "3"))
 BATCH = 400

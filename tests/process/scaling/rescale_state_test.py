@@ -11,7 +11,7 @@ import pytest
 from tests.harness.cluster import Cluster
 from tests.harness.load import Sink, Source
 from tests.harness.process import wait_until
-from tests.process.http_sink_test import Server
+from tests.process.connectors.http_sink_test import Server
 
 RATE = 500
 SENSORS = 97  # Number of sensor ids that Source cycles through.

@@ -6,9 +6,9 @@ import pytest
 from tests.harness.cluster import Cluster, Worker
 from tests.harness.process import wait_until
 from tests.harness.stateful import pair, placement_field, placement_of
-from tests.process import rescale_state_test as rescaling
-from tests.process.backup_test import perun
-from tests.process.state_copies_test import Sum
+from tests.process.cluster.backup_test import perun
+from tests.process.scaling import rescale_state_test as rescaling
+from tests.process.state.state_copies_test import Sum
 
 
 def save(cluster):

@@ -6,8 +6,8 @@ from tests.harness.cluster import Cluster
 from tests.harness.load import Source
 from tests.harness.process import free_port, wait_until
 from tests.harness.stateful import Results, pair, placement_field, placement_of, wait_in_sync
-from tests.process.http_sink_test import Server
-from tests.process.state_copies_test import PROGRAM, Sum, update
+from tests.process.connectors.http_sink_test import Server
+from tests.process.state.state_copies_test import PROGRAM, Sum, update
 
 TWO_SINKS = PROGRAM.strip() + ".to(hook)"
 DISKLESS = ["--state-dir", "off"]

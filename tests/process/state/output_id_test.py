@@ -8,7 +8,7 @@ from tests.harness.cluster import Cluster
 from tests.harness.load import Source, new_client
 from tests.harness.process import wait_until
 from tests.harness.stateful import placement_of, wait_in_sync
-from tests.process.http_sink_test import Server, deploy
+from tests.process.connectors.http_sink_test import Server, deploy
 
 COUNTER = 'stream C = SensorReading.from(mq, topic: "in/0").emit(seq, n: (prev(n) ?? 0) + 1)'
 

@@ -5,9 +5,9 @@ from tests.harness.cluster import Cluster
 from tests.harness.load import Sink, Source
 from tests.harness.process import wait_until
 from tests.harness.stateful import placement_of
-from tests.process.http_sink_test import Server
-from tests.process.source_brokers_test import deploy
-from tests.process.state_copies_test import update
+from tests.process.connectors.http_sink_test import Server
+from tests.process.mqtt.source_brokers_test import deploy
+from tests.process.state.state_copies_test import update
 
 SOURCE = 'stream C = SensorReading.from(mq, topic: "in")'
 COUNT = SOURCE + '.emit(seq: (prev(n) ?? 0), n: (prev(n) ?? 0) + 1).to(mq, topic: "out")'

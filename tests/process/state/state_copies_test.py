@@ -9,7 +9,7 @@ from tests.harness.cluster import Cluster, binary
 from tests.harness.load import Source
 from tests.harness.process import Process, free_port, on_small_disk, wait_until
 from tests.harness.stateful import SUMS, Results, deploy, pair, placement_field, placement_of, wait_in_sync
-from tests.process import rescale_state_test as rescaling
+from tests.process.scaling import rescale_state_test as rescaling
 
 PROGRAM = SUMS.replace('fives")', 'fives", qos: 2)')
 

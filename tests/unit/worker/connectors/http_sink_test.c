@@ -1,4 +1,5 @@
-/* Tests starting and stopping an HTTP connector. tests/process/http_sink_test.py covers the handling of responses. */
+/* Tests starting and stopping an HTTP connector. tests/process/connectors/http_sink_test.py covers the handling of
+ * responses. */
 #include <stdio.h>
 
 #include "tests/unit/test.h"

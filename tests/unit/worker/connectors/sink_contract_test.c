@@ -334,8 +334,8 @@ static void run_scene(const struct fixture *fixture, void (*test)(struct scene *
     ON_FIXTURE(name, file, "file", NULL, NULL, serve_file, 0, NULL) \
     static void name(struct scene *s)
 
-/* If this test fails, add the new connector to CONTRACT, or to tests/process/sink_contract_test.py if it needs a real
- * server. */
+/* If this test fails, add the new connector to CONTRACT, or to tests/process/connectors/sink_contract_test.py if it
+ * needs a real server. */
 TEST(every_sink_has_a_fixture)
 {
     OWNED(text_builder) types = {0};

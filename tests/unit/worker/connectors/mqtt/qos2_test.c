@@ -1,4 +1,4 @@
-/* Tests the assignment of QoS 2 packet ids and the timing of PUBREL. tests/process/exactly_once_test.py verifies
+/* Tests the assignment of QoS 2 packet ids and the timing of PUBREL. tests/process/mqtt/exactly_once_test.py verifies
  * exactly-once delivery end to end. */
 #include "worker/connectors/mqtt/qos2.h"
 
