@@ -31,6 +31,7 @@ if(NOT PERUN_WITH_PAHO)
   set_source_files_properties(unit/worker/connectors/mqtt/paho_queue_test.c PROPERTIES HEADER_FILE_ONLY ON)
 endif()
 perun_unit_test(worker/host worker_test_rig)
+perun_unit_test(worker/buffer worker_buffer)
 perun_unit_test(worker/agent worker_agent)
 perun_unit_test(worker/api worker_api)
 

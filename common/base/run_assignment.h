@@ -147,6 +147,8 @@ struct run_assignment {
     struct run_dead_letter dead_letter;
     const char *state_disk; /* Overrides the worker's disk mode with "lazy", "sync" or "off". Optional. */
     uint64_t state_budget_bytes; /* 0 selects the default. */
+    uint64_t buffer_bytes; /* The limit for the pipeline's backlogs. 0 selects the default. */
+    bool blocks_when_full; /* A full buffer stops the sources instead of discarding the oldest records. */
     bool is_paused; /* Prepare the instance, but do not connect until the same epoch is assigned without this flag. */
     bool is_standby; /* With is_paused, act as the standby and wait for the primary to connect. */
     /* With is_paused, report RUN_PREPARED only if the brokers are reachable. Otherwise report RUN_STARTING with the

@@ -169,6 +169,6 @@ bool system_worker_results(const void *worker, const char *pipeline_id, uint64_t
                                       : entry->instance != NULL && entry->instance->epoch == epoch ? entry->instance
                                                                                                    : entry->next;
     if (instance == NULL || instance->epoch != epoch) return false;
-    *count = instance->channels[0].data->last_output_number;
+    *count = output_queue_last_number(channel_queue(&instance->channels[0]));
     return true;
 }

@@ -100,9 +100,11 @@ LAYERS = {
         "common/catalog",
         "common/base",
     ],
-    "worker/replication": ["worker/connectors/api", "common/net", "common/json", "common/base"],
+    "worker/buffer": ["common/base"],
+    "worker/replication": ["worker/buffer", "worker/connectors/api", "common/net", "common/json", "common/base"],
     "worker/runtime": [
         "worker/replication",
+        "worker/buffer",
         "worker/connectors/log",
         "worker/connectors",
         "common/engine",
@@ -116,6 +118,7 @@ LAYERS = {
     "worker/host": [
         "worker/runtime",
         "worker/replication",
+        "worker/buffer",
         "worker/connectors",
         "worker/connectors/api",
         "common/engine",
@@ -183,6 +186,7 @@ FOREIGN = {
         "worker/connectors/file",
         "worker/connectors/postgres",
         "worker/replication",
+        "worker/buffer",
         "worker/runtime",
         "worker/host",
         "coordinator",

@@ -3,7 +3,7 @@ import re
 
 CYCLE_FILES_MAX = 3
 CONTROL = "coordinator/control/"
-CORE = ("worker/host/", "worker/runtime/", "worker/replication/")
+CORE = ("worker/host/", "worker/runtime/", "worker/replication/", "worker/buffer/")
 ACYCLIC = (*CORE, "worker/connectors/")
 ANY = None
 # The subfolders that each subfolder of a component may include and call. "" is the top level of the component.

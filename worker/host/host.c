@@ -275,7 +275,6 @@ static void slot_close_instance(struct pipeline_slot *slot, bool delete_session)
     slot->is_instance_closing = true;
     bool is_state_preserved = !slot->host->is_closing || slot->instance->replication->state_dir != NULL;
     bool has_successor = !delete_session && is_state_preserved && slot->instance->is_stateful;
-    slot->instance->handoff.is_moving = has_successor && slot_is_stopped(slot);
     instance_post(slot->instance, slot_has_exported(slot) ? close_and_export
                                   : delete_session        ? close_and_delete_session
                                   : has_successor         ? close_and_hand_over

@@ -149,14 +149,18 @@ static bool is_current(const struct pipeline_slot *slot, const struct instance *
     return slot->instance == instance && instance->epoch == slot->epoch && !slot->is_instance_closing;
 }
 /* Fails the standby, so that the coordinators choose another worker without waiting for the sync to time out. */
-static void on_standby_disk_failed(struct pipeline_slot *slot, const struct instance *instance)
+static void on_standby_failed(struct pipeline_slot *slot, const struct instance_report *report)
 {
-    int error = instance->replication->journal_errno;
-    if (error == 0 || slot->next != instance || !slot->is_standby || slot->phase != SLOT_PAUSED) return;
+    int error = report->instance->replication->journal_errno;
+    if (slot->next != report->instance || !slot->is_standby || slot->phase != SLOT_PAUSED) return;
     OWNED(text_builder) why = {0};
-    text_append_format(&why, "worker %s cannot write to its state directory: %s", slot->host->worker_id,
-                       strerror(error));
-    slot_set_state(slot, RUN_FAILED, text_builder_cstr(&why), NULL, false);
+    if (report->kind == REPORT_STANDBY_BUFFER_FULL)
+        text_append_format(&why, "worker %s cannot hold the backlog; give it a state directory with enough free space",
+                           slot->host->worker_id);
+    else if (error != 0)
+        text_append_format(&why, "worker %s cannot write to its state directory: %s", slot->host->worker_id,
+                           strerror(error));
+    if (why.length > 0) slot_set_state(slot, RUN_FAILED, text_builder_cstr(&why), NULL, false);
 }
 static void on_input_waiting(struct pipeline_slot *slot, const struct instance *instance)
 {
@@ -195,7 +199,8 @@ void host_on_report(struct thread_task *task)
     case REPORT_HAS_STATE: on_has_state(slot, report->instance); break;
     case REPORT_STANDBY_IN_SYNC:
     case REPORT_STANDBY_LOST: slot_on_standby(slot, report); break;
-    case REPORT_STANDBY_DISK_FAILED: on_standby_disk_failed(slot, report->instance); break;
+    case REPORT_STANDBY_BUFFER_FULL:
+    case REPORT_STANDBY_DISK_FAILED: on_standby_failed(slot, report); break;
     case REPORT_INPUT_WAITING: on_input_waiting(slot, report->instance); break;
     case REPORT_PAUSED:
     case REPORT_RESUMED: on_pause_changed(slot, report); break;

@@ -290,7 +290,6 @@ static void save_imported(struct state_job *job)
     reshard_finish(instance);
     job->savepoint = savepoint_take(instance);
     savepoint_write(job->savepoint, instance, instance->pipeline_id);
-    instance->handoff.is_handed_over = false;
     instance->handoff.is_state_new = true;
     const struct reshard *reshard = &instance->reshard;
     text_append(&job->why,

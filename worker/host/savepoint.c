@@ -81,7 +81,6 @@ struct savepoint *savepoint_take(struct instance *instance)
                                   .replicas = instance->replicas};
     struct bytes_buffer bytes = {0};
     bytes_buffer_append(&bytes, &head, sizeof head);
-    instance_keep_buffered(instance);
     instance_write_state(instance, &bytes);
     struct savepoint *savepoint = savepoint_adopt(&bytes);
     savepoint_head(savepoint)->crc = checksum(savepoint);

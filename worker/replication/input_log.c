@@ -58,10 +58,11 @@ enum input_found input_record_read(struct bytes *in, struct input_record *out)
     struct bytes rest = *in, topic, payload, crc, headers = {0};
     struct head head;
     if (!bytes_take(&rest, &head, sizeof head)) return INPUT_INCOMPLETE;
-    uint32_t limit = head.kind == INPUT_STATE ? LIMIT_STATE_SERIALIZED_BYTES_MAX : LIMIT_BODY_BATCH_BYTES_MAX;
+    uint32_t limit = head.kind == INPUT_STATE || head.kind == INPUT_SEGMENT ? LIMIT_STATE_SERIALIZED_BYTES_MAX
+                                                                            : LIMIT_BODY_BATCH_BYTES_MAX;
     bool has_headers = (head.flags & FLAG_HEADERS) != 0;
     if (has_headers) limit += LIMIT_BODY_BATCH_BYTES_MAX + (uint32_t)sizeof(uint32_t);
-    if (head.kind > INPUT_STAGED || head.flags > (FLAG_RETAINED | FLAG_HEADERS) || head.topic_bytes > UINT16_MAX ||
+    if (head.kind > INPUT_DISCARD || head.flags > (FLAG_RETAINED | FLAG_HEADERS) || head.topic_bytes > UINT16_MAX ||
         head.payload_bytes > limit)
         return INPUT_CORRUPT;
     if (!bytes_cut(&rest, head.topic_bytes, &topic) || !bytes_cut(&rest, head.payload_bytes, &payload) ||

@@ -18,10 +18,11 @@ _Static_assert(CONTROL_FORMAT == 9, "the number in REPLICATION_PROTOCOL is CONTR
 _Static_assert(__BYTE_ORDER__ == __ORDER_LITTLE_ENDIAN__, "records, snapshots and journals are little-endian");
 
 enum input_kind {
-    /* `payload` is a snapshot that replaces the state. Every log starts with this record. `position.offset` is the size
-     * of the INPUT_PENDING records after it. The snapshot is incomplete until they have arrived too. */
+    /* `payload` is a snapshot that replaces the state. Every log starts with this record. In release 0.2,
+     * `subscription` is 0, and `position.offset` is the size of the INPUT_PENDING records that complete the snapshot.
+     */
     INPUT_STATE = 0,
-    /* `payload` is an output that was undelivered at the snapshot, as serialized by the runtime. */
+    /* Written only by release 0.2. `payload` is an output that was undelivered at the snapshot. */
     INPUT_PENDING = 1,
     INPUT_MESSAGE = 2,
     INPUT_CLOCK = 3, /* Advances the clock without an input. */
@@ -48,6 +49,9 @@ enum input_kind {
     /* `payload` replaces the channel's staged query result from byte `position.offset` on. `number` is the runtime's
      * enum staging. */
     INPUT_STAGED = 22,
+    /* `payload` is the segment file with the id `number`. These records precede the snapshot on a replication link. */
+    INPUT_SEGMENT = 23,
+    INPUT_DISCARD = 24, /* Removes `number` outputs from the index `position.offset` of the queue `channel`. */
 };
 static inline bool input_kind_has_time(enum input_kind kind) /* True for the records that run the engine. */
 {

@@ -8,14 +8,16 @@
 #include "common/base/file.h"
 #include "common/base/log.h"
 #include "common/base/mem.h"
+#include "worker/buffer/segment_file.h"
 #include "worker/connectors/api/activity.h"
 #include "worker/replication/fork_snapshot.h"
 #include "worker/replication/standby.h"
 
 #define TICK_MS 1000u /* Delay from a write to the next sync and size check. */
 #define RETRY_MS 60000u /* Retry interval after a write error, such as a full disk. */
-/* A journal is compacted once it is COMPACT_FACTOR times as large as its snapshot and has a minimum size. The minimum
- * is higher between ticks, which limits how often a busy pipeline compacts. */
+/* A journal is compacted once it is COMPACT_FACTOR times as large as its snapshot and has a minimum size. The size
+ * includes the obsolete segment files. The minimum is higher between ticks, which limits how often a busy pipeline
+ * compacts. */
 #define COMPACT_FACTOR 4u
 #define COMPACT_AT_TICK_BYTES (256u << 10)
 #define COMPACT_AT_ONCE_BYTES (8u << 20)
@@ -39,26 +41,35 @@ struct sync_job {
     struct journal *journal; /* NULL once the result is irrelevant. */
     int fd; /* A duplicate descriptor, because compaction may close the original. */
     char *renamed_path; /* If not NULL, its directory is synced too. */
+    char *segments; /* The directory of `obsolete`. */
+    struct bytes_buffer obsolete; /* Segment files to delete after the sync. */
     int error;
 };
 
 static void on_timer(uv_timer_t *timer);
+
+static void schedule_tick(struct journal *j)
+{
+    if (!uv_is_active((uv_handle_t *)&j->timer)) (void)uv_timer_start(&j->timer, on_timer, TICK_MS, 0);
+}
 
 /* ---- Snapshot files ---- */
 static bool needs_journal(const struct replication *replication)
 {
     return replication->state_dir != NULL && replication->is_stateful;
 }
-static struct journal_file *new_file(const struct replication *replication, bool is_synced)
+static struct journal_file *new_file(struct replication *replication, bool is_synced)
 {
     struct journal_status status = {.generation = replication->copy.generation,
                                     .held_epoch = replication->epoch,
                                     .version = replication->copy.version,
                                     .is_synced = is_synced};
-    return journal_file_new(replication->state_dir, replication->pipeline_id, &status,
-                            bytes_buffer_view(&replication->copy.program));
+    struct journal_file *file = journal_file_new(replication->state_dir, replication->pipeline_id, &status,
+                                                 bytes_buffer_view(&replication->copy.program));
+    buffer_list_obsolete(&replication->buffer, &file->obsolete);
+    return file;
 }
-static struct journal_file *store_snapshot(const struct replication *replication, bool is_synced)
+static struct journal_file *store_snapshot(struct replication *replication, bool is_synced)
 {
     OWNED(bytes_buffer) snapshot = {0};
     struct journal_file *file = new_file(replication, is_synced);
@@ -72,16 +83,17 @@ static void log_failure(const struct replication *replication, const char *conse
     log_event(EVENT_JOURNAL_FAILED, "pipeline=%s directory=%s cause=%s fix=\"free disk space or repair the disk; %s\"",
               log_quote(replication->label), log_quote(replication->state_dir), log_quote(cause), consequence);
 }
-struct journal_file *journal_prepare(const struct replication *replication)
+struct journal_file *journal_prepare(struct replication *replication)
 {
     return needs_journal(replication) ? store_snapshot(replication, replication->is_state_synced) : NULL;
 }
-int journal_write(const struct replication *replication)
+int journal_write(struct replication *replication)
 {
     if (!needs_journal(replication)) return 0;
     struct journal_file *file = store_snapshot(replication, true);
     bool is_installed = journal_file_install(file, true);
     if (!is_installed) log_failure(replication, "the snapshot was not stored");
+    if (is_installed) segment_files_remove(text_builder_cstr(&file->segments), bytes_buffer_view(&file->obsolete));
     journal_file_free(file);
     return is_installed ? 0 : ERR_IO;
 }
@@ -104,6 +116,7 @@ static void set_file(struct journal *j, struct journal_file *file)
     journal_file_free(j->file);
     j->file = file;
     if (file != NULL) j->replication->journal_errno = 0;
+    if (file != NULL && file->obsolete.length > 0) schedule_tick(j);
 }
 /* Marks the file on disk as incomplete before the caller can send another output or acknowledgement. */
 static void abandon(struct journal *j)
@@ -142,10 +155,6 @@ static void rewrite(struct journal *j)
 }
 
 /* ---- Compaction. Inputs are appended to the old file until the new one is ready. ---- */
-static void schedule_tick(struct journal *j)
-{
-    if (!uv_is_active((uv_handle_t *)&j->timer)) (void)uv_timer_start(&j->timer, on_timer, TICK_MS, 0);
-}
 static void compaction_store(void *target, struct bytes snapshot)
 {
     const struct compaction *compaction = target;
@@ -177,7 +186,8 @@ static void on_compacted(void *self, struct bytes_buffer *snapshot)
 static void compact_if_larger(struct journal *j, uint64_t bytes_min)
 {
     uint64_t bytes = j->file->status.committed_bytes;
-    if (bytes < bytes_min || bytes / COMPACT_FACTOR < j->file->snapshot_bytes) return;
+    uint64_t freed_bytes = bytes + j->replication->buffer.obsolete_bytes;
+    if (freed_bytes < bytes_min || freed_bytes / COMPACT_FACTOR < j->file->snapshot_bytes) return;
     if (j->compaction != NULL || j->block.length > 0) return; /* Buffered records would be applied twice. */
     struct compaction *compaction = j->compaction = mem_zalloc(sizeof *compaction);
     struct fork_snapshot_events events = {
@@ -194,6 +204,7 @@ static void on_sync(uv_work_t *work)
     if (fdatasync(job->fd) != 0 || (job->renamed_path != NULL && !file_sync_parent_directory(job->renamed_path)))
         job->error = errno;
     (void)close(job->fd);
+    if (job->error == 0) segment_files_remove(job->segments, bytes_buffer_view(&job->obsolete));
 }
 static void on_synced(uv_work_t *work, int status UNUSED)
 {
@@ -204,6 +215,8 @@ static void on_synced(uv_work_t *work, int status UNUSED)
         if (job->error != 0) abandon(job->journal);
     }
     free(job->renamed_path);
+    free(job->segments);
+    bytes_buffer_free(&job->obsolete);
     free(job);
 }
 /* In sync mode, only the status of the last block remains to be synced. */
@@ -218,6 +231,9 @@ static void start_sync(struct journal *j)
     *j->sync = (struct sync_job){.journal = j, .fd = fd};
     if (j->is_rename_unsynced) mem_replace(&j->sync->renamed_path, j->file->path.data);
     j->is_rename_unsynced = false;
+    if (j->file->obsolete.length > 0) mem_replace(&j->sync->segments, j->file->segments.data);
+    j->sync->obsolete = j->file->obsolete;
+    j->file->obsolete = (struct bytes_buffer){0};
     INVARIANT(uv_queue_work(j->timer.loop, &j->sync->work, on_sync, on_synced) == 0);
 }
 static void on_timer(uv_timer_t *timer)
@@ -326,7 +342,7 @@ void journal_close_diverged(struct replication *replication)
 }
 struct finish_job {
     uv_work_t work;
-    const struct replication *replication;
+    struct replication *replication;
     struct journal_file *file;
     void (*done)(void *arg);
     void *arg;
@@ -380,6 +396,10 @@ int journal_read(struct replication *replication, const char *state_dir, enum jo
     if (*verdict == JOURNAL_IO_ERROR) return ERR_IO;
     if (replay.is_refused) return ERR_UNSUPPORTED;
     if (!replay.has_snapshot) return ERR_CORRUPT;
+    int rc = buffer_verify(&replication->buffer);
+    if (rc == ERR_IO) *verdict = JOURNAL_IO_ERROR;
+    if (rc == ERR_IO) return rc;
+    if (rc != 0 && *verdict == JOURNAL_INTACT) *verdict = JOURNAL_DAMAGED;
     /* After a power failure or a failed write, the status may name inputs that the file does not have. */
     status.version = replication->copy.version;
     if (*verdict != JOURNAL_INTACT && *verdict != JOURNAL_DAMAGED)

@@ -35,10 +35,10 @@ void journal_finish(struct replication *replication, void (*done)(void *arg), vo
 
 /* ---- Any thread, with exclusive access to a pipeline that has no open journal ---- */
 /* Writes and syncs a snapshot in a temporary file. Returns NULL if the pipeline needs no journal. */
-struct journal_file *journal_prepare(const struct replication *replication);
+struct journal_file *journal_prepare(struct replication *replication);
 /* Durably replaces the journal with a sealed snapshot. Does nothing if the pipeline needs no journal. Logs a failure
  * and returns ERR_IO. */
-MUST_CHECK int journal_write(const struct replication *replication);
+MUST_CHECK int journal_write(struct replication *replication);
 /* Replays the journal and restores the state's version. Always sets *verdict, and leaves a damaged file unchanged.
  * Returns ERR_CORRUPT if there is no valid snapshot. Returns ERR_UNSUPPORTED and sets *why if this program or this
  * version of perun refuses a block with a valid checksum. Sets errno for JOURNAL_IO_ERROR, and then returns ERR_IO. */

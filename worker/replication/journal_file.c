@@ -12,6 +12,7 @@
 #include "common/base/file.h"
 #include "common/base/log.h"
 #include "common/base/mem.h"
+#include "worker/buffer/segment_file.h"
 
 #define MAGIC UINT64_C(0x4c4e4a4e55524550) /* "PERUNJNL" */
 #define FORMAT 1u
@@ -43,7 +44,8 @@ const char *journal_verdict_text(enum journal_verdict verdict)
     case JOURNAL_ABANDONED: return "the journal could not be written; the inputs after the failure are missing";
     case JOURNAL_DIVERGED: return "the standby had diverged from the primary";
     case JOURNAL_SALVAGED:
-    case JOURNAL_DAMAGED: return "the journal is damaged; the inputs after the damaged block are missing";
+    case JOURNAL_DAMAGED:
+        return "the journal or a file of its queues is damaged, so some inputs or outputs are missing";
     case JOURNAL_UNREADABLE: break;
     case JOURNAL_OTHER_FORMAT: return "the journal was written by an incompatible version of perun";
     case JOURNAL_IO_ERROR: return "the journal cannot be read";
@@ -104,13 +106,14 @@ struct journal_file *journal_file_new(const char *state_dir, const char *pipelin
     struct journal_file *file = mem_zalloc(sizeof *file);
     *file = (struct journal_file){.status = *status, .fd = -1};
     (void)journal_path(&file->path, state_dir, pipeline_id);
+    (void)segment_directory(&file->segments, state_dir, pipeline_id);
     bytes_buffer_append(&file->program, program.data, program.length);
     return file;
 }
 void journal_file_store(struct journal_file *file, struct bytes snapshot)
 {
     struct preamble preamble;
-    if (!current_preamble(&preamble)) {
+    if (!current_preamble(&preamble) || !segment_files_sync(text_builder_cstr(&file->segments))) {
         file->error = errno;
         return;
     }
@@ -169,6 +172,8 @@ void journal_file_free(struct journal_file *file)
     if (file->temp_path.length > 0) (void)unlink(text_builder_cstr(&file->temp_path));
     if (file->fd >= 0) (void)close(file->fd);
     bytes_buffer_free(&file->program);
+    bytes_buffer_free(&file->obsolete);
+    text_builder_free(&file->segments);
     text_builder_free(&file->path);
     text_builder_free(&file->temp_path);
     free(file);
@@ -333,6 +338,8 @@ void journal_remove(const char *state_dir, const char *pipeline_id)
     OWNED(text_builder) path = {0};
     /* Without the sync, a power failure could bring back a sealed but outdated journal. */
     if (unlink(journal_path(&path, state_dir, pipeline_id)) == 0) (void)!file_sync_parent_directory(path.data);
+    text_builder_clear(&path);
+    segment_files_remove_all(segment_directory(&path, state_dir, pipeline_id));
 }
 bool journal_set_aside(const char *state_dir, const char *pipeline_id, const char *cause)
 {
@@ -347,6 +354,9 @@ bool journal_set_aside(const char *state_dir, const char *pipeline_id, const cha
     if (errno == ENOENT && rename(from, text_builder_cstr(&aside)) == 0) {
         (void)!file_sync_parent_directory(from);
         log_set_aside(text_builder_cstr(&aside), cause);
+        text_builder_clear(&path);
+        text_append_cstr(&aside, ".queue");
+        segment_files_link(segment_directory(&path, state_dir, pipeline_id), text_builder_cstr(&aside));
         return true;
     }
     int error = errno;

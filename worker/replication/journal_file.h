@@ -62,9 +62,10 @@ bool journal_scan(const char *state_dir, const char *pipeline_id, bool (*apply)(
 bool journal_set_status(const char *state_dir, const char *pipeline_id, const struct journal_status *status);
 /* Durably ends a journal's claim to be intact. Succeeds if there is no journal. */
 MUST_CHECK bool journal_mark(const char *state_dir, const char *pipeline_id, enum journal_verdict verdict);
-void journal_remove(const char *state_dir, const char *pipeline_id);
+void journal_remove(const char *state_dir, const char *pipeline_id); /* Also removes the segment files. */
 /* Durably renames the journal to the first unused name ID.journal.aside-N, and logs the outcome with `cause`. perun
- * never changes or deletes such a file. Succeeds if there is no journal. Sets errno on failure. */
+ * never changes or deletes such a file. Its segment files are linked into ID.journal.aside-N.queue.
+ * Succeeds if there is no journal. Sets errno on failure. */
 MUST_CHECK bool journal_set_aside(const char *state_dir, const char *pipeline_id, const char *cause);
 void journal_remove_unfinished(const char *state_dir); /* Removes the temporary files that a crash left behind. */
 
@@ -75,13 +76,16 @@ struct journal_file {
     int error; /* The errno of a failed journal_file_store, or 0. */
     uint64_t snapshot_bytes; /* File size up to the end of the snapshot. */
     struct bytes_buffer program;
+    struct text_builder segments; /* The directory of the segment files. */
+    struct bytes_buffer obsolete; /* The owner's result of buffer_list_obsolete at the time of the snapshot. */
     struct text_builder path, temp_path; /* temp_path is empty unless the temporary file exists. */
 };
 #define JOURNAL_BLOCK_HEAD_BYTES 8u
 /* Prepares a new file without any I/O. Copies its arguments. */
 struct journal_file *journal_file_new(const char *state_dir, const char *pipeline_id,
                                       const struct journal_status *status, struct bytes program);
-/* Writes and syncs the snapshot under a temporary name. journal_file_install reports a failure. */
+/* Syncs the segment files, and writes and syncs the snapshot under a temporary name.
+ * journal_file_install reports a failure. */
 void journal_file_store(struct journal_file *file, struct bytes snapshot);
 /* Copies the blocks of `from` that start at `offset` or later. */
 MUST_CHECK bool journal_file_copy_tail(struct journal_file *file, const struct journal_file *from, uint64_t offset);

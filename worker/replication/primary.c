@@ -67,6 +67,7 @@ struct primary {
     uint64_t acked_at_check; /* Value of `acked` when the timeout started. */
     /* Record count and send time of the current latency sample. `timed` is 0 if there is no sample. */
     uint64_t timed, timed_ns;
+    uint64_t seeded_serial; /* The last segment file that was sent. */
     size_t snapshot_bytes;
     struct fork_snapshot *snapshot; /* The forked snapshot in progress, or NULL. */
     struct bytes_buffer state, backlog; /* The large snapshot being sent, and the records queued since it was taken. */
@@ -224,7 +225,7 @@ static void log_standby_event(const struct primary *p, enum event event, const c
 static void fail_link(struct primary *p, const char *why)
 {
     bool was_in_sync = p->phase == REPLICATION_IN_SYNC;
-    if (p->phase >= REPLICATION_COPYING || p->failures == FAILURES_REPORTED)
+    if (p->phase >= REPLICATION_SEEDING || p->failures == FAILURES_REPORTED)
         log_standby_event(p, was_in_sync ? EVENT_STANDBY_LOST : EVENT_STANDBY_WAITING, why);
     drop_link(p);
     if (was_in_sync) {
@@ -253,8 +254,8 @@ void primary_interrupt(struct replication *replication)
 static uint64_t timeout_ms(const struct primary *p)
 {
     if (p->phase != REPLICATION_COPYING) return p->silence_ms;
-    return SNAPSHOT_TIMEOUT_MS +
-           (p->state.length > 0 ? 0 : replication_state_bytes(p->replication) / LOAD_BYTES_PER_MS);
+    uint64_t bytes = replication_state_bytes(p->replication) + p->replication->buffer.disk_bytes;
+    return SNAPSHOT_TIMEOUT_MS + (p->state.length > 0 ? 0 : bytes / LOAD_BYTES_PER_MS);
 }
 /* This timer runs only while an acknowledgement is outstanding. */
 static void on_silence_timer(uv_timer_t *timer);
@@ -427,10 +428,48 @@ static void start_snapshot(struct primary *p)
         fork_snapshot_begin(p->replication, &(struct fork_snapshot_events){.self = p, .done = on_snapshot_done});
     if (p->snapshot == NULL) send_inline_snapshot(p);
 }
+static void on_response_timer(uv_timer_t *timer)
+{
+    fail_link(container_of(timer, struct primary, timer), "no response");
+}
+static void seed(struct primary *p);
+static void on_seed_timer(uv_timer_t *timer)
+{
+    seed(container_of(timer, struct primary, write_timer));
+}
+/* Sends one segment file per loop iteration. The snapshot is taken when none is left, so it refers to no other file. */
+static void seed(struct primary *p)
+{
+    const struct buffer *buffer = &p->replication->buffer;
+    const struct segment *segment = buffer_next_file(buffer, p->seeded_serial);
+    (void)uv_timer_stop(&p->write_timer);
+    (void)uv_timer_stop(&p->timer);
+    if (segment == NULL) {
+        start_snapshot(p);
+        return;
+    }
+    OWNED(bytes_buffer) content = {0};
+    int rc = segment_read(buffer, segment, &content);
+    if (rc == ERR_IO) {
+        fail_link(p, "the primary cannot read a file of its queues");
+        return;
+    }
+    if (rc != 0) content.length = 0;
+    p->seeded_serial = segment->serial;
+    input_record_write(
+        tcp_link_out(p->link),
+        &(struct input_record){.kind = INPUT_SEGMENT, .number = segment->id, .payload = bytes_buffer_view(&content)});
+    tcp_link_flush(p->link);
+    (void)uv_timer_start(&p->timer, on_response_timer, SNAPSHOT_TIMEOUT_MS, 0);
+    if (tcp_link_unsent_bytes(p->link) == 0) (void)uv_timer_start(&p->write_timer, on_seed_timer, 1, 0);
+}
 static void on_drained(void *self)
 {
     struct primary *p = self;
-    if (p->state.length > 0) send_chunk(p);
+    if (p->phase == REPLICATION_SEEDING)
+        seed(p);
+    else if (p->state.length > 0)
+        send_chunk(p);
 }
 static void read_handshake(struct primary *p, struct bytes bytes)
 {
@@ -440,8 +479,9 @@ static void read_handshake(struct primary *p, struct bytes bytes)
     if (!http_head_try_read_response(&p->in, &p->scanned, &head, &length)) return;
     if (head.status == 101) {
         p->in.length = 0;
-        (void)uv_timer_stop(&p->timer);
-        start_snapshot(p);
+        p->phase = REPLICATION_SEEDING;
+        p->seeded_serial = 0;
+        seed(p);
         return;
     }
     if (head.status == 426 && !p->is_refusal_logged)
@@ -468,6 +508,8 @@ static void on_bytes(void *self, struct bytes bytes)
     struct primary *p = self;
     if (p->phase == REPLICATION_CONNECTING)
         read_handshake(p, bytes);
+    else if (p->phase == REPLICATION_SEEDING)
+        fail_link(p, "the standby responded before it had a snapshot");
     else
         read_acks(p, bytes);
 }
@@ -478,10 +520,6 @@ static void on_end(void *self, const char *reason)
 static const struct tcp_link_events link_events = {
     .on_open = on_open, .on_bytes = on_bytes, .on_end = on_end, .on_drained = on_drained};
 
-static void on_handshake_timer(uv_timer_t *timer)
-{
-    fail_link(container_of(timer, struct primary, timer), "no response");
-}
 static bool acquire_snapshot_permit(struct primary *p)
 {
     struct data_thread *thread = p->replication->thread;
@@ -517,7 +555,7 @@ static void connect_to_standby(struct primary *p)
     struct tcp_link_target target = {
         .host = url.host, .port = url.port, .tls = url.is_tls ? p->tls : NULL, .is_peer_worker = true};
     p->link = tcp_link_open(&p->replication->thread->loop, &target, &link_events, p);
-    (void)uv_timer_start(&p->timer, on_handshake_timer, HANDSHAKE_MS, 0);
+    (void)uv_timer_start(&p->timer, on_response_timer, HANDSHAKE_MS, 0);
 }
 static void on_batch_timer(uv_timer_t *timer)
 {

@@ -14,6 +14,7 @@ enum replication_phase {
     REPLICATION_NONE,
     REPLICATION_WAITING, /* Waiting to reconnect. */
     REPLICATION_CONNECTING,
+    REPLICATION_SEEDING, /* Sending the segment files. Records are not sent, because the snapshot will include them. */
     REPLICATION_COPYING, /* The standby is loading the snapshot and the records after it. */
     REPLICATION_JOINING, /* Outputs are deferred, but the standby is not yet eligible for takeover. */
     REPLICATION_IN_SYNC, /* The standby was reported as in sync and may take over at any time. */

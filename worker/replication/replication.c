@@ -31,5 +31,6 @@ void replication_free(struct replication *replication)
     journal_close(replication); /* A discarded standby may still have an open journal. */
     standby_stop(replication);
     bytes_buffer_free(&replication->copy.program);
+    buffer_free(&replication->buffer);
     free(replication);
 }

@@ -4,6 +4,7 @@
 
 #include "common/base/err.h"
 #include "common/base/metrics.h"
+#include "worker/buffer/buffer.h"
 #include "worker/connectors/api/data_thread.h"
 #include "worker/replication/input_log.h"
 
@@ -18,6 +19,7 @@ enum replication_status {
     TARGET_LOST, /* The link to the target failed while it was in sync, or too often before. */
     STANDBY_STARTED, /* A new log begins. Discard the outputs of the previous one. */
     STANDBY_DISK_FAILED, /* The snapshot or the journal could not be written. */
+    STANDBY_BUFFER_FULL, /* The backlog fits neither on the disk nor in memory. */
     STANDBY_BATCH_END, /* All received records were applied. */
 };
 
@@ -53,6 +55,7 @@ struct replication {
 
     /* Owned by the thread that runs the engine. */
     struct state_copy copy;
+    struct buffer buffer; /* The segments of the runtime's queues. Snapshots refer to its files. */
     struct primary *primary; /* NULL until a standby is first assigned. */
     struct primary *target; /* The link to the target of a move. NULL until a target is first assigned. */
     uint64_t records; /* The number of records replicated so far. Each link numbers them from its own snapshot. */

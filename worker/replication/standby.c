@@ -19,6 +19,7 @@ void standby_start(struct replication *replication)
     standby_stop(replication);
     replication->standby = mem_zalloc(sizeof *replication->standby);
     replication_notify(replication, STANDBY_STARTED);
+    buffer_end_receiving(&replication->buffer);
     replication->outputs_hash = 0;
 }
 void standby_enable_journal(struct replication *replication)
@@ -65,6 +66,7 @@ static int apply_records(struct replication *replication, struct bytes *in, stru
         if (record.kind == INPUT_STATE) snapshot_end = rest.data + record.position.offset;
         rc = apply_record(replication, &record, why);
         if (rc != 0) break;
+        if (record.kind == INPUT_STATE) buffer_end_receiving(&replication->buffer);
         state_version_apply(&replication->copy.version, &record);
         standby->applied += record.kind != INPUT_PENDING;
     }

@@ -3,12 +3,16 @@
 
 #include <inttypes.h>
 
+#include "common/base/limits.h"
 #include "common/base/log.h"
 #include "common/base/mem.h"
 #include "worker/connectors/api/tcp_link.h"
 #include "worker/replication/standby.h"
 #include "worker/replication/journal.h"
 #include "worker/replication/fork_snapshot.h"
+
+/* The primary discards at LIMIT_BUFFER_MEMORY_BYTES, but only at the end of a batch. */
+#define BUFFER_MEMORY_BYTES_MAX (LIMIT_BUFFER_MEMORY_BYTES * 3 / 2)
 
 struct standby_link {
     struct replication *replication;
@@ -45,8 +49,17 @@ static void send_number(const struct standby_link *link, uint64_t number)
     bytes_buffer_append(tcp_link_out(link->tcp), &number, sizeof number);
     tcp_link_flush(link->tcp);
 }
+/* A standby that cannot hold the backlog is replaced. It never causes a discard. */
+static bool refuse_if_full(struct standby_link *link)
+{
+    if (link->replication->buffer.memory_bytes <= BUFFER_MEMORY_BYTES_MAX) return false;
+    replication_notify(link->replication, STANDBY_BUFFER_FULL);
+    drop(link);
+    return true;
+}
 static void send_ack(struct standby_link *link)
 {
+    if (link->rc == 0 && refuse_if_full(link)) return;
     if (link->rc == 0) {
         send_number(link, link->applied);
         return;
@@ -100,8 +113,13 @@ static void receive_snapshot(struct standby_link *link, struct bytes bytes)
     struct input_record record;
     bytes_buffer_append(&link->snapshot, bytes.data, bytes.length);
     struct bytes all = bytes_buffer_view(&link->snapshot), rest = all;
-    if (input_record_read(&rest, &record) == INPUT_INCOMPLETE) return;
-    if (all.length >= SNAPSHOT_INLINE_BYTES) {
+    enum input_found found;
+    for (; (found = input_record_read(&rest, &record)) == INPUT_FOUND && record.kind == INPUT_SEGMENT; all = rest)
+        buffer_receive(&link->replication->buffer, record.number, record.payload);
+    bytes_buffer_consume(&link->snapshot, link->snapshot.length - all.length);
+    all = bytes_buffer_view(&link->snapshot);
+    if (refuse_if_full(link) || found == INPUT_INCOMPLETE) return;
+    if (all.length + link->replication->buffer.disk_bytes >= SNAPSHOT_INLINE_BYTES) {
         link->is_reading = true;
         tcp_link_pause(link->tcp);
         INVARIANT(uv_queue_work(&link->replication->thread->loop, &link->work, on_read, on_read_done) == 0);

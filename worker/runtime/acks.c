@@ -1,7 +1,7 @@
-/* Decides when an input can be acknowledged. Its outputs must first be settled by their sinks. The
- * exception is an output on the input's own connection, if the sink orders it before the acknowledgement. If the
- * pipeline has dead letters but saves no outputs, that output must at least have a response
- * (connection.awaits_responses). A crash would otherwise lose the dead letter of a refusal.
+/* Decides when a committed input can be acknowledged. A pipeline with queues does that at once. The outputs of any
+ * other pipeline must first be settled by their sinks. The exception is an output on the input's own connection, if the
+ * sink orders it before the acknowledgement. If the pipeline has dead letters but saves no outputs, that output must at
+ * least have a response (connection.awaits_responses). A crash would otherwise lose the dead letter of a refusal.
  *
  * Inputs are acknowledged in arrival order. Otherwise a broker would eventually reuse the id of a waiting input,
  * and the acknowledgement of the newer input would delete the older one. A sink that confirms nothing therefore stalls
@@ -81,7 +81,8 @@ static void channel_defer_ack(struct channel *channel, uint64_t ack, bool awaits
 }
 void channel_acknowledge(struct channel *channel, uint64_t ack)
 {
-    if (channel->data->waiting_acks.length == 0 && !has_unordered_outputs(channel))
+    if (instance_has_queues(channel->instance) ||
+        (channel->data->waiting_acks.length == 0 && !has_unordered_outputs(channel)))
         channel->class->source->ack(channel->data->connection, ack);
     else
         channel_defer_ack(channel, ack, false);
@@ -93,7 +94,7 @@ void channel_acknowledge_duplicate(struct channel *channel, uint64_t ack)
     bool is_settled = channel->data->waiting_acks.length == 0;
     for (uint32_t i = 0; i < instance->channels_count; i++)
         is_settled &= !must_wait_for(channel, i) || delivered_mark(channel, i) == published_mark(channel, i);
-    if (is_settled)
+    if (is_settled || instance_has_queues(instance))
         channel->class->source->ack(channel->data->connection, ack);
     else
         channel_defer_ack(channel, ack, true);
@@ -121,19 +122,6 @@ void instance_release_acks(struct instance *instance)
     for (uint32_t i = 0; i < instance->channels_count; i++)
         if (instance->channels[i].data->waiting_acks.length > 0 && instance->channels[i].data->connection != NULL)
             channel_release_acks(&instance->channels[i]);
-}
-
-void instance_release_all_acks(struct instance *instance)
-{
-    for (uint32_t i = 0; i < instance->channels_count; i++) {
-        struct channel *channel = &instance->channels[i];
-        for (size_t at = 0; channel->data->connection != NULL && at < channel->data->waiting_acks.length;
-             at += record_bytes(instance))
-            channel->class->source->ack(channel->data->connection, word_at(channel->data->waiting_acks.data + at, 0));
-        if (channel->data->connection != NULL && channel->data->waiting_acks.length > 0)
-            channel->class->sink->flush(channel->data->connection);
-        channel->data->waiting_acks.length = 0;
-    }
 }
 
 void channel_acks_wait_for(const struct channel *refusing, const struct channel *dead_letters)

@@ -19,6 +19,7 @@ static bool instance_has_capacity(const struct instance *instance)
 {
     if (instance->data->is_frozen || instance->data->loads.is_active) return false;
     if (instance_is_settling(instance) || !deferred_has_capacity(&instance->data->deferred)) return false;
+    if (instance_has_queues(instance)) return instance_queues_have_capacity(instance);
     for (uint32_t i = 0; i < instance->channels_count; i++)
         if (!channel_has_capacity(&instance->channels[i])) return false;
     return true;
@@ -174,6 +175,7 @@ static void report_has_state(struct instance *instance)
 void instance_batch_end(struct instance *instance)
 {
     pipeline_batch_end(instance->pipeline);
+    instance_limit_queues(instance);
     if (instance->replication->primary != NULL) primary_replicate_hash(instance->replication);
     replication_flush(instance->replication); /* Replicate and journal the inputs before sending their outputs. */
     instance_flush(instance);

@@ -30,7 +30,8 @@ static void counts_collect(const struct instance *instance, struct host_counts *
                                 .outputs_refused = instance->data->outputs_refused,
                                 .tables_incomplete = instance->data->loads.incomplete,
                                 .lost = instance->data->refused_lost + instance->data->outputs_undelivered +
-                                        c->outputs_dropped_size + c->outputs_dropped_incomplete,
+                                        instance->data->outputs_discarded + c->outputs_dropped_size +
+                                        c->outputs_dropped_incomplete,
                                 .state_rejected = instance->data->rejected,
                                 .watermark_forced = c->watermark_forced,
                                 .timer_periods_skipped = c->timer_periods_skipped,
@@ -149,6 +150,14 @@ static void log_budget(struct instance *instance)
               log_quote("raise state.budget, or use shorter windows or more replicas with a partition_key"));
 }
 
+static void log_discarded(struct instance *instance)
+{
+    if (!should_log(instance, &instance->data->discard_log, instance->data->outputs_discarded)) return;
+    log_event(EVENT_OUTPUTS_DISCARDED, "pipeline=%s total=%" PRIu64 " cause=%s", log_quote(instance->label),
+              instance->data->outputs_discarded,
+              log_quote(instance->data->health.conditions[CONDITION_OUTPUTS_LOST].cause));
+}
+
 static void log_dropped(struct instance *instance)
 {
     uint64_t dropped = instance_inputs_dropped(instance);
@@ -246,5 +255,6 @@ void instance_log_counts(struct instance *instance)
     log_mistyped(instance);
     log_tap_overflows(instance);
     log_dropped(instance);
+    log_discarded(instance);
     log_late_redeliveries(instance);
 }

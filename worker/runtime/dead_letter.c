@@ -193,7 +193,7 @@ void channel_on_refused(void *self, const struct connection_publication *publica
     if (is_lost) return; /* A refused dead letter never produces another dead letter. */
     OWNED(text_builder) buffer = {0};
     struct connection_publication letter = letter_of(channel, publication, reason, &buffer);
-    pending_output_write(&channel->data->dead_letters, "", &letter);
+    pending_output_write(&channel->data->dead_letters, &letter);
     instance->data->has_dead_letters = true;
 }
 
@@ -222,10 +222,9 @@ static void channel_send_dead_letters(struct channel *channel)
     const struct channel *to = &instance->channels[channel->outputs_dead_letter->channel];
     OWNED(bytes_buffer) letters = channel->data->dead_letters;
     channel->data->dead_letters = (struct bytes_buffer){0};
-    struct text connector;
     struct connection_publication letter;
     struct bytes left = bytes_buffer_view(&letters);
-    for (struct bytes written = left; pending_output_read(&left, &connector, &letter); written = left) {
+    for (struct bytes written = left; pending_output_read(&left, NULL, &letter); written = left) {
         written.length -= left.length;
         replication_append(
             instance->replication,
@@ -243,6 +242,17 @@ void instance_send_dead_letters(struct instance *instance)
     for (uint32_t i = 0; i < instance->channels_count; i++)
         if (instance->channels[i].data->dead_letters.length > 0) channel_send_dead_letters(&instance->channels[i]);
 }
+
+/* The output of a direct pipeline is lost only if its input was acknowledged on arrival. */
+void channel_on_undelivered(void *self, const struct connection_publication *publication UNUSED)
+{
+    struct instance *instance = ((const struct channel *)self)->instance;
+    bool is_lost = false;
+    for (uint32_t i = 0; !instance_has_queues(instance) && i < instance->channels_count; i++)
+        is_lost |= instance->channels[i].class->source != NULL && instance->channels[i].class->source->acks_early;
+    instance->data->outputs_undelivered += is_lost;
+}
+
 void channel_on_downgraded(void *self, struct text topic, const char *feature)
 {
     struct channel *channel = self;

@@ -1,8 +1,6 @@
-/* Delays the effects of an input until the standby has acknowledged that input. The queue is a byte buffer of struct
- * deferred, each followed by the topic and payload of its output. */
+/* Delays the effects of an input until the standby has acknowledged that input. */
 #include "worker/runtime/runtime.h"
 
-#define DEFERRED_BYTES_MAX (4u << 20)
 #define DEFERRED_COUNT_MAX 20000u
 
 enum deferred_kind {
@@ -16,11 +14,9 @@ enum deferred_kind {
 
 struct deferred {
     uint64_t after; /* The action runs when the standby has acknowledged this many records. */
-    uint64_t cause; /* Value of instance_data.cause when the action was deferred. */
     enum deferred_kind kind;
     uint32_t channel;
     union {
-        struct connection_publication output; /* next_action repoints the topic and payload into the queue. */
         uint64_t number; /* The output number, the acknowledgement token or channel_data.connections. */
         struct {
             struct thread_task *response;
@@ -31,7 +27,7 @@ struct deferred {
 
 bool deferred_has_capacity(struct deferred_queue *queue)
 {
-    if (queue->actions.length - queue->from < DEFERRED_BYTES_MAX && queue->count < DEFERRED_COUNT_MAX) return true;
+    if (queue->count < DEFERRED_COUNT_MAX) return true;
     queue->was_full = true;
     return false;
 }
@@ -40,20 +36,14 @@ static void defer(struct instance *instance, enum primary_urgency urgency, struc
 {
     struct deferred_queue *queue = &instance->data->deferred;
     action.after = primary_await(instance->replication, urgency);
-    action.cause = instance->data->cause;
     bytes_buffer_append(&queue->actions, &action, sizeof action);
     queue->count++;
 }
 
-void defer_output(const struct channel *channel, const struct connection_publication *publication)
+void defer_output(const struct channel *channel)
 {
-    struct bytes_buffer *actions = &channel->instance->data->deferred.actions;
-    defer(channel->instance, URGENCY_NOW,
-          (struct deferred){.kind = DEFERRED_OUTPUT, .channel = channel->index, .output = *publication});
-    bytes_buffer_append(actions, publication->topic.data, publication->topic.length);
-    bytes_buffer_append(actions, publication->payload.data, publication->payload.length);
-    if (publication->headers.length > 0)
-        bytes_buffer_append(actions, publication->headers.data, publication->headers.length);
+    channel_queue(channel)->uncommitted++;
+    defer(channel->instance, URGENCY_NOW, (struct deferred){.kind = DEFERRED_OUTPUT, .channel = channel->index});
 }
 
 void defer_commit(const struct channel *channel, uint64_t number)
@@ -99,22 +89,7 @@ static bool next_action(const struct deferred_queue *queue, size_t *at, struct d
     if (*at == queue->actions.length) return false;
     memcpy(action, queue->actions.data + *at, sizeof *action);
     *at += sizeof *action;
-    if (action->kind != DEFERRED_OUTPUT) return true;
-    action->output.topic.data = (const char *)queue->actions.data + *at;
-    *at += action->output.topic.length;
-    action->output.payload.data = queue->actions.data + *at;
-    *at += action->output.payload.length;
-    action->output.headers.data = (const char *)queue->actions.data + *at;
-    *at += action->output.headers.length;
     return true;
-}
-
-void deferred_each_output(const struct channel *channel, outbox_visit_fn visit, void *arg)
-{
-    const struct deferred_queue *queue = &channel->instance->data->deferred;
-    struct deferred action;
-    for (size_t at = queue->from; next_action(queue, &at, &action);)
-        if (action.kind == DEFERRED_OUTPUT && action.channel == channel->index) visit(arg, &action.output);
 }
 
 static void unmute(const struct channel *channel, uint64_t connections)
@@ -125,17 +100,14 @@ static void unmute(const struct channel *channel, uint64_t connections)
 static void run_action(struct instance *instance, const struct deferred *action)
 {
     struct channel *channel = &instance->channels[action->channel];
-    uint64_t cause = instance->data->cause;
-    instance->data->cause = action->cause;
     switch (action->kind) {
-    case DEFERRED_OUTPUT: channel_publish(channel, &action->output); break;
+    case DEFERRED_OUTPUT: channel_queue(channel)->uncommitted--; break;
     case DEFERRED_COMMIT: channel_commit(channel, action->number); break;
     case DEFERRED_ACK: channel_acknowledge(channel, action->number); break;
     case DEFERRED_DUPLICATE_ACK: channel_acknowledge_duplicate(channel, action->number); break;
     case DEFERRED_UNMUTE: unmute(channel, action->number); break;
     case DEFERRED_RESPONSE: mailbox_post(instance->control, &action->response->item); break;
     }
-    instance->data->cause = cause;
 }
 
 bool deferred_release(struct instance *instance, uint64_t count)
@@ -163,7 +135,6 @@ void deferred_close(struct instance *instance)
     struct deferred_queue *queue = &instance->data->deferred;
     struct deferred action;
     while (next_action(queue, &queue->from, &action)) {
-        if (action.kind == DEFERRED_OUTPUT) channel_on_undelivered(&instance->channels[action.channel], &action.output);
         if (action.kind != DEFERRED_RESPONSE) continue;
         *action.result = ERR_BUSY;
         mailbox_post(instance->control, &action.response->item);

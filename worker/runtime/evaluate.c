@@ -72,6 +72,7 @@ static inline bool evaluate(struct channel *channel, const struct connection_mes
     struct metadata metadata = {message->headers, message->is_retained};
     if (UNLIKELY(!metadata_is_empty(&metadata))) pipeline_set_metadata(pipeline, &metadata);
     instance->data->input = channel;
+    instance->data->logged_ms = now_ms;
     activity_begin(&instance->data->owner);
     bool is_started = bookmark->format != 0;
     bool is_ready = is_started || !instance->is_stateful || pipeline_catch_up(pipeline, now_ms);
@@ -157,6 +158,7 @@ void instance_advance(struct instance *instance, uint64_t now_ms)
         resume_input(instance);
         return;
     }
+    instance->data->logged_ms = now_ms;
     activity_begin(&instance->data->owner);
     pipeline_advance(instance->pipeline, now_ms);
     activity_end();
@@ -189,6 +191,7 @@ bool instance_inject_slice(struct instance *instance, struct injection *injectio
                                      .topic = injection->events[i].type,
                                      .payload = bytes_of(fields.data, fields.length)};
         replication_append(instance->replication, &event);
+        instance->data->logged_ms = event.number;
         activity_begin(&instance->data->owner);
         if (instance->data->tracer != NULL) trace_event(instance, event.topic, event.payload, event.number);
         pipeline_inject(instance->pipeline, event.topic, event.payload, event.number, &result);

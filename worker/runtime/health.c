@@ -355,6 +355,10 @@ static void check_state(struct instance *instance)
 {
     const struct pipeline *pipeline = instance->pipeline;
     int error = instance->replication->journal_errno;
+    if (error == 0 && instance->replication->buffer.memory_bytes > 4 * SEGMENT_BYTES)
+        error = instance->replication->buffer.error;
+    for (uint32_t i = 0; error == 0 && i < instance->data->queues.count; i++)
+        error = instance->data->queues.items[i].read_error;
     if (error != 0)
         condition_observe(instance, CONDITION_JOURNAL_FAILED, NULL, "%s (worker %s)", strerror(error),
                           instance->worker_id);
@@ -413,6 +417,7 @@ static void on_check(uv_timer_t *timer)
     if (instance_is_closing(instance)) return;
     const struct pipeline_counters *now = pipeline_counters(instance->pipeline);
     uint64_t inputs = now->events_in - health->counters.events_in;
+    if (instance_has_queues(instance)) instance_flush(instance); /* Retries a segment file that could not be read. */
     struct flow flow = check_channels(instance);
     check_progress(instance, &flow, inputs);
     if (!instance->data->is_paused) {

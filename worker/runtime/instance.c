@@ -8,16 +8,17 @@
 /* How long a close waits for the standby and for sinks on other connections. Unconfirmed outputs may be duplicated. */
 #define SETTLE_TIMEOUT_MS 4000u
 #define SETTLE_UNREACHABLE_MS 1000u /* Replaces SETTLE_TIMEOUT_MS if a connection is down and unlikely to respond. */
-/* How long a moving instance waits for a backlog of outputs. Its sinks then close within 2 s, which must be over before
- * the coordinators start the successor after 3.5 s. */
+/* How long an instance with a successor sends queued outputs. Its sinks then close within 2 s, which must be over
+ * before the coordinators start the successor after 3.5 s. */
 #define SETTLE_BACKLOG_MS 500u
 
 /* ---- Draining ---- */
 static bool is_busy(const struct channel *channel)
 {
-    return channel->data->settled < channel->data->published;
+    const struct output_queue *queue = channel_queue(channel);
+    return channel->data->settled < channel->data->published || (queue != NULL && queue->records.count > 0);
 }
-/* Inherited outputs and the results of timers have no unacknowledged input that would delay the drain. */
+/* Queued outputs and the results of timers have no unacknowledged input that would delay the drain. */
 static bool has_busy_sink(const struct instance *instance)
 {
     for (uint32_t i = 0; i < instance->channels_count; i++)
@@ -110,12 +111,26 @@ static void on_closing_slice(uv_timer_t *timer)
     instance_check_settled(instance);
 }
 
+/* True if a close should wait for the queue of a channel. A successor continues a backlog, but would repeat the
+ * outputs that a broker has not confirmed. */
+static bool awaits_queue(const struct channel *channel)
+{
+    const struct instance *instance = channel->instance;
+    if (!instance_has_queues(instance) || !is_busy(channel)) return false;
+    if (!instance->handoff.is_handed_over) return true;
+    if (channel->data->phase != CHANNEL_READY) return false;
+    return !instance->data->leaves_backlog ||
+           (channel->class->source != NULL && channel->data->settled < channel->data->published);
+}
+
 /* True if a close has nothing left to wait for. The standby must acknowledge the final delivery records, or it would
  * publish those outputs again. */
 static bool has_settled(const struct instance *instance)
 {
-    return !has_input_to_finish(instance) && !primary_has_unacked(instance->replication) &&
-           (instance->data->channels_open == 0 || !instance_has_waiting_acks(instance));
+    if (has_input_to_finish(instance) || primary_has_unacked(instance->replication)) return false;
+    for (uint32_t i = 0; instance->data->channels_open > 0 && i < instance->channels_count; i++)
+        if (awaits_queue(&instance->channels[i])) return false;
+    return instance->data->channels_open == 0 || !instance_has_waiting_acks(instance);
 }
 
 static bool is_any_channel_down(const struct instance *instance)
@@ -145,10 +160,19 @@ static void on_timer_closed(uv_handle_t *handle)
     if (--instance->data->timers_open == 0) journal_finish(instance->replication, on_journal_finished, instance);
 }
 
+static bool has_other_copy(const struct instance *instance)
+{
+    const struct replication *replication = instance->replication;
+    return instance->handoff.is_handed_over ||
+           (instance->handoff.how != CONNECTION_DELETE_SESSION &&
+            (replication->journal != NULL || primary_phase(replication) >= REPLICATION_IN_SYNC));
+}
+
 static void instance_end(struct instance *instance)
 {
     instance_enter(instance, INSTANCE_CLOSED);
     deferred_close(instance);
+    if (!has_other_copy(instance)) instance->data->outputs_undelivered += instance_queued_outputs(instance);
     primary_close(instance->replication);
     instance_log_undelivered(instance);
     instance_batch_end(instance);
@@ -189,14 +213,11 @@ static void on_closed(void *self)
     if (channel->instance->data->phase == INSTANCE_CLOSING) instance_close_step(channel->instance);
 }
 
-/* Leaves the backlog of a slow server to the successor, and continues to wait for the standby and for brokers. */
 static void on_backlog_timer(uv_timer_t *timer)
 {
     struct instance *instance = timer->data;
     if (instance->data->phase != INSTANCE_SETTLING) return;
-    for (uint32_t i = 0; i < instance->channels_count; i++)
-        if (instance->channels[i].class->source != NULL && is_busy(&instance->channels[i])) return;
-    instance_release_all_acks(instance);
+    instance->data->leaves_backlog = true;
     instance_check_settled(instance);
 }
 
@@ -211,8 +232,8 @@ void instance_close(struct instance *instance, enum connection_close how)
     primary_stop_batching(instance->replication);
     start_settling(instance, INSTANCE_SETTLING);
     if (has_input_to_finish(instance)) (void)uv_timer_start(&instance->data->due, on_closing_slice, 1, 0);
-    if (instance->handoff.is_moving)
-        (void)uv_timer_start(&instance->data->due, on_backlog_timer, SETTLE_BACKLOG_MS, SETTLE_BACKLOG_MS);
+    if (instance->handoff.is_handed_over)
+        (void)uv_timer_start(&instance->data->due, on_backlog_timer, SETTLE_BACKLOG_MS, 0);
     instance_check_settled(instance);
 }
 
@@ -227,7 +248,6 @@ static void end_settling(struct instance *instance)
     /* An unfinished input can be left to the next instance only if the source will redeliver it. */
     if (has_input_to_finish(instance) && !instance->data->suspended.message.is_durable) instance_finish_input(instance);
     instance_enter(instance, INSTANCE_CLOSING);
-    if (instance->handoff.is_handed_over) instance_release_all_acks(instance);
     instance_close_step(instance);
 }
 
@@ -260,6 +280,7 @@ static void on_settled(void *self, uint32_t failed)
 {
     struct channel *channel = self;
     channel_on_settled(channel, failed);
+    if (instance_queues_regained_capacity(channel->instance)) instance_resume_inputs(channel->instance);
     instance_check_drained(channel->instance);
     instance_check_settled(channel->instance);
 }
@@ -267,7 +288,12 @@ static void on_settled(void *self, uint32_t failed)
 static void on_capacity(void *self)
 {
     const struct channel *channel = self;
-    instance_resume_inputs(channel->instance);
+    if (!instance_has_queues(channel->instance)) {
+        instance_resume_inputs(channel->instance);
+        return;
+    }
+    replication_flush(channel->instance->replication);
+    instance_flush(channel->instance);
 }
 
 static const struct connection_events channel_events = {

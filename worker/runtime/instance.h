@@ -122,7 +122,6 @@ struct instance_handoff {
     bool is_state_outdated; /* The restored state may lack inputs that were already acknowledged. */
     bool skips_engine_state; /* instance_read_state loads only the pending outputs and the progress of the sources. */
     bool has_reported_state; /* REPORT_HAS_STATE was sent or is unnecessary. */
-    bool is_moving; /* The instance is handed over and stops on this worker, so its close has a deadline. */
     bool is_handed_over; /* On close, the state and pending outputs pass to the next instance. */
     enum connection_close how;
 };
@@ -154,6 +153,8 @@ struct instance {
     void (*on_report)(struct thread_task *task);
     struct metric *processing_seconds; /* NULL if metrics are disabled. */
     bool is_stateful; /* The program has state or numbered outputs, or instance_make_stateful was called. */
+    uint64_t buffer_bytes; /* The limit for the queues. */
+    bool blocks_when_full; /* A full buffer stops the inputs, and nothing is discarded. */
     bool has_placeholders; /* A replay could not resolve a reference, so a session's address may be wrong. */
     bool is_state_dir_missing; /* The pipeline requests a journal, but the worker has no state directory. */
     struct pipeline *pipeline; /* The engine. See pipeline.h for the functions that other threads may call. */
@@ -237,8 +238,9 @@ void instance_close(struct instance *instance, enum connection_close how); /* Co
 
 /* ---- Snapshots. These functions require exclusive access to the instance. ---- */
 
-/* Turns a standby's buffered outputs into pending outputs, so that instance_write_state includes them. */
-void instance_keep_buffered(struct instance *instance);
+/* The result refers to the segment files of this worker. */
 void instance_write_state(const struct instance *instance, struct bytes_buffer *out);
+/* For a reader that has the same queues. Loading the result leaves them unchanged. */
+void instance_write_state_without_queues(const struct instance *instance, struct bytes_buffer *out);
 /* Loads a serialized state. Errors and reset_streams are the same as for pipeline_read_state. */
 MUST_CHECK int instance_read_state(struct instance *instance, struct bytes in, struct text_builder *reset_streams);

@@ -550,6 +550,8 @@ static void make_identity(struct instance *instance, const struct instance_spec 
                                                   .label = instance->label,
                                                   .epoch = spec->epoch,
                                                   .peers = from->peers};
+    buffer_init(&instance->replication->buffer, from->state_dir, spec->pipeline_id,
+                !text_is(text_of(spec->state_disk), "off"));
 }
 /* The pipeline's state_disk setting overrides the worker's default. */
 static void configure_journal(struct instance *instance, const struct instance_spec *from)
@@ -560,6 +562,15 @@ static void configure_journal(struct instance *instance, const struct instance_s
     instance->replication->state_dir = text_is(disk, "off") ? NULL : from->state_dir;
     instance->replication->is_state_synced = is_requested ? text_is(disk, "sync") : from->is_state_synced;
     instance->is_state_dir_missing = is_requested && from->state_dir == NULL && instance->is_stateful;
+}
+/* A log retains its own records, so its pipeline waits instead of discarding. */
+static void make_queues(struct instance *instance, const struct run_assignment *spec)
+{
+    output_queues_create(instance);
+    instance->buffer_bytes = spec->buffer_bytes != 0 ? spec->buffer_bytes : LIMIT_BUFFER_DEFAULT_BYTES;
+    instance->blocks_when_full = spec->blocks_when_full;
+    for (uint32_t i = 0; i < instance->channels_count; i++)
+        instance->blocks_when_full |= instance->channels[i].has_inputs && instance->channels[i].class->log != NULL;
 }
 void instance_make_stateful(struct instance *instance)
 {
@@ -586,6 +597,7 @@ int instance_create(struct instance **out, const struct instance_spec *spec, str
     if (rc == 0) count_sinks(instance);
     if (rc == 0) reshard_init(instance, spec->spec);
     if (rc == 0) configure_journal(instance, spec);
+    if (rc == 0) make_queues(instance, spec->spec);
     if (rc != 0) {
         instance_free(instance);
         return rc;
@@ -596,11 +608,11 @@ int instance_create(struct instance **out, const struct instance_spec *spec, str
 void instance_free(struct instance *instance)
 {
     if (instance == NULL) return;
+    output_queues_free(instance);
     replication_free(instance->replication);
     if (instance->dead_letters != NULL)
         for (uint32_t i = 0; i < instance->program->connectors_count; i++) free(instance->dead_letters[i].topic);
     free(instance->dead_letters);
-    instance_drop_buffered(instance);
     for (uint32_t i = 0; i < instance->channels_count; i++) channel_free(&instance->channels[i]);
     free(instance->channels);
     free(instance->channel_of_connector);
@@ -615,7 +627,6 @@ void instance_free(struct instance *instance)
     program_free(instance->program);
     text_builder_free(&instance->data->scratch);
     bytes_buffer_free(&instance->data->suspended.copy);
-    bytes_buffer_free(&instance->data->pending_outputs);
     free(instance->pipeline_id);
     free(instance->group);
     free(instance->name);

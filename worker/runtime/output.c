@@ -19,39 +19,27 @@ void instance_start_series(struct instance *instance)
     replication_append(instance->replication, &(struct input_record){.kind = INPUT_SERIES, .number = series});
 }
 
-void channel_publish(struct channel *channel, const struct connection_publication *publication)
-{
-    struct instance *instance = channel->instance;
-    if (UNLIKELY(instance->data->deliveries != NULL)) trace_delivery_on_publish(channel, publication);
-    int rc = channel->data->connection == NULL ? ERR_CLOSED
-                                               : channel->class->sink->publish(channel->data->connection, publication);
-    if (rc == 0) {
-        channel->data->published++;
-        channel->data->published_for = instance->data->cause;
-        return;
-    }
-    instance->data->errors_publish++;
-    channel_on_refused(channel, publication,
-                       rc == ERR_CLOSED ? "the connection is closed"
-                                        : "the topic is invalid or the payload is too large");
-}
-/* If the input arrived on one of the target connector's channels, the output uses the same channel. It then precedes
- * the input's acknowledgement in the stream. */
+/* A direct pipeline publishes on the channel of the input if that belongs to the same connector. The output then
+ * precedes the input's acknowledgement in the stream. */
 void instance_publish(struct instance *instance, uint32_t channel_index, struct connection_publication *publication)
 {
-    bool is_own = instance->data->input != NULL && instance->data->input->first == channel_index;
-    struct channel *channel = &instance->channels[is_own ? instance->data->input->index : channel_index];
-    if (instance->is_stateful) {
-        publication->number = ++channel->data->last_output_number;
-        instance->data->last_output_id.count++;
-        publication->id = instance->data->last_output_id;
-    }
-    if (instance->replication->standby != NULL)
-        channel_buffer_output(channel, publication);
-    else if (primary_is_deferring(instance->replication))
-        defer_output(channel, publication);
-    else
+    struct instance_data *data = instance->data;
+    bool follows_input = !instance_has_queues(instance) || data->queues.is_replaying_release_0_2;
+    bool is_own = follows_input && data->input != NULL && data->input->first == channel_index;
+    struct channel *channel = &instance->channels[is_own ? data->input->index : channel_index];
+    if (!instance->is_stateful) {
         channel_publish(channel, publication);
+        return;
+    }
+    data->last_output_id.count++;
+    publication->id = data->last_output_id;
+    if (!instance_has_queues(instance)) {
+        publication->number = ++channel_queue(channel)->settled_number;
+        channel_publish(channel, publication);
+        return;
+    }
+    output_queue_append(channel_queue(channel), publication, data->logged_ms);
+    if (primary_is_deferring(instance->replication)) defer_output(channel);
 }
 static void instance_log_line(const struct instance *instance, const struct pipeline_output *output)
 {
@@ -113,12 +101,17 @@ void instance_on_output(void *self, const struct pipeline_output *output)
     if (instance->data->injection != NULL) instance_capture(instance->data->injection, output);
 }
 
+/* A refusal adds a dead letter to a queue, so the channels are visited again after it. */
 void instance_flush(struct instance *instance)
 {
-    if (instance->data->has_dead_letters) instance_send_dead_letters(instance);
-    for (uint32_t i = 0; i < instance->channels_count; i++)
-        if (instance->channels[i].data->connection != NULL)
-            instance->channels[i].class->sink->flush(instance->channels[i].data->connection);
+    do {
+        if (instance->data->has_dead_letters) instance_send_dead_letters(instance);
+        for (uint32_t i = 0; i < instance->channels_count; i++) {
+            struct channel *channel = &instance->channels[i];
+            if (instance_has_queues(instance)) channel_send(channel);
+            if (channel->data->connection != NULL) channel->class->sink->flush(channel->data->connection);
+        }
+    } while (instance->data->has_dead_letters);
 }
 
 void channel_unmute(const struct channel *channel)
@@ -128,98 +121,18 @@ void channel_unmute(const struct channel *channel)
     channel->class->source->resume(channel->data->connection);
 }
 
-/* ---- Deliveries ---- */
-
-void channel_commit(const struct channel *channel, uint64_t number)
-{
-    if (channel->data->connection != NULL && channel->class->sink->commit != NULL)
-        channel->class->sink->commit(channel->data->connection, number);
-}
-
-static struct input_record channel_settled(const struct channel *channel)
-{
-    const uint64_t *from = &channel->data->connection->recovery_hint;
-    return (struct input_record){.kind = INPUT_SETTLED,
-                                 .position.offset = channel->data->sink_state,
-                                 .channel = (uint16_t)channel->index,
-                                 .number = channel->data->connection->outbox->settled_number,
-                                 .payload = bytes_of(from, *from == 0 ? 0 : sizeof *from)};
-}
-
-void channel_replicate_hint(const struct channel *channel)
-{
-    if (channel->instance->replication->primary == NULL || !channel->has_exactly_once_sink ||
-        channel->data->connection == NULL || channel->data->connection->outbox == NULL)
-        return;
-    struct input_record settled = channel_settled(channel);
-    primary_replicate(channel->instance->replication, &settled);
-    primary_flush(channel->instance->replication);
-}
-
-/* Replicates the delivery before committing it. Otherwise the standby would publish these outputs again after a
- * takeover. */
-static void channel_settle_outputs(const struct channel *channel)
-{
-    struct instance *instance = channel->instance;
-    const struct outbox *outbox = channel->data->connection->outbox;
-    if (outbox == NULL || !instance->is_stateful) return;
-    channel->data->sink_state = channel->data->connection->sink_state;
-    struct input_record settled = channel_settled(channel);
-    replication_append(instance->replication, &settled);
-    bool is_deferred = primary_is_deferring(instance->replication);
-    if (is_deferred) defer_commit(channel, outbox->settled_number);
-    replication_flush(instance->replication);
-    if (!is_deferred) channel_commit(channel, outbox->settled_number);
-}
-
 void channel_on_settled(struct channel *channel, uint32_t failed)
 {
-    if (channel->instance->data->has_dead_letters) instance_send_dead_letters(channel->instance);
+    struct instance *instance = channel->instance;
+    if (instance->data->has_dead_letters) instance_send_dead_letters(instance);
     channel->data->settled = channel->data->connection->settled;
     channel->data->responded = channel->data->connection->responded;
-    if (UNLIKELY(channel->instance->data->deliveries != NULL)) trace_delivery_on_settled(channel);
+    if (UNLIKELY(instance->data->deliveries != NULL)) trace_delivery_on_settled(channel);
     channel_settle_outputs(channel);
-    instance_release_acks(channel->instance);
+    instance_release_acks(instance);
+    if (instance_has_queues(instance)) instance_flush(instance);
     if (failed > 0) {
-        channel->instance->data->errors_publish += failed;
-        instance_publish_counts(channel->instance);
+        instance->data->errors_publish += failed;
+        instance_publish_counts(instance);
     }
-}
-
-/* ---- Outputs of the previous instance ---- */
-
-static uint32_t channel_of_name(const struct instance *instance, struct text connector)
-{
-    for (uint32_t i = 0; i < instance->program->connectors_count; i++)
-        if (text_equal(instance->program->connectors[i].name, connector)) return instance->channel_of_connector[i];
-    return PROGRAM_NONE;
-}
-
-static void publish_pending_output(struct instance *instance, struct text connector,
-                                   const struct connection_publication *publication)
-{
-    uint32_t channel = channel_of_name(instance, connector);
-    /* The group's dead letter connector need not occur in the program. */
-    for (uint32_t i = 0; channel == PROGRAM_NONE && i < instance->channels_count; i++)
-        if (!instance->channels[i].is_retired && text_is(connector, instance->channels[i].name)) channel = i;
-    if (channel != PROGRAM_NONE) {
-        channel_publish(&instance->channels[channel], publication);
-        return;
-    }
-    instance->data->errors_publish++;
-    if (condition_count(instance, CONDITION_OUTPUTS_LOST, 1))
-        condition_observe(instance, CONDITION_OUTPUTS_LOST, "let a sink catch up before removing it",
-                          "connector %.*s was removed from the program", TEXT_ARGS(connector));
-    instance_log_refused(instance, connector, publication->topic,
-                         "the output's connector was removed from the program");
-}
-
-void instance_publish_pending_outputs(struct instance *instance)
-{
-    struct text connector;
-    struct connection_publication publication;
-    for (struct bytes left = bytes_buffer_view(&instance->data->pending_outputs);
-         pending_output_read(&left, &connector, &publication);)
-        publish_pending_output(instance, connector, &publication);
-    bytes_buffer_free(&instance->data->pending_outputs);
 }

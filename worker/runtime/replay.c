@@ -22,6 +22,7 @@ static int apply_state(struct instance *instance, const struct input_record *rec
         text_append_cstr(why, "the state belongs to a different program");
         return ERR_CONFLICT;
     }
+    instance->data->queues.is_replaying_release_0_2 = record->subscription == 0;
     int rc = instance_read_state(instance, record->payload, &reset_streams);
     if (rc != 0) text_append_cstr(why, "the state cannot be read");
     return rc;
@@ -30,14 +31,23 @@ static int apply_state(struct instance *instance, const struct input_record *rec
 static int apply_output(const struct channel *channel, const struct input_record *record)
 {
     struct bytes output = record->payload;
-    struct text connector;
     struct connection_publication publication;
-    if (!pending_output_read(&output, &connector, &publication)) return ERR_PROTOCOL;
+    if (!pending_output_read(&output, NULL, &publication)) return ERR_PROTOCOL;
     if (record->kind == INPUT_LETTER)
         instance_publish(channel->instance, channel->index, &publication);
     else
-        channel_buffer_output(channel, &publication);
+        release_0_2_queue_output(channel_queue(channel), &publication);
     return 0;
+}
+
+static void apply_settled(const struct channel *channel, const struct input_record *record)
+{
+    struct output_queue *queue = channel_queue(channel);
+    struct bytes hint = record->payload;
+    channel->data->sink_state = record->position.offset;
+    if (queue == NULL) return;
+    if (!bytes_take(&hint, &queue->recovery_hint, sizeof queue->recovery_hint)) queue->recovery_hint = 0;
+    output_queue_settle(queue, record->number);
 }
 
 static int apply_time(struct instance *instance, const struct input_record *record)
@@ -60,8 +70,14 @@ static int apply_record(void *self, const struct input_record *record, struct te
     if (has_channel && record->channel >= instance->channels_count) return ERR_PROTOCOL;
     struct channel *channel = has_channel ? &instance->channels[record->channel] : NULL;
     if (has_source && channel->class->source == NULL) return ERR_PROTOCOL;
+    if ((record->kind == INPUT_PENDING || record->kind == INPUT_LETTER) && channel->is_retired) return ERR_PROTOCOL;
+    if (UNLIKELY(instance->data->queues.is_replaying_release_0_2) && record->kind != INPUT_PENDING)
+        release_0_2_finish_queues(instance);
+    if (input_kind_has_time(record->kind)) instance->data->logged_ms = now_ms;
     switch (record->kind) {
-    case INPUT_SETTLED: channel_trim_buffered(channel, record); return 0;
+    case INPUT_SETTLED: apply_settled(channel, record); return 0;
+    case INPUT_DISCARD: return output_queues_apply_discard(instance, record) ? 0 : ERR_PROTOCOL;
+    case INPUT_SEGMENT: return ERR_PROTOCOL;
     case INPUT_ACKS_CONFIRMED:
         channel->class->source->progress->trim(channel->data->progress, record->number);
         return 0;
@@ -108,18 +124,18 @@ static int apply_record(void *self, const struct input_record *record, struct te
 
 /* ---- Writing snapshots ---- */
 /* Returns an INPUT_STATE record without its payload. */
-static struct input_record state_record(const struct instance *instance, size_t pending_bytes)
+static struct input_record state_record(const struct instance *instance)
 {
     return (struct input_record){.kind = INPUT_STATE,
-                                 .position.offset = pending_bytes,
+                                 .subscription = 1,
                                  .number = program_id(instance),
                                  .topic = state_version_encode(&instance->replication->copy.version)};
 }
 static void replicate_state(struct instance *instance)
 {
     OWNED(bytes_buffer) state = {0};
-    struct input_record record = state_record(instance, 0);
-    instance_write_state(instance, &state);
+    struct input_record record = state_record(instance);
+    instance_write_state_without_queues(instance, &state);
     record.payload = bytes_buffer_view(&state);
     replication_append(instance->replication, &record);
 }
@@ -134,41 +150,19 @@ int instance_restore_checkpoint(struct instance *instance, struct bytes state)
     instance_batch_end(instance); /* Reschedule the timer for the restored state. */
     return rc;
 }
-struct pending {
-    struct bytes_buffer *out;
-    uint16_t channel;
-};
-static void append_pending(void *arg, const struct connection_publication *publication)
-{
-    const struct pending *pending = arg;
-    OWNED(bytes_buffer) output = {0};
-    pending_output_write(&output, "", publication);
-    input_record_write(pending->out, &(struct input_record){.kind = INPUT_PENDING,
-                                                            .channel = pending->channel,
-                                                            .payload = bytes_buffer_view(&output)});
-}
 static void write_snapshot(void *self, struct bytes_buffer *out)
 {
     const struct instance *instance = self;
-    OWNED(bytes_buffer) outputs = {0};
-    for (uint32_t i = 0; i < instance->channels_count; i++) {
-        const struct connection *connection = instance->channels[i].data->connection;
-        struct pending pending = {&outputs, (uint16_t)i};
-        channel_each_buffered(&instance->channels[i], append_pending, &pending);
-        if (connection != NULL && connection->outbox != NULL) outbox_each(connection->outbox, append_pending, &pending);
-        deferred_each_output(&instance->channels[i], append_pending, &pending);
-    }
-    struct input_record record = state_record(instance, outputs.length);
+    struct input_record record = state_record(instance);
     size_t begin = input_record_begin(out, &record);
     instance_write_state(instance, out);
     input_record_end(out, begin);
-    bytes_buffer_append(out, outputs.data, outputs.length);
 }
 
 static size_t state_bytes(void *self)
 {
     const struct instance *instance = self;
-    return pipeline_memory_bytes(instance->pipeline);
+    return pipeline_memory_bytes(instance->pipeline) + instance->replication->buffer.memory_bytes;
 }
 
 static bool may_deliver_inputs(const struct channel *channel)
@@ -192,7 +186,8 @@ static const char *busy_reason(void *self)
 
 static void on_replicated(void *self, uint64_t count)
 {
-    if (deferred_release(self, count)) instance_resume_inputs(self);
+    bool must_resume = deferred_release(self, count);
+    if (instance_queues_regained_capacity(self) || must_resume) instance_resume_inputs(self);
     if (((struct instance *)self)->data->is_frozen) instance_check_settled(self);
 }
 
@@ -200,7 +195,8 @@ static void on_status(void *self, enum replication_status status)
 {
     struct instance *instance = self;
     switch (status) {
-    case STANDBY_STARTED: instance_drop_buffered(instance); return;
+    case STANDBY_STARTED: output_queues_clear(instance); return;
+    case STANDBY_BUFFER_FULL: instance_report_kind(instance, REPORT_STANDBY_BUFFER_FULL); return;
     case STANDBY_DISK_FAILED: instance_report_kind(instance, REPORT_STANDBY_DISK_FAILED); return;
     case STANDBY_BATCH_END: pipeline_batch_end(instance->pipeline); return;
     case PRIMARY_IN_SYNC: takeover_on_in_sync(instance, primary_standby_epoch(instance->replication)); return;

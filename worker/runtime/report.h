@@ -23,6 +23,7 @@ enum report_kind {
     REPORT_STANDBY_IN_SYNC, /* The standby with epoch `number` is in sync. */
     /* The standby with epoch `number` was lost. Outputs are deferred until it is removed. */
     REPORT_STANDBY_LOST,
+    REPORT_STANDBY_BUFFER_FULL, /* This instance is a standby and cannot hold the backlog. */
     REPORT_STANDBY_DISK_FAILED, /* This instance is a standby and could not write to its disk. */
     REPORT_INPUT_WAITING, /* The first input has arrived while the input gate is closed. */
     REPORT_PAUSED, /* instance_pause has taken effect. */

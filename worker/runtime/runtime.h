@@ -2,6 +2,7 @@
  * call order: a file calls the files of earlier sections. */
 #pragma once
 
+#include "worker/buffer/queue.h"
 #include "worker/connectors/api/activity.h"
 #include "worker/connectors/api/outbox.h"
 #include "common/catalog/session_list.h"
@@ -53,10 +54,29 @@ struct deferred_queue { /* See deferred.c. */
     bool was_full;
 };
 
-struct output_buffer { /* One channel's outputs, oldest first, in the format of pending_output_write. */
-    struct bytes_buffer outputs;
-    size_t from;
-    uint64_t recovery_hint; /* The last value received from the primary. */
+/* The oldest outputs of a queue are never discarded, because this or an earlier primary may have sent them. A discard
+ * would give their QoS 2 packet ids to other outputs, which the broker would drop as duplicates. */
+#define SEND_WINDOW 1024u
+
+struct output_queue { /* The undelivered outputs of one channel, in the format of pending_output_write. */
+    char *connector;
+    struct queue records;
+    uint64_t settled_number; /* The number of the last output before the queue. It continues across instances. */
+    uint64_t release_0_2_number; /* See release_0_2_queue_output. */
+    uint64_t recovery_hint; /* Standby only. The last value received from the primary. */
+    /* The remaining fields are used only by the primary. */
+    uint64_t sent; /* How many of the oldest outputs were passed to the connection. */
+    uint64_t uncommitted; /* How many of the newest outputs wait for their input to be committed. */
+    int read_error; /* The errno of the last attempt to read a segment file, or 0. */
+};
+
+struct output_queues {
+    /* The first `channels_count` queues belong to the channels with the same index. The others hold the outputs for
+     * connectors that an update has removed. */
+    struct output_queue *items;
+    uint32_t count, channels_count;
+    bool was_full; /* The inputs were stopped for lack of space. */
+    bool is_replaying_release_0_2; /* Outputs are numbered per source session. */
 };
 
 /* Evaluation steps after which a pipeline yields to the others on its thread. This takes about 10 ms. */
@@ -163,9 +183,7 @@ struct channel_data {
     struct channel_listening listening;
     struct channel_health health;
     struct progress *progress; /* NULL unless the class is a source. */
-    struct output_buffer standby_outputs;
     struct table_load load;
-    uint64_t last_output_number; /* Number of the channel's last output. It continues across instances. */
     uint64_t sink_state; /* The stored value of connection.sink_state. */
     struct bytes_buffer waiting_acks; /* Inputs with unsettled outputs on other channels. See acks.c. */
 };
@@ -177,14 +195,14 @@ struct instance_data {
     enum instance_phase phase; /* Changed only by instance_enter. */
     bool is_paused; /* See instance_pause. */
     bool is_frozen; /* No input or timer changes the state, because other shards own or will own it. */
+    bool leaves_backlog; /* A closing instance passes no more outputs to its connections. */
     bool must_freeze; /* See instance_drain_and_freeze. */
     const struct connection_events *channel_events;
     uint32_t timers_open;
     uv_timer_t timer; /* Fires for connection retries, or for the timeout of a close. */
     uv_timer_t due; /* Fires when the pipeline has time-driven work. */
     uint64_t due_ms; /* Deadline of `due`, or UINT64_MAX if the timer is stopped. */
-    /* Undelivered outputs that were inherited from the previous instance or are saved for the next one. */
-    struct bytes_buffer pending_outputs;
+    struct output_queues queues;
     struct output_id last_output_id;
     uint32_t channels_open;
     bool has_dead_letters; /* At least one channel has queued dead letters. */
@@ -199,6 +217,7 @@ struct instance_data {
     struct suspended_input suspended;
     struct activity_owner owner;
     struct injection *pending_injection; /* The oldest injection that needs another slice, or NULL. */
+    uint64_t logged_ms; /* The wall-clock time of the record that the engine is processing. */
     uint64_t consumed; /* Number of inputs so far, including the current one. */
     uint64_t cause; /* Ordinal of the input whose outputs or acknowledgement are being sent. */
     uint64_t errors_publish;
@@ -206,12 +225,13 @@ struct instance_data {
      * without a dead letter. */
     uint64_t outputs_refused, refused_lost;
     uint64_t outputs_undelivered; /* Outputs that were lost because they were undelivered at close. */
+    uint64_t outputs_discarded; /* Outputs that were removed from a queue without being sent. */
     uint64_t last_sample_ms, samples_skipped;
     uint64_t last_gap_line_ms;
     uint64_t last_refusal_ms, refusals_skipped;
     struct log_throttle {
         uint64_t at_ms, count;
-    } budget_log, limits_log, late_log, mistyped_log, tap_log, time_logs[TIME_PROBLEM_KINDS], dropped_log,
+    } budget_log, limits_log, late_log, mistyped_log, tap_log, time_logs[TIME_PROBLEM_KINDS], dropped_log, discard_log,
         redelivery_log; /* Rate limits for log messages. */
     uint64_t rejected; /* Events that operators rejected at the state budget. */
     struct text_builder scratch;
@@ -230,6 +250,23 @@ static inline bool instance_is_closing(const struct instance *instance)
 static inline bool instance_is_settling(const struct instance *instance)
 {
     return instance->data->phase == INSTANCE_SETTLING || instance->data->phase == INSTANCE_FINISHING;
+}
+
+/* True if outputs wait in queues, so that an input can be acknowledged as soon as it is committed. */
+static inline bool instance_has_queues(const struct instance *instance)
+{
+    return instance->is_stateful && !instance->is_local;
+}
+
+static inline struct output_queue *channel_queue(const struct channel *channel) /* NULL for a retired channel. */
+{
+    const struct output_queues *all = &channel->instance->data->queues;
+    return channel->index < all->channels_count ? &all->items[channel->index] : NULL;
+}
+
+static inline uint64_t output_queue_last_number(const struct output_queue *queue)
+{
+    return queue->settled_number + queue->records.count;
 }
 
 /* ---- phases.c ---- */
@@ -265,38 +302,47 @@ void coverage_stop(struct instance *instance);
 void channel_acknowledge(struct channel *channel, uint64_t ack);
 void channel_acknowledge_duplicate(struct channel *channel, uint64_t ack);
 void instance_release_acks(struct instance *instance); /* Sends the acknowledgements whose outputs have settled. */
-/* Sends all waiting acknowledgements. Use only if undelivered outputs will be handed over to the next instance. */
-void instance_release_all_acks(struct instance *instance);
 /* Makes the inputs that wait for `refusing` also wait for everything published on `dead_letters` so far. */
 void channel_acks_wait_for(const struct channel *refusing, const struct channel *dead_letters);
 bool instance_has_waiting_acks(const struct instance *instance);
 void channel_drop_acks(struct channel *channel); /* Call after a disconnect. The broker will redeliver the inputs. */
 
-/* ---- pending.c ---- */
+/* ---- output_queue.c ---- */
 
-void pending_output_write(struct bytes_buffer *out, const char *connector,
-                          const struct connection_publication *publication);
+void pending_output_write(struct bytes_buffer *out, const struct connection_publication *output);
+/* Removes the first output from *in. `connector` may be NULL. Returns false if the output is malformed. */
 bool pending_output_read(struct bytes *in, struct text *connector, struct connection_publication *out);
-/* Copies the previous instance's pending outputs. Returns false if they are malformed. */
-bool instance_load_pending_outputs(struct instance *instance, struct bytes pending_outputs);
-void channel_on_undelivered(void *self, const struct connection_publication *publication);
-/* A standby buffers its outputs until an INPUT_SETTLED record reports their delivery. */
-void channel_buffer_output(const struct channel *channel, const struct connection_publication *publication);
-struct bytes channel_buffered_outputs(const struct channel *channel); /* In the format of pending_output_read. */
-void channel_each_buffered(const struct channel *channel, outbox_visit_fn visit, void *arg);
-void channel_trim_buffered(const struct channel *channel, const struct input_record *settled);
-void instance_drop_buffered(struct instance *instance);
+void output_queues_create(struct instance *instance); /* Call before retired channels are added. */
+void output_queues_clear(struct instance *instance);
+void output_queues_free(struct instance *instance);
+uint64_t instance_queued_outputs(const struct instance *instance);
+/* Returns the queue for the outputs of a connector, and adds one if the program has no such connector. */
+struct output_queue *output_queue_named(struct instance *instance, struct text connector);
+void output_queue_append(struct output_queue *queue, const struct connection_publication *output, uint64_t time_ms);
+/* Appends empty records, which are never sent, until the last one has the number `number`. */
+void output_queue_pad(struct output_queue *queue, uint64_t number);
+void output_queue_settle(struct output_queue *queue, uint64_t number); /* Removes the outputs up to `number`. */
+/* Applies an INPUT_DISCARD record. Returns false if the outputs do not exist. */
+bool output_queues_apply_discard(struct instance *instance, const struct input_record *record);
+void output_queue_write(const struct output_queue *queue, struct bytes_buffer *out);
+/* Adds a result of output_queue_write, after the channels were restored. Returns false if it is malformed. */
+bool output_queue_read(struct instance *instance, struct bytes in);
 
-/* ---- output.c, deferred.c and dead_letter.c ---- */
+/* ---- send.c, output.c, deferred.c and dead_letter.c ---- */
 
 /* Starts a series of output identities. Call when the instance becomes the primary, before it runs the engine. */
 void instance_start_series(struct instance *instance);
 void instance_on_output(void *self, const struct pipeline_output *output);
 void instance_publish(struct instance *instance, uint32_t channel_index, struct connection_publication *publication);
-/* Publishes immediately, without waiting for the standby. */
+/* Passes an output to the connection. */
 void channel_publish(struct channel *channel, const struct connection_publication *publication);
-void instance_publish_pending_outputs(struct instance *instance); /* Call after opening the channels. */
-void instance_flush(struct instance *instance);
+void channel_send(struct channel *channel); /* Passes committed outputs from the queue until the connection is full. */
+void channel_settle_outputs(const struct channel *channel); /* Logs the deliveries, and removes them from the queue. */
+void instance_limit_queues(struct instance *instance); /* Discards outputs if the buffer is full. */
+bool instance_queues_have_capacity(const struct instance *instance);
+/* Call after outputs were committed or delivered. Returns true if the inputs must be resumed. */
+bool instance_queues_regained_capacity(struct instance *instance);
+void instance_flush(struct instance *instance); /* Sends what the connections can take. Call after replication_flush. */
 void channel_on_settled(struct channel *channel, uint32_t failed);
 void channel_commit(const struct channel *channel, uint64_t number); /* Calls sink_ops.commit if available. */
 /* Sends connection.recovery_hint to the standby, even if no output has settled. */
@@ -304,20 +350,20 @@ void channel_replicate_hint(const struct channel *channel);
 void channel_unmute(const struct channel *channel);
 
 /* These queue an action until the standby has acknowledged all records so far. They require primary_is_deferring. */
-void defer_output(const struct channel *channel, const struct connection_publication *publication);
+void defer_output(const struct channel *channel); /* Applies to the newest output of the queue. */
 void defer_commit(const struct channel *channel, uint64_t number);
 void defer_ack(struct channel *channel, uint64_t ack, bool is_duplicate);
 void defer_unmute(const struct channel *channel);
 bool deferred_has_capacity(struct deferred_queue *queue);
-void deferred_each_output(const struct channel *channel, outbox_visit_fn visit, void *arg);
 /* Runs the actions that depend only on the first `count` records. Returns true if this ends backpressure. */
 bool deferred_release(struct instance *instance, uint64_t count);
-void deferred_close(struct instance *instance); /* Passes the remaining outputs to channel_on_undelivered. */
+void deferred_close(struct instance *instance);
 
 /* Handles a rejected or late input. `connector` is the index of its source connector. */
 void instance_dead_letter(struct instance *instance, uint32_t connector, struct text topic,
                           const struct pipeline_result *result, uint64_t now_ms);
 void channel_on_refused(void *self, const struct connection_publication *publication, const char *reason);
+void channel_on_undelivered(void *self, const struct connection_publication *publication);
 void channel_on_downgraded(void *self, struct text topic, const char *feature);
 /* Logs a refused output, with a rate limit. */
 void instance_log_refused(struct instance *instance, struct text connector, struct text topic, const char *reason);
@@ -418,3 +464,7 @@ bool instance_ran_last(const struct instance *instance, const struct run_assignm
 struct instance *session_record_read(const struct json *description, const struct instance_spec *from, bool has_run);
 struct instance *release_0_2_read_sessions(const struct json *description, struct text layout,
                                            struct instance_spec from, bool has_run);
+/* Adds an undelivered output as release 0.2 stored it. Call after the channels were restored. */
+void release_0_2_queue_output(struct output_queue *queue, const struct connection_publication *output);
+/* Call after the last release_0_2_queue_output of a snapshot, and before the queues change in any other way. */
+void release_0_2_finish_queues(struct instance *instance);

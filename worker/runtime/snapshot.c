@@ -8,7 +8,7 @@
 
 enum section_kind {
     SECTION_ENGINE = 0,
-    SECTION_PENDING_OUTPUTS = 1,
+    SECTION_PENDING_OUTPUTS = 1, /* Written only by release 0.2. */
     SECTION_OUTPUT_ID = 2, /* instance_data.last_output_id. */
     SECTION_CHANNEL = 3, /* The session id and address, the last output number and the source's progress. */
     SECTION_UNVERIFIED = 4, /* Present if replication.is_unverified is set. */
@@ -17,13 +17,14 @@ enum section_kind {
     SECTION_SUSPENDED = 7, /* A struct suspended_head, then the session id, the topic, the headers and the payload. */
     SECTION_UNUSED_8 = 8,
     SECTION_STAGED = 9, /* A struct staged_head, then the staged result of a query. See tables.c. */
+    SECTION_QUEUE = 10, /* One for each output queue that is not empty. They follow the channels. */
 };
 
 /* Increment a section's version when its layout changes. */
 static const uint32_t versions[] = {
     [SECTION_ENGINE] = 1,     [SECTION_PENDING_OUTPUTS] = 1, [SECTION_OUTPUT_ID] = 1, [SECTION_CHANNEL] = 2,
     [SECTION_UNVERIFIED] = 1, [SECTION_UNUSED_5] = 2,        [SECTION_UNUSED_6] = 1,  [SECTION_SUSPENDED] = 2,
-    [SECTION_UNUSED_8] = 1,   [SECTION_STAGED] = 1,
+    [SECTION_UNUSED_8] = 1,   [SECTION_STAGED] = 1,          [SECTION_QUEUE] = 1,
 };
 
 struct section_head {
@@ -86,7 +87,8 @@ static void write_channel(struct bytes_buffer *out, const struct channel *channe
     bytes_buffer_append(out, &length, sizeof length);
     bytes_buffer_append(out, data->session.id, length);
     bytes_buffer_append(out, &data->session.address, sizeof data->session.address);
-    bytes_buffer_append(out, &data->last_output_number, sizeof data->last_output_number);
+    uint64_t number = channel_queue(channel) == NULL ? 0 : output_queue_last_number(channel_queue(channel));
+    bytes_buffer_append(out, &number, sizeof number);
     bytes_buffer_append(out, &data->sink_state, sizeof data->sink_state);
     if (data->progress != NULL) channel->class->source->progress->save(data->progress, out);
     end_section(out, body_at);
@@ -120,12 +122,20 @@ static void write_staged(struct bytes_buffer *out, const struct channel *channel
     end_section(out, body_at);
 }
 
-void instance_write_state(const struct instance *instance, struct bytes_buffer *out)
+static void write_queue(struct bytes_buffer *out, const struct output_queue *queue)
+{
+    if (queue->records.count == 0) return;
+    size_t body_at = begin_section(out, SECTION_QUEUE);
+    output_queue_write(queue, out);
+    end_section(out, body_at);
+}
+
+static void write_state(const struct instance *instance, uint32_t queues_count, struct bytes_buffer *out)
 {
     size_t begin = out->length;
-    write_section(out, SECTION_PENDING_OUTPUTS, bytes_buffer_view(&instance->data->pending_outputs));
     write_section(out, SECTION_OUTPUT_ID, bytes_of(&instance->data->last_output_id, sizeof(struct output_id)));
     for (uint32_t i = 0; i < instance->channels_count; i++) write_channel(out, &instance->channels[i]);
+    for (uint32_t i = 0; i < queues_count; i++) write_queue(out, &instance->data->queues.items[i]);
     for (uint32_t i = 0; i < instance->channels_count; i++) write_staged(out, &instance->channels[i]);
     write_number(out, SECTION_UNVERIFIED, instance->replication->is_unverified);
     if (instance->is_stateful && instance->data->suspended.channel != NULL)
@@ -134,6 +144,16 @@ void instance_write_state(const struct instance *instance, struct bytes_buffer *
     pipeline_write_state(instance->pipeline, out);
     end_section(out, body_at);
     bytes_buffer_append_crc(out, begin);
+}
+
+void instance_write_state(const struct instance *instance, struct bytes_buffer *out)
+{
+    write_state(instance, instance->data->queues.count, out);
+}
+
+void instance_write_state_without_queues(const struct instance *instance, struct bytes_buffer *out)
+{
+    write_state(instance, 0, out);
 }
 
 /* ---- Reading ---- */
@@ -175,7 +195,8 @@ static bool read_channel(struct instance *instance, struct bytes body)
         bool may_continue = (owner == NULL || owner->is_retired) && !channel->data->has_own_snapshot &&
                             channel_has_session_id(channel, session_id);
         if (channel != owner && !may_continue) continue;
-        channel->data->last_output_number = number;
+        struct output_queue *queue = channel_queue(channel);
+        if (queue != NULL && queue->records.count == 0) queue->settled_number = number;
         channel->data->sink_state = sink_state;
         if (!load_progress(channel, body)) return false;
     }
@@ -221,12 +242,13 @@ static bool read_section(struct instance *instance, enum section_kind kind, stru
 {
     switch (kind) {
     case SECTION_OUTPUT_ID: return bytes_take(&body, &instance->data->last_output_id, sizeof(struct output_id));
-    case SECTION_PENDING_OUTPUTS: return instance_load_pending_outputs(instance, body);
+    case SECTION_QUEUE: return output_queue_read(instance, body);
     case SECTION_CHANNEL: return read_channel(instance, body);
     case SECTION_SUSPENDED: return read_suspended(instance, body);
     case SECTION_STAGED: return instance->handoff.skips_engine_state || read_staged(instance, body);
     case SECTION_UNVERIFIED: instance->replication->is_unverified = true; return true;
     case SECTION_ENGINE:
+    case SECTION_PENDING_OUTPUTS:
     case SECTION_UNUSED_5:
     case SECTION_UNUSED_6:
     case SECTION_UNUSED_8: break;
@@ -250,29 +272,6 @@ static bool read_sections(struct instance *instance, struct bytes *in)
     return false;
 }
 
-/* On error, the partially loaded state is discarded. */
-int instance_read_state(struct instance *instance, struct bytes in, struct text_builder *reset_streams)
-{
-    instance_drop_input(instance);
-    for (uint32_t i = 0; i < instance->channels_count; i++)
-        (void)tables_restore_staged(&instance->channels[i], STAGED_NONE, 0, (struct bytes){0});
-    activity_begin(&instance->data->owner);
-    bool is_read = read_sections(instance, &in);
-    int rc = !is_read                                 ? ERR_CORRUPT
-             : instance->handoff.skips_engine_state   ? 0
-             : pipeline_has_state(instance->pipeline) ? pipeline_replace_state(instance->pipeline, in)
-                                                      : pipeline_read_state(instance->pipeline, in, reset_streams);
-    activity_end();
-    if (rc == 0) return 0;
-    instance_drop_input(instance);
-    bytes_buffer_free(&instance->data->pending_outputs);
-    for (uint32_t i = 0; i < instance->channels_count; i++)
-        (void)load_progress(&instance->channels[i], (struct bytes){0});
-    return rc;
-}
-
-/* ---- Inspecting ---- */
-
 /* Returns the section's body, which is empty if the section is missing. */
 static struct bytes find_section(struct bytes in, enum section_kind kind)
 {
@@ -283,6 +282,40 @@ static struct bytes find_section(struct bytes in, enum section_kind kind)
     return (struct bytes){0};
 }
 
+static bool read_release_0_2_outputs(struct instance *instance, struct bytes outputs)
+{
+    struct text connector;
+    struct connection_publication output;
+    while (pending_output_read(&outputs, &connector, &output))
+        release_0_2_queue_output(output_queue_named(instance, connector), &output);
+    release_0_2_finish_queues(instance);
+    return outputs.length == 0;
+}
+
+/* On error, the partially loaded state is discarded. */
+int instance_read_state(struct instance *instance, struct bytes in, struct text_builder *reset_streams)
+{
+    instance_drop_input(instance);
+    for (uint32_t i = 0; i < instance->channels_count; i++)
+        (void)tables_restore_staged(&instance->channels[i], STAGED_NONE, 0, (struct bytes){0});
+    activity_begin(&instance->data->owner);
+    struct bytes outputs = find_section(in, SECTION_PENDING_OUTPUTS);
+    bool is_read = read_sections(instance, &in) && read_release_0_2_outputs(instance, outputs);
+    int rc = !is_read                                 ? ERR_CORRUPT
+             : instance->handoff.skips_engine_state   ? 0
+             : pipeline_has_state(instance->pipeline) ? pipeline_replace_state(instance->pipeline, in)
+                                                      : pipeline_read_state(instance->pipeline, in, reset_streams);
+    activity_end();
+    if (rc == 0) return 0;
+    instance_drop_input(instance);
+    output_queues_clear(instance);
+    for (uint32_t i = 0; i < instance->channels_count; i++)
+        (void)load_progress(&instance->channels[i], (struct bytes){0});
+    return rc;
+}
+
+/* ---- Inspecting ---- */
+
 bool snapshot_engine_state(struct bytes snapshot, struct bytes *out)
 {
     *out = snapshot;
@@ -291,7 +324,7 @@ bool snapshot_engine_state(struct bytes snapshot, struct bytes *out)
 
 bool snapshot_has_pending_outputs(struct bytes snapshot)
 {
-    return find_section(snapshot, SECTION_PENDING_OUTPUTS).length > 0;
+    return find_section(snapshot, SECTION_QUEUE).length + find_section(snapshot, SECTION_PENDING_OUTPUTS).length > 0;
 }
 
 bool snapshot_is_unverified(struct bytes snapshot)

@@ -46,35 +46,26 @@ void takeover_on_lost(struct instance *instance, uint64_t epoch)
  * records. */
 uint64_t takeover_recovery_hint(const struct channel *channel)
 {
-    return standby_is_live(channel->instance->replication) ? channel->data->standby_outputs.recovery_hint : 0;
+    const struct output_queue *queue = channel_queue(channel);
+    return queue != NULL && standby_is_live(channel->instance->replication) ? queue->recovery_hint : 0;
 }
 
-static void republish(void *arg, const struct connection_publication *publication)
+/* Commits the outputs that the previous instance delivered. The queued ones that it sent are sent again. */
+static void resume_queue(struct channel *channel)
 {
-    struct channel *channel = arg;
-    struct metric *repeated = channel->instance->replication->series.outputs_repeated;
-    if (repeated != NULL) metric_add(repeated, 1);
-    channel_publish(channel, publication);
+    const struct output_queue *queue = channel_queue(channel);
+    struct replication *replication = channel->instance->replication;
+    if (channel->data->connection != NULL) channel->data->connection->sink_state = channel->data->sink_state;
+    channel_commit(channel, queue->settled_number);
+    if (replication->standby != NULL && replication->series.outputs_repeated != NULL)
+        metric_add(replication->series.outputs_repeated,
+                   queue->records.count < SEND_WINDOW ? queue->records.count : SEND_WINDOW);
 }
 
-/* Commits the outputs that the previous instance delivered, which precede the first queued one. */
-static void commit_delivered(const struct channel *channel)
-{
-    struct connection *connection = channel->data->connection;
-    if (connection != NULL) connection->sink_state = channel->data->sink_state;
-    uint64_t first = connection == NULL || connection->outbox == NULL ? 0 : outbox_first_number(connection->outbox);
-    channel_commit(channel, first > 0 ? first - 1 : channel->data->last_output_number);
-}
-
-/* Every instance starts here. One that starts empty or from a savepoint has no buffered outputs. */
+/* Every instance starts here. */
 void takeover_promote(struct instance *instance)
 {
-    instance_publish_pending_outputs(instance);
-    for (uint32_t i = 0; i < instance->channels_count; i++) {
-        channel_each_buffered(&instance->channels[i], republish, &instance->channels[i]);
-        commit_delivered(&instance->channels[i]);
-    }
-    instance_drop_buffered(instance);
+    for (uint32_t i = 0; i < instance->data->queues.channels_count; i++) resume_queue(&instance->channels[i]);
     if (instance->replication->standby != NULL) pipeline_reset_counters(instance->pipeline);
     standby_stop(instance->replication);
     instance_start_series(instance);

@@ -15,6 +15,7 @@
 int64_t timekeeping_apply(struct instance *instance, const struct input_record *record)
 {
     int64_t step_ms = 0;
+    instance->data->logged_ms = record->number;
     activity_begin(&instance->data->owner);
     if (record->kind == INPUT_LISTENING) {
         pipeline_set_listening(instance->pipeline, record->channel, record->subscription, record->number);

@@ -161,7 +161,7 @@ def corrupt(journal):
 @pytest.mark.parametrize(
     "damage, why",
     [
-        (corrupt, "the journal is damaged; the inputs after the damaged block are missing"),
+        (corrupt, "the journal or a file of its queues is damaged, so some inputs or outputs are missing"),
         (cut_power, "the machine restarted; up to 1 s of inputs may be missing"),
     ],
 )

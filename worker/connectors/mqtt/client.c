@@ -225,7 +225,8 @@ static void client_ack(struct connection *connection, uint64_t ack)
     uint16_t id = (uint16_t)ack;
     bool is_qos_2 = ack >> 48 == 2;
     if (ack == ACK_NONE || (uint32_t)(ack >> 16) != c->acks.generation || !client_is_up(c)) return;
-    if (client_ack_position(c) < outbox_end(&c->outbox) || c->acks.waiting.length > 0)
+    bool follows_outputs = !c->base.options.saves_outputs && client_ack_position(c) < outbox_end(&c->outbox);
+    if (follows_outputs || c->acks.waiting.length > 0)
         client_ack_later(c, id, is_qos_2);
     else
         client_write_ack(c, id, is_qos_2);

@@ -58,13 +58,18 @@ static int replicate(struct instance *standby, struct input_record record, uint6
     INVARIANT((rc == 0) == (why.length == 0));
     return rc;
 }
+static bool read_output(const struct instance *instance, uint64_t index, struct connection_publication *out)
+{
+    struct queue *records = &channel_queue(&instance->channels[0])->records;
+    struct queue_record record;
+    return index < records->count && queue_read(records, index, &record) == 0 &&
+           pending_output_read(&record.content, NULL, out);
+}
 static void check_buffered_outputs(const struct instance *instance, const char *expected)
 {
     OWNED(text_builder) found = {0};
-    struct text connector;
     struct connection_publication publication;
-    for (struct bytes left = channel_buffered_outputs(&instance->channels[0]);
-         pending_output_read(&left, &connector, &publication);)
+    for (uint64_t i = 0; read_output(instance, i, &publication); i++)
         text_append_format(&found, "%.*s ", (int)publication.payload.length, (const char *)publication.payload.data);
     CHECK_STR(text_builder_cstr(&found), expected);
 }
@@ -88,7 +93,6 @@ TEST(standby_buffers_outputs_until_their_delivery_is_confirmed)
 TEST(snapshot_preserves_pending_identities_and_continues_the_series)
 {
     struct instance *primary = create_instance(PROGRAM), *standby = create_instance(PROGRAM);
-    struct text connector;
     struct connection_publication output;
     char id[OUTPUT_ID_BYTES_MAX];
     uint64_t applied;
@@ -101,9 +105,8 @@ TEST(snapshot_preserves_pending_identities_and_continues_the_series)
     send_snapshot(standby, primary);
     for (uint16_t i = 5; i <= 6; i++) CHECK_INT(replicate(standby, message(i, "{\"n\":1}"), &applied), 0);
     const char *expected[] = {"0000000000000000-1", "00000000000000ab-1", "00000000000000ab-2"};
-    struct bytes left = channel_buffered_outputs(&standby->channels[0]);
     for (size_t i = 0; i < ARRAY_COUNT(expected); i++) {
-        CHECK(pending_output_read(&left, &connector, &output));
+        CHECK(read_output(standby, i, &output));
         CHECK_TEXT(output_id_format(output.id, id), expected[i]);
     }
     instance_free(primary);
@@ -164,7 +167,7 @@ TEST(snapshot_counts_only_if_it_is_undamaged_and_has_all_undelivered_outputs)
         snapshot.data[at] ^= 1;
     }
     send_snapshot(standby, primary);
-    CHECK(channel_buffered_outputs(&standby->channels[0]).length > 0);
+    CHECK(instance_queued_outputs(standby) > 0);
     CHECK_INT(standby->replication->copy.version.index, 3);
     instance_free(primary);
     instance_free(standby);

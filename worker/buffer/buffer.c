@@ -1,0 +1,189 @@
+/* Moves segments between memory and disk, and accounts for their size. */
+#include "worker/buffer/buffer.h"
+
+#include <errno.h>
+
+#include "common/base/mem.h"
+#include "common/base/rng.h"
+#include "worker/buffer/segment_file.h"
+
+struct received_segment {
+    uint64_t id; /* On the worker that sent it. */
+    struct segment *segment;
+};
+
+void buffer_init(struct buffer *buffer, const char *state_dir, const char *pipeline_id, bool is_writable)
+{
+    OWNED(text_builder) path = {0};
+    *buffer = (struct buffer){.is_writable = is_writable && state_dir != NULL};
+    if (state_dir != NULL) buffer->directory = mem_strdup(segment_directory(&path, state_dir, pipeline_id));
+    list_init(&buffer->files);
+}
+
+void buffer_free(struct buffer *buffer)
+{
+    buffer_end_receiving(buffer);
+    INVARIANT(list_is_empty(&buffer->files) && buffer->memory_bytes == 0);
+    free(buffer->directory);
+}
+
+/* ---- Segments ---- */
+
+struct segment *segment_new(void)
+{
+    struct segment *segment = mem_zalloc(sizeof *segment);
+    segment->references = 1;
+    list_init(&segment->node);
+    return segment;
+}
+
+uint8_t *segment_extend(struct buffer *buffer, struct segment *segment, uint32_t length)
+{
+    uint8_t *end = bytes_buffer_reserve(&segment->data, length);
+    segment->data.length += length;
+    segment->size += length;
+    buffer->memory_bytes += length;
+    return end;
+}
+
+void segment_clear(struct buffer *buffer, struct segment *segment)
+{
+    buffer->memory_bytes -= segment->data.length;
+    segment->data.length = segment->size = 0;
+}
+
+static void add_file(struct buffer *buffer, struct segment *segment, uint64_t id, uint32_t size, uint32_t crc)
+{
+    segment->id = id;
+    segment->size = size;
+    segment->crc = crc;
+    segment->serial = ++buffer->last_serial;
+    list_append(&buffer->files, &segment->node);
+    buffer->disk_bytes += size;
+}
+
+static uint64_t new_id(void)
+{
+    return rng_seed_from_system() | 1;
+}
+
+bool segment_store(struct buffer *buffer, struct segment *segment)
+{
+    if (!buffer->is_writable) return false;
+    uint64_t id = new_id();
+    if (!segment_file_write(buffer->directory, id, bytes_buffer_view(&segment->data))) {
+        buffer->error = errno;
+        return false;
+    }
+    buffer->error = 0;
+    buffer->memory_bytes -= segment->size;
+    add_file(buffer, segment, id, segment->size, bytes_crc32c(0, segment->data.data, segment->size));
+    bytes_buffer_free(&segment->data);
+    return true;
+}
+
+static struct segment *segment_copy_of(struct buffer *buffer, struct bytes content)
+{
+    struct segment *segment = segment_new();
+    memcpy(segment_extend(buffer, segment, (uint32_t)content.length), content.data, content.length);
+    return segment;
+}
+
+struct segment *segment_open(struct buffer *buffer, uint64_t id, uint32_t size, uint32_t crc)
+{
+    for (uint32_t i = 0; i < buffer->received_count; i++) {
+        struct segment *segment = buffer->received[i].segment;
+        if (buffer->received[i].id != id || segment == NULL) continue;
+        segment->references++;
+        return segment;
+    }
+    /* A pipeline that no longer uses the disk takes its files into memory, because they are about to be deleted. */
+    OWNED(bytes_buffer) content = {0};
+    if (!buffer->is_writable && buffer->directory != NULL && size > 0 &&
+        segment_file_read(buffer->directory, id, size, crc, &content) == 0)
+        return segment_copy_of(buffer, bytes_buffer_view(&content));
+    struct segment *segment = segment_new();
+    add_file(buffer, segment, id, size, crc);
+    return segment;
+}
+
+int segment_read(const struct buffer *buffer, const struct segment *segment, struct bytes_buffer *out)
+{
+    if (buffer->directory == NULL) return ERR_CORRUPT;
+    return segment_file_read(buffer->directory, segment->id, segment->size, segment->crc, out);
+}
+
+void segment_release(struct buffer *buffer, struct segment *segment)
+{
+    if (--segment->references > 0) return;
+    if (segment->id != 0) {
+        buffer->disk_bytes -= segment->size;
+        buffer->obsolete_bytes += segment->size;
+    }
+    buffer->memory_bytes -= segment->data.length;
+    list_remove(&segment->node);
+    bytes_buffer_free(&segment->data);
+    free(segment);
+}
+
+/* ---- Files ---- */
+
+static int compare_ids(const void *a, const void *b)
+{
+    uint64_t left = *(const uint64_t *)a, right = *(const uint64_t *)b;
+    return (left > right) - (left < right);
+}
+
+void buffer_list_obsolete(struct buffer *buffer, struct bytes_buffer *ids)
+{
+    OWNED(bytes_buffer) needed = {0}, present = {0};
+    buffer->obsolete_bytes = 0;
+    if (buffer->directory == NULL) return;
+    segment_files_list(buffer->directory, &present);
+    bytes_buffer_append(&needed, &(uint64_t){0}, sizeof(uint64_t)); /* qsort and bsearch require an array. */
+    LIST_EACH (node, &buffer->files)
+        bytes_buffer_append(&needed, &container_of(node, struct segment, node)->id, sizeof(uint64_t));
+    size_t count = needed.length / sizeof(uint64_t);
+    qsort(needed.data, count, sizeof(uint64_t), compare_ids);
+    struct bytes rest = bytes_buffer_view(&present);
+    for (uint64_t id; bytes_take(&rest, &id, sizeof id);)
+        if (bsearch(&id, needed.data, count, sizeof id, compare_ids) == NULL) bytes_buffer_append(ids, &id, sizeof id);
+}
+
+int buffer_verify(const struct buffer *buffer)
+{
+    OWNED(bytes_buffer) content = {0};
+    LIST_EACH (node, &buffer->files) {
+        int rc = segment_read(buffer, container_of(node, struct segment, node), &content);
+        if (rc != 0) return rc;
+    }
+    return 0;
+}
+
+/* ---- Copying to a standby ---- */
+
+const struct segment *buffer_next_file(const struct buffer *buffer, uint64_t serial)
+{
+    LIST_EACH (node, &buffer->files) {
+        const struct segment *segment = container_of(node, struct segment, node);
+        if (segment->serial > serial) return segment;
+    }
+    return NULL;
+}
+
+void buffer_receive(struct buffer *buffer, uint64_t id, struct bytes content)
+{
+    struct segment *segment = content.length == 0 ? NULL : segment_copy_of(buffer, content);
+    if (segment != NULL) (void)segment_store(buffer, segment);
+    buffer->received = mem_realloc_array(buffer->received, buffer->received_count + 1, sizeof *buffer->received);
+    buffer->received[buffer->received_count++] = (struct received_segment){id, segment};
+}
+
+void buffer_end_receiving(struct buffer *buffer)
+{
+    for (uint32_t i = 0; i < buffer->received_count; i++)
+        if (buffer->received[i].segment != NULL) segment_release(buffer, buffer->received[i].segment);
+    free(buffer->received);
+    buffer->received = NULL;
+    buffer->received_count = 0;
+}

@@ -1,0 +1,63 @@
+/* The segments of one instance's queues. A buffer belongs to the thread that runs the instance's engine. */
+#pragma once
+
+#include "common/base/bytes.h"
+#include "common/base/err.h"
+#include "common/base/list.h"
+
+#define SEGMENT_BYTES (256u << 10) /* A segment ends with the first record that reaches this size. */
+
+struct segment {
+    uint32_t references;
+    uint32_t size; /* In bytes, including the records that were removed from the queue. */
+    uint64_t id; /* Names the file. 0 while the segment is in memory. */
+    uint32_t crc; /* CRC-32C of the file. */
+    struct bytes_buffer data; /* Empty if the segment is on disk. */
+    uint64_t serial; /* Increases in the order of buffer.files. */
+    struct list node; /* Node in buffer.files. */
+};
+
+struct buffer {
+    char *directory; /* NULL if the worker has no state directory. */
+    bool is_writable; /* If false, all segments are in memory. */
+    struct list files; /* The segments on disk. */
+    uint64_t last_serial;
+    uint64_t memory_bytes, disk_bytes;
+    uint64_t obsolete_bytes; /* The size of the files that were released since buffer_list_obsolete. */
+    int error; /* The errno of the last attempt to write a file, or 0. */
+    struct received_segment *received; /* See buffer_receive. */
+    uint32_t received_count;
+};
+
+/* `state_dir` may be NULL. Unless `is_writable`, the directory is only read, when a snapshot refers to it. */
+void buffer_init(struct buffer *buffer, const char *state_dir, const char *pipeline_id, bool is_writable);
+void buffer_free(struct buffer *buffer); /* Free the queues first. Deletes no file. */
+
+/* Appends the ids of the files that the queues no longer need, as an array of uint64_t. They may be deleted once a
+ * snapshot of the current state is durable. */
+void buffer_list_obsolete(struct buffer *buffer, struct bytes_buffer *ids);
+/* Reads all files. Returns 0 or the first error of segment_file_read. */
+MUST_CHECK int buffer_verify(const struct buffer *buffer);
+
+/* ---- Copying to a standby. The files precede the snapshot that refers to them. ---- */
+
+/* Returns the first file with a serial above `serial`, or NULL. */
+const struct segment *buffer_next_file(const struct buffer *buffer, uint64_t serial);
+/* Stores a copy of another worker's file. Until buffer_end_receiving, `id` in a snapshot refers to that copy. Empty
+ * content stands for a file that the other worker could not read. */
+void buffer_receive(struct buffer *buffer, uint64_t id, struct bytes content);
+void buffer_end_receiving(struct buffer *buffer);
+
+/* ---- Segments, for queue.c ---- */
+
+struct segment *segment_new(void); /* Returns an empty segment in memory, with one reference. */
+/* Appends `length` bytes to a segment in memory, and returns them uninitialized. */
+uint8_t *segment_extend(struct buffer *buffer, struct segment *segment, uint32_t length);
+void segment_clear(struct buffer *buffer, struct segment *segment); /* Keeps the allocation. */
+/* Moves a segment from memory to disk. Returns false if it stays in memory. */
+bool segment_store(struct buffer *buffer, struct segment *segment);
+/* Returns a new reference to the segment that a snapshot names. A missing file shows when it is read. */
+struct segment *segment_open(struct buffer *buffer, uint64_t id, uint32_t size, uint32_t crc);
+/* Reads a segment that is on disk. See segment_file_read. */
+MUST_CHECK int segment_read(const struct buffer *buffer, const struct segment *segment, struct bytes_buffer *out);
+void segment_release(struct buffer *buffer, struct segment *segment);

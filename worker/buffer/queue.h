@@ -1,0 +1,58 @@
+/* A first-in, first-out queue of opaque records, whose segments belong to a buffer. Records are addressed by their
+ * index, where 0 is the oldest. Not thread-safe. */
+#pragma once
+
+#include "worker/buffer/buffer.h"
+
+struct queue_span { /* Consecutive records of one segment. */
+    struct segment *segment;
+    uint32_t first, count; /* `first` is an index within the segment. */
+    uint64_t time_ms; /* The time of the record that was first when the span was created. */
+};
+
+struct queue { /* Zero all fields except `buffer` to create an empty queue. */
+    struct buffer *buffer;
+    uint64_t count;
+    /* The remaining fields are private. */
+    struct queue_span *spans; /* Only the last span can be empty. */
+    uint32_t spans_count;
+    bool is_open; /* The last span ends at the end of its segment, which is in memory. */
+    struct queue_reader {
+        const struct segment *segment; /* NULL if the reader is unused. */
+        struct bytes_buffer file; /* The content of `segment` if it is on disk. */
+        uint32_t index, offset; /* The position of a record within the segment. */
+    } reader;
+};
+
+struct queue_record { /* Valid until the next call on the queue. */
+    uint64_t time_ms;
+    struct bytes content;
+};
+
+/* Appends a record, and returns its uninitialized content. The caller fills it before the next call on the queue. */
+uint8_t *queue_append(struct queue *queue, uint64_t time_ms, uint32_t length);
+/* Reads the record at `index`, which must exist. Ascending indexes are fastest. Returns ERR_CORRUPT if its segment is
+ * missing or damaged. Returns ERR_IO and sets errno if a later attempt may succeed. */
+MUST_CHECK int queue_read(struct queue *queue, uint64_t index, struct queue_record *out);
+/* Removes `count` records from `index` on. They must exist. */
+void queue_remove(struct queue *queue, uint64_t index, uint64_t count);
+/* Moves all records of `from` to the end of `queue`. Both must have the same buffer. */
+void queue_concatenate(struct queue *queue, struct queue *from);
+void queue_free(struct queue *queue); /* Leaves the queue empty. */
+
+struct queue_range {
+    uint64_t index, count;
+};
+/* Returns the records that share a span with the record at `index`, starting with that record. */
+struct queue_range queue_rest_of_span(const struct queue *queue, uint64_t index);
+/* Returns the oldest complete span at or after `index` whose removal frees memory or, unless `must_free_memory`, disk
+ * space. The count is 0 if there is none. */
+struct queue_range queue_find_evictable(const struct queue *queue, uint64_t index, bool must_free_memory);
+
+uint64_t queue_bytes(const struct queue *queue); /* The size of its segments. Linear in their number. */
+uint64_t queue_oldest_ms(const struct queue *queue); /* The time of the oldest span, or 0 if the queue is empty. */
+
+/* Appends the records that are in memory, and references to the files. May run in a forked child. */
+void queue_write(const struct queue *queue, struct bytes_buffer *out);
+/* Appends the records of a result of queue_write. Returns false if it is malformed, after adding some of them. */
+MUST_CHECK bool queue_load(struct queue *queue, struct bytes in);

@@ -1,0 +1,167 @@
+/* Reads, writes, syncs and deletes segment files. */
+#include "worker/buffer/segment_file.h"
+
+#include <dirent.h>
+#include <errno.h>
+#include <fcntl.h>
+#include <inttypes.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <sys/stat.h>
+#include <sys/statvfs.h>
+#include <unistd.h>
+
+#include "common/base/file.h"
+#include "common/base/limits.h"
+#include "common/base/mem.h"
+
+#define ID_DIGITS 16
+#define UNSYNCED ".new"
+
+const char *segment_directory(struct text_builder *out, const char *state_dir, const char *pipeline_id)
+{
+    text_append_format(out, "%s/%s.queue", state_dir, pipeline_id);
+    return text_builder_cstr(out);
+}
+
+static const char *path_of(struct text_builder *out, const char *directory, uint64_t id, const char *suffix)
+{
+    text_builder_clear(out);
+    text_append_format(out, "%s/%016" PRIx64 "%s", directory, id, suffix);
+    return text_builder_cstr(out);
+}
+
+/* ---- Single files ---- */
+
+static bool has_free_space(const char *directory, size_t bytes)
+{
+    struct statvfs disk;
+    if (statvfs(directory, &disk) != 0) return false;
+    errno = ENOSPC;
+    return (uint64_t)disk.f_bavail * disk.f_frsize >= LIMIT_BUFFER_FREE_DISK_BYTES + bytes;
+}
+
+bool segment_file_write(const char *directory, uint64_t id, struct bytes content)
+{
+    OWNED(text_builder) path = {0};
+    if ((mkdir(directory, 0700) != 0 && errno != EEXIST) || !has_free_space(directory, content.length)) return false;
+    int fd = open(path_of(&path, directory, id, UNSYNCED), O_WRONLY | O_CREAT | O_EXCL | O_CLOEXEC, 0600);
+    if (fd < 0) return false;
+    bool is_written = file_write(fd, content.data, content.length);
+    int error = errno;
+    if (is_written)
+        (void)sync_file_range(fd, 0, 0, SYNC_FILE_RANGE_WRITE); /* Shortens the sync before the next snapshot. */
+    else
+        (void)unlink(path.data);
+    (void)close(fd);
+    errno = error;
+    return is_written;
+}
+
+/* A concurrent sync can rename the file, but only from the first name to the second. */
+static int open_segment(const char *directory, uint64_t id)
+{
+    OWNED(text_builder) path = {0};
+    int fd = open(path_of(&path, directory, id, UNSYNCED), O_RDONLY | O_CLOEXEC | O_NONBLOCK);
+    if (fd >= 0 || errno != ENOENT) return fd;
+    return open(path_of(&path, directory, id, ""), O_RDONLY | O_CLOEXEC | O_NONBLOCK);
+}
+
+int segment_file_read(const char *directory, uint64_t id, uint32_t size, uint32_t crc, struct bytes_buffer *out)
+{
+    int fd = open_segment(directory, id);
+    if (fd < 0) return errno == ENOENT ? ERR_CORRUPT : ERR_IO;
+    out->length = 0;
+    uint8_t *content = bytes_buffer_reserve(out, size);
+    ssize_t count = 1;
+    while (out->length < size && (count = read(fd, content + out->length, size - out->length)) > 0)
+        out->length += (size_t)count;
+    int error = errno;
+    (void)close(fd);
+    errno = error;
+    if (count < 0) return ERR_IO;
+    return out->length == size && bytes_crc32c(0, content, size) == crc ? 0 : ERR_CORRUPT;
+}
+
+/* ---- The directory ---- */
+
+/* Returns the name of the next segment file and sets *id. Returns NULL at the end, with errno set to 0. */
+static const char *next_file(DIR *directory, uint64_t *id)
+{
+    for (const struct dirent *entry; errno = 0, (entry = readdir(directory)) != NULL;) {
+        char *suffix;
+        *id = strtoull(entry->d_name, &suffix, 16);
+        if (suffix == entry->d_name + ID_DIGITS && (*suffix == '\0' || strcmp(suffix, UNSYNCED) == 0))
+            return entry->d_name;
+    }
+    return NULL;
+}
+
+static void close_directory(DIR *directory)
+{
+    int error = errno;
+    (void)closedir(directory);
+    errno = error;
+}
+
+/* The file may be gone, because another thread has synced or deleted it. */
+static bool sync_file(int directory, const char *name)
+{
+    char synced[ID_DIGITS + 1];
+    (void)snprintf(synced, sizeof synced, "%.*s", ID_DIGITS, name);
+    int fd = openat(directory, name, O_WRONLY | O_CLOEXEC | O_NONBLOCK);
+    if (fd < 0) return errno == ENOENT;
+    bool is_synced = fdatasync(fd) == 0 && (renameat(directory, name, directory, synced) == 0 || errno == ENOENT);
+    int error = errno;
+    (void)close(fd);
+    errno = error;
+    return is_synced;
+}
+
+bool segment_files_sync(const char *path)
+{
+    DIR *directory = opendir(path);
+    if (directory == NULL) return errno == ENOENT;
+    uint64_t id;
+    bool is_synced = true;
+    for (const char *name; is_synced && (name = next_file(directory, &id)) != NULL;)
+        if (name[ID_DIGITS] != '\0') is_synced = sync_file(dirfd(directory), name);
+    is_synced = is_synced && errno == 0 && fsync(dirfd(directory)) == 0 && file_sync_parent_directory(path);
+    close_directory(directory);
+    return is_synced;
+}
+
+void segment_files_list(const char *path, struct bytes_buffer *ids)
+{
+    DIR *directory = opendir(path);
+    if (directory == NULL) return;
+    for (uint64_t id; next_file(directory, &id) != NULL;) bytes_buffer_append(ids, &id, sizeof id);
+    close_directory(directory);
+}
+
+void segment_files_remove(const char *directory, struct bytes ids)
+{
+    OWNED(text_builder) path = {0};
+    for (uint64_t id; bytes_take(&ids, &id, sizeof id);)
+        if (unlink(path_of(&path, directory, id, UNSYNCED)) != 0) (void)unlink(path_of(&path, directory, id, ""));
+}
+
+void segment_files_remove_all(const char *directory)
+{
+    OWNED(bytes_buffer) ids = {0};
+    segment_files_list(directory, &ids);
+    segment_files_remove(directory, bytes_buffer_view(&ids));
+    (void)rmdir(directory);
+}
+
+void segment_files_link(const char *path, const char *to)
+{
+    DIR *directory = opendir(path);
+    if (directory == NULL) return;
+    OWNED(text_builder) target = {0};
+    uint64_t id;
+    (void)mkdir(to, 0700);
+    for (const char *name; (name = next_file(directory, &id)) != NULL;)
+        (void)!linkat(dirfd(directory), name, AT_FDCWD, path_of(&target, to, id, ""), 0);
+    close_directory(directory);
+}

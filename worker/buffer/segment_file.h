@@ -1,0 +1,26 @@
+/* The segment files of a pipeline, which are in the directory STATE_DIR/PIPELINE_ID.queue. A file is named after the
+ * segment's id, with the suffix ".new" until it is synced. The functions block and may run on any thread. Those that
+ * return false set errno. */
+#pragma once
+
+#include "common/base/bytes.h"
+#include "common/base/err.h"
+#include "common/base/text.h"
+
+/* Returns the name of the directory, which is borrowed from *out. */
+const char *segment_directory(struct text_builder *out, const char *state_dir, const char *pipeline_id);
+
+/* Creates the directory if necessary. Fails with ENOSPC if less than LIMIT_BUFFER_FREE_DISK_BYTES would remain. */
+MUST_CHECK bool segment_file_write(const char *directory, uint64_t id, struct bytes content);
+/* Replaces the content of *out. Returns ERR_CORRUPT if the file is missing or does not have this size and CRC-32C.
+ * Returns ERR_IO and sets errno if the file may be intact. */
+MUST_CHECK int segment_file_read(const char *directory, uint64_t id, uint32_t size, uint32_t crc,
+                                 struct bytes_buffer *out);
+
+/* These functions treat a missing directory as empty. `ids` is an array of uint64_t. */
+MUST_CHECK bool segment_files_sync(const char *directory); /* Makes the files written so far durable. */
+void segment_files_list(const char *directory, struct bytes_buffer *ids); /* Appends. An error shortens the list. */
+void segment_files_remove(const char *directory, struct bytes ids);
+void segment_files_remove_all(const char *directory);
+/* Creates the directory `to` with a hard link to each file, as far as the file system allows. */
+void segment_files_link(const char *directory, const char *to);

@@ -1,0 +1,192 @@
+/* The queues of a pipeline's undelivered outputs, as a primary, a standby and a replay all maintain them
+ * (docs/internals/adr/0017-store-and-forward.md). send.c passes the outputs to the sinks.
+ *
+ * An output's number is its position in its queue, not counting discarded outputs. QoS 2 packet ids are derived from
+ * it, so the numbers within the send window never change. */
+#include "common/base/mem.h"
+#include "worker/runtime/runtime.h"
+
+/* ---- Serialized outputs ---- */
+
+struct pending_output { /* Followed by the connector's name, the topic, the payload and the headers. */
+    uint64_t number; /* Written only by release 0.2, like the name. */
+    struct output_id id;
+    uint32_t connector_bytes, topic_bytes, payload_bytes;
+    struct output_traits traits;
+    uint8_t delivery, retain, reason, padding;
+    uint32_t headers_bytes;
+};
+
+static size_t pending_output_bytes(const struct connection_publication *output)
+{
+    return sizeof(struct pending_output) + output->topic.length + output->payload.length + output->headers.length;
+}
+
+static uint8_t *put(uint8_t *to, const void *data, size_t length)
+{
+    if (length > 0) memcpy(to, data, length);
+    return to + length;
+}
+
+static void pending_output_put(uint8_t *to, const struct connection_publication *output)
+{
+    struct pending_output head = {.topic_bytes = (uint32_t)output->topic.length,
+                                  .payload_bytes = (uint32_t)output->payload.length,
+                                  .headers_bytes = (uint32_t)output->headers.length,
+                                  .delivery = output->delivery,
+                                  .retain = output->retain,
+                                  .reason = output->reason,
+                                  .traits = output->traits,
+                                  .id = output->id};
+    to = put(to, &head, sizeof head);
+    to = put(to, output->topic.data, head.topic_bytes);
+    to = put(to, output->payload.data, head.payload_bytes);
+    (void)put(to, output->headers.data, head.headers_bytes);
+}
+
+void pending_output_write(struct bytes_buffer *out, const struct connection_publication *output)
+{
+    pending_output_put(bytes_buffer_reserve(out, pending_output_bytes(output)), output);
+    out->length += pending_output_bytes(output);
+}
+
+bool pending_output_read(struct bytes *in, struct text *connector, struct connection_publication *out)
+{
+    struct pending_output head;
+    struct bytes name, topic, payload, headers;
+    if (!bytes_take(in, &head, sizeof head) || head.delivery > DELIVERY_EXACTLY_ONCE || head.retain > 1) return false;
+    if (!bytes_cut(in, head.connector_bytes, &name) || !bytes_cut(in, head.topic_bytes, &topic) ||
+        !bytes_cut(in, head.payload_bytes, &payload) || !bytes_cut(in, head.headers_bytes, &headers))
+        return false;
+    if (connector != NULL) *connector = text_slice((const char *)name.data, name.length);
+    *out = (struct connection_publication){text_slice((const char *)topic.data, topic.length),
+                                           payload,
+                                           head.delivery,
+                                           head.retain == 1,
+                                           head.number,
+                                           head.id,
+                                           head.reason,
+                                           head.traits,
+                                           text_slice((const char *)headers.data, headers.length)};
+    return true;
+}
+
+/* ---- The queues of an instance ---- */
+
+static struct output_queue *add_queue(struct instance *instance, struct text connector)
+{
+    struct output_queues *all = &instance->data->queues;
+    all->items = mem_realloc_array(all->items, all->count + 1, sizeof *all->items);
+    all->items[all->count] = (struct output_queue){.connector = mem_strndup(connector.data, connector.length),
+                                                   .records.buffer = &instance->replication->buffer};
+    return &all->items[all->count++];
+}
+
+void output_queues_create(struct instance *instance)
+{
+    for (uint32_t i = 0; i < instance->channels_count; i++)
+        (void)add_queue(instance, text_of(instance->channels[i].name));
+    instance->data->queues.channels_count = instance->channels_count;
+}
+
+void output_queues_clear(struct instance *instance)
+{
+    struct output_queues *all = &instance->data->queues;
+    for (uint32_t i = 0; i < all->count; i++) {
+        struct output_queue *queue = &all->items[i];
+        queue_free(&queue->records);
+        *queue = (struct output_queue){.connector = queue->connector, .records = queue->records};
+        if (i >= all->channels_count) free(queue->connector);
+    }
+    all->count = all->channels_count;
+}
+
+void output_queues_free(struct instance *instance)
+{
+    struct output_queues *all = &instance->data->queues;
+    all->channels_count = 0;
+    output_queues_clear(instance);
+    free(all->items);
+}
+
+uint64_t instance_queued_outputs(const struct instance *instance)
+{
+    uint64_t count = 0;
+    for (uint32_t i = 0; i < instance->data->queues.count; i++) count += instance->data->queues.items[i].records.count;
+    return count;
+}
+
+/* ---- Changes ---- */
+
+void output_queue_pad(struct output_queue *queue, uint64_t number)
+{
+    while (output_queue_last_number(queue) < number) (void)queue_append(&queue->records, 0, 0);
+}
+
+void output_queue_append(struct output_queue *queue, const struct connection_publication *output, uint64_t time_ms)
+{
+    pending_output_put(queue_append(&queue->records, time_ms, (uint32_t)pending_output_bytes(output)), output);
+}
+
+void output_queue_settle(struct output_queue *queue, uint64_t number)
+{
+    if (number <= queue->settled_number) return;
+    uint64_t count = number - queue->settled_number;
+    if (count > queue->records.count) count = queue->records.count;
+    queue_remove(&queue->records, 0, count);
+    queue->settled_number += count;
+    queue->sent -= count < queue->sent ? count : queue->sent;
+}
+
+bool output_queues_apply_discard(struct instance *instance, const struct input_record *record)
+{
+    if (record->channel >= instance->data->queues.count) return false;
+    struct queue *records = &instance->data->queues.items[record->channel].records;
+    if (record->position.offset > records->count || record->number > records->count - record->position.offset)
+        return false;
+    queue_remove(records, record->position.offset, record->number);
+    return true;
+}
+
+/* ---- Snapshots. A queue belongs to the name of its connector, so it follows that connector through updates. ---- */
+
+void output_queue_write(const struct output_queue *queue, struct bytes_buffer *out)
+{
+    uint32_t length = (uint32_t)strlen(queue->connector);
+    bytes_buffer_append(out, &length, sizeof length);
+    bytes_buffer_append(out, queue->connector, length);
+    bytes_buffer_append(out, &queue->settled_number, sizeof queue->settled_number);
+    queue_write(&queue->records, out);
+}
+
+struct output_queue *output_queue_named(struct instance *instance, struct text connector)
+{
+    struct output_queues *all = &instance->data->queues;
+    for (uint32_t i = 0; i < instance->program->connectors_count; i++)
+        if (text_equal(instance->program->connectors[i].name, connector))
+            return &all->items[instance->channel_of_connector[i]];
+    /* The group's dead letter connector need not occur in the program. */
+    for (uint32_t i = 0; i < all->count; i++)
+        if (text_is(connector, all->items[i].connector)) return &all->items[i];
+    return add_queue(instance, connector);
+}
+
+bool output_queue_read(struct instance *instance, struct bytes in)
+{
+    uint32_t length;
+    uint64_t settled_number;
+    struct bytes name;
+    if (!bytes_take(&in, &length, sizeof length) || !bytes_cut(&in, length, &name) ||
+        !bytes_take(&in, &settled_number, sizeof settled_number))
+        return false;
+    struct output_queue *queue = output_queue_named(instance, text_slice((const char *)name.data, length));
+    struct queue loaded = {.buffer = queue->records.buffer};
+    bool is_valid = queue_load(&loaded, in);
+    /* The outputs that the channel's session has numbered keep their numbers. Those of another connector follow. */
+    if (settled_number + loaded.count == queue->settled_number) {
+        queue->settled_number = settled_number;
+        queue_concatenate(&loaded, &queue->records);
+    }
+    queue_concatenate(&queue->records, &loaded);
+    return is_valid;
+}

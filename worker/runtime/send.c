@@ -1,0 +1,202 @@
+/* The primary's side of the output queues. It passes committed outputs to the sinks, logs their delivery and keeps the
+ * queues within the pipeline's buffer. Only this file decides on discards, and the standby follows its records. */
+#include <errno.h>
+
+#include "common/base/limits.h"
+#include "worker/runtime/runtime.h"
+#include "worker/runtime/trace_delivery.h"
+
+void channel_publish(struct channel *channel, const struct connection_publication *publication)
+{
+    struct instance *instance = channel->instance;
+    if (UNLIKELY(instance->data->deliveries != NULL)) trace_delivery_on_publish(channel, publication);
+    int rc = channel->data->connection == NULL ? ERR_CLOSED
+                                               : channel->class->sink->publish(channel->data->connection, publication);
+    if (rc == 0) {
+        channel->data->published++;
+        channel->data->published_for = instance->data->cause;
+        return;
+    }
+    instance->data->errors_publish++;
+    channel_on_refused(channel, publication,
+                       rc == ERR_CLOSED ? "the connection is closed"
+                                        : "the topic is invalid or the payload is too large");
+}
+
+/* ---- Discards ---- */
+
+static void discard(struct instance *instance, uint32_t index, struct queue_range range, const char *cause,
+                    const char *fix)
+{
+    struct output_queue *queue = &instance->data->queues.items[index];
+    struct input_record record = {
+        .kind = INPUT_DISCARD, .channel = (uint16_t)index, .position.offset = range.index, .number = range.count};
+    replication_append(instance->replication, &record);
+    INVARIANT(output_queues_apply_discard(instance, &record));
+    instance->data->outputs_discarded += range.count;
+    if (condition_count(instance, CONDITION_OUTPUTS_LOST, range.count))
+        condition_observe(instance, CONDITION_OUTPUTS_LOST, fix, "connector %s: %s", queue->connector, cause);
+}
+
+static uint64_t committed_count(const struct output_queue *queue)
+{
+    return queue->records.count - queue->uncommitted;
+}
+
+static bool is_memory_full(const struct instance *instance)
+{
+    return instance->replication->buffer.memory_bytes > LIMIT_BUFFER_MEMORY_BYTES;
+}
+
+static bool is_buffer_full(const struct instance *instance)
+{
+    const struct buffer *buffer = &instance->replication->buffer;
+    return is_memory_full(instance) || buffer->memory_bytes + buffer->disk_bytes > instance->buffer_bytes;
+}
+
+/* Discards the oldest segment outside the send window from the largest queue. Returns false if there is none. */
+static bool evict(struct instance *instance)
+{
+    const struct output_queues *all = &instance->data->queues;
+    struct queue_range victim = {0};
+    uint64_t victim_bytes = 0;
+    uint32_t victim_index = 0;
+    for (uint32_t i = 0; i < all->count; i++) {
+        const struct output_queue *queue = &all->items[i];
+        struct queue_range range = queue_find_evictable(
+            &queue->records, queue->sent > SEND_WINDOW ? queue->sent : SEND_WINDOW, is_memory_full(instance));
+        uint64_t bytes = range.count == 0 ? 0 : queue_bytes(&queue->records);
+        if (range.index + range.count > committed_count(queue) || bytes <= victim_bytes) continue;
+        victim = range;
+        victim_bytes = bytes;
+        victim_index = i;
+    }
+    if (victim.count > 0)
+        discard(instance, victim_index, victim, "the buffer is full, so the oldest queued outputs were discarded",
+                "restore the sink, or raise the pipeline's buffer");
+    return victim.count > 0;
+}
+
+void instance_limit_queues(struct instance *instance)
+{
+    while (UNLIKELY(is_buffer_full(instance)) && !instance->blocks_when_full && evict(instance)) continue;
+}
+
+/* The send windows can exceed a small buffer. They stop the inputs only when they also exceed the memory limit. */
+bool instance_queues_have_capacity(const struct instance *instance)
+{
+    if (LIKELY(!is_buffer_full(instance))) return true;
+    const struct buffer *buffer = &instance->replication->buffer;
+    bool must_block = instance->blocks_when_full || is_memory_full(instance) ||
+                      buffer->memory_bytes + buffer->disk_bytes > instance->buffer_bytes + LIMIT_BUFFER_MEMORY_BYTES;
+    instance->data->queues.was_full |= must_block;
+    return !must_block;
+}
+
+bool instance_queues_regained_capacity(struct instance *instance)
+{
+    if (LIKELY(!instance->data->queues.was_full)) return false;
+    instance->data->queues.was_full = false;
+    instance_limit_queues(instance);
+    replication_flush(instance->replication);
+    return instance_queues_have_capacity(instance);
+}
+
+/* ---- Deliveries ---- */
+
+void channel_commit(const struct channel *channel, uint64_t number)
+{
+    if (channel->data->connection != NULL && channel->class->sink->commit != NULL)
+        channel->class->sink->commit(channel->data->connection, number);
+}
+
+static struct input_record settled_record(const struct channel *channel)
+{
+    const uint64_t *hint = &channel->data->connection->recovery_hint;
+    return (struct input_record){.kind = INPUT_SETTLED,
+                                 .position.offset = channel->data->sink_state,
+                                 .channel = (uint16_t)channel->index,
+                                 .number = channel_queue(channel)->settled_number,
+                                 .payload = bytes_of(hint, *hint == 0 ? 0 : sizeof *hint)};
+}
+
+void channel_replicate_hint(const struct channel *channel)
+{
+    if (channel->instance->replication->primary == NULL || !channel->has_exactly_once_sink ||
+        channel->data->connection == NULL)
+        return;
+    struct input_record settled = settled_record(channel);
+    primary_replicate(channel->instance->replication, &settled);
+    primary_flush(channel->instance->replication);
+}
+
+/* The delivery is logged before it is committed at the sink. Otherwise the standby would publish these outputs again
+ * after a takeover. */
+void channel_settle_outputs(const struct channel *channel)
+{
+    struct instance *instance = channel->instance;
+    const struct connection *connection = channel->data->connection;
+    struct output_queue *queue = channel_queue(channel);
+    if (queue == NULL || !instance->is_stateful) return;
+    if (!instance_has_queues(instance)) {
+        if (connection->outbox != NULL) channel_commit(channel, connection->outbox->settled_number);
+        return;
+    }
+    /* The outbox has no trace of the outputs that the sink refused at once. */
+    bool is_idle = connection->outbox == NULL || channel->data->settled == channel->data->published;
+    uint64_t number = is_idle ? queue->settled_number + queue->sent : connection->outbox->settled_number;
+    output_queue_settle(queue, number);
+    channel->data->sink_state = connection->sink_state;
+    struct input_record settled = settled_record(channel);
+    replication_append(instance->replication, &settled);
+    bool is_deferred = primary_is_deferring(instance->replication);
+    if (is_deferred) defer_commit(channel, queue->settled_number);
+    replication_flush(instance->replication);
+    if (!is_deferred) channel_commit(channel, queue->settled_number);
+}
+
+/* ---- Sending ---- */
+
+static bool can_send(const struct channel *channel)
+{
+    const struct output_queue *queue = channel_queue(channel);
+    return queue->sent < committed_count(queue) && channel->data->connection != NULL &&
+           channel->data->phase < CHANNEL_CLOSING && !channel->instance->data->leaves_backlog &&
+           !channel->class->sink->is_full(channel->data->connection);
+}
+
+/* Returns false if the output must be read again later. */
+static bool send_next(struct channel *channel)
+{
+    struct instance *instance = channel->instance;
+    struct output_queue *queue = channel_queue(channel);
+    struct queue_record record;
+    struct connection_publication output;
+    int rc = queue_read(&queue->records, queue->sent, &record);
+    queue->read_error = rc == ERR_IO ? errno : 0;
+    if (rc == ERR_IO) return false;
+    if (rc != 0) {
+        struct queue_range range = queue_rest_of_span(&queue->records, queue->sent);
+        if (range.index + range.count > committed_count(queue)) return false;
+        discard(instance, channel->index, range, "a file of its queue is missing or damaged",
+                "check the disk of the worker's state directory, and do not delete files in it");
+        replication_flush(instance->replication);
+        return true;
+    }
+    queue->sent++;
+    if (!pending_output_read(&record.content, NULL, &output)) return true; /* See output_queue_pad. */
+    output.number = queue->settled_number + queue->sent;
+    channel_publish(channel, &output);
+    return true;
+}
+
+void channel_send(struct channel *channel)
+{
+    const struct output_queue *queue = channel_queue(channel);
+    if (queue == NULL) return;
+    while (can_send(channel) && send_next(channel)) continue;
+    /* A refusal becomes a dead letter before it is settled. */
+    bool has_only_refusals = queue->sent > 0 && channel->data->settled == channel->data->published;
+    if (has_only_refusals && channel->data->dead_letters.length == 0 && channel->data->connection != NULL)
+        channel_settle_outputs(channel);
+}
