@@ -111,10 +111,11 @@
 /* Inputs that may wait for an unreachable sink while the other sinks continue. Matches Mosquitto's default queue
  * length. */
 #define LIMIT_SINK_BACKLOG_MAX 1000u
+/* The series of outputs whose rows a database sink checks for losses. Each start of a replica begins a series. */
+#define LIMIT_SINK_POSITIONS_MAX 1000u
 /* A pipeline's buffer holds its backlogs (worker/buffer/README.md). */
 #define LIMIT_BUFFER_DEFAULT_BYTES (UINT64_C(1) << 30)
-#define LIMIT_BUFFER_MEMORY_BYTES (UINT64_C(64) << 20) /* The part that may be in memory if the disk cannot take it. \
-                                                        */
+#define LIMIT_BUFFER_MEMORY_BYTES (UINT64_C(64) << 20) /* The part that may be in memory. */
 #define LIMIT_BUFFER_FREE_DISK_BYTES (UINT64_C(256) << 20) /* Backlogs leave this much for journals and the system. */
 /* Overlapping topic filters per pipeline and connector. Each needs its own connection. */
 #define LIMIT_OVERLAPPING_FILTERS_MAX 32u

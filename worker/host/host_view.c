@@ -164,7 +164,7 @@ static void pipeline_series(struct series *s, struct slot_metrics *m)
     m->refused = counter(s, "perun_pipeline_outputs_refused_total", "Outputs that their sinks refused");
     m->tables_incomplete = counter(s, "perun_pipeline_tables_incomplete_total", "Lookup tables that failed to load");
     m->lost = counter(s, "perun_pipeline_lost_total",
-                      "Dropped inputs, plus outputs and dead letters that could not be delivered");
+                      "Dropped inputs, plus outputs and dead letters that were undeliverable or lost");
     m->filtered = counter(s, "perun_pipeline_events_filtered_total", "Inputs that caused no output");
     m->late = counter(s, "perun_pipeline_events_late_total", "Inputs that were late for at least one operator");
     m->in_flight = gauge(s, "perun_pipeline_events_in_flight", "Inputs received and not processed yet");

@@ -52,6 +52,7 @@ enum input_kind {
     /* `payload` is the segment file with the id `number`. These records precede the snapshot on a replication link. */
     INPUT_SEGMENT = 23,
     INPUT_DISCARD = 24, /* Removes `number` outputs from the index `position.offset` of the queue `channel`. */
+    INPUT_SINK_POSITIONS = 25, /* `payload` replaces the channel's sink positions from byte `position.offset` on. */
 };
 static inline bool input_kind_has_time(enum input_kind kind) /* True for the records that run the engine. */
 {

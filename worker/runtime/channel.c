@@ -483,6 +483,7 @@ static int channel_make_connection(struct channel *channel, struct text_builder 
     struct connection_options options = {.class = channel->class,
                                          .thread = instance->thread,
                                          .progress = channel->has_inputs ? channel->data->progress : NULL,
+                                         .positions = bytes_buffer_view(&channel->data->sink_positions),
                                          .params = &channel->params,
                                          .session_id = channel->data->session.id,
                                          .workdir = instance->workdir,

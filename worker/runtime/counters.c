@@ -30,6 +30,7 @@ static void counts_collect(const struct instance *instance, struct host_counts *
                                 .outputs_refused = instance->data->outputs_refused,
                                 .tables_incomplete = instance->data->loads.incomplete,
                                 .lost = instance->data->refused_lost + instance->data->outputs_undelivered +
+instance->data->confirmed_lost +
                                         instance->data->outputs_discarded + c->outputs_dropped_size +
                                         c->outputs_dropped_incomplete,
                                 .state_rejected = instance->data->rejected,

@@ -307,6 +307,7 @@ static const struct connection_events channel_events = {
     .on_acks_confirmed = channel_on_acks_confirmed,
     .on_progress = channel_on_progress,
     .on_settled = on_settled,
+    .on_positions = channel_on_positions,
     .on_refused = channel_on_refused,
     .on_downgraded = channel_on_downgraded,
     .on_problem = health_on_problem,

@@ -120,7 +120,7 @@ struct instance_handoff {
     enum input_gate input_gate;
     bool is_state_new; /* No state was restored. */
     bool is_state_outdated; /* The restored state may lack inputs that were already acknowledged. */
-    bool skips_engine_state; /* instance_read_state loads only the pending outputs and the progress of the sources. */
+    bool skips_engine_state; /* instance_read_state loads everything except the state of the operators. */
     bool has_reported_state; /* REPORT_HAS_STATE was sent or is unnecessary. */
     bool is_handed_over; /* On close, the state and pending outputs pass to the next instance. */
     enum connection_close how;

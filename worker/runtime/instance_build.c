@@ -100,6 +100,7 @@ static void channel_free(struct channel *channel)
     source_session_free(&channel->data->session);
     bytes_buffer_free(&channel->data->dead_letters);
     bytes_buffer_free(&channel->data->load.records);
+    bytes_buffer_free(&channel->data->sink_positions);
     gap_watch_free(&channel->data->sequence);
     free(channel->data);
     targets_free(&channel->targets);

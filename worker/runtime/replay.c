@@ -66,7 +66,8 @@ static int apply_record(void *self, const struct input_record *record, struct te
     bool has_source =
         record->kind == INPUT_MESSAGE || record->kind == INPUT_ACKS_CONFIRMED || record->kind == INPUT_PROGRESS;
     bool has_channel = has_source || record->kind == INPUT_PENDING || record->kind == INPUT_SETTLED ||
-                       record->kind == INPUT_LETTER || record->kind == INPUT_STAGED;
+                       record->kind == INPUT_LETTER || record->kind == INPUT_STAGED ||
+                       record->kind == INPUT_SINK_POSITIONS;
     if (has_channel && record->channel >= instance->channels_count) return ERR_PROTOCOL;
     struct channel *channel = has_channel ? &instance->channels[record->channel] : NULL;
     if (has_source && channel->class->source == NULL) return ERR_PROTOCOL;
@@ -99,6 +100,8 @@ static int apply_record(void *self, const struct input_record *record, struct te
     case INPUT_STAGED:
         return tables_restore_staged(channel, record->number, record->position.offset, record->payload) ? 0
                                                                                                         : ERR_PROTOCOL;
+    case INPUT_SINK_POSITIONS:
+        return channel_restore_positions(channel, record->position.offset, record->payload) ? 0 : ERR_PROTOCOL;
     case INPUT_ROWS:
     case INPUT_ROWS_END:
     case INPUT_TABLES_STALE:

@@ -10,19 +10,32 @@
 
 /* ---- Setup ---- */
 
-static enum shard_overlap overlap_of(const struct instance *instance, const struct run_predecessor *predecessor)
+static enum shard_overlap overlap_of(const struct instance *instance, const char *shard,
+                                     const struct run_predecessor *predecessor)
 {
     const struct program_from *from = program_first_event_source(instance->program);
     const struct topic_syntax *syntax =
         from == NULL ? connector_topic_syntax(TEXT("")) : instance->program->connectors[from->connector].topics;
-    return shard_overlap_of(syntax, instance->reshard.shard, predecessor->shard);
+    return shard_overlap_of(syntax, shard, predecessor->shard);
+}
+
+/* True for exactly one of the successors that overlap the predecessor. */
+static bool is_heir(const struct instance *instance, const struct run_assignment *spec,
+                    const struct run_predecessor *predecessor)
+{
+    struct shard_partitions own = shard_partitions_of(spec->shard);
+    if (own.count > 0) return shard_partitions_of(predecessor->shard).index % own.count == own.index;
+    for (uint32_t i = 0; i < spec->reshard.filters_count; i++)
+        if (overlap_of(instance, spec->reshard.filters[i], predecessor) != SHARD_DISJOINT)
+            return text_is(text_of(spec->shard), spec->reshard.filters[i]);
+    return spec->replica == 0;
 }
 
 static void add_share(struct instance *instance, const struct run_assignment *spec,
                       const struct run_predecessor *predecessor)
 {
     struct reshard *reshard = &instance->reshard;
-    enum shard_overlap overlap = overlap_of(instance, predecessor);
+    enum shard_overlap overlap = overlap_of(instance, reshard->shard, predecessor);
     /* Replicas on a shared subscription own no keys, so the first one takes all state. */
     if (!predecessor->has_state || overlap == SHARD_DISJOINT || (instance->is_load_balanced && spec->replica > 0))
         return;
@@ -32,6 +45,7 @@ static void add_share(struct instance *instance, const struct run_assignment *sp
         .url = predecessor->url == NULL ? NULL : mem_strdup(predecessor->url),
         .standby_url = predecessor->standby_url == NULL ? NULL : mem_strdup(predecessor->standby_url),
         .is_awaited = predecessor->is_awaited,
+        .is_heir = is_heir(instance, spec, predecessor),
         .keys = {.kind = takes_all ? SHARD_NONE : shard_kind_of(spec->shard),
                  .filter = text_of(reshard->shard),
                  .is_first = spec->reshard.filters_count > 0 && text_is(text_of(spec->shard), spec->reshard.filters[0]),
@@ -46,7 +60,7 @@ static void adapt_session(const struct instance *instance, const struct run_assi
     for (uint32_t i = 0; i < spec->reshard.predecessors_count; i++) {
         const struct run_predecessor *predecessor = &spec->reshard.predecessors[i];
         text_append_format(&readers, "%s%s", i == 0 ? "" : " ", predecessor->pipeline_id);
-        overlaps |= overlap_of(instance, predecessor) != SHARD_DISJOINT;
+        overlaps |= overlap_of(instance, instance->reshard.shard, predecessor) != SHARD_DISJOINT;
         is_same_program |= predecessor->is_same_program;
     }
     if (spec->history.readers != NULL)
@@ -118,13 +132,15 @@ void reshard_skip(struct instance *instance, const char *why)
 void reshard_import(struct instance *instance, struct bytes snapshot)
 {
     struct reshard *reshard = &instance->reshard;
+    const struct reshard_share *share = &reshard->shares[reshard->imported];
     struct bytes state;
-    if (snapshot_engine_state(snapshot, &state) &&
-        pipeline_import_share(instance->pipeline, state, reshard->shares[reshard->imported].keys,
-                              &reshard->reset_streams) == 0)
-        reshard->imported++;
-    else
+    if (!snapshot_engine_state(snapshot, &state) ||
+        pipeline_import_share(instance->pipeline, state, share->keys, &reshard->reset_streams) != 0) {
         skip_share(reshard, "the state cannot be read");
+        return;
+    }
+    if (share->is_heir) snapshot_inherit(instance, snapshot);
+    reshard->imported++;
 }
 
 void reshard_finish(struct instance *instance)

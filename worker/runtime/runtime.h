@@ -184,6 +184,7 @@ struct channel_data {
     struct channel_health health;
     struct progress *progress; /* NULL unless the class is a source. */
     struct table_load load;
+    struct bytes_buffer sink_positions; /* See connection_events.on_positions. */
     uint64_t sink_state; /* The stored value of connection.sink_state. */
     struct bytes_buffer waiting_acks; /* Inputs with unsettled outputs on other channels. See acks.c. */
 };
@@ -226,6 +227,7 @@ struct instance_data {
     uint64_t outputs_refused, refused_lost;
     uint64_t outputs_undelivered; /* Outputs that were lost because they were undelivered at close. */
     uint64_t outputs_discarded; /* Outputs that were removed from a queue without being sent. */
+    uint64_t confirmed_lost; /* Outputs that a peer lost after it had confirmed them. */
     uint64_t last_sample_ms, samples_skipped;
     uint64_t last_gap_line_ms;
     uint64_t last_refusal_ms, refusals_skipped;
@@ -295,6 +297,16 @@ uint64_t drops_total(const struct channel *channel);
 /* ---- coverage.c ---- */
 struct connection_problem coverage_check(const struct channel *channel); /* The cause is NULL if no shard is missing. */
 void coverage_stop(struct instance *instance);
+
+/* ---- sink_positions.c ---- */
+
+void channel_on_positions(void *self, struct bytes positions, uint64_t lost);
+/* Replaces the positions from byte `offset` on with a copy of `rest`. Returns false if they are shorter than that. */
+bool channel_restore_positions(const struct channel *channel, uint64_t offset, struct bytes rest);
+void channel_write_positions(const struct channel *channel, struct bytes_buffer *out);
+/* Adds the result of channel_write_positions to the connector of the same name, if the program still has it. Returns
+ * false if the data is malformed. */
+bool instance_add_positions(const struct instance *instance, struct bytes in);
 
 /* ---- acks.c ---- */
 

@@ -18,13 +18,15 @@ enum section_kind {
     SECTION_UNUSED_8 = 8,
     SECTION_STAGED = 9, /* A struct staged_head, then the staged result of a query. See tables.c. */
     SECTION_QUEUE = 10, /* One for each output queue that is not empty. They follow the channels. */
+    SECTION_SINK_POSITIONS = 12, /* See channel_write_positions. */
 };
 
-/* Increment a section's version when its layout changes. */
+/* Increment a section's version when its layout changes. A kind without a version is unknown. */
 static const uint32_t versions[] = {
     [SECTION_ENGINE] = 1,     [SECTION_PENDING_OUTPUTS] = 1, [SECTION_OUTPUT_ID] = 1, [SECTION_CHANNEL] = 2,
     [SECTION_UNVERIFIED] = 1, [SECTION_UNUSED_5] = 2,        [SECTION_UNUSED_6] = 1,  [SECTION_SUSPENDED] = 2,
     [SECTION_UNUSED_8] = 1,   [SECTION_STAGED] = 1,          [SECTION_QUEUE] = 1,
+[SECTION_SINK_POSITIONS] = 1,
 };
 
 struct section_head {
@@ -122,6 +124,14 @@ static void write_staged(struct bytes_buffer *out, const struct channel *channel
     end_section(out, body_at);
 }
 
+static void write_positions(struct bytes_buffer *out, const struct channel *channel)
+{
+    if (channel->data->sink_positions.length == 0) return;
+    size_t body_at = begin_section(out, SECTION_SINK_POSITIONS);
+    channel_write_positions(channel, out);
+    end_section(out, body_at);
+}
+
 static void write_queue(struct bytes_buffer *out, const struct output_queue *queue)
 {
     if (queue->records.count == 0) return;
@@ -137,6 +147,7 @@ static void write_state(const struct instance *instance, uint32_t queues_count, 
     for (uint32_t i = 0; i < instance->channels_count; i++) write_channel(out, &instance->channels[i]);
     for (uint32_t i = 0; i < queues_count; i++) write_queue(out, &instance->data->queues.items[i]);
     for (uint32_t i = 0; i < instance->channels_count; i++) write_staged(out, &instance->channels[i]);
+    for (uint32_t i = 0; i < instance->channels_count; i++) write_positions(out, &instance->channels[i]);
     write_number(out, SECTION_UNVERIFIED, instance->replication->is_unverified);
     if (instance->is_stateful && instance->data->suspended.channel != NULL)
         write_suspended(out, &instance->data->suspended);
@@ -246,6 +257,7 @@ static bool read_section(struct instance *instance, enum section_kind kind, stru
     case SECTION_CHANNEL: return read_channel(instance, body);
     case SECTION_SUSPENDED: return read_suspended(instance, body);
     case SECTION_STAGED: return instance->handoff.skips_engine_state || read_staged(instance, body);
+    case SECTION_SINK_POSITIONS: return instance_add_positions(instance, body);
     case SECTION_UNVERIFIED: instance->replication->is_unverified = true; return true;
     case SECTION_ENGINE:
     case SECTION_PENDING_OUTPUTS:
@@ -263,13 +275,28 @@ static bool read_sections(struct instance *instance, struct bytes *in)
     struct section_head head;
     struct bytes body;
     if (!bytes_strip_crc(in)) return false;
-    while (bytes_take(in, &head, sizeof head) && head.kind < ARRAY_COUNT(versions) &&
+    while (bytes_take(in, &head, sizeof head) && head.kind < ARRAY_COUNT(versions) && head.version != 0 &&
            head.version == versions[head.kind]) {
         if (head.kind == SECTION_ENGINE) return head.length == in->length;
         if (!bytes_cut(in, head.length, &body)) return false;
         if (instance != NULL && !read_section(instance, (enum section_kind)head.kind, body)) return false;
     }
     return false;
+}
+
+/* Clears the state that snapshot_inherit passes on, because reading it adds to the current state. */
+static void clear_inheritable(struct instance *instance)
+{
+    for (uint32_t i = 0; i < instance->channels_count; i++)
+        bytes_buffer_free(&instance->channels[i].data->sink_positions);
+}
+
+void snapshot_inherit(struct instance *instance, struct bytes snapshot)
+{
+    struct section_head head;
+    struct bytes body;
+    while (bytes_take(&snapshot, &head, sizeof head) && bytes_cut(&snapshot, head.length, &body))
+        if (head.kind == SECTION_SINK_POSITIONS) (void)read_section(instance, (enum section_kind)head.kind, body);
 }
 
 /* Returns the section's body, which is empty if the section is missing. */
@@ -298,6 +325,7 @@ int instance_read_state(struct instance *instance, struct bytes in, struct text_
     instance_drop_input(instance);
     for (uint32_t i = 0; i < instance->channels_count; i++)
         (void)tables_restore_staged(&instance->channels[i], STAGED_NONE, 0, (struct bytes){0});
+    clear_inheritable(instance);
     activity_begin(&instance->data->owner);
     struct bytes outputs = find_section(in, SECTION_PENDING_OUTPUTS);
     bool is_read = read_sections(instance, &in) && read_release_0_2_outputs(instance, outputs);
@@ -307,6 +335,7 @@ int instance_read_state(struct instance *instance, struct bytes in, struct text_
                                                       : pipeline_read_state(instance->pipeline, in, reset_streams);
     activity_end();
     if (rc == 0) return 0;
+    clear_inheritable(instance);
     instance_drop_input(instance);
     output_queues_clear(instance);
     for (uint32_t i = 0; i < instance->channels_count; i++)

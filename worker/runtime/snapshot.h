@@ -1,4 +1,4 @@
-/* Inspects the result of instance_write_state without loading it. These functions do not verify the checksum. */
+/* Reads parts of the result of instance_write_state. These functions do not verify the checksum. */
 #pragma once
 
 #include "worker/runtime/instance.h"
@@ -7,3 +7,6 @@
 bool snapshot_engine_state(struct bytes snapshot, struct bytes *out);
 bool snapshot_has_pending_outputs(struct bytes snapshot);
 bool snapshot_is_unverified(struct bytes snapshot); /* See replication.is_unverified. */
+/* Adds the state of a replaced shard that belongs to no partition key. The snapshot must have passed
+ * snapshot_engine_state. */
+void snapshot_inherit(struct instance *instance, struct bytes snapshot);

@@ -14,7 +14,7 @@ from tests.harness.broker import Bridge
 from tests.harness.cli import perun
 from tests.harness.cluster import Cluster
 from tests.harness.load import Source
-from tests.harness.postgres import PASSWORD, Postgres
+from tests.harness.postgres import PASSWORD, Postgres, program
 from tests.harness.process import ROOT, wait_until
 from tests.harness.sink_scene import SinkScene
 
@@ -66,6 +66,13 @@ class Scene(SinkScene):
             lambda data: data if is_lost.is_set() or INSERTED not in data else is_lost.set() or b""
         )
         return is_lost
+
+    def wait_lost(self, count):
+        def lost():
+            return sum(c["count"] for c in self.placement()["conditions"] if c["type"] == "outputs_lost")
+
+        wait_until(lambda: lost() >= count, 30, f"{count} lost rows")
+        assert lost() == count
 
     def wait_condition(self, kind):
         return wait_until(lambda: [c for c in self.placement()["conditions"] if c["type"] == kind], 30, kind)[0]
@@ -419,6 +426,96 @@ def test_database_that_went_back_is_reported_and_old_progress_is_deleted(scene, 
     scene.send([0])
     scene.check(1)
     wait_until(lambda: scene.wait_condition("outputs_lost")["count"] == 30, 30, "the second loss")
+
+
+def back_up(db):
+    """Returns the statements that restore the current rows."""
+    db.sql("CREATE TABLE t_backup AS TABLE t; CREATE TABLE progress_backup AS TABLE perun_progress")
+    return """TRUNCATE t, perun_progress CASCADE; INSERT INTO t TABLE t_backup;
+              INSERT INTO perun_progress TABLE progress_backup; DROP TABLE t_backup, progress_backup"""
+
+
+def test_lost_rows_of_several_series_are_reported_once_by_an_idle_successor(scene, db):
+    db.sql("CREATE TABLE t (seq int CHECK (seq >= 0))")
+    store = '.emit(seq).to(db, table: "t")'
+    scene.put(store, partition_key="seq")
+    scene.send(range(10))
+    scene.check(10)
+    restore = back_up(db)
+    operations = [
+        lambda: scene.put(store, partition_key="seq", replicas=2),
+        lambda: scene.put(store, partition_key="seq"),
+        lambda: scene.put(store + ".where(seq > 0)", partition_key="seq"),
+        lambda: scene.api.post(f"pipeline-groups/{scene.name}/reset-state?wait=9").require_success(),
+    ]
+    for done, operation in enumerate(operations, 1):
+        scene.send([-1, *range(10 * done, 10 * done + 10)])
+        scene.check(10 * done + 10)
+        operation()
+        scene.wait_running()
+    scene.send(range(50, 60))
+    scene.check(60)
+    scene.wait_in_sync()
+    scene.send([-1])  # The standby has the position once it has this later dead letter.
+    scene.wait_letters(5)
+    scene.bridge.cut()
+    db.sql(restore)
+    scene.kill_primary()
+    scene.bridge.open()
+    scene.wait_lost(50)
+
+    scene.wait_in_sync()
+    scene.kill_primary()
+    restore = back_up(db)
+    scene.send([10, -1])
+    scene.check(11)
+    scene.wait_letters(6)
+    db.sql(restore)
+    scene.wait_lost(51)
+
+
+def test_only_a_copy_of_the_database_is_expected_to_have_its_rows(scene, db):
+    def store(server, seq):
+        scene.send([seq])
+        server.wait_rows(f"SELECT FROM t WHERE seq = {seq}", 1)
+
+    def switch(**params):
+        epoch = scene.placement()["epoch"]
+        scene.connect(**params)
+        wait_until(lambda: scene.placement()["epoch"] > epoch, 30, "the update")
+        scene.wait_running()
+
+    other = scene.enter_context(Postgres())
+    for server in (db, other):
+        server.sql("CREATE TABLE t (seq int)")
+    scene.put('.emit(seq).to(db, table: "t")')
+    store(db, 0)
+    db.stop()
+    db.start()
+    store(db, 1)
+    switch(port=other.port)
+    store(other, 2)
+    switch()
+    store(db, 3)
+
+    # The same server at another address, restored to a time before the pipeline.
+    scene.put('.emit(seq).to(db, table: "t").where(seq > 0)')
+    scene.bridge.cut()
+    db.sql("TRUNCATE t; DROP TABLE perun_progress, perun_rejected")
+    switch(port=db.port)
+    scene.wait_lost(3)
+
+    # A third database, restored from a dump that lacks one row.
+    store(db, 4)
+    store(db, 5)
+    db.admin("CREATE DATABASE restored OWNER perun")
+    scene.callback(db.admin, "DROP DATABASE restored WITH (FORCE)")
+    login = ["-h", db.folder, "-p", str(db.port), "-U", "postgres"]
+    dump = subprocess.check_output([*program("pg_dump"), *login, "postgres"], cwd="/")
+    store(db, 6)
+    subprocess.run([*program("psql"), *login, "-q", "restored"], input=dump, check=True, cwd="/")
+    switch(database="restored", port=db.port)
+    scene.wait_lost(4)
 
 
 def run_campaign(scene, faults):

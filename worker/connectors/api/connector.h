@@ -104,6 +104,9 @@ struct connection_events {
     void (*on_progress)(void *self, struct bytes saved);
     /* Publications were acknowledged or discarded. See connection.settled. */
     void (*on_settled)(void *self, uint32_t failed);
+    /* Stores the positions that the peer has confirmed in the pipeline's state. A change precedes the on_settled that
+     * it belongs to. `lost` is the number of confirmed outputs that the peer has newly turned out to lack. */
+    void (*on_positions)(void *self, struct bytes positions, uint64_t lost);
     /* Called for each publication that on_settled will count as failed. on_refused and on_downgraded may run inside
      * publish and flush, so they must not publish. */
     void (*on_refused)(void *self, const struct connection_publication *publication, const char *reason);
@@ -134,6 +137,9 @@ struct connection_options { /* All pointers must stay valid until on_closed. */
     const struct connection_class *class;
     struct data_thread *thread;
     const struct progress *progress; /* The inputs that the state contains. NULL if the channel has no inputs. */
+    /* From the last on_positions of an earlier instance. Those of replaced shards are concatenated. Valid only in
+     * `open`. */
+    struct bytes positions;
     const struct connector_params *params;
     const char *name; /* The name of the connector. */
     const struct targets *targets;

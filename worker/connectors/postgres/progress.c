@@ -4,6 +4,14 @@
 #include <inttypes.h>
 #include <stdio.h>
 
+#include "common/base/mem.h"
+
+/* Matches the series that the writer $1 superseded long ago. A writer stores its series in order, so only a frozen
+ * process could resend an older one. The latest series never matches, because a journal of any age may resend it. */
+#define IS_EXPIRED \
+    "(writer = $1 AND updated_at < now() - interval '30 days'" \
+    " AND updated_at < (SELECT max(updated_at) FROM perun_progress WHERE writer = $1))"
+
 struct number {
     char text[24];
 };
@@ -20,6 +28,16 @@ static struct number series_name(uint64_t series)
     struct number number;
     (void)snprintf(number.text, sizeof number.text, "%016" PRIx64, series);
     return number;
+}
+
+/* Appends the series of the confirmed positions as an array literal, and returns the text. */
+static const char *confirmed_series(const struct pg_progress *progress, struct text_builder *out)
+{
+    text_append_char(out, '{');
+    for (uint32_t i = 0; i < progress->confirmed.count; i++)
+        text_append_format(out, "%s%s", i == 0 ? "" : ",", series_name(progress->confirmed.items[i].series).text);
+    text_append_char(out, '}');
+    return text_builder_cstr(out);
 }
 
 /* ---- Maintenance ---- */
@@ -63,14 +81,15 @@ bool pg_progress_install(struct pg_session *session)
     return false;
 }
 
-/* A writer stores its series in order, so only a frozen process could resend an older one. The latest series always
- * stays, because a journal of any age may resend it. */
-bool pg_progress_clean_up(struct pg_session *session)
+/* A series stays while the pipeline's state has its position, because its rows would otherwise count as lost. */
+bool pg_progress_clean_up(const struct pg_progress *progress, struct pg_session *session)
 {
+    OWNED(text_builder) series = {0};
     return pg_run(session,
-                  "DELETE FROM perun_progress WHERE writer = $1 AND updated_at < now() - interval '30 days'"
-                  " AND updated_at < (SELECT max(updated_at) FROM perun_progress WHERE writer = $1)",
-                  PG_ARGS(session->application_name));
+                  "WITH inherited AS (UPDATE perun_progress SET writer = $1"
+                  " WHERE writer <> $1 AND connector = $2 AND series = ANY ($3))"
+                  " DELETE FROM perun_progress WHERE series <> ALL ($3) AND " IS_EXPIRED,
+                  PG_ARGS(session->application_name, progress->connector, confirmed_series(progress, &series)));
 }
 
 /* No timeout of the server ends a wait between Execute and Sync. Ending a healthy backend only causes a retry. */
@@ -85,16 +104,61 @@ bool pg_progress_evict(struct pg_session *session)
 
 /* ---- Positions ---- */
 
+bool pg_progress_identify(struct pg_progress *progress, struct pg_session *session)
+{
+    OWNED(text_builder) address = {0};
+    (void)pg_append_address(&session->params, &address);
+    text_append_format(&address, " %s", connector_param_or_default(&session->params, "postgres", "username"));
+    progress->confirmed.address = progress->confirmed.database =
+        text_hash(BYTES_HASH_SEED, text_builder_view(&address));
+    /* If the server withholds its system identifier, only the address identifies the database. */
+    if (!pg_run(session,
+                "SELECT concat_ws(' ', system_identifier, current_database(), (SELECT relnamespace::regnamespace"
+                " FROM pg_class WHERE oid = to_regclass('perun_progress'))) FROM pg_control_system()",
+                NULL))
+        return pg_failed_with(session, "42 0A");
+    progress->confirmed.database = text_hash(BYTES_HASH_SEED, text_of(pg_value(session, 0, 0)));
+    return true;
+}
+
+/* A restore of a dump adds the primary key last. Until then, the table's rows may be missing only temporarily. */
+static bool check_primary_key(struct pg_session *session)
+{
+    if (!pg_run(session, "SELECT FROM pg_index WHERE indrelid = 'perun_progress'::regclass AND indisprimary", NULL))
+        return false;
+    return pg_rows(session) > 0 ||
+           pg_fail(session, "", "table \"perun_progress\" has no primary key; complete the restore of the database");
+}
+
+static bool count_lost_rows(struct pg_progress *progress, struct pg_session *session)
+{
+    OWNED(text_builder) series = {0};
+    if (!pg_run(session,
+                "SELECT series, stored_rows, " IS_EXPIRED "::int FROM perun_progress"
+                " WHERE connector = $2 AND (writer = $1 OR series = ANY ($3)) ORDER BY updated_at",
+                PG_ARGS(session->application_name, progress->connector, confirmed_series(progress, &series))))
+        return false;
+    uint32_t count = pg_rows(session);
+    struct pg_stored *stored = mem_zalloc_array(count + 1, sizeof *stored);
+    for (uint32_t row = 0; row < count; row++)
+        stored[row] = (struct pg_stored){.series = strtoull(pg_value(session, row, 0), NULL, 16),
+                                         .rows = pg_number(session, row, 1),
+                                         .is_expired = pg_number(session, row, 2) != 0};
+    progress->lost_rows += pg_confirmed_reconcile(&progress->confirmed, stored, count);
+    free(stored);
+    return true;
+}
+
+/* Counting comes last. If the database goes back after that, the next transaction fails and causes another read. */
 bool pg_progress_read(struct pg_progress *progress, struct pg_session *session, uint64_t series)
 {
-    if (!pg_run(session, "SELECT count, stored_rows FROM perun_progress WHERE series = $1 AND connector = $2",
+    if (!check_primary_key(session) ||
+        !pg_run(session, "SELECT count, stored_rows FROM perun_progress WHERE series = $1 AND connector = $2",
                 PG_ARGS(series_name(series).text, progress->connector)))
         return false;
-    uint64_t rows = pg_number(session, 0, 1);
-    if (series == progress->last.series && rows < progress->rows) progress->lost_rows += progress->rows - rows;
     progress->last = (struct output_id){series, pg_number(session, 0, 0)};
-    progress->rows = rows;
-    return true;
+    progress->rows = pg_number(session, 0, 1);
+    return count_lost_rows(progress, session);
 }
 
 bool pg_progress_read_rejected(const struct pg_progress *progress, struct pg_session *session, uint64_t first)

@@ -3,22 +3,27 @@
  * outputs, so that a successor can still publish their dead letters. */
 #pragma once
 
+#include "worker/connectors/postgres/confirmed.h"
 #include "worker/connectors/postgres/session.h"
 
 struct pg_progress {
     char *connector;
     struct output_id last; /* The position in the current series. */
     uint64_t rows; /* The number of rows that the series has stored. */
-    uint64_t lost_rows; /* Committed rows that the database no longer has. The caller resets it. */
+    struct pg_confirmed confirmed;
+    uint64_t lost_rows; /* Confirmed rows that the database no longer has. The caller resets it. */
 };
 
 /* Creates the tables if they are missing, and checks that they are writable. Does nothing if the session writes no
  * table. */
 bool pg_progress_install(struct pg_session *session);
-bool pg_progress_clean_up(struct pg_session *session); /* Deletes series that were superseded long ago. */
+/* Deletes series that were superseded long ago, and takes over those of replaced shards. */
+bool pg_progress_clean_up(const struct pg_progress *progress, struct pg_session *session);
 /* Ends the backends of frozen predecessors, which hold their locks until the client sends the rest of a batch. */
 bool pg_progress_evict(struct pg_session *session);
 
+bool pg_progress_identify(struct pg_progress *progress, struct pg_session *session); /* Call after each connect. */
+/* Reads the position of `series`, which may be 0, and counts the lost rows of all series. */
 bool pg_progress_read(struct pg_progress *progress, struct pg_session *session, uint64_t series);
 /* Yields the count and the reason of each rejected output from `first` on, in order. */
 bool pg_progress_read_rejected(const struct pg_progress *progress, struct pg_session *session, uint64_t first);

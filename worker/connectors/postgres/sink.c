@@ -8,6 +8,7 @@
 #include "worker/connectors/postgres/writer.h"
 
 #define BATCH_BYTES_MAX (1u << 20)
+#define CHECK_INTERVAL_MS 5000u /* An idle sink checks this often whether the database has lost rows. */
 
 struct writer_job { /* Outlives its sink until the thread has ended. */
     struct pg_thread thread;
@@ -22,7 +23,8 @@ struct sink {
     uint32_t reported; /* The outputs of the batch that are settled in the queue. */
     /* Inputs stay at their source while the targets may be wrong, so that a corrected program still receives them. */
     bool awaits_verification;
-    uv_timer_t close_timer;
+    bool is_checking; /* The current job only checks for lost rows. */
+    uv_timer_t timer; /* Fires for the next check, or for the next tick of a close. */
     uint32_t close_ticks;
 };
 
@@ -34,7 +36,7 @@ static struct sink *sink_of(struct connection *connection)
 static void finish_close(struct sink *sink)
 {
     sink->phase = SINK_CLOSED;
-    (void)uv_timer_stop(&sink->close_timer);
+    (void)uv_timer_stop(&sink->timer);
     pg_thread_close(&sink->job->thread);
     sink_queue_close(&sink->queue);
 }
@@ -67,6 +69,17 @@ static void on_wake(struct sink_queue *queue)
         finish_close(sink);
 }
 
+/* A busy sink needs no check, because each transaction verifies the position that it advances. */
+static void on_check_timer(uv_timer_t *timer)
+{
+    struct sink *sink = timer->data;
+    const struct pg_writer *writer = &sink->job->writer;
+    if (sink->phase != SINK_UP || sink->job->thread.jobs.is_busy) return;
+    if (writer->count > 0 || writer->progress.confirmed.count == 0) return;
+    sink->is_checking = true;
+    pg_thread_run(&sink->job->thread);
+}
+
 static bool write_batch(struct pg_thread *thread)
 {
     return pg_writer_step(&container_of(thread, struct writer_job, thread)->writer, &thread->session);
@@ -81,6 +94,9 @@ static void report_results(struct sink *sink, struct pg_writer *writer)
         else
             sink_queue_reject(&sink->queue, output->position, output->rejection);
     }
+    const struct connection_options *options = &sink->queue.base.options;
+    options->events->on_positions(options->self, pg_confirmed_save(&writer->progress.confirmed),
+                                  writer->progress.lost_rows);
     if (writer->progress.lost_rows == 0) return;
     connection_report(
         &sink->queue.base,
@@ -111,7 +127,9 @@ static void on_batch_done(struct pg_thread *thread, const char *error)
     sink->queue.base.was_reached = thread->session.was_reached;
     report_results(sink, &job->writer);
     sink_queue_wake(&sink->queue);
-    if (error != NULL && sink->phase == SINK_CLOSING) {
+    if (sink->is_checking) {
+        sink->is_checking = false; /* No output waits for a check, so its failure is not reported. */
+    } else if (error != NULL && sink->phase == SINK_CLOSING) {
         finish_close(sink);
     } else if (error != NULL && sink->phase != SINK_DOWN) {
         on_failure(sink, error);
@@ -172,7 +190,7 @@ static void sink_close(struct connection *connection, enum connection_close how,
         return;
     }
     sink->phase = SINK_CLOSING;
-    (void)uv_timer_start(&sink->close_timer, on_close_tick, tick_ms, tick_ms);
+    (void)uv_timer_start(&sink->timer, on_close_tick, tick_ms, tick_ms);
     sink_queue_wake(&sink->queue);
 }
 
@@ -184,7 +202,7 @@ static void on_timer_closed(uv_handle_t *handle)
 
 static void on_queue_close(struct sink_queue *queue)
 {
-    uv_close((uv_handle_t *)&sink_of(&queue->base)->close_timer, on_timer_closed);
+    uv_close((uv_handle_t *)&sink_of(&queue->base)->timer, on_timer_closed);
 }
 
 static void on_thread_closed(struct pg_thread *thread)
@@ -206,11 +224,12 @@ static int sink_open(struct connection **out, const struct connection_options *o
     sink->awaits_verification = options->targets->tables_count > 0;
     sink->job = mem_zalloc(sizeof *sink->job);
     sink->job->sink = sink;
-    pg_writer_init(&sink->job->writer, options->name);
+    pg_writer_init(&sink->job->writer, options->name, options->positions);
     pg_session_init(&sink->job->thread.session, options->params, options->targets, options->session_id);
     pg_thread_open(&sink->job->thread, &options->thread->loop, &thread_ops);
-    (void)uv_timer_init(&options->thread->loop, &sink->close_timer);
-    sink->close_timer.data = sink;
+    (void)uv_timer_init(&options->thread->loop, &sink->timer);
+    sink->timer.data = sink;
+    (void)uv_timer_start(&sink->timer, on_check_timer, CHECK_INTERVAL_MS, CHECK_INTERVAL_MS);
     *out = &sink->queue.base;
     return 0;
 }

@@ -22,10 +22,11 @@
 
 /* ---- The batch ---- */
 
-void pg_writer_init(struct pg_writer *writer, const char *connector)
+void pg_writer_init(struct pg_writer *writer, const char *connector, struct bytes positions)
 {
     *writer = (struct pg_writer){
         .progress.connector = mem_strdup(connector), .keys = scan_keys_create(NULL, 0), .limit = PG_BATCH_ROWS_MAX};
+    pg_confirmed_load(&writer->progress.confirmed, positions);
 }
 
 void pg_writer_clear(struct pg_writer *writer)
@@ -41,6 +42,7 @@ void pg_writer_free(struct pg_writer *writer)
     free(writer->outputs);
     bytes_buffer_free(&writer->data);
     free(writer->progress.connector);
+    pg_confirmed_free(&writer->progress.confirmed);
     pg_tables_free(&writer->tables);
     scan_keys_free(writer->keys);
 }
@@ -73,7 +75,7 @@ static const char *string_at(const struct pg_writer *writer, size_t offset)
 static bool reread_progress(struct pg_writer *writer, struct pg_session *session)
 {
     uint64_t series = writer->progress.last.series;
-    return series == 0 || pg_progress_read(&writer->progress, session, series);
+    return (series == 0 && session->targets.tables_count == 0) || pg_progress_read(&writer->progress, session, series);
 }
 
 static bool open_session(struct pg_writer *writer, struct pg_session *session)
@@ -82,9 +84,10 @@ static bool open_session(struct pg_writer *writer, struct pg_session *session)
     if (!pg_connect(session)) return false;
     writer->has_wrong_targets = !pg_tables_verify(&writer->tables, session) || !pg_progress_install(session);
     if (writer->has_wrong_targets) return false;
-    if (session->targets.tables_count > 0 && !(pg_progress_evict(session) && pg_progress_clean_up(session)))
+    if (session->targets.tables_count > 0 &&
+        !(pg_progress_evict(session) && pg_progress_clean_up(&writer->progress, session)))
         return false;
-    return reread_progress(writer, session);
+    return pg_progress_identify(&writer->progress, session) && reread_progress(writer, session);
 }
 
 /* ---- Transactions ---- */
@@ -151,6 +154,8 @@ static bool store(struct pg_writer *writer, struct pg_session *session, struct t
     if (!pg_commit(session)) return false;
     writer->progress.last.count = next.last_count;
     writer->progress.rows += next.tracked;
+    if (next.tracked > 0)
+        pg_confirmed_set(&writer->progress.confirmed, writer->progress.last.series, writer->progress.rows);
     writer->settled += next.size;
     if (writer->limit < PG_BATCH_ROWS_MAX) writer->limit *= 2;
     return true;
@@ -227,9 +232,8 @@ static bool recover(struct pg_writer *writer, struct pg_session *session, struct
 static bool attempt(struct pg_writer *writer, struct pg_session *session)
 {
     const struct pg_output *first = &writer->outputs[writer->settled];
-    if (first->is_tracked && first->id.series != writer->progress.last.series &&
-        !pg_progress_read(&writer->progress, session, first->id.series))
-        return false;
+    if (first->is_tracked && first->id.series != writer->progress.last.series)
+        return pg_progress_read(&writer->progress, session, first->id.series);
     if (was_settled(writer, first)) return skip_settled(writer, session);
     struct transaction next = plan(writer);
     return store(writer, session, next) || recover(writer, session, next);
@@ -239,6 +243,8 @@ static bool settle_next(struct pg_writer *writer, struct pg_session *session)
 {
     uint64_t deadline_ms = clock_monotonic_ms() + session->timeout_ms;
     for (uint32_t before = writer->settled; writer->settled == before && before < writer->count;) {
+        /* The loss is reported first. New rows would hide it from a successor that starts before that report. */
+        if (writer->progress.lost_rows > 0) return true;
         if (attempt(writer, session)) continue;
         if (clock_monotonic_ms() >= deadline_ms) return false;
         bool can_retry = pg_table_has_changed(session)
@@ -252,7 +258,7 @@ static bool settle_next(struct pg_writer *writer, struct pg_session *session)
 bool pg_writer_step(struct pg_writer *writer, struct pg_session *session)
 {
     if (session->connection != NULL) {
-        if (settle_next(writer, session)) return true;
+        if (writer->count == 0 ? reread_progress(writer, session) : settle_next(writer, session)) return true;
         /* A server or a pooler may close an idle connection. That is a failure only if a new one fails too. */
         if (session->connection != NULL || !session->was_reached) return false;
     }

@@ -29,10 +29,11 @@ struct pg_writer {
     uint32_t limit; /* Outputs per transaction. It halves after a bad row and doubles after a commit. */
 };
 
-void pg_writer_init(struct pg_writer *writer, const char *connector);
+/* `positions` is from pg_confirmed_save, or empty. */
+void pg_writer_init(struct pg_writer *writer, const char *connector, struct bytes positions);
 void pg_writer_free(struct pg_writer *writer);
 void pg_writer_clear(struct pg_writer *writer); /* Empties the batch. */
 void pg_writer_add(struct pg_writer *writer, const struct outbox_item *item); /* Copies the output. */
-/* Connects if necessary, and settles at least one output if there is any. After a failure, none is settled. Runs as the
- * job of a pg_thread. */
+/* Connects if necessary, and settles at least one output unless it finds lost rows first. After a failure, none is
+ * settled. With an empty batch, it only checks for lost rows. Runs as the job of a pg_thread. */
 bool pg_writer_step(struct pg_writer *writer, struct pg_session *session);
