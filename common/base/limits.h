@@ -128,6 +128,8 @@
 #define LIMIT_IDEMPOTENCY_BODY_BYTES_MAX (256u << 10)
 /* Total size of stored responses, which are part of every Raft snapshot. */
 #define LIMIT_IDEMPOTENCY_BYTES_MAX (16u << 20)
+/* Total size of the outputs that a pipeline stores for retried injections. They are part of every snapshot. */
+#define LIMIT_INJECTION_OUTPUTS_BYTES_MAX (1u << 20)
 #define LIMIT_PAGE_DEFAULT 50u
 #define LIMIT_PAGE_MAX 1000u
 #define LIMIT_PAGE_BYTES_MAX (8u << 20) /* A page ends after the item that reaches this size. */

@@ -154,6 +154,15 @@ bool api_is_request_id(struct text id)
         if (!is_id_char(id.data[i])) return false;
     return true;
 }
+bool api_parse_numbers(struct text value, uint64_t *out, size_t count)
+{
+    for (size_t i = 0; i < count; i++) {
+        struct text number;
+        (void)text_cut(value, ' ', &number, &value);
+        if (text_parse_u64(number, UINT64_MAX, &out[i]) != 0) return false;
+    }
+    return value.length == 0;
+}
 void api_request_id(const struct http_request *request, struct rng *rng, char out[API_REQUEST_ID_BYTES])
 {
     struct text given;

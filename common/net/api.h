@@ -72,6 +72,21 @@ bool api_is_request_id(struct text id);
 /* Copies the x-request-id header to `out`. Generates a UUID if the header is missing or invalid. */
 void api_request_id(const struct http_request *request, struct rng *rng, char out[API_REQUEST_ID_BYTES]);
 
+/* ---- Idempotency keys ---- */
+#define API_IDEMPOTENCY_INVALID "idempotency-key must be 1 to 128 letters, digits, dots, underscores or dashes"
+#define API_IDEMPOTENCY_MISMATCH "The idempotency-key was used for another request"
+#define API_IDEMPOTENCY_REROUTED \
+    "An earlier attempt with this idempotency-key processed some events before the group's routes or shards " \
+    "changed, so this request cannot continue it"
+/* A coordinator passes the key of an injection on with this header. Its numbers are hashes of the actor, of the whole
+ * request, and of the part that the worker receives. */
+#define API_INJECTION_HEADER "x-perun-injection"
+/* A worker adds this header to a replayed result. Its numbers are the count of the events and the hash of the part. */
+#define API_INJECTED_HEADER "x-perun-injected"
+#define API_NUMBERS_BYTES 64u /* Enough for the value of either header. */
+/* Parses exactly `count` decimal numbers that are separated by spaces. */
+bool api_parse_numbers(struct text value, uint64_t *out, size_t count);
+
 /* ---- Pagination ---- */
 struct api_page {
     uint64_t limit;

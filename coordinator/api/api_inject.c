@@ -5,6 +5,7 @@
 #include "common/base/mem.h"
 #include "coordinator/api/api_common.h"
 #include "coordinator/api/inject.h"
+#include "coordinator/api/inject_lookup.h"
 
 #define RUNNER_WAIT_MS 3000u
 
@@ -14,6 +15,7 @@ struct injection {
     const char *worker_id; /* The worker that the current call was sent to. */
     struct text body;
     uint64_t until_ms;
+    struct inject_lookup lookup;
 };
 
 static bool poll_runner(struct request *req, bool is_late);
@@ -48,20 +50,36 @@ static bool is_json(struct text body)
 static void on_response(void *arg, const struct http_response *response)
 {
     struct request *req = arg;
-    const struct injection *injection = req->state;
+    struct injection *injection = req->state;
     /* After these errors the event was not processed, so a retry is safe. The pipeline may be starting or migrating. */
     bool is_retryable = response->error == ERR_UNREACHABLE ||
                         (response->error == 0 && (response->status == 404 || response->status == 503));
     if (is_retryable && clock_monotonic_ms() + 50 < injection->until_ms) {
+        injection->lookup.is_started = false;
         request_retry(req, 20, injection->until_ms, poll_runner);
     } else if (response->error != 0) {
         fail_routing(req, inject_error(response));
+    } else if (response->status == 409) {
+        request_fail(req, 409, "idempotency_mismatch", API_IDEMPOTENCY_MISMATCH);
     } else if (response->status != 200 || !is_json(response->body)) {
         request_fail(req, 502, "routing_failed", "Worker '%s' did not confirm the event (status %u)",
                      injection->worker_id, response->status);
     } else {
+        if (http_response_header(response, API_INJECTED_HEADER) != NULL)
+            request_header(req, "idempotency-replayed", "true");
         respond_injected(req, response->body);
     }
+}
+
+/* A retry goes to the instance that has the event, even if the routes or the shards have changed since. */
+static void on_looked_up(struct request *req)
+{
+    struct injection *injection = req->state;
+    if (injection->lookup.count > 0) {
+        injection->pipeline_id = injection->lookup.attempts[0].pipeline_id;
+        injection->name = injection->lookup.attempts[0].name;
+    }
+    request_wait(req, injection->until_ms, poll_runner);
 }
 
 static bool poll_runner(struct request *req, bool is_late)
@@ -70,12 +88,17 @@ static bool poll_runner(struct request *req, bool is_late)
     const struct worker *worker =
         inject_runner(control_instance(backend_control(req->backend), injection->pipeline_id));
     if (worker == NULL && !is_late) return false;
+    if (!injection->lookup.is_started) {
+        inject_lookup_start(req, &injection->lookup, on_looked_up);
+        return true;
+    }
     if (worker == NULL) {
         fail_routing(req, "no running instance");
         return true;
     }
     injection->worker_id = request_copy(req, worker->id);
-    inject_call(req, worker, injection->pipeline_id, "events", injection->body, on_response, req);
+    inject_send(req, worker, injection->pipeline_id, "events", injection->body, (uint32_t)request_left_ms(req) + 1,
+                on_response, req);
     return true;
 }
 
@@ -104,7 +127,7 @@ void api_group_inject(struct request *req)
     const struct group *group = api_unpaused_group(req);
     if (group == NULL) return;
     uint32_t pipeline = inject_pipeline(group, type);
-    uint32_t replica = inject_replica(&group->spec->pipelines.items[pipeline], fields, req->api->round_robin++);
+    uint32_t replica = inject_replica(&group->spec->pipelines.items[pipeline], fields, inject_round_robin(req, 0));
     const struct instance *instance = inject_instance(group, pipeline, replica);
     if (instance == NULL) {
         request_fail(req, 502, "routing_failed", "The pipeline has no instance");

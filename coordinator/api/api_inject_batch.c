@@ -6,6 +6,7 @@
 #include "common/wire/evt.h"
 #include "coordinator/api/api_common.h"
 #include "coordinator/api/inject.h"
+#include "coordinator/api/inject_lookup.h"
 #include "coordinator/control/state/instance_index.h"
 
 #define RUNNER_WAIT_MS 3000u
@@ -14,7 +15,7 @@ struct part { /* The events that go to one replica. */
     struct request *req;
     const char *pipeline_id; /* NULL if the replica has no instance. */
     const char *name;
-    struct text_builder events; /* The request body being built, without its closing "]}". */
+    struct text_builder events; /* The request body. It lacks its closing "]}" while events are added. */
     uint64_t count;
 };
 
@@ -22,8 +23,13 @@ struct batch {
     struct part *parts; /* One part for each replica of each pipeline, in spec order. */
     uint32_t count;
     uint32_t *first_parts; /* For each pipeline, the index in `parts` of its replica 0. */
+    uint64_t events_count;
+    uint64_t until_ms;
+    struct inject_lookup lookup;
     uint32_t pending; /* Number of worker calls in flight. */
     bool has_response; /* At least one worker processed its part, even if individual events failed. */
+    bool has_new_events; /* At least one worker did not replay the result of an earlier attempt. */
+    const char *mismatch; /* Why a worker refused the idempotency key, or NULL. */
     uint64_t sent;
     uint64_t failed;
     uint64_t started_ns;
@@ -41,13 +47,28 @@ static void batch_free(void *state)
 }
 
 /* ---- Sending events and collecting responses ---- */
+/* An instance that the lookup skipped may have the result that a later retry can return. */
+static void fail_mismatch(struct request *req, const struct batch *batch, const char *why)
+{
+    if (batch->lookup.is_incomplete)
+        request_fail(req, 502, "routing_failed",
+                     "An instance that may have an earlier attempt is unavailable. Try again");
+    else
+        request_fail(req, 409, "idempotency_mismatch", "%s", why);
+}
+
 static void respond_batch(struct request *req, const struct batch *batch)
 {
     struct json_writer *w = request_json(req);
+    if (batch->mismatch != NULL && !batch->has_new_events) {
+        fail_mismatch(req, batch, batch->mismatch);
+        return;
+    }
     if (batch->failed > 0 && !batch->has_response) {
         request_fail(req, 502, "routing_failed", "No running instance accepted the events (%s)", batch->first_error);
         return;
     }
+    if (batch->has_response && !batch->has_new_events) request_header(req, "idempotency-replayed", "true");
     json_begin_object(w);
     json_field_u64(w, "events_sent", batch->sent);
     json_field_u64(w, "events_failed", batch->failed);
@@ -92,11 +113,12 @@ static void collect_response(struct batch *batch, const struct part *part, struc
     json_free(root);
 }
 
-static void collect_error(struct batch *batch, const struct part *part, struct text body)
+static void collect_error(struct batch *batch, const struct part *part, const struct http_response *response)
 {
     struct json *root = NULL;
-    const char *why = json_parse(&root, body, NULL) == 0 ? json_text_or(root, "error", NULL) : NULL;
+    const char *why = json_parse(&root, response->body, NULL) == 0 ? json_text_or(root, "error", NULL) : NULL;
     part_fail(batch, part, part->count, why != NULL ? why : "the worker did not confirm the events");
+    if (response->status == 409) batch->mismatch = request_copy(part->req, why);
     json_free(root);
 }
 
@@ -105,13 +127,25 @@ static void on_response(void *arg, const struct http_response *response)
     struct part *part = arg;
     struct request *req = part->req;
     struct batch *batch = req->state;
+    batch->has_new_events |=
+        response->error == 0 && response->status == 200 && http_response_header(response, API_INJECTED_HEADER) == NULL;
     if (response->error != 0)
         part_fail(batch, part, part->count, inject_error(response));
     else if (response->status != 200)
-        collect_error(batch, part, response->body);
+        collect_error(batch, part, response);
     else
         collect_response(batch, part, response->body);
     if (--batch->pending == 0) respond_batch(req, batch);
+}
+
+static bool are_targets_running(const struct request *req)
+{
+    const struct batch *batch = req->state;
+    const struct control *control = backend_control(req->backend);
+    for (uint32_t i = 0; i < batch->count; i++)
+        if (batch->parts[i].count > 0 && inject_runner(control_instance(control, batch->parts[i].pipeline_id)) == NULL)
+            return false;
+    return true;
 }
 
 /* Waits until all target instances are running, then sends the events. On timeout, sends to the running instances
@@ -120,9 +154,7 @@ static bool poll_runners(struct request *req, bool is_late)
 {
     struct batch *batch = req->state;
     const struct control *control = backend_control(req->backend);
-    for (uint32_t i = 0; !is_late && i < batch->count; i++)
-        if (batch->parts[i].count > 0 && inject_runner(control_instance(control, batch->parts[i].pipeline_id)) == NULL)
-            return false;
+    if (!is_late && !are_targets_running(req)) return false;
     batch->pending = 1; /* An extra count that prevents a response before the loop ends. */
     for (uint32_t i = 0; i < batch->count; i++) {
         struct part *part = &batch->parts[i];
@@ -132,13 +164,71 @@ static bool poll_runners(struct request *req, bool is_late)
             part_fail(batch, part, part->count, "no running instance");
             continue;
         }
-        text_append_cstr(&part->events, "]}");
         batch->pending++;
-        inject_call(req, worker, part->pipeline_id, "events-batch", text_builder_view(&part->events), on_response,
-                    part);
+        inject_send(req, worker, part->pipeline_id, "events-batch", text_builder_view(&part->events),
+                    (uint32_t)request_left_ms(req) + 1, on_response, part);
     }
     if (--batch->pending == 0) respond_batch(req, batch);
     return true;
+}
+
+/* ---- Earlier attempts ---- */
+static bool has_same_part(const struct batch *batch, const struct inject_attempt *attempt)
+{
+    for (const struct part *part = batch->parts; part < batch->parts + batch->count; part++)
+        if (text_is(text_of(part->pipeline_id), attempt->pipeline_id))
+            return inject_part_hash(part->pipeline_id, text_builder_view(&part->events)) == attempt->part;
+    return false;
+}
+
+/* Replaces the parts with empty batches, which fetch the results of the earlier attempts. */
+static void use_earlier_parts(struct request *req, struct batch *batch)
+{
+    for (uint32_t i = 0; i < batch->count; i++) text_builder_free(&batch->parts[i].events);
+    batch->count = batch->lookup.count;
+    batch->parts = arena_alloc(&req->arena, batch->count * sizeof *batch->parts);
+    for (uint32_t i = 0; i < batch->count; i++) {
+        const struct inject_attempt *attempt = &batch->lookup.attempts[i];
+        batch->parts[i] = (struct part){
+            .req = req, .pipeline_id = attempt->pipeline_id, .name = attempt->name, .count = attempt->events_count};
+        text_append_cstr(&batch->parts[i].events, INJECT_NO_EVENTS);
+    }
+}
+
+/* Each instance continues its own part. That is impossible if the batch is now divided differently. */
+static void on_looked_up(struct request *req)
+{
+    struct batch *batch = req->state;
+    uint64_t processed = 0;
+    bool is_rerouted = false;
+    for (uint32_t i = 0; i < batch->lookup.count; i++) {
+        processed += batch->lookup.attempts[i].events_count;
+        is_rerouted |= !has_same_part(batch, &batch->lookup.attempts[i]);
+    }
+    if (is_rerouted && processed != batch->events_count) {
+        fail_mismatch(req, batch, API_IDEMPOTENCY_REROUTED);
+        return;
+    }
+    if (is_rerouted) use_earlier_parts(req, batch);
+    request_wait(req, batch->until_ms, poll_runners);
+}
+
+/* The lookup follows the wait, so that it includes the instances that were starting. */
+static bool poll_lookup(struct request *req, bool is_late)
+{
+    struct batch *batch = req->state;
+    if (!is_late && !are_targets_running(req)) return false;
+    inject_lookup_start(req, &batch->lookup, on_looked_up);
+    return true;
+}
+
+static void send_batch(struct request *req)
+{
+    struct batch *batch = req->state;
+    for (uint32_t i = 0; i < batch->count; i++)
+        if (batch->parts[i].count > 0) text_append_cstr(&batch->parts[i].events, "]}");
+    batch->until_ms = clock_monotonic_ms() + RUNNER_WAIT_MS;
+    request_wait(req, batch->until_ms, poll_lookup);
 }
 
 /* ---- Parsing the request ---- */
@@ -147,7 +237,8 @@ static void add_event(struct request *req, const struct group *group, struct tex
 {
     struct batch *batch = req->state;
     uint32_t pipeline = inject_pipeline(group, type);
-    uint32_t replica = inject_replica(&group->spec->pipelines.items[pipeline], fields, req->api->round_robin++);
+    uint32_t replica =
+        inject_replica(&group->spec->pipelines.items[pipeline], fields, inject_round_robin(req, batch->events_count++));
     struct part *part = &batch->parts[batch->first_parts[pipeline] + replica];
     text_append_cstr(&part->events, part->count == 0 ? "{\"events\":[" : ",");
     struct json_writer w = json_writer_of(&part->events);
@@ -285,5 +376,5 @@ void api_group_inject_batch(struct request *req)
     if (group == NULL) return;
     begin_batch(req, group);
     bool is_read = has_events ? add_list(req, group, events) : add_lines(req, group, source);
-    if (is_read) request_wait(req, clock_monotonic_ms() + RUNNER_WAIT_MS, poll_runners);
+    if (is_read) send_batch(req);
 }

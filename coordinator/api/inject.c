@@ -1,6 +1,9 @@
 /* Routes injected events and calls the HTTP API of workers. */
 #include "coordinator/api/inject.h"
 
+#include <inttypes.h>
+#include <stdio.h>
+
 #include "common/base/mem.h"
 #include "common/base/partition.h"
 #include "coordinator/api/api.h"
@@ -43,6 +46,17 @@ uint32_t inject_replica(const struct spec_pipeline *pipeline, const struct json 
     if (json_as_f64(value, &number) == 0) return partition_of_number(number, pipeline->replicas);
     if (json_as_bool(value, &is_true) == 0) return partition_of_bool(is_true, pipeline->replicas);
     return (uint32_t)(round_robin % pipeline->replicas);
+}
+
+static uint64_t caller_of(const struct request *req)
+{
+    return text_hash(BYTES_HASH_SEED, text_of(req->actor));
+}
+
+uint64_t inject_round_robin(struct request *req, uint64_t index)
+{
+    if (req->key.text[0] == '\0') return req->api->round_robin++;
+    return (text_hash(caller_of(req), text_of(req->key.text)) >> 32) + index;
 }
 
 const struct instance *inject_instance(const struct group *group, uint32_t pipeline, uint32_t replica)
@@ -88,9 +102,10 @@ const char *inject_error(const struct http_response *response)
     return response->error_detail != NULL ? response->error_detail : err_text(response->error);
 }
 
-struct http_client_request *inject_call_within(struct request *req, const struct worker *worker,
-                                               const char *pipeline_id, const char *verb, struct text body,
-                                               uint32_t timeout_ms, http_done_fn done, void *arg)
+/* `injection` is the value of API_INJECTION_HEADER, or NULL if the call has no idempotency key. */
+static struct http_client_request *start_call(struct request *req, const struct worker *worker, const char *pipeline_id,
+                                              const char *verb, struct text body, const char *injection,
+                                              uint32_t timeout_ms, http_done_fn done, void *arg)
 {
     OWNED(text_builder) url = {0};
     struct text address = text_of(worker->address);
@@ -103,11 +118,17 @@ struct http_client_request *inject_call_within(struct request *req, const struct
     *call_context = (struct call_context){.worker_id = mem_strdup(worker->id), .done = done, .arg = arg};
     struct seal_keys keys = {0};
     if (text_of(worker->api_key).length > 0) seal_keys_add(&keys, text_of(worker->api_key), worker->id);
-    struct http_header headers[] = {{"x-request-id", req->request_id}, {"x-api-key", worker->api_key}};
+    struct http_header headers[4] = {{"x-request-id", req->request_id}};
+    size_t count = 1;
+    if (worker->api_key != NULL) headers[count++] = (struct http_header){"x-api-key", worker->api_key};
+    if (injection != NULL) {
+        headers[count++] = (struct http_header){"idempotency-key", req->key.text};
+        headers[count++] = (struct http_header){API_INJECTION_HEADER, injection};
+    }
     struct http_call call = {.method = body.length == 0 ? HTTP_GET : HTTP_POST,
                              .url = text_builder_cstr(&url),
                              .headers = headers,
-                             .headers_count = worker->api_key == NULL ? 1 : 2,
+                             .headers_count = count,
                              .content_type = body.length == 0 ? NULL : API_JSON,
                              .body = body,
                              .seal_keys = keys.count > 0 ? &keys : NULL,
@@ -115,6 +136,29 @@ struct http_client_request *inject_call_within(struct request *req, const struct
                              .on_done = on_response,
                              .arg = call_context};
     return http_client_start(req->backend->loop, &call);
+}
+
+struct http_client_request *inject_call_within(struct request *req, const struct worker *worker,
+                                               const char *pipeline_id, const char *verb, struct text body,
+                                               uint32_t timeout_ms, http_done_fn done, void *arg)
+{
+    return start_call(req, worker, pipeline_id, verb, body, NULL, timeout_ms, done, arg);
+}
+
+uint64_t inject_part_hash(const char *pipeline_id, struct text body)
+{
+    return text_hash(text_hash(BYTES_HASH_SEED, text_of(pipeline_id)), body);
+}
+
+void inject_send(struct request *req, const struct worker *worker, const char *pipeline_id, const char *verb,
+                 struct text body, uint32_t timeout_ms, http_done_fn done, void *arg)
+{
+    char injection[API_NUMBERS_BYTES];
+    bool has_key = req->key.text[0] != '\0';
+    if (has_key)
+        (void)snprintf(injection, sizeof injection, "%" PRIu64 " %" PRIu64 " %" PRIu64, caller_of(req), req->key.hash,
+                       inject_part_hash(pipeline_id, body));
+    (void)start_call(req, worker, pipeline_id, verb, body, has_key ? injection : NULL, timeout_ms, done, arg);
 }
 
 struct http_client_request *inject_call(struct request *req, const struct worker *worker, const char *pipeline_id,

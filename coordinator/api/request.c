@@ -84,8 +84,7 @@ bool request_read_idempotency_key(struct request *req)
     if ((req->handler->flags & ROUTE_IDEMPOTENT) == 0 || !http_request_header(req->received, "idempotency-key", &key))
         return true;
     if (!api_is_request_id(key)) {
-        request_fail(req, 400, "invalid_parameter",
-                     "idempotency-key must be 1 to 128 letters, digits, dots, underscores or dashes");
+        request_fail(req, 400, "invalid_parameter", API_IDEMPOTENCY_INVALID);
         return false;
     }
     memcpy(req->key.text, key.data, key.length);
@@ -666,7 +665,7 @@ static bool check_idempotency_key(struct request *req)
     const struct request *running = find_running(req);
     bool is_response_stored = record != NULL && record->status != 0;
     if ((record != NULL && record->hash != key->hash) || (running != NULL && running->key.hash != key->hash)) {
-        request_fail(req, 409, "idempotency_mismatch", "The idempotency-key was used for another request");
+        request_fail(req, 409, "idempotency_mismatch", API_IDEMPOTENCY_MISMATCH);
     } else if (is_response_stored && record->body != NULL) {
         replay(req, record);
     } else if (running != NULL && !is_response_stored) {

@@ -29,7 +29,7 @@ enum route_flag {
     ROUTE_BODY = 2, /* The body must be a JSON object. */
     ROUTE_BODY_OPTIONAL = 4, /* The body may be empty, null or a JSON object. */
     ROUTE_BATCH = 8, /* Allows bodies of up to LIMIT_BODY_BATCH_BYTES_MAX. */
-    ROUTE_IDEMPOTENT = 16, /* Accepts an idempotency-key header. */
+    ROUTE_IDEMPOTENT = 16, /* Accepts an idempotency-key header. Without ROUTE_WRITE, the handler must apply it. */
     ROUTE_UNLIMITED = 32, /* Exempt from rate limiting and reader throttling. */
     ROUTE_LOCAL = 64, /* Served by this node even before it has caught up. Does not accept ?consistency=strong. */
     ROUTE_PEER = 128, /* Only other coordinators may call the route. */

@@ -167,6 +167,23 @@ def test_events_one_by_one_and_in_batches_are_counted(worker_api):
     )
 
 
+def test_only_a_stateful_pipeline_recognizes_a_retry(worker_api):
+    counter, stateless = create(worker_api, "stream S = Reading.aggregate(n: count())"), create(worker_api)
+
+    def post(path, body, key):
+        return worker_api.post(path, body, headers={"idempotency-key": key})
+
+    first, retry = (post(f"{counter}/events", HOT, "a") for _ in range(2))
+    assert retry.body == first.body and retry.headers["idempotency-replayed"] == "true"
+    for _ in range(2):
+        outputs = post(f"{counter}/events-batch", {"events": [HOT, COOL]}, "b").json["output_events"]
+        assert [output["n"] for output in outputs] == [2, 3]
+        assert "idempotency-replayed" not in post(f"{stateless}/events", HOT, "a").headers
+    assert_error(post(f"{counter}/events", COOL, "a"), 409, "idempotency_mismatch")
+    assert_error(post(f"{counter}/events", COOL, "a b"), 400, "invalid_parameter")
+    assert [worker_api.get(f"{name}/metrics").json["events_processed"] for name in (counter, stateless)] == [3, 2]
+
+
 def test_events_that_match_no_stream_are_not_accepted(worker_api):
     pipeline_id = create(worker_api)
     assert worker_api.post(f"{pipeline_id}/events", {"event_type": "Raeding"}).json == {

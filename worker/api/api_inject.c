@@ -1,5 +1,6 @@
 /* Handlers for event injection and traces. */
 #include <inttypes.h>
+#include <stdio.h>
 
 #include "common/base/mem.h"
 #include "common/json/known_fields.h"
@@ -30,20 +31,54 @@ static bool append_fields(struct text_builder *texts, const struct json *event)
         json_put_value(&w, fields);
     return true;
 }
+/* Responds with 400 and returns false if a header is malformed. The worker has one API key, so its direct callers share
+ * the scope 0. */
+static bool read_request(struct call *call, struct host_request *out)
+{
+    struct text key, forwarded, body = http_request_body(call->http);
+    if (!http_request_header(call->http, "idempotency-key", &key)) return true;
+    uint64_t numbers[3] = {0};
+    if (!api_is_request_id(key)) {
+        call_fail(call, 400, "invalid_parameter", API_IDEMPOTENCY_INVALID);
+        return false;
+    }
+    if (!http_request_header(call->http, API_INJECTION_HEADER, &forwarded)) {
+        numbers[1] = text_hash(text_hash(BYTES_HASH_SEED, text_of(call->route->pattern)), body);
+    } else if (!api_parse_numbers(forwarded, numbers, ARRAY_COUNT(numbers))) {
+        call_fail(call, 400, "invalid_parameter", API_INJECTION_HEADER " is reserved for coordinators; remove it");
+        return false;
+    }
+    *out = (struct host_request){.key = key, .caller = numbers[0], .hash = numbers[1], .part = numbers[2]};
+    return true;
+}
 static void call_inject(struct call *call, const struct host_event *events, size_t count, host_injected_fn done)
 {
     struct host_view pipeline;
-    if (!call_pipeline(call, &pipeline)) return;
-    call_wait(call, &pipeline, host_inject(call->api->backend.host, call->id, events, count, done, call));
+    struct host_request request = {0};
+    if (!read_request(call, &request) || !call_pipeline(call, &pipeline)) return;
+    call_wait(call, &pipeline, host_inject(call->api->backend.host, call->id, request, events, count, done, call));
+}
+static void mark_replayed(struct call *call, const struct host_injection *injection)
+{
+    (void)snprintf(call->injected, sizeof call->injected, "%" PRIu64 " %" PRIu64,
+                   injection->accepted + injection->failed + injection->unrouted, injection->part);
+    api_headers_add(&call->headers, "idempotency-replayed", "true");
+    api_headers_add(&call->headers, API_INJECTED_HEADER, call->injected);
 }
 /* Returns true if the injection succeeded and the client is still waiting. Otherwise the call has been completed and
  * freed. */
 static bool is_injected(struct call *call, const struct host_injection *injection)
 {
     if (!call_resume(call)) return false;
+    if (injection->result == 0 && injection->is_replayed) mark_replayed(call, injection);
     if (injection->result == 0) return true;
-    call_fail(call, 502, "routing_failed",
-              "the pipeline stopped before its standby confirmed the events, so they may be lost");
+    if (injection->result == ERR_BUSY)
+        call_fail(call, 502, "routing_failed",
+                  "the pipeline stopped before its standby confirmed the events, so they may be lost; "
+                  "retry with the same idempotency-key");
+    else
+        call_fail(call, 409, "idempotency_mismatch", "%s",
+                  injection->result == ERR_STALE ? API_IDEMPOTENCY_REROUTED : API_IDEMPOTENCY_MISMATCH);
     return false;
 }
 static void on_event_injected(void *arg, const struct host_injection *injection)

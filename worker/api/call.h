@@ -15,6 +15,7 @@ enum route_flag {
     ROUTE_BATCH = 2, /* The body may be up to 16 MiB. */
     ROUTE_STANDALONE = 4, /* Standalone workers only. Other workers respond with 409. */
     ROUTE_LIMITED = 8, /* Requests count against the rate limit. */
+    ROUTE_IDEMPOTENT = 16, /* The handler accepts an idempotency-key header. */
 };
 
 struct call;
@@ -51,6 +52,7 @@ struct call {
     uint64_t started_us;
     struct api_headers headers;
     char *location; /* Value of the Location header, owned by the call. */
+    char injected[API_NUMBERS_BYTES]; /* Value of API_INJECTED_HEADER. */
     struct text_builder response; /* The response body, written through call_json. */
     struct json_writer writer;
     struct net_timer *timer;

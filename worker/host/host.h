@@ -192,9 +192,10 @@ void host_collect_metrics(struct host *host);
 /* ---- Injection and tracing ---- */
 
 /* Injects events and later calls `done` once. Returns ERR_NOT_FOUND for an unknown pipeline and ERR_BUSY if it is not
- * running. `done` is not called in either case. */
-MUST_CHECK int host_inject(struct host *host, const char *pipeline_id, const struct host_event *events,
-                           size_t events_count, host_injected_fn done, void *arg);
+ * running. `done` is not called in either case. A stateful pipeline skips the events that it has already processed
+ * under the request's key. Without events, it only returns the result that it has for that key. */
+MUST_CHECK int host_inject(struct host *host, const char *pipeline_id, struct host_request request,
+                           const struct host_event *events, size_t events_count, host_injected_fn done, void *arg);
 
 /* Takes a snapshot of the pipeline's state between two batches. If `given` is not NULL, a copy of it replaces the state
  * instead, and the result is ERR_BUSY if the pipeline stops before its standby has the new state. Errors and completion

@@ -8,28 +8,39 @@
 static void injection_free(struct injection *injection)
 {
     text_builder_free(&injection->input);
-    text_builder_free(&injection->output);
+    text_builder_free(&injection->tag);
+    text_builder_free(&injection->outputs);
     free(injection->events);
-    free(injection->outputs);
     free(injection);
+}
+static bool read_output(struct bytes *in, struct host_output *out)
+{
+    struct captured_output head;
+    struct bytes type, fields;
+    if (!bytes_take(in, &head, sizeof head) || !bytes_cut(in, head.type_bytes, &type) ||
+        !bytes_cut(in, head.fields_bytes, &fields))
+        return false;
+    *out = (struct host_output){.type = text_slice((const char *)type.data, type.length),
+                                .fields = text_slice((const char *)fields.data, fields.length),
+                                .timestamp_ms = head.timestamp_ms};
+    return true;
 }
 static void on_injected(struct thread_task *task)
 {
     struct injection *injection = container_of(task, struct injection, task);
-    struct host_output *outputs = mem_zalloc_array(injection->outputs_count + 1, sizeof *outputs);
-    const char *texts = text_builder_cstr(&injection->output);
-    for (size_t i = 0; i < injection->outputs_count; i++) {
-        const struct captured_output *o = &injection->outputs[i];
-        outputs[i] = (struct host_output){.type = text_slice(texts + o->type_at, o->type_bytes),
-                                          .fields = text_slice(texts + o->fields_at, o->fields_bytes),
-                                          .timestamp_ms = o->timestamp_ms};
-    }
+    struct bytes captured = bytes_of(injection->outputs.data, injection->outputs.length);
+    size_t count = 0;
+    for (struct bytes rest = captured; read_output(&rest, &(struct host_output){0});) count++;
+    struct host_output *outputs = mem_zalloc_array(count + 1, sizeof *outputs);
+    for (size_t i = 0; i < count; i++) (void)read_output(&captured, &outputs[i]);
     injection->done(injection->arg, &(struct host_injection){.result = injection->result,
-                                                             .accepted = injection->accepted,
-                                                             .failed = injection->failed,
-                                                             .unrouted = injection->unrouted,
+                                                             .is_replayed = injection->is_replayed,
+                                                             .part = injection->part,
+                                                             .accepted = injection->counts.accepted,
+                                                             .failed = injection->counts.failed,
+                                                             .unrouted = injection->counts.unrouted,
                                                              .outputs = outputs,
-                                                             .outputs_count = injection->outputs_count,
+                                                             .outputs_count = count,
                                                              .processing_us = injection->processing_us});
     free(outputs);
     injection_free(injection);
@@ -67,8 +78,8 @@ int host_find_running(const struct host *host, const char *pipeline_id, struct i
     *out = slot->instance;
     return 0;
 }
-int host_inject(struct host *host, const char *pipeline_id, const struct host_event *events, size_t events_count,
-                host_injected_fn done, void *arg)
+int host_inject(struct host *host, const char *pipeline_id, struct host_request request,
+                const struct host_event *events, size_t events_count, host_injected_fn done, void *arg)
 {
     struct instance *instance;
     int rc = host_find_running(host, pipeline_id, &instance);
@@ -80,6 +91,7 @@ int host_inject(struct host *host, const char *pipeline_id, const struct host_ev
     injection->instance = instance;
     injection->done = done;
     injection->arg = arg;
+    injection_tag_write(&injection->tag, &request);
     injection_copy_events(injection, events, events_count);
     data_thread_post(instance->thread, &injection->task);
     return 0;

@@ -62,8 +62,8 @@ enum input_found input_record_read(struct bytes *in, struct input_record *out)
                                                                             : LIMIT_BODY_BATCH_BYTES_MAX;
     bool has_headers = (head.flags & FLAG_HEADERS) != 0;
     if (has_headers) limit += LIMIT_BODY_BATCH_BYTES_MAX + (uint32_t)sizeof(uint32_t);
-    if (head.kind > INPUT_SINK_POSITIONS || head.flags > (FLAG_RETAINED | FLAG_HEADERS) || head.topic_bytes > UINT16_MAX ||
-        head.payload_bytes > limit)
+    if (head.kind > INPUT_SINK_POSITIONS || head.flags > (FLAG_RETAINED | FLAG_HEADERS) ||
+        head.topic_bytes > UINT16_MAX || head.payload_bytes > limit)
         return INPUT_CORRUPT;
     if (!bytes_cut(&rest, head.topic_bytes, &topic) || !bytes_cut(&rest, head.payload_bytes, &payload) ||
         !bytes_cut(&rest, BYTES_CRC_BYTES, &crc))

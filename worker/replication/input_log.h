@@ -26,7 +26,9 @@ enum input_kind {
     INPUT_PENDING = 1,
     INPUT_MESSAGE = 2,
     INPUT_CLOCK = 3, /* Advances the clock without an input. */
-    INPUT_EVENT = 4, /* An injected event. `topic` is its type and `payload` contains its fields. */
+    /* An injected event. `topic` is its type, `payload` contains its fields, and `position.offset` is its index in the
+     * request. `headers` is empty or identifies the request (worker/runtime/injection_keys.h). */
+    INPUT_EVENT = 4,
     INPUT_ROWS = 5, /* A stored message for lookup tables. `position.offset` is the engine's enum table_scope. */
     INPUT_TABLE_LOADED = 6, /* `position.offset` is the index of a lookup table that is now complete. */
     /* The channel's outputs up to `number` are delivered. `payload` is connection.recovery_hint or empty, and

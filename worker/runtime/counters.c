@@ -30,9 +30,8 @@ static void counts_collect(const struct instance *instance, struct host_counts *
                                 .outputs_refused = instance->data->outputs_refused,
                                 .tables_incomplete = instance->data->loads.incomplete,
                                 .lost = instance->data->refused_lost + instance->data->outputs_undelivered +
-instance->data->confirmed_lost +
-                                        instance->data->outputs_discarded + c->outputs_dropped_size +
-                                        c->outputs_dropped_incomplete,
+                                        instance->data->confirmed_lost + instance->data->outputs_discarded +
+                                        c->outputs_dropped_size + c->outputs_dropped_incomplete,
                                 .state_rejected = instance->data->rejected,
                                 .watermark_forced = c->watermark_forced,
                                 .timer_periods_skipped = c->timer_periods_skipped,

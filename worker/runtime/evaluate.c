@@ -3,7 +3,6 @@
  */
 #include <inttypes.h>
 
-#include "common/base/clock.h"
 #include "common/base/log.h"
 #include "worker/runtime/runtime.h"
 #include "worker/runtime/trace.h"
@@ -174,36 +173,4 @@ void instance_drop_input(struct instance *instance)
 {
     bytes_buffer_free(&instance->data->suspended.copy);
     instance->data->suspended = (struct suspended_input){0};
-}
-
-/* ---- Injection ---- */
-bool instance_inject_slice(struct instance *instance, struct injection *injection)
-{
-    uint64_t start_ns = clock_monotonic_ns();
-    instance->data->injection = injection;
-    uint64_t first_step = pipeline_steps(instance->pipeline);
-    size_t i = injection->accepted + injection->unrouted + injection->failed;
-    for (; i < injection->events_count && pipeline_steps(instance->pipeline) - first_step < SLICE_STEPS; i++) {
-        struct pipeline_result result;
-        struct text fields = injection->events[i].fields;
-        struct input_record event = {.kind = INPUT_EVENT,
-                                     .number = timekeeping_read(instance),
-                                     .topic = injection->events[i].type,
-                                     .payload = bytes_of(fields.data, fields.length)};
-        replication_append(instance->replication, &event);
-        instance->data->logged_ms = event.number;
-        activity_begin(&instance->data->owner);
-        if (instance->data->tracer != NULL) trace_event(instance, event.topic, event.payload, event.number);
-        pipeline_inject(instance->pipeline, event.topic, event.payload, event.number, &result);
-        activity_end();
-        if (result.outcome == PIPELINE_REJECTED || result.outcome == PIPELINE_FAILED)
-            injection->failed++;
-        else if (result.outcome == PIPELINE_UNROUTED)
-            injection->unrouted++;
-        else
-            injection->accepted++;
-    }
-    instance->data->injection = NULL;
-    injection->processing_us += (clock_monotonic_ns() - start_ns) / 1000;
-    return i == injection->events_count;
 }

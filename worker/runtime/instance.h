@@ -11,6 +11,7 @@
 #include "worker/connectors/api/connector.h"
 #include "common/engine/pipeline.h"
 #include "worker/replication/replication.h"
+#include "worker/runtime/injection_keys.h"
 #include "worker/runtime/report.h"
 #include "worker/runtime/reshard.h"
 #include "worker/runtime/results.h"
@@ -77,17 +78,19 @@ struct injection {
     struct text_builder input; /* Owns the strings of `events`. */
     struct host_event *events; /* Owned. */
     size_t events_count;
-    struct text_builder output; /* Owns the strings that `outputs` references by offset. */
-    struct captured_output *outputs; /* Owned. */
-    size_t outputs_count, outputs_capacity;
-    uint64_t accepted, failed, unrouted, processing_us;
-    int result; /* See instance_respond. */
+    struct text_builder tag; /* From injection_tag_write. */
+    struct text_builder outputs; /* Each is a struct captured_output, followed by its type and its fields. */
+    struct injection_counts counts;
+    uint64_t processing_us;
+    bool is_replayed; /* For these three fields, see struct host_injection. */
+    uint64_t part;
+    int result;
     host_injected_fn done; /* Runs on the control loop. */
     void *arg;
 };
 struct captured_output {
-    size_t type_at, type_bytes, fields_at, fields_bytes;
     int64_t timestamp_ms;
+    uint32_t type_bytes, fields_bytes;
 };
 
 struct dead_letter_target {

@@ -581,6 +581,7 @@ struct instance *instance_create_empty(const struct instance_spec *spec)
 {
     struct instance *instance = mem_zalloc(sizeof *instance);
     instance->data = mem_zalloc(sizeof *instance->data);
+    injection_keys_init(&instance->data->injection_keys);
     instance->replication = mem_zalloc(sizeof *instance->replication);
     make_identity(instance, spec);
     return instance;
@@ -627,6 +628,7 @@ void instance_free(struct instance *instance)
     pipeline_free(instance->pipeline);
     program_free(instance->program);
     text_builder_free(&instance->data->scratch);
+    injection_keys_clear(&instance->data->injection_keys);
     bytes_buffer_free(&instance->data->suspended.copy);
     free(instance->pipeline_id);
     free(instance->group);

@@ -1,7 +1,6 @@
 /* The data path from the engine to the sinks. Once buffers have grown, it makes no allocation, lock or system call per
  * event. */
 #include "common/base/log.h"
-#include "common/base/mem.h"
 #include "common/engine/store/key.h"
 #include "worker/runtime/runtime.h"
 #include "worker/runtime/tail.h"
@@ -54,19 +53,14 @@ static void instance_log_line(const struct instance *instance, const struct pipe
 }
 static void instance_capture(struct injection *injection, const struct pipeline_output *output)
 {
-    if (injection->outputs_count == injection->outputs_capacity) {
-        injection->outputs_capacity = injection->outputs_capacity == 0 ? 16 : injection->outputs_capacity * 2;
-        injection->outputs =
-            mem_realloc_array(injection->outputs, injection->outputs_capacity, sizeof *injection->outputs);
-    }
-    struct captured_output *captured = &injection->outputs[injection->outputs_count++];
-    captured->timestamp_ms = output->time_ms;
-    captured->type_at = injection->output.length;
-    captured->type_bytes = output->event_type.length;
-    text_append(&injection->output, output->event_type);
-    captured->fields_at = injection->output.length;
-    pipeline_output_fields(output, &injection->output);
-    captured->fields_bytes = injection->output.length - captured->fields_at;
+    struct text_builder *out = &injection->outputs;
+    struct captured_output head = {.timestamp_ms = output->time_ms, .type_bytes = (uint32_t)output->event_type.length};
+    size_t head_at = out->length;
+    text_append(out, text_slice((const char *)&head, sizeof head));
+    text_append(out, output->event_type);
+    pipeline_output_fields(output, out);
+    head.fields_bytes = (uint32_t)(out->length - head_at - sizeof head - head.type_bytes);
+    memcpy(out->data + head_at, &head, sizeof head);
 }
 static void hash_output(struct instance *instance, const struct pipeline_output *output)
 {

@@ -61,7 +61,6 @@ static int apply_time(struct instance *instance, const struct input_record *reco
 static int apply_record(void *self, const struct input_record *record, struct text_builder *why)
 {
     struct instance *instance = self;
-    struct pipeline_result result;
     uint64_t now_ms = record->number;
     bool has_source =
         record->kind == INPUT_MESSAGE || record->kind == INPUT_ACKS_CONFIRMED || record->kind == INPUT_PROGRESS;
@@ -106,11 +105,7 @@ static int apply_record(void *self, const struct input_record *record, struct te
     case INPUT_ROWS_END:
     case INPUT_TABLES_STALE:
     case INPUT_TABLE_LOADED: return tables_replay(instance, record);
-    case INPUT_EVENT:
-        activity_begin(&instance->data->owner);
-        pipeline_inject(instance->pipeline, record->topic, record->payload, now_ms, &result);
-        activity_end();
-        return 0;
+    case INPUT_EVENT: instance_replay_event(instance, record); return 0;
     case INPUT_MESSAGE:
         instance_finish_input(instance); /* Another version of perun may have needed fewer slices. */
         (void)channel_process(channel,

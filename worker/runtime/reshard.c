@@ -139,7 +139,7 @@ void reshard_import(struct instance *instance, struct bytes snapshot)
         skip_share(reshard, "the state cannot be read");
         return;
     }
-    if (share->is_heir) snapshot_inherit(instance, snapshot);
+    snapshot_inherit(instance, snapshot, share->is_heir);
     reshard->imported++;
 }
 

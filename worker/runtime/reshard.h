@@ -11,7 +11,7 @@ struct reshard_share { /* The state of a predecessor that may have keys of this 
     char *name; /* For messages. */
     char *url, *standby_url; /* See run_predecessor. */
     bool is_awaited; /* See run_predecessor. */
-    bool is_heir; /* This instance is the one successor that calls snapshot_inherit for the predecessor. */
+    bool is_heir; /* This instance is the one successor that reports lost outputs of the predecessor. */
     struct pipeline_share keys;
 };
 

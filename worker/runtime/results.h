@@ -75,6 +75,13 @@ struct host_event { /* Borrowed only during host_inject. */
     struct text fields; /* A JSON object. An empty string means {}. */
 };
 
+struct host_request { /* Identifies the request of an injection. Borrowed only during host_inject. */
+    struct text key; /* The idempotency key. Empty if the request has none. */
+    uint64_t caller; /* The scope of the key. */
+    uint64_t hash; /* Identifies the whole request. */
+    uint64_t part; /* Identifies the events of the request that this pipeline receives. */
+};
+
 struct host_output { /* Valid only during the callback. */
     struct text type;
     struct text fields; /* A JSON object with all fields except event_type and timestamp. */
@@ -82,7 +89,11 @@ struct host_output { /* Valid only during the callback. */
 };
 
 struct host_injection { /* Valid only during the callback. */
-    int result; /* 0, or ERR_BUSY if the pipeline stopped before its standby confirmed the events. */
+    /* ERR_BUSY: the pipeline stopped before its standby confirmed the events. ERR_CONFLICT: the key belongs to another
+     * request. ERR_STALE: an earlier attempt had another `part`, so this one cannot continue it. */
+    int result;
+    bool is_replayed; /* Earlier attempts processed all events. Their results are included even if this is false. */
+    uint64_t part; /* With is_replayed, the host_request.part of those attempts. */
     uint64_t accepted;
     uint64_t failed;
     uint64_t unrouted; /* Events whose type no stream reads. */

@@ -238,6 +238,7 @@ struct instance_data {
     uint64_t rejected; /* Events that operators rejected at the state budget. */
     struct text_builder scratch;
     struct injection *injection; /* The injection in progress, which captures outputs. */
+    struct injection_keys injection_keys; /* Empty unless the instance is stateful. */
     struct tracer *tracer; /* NULL unless the pipeline is being traced. */
     struct traced_deliveries *deliveries; /* NULL unless the pipeline is being traced. */
     const struct channel *input; /* Channel of the current input. NULL for injected events and between inputs. */
@@ -398,8 +399,12 @@ void channel_ack_when_safe(struct channel *channel, uint64_t ack, bool is_duplic
 void instance_advance(struct instance *instance, uint64_t now_ms);
 void instance_finish_input(struct instance *instance); /* Completes the suspended input without yielding. */
 void instance_drop_input(struct instance *instance);
+
+/* ---- inject.c ---- */
+
 /* Injects the next events for one slice. Returns true if none remain. */
 bool instance_inject_slice(struct instance *instance, struct injection *injection);
+void instance_replay_event(struct instance *instance, const struct input_record *event); /* Applies INPUT_EVENT. */
 
 /* ---- batch.c ---- */
 

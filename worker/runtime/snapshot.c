@@ -19,14 +19,15 @@ enum section_kind {
     SECTION_STAGED = 9, /* A struct staged_head, then the staged result of a query. See tables.c. */
     SECTION_QUEUE = 10, /* One for each output queue that is not empty. They follow the channels. */
     SECTION_SINK_POSITIONS = 12, /* See channel_write_positions. */
+    SECTION_INJECTION_KEYS = 13, /* See injection_keys_write. */
 };
 
 /* Increment a section's version when its layout changes. A kind without a version is unknown. */
 static const uint32_t versions[] = {
-    [SECTION_ENGINE] = 1,     [SECTION_PENDING_OUTPUTS] = 1, [SECTION_OUTPUT_ID] = 1, [SECTION_CHANNEL] = 2,
-    [SECTION_UNVERIFIED] = 1, [SECTION_UNUSED_5] = 2,        [SECTION_UNUSED_6] = 1,  [SECTION_SUSPENDED] = 2,
-    [SECTION_UNUSED_8] = 1,   [SECTION_STAGED] = 1,          [SECTION_QUEUE] = 1,
-[SECTION_SINK_POSITIONS] = 1,
+    [SECTION_ENGINE] = 1,         [SECTION_PENDING_OUTPUTS] = 1, [SECTION_OUTPUT_ID] = 1, [SECTION_CHANNEL] = 2,
+    [SECTION_UNVERIFIED] = 1,     [SECTION_UNUSED_5] = 2,        [SECTION_UNUSED_6] = 1,  [SECTION_SUSPENDED] = 2,
+    [SECTION_UNUSED_8] = 1,       [SECTION_STAGED] = 1,          [SECTION_QUEUE] = 1,     [SECTION_SINK_POSITIONS] = 1,
+    [SECTION_INJECTION_KEYS] = 1,
 };
 
 struct section_head {
@@ -132,6 +133,14 @@ static void write_positions(struct bytes_buffer *out, const struct channel *chan
     end_section(out, body_at);
 }
 
+static void write_keys(struct bytes_buffer *out, const struct injection_keys *keys)
+{
+    if (keys->by_id.count == 0) return;
+    size_t body_at = begin_section(out, SECTION_INJECTION_KEYS);
+    injection_keys_write(keys, out);
+    end_section(out, body_at);
+}
+
 static void write_queue(struct bytes_buffer *out, const struct output_queue *queue)
 {
     if (queue->records.count == 0) return;
@@ -148,6 +157,7 @@ static void write_state(const struct instance *instance, uint32_t queues_count, 
     for (uint32_t i = 0; i < queues_count; i++) write_queue(out, &instance->data->queues.items[i]);
     for (uint32_t i = 0; i < instance->channels_count; i++) write_staged(out, &instance->channels[i]);
     for (uint32_t i = 0; i < instance->channels_count; i++) write_positions(out, &instance->channels[i]);
+    write_keys(out, &instance->data->injection_keys);
     write_number(out, SECTION_UNVERIFIED, instance->replication->is_unverified);
     if (instance->is_stateful && instance->data->suspended.channel != NULL)
         write_suspended(out, &instance->data->suspended);
@@ -258,6 +268,7 @@ static bool read_section(struct instance *instance, enum section_kind kind, stru
     case SECTION_SUSPENDED: return read_suspended(instance, body);
     case SECTION_STAGED: return instance->handoff.skips_engine_state || read_staged(instance, body);
     case SECTION_SINK_POSITIONS: return instance_add_positions(instance, body);
+    case SECTION_INJECTION_KEYS: return injection_keys_read(&instance->data->injection_keys, body);
     case SECTION_UNVERIFIED: instance->replication->is_unverified = true; return true;
     case SECTION_ENGINE:
     case SECTION_PENDING_OUTPUTS:
@@ -289,14 +300,16 @@ static void clear_inheritable(struct instance *instance)
 {
     for (uint32_t i = 0; i < instance->channels_count; i++)
         bytes_buffer_free(&instance->channels[i].data->sink_positions);
+    injection_keys_clear(&instance->data->injection_keys);
 }
 
-void snapshot_inherit(struct instance *instance, struct bytes snapshot)
+void snapshot_inherit(struct instance *instance, struct bytes snapshot, bool is_heir)
 {
     struct section_head head;
     struct bytes body;
     while (bytes_take(&snapshot, &head, sizeof head) && bytes_cut(&snapshot, head.length, &body))
-        if (head.kind == SECTION_SINK_POSITIONS) (void)read_section(instance, (enum section_kind)head.kind, body);
+        if (head.kind == SECTION_INJECTION_KEYS || (head.kind == SECTION_SINK_POSITIONS && is_heir))
+            (void)read_section(instance, (enum section_kind)head.kind, body);
 }
 
 /* Returns the section's body, which is empty if the section is missing. */

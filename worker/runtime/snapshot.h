@@ -7,6 +7,6 @@
 bool snapshot_engine_state(struct bytes snapshot, struct bytes *out);
 bool snapshot_has_pending_outputs(struct bytes snapshot);
 bool snapshot_is_unverified(struct bytes snapshot); /* See replication.is_unverified. */
-/* Adds the state of a replaced shard that belongs to no partition key. The snapshot must have passed
- * snapshot_engine_state. */
-void snapshot_inherit(struct instance *instance, struct bytes snapshot);
+/* Adds the state of a replaced shard that belongs to no partition key. Every successor needs the idempotency keys,
+ * but only the heir takes the sink positions. The snapshot must have passed snapshot_engine_state. */
+void snapshot_inherit(struct instance *instance, struct bytes snapshot, bool is_heir);

@@ -75,12 +75,13 @@ static void complete_injection(void *arg)
     struct rig *rig = arg;
     rig->injected_done(rig->injected_arg, &rig->injected);
 }
-int host_inject(struct host *host, const char *id, const struct host_event *events, size_t count, host_injected_fn done,
-                void *arg)
+int host_inject(struct host *host, const char *id, struct host_request request, const struct host_event *events,
+                size_t count, host_injected_fn done, void *arg)
 {
     struct rig *rig = rig_of(host);
     struct rig_pipeline *pipeline = find(rig, id);
     if (pipeline == NULL) return ERR_NOT_FOUND;
+    (void)request;
     if (!pipeline->is_running) return ERR_BUSY;
     rig->injected = (struct host_injection){.outputs = rig->outputs, .processing_us = 5};
     for (size_t i = 0; i < count; i++) {

@@ -126,8 +126,8 @@ TEST_EACH_CLIENT(outputs_of_injected_events_reach_the_sink)
     rig_open(&rig, HOST_LINK_STANDALONE);
     CHECK_INT(rig_start(&rig, &(struct rig_start){.epoch = 1, .source = FILTER, .broker = &broker}), 0);
     struct host_event early = {.type = TEXT("Reading"), .fields = TEXT("{}")};
-    CHECK_INT(host_inject(rig.host, "p1", &early, 1, NULL, NULL), ERR_BUSY);
-    CHECK_INT(host_inject(rig.host, "p2", &early, 1, NULL, NULL), ERR_NOT_FOUND);
+    CHECK_INT(host_inject(rig.host, "p1", (struct host_request){0}, &early, 1, NULL, NULL), ERR_BUSY);
+    CHECK_INT(host_inject(rig.host, "p2", (struct host_request){0}, &early, 1, NULL, NULL), ERR_NOT_FOUND);
     CHECK(rig_until_state(&rig, RUN_RUNNING));
     CHECK(peer_connect(&out, &broker, "t-out") && peer_subscribe(&out, "out"));
     CHECK(rig_inject(&rig, "p1", "Reading", "{\"n\":77,\"s\":\"a\"}"));

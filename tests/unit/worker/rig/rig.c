@@ -205,7 +205,8 @@ bool rig_inject(struct rig *rig, const char *id, const char *type, const char *f
 {
     struct host_event event = {.type = text_of(type), .fields = text_of(fields)};
     rig->is_injected = false;
-    return host_inject(rig->host, id, &event, 1, on_injected, rig) == 0 && rig_until(rig, is_injected, NULL);
+    return host_inject(rig->host, id, (struct host_request){0}, &event, 1, on_injected, rig) == 0 &&
+           rig_until(rig, is_injected, NULL);
 }
 
 /* ---- Metrics and counters ---- */
