@@ -16,6 +16,9 @@ static void put_subscription_notes(struct json_writer *w, const char *pipeline, 
 {
     uint32_t count;
     struct program_subscription *all = program_subscriptions(program, &count);
+    bool reads_log = false;
+    for (uint32_t i = 0; i < count; i++)
+        reads_log |= program_connector_has(&program->connectors[all[i].connector], CONNECTOR_LOG);
     for (uint32_t i = 0; i < count; i++) {
         OWNED(text_builder) note = {0};
         const struct program_connector *connector = &program->connectors[all[i].connector];
@@ -25,10 +28,13 @@ static void put_subscription_notes(struct json_writer *w, const char *pipeline, 
                            TEXT_ARGS(all[i].filter));
         if (program_connector_has(connector, CONNECTOR_LOG))
             text_append_cstr(&note, "the log keeps the records until its retention removes them");
+        else if (!reads_log)
+            text_append_cstr(&note, "the messages wait in the pipeline's buffer");
         else if (guarantee.level == GUARANTEE_BEST_EFFORT)
             text_append_format(&note, "messages can be lost during the pause because %s", guarantee.reason);
         else
-            text_append_cstr(&note, "the broker queues the messages that are published with QoS 1 or 2");
+            text_append_cstr(&note,
+                             "the broker queues QoS 1 and 2 messages up to its limit (mosquitto: 1,000 by default)");
         json_put_text(w, text_builder_view(&note));
     }
     free(all);
@@ -53,8 +59,6 @@ static void respond_notes(struct request *req)
             put_subscription_notes(w, pipeline->name, program);
         program_free(program);
     }
-    json_put_cstr(w,
-                  "a broker drops messages when its queue is full (mosquitto: max_queued_messages, 1,000 by default)");
     json_end_array(w);
     request_respond_json(req, 200);
 }

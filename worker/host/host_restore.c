@@ -225,11 +225,11 @@ static void on_loaded(struct state_job *job)
     slot_set_state(slot, RUN_STARTING, NULL, NULL, false);
 }
 
-/* The inputs of pending outputs are already acknowledged. A stateless version that inherits such outputs therefore runs
- * as a stateful pipeline, until it next starts without any. */
+/* The inputs behind queued records are already acknowledged. A stateless version that inherits such records therefore
+ * runs as a stateful pipeline, until it next starts without any. */
 static void load(struct pipeline_slot *slot)
 {
-    if (snapshot_has_pending_outputs(savepoint_state(slot->restore.savepoint))) instance_make_stateful(slot->next);
+    if (snapshot_has_queued_records(savepoint_state(slot->restore.savepoint))) instance_make_stateful(slot->next);
     if (!slot->next->is_stateful) {
         slot->restore.phase = RESTORE_DONE;
         return;

@@ -4,7 +4,7 @@
 #include "common/base/clock.h"
 #include "common/base/limits.h"
 
-enum { FLAG_RETAINED = 1, FLAG_HEADERS = 2 };
+enum { FLAG_RETAINED = 1, FLAG_HEADERS = 2, QUEUING_SHIFT = 2 }; /* The remaining flags are enum input_queuing. */
 
 /* Followed by the topic, the payload and a checksum of all three. With FLAG_HEADERS, the payload starts with a 4-byte
  * length and the headers. */
@@ -25,7 +25,8 @@ size_t input_record_begin(struct bytes_buffer *out, const struct input_record *r
                         .channel = record->channel,
                         .subscription = record->subscription,
                         .kind = (uint8_t)record->kind,
-                        .flags = record->is_retained ? FLAG_RETAINED : 0};
+                        .flags =
+                            (uint8_t)((record->is_retained ? FLAG_RETAINED : 0) | record->queuing << QUEUING_SHIFT)};
     uint32_t headers_bytes = (uint32_t)record->headers.length;
     if (headers_bytes > 0) {
         head.flags |= FLAG_HEADERS;
@@ -62,8 +63,8 @@ enum input_found input_record_read(struct bytes *in, struct input_record *out)
                                                                             : LIMIT_BODY_BATCH_BYTES_MAX;
     bool has_headers = (head.flags & FLAG_HEADERS) != 0;
     if (has_headers) limit += LIMIT_BODY_BATCH_BYTES_MAX + (uint32_t)sizeof(uint32_t);
-    if (head.kind > INPUT_SINK_POSITIONS || head.flags > (FLAG_RETAINED | FLAG_HEADERS) ||
-        head.topic_bytes > UINT16_MAX || head.payload_bytes > limit)
+    if (head.kind > INPUT_GAP || head.flags >> QUEUING_SHIFT > INPUT_DEQUEUED || head.topic_bytes > UINT16_MAX ||
+        head.payload_bytes > limit)
         return INPUT_CORRUPT;
     if (!bytes_cut(&rest, head.topic_bytes, &topic) || !bytes_cut(&rest, head.payload_bytes, &payload) ||
         !bytes_cut(&rest, BYTES_CRC_BYTES, &crc))
@@ -78,6 +79,7 @@ enum input_found input_record_read(struct bytes *in, struct input_record *out)
         !(bytes_take(&payload, &headers_bytes, sizeof headers_bytes) && bytes_cut(&payload, headers_bytes, &headers)))
         return INPUT_CORRUPT;
     *out = (struct input_record){.kind = (enum input_kind)head.kind,
+                                 .queuing = (enum input_queuing)(head.flags >> QUEUING_SHIFT),
                                  .channel = head.channel,
                                  .position = {head.offset, head.partition},
                                  .subscription = head.subscription,

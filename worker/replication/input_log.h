@@ -53,18 +53,27 @@ enum input_kind {
     INPUT_STAGED = 22,
     /* `payload` is the segment file with the id `number`. These records precede the snapshot on a replication link. */
     INPUT_SEGMENT = 23,
-    INPUT_DISCARD = 24, /* Removes `number` outputs from the index `position.offset` of the queue `channel`. */
+    INPUT_DISCARD = 24, /* Removes `number` records from the index `position.offset` of the queue `channel`. */
     INPUT_SINK_POSITIONS = 25, /* `payload` replaces the channel's sink positions from byte `position.offset` on. */
+    /* Like INPUT_RESTART, for inputs that are missing from the backlog up to the sequence number `position.offset`. */
+    INPUT_GAP = 26,
 };
 static inline bool input_kind_has_time(enum input_kind kind) /* True for the records that run the engine. */
 {
     return kind == INPUT_MESSAGE || kind == INPUT_CLOCK || kind == INPUT_EVENT || kind == INPUT_LISTENING ||
            kind == INPUT_RESTART || kind == INPUT_CLOCK_STEP || kind == INPUT_ROWS || kind == INPUT_TABLE_LOADED ||
-           kind == INPUT_ROWS_END || kind == INPUT_TABLES_STALE;
+           kind == INPUT_ROWS_END || kind == INPUT_TABLES_STALE || kind == INPUT_GAP;
 }
+enum input_queuing { /* Applies to messages, clock readings, listening states, restarts and clock steps. */
+                     INPUT_IMMEDIATE = 0,
+                     INPUT_QUEUED =
+                         1, /* The input is added to the input backlog, and the engine does not see it yet. */
+                     INPUT_DEQUEUED = 2, /* The input is the oldest one of the backlog, and is now processed. */
+};
 #define INPUT_DIVERGED UINT64_MAX /* A standby sends this instead of a count if its output hash differs. */
 struct input_record { /* A decoded record borrows from the input buffer. */
     enum input_kind kind;
+    enum input_queuing queuing;
     uint16_t channel; /* Channel index, for records that refer to a channel. */
     struct position position; /* For INPUT_MESSAGE. */
     uint16_t subscription; /* For INPUT_MESSAGE. See struct connection_message. */
@@ -74,6 +83,15 @@ struct input_record { /* A decoded record borrows from the input buffer. */
     struct bytes payload;
     struct text headers; /* For INPUT_MESSAGE and INPUT_ROWS. See struct metadata. */
 };
+
+static inline struct connection_message input_record_message(const struct input_record *record) /* Borrows. */
+{
+    return (struct connection_message){.topic = record->topic,
+                                       .payload = record->payload,
+                                       .position = record->position,
+                                       .is_retained = record->is_retained,
+                                       .headers = record->headers};
+}
 
 void input_record_write(struct bytes_buffer *out, const struct input_record *record);
 /* Starts a record whose payload the caller appends to *out, which avoids a copy of a large payload. Returns the

@@ -32,15 +32,31 @@ static bool must_yield(const struct instance *instance)
            pipeline_steps(instance->pipeline) - data->slice.first_step >= SLICE_STEPS;
 }
 
-bool channel_can_take(void *self)
+static bool engine_can_take(const struct channel *channel)
 {
-    const struct channel *channel = self;
-    struct instance *instance = channel->instance;
+    const struct instance *instance = channel->instance;
     /* An update that precedes a pause finishes draining its retired sessions. */
     bool is_paused = instance->data->is_paused && !channel->is_retired;
     /* A closing source delivers only inputs that it has already acknowledged, which would otherwise be lost. */
     if ((is_paused || must_yield(instance)) && !instance_is_closing(instance)) return false;
-    if (pipeline_is_behind(instance->pipeline) || !instance_has_capacity(instance)) return false;
+    return !pipeline_is_behind(instance->pipeline) && instance_has_capacity(instance);
+}
+
+/* Inputs are acknowledged in order, so none may pass a suspended input. */
+static bool backlog_can_take(const struct instance *instance)
+{
+    struct instance_data *data = instance->data;
+    if (data->is_frozen || instance_is_settling(instance) || !instance->reads_ahead) return false;
+    if (instance_is_closing(instance)) return true;
+    return !data->slice.is_yielding && !data->suspended.needs_ack && deferred_has_capacity(&data->deferred) &&
+           instance_queues_have_capacity(instance);
+}
+
+bool channel_can_take(void *self)
+{
+    const struct channel *channel = self;
+    struct instance *instance = channel->instance;
+    if (UNLIKELY(instance_is_behind(instance)) ? !backlog_can_take(instance) : !engine_can_take(channel)) return false;
     /* The input may precede the subscription's acknowledgement, so the claim cannot wait for the running state. */
     if (instance->handoff.input_gate == GATE_CLOSED) {
         instance->handoff.input_gate = GATE_REPORTED;
@@ -80,9 +96,24 @@ static void start_slice(struct instance *instance)
                                            .previous_records = primary_sent(instance->replication)};
 }
 
+static void schedule_catch_up(struct instance *instance)
+{
+    struct instance_data *data = instance->data;
+    data->slice.is_yielding = primary_is_ahead(instance->replication, 0);
+    if (data->slice.is_yielding || (data->is_paused ? data->pending_injection != NULL
+                                                    : cursor_can_advance(instance) && data->backlog.read_error == 0))
+        instance_set_due(instance, 0);
+    else
+        instance_set_due(instance, data->is_paused ? UINT64_MAX : timekeeping_peek(instance) + DUE_RETRY_MS);
+}
+
 static void instance_schedule_due(struct instance *instance)
 {
     struct slice *slice = &instance->data->slice;
+    if (UNLIKELY(instance_is_behind(instance))) {
+        schedule_catch_up(instance);
+        return;
+    }
     slice->is_yielding = must_yield(instance) || pipeline_is_behind(instance->pipeline) ||
                          instance->data->pending_injection != NULL || primary_is_ahead(instance->replication, 0);
     if (!slice->is_yielding && slice->loop_ms != uv_now(&instance->thread->loop)) start_slice(instance);
@@ -125,7 +156,9 @@ void instance_inject(struct instance *instance, struct injection *injection)
     struct injection **last = &instance->data->pending_injection;
     while (*last != NULL) last = &(*last)->next;
     *last = injection;
-    if (instance->data->pending_injection == injection && instance->data->loads.is_active)
+    /* An injected event waits for the inputs that arrived before it. */
+    if (instance->data->pending_injection == injection &&
+        (instance->data->loads.is_active || instance_is_behind(instance)))
         instance_set_due(instance, 0);
     else if (instance->data->pending_injection == injection)
         continue_injection(instance);
@@ -139,11 +172,30 @@ static bool has_retired_connection(const struct instance *instance)
     return false;
 }
 
+static void catch_up(struct instance *instance)
+{
+    struct instance_data *data = instance->data;
+    if (primary_is_ahead(instance->replication, data->slice.previous_records)) {
+        instance_set_due(instance, 0);
+        return;
+    }
+    start_slice(instance);
+    if (data->is_paused && data->pending_injection != NULL) continue_injection(instance);
+    cursor_advance(instance);
+    instance_batch_end(instance);
+    instance_resume_inputs(instance);
+    if (!instance_is_behind(instance)) data->on_caught_up(instance);
+}
+
 static void on_due(uv_timer_t *timer)
 {
     struct instance *instance = timer->data;
     instance->data->due_ms = UINT64_MAX;
     if (instance_is_closing(instance)) return;
+    if (instance_is_behind(instance)) {
+        catch_up(instance);
+        return;
+    }
     bool was_yielding = instance->data->slice.is_yielding, is_injecting = instance->data->pending_injection != NULL;
     if (instance->data->is_paused && !is_injecting && !(was_yielding && has_retired_connection(instance))) return;
     /* Stay at most two slices ahead of the standby, which applies each batch of records without yielding. */

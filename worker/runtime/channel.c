@@ -227,6 +227,14 @@ static void channel_log_takeover(struct channel *channel)
         log_quote("unless the pipeline has failed over, reserve the client id for the workers with a broker ACL"));
 }
 
+/* The session's record is needed to route its messages in the input backlog. */
+void channel_report_if_finished(struct channel *channel)
+{
+    if (channel->is_retired && channel->data->drain == DRAIN_DONE &&
+        channel->instance->data->backlog.records.count == 0)
+        channel_report(channel, REPORT_RETIRED_FINISHED, CONNECTION_LOST, "");
+}
+
 /* ---- Connection callbacks ---- */
 
 /* Opens the retired channels once all current channels are ready. Until then, a rollback may need the old sessions. The
@@ -309,7 +317,7 @@ static void channel_adopt_retired(struct channel *channel, bool has_session)
         for (uint32_t k = 0; k < old->previous_filters_count; k++)
             source_session_add_previous_filter(session, old->previous_filters[k]);
         retired->data->drain = DRAIN_DONE;
-        channel_report(retired, REPORT_RETIRED_FINISHED, CONNECTION_LOST, "");
+        channel_report_if_finished(retired);
         channel_report(retired, REPORT_READY, CONNECTION_LOST, "");
     }
     channel->data->is_new_address = false;
@@ -546,6 +554,6 @@ void channel_close(struct channel *channel, enum connection_close how)
 void channel_close_retired(struct channel *channel, enum connection_close how)
 {
     channel->data->drain = DRAIN_DONE;
-    channel_report(channel, REPORT_RETIRED_FINISHED, CONNECTION_LOST, "");
+    channel_report_if_finished(channel);
     channel_close(channel, how);
 }

@@ -31,7 +31,8 @@ static void counts_collect(const struct instance *instance, struct host_counts *
                                 .tables_incomplete = instance->data->loads.incomplete,
                                 .lost = instance->data->refused_lost + instance->data->outputs_undelivered +
                                         instance->data->confirmed_lost + instance->data->outputs_discarded +
-                                        c->outputs_dropped_size + c->outputs_dropped_incomplete,
+                                        instance->data->inputs_discarded + c->outputs_dropped_size +
+                                        c->outputs_dropped_incomplete,
                                 .state_rejected = instance->data->rejected,
                                 .watermark_forced = c->watermark_forced,
                                 .timer_periods_skipped = c->timer_periods_skipped,
@@ -152,10 +153,13 @@ static void log_budget(struct instance *instance)
 
 static void log_discarded(struct instance *instance)
 {
-    if (!should_log(instance, &instance->data->discard_log, instance->data->outputs_discarded)) return;
-    log_event(EVENT_OUTPUTS_DISCARDED, "pipeline=%s total=%" PRIu64 " cause=%s", log_quote(instance->label),
-              instance->data->outputs_discarded,
-              log_quote(instance->data->health.conditions[CONDITION_OUTPUTS_LOST].cause));
+    struct instance_data *data = instance->data;
+    if (should_log(instance, &data->discard_log, data->outputs_discarded))
+        log_event(EVENT_OUTPUTS_DISCARDED, "pipeline=%s total=%" PRIu64 " cause=%s", log_quote(instance->label),
+                  data->outputs_discarded, log_quote(data->health.conditions[CONDITION_OUTPUTS_LOST].cause));
+    if (should_log(instance, &data->input_discard_log, data->inputs_discarded))
+        log_event(EVENT_INPUTS_DISCARDED, "pipeline=%s total=%" PRIu64 " cause=%s", log_quote(instance->label),
+                  data->inputs_discarded, log_quote(data->health.conditions[CONDITION_INPUTS_LOST].cause));
 }
 
 static void log_dropped(struct instance *instance)

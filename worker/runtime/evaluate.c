@@ -110,22 +110,39 @@ void channel_suspend(struct channel *channel, const struct connection_message *m
     input->message.payload.data = input->copy.data + message->topic.length + message->headers.length;
 }
 
+static void start_message(struct channel *channel, const struct connection_message *message, uint64_t now_ms)
+{
+    struct pipeline_bookmark bookmark = {0};
+    if (!evaluate(channel, message, now_ms, &bookmark)) channel_suspend(channel, message, now_ms, bookmark);
+}
+
+static struct input_record record_of(const struct channel *channel, const struct connection_message *message,
+                                     uint64_t now_ms)
+{
+    return (struct input_record){.kind = INPUT_MESSAGE,
+                                 .channel = (uint16_t)channel->index,
+                                 .position = message->position,
+                                 .number = now_ms,
+                                 .is_retained = message->is_retained,
+                                 .headers = message->headers,
+                                 .topic = message->topic,
+                                 .payload = message->payload};
+}
+
 bool channel_process(struct channel *channel, const struct connection_message *message, uint64_t now_ms)
 {
     struct instance *instance = channel->instance;
-    struct pipeline_bookmark bookmark = {0};
     if (instance->is_stateful && !channel->class->source->progress->advance(channel->data->progress, message))
         return false;
-    if (replication_is_logging(instance->replication))
-        replication_append(instance->replication, &(struct input_record){.kind = INPUT_MESSAGE,
-                                                                         .channel = (uint16_t)channel->index,
-                                                                         .position = message->position,
-                                                                         .number = now_ms,
-                                                                         .is_retained = message->is_retained,
-                                                                         .headers = message->headers,
-                                                                         .topic = message->topic,
-                                                                         .payload = message->payload});
-    if (!evaluate(channel, message, now_ms, &bookmark)) channel_suspend(channel, message, now_ms, bookmark);
+    if (UNLIKELY(instance_is_behind(instance))) {
+        backlog_add(instance, record_of(channel, message, now_ms));
+        return true;
+    }
+    if (replication_is_logging(instance->replication)) {
+        struct input_record record = record_of(channel, message, now_ms);
+        replication_append(instance->replication, &record);
+    }
+    start_message(channel, message, now_ms);
     return true;
 }
 
@@ -149,10 +166,8 @@ static void resume_input(struct instance *instance)
     instance_drop_input(instance);
 }
 
-void instance_advance(struct instance *instance, uint64_t now_ms)
+static void advance(struct instance *instance, uint64_t now_ms)
 {
-    if (instance->replication->standby == NULL)
-        replication_append(instance->replication, &(struct input_record){.kind = INPUT_CLOCK, .number = now_ms});
     if (instance->data->suspended.channel != NULL) {
         resume_input(instance);
         return;
@@ -161,6 +176,27 @@ void instance_advance(struct instance *instance, uint64_t now_ms)
     activity_begin(&instance->data->owner);
     pipeline_advance(instance->pipeline, now_ms);
     activity_end();
+}
+
+void instance_advance(struct instance *instance, uint64_t now_ms)
+{
+    if (instance->replication->standby == NULL)
+        replication_append(instance->replication, &(struct input_record){.kind = INPUT_CLOCK, .number = now_ms});
+    advance(instance, now_ms);
+}
+
+void instance_apply_input(struct instance *instance, const struct input_record *record)
+{
+    if (record->kind == INPUT_CLOCK) {
+        advance(instance, record->number);
+        return;
+    }
+    instance_finish_input(instance); /* Another version of perun may have needed fewer slices. */
+    struct connection_message message = input_record_message(record);
+    if (record->kind == INPUT_MESSAGE)
+        start_message(&instance->channels[record->channel], &message, record->number);
+    else
+        (void)timekeeping_apply(instance, record);
 }
 
 void instance_finish_input(struct instance *instance)

@@ -357,6 +357,7 @@ static void check_state(struct instance *instance)
     int error = instance->replication->journal_errno;
     if (error == 0 && instance->replication->buffer.memory_bytes > 4 * SEGMENT_BYTES)
         error = instance->replication->buffer.error;
+    if (error == 0) error = instance->data->backlog.read_error;
     for (uint32_t i = 0; error == 0 && i < instance->data->queues.count; i++)
         error = instance->data->queues.items[i].read_error;
     if (error != 0)

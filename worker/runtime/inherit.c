@@ -264,7 +264,7 @@ static void inherit_record(struct instance *next, const struct instance_spec *fr
     }
 }
 
-/* A retired session is drained even during a pause, so its queued inputs would be processed. */
+/* A retired session is drained even during a pause, so its inputs would be processed if they cannot be queued. */
 static int refuse_retired_sessions(struct instance **instance, struct text_builder *why)
 {
     for (uint32_t i = 0; i < (*instance)->channels_count; i++) {
@@ -290,7 +290,7 @@ int instance_create_inheriting(struct instance **out, const struct instance_spec
     for (bool is_first = true; session_list_next(&rest, &record); is_first = false)
         if (record.description.length > 0 && !text_equal(record.description, own))
             inherit_record(*out, from, record, record.is_retired || (is_first && from->spec->has_run));
-    return from->spec->is_group_paused ? refuse_retired_sessions(out, why) : 0;
+    return from->spec->is_group_paused && !instance_can_queue_inputs(*out) ? refuse_retired_sessions(out, why) : 0;
 }
 
 bool instance_is_recorded(const struct instance *instance, const struct run_assignment *spec)

@@ -51,6 +51,13 @@ static int resume(const struct instance *instance, struct injection *injection, 
     return 0;
 }
 
+/* An injection normally waits for the input backlog, but not during a pause or a close. */
+static uint64_t event_time_ms(struct instance *instance)
+{
+    const struct input_backlog *backlog = &instance->data->backlog;
+    return backlog->records.count > 0 ? backlog->position.cursor_ms : timekeeping_read(instance);
+}
+
 bool instance_inject_slice(struct instance *instance, struct injection *injection)
 {
     uint64_t start_ns = clock_monotonic_ns(), first_step = pipeline_steps(instance->pipeline);
@@ -65,7 +72,7 @@ bool instance_inject_slice(struct instance *instance, struct injection *injectio
     for (; i < injection->events_count && pipeline_steps(instance->pipeline) - first_step < SLICE_STEPS; i++) {
         struct text fields = injection->events[i].fields;
         struct input_record event = {.kind = INPUT_EVENT,
-                                     .number = timekeeping_read(instance),
+                                     .number = event_time_ms(instance),
                                      .position.offset = i,
                                      .topic = injection->events[i].type,
                                      .payload = bytes_of(fields.data, fields.length),

@@ -17,12 +17,13 @@ void channel_on_message(void *self, const struct connection_message *message)
     bool is_closing = instance_is_closing(instance);
     if (is_closing) instance_finish_input(instance);
     instance->data->cause = ++instance->data->consumed;
+    bool is_queued = instance_is_behind(instance);
     bool is_new = channel_process(channel, message, channel->data->received_wall_ms);
     if (is_new && !message->is_durable) health_on_volatile_input(channel, message->topic);
     if (is_new && instance->processing_seconds != NULL)
         metric_observe(instance->processing_seconds, (double)(clock_monotonic_ns() - message->received_ns) / 1e9);
     if (instance->data->has_dead_letters) instance_send_dead_letters(instance);
-    if (LIKELY(instance->data->suspended.channel == NULL)) {
+    if (LIKELY(instance->data->suspended.channel == NULL) || is_queued) {
         channel_ack_when_safe(channel, message->ack, !is_new);
         return;
     }

@@ -40,7 +40,7 @@ static void freeze(struct instance *instance)
 }
 static void instance_check_drained(struct instance *instance)
 {
-    if (instance->data->phase != INSTANCE_DRAINING) return;
+    if (instance->data->phase != INSTANCE_DRAINING || instance->data->backlog.records.count > 0) return;
     for (uint32_t i = 0; i < instance->channels_count; i++)
         if (instance->channels[i].data->session.previous_filters_count > 0 &&
             instance->channels[i].data->drain != DRAIN_DONE)
@@ -318,6 +318,12 @@ static const struct connection_events channel_events = {
     .on_closed = on_closed,
 };
 
+static void on_caught_up(struct instance *instance)
+{
+    for (uint32_t i = 0; i < instance->channels_count; i++) channel_report_if_finished(&instance->channels[i]);
+    instance_check_drained(instance);
+}
+
 static void open_timer(struct instance *instance, uv_timer_t *timer)
 {
     (void)uv_timer_init(&instance->thread->loop, timer);
@@ -337,6 +343,7 @@ void instance_open(struct instance *instance)
     data->due_ms = UINT64_MAX;
     data->slice.first_step = pipeline_steps(instance->pipeline);
     data->channel_events = &channel_events;
+    data->on_caught_up = on_caught_up;
     for (uint32_t i = 0; i < instance->channels_count; i++)
         if (!instance->channels[i].is_retired) channel_open(&instance->channels[i]);
     tables_start(instance, instance->handoff.is_state_outdated ? TABLES_LOADABLE : TABLES_UNLOADED);
@@ -347,7 +354,10 @@ void instance_open(struct instance *instance)
     health_start(instance);
 }
 
-/* ---- Pausing. The engine treats a pause as downtime, so it does not count as silence of the devices. ---- */
+/* ---- Pausing ----
+ *
+ * A paused instance has a nonempty input backlog, which receives its inputs. Without one, the engine treats the pause
+ * as downtime, so that it does not count as silence of the devices. */
 
 void instance_open_paused(struct instance *instance)
 {
@@ -358,7 +368,13 @@ void instance_open_paused(struct instance *instance)
 void instance_pause(struct instance *instance)
 {
     if (instance_is_closing(instance)) return;
-    timekeeping_stop(instance);
+    if (instance_can_queue_inputs(instance) && !instance->data->is_frozen) {
+        if (instance->data->suspended.needs_ack) instance_finish_input(instance);
+        (void)timekeeping_read(instance);
+        timekeeping_queue_clock(instance);
+    } else {
+        timekeeping_stop(instance);
+    }
     instance->data->is_paused = true;
     instance_batch_end(instance);
     instance_report_kind(instance, REPORT_PAUSED);
@@ -368,7 +384,7 @@ void instance_resume(struct instance *instance)
 {
     if (instance_is_closing(instance)) return;
     instance->data->is_paused = false;
-    timekeeping_start(instance);
+    if (instance->data->backlog.records.count == 0) timekeeping_start(instance);
     instance_batch_end(instance);
     instance_resume_inputs(instance);
     instance_report_kind(instance, REPORT_RESUMED);

@@ -570,8 +570,13 @@ static void make_queues(struct instance *instance, const struct run_assignment *
     output_queues_create(instance);
     instance->buffer_bytes = spec->buffer_bytes != 0 ? spec->buffer_bytes : LIMIT_BUFFER_DEFAULT_BYTES;
     instance->blocks_when_full = spec->blocks_when_full;
-    for (uint32_t i = 0; i < instance->channels_count; i++)
-        instance->blocks_when_full |= instance->channels[i].has_inputs && instance->channels[i].class->log != NULL;
+    bool reads_log = false;
+    for (uint32_t i = 0; i < instance->inputs_count; i++)
+        reads_log |= instance->channels[instance->inputs[i].channel].class->log != NULL;
+    instance->blocks_when_full |= reads_log;
+    instance->reads_ahead = instance->inputs_count > 0 && !reads_log;
+    /* The broker's queue is too small for a pause, so even a direct pipeline then needs an input backlog. */
+    if (spec->is_group_paused && instance->reads_ahead) instance_make_stateful(instance);
 }
 void instance_make_stateful(struct instance *instance)
 {
@@ -584,6 +589,7 @@ struct instance *instance_create_empty(const struct instance_spec *spec)
     injection_keys_init(&instance->data->injection_keys);
     instance->replication = mem_zalloc(sizeof *instance->replication);
     make_identity(instance, spec);
+    instance->data->backlog.records.buffer = &instance->replication->buffer;
     return instance;
 }
 int instance_create(struct instance **out, const struct instance_spec *spec, struct text_builder *why)
@@ -611,6 +617,7 @@ void instance_free(struct instance *instance)
 {
     if (instance == NULL) return;
     output_queues_free(instance);
+    backlog_clear(instance);
     replication_free(instance->replication);
     if (instance->dead_letters != NULL)
         for (uint32_t i = 0; i < instance->program->connectors_count; i++) free(instance->dead_letters[i].topic);

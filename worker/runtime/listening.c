@@ -17,8 +17,13 @@ static void record_idle_time(struct instance *instance, uint64_t now_ms)
         listening->logged_index = instance->replication->copy.version.index;
         listening->logged_ms = now_ms;
     }
-    if (now_ms - listening->logged_ms >= IDLE_RECORD_MS - PING_MS && pipeline_due_ms(instance->pipeline) != INT64_MAX)
+    if (now_ms - listening->logged_ms < IDLE_RECORD_MS - PING_MS) return;
+    if (instance_is_behind(instance) && !instance->data->is_frozen) {
+        timekeeping_queue_clock(instance);
+        instance_batch_end(instance);
+    } else if (pipeline_due_ms(instance->pipeline) != INT64_MAX) {
         instance_advance_soon(instance);
+    }
 }
 
 static void on_ping_timer(uv_timer_t *timer)
@@ -34,8 +39,8 @@ static void on_ping_timer(uv_timer_t *timer)
         if (!data->listening.is_tracked || data->phase != CHANNEL_READY) continue;
         if (data->listening.ping_at_ms <= now_ms) {
             /* A response would advance the clock, but timers must wait for the lookup tables. */
-            bool is_sent =
-                !instance->data->loads.is_active && instance->channels[i].class->source->ping(data->connection);
+            bool is_sent = (!instance->data->loads.is_active || instance_is_behind(instance)) &&
+                           instance->channels[i].class->source->ping(data->connection);
             data->listening.ping_at_ms = now_ms + (is_sent ? PING_MS : PING_RETRY_MS);
         }
         if (data->listening.ping_at_ms < next_ms) next_ms = data->listening.ping_at_ms;

@@ -138,10 +138,12 @@ void output_queue_settle(struct output_queue *queue, uint64_t number)
     queue->sent -= count < queue->sent ? count : queue->sent;
 }
 
-bool output_queues_apply_discard(struct instance *instance, const struct input_record *record)
+bool instance_apply_discard(struct instance *instance, const struct input_record *record)
 {
-    if (record->channel >= instance->data->queues.count) return false;
-    struct queue *records = &instance->data->queues.items[record->channel].records;
+    struct instance_data *data = instance->data;
+    if (record->channel >= data->queues.count && record->channel != BACKLOG_QUEUE) return false;
+    struct queue *records =
+        record->channel == BACKLOG_QUEUE ? &data->backlog.records : &data->queues.items[record->channel].records;
     if (record->position.offset > records->count || record->number > records->count - record->position.offset)
         return false;
     queue_remove(records, record->position.offset, record->number);

@@ -50,11 +50,21 @@ static void apply_settled(const struct channel *channel, const struct input_reco
     output_queue_settle(queue, record->number);
 }
 
-static int apply_time(struct instance *instance, const struct input_record *record)
+static int apply_input(struct instance *instance, const struct input_record *record)
 {
-    if (record->subscription > PIPELINE_QUIET || record->position.offset > CLOCK_MS_MAX) return ERR_PROTOCOL;
-    instance_finish_input(instance);
-    (void)timekeeping_apply(instance, record);
+    bool is_message = record->kind == INPUT_MESSAGE;
+    if (!is_message && (record->subscription > PIPELINE_QUIET || record->position.offset > CLOCK_MS_MAX))
+        return ERR_PROTOCOL;
+    if (is_message && record->queuing != INPUT_DEQUEUED) {
+        const struct channel *channel = &instance->channels[record->channel];
+        struct connection_message message = input_record_message(record);
+        if (!channel->class->source->progress->advance(channel->data->progress, &message)) return 0;
+    }
+    if (record->queuing == INPUT_DEQUEUED && !backlog_remove_first(instance, record->number)) return ERR_PROTOCOL;
+    if (record->queuing == INPUT_QUEUED)
+        backlog_append(instance, record);
+    else
+        instance_apply_input(instance, record);
     return 0;
 }
 
@@ -76,7 +86,7 @@ static int apply_record(void *self, const struct input_record *record, struct te
     if (input_kind_has_time(record->kind)) instance->data->logged_ms = now_ms;
     switch (record->kind) {
     case INPUT_SETTLED: apply_settled(channel, record); return 0;
-    case INPUT_DISCARD: return output_queues_apply_discard(instance, record) ? 0 : ERR_PROTOCOL;
+    case INPUT_DISCARD: return instance_apply_discard(instance, record) ? 0 : ERR_PROTOCOL;
     case INPUT_SEGMENT: return ERR_PROTOCOL;
     case INPUT_ACKS_CONFIRMED:
         channel->class->source->progress->trim(channel->data->progress, record->number);
@@ -92,10 +102,12 @@ static int apply_record(void *self, const struct input_record *record, struct te
     case INPUT_PENDING:
     case INPUT_LETTER: return apply_output(channel, record);
     case INPUT_SERIES: instance->data->last_output_id = (struct output_id){.series = record->number}; return 0;
-    case INPUT_CLOCK: instance_advance(instance, now_ms); return 0;
+    case INPUT_MESSAGE:
+    case INPUT_CLOCK:
+    case INPUT_GAP:
     case INPUT_LISTENING:
     case INPUT_RESTART:
-    case INPUT_CLOCK_STEP: return apply_time(instance, record);
+    case INPUT_CLOCK_STEP: return apply_input(instance, record);
     case INPUT_STAGED:
         return tables_restore_staged(channel, record->number, record->position.offset, record->payload) ? 0
                                                                                                         : ERR_PROTOCOL;
@@ -106,16 +118,6 @@ static int apply_record(void *self, const struct input_record *record, struct te
     case INPUT_TABLES_STALE:
     case INPUT_TABLE_LOADED: return tables_replay(instance, record);
     case INPUT_EVENT: instance_replay_event(instance, record); return 0;
-    case INPUT_MESSAGE:
-        instance_finish_input(instance); /* Another version of perun may have needed fewer slices. */
-        (void)channel_process(channel,
-                              &(struct connection_message){.topic = record->topic,
-                                                           .payload = record->payload,
-                                                           .position = record->position,
-                                                           .is_retained = record->is_retained,
-                                                           .headers = record->headers},
-                              now_ms);
-        return 0;
     }
     UNREACHABLE();
 }
@@ -143,6 +145,7 @@ int instance_restore_checkpoint(struct instance *instance, struct bytes state)
     if (rc != 0) return rc;
     instance->replication->copy.version.index++;
     replicate_state(instance);
+    instance->data->backlog.must_restart = instance->data->backlog.records.count > 0;
     timekeeping_start(instance);
     tables_start(instance, TABLES_LOADABLE);
     instance_batch_end(instance); /* Reschedule the timer for the restored state. */
@@ -193,7 +196,10 @@ static void on_status(void *self, enum replication_status status)
 {
     struct instance *instance = self;
     switch (status) {
-    case STANDBY_STARTED: output_queues_clear(instance); return;
+    case STANDBY_STARTED:
+        output_queues_clear(instance);
+        backlog_clear(instance);
+        return;
     case STANDBY_BUFFER_FULL: instance_report_kind(instance, REPORT_STANDBY_BUFFER_FULL); return;
     case STANDBY_DISK_FAILED: instance_report_kind(instance, REPORT_STANDBY_DISK_FAILED); return;
     case STANDBY_BATCH_END: pipeline_batch_end(instance->pipeline); return;

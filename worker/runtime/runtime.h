@@ -79,6 +79,23 @@ struct output_queues {
     bool is_replaying_release_0_2; /* Outputs are numbered per source session. */
 };
 
+#define BACKLOG_QUEUE UINT16_MAX /* Selects the input backlog in an INPUT_DISCARD record. */
+#define DAMAGED_QUEUE_FIX "check the disk of the worker's state directory, and do not delete files in it"
+
+struct backlog_position { /* Part of the snapshot. The inputs have consecutive sequence numbers, which reveal a gap. */
+    uint64_t last; /* The sequence number of the newest input. */
+    uint64_t cursor; /* The sequence number of the last input that was processed. */
+    uint64_t cursor_ms; /* The wall-clock time that the engine has reached. */
+};
+
+struct input_backlog { /* See backlog.c. */
+    struct queue records;
+    struct backlog_position position;
+    struct bytes_buffer scratch;
+    bool must_restart; /* The engine's state was replaced by an older one. */
+    int read_error; /* The errno of the last attempt to read a segment file, or 0. */
+};
+
 /* Evaluation steps after which a pipeline yields to the others on its thread. This takes about 10 ms. */
 #define SLICE_STEPS 1000000u
 
@@ -204,6 +221,8 @@ struct instance_data {
     uv_timer_t due; /* Fires when the pipeline has time-driven work. */
     uint64_t due_ms; /* Deadline of `due`, or UINT64_MAX if the timer is stopped. */
     struct output_queues queues;
+    struct input_backlog backlog;
+    void (*on_caught_up)(struct instance *instance); /* Called when the input backlog becomes empty. */
     struct output_id last_output_id;
     uint32_t channels_open;
     bool has_dead_letters; /* At least one channel has queued dead letters. */
@@ -226,7 +245,7 @@ struct instance_data {
      * without a dead letter. */
     uint64_t outputs_refused, refused_lost;
     uint64_t outputs_undelivered; /* Outputs that were lost because they were undelivered at close. */
-    uint64_t outputs_discarded; /* Outputs that were removed from a queue without being sent. */
+    uint64_t outputs_discarded, inputs_discarded; /* Removed from a queue without being sent or processed. */
     uint64_t confirmed_lost; /* Outputs that a peer lost after it had confirmed them. */
     uint64_t last_sample_ms, samples_skipped;
     uint64_t last_gap_line_ms;
@@ -234,7 +253,7 @@ struct instance_data {
     struct log_throttle {
         uint64_t at_ms, count;
     } budget_log, limits_log, late_log, mistyped_log, tap_log, time_logs[TIME_PROBLEM_KINDS], dropped_log, discard_log,
-        redelivery_log; /* Rate limits for log messages. */
+        input_discard_log, redelivery_log; /* Rate limits for log messages. */
     uint64_t rejected; /* Events that operators rejected at the state budget. */
     struct text_builder scratch;
     struct injection *injection; /* The injection in progress, which captures outputs. */
@@ -259,6 +278,19 @@ static inline bool instance_is_settling(const struct instance *instance)
 static inline bool instance_has_queues(const struct instance *instance)
 {
     return instance->is_stateful && !instance->is_local;
+}
+
+/* A log retains its own records, so its pipeline does not read ahead. */
+static inline bool instance_can_queue_inputs(const struct instance *instance)
+{
+    return instance_has_queues(instance) && instance->reads_ahead;
+}
+
+/* True if new inputs go to the input backlog instead of the engine. */
+static inline bool instance_is_behind(const struct instance *instance)
+{
+    const struct instance_data *data = instance->data;
+    return data->backlog.records.count > 0 || (data->loads.is_active && instance_can_queue_inputs(instance));
 }
 
 static inline struct output_queue *channel_queue(const struct channel *channel) /* NULL for a retired channel. */
@@ -335,11 +367,24 @@ void output_queue_append(struct output_queue *queue, const struct connection_pub
 /* Appends empty records, which are never sent, until the last one has the number `number`. */
 void output_queue_pad(struct output_queue *queue, uint64_t number);
 void output_queue_settle(struct output_queue *queue, uint64_t number); /* Removes the outputs up to `number`. */
-/* Applies an INPUT_DISCARD record. Returns false if the outputs do not exist. */
-bool output_queues_apply_discard(struct instance *instance, const struct input_record *record);
+/* Applies an INPUT_DISCARD record. Returns false if the records do not exist. */
+bool instance_apply_discard(struct instance *instance, const struct input_record *record);
 void output_queue_write(const struct output_queue *queue, struct bytes_buffer *out);
 /* Adds a result of output_queue_write, after the channels were restored. Returns false if it is malformed. */
 bool output_queue_read(struct instance *instance, struct bytes in);
+
+/* ---- backlog.c ---- */
+
+void backlog_add(struct instance *instance, struct input_record record); /* Logs an input as queued, and appends it. */
+void backlog_append(struct instance *instance, const struct input_record *record);
+bool backlog_remove_first(struct instance *instance, uint64_t time_ms); /* Returns false if the backlog is empty. */
+void backlog_clear(struct instance *instance);
+/* Reads an input, with the index of its channel in this version. The errors are those of queue_read. */
+MUST_CHECK int backlog_read(struct instance *instance, uint64_t index, struct input_record *out, uint64_t *sequence);
+/* Logs and counts a discard. `fix` must be static. */
+void backlog_discard(struct instance *instance, struct queue_range range, const char *cause, const char *fix);
+void backlog_write(const struct instance *instance, struct bytes_buffer *out);
+bool backlog_load(struct instance *instance, struct bytes in); /* Returns false if the bytes are malformed. */
 
 /* ---- send.c, output.c, deferred.c and dead_letter.c ---- */
 
@@ -390,6 +435,8 @@ void instance_send_dead_letters(struct instance *instance);
 /* Runs a message through the engine, and suspends it if it exceeds a slice. Returns false if it was skipped as a
  * duplicate. */
 bool channel_process(struct channel *channel, const struct connection_message *message, uint64_t now_ms);
+/* Passes a logged message, clock reading or timekeeping record to the engine. */
+void instance_apply_input(struct instance *instance, const struct input_record *record);
 /* Stores a copy of the message as the suspended input. */
 void channel_suspend(struct channel *channel, const struct connection_message *message, uint64_t now_ms,
                      struct pipeline_bookmark bookmark);
@@ -405,6 +452,11 @@ void instance_drop_input(struct instance *instance);
 /* Injects the next events for one slice. Returns true if none remain. */
 bool instance_inject_slice(struct instance *instance, struct injection *injection);
 void instance_replay_event(struct instance *instance, const struct input_record *event); /* Applies INPUT_EVENT. */
+
+/* ---- cursor.c ---- */
+
+bool cursor_can_advance(const struct instance *instance);
+void cursor_advance(struct instance *instance); /* Processes one slice of the input backlog. */
 
 /* ---- batch.c ---- */
 
@@ -437,6 +489,7 @@ void takeover_on_connected(struct channel *channel); /* Call on every connect. *
 /* ---- channel.c ---- */
 
 void channel_open(struct channel *channel);
+void channel_report_if_finished(struct channel *channel); /* Reports a retired channel that is no longer needed. */
 void channel_on_connected(void *self, bool has_session);
 void channel_subscribe(struct channel *channel);
 void channel_on_subscribed(struct channel *channel, int result, const char *reason);

@@ -32,7 +32,7 @@ static void discard(struct instance *instance, uint32_t index, struct queue_rang
     struct input_record record = {
         .kind = INPUT_DISCARD, .channel = (uint16_t)index, .position.offset = range.index, .number = range.count};
     replication_append(instance->replication, &record);
-    INVARIANT(output_queues_apply_discard(instance, &record));
+    INVARIANT(instance_apply_discard(instance, &record));
     instance->data->outputs_discarded += range.count;
     if (condition_count(instance, CONDITION_OUTPUTS_LOST, range.count))
         condition_observe(instance, CONDITION_OUTPUTS_LOST, fix, "connector %s: %s", queue->connector, cause);
@@ -54,7 +54,8 @@ static bool is_buffer_full(const struct instance *instance)
     return is_memory_full(instance) || buffer->memory_bytes + buffer->disk_bytes > instance->buffer_bytes;
 }
 
-/* Discards the oldest segment outside the send window from the largest queue. Returns false if there is none. */
+/* Discards the oldest segment outside the send window from the largest queue, which may be the input backlog.
+ * Returns false if there is none. */
 static bool evict(struct instance *instance)
 {
     const struct output_queues *all = &instance->data->queues;
@@ -70,6 +71,13 @@ static bool evict(struct instance *instance)
         victim = range;
         victim_bytes = bytes;
         victim_index = i;
+    }
+    const struct queue *inputs = &instance->data->backlog.records;
+    struct queue_range oldest = queue_find_evictable(inputs, 0, is_memory_full(instance));
+    if (oldest.count > 0 && queue_bytes(inputs) > victim_bytes) {
+        backlog_discard(instance, oldest, "the buffer is full, so the oldest queued inputs were discarded",
+                        "resume the pipeline, or raise its buffer");
+        return true;
     }
     if (victim.count > 0)
         discard(instance, victim_index, victim, "the buffer is full, so the oldest queued outputs were discarded",
@@ -178,8 +186,7 @@ static bool send_next(struct channel *channel)
     if (rc != 0) {
         struct queue_range range = queue_rest_of_span(&queue->records, queue->sent);
         if (range.index + range.count > committed_count(queue)) return false;
-        discard(instance, channel->index, range, "a file of its queue is missing or damaged",
-                "check the disk of the worker's state directory, and do not delete files in it");
+        discard(instance, channel->index, range, "a file of its queue is missing or damaged", DAMAGED_QUEUE_FIX);
         replication_flush(instance->replication);
         return true;
     }

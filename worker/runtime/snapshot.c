@@ -18,16 +18,17 @@ enum section_kind {
     SECTION_UNUSED_8 = 8,
     SECTION_STAGED = 9, /* A struct staged_head, then the staged result of a query. See tables.c. */
     SECTION_QUEUE = 10, /* One for each output queue that is not empty. They follow the channels. */
+    SECTION_BACKLOG = 11, /* The input backlog, unless it is empty. */
     SECTION_SINK_POSITIONS = 12, /* See channel_write_positions. */
     SECTION_INJECTION_KEYS = 13, /* See injection_keys_write. */
 };
 
-/* Increment a section's version when its layout changes. A kind without a version is unknown. */
+/* Increment a section's version when its layout changes. */
 static const uint32_t versions[] = {
     [SECTION_ENGINE] = 1,         [SECTION_PENDING_OUTPUTS] = 1, [SECTION_OUTPUT_ID] = 1, [SECTION_CHANNEL] = 2,
     [SECTION_UNVERIFIED] = 1,     [SECTION_UNUSED_5] = 2,        [SECTION_UNUSED_6] = 1,  [SECTION_SUSPENDED] = 2,
     [SECTION_UNUSED_8] = 1,       [SECTION_STAGED] = 1,          [SECTION_QUEUE] = 1,     [SECTION_SINK_POSITIONS] = 1,
-    [SECTION_INJECTION_KEYS] = 1,
+    [SECTION_INJECTION_KEYS] = 1, [SECTION_BACKLOG] = 1,
 };
 
 struct section_head {
@@ -141,20 +142,27 @@ static void write_keys(struct bytes_buffer *out, const struct injection_keys *ke
     end_section(out, body_at);
 }
 
-static void write_queue(struct bytes_buffer *out, const struct output_queue *queue)
+static void write_queues(struct bytes_buffer *out, const struct instance *instance)
 {
-    if (queue->records.count == 0) return;
-    size_t body_at = begin_section(out, SECTION_QUEUE);
-    output_queue_write(queue, out);
+    const struct output_queues *queues = &instance->data->queues;
+    for (uint32_t i = 0; i < queues->count; i++) {
+        if (queues->items[i].records.count == 0) continue;
+        size_t body_at = begin_section(out, SECTION_QUEUE);
+        output_queue_write(&queues->items[i], out);
+        end_section(out, body_at);
+    }
+    if (instance->data->backlog.records.count == 0) return;
+    size_t body_at = begin_section(out, SECTION_BACKLOG);
+    backlog_write(instance, out);
     end_section(out, body_at);
 }
 
-static void write_state(const struct instance *instance, uint32_t queues_count, struct bytes_buffer *out)
+static void write_state(const struct instance *instance, bool has_queues, struct bytes_buffer *out)
 {
     size_t begin = out->length;
     write_section(out, SECTION_OUTPUT_ID, bytes_of(&instance->data->last_output_id, sizeof(struct output_id)));
     for (uint32_t i = 0; i < instance->channels_count; i++) write_channel(out, &instance->channels[i]);
-    for (uint32_t i = 0; i < queues_count; i++) write_queue(out, &instance->data->queues.items[i]);
+    if (has_queues) write_queues(out, instance);
     for (uint32_t i = 0; i < instance->channels_count; i++) write_staged(out, &instance->channels[i]);
     for (uint32_t i = 0; i < instance->channels_count; i++) write_positions(out, &instance->channels[i]);
     write_keys(out, &instance->data->injection_keys);
@@ -169,12 +177,12 @@ static void write_state(const struct instance *instance, uint32_t queues_count, 
 
 void instance_write_state(const struct instance *instance, struct bytes_buffer *out)
 {
-    write_state(instance, instance->data->queues.count, out);
+    write_state(instance, true, out);
 }
 
 void instance_write_state_without_queues(const struct instance *instance, struct bytes_buffer *out)
 {
-    write_state(instance, 0, out);
+    write_state(instance, false, out);
 }
 
 /* ---- Reading ---- */
@@ -264,6 +272,7 @@ static bool read_section(struct instance *instance, enum section_kind kind, stru
     switch (kind) {
     case SECTION_OUTPUT_ID: return bytes_take(&body, &instance->data->last_output_id, sizeof(struct output_id));
     case SECTION_QUEUE: return output_queue_read(instance, body);
+    case SECTION_BACKLOG: return backlog_load(instance, body);
     case SECTION_CHANNEL: return read_channel(instance, body);
     case SECTION_SUSPENDED: return read_suspended(instance, body);
     case SECTION_STAGED: return instance->handoff.skips_engine_state || read_staged(instance, body);
@@ -286,7 +295,7 @@ static bool read_sections(struct instance *instance, struct bytes *in)
     struct section_head head;
     struct bytes body;
     if (!bytes_strip_crc(in)) return false;
-    while (bytes_take(in, &head, sizeof head) && head.kind < ARRAY_COUNT(versions) && head.version != 0 &&
+    while (bytes_take(in, &head, sizeof head) && head.kind < ARRAY_COUNT(versions) &&
            head.version == versions[head.kind]) {
         if (head.kind == SECTION_ENGINE) return head.length == in->length;
         if (!bytes_cut(in, head.length, &body)) return false;
@@ -351,6 +360,7 @@ int instance_read_state(struct instance *instance, struct bytes in, struct text_
     clear_inheritable(instance);
     instance_drop_input(instance);
     output_queues_clear(instance);
+    backlog_clear(instance);
     for (uint32_t i = 0; i < instance->channels_count; i++)
         (void)load_progress(&instance->channels[i], (struct bytes){0});
     return rc;
@@ -364,9 +374,10 @@ bool snapshot_engine_state(struct bytes snapshot, struct bytes *out)
     return read_sections(NULL, out);
 }
 
-bool snapshot_has_pending_outputs(struct bytes snapshot)
+bool snapshot_has_queued_records(struct bytes snapshot)
 {
-    return find_section(snapshot, SECTION_QUEUE).length + find_section(snapshot, SECTION_PENDING_OUTPUTS).length > 0;
+    return find_section(snapshot, SECTION_QUEUE).length > 0 || find_section(snapshot, SECTION_BACKLOG).length > 0 ||
+           find_section(snapshot, SECTION_PENDING_OUTPUTS).length > 0;
 }
 
 bool snapshot_is_unverified(struct bytes snapshot)

@@ -5,7 +5,7 @@
 
 /* Finds the bytes for pipeline_import_share. Returns false if the snapshot is malformed. */
 bool snapshot_engine_state(struct bytes snapshot, struct bytes *out);
-bool snapshot_has_pending_outputs(struct bytes snapshot);
+bool snapshot_has_queued_records(struct bytes snapshot);
 bool snapshot_is_unverified(struct bytes snapshot); /* See replication.is_unverified. */
 /* Adds the state of a replaced shard that belongs to no partition key. Every successor needs the idempotency keys,
  * but only the heir takes the sink positions. The snapshot must have passed snapshot_engine_state. */

@@ -1,4 +1,4 @@
-/* Loads lookup tables from their sources while the pipeline's inputs and timers are paused.
+/* Loads lookup tables from their sources while the engine's inputs and timers are paused.
  *
  * A channel's load starts after the channel has subscribed, so that no update falls between the two. The messages are
  * buffered, because a loader cannot pause, and then pass through the input log in slices. A table counts as loaded only
@@ -354,6 +354,10 @@ static void on_timer(uv_timer_t *timer)
     struct instance *instance = timer->data;
     bool is_done = true, has_applied = false, has_loads = false;
     if (instance_is_closing(instance)) return;
+    if (instance->data->is_paused && instance_is_behind(instance)) {
+        (void)uv_timer_start(timer, on_timer, POSTPONED_POLL_MS, 0);
+        return;
+    }
     bool may_apply = !primary_is_ahead(instance->replication, 0);
     for (uint32_t i = 0; i < instance->channels_count; i++) {
         struct channel *channel = &instance->channels[i];

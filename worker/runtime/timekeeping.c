@@ -19,6 +19,10 @@ int64_t timekeeping_apply(struct instance *instance, const struct input_record *
     activity_begin(&instance->data->owner);
     if (record->kind == INPUT_LISTENING) {
         pipeline_set_listening(instance->pipeline, record->channel, record->subscription, record->number);
+    } else if (record->kind == INPUT_GAP) {
+        instance->data->backlog.position.cursor = record->position.offset;
+        instance->data->backlog.position.cursor_ms = record->number;
+        step_ms = pipeline_restart(instance->pipeline, record->number);
     } else if (record->kind == INPUT_RESTART) {
         step_ms = pipeline_restart(instance->pipeline, record->number);
     } else {
@@ -31,8 +35,13 @@ int64_t timekeeping_apply(struct instance *instance, const struct input_record *
 
 static void submit(struct instance *instance, struct input_record record)
 {
-    replication_append(instance->replication, &record);
     instance->data->time.records++;
+    /* The downtime precedes the lookup tables that a starting instance loads. */
+    if (instance_is_behind(instance) && (record.kind != INPUT_RESTART || instance->data->backlog.records.count > 0)) {
+        backlog_add(instance, record);
+        return;
+    }
+    replication_append(instance->replication, &record);
     int64_t step_ms = timekeeping_apply(instance, &record);
     if (step_ms == 0) return;
     instance->data->time.steps++;
@@ -43,11 +52,12 @@ static void submit(struct instance *instance, struct input_record record)
               log_quote("synchronize the clocks of all workers with NTP"));
 }
 
-/* The state must not change within a message, while it is frozen or during a pause. */
+/* The engine must not change within a message or during a pause, but the input backlog can. */
 static bool accepts_changes(const struct instance *instance)
 {
-    return instance->data->suspended.channel == NULL && !instance->data->is_frozen && !instance->data->is_paused &&
-           !instance_is_closing(instance);
+    const struct instance_data *data = instance->data;
+    if (data->is_frozen || instance_is_closing(instance)) return false;
+    return data->backlog.records.count > 0 || (data->suspended.channel == NULL && !data->is_paused);
 }
 
 /* ---- Listening ---- */
@@ -143,6 +153,11 @@ uint64_t timekeeping_observe(struct channel *channel, enum pipeline_listening st
     return wall_ms;
 }
 
+void timekeeping_queue_clock(struct instance *instance)
+{
+    backlog_add(instance, (struct input_record){.kind = INPUT_CLOCK, .number = timekeeping_peek(instance)});
+}
+
 void timekeeping_start(struct instance *instance)
 {
     struct timekeeping *time = &instance->data->time;
@@ -155,6 +170,10 @@ void timekeeping_start(struct instance *instance)
         channel->data->listening.is_tracked = needs_listening && channel->has_inputs && !channel->is_retired;
         channel->data->listening.applied = channel->data->listening.observed = PIPELINE_NOT_LISTENING;
         time->tracked_count += channel->data->listening.is_tracked;
+    }
+    if (instance->data->is_paused && instance_can_queue_inputs(instance) && !instance->data->is_frozen) {
+        backlog_add(instance, (struct input_record){.kind = INPUT_RESTART, .number = time->wall_ms});
+        time->has_restarted = true;
     }
     (void)timekeeping_read(instance);
 }

@@ -12,7 +12,8 @@
 struct channel_listening { /* Times are monotonic. */
     bool is_tracked; /* The channel has inputs, and the program depends on listening. */
     enum pipeline_listening observed;
-    enum pipeline_listening applied; /* The engine's state. It lags while the engine cannot accept changes. */
+    enum pipeline_listening applied; /* The last state that was passed to the engine or to the input backlog. */
+    bool is_in_gap; /* No message has been processed since a gap in the input backlog. */
     uint64_t until_ms; /* When `observed` expires. */
     uint64_t ping_at_ms;
     uint64_t logged_pause_ms; /* Start of the current pause if it was logged, otherwise 0. */
@@ -38,5 +39,7 @@ uint64_t timekeeping_read(struct instance *instance);
 uint64_t timekeeping_observe(struct channel *channel, enum pipeline_listening state);
 /* Returns the engine's current wall-clock time without side effects. It excludes steps that are not yet applied. */
 uint64_t timekeeping_peek(const struct instance *instance);
-/* Applies an INPUT_LISTENING, INPUT_RESTART or INPUT_CLOCK_STEP record. Returns the size of any clock step in ms. */
+void timekeeping_queue_clock(struct instance *instance); /* Adds the current time to the input backlog. */
+/* Applies an INPUT_LISTENING, INPUT_RESTART, INPUT_GAP or INPUT_CLOCK_STEP record.
+ * Returns the size of any clock step in ms. */
 int64_t timekeeping_apply(struct instance *instance, const struct input_record *record);

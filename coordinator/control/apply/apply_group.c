@@ -311,6 +311,13 @@ int apply_group_paused(struct change *change, const struct command_group_paused 
     group->paused_at_ms = cmd->is_paused ? change->cmd->at_ms : 0;
     add_event(change, cmd->is_paused ? HISTORY_GROUP_PAUSED : HISTORY_GROUP_RESUMED, group);
     group_mark_desired_changed(change, group);
+    /* A direct pipeline restarts with an input backlog, which a worker creates only when it builds the pipeline. */
+    for (uint32_t i = 0;
+         cmd->is_paused && change->c->format >= CONTROL_FORMAT_QUEUES_INPUTS && i < group->instances.count; i++) {
+        struct instance *instance = group->instances.items[i];
+        if (!instance->is_stateful && instance_runs_undisturbed(instance) && instance->roll == ROLL_NONE)
+            instance_reassign(change, instance, NULL);
+    }
     if (!cmd->is_paused && group->rollout.state != ROLLOUT_ROLLING) rescale_advance(change, group);
     return 0;
 }

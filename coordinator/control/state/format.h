@@ -22,6 +22,8 @@
 #define CONTROL_FORMAT_RESHARDS 9u
 /* From this format on, instance.sessions is a session list, and instance.previous has at most one program. */
 #define CONTROL_FORMAT_RECORDS_SESSIONS 9u
+/* From this format on, a pause restarts the pipelines that have no state. */
+#define CONTROL_FORMAT_QUEUES_INPUTS 9u
 
 static inline bool control_format_is_obsolete(uint32_t format)
 {

@@ -75,13 +75,13 @@ def test_a_pause_waits_for_the_running_pipelines_if_another_has_failed(rig):
 
 def test_a_pause_survives_a_crash_a_drain_a_restart_and_an_edit(rig):
     cluster, source, results = rig
-    copy = INPUT + 'stream Copy = In.to(mq, topic: "out/long", qos: 2)'
+    copy = INPUT + 'stream Copy = In.to(mq, topic: "out/long", qos: 1)'
     assert deploy(cluster, p=SUMS, stateless=copy) == "running"
     source.publish(10)
     assert results.wait_distinct(20)
     wait_in_sync(cluster)
     output = run(cluster, "pause", "g")
-    assert output.startswith("group g: paused\n  pipeline p, connector mq, topic in/0: the broker queues"), output
+    assert output.startswith("group g: paused\n  pipeline p, connector mq, topic in/0: the messages wait"), output
     assert cluster.api().post("pipeline-groups/g/inject", {"event_type": "E"}).json["code"] == "group_paused"
 
     source.publish(400)
@@ -101,7 +101,7 @@ def test_a_pause_survives_a_crash_a_drain_a_restart_and_an_edit(rig):
     assert results.results["out/long"][10:] == [{"seq": n, "sum": 0} for n in range(10, source.sent)]
 
 
-def test_an_update_cannot_abandon_the_queue_of_a_paused_group(rig):
+def test_the_backlog_of_a_paused_group_follows_an_update_that_replaces_its_session(rig):
     cluster, source, results = rig
     program = f'connector mq = mqtt(host: "127.0.0.1", port: {cluster.broker.port}, client_id: "old")\n{SUMS}'
     assert deploy(cluster, p=program) == "running"
@@ -110,12 +110,44 @@ def test_an_update_cannot_abandon_the_queue_of_a_paused_group(rig):
     run(cluster, "pause", "g")
     source.publish(10)
     assert deploy(cluster, p=program.replace("old", "new")) == "paused"
-    assert "resume the group first" in cluster.api().get("pipeline-groups/g").json["rollout"]["error"]
+    assert cluster.api().get("pipelines/g/p").json["version"] == 2
     wait_in_sync(cluster)
+    source.publish(10)
     restart(cluster, [cluster.worker(placement_of(cluster)[0])], lambda process: process.kill())
     run(cluster, "resume", "g")
-    assert results.wait_distinct(20)
-    assert results.results["out/fives"] == sums(0, 20)
+    assert results.wait_distinct(30)
+    results.wait_quiet()
+    assert results.results["out/fives"] == sums(0, 30)
+
+
+def test_a_paused_pipeline_has_the_results_of_one_that_kept_running(rig):
+    """Windows, timers and silence all use the time of arrival. The reference runs in another group."""
+    cluster, source, results = rig
+    program = (
+        INPUT
+        + """
+stream Gaps = In.window(session: 700ms).aggregate(first: first(seq), seq: last(seq)).to(mq, topic: "out/TOPIC", qos: 2)
+stream Ticks = timer(1ms).window(1s).aggregate(sum: count()).to(mq, topic: "out/TOPIC", qos: 2)"""
+    )
+    cluster.deploy("reference", {"p": program.replace("TOPIC", "long")})
+    assert deploy(cluster, p=program.replace("TOPIC", "fives")) == "running"
+    wait_in_sync(cluster)
+    run(cluster, "pause", "g")
+
+    def sessions(topic):
+        return [result for result in results.results[topic] if "first" in result]
+
+    for burst in range(3):
+        source.publish(100)
+        wait_until(lambda: len(sessions("out/long")) > burst, what="the end of the session")
+    time.sleep(1.5)
+    assert sessions("out/fives") == []
+    run(cluster, "resume", "g")
+    wait_until(lambda: len(sessions("out/fives")) == 3, what="the backlog")
+    assert sessions("out/fives") == sessions("out/long") == [{"first": n, "seq": n + 99} for n in (0, 100, 200)]
+    ticks = [result["sum"] for result in results.results["out/fives"] if "sum" in result]
+    assert len(ticks) >= 3 and set(ticks[1:]) == {1000}
+    cluster.api().delete("pipeline-groups/reference").require_success()
 
 
 def test_a_pause_does_not_count_as_silence(rig):
@@ -134,12 +166,12 @@ stream Missing = In as a -> not In .within(2s).emit(seq: a.seq).to(mq, topic: "o
     assert results.results["out/long"] == [{"seq": source.sent - 1}] * 2
 
 
-def test_a_pause_stops_timers_and_names_the_sources_that_can_lose_messages(rig):
+def test_a_pause_stops_timers(rig):
     cluster, _, _ = rig
     ticks = Sink(cluster.broker.port, ["ticks"], client_id="ticks")
     timer = 'stream T = timer(50ms).emit(seq: (prev(seq) ?? 0) + 1).to(mq, topic: "ticks")'
     assert deploy(cluster, p=INPUT.replace('")', '", qos: 0)') + timer) == "running"
-    assert "in/0: messages can be lost during the pause because the source uses qos: 0" in run(cluster, "pause", "g")
+    run(cluster, "pause", "g")
     ticks.wait_quiet()
     count = ticks.distinct()
     time.sleep(0.3)
