@@ -243,6 +243,8 @@ static void on_timer(uv_timer_t *timer)
         rewrite(j);
         return;
     }
+    journal_flush(j->replication); /* An open group would prevent the compaction. */
+    if (j->file == NULL) return;
     start_sync(j);
     compact_if_larger(j, COMPACT_AT_TICK_BYTES);
 }

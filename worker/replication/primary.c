@@ -28,11 +28,6 @@
 #define TOO_SLOW "the standby cannot keep up with the input rate"
 #define LARGE_SNAPSHOTS_MAX 2u /* Concurrent transfers per thread. Each needs a second copy of the state in memory. */
 #define CHUNK_BYTES (256u << 10) /* Large snapshots are sent in chunks, so that other pipelines can run in between. */
-#define BATCH_MS 5u /* Maximum delay for records that no output depends on. */
-#define BATCH_ACKS 8u /* Flush when this many input acknowledgements are deferred. A typical broker window is 20. */
-/* How long acknowledgement batching is disabled after a batch timed out. The broker may be waiting for the
- * acknowledgements. */
-#define BATCH_PAUSE_MS 1000u
 /* Inputs pause while more than this is queued for a standby that has caught up. */
 #define UNSENT_BYTES_MAX (4u << 20)
 #define LAG_BYTES_MAX (64u << 20) /* With more lag than this, a new snapshot is cheaper. */
@@ -52,15 +47,12 @@ struct primary {
     struct tcp_link *link;
     struct tls_context *tls;
     uv_timer_t timer;
-    uv_timer_t write_timer; /* Triggers the write of a batch or of the next snapshot chunk. */
-    bool is_urgent; /* The current batch delays more than input acknowledgements. */
-    bool may_batch; /* False once the instance is closing. */
-    uint32_t batched_acks;
-    uint64_t batch_from_ms; /* Loop time from which acknowledgements may be batched again. */
+    uv_timer_t chunk_timer; /* Triggers the write of the next segment file or snapshot chunk. */
     uint32_t failures; /* Consecutive connection failures. */
     struct bytes_buffer in; /* A partial handshake response or acknowledgement. */
     size_t scanned;
-    uint64_t sent, acked; /* Number of records sent to the standby and applied by it. */
+    uint64_t sent, acked; /* Number of records queued for the standby and applied by it. */
+    uint64_t flushed; /* Value of `sent` at the last write. */
     struct sync_round round;
     char *sync_problem; /* See primary_sync_problem. */
     bool has_connect_problem; /* The next successful handshake ends sync_problem. */
@@ -87,11 +79,6 @@ static bool is_target(const struct primary *p)
 #define EACH_LINK(p, of) for (struct primary *p = (of)->primary; p != NULL; p = is_target(p) ? NULL : (of)->target)
 
 /* ---- Progress ---- */
-uint64_t primary_sent(const struct replication *replication)
-{
-    return replication->records;
-}
-
 /* Converts the acknowledged count to the numbering of replication.records. Requires an acknowledged snapshot. */
 static uint64_t records_acked(const struct primary *p)
 {
@@ -141,22 +128,12 @@ const char *primary_sync_problem(const struct replication *replication)
     return replication->primary == NULL ? NULL : replication->primary->sync_problem;
 }
 
-uint64_t primary_await(struct replication *replication, enum primary_urgency urgency)
+void primary_report_committed(const struct replication *replication)
 {
-    EACH_LINK (p, replication) {
-        p->batched_acks += urgency == URGENCY_ACK;
-        p->is_urgent |= urgency == URGENCY_NOW;
-    }
-    return replication->records;
-}
-
-/* Releases the effects that every standby has acknowledged, except for standbys that are still copying. */
-static void release_deferred(const struct replication *replication)
-{
-    uint64_t count = UINT64_MAX;
+    uint64_t count = replication->written;
     EACH_LINK (p, replication)
         if (p->phase >= REPLICATION_JOINING && records_acked(p) < count) count = records_acked(p);
-    replication->events->on_replicated(replication->self, count);
+    replication->events->on_committed(replication->self, count);
 }
 
 /* ---- Sending records ---- */
@@ -205,7 +182,7 @@ static void drop_link(struct primary *p)
     p->link = NULL;
     p->in.length = 0;
     p->scanned = p->timed = 0;
-    (void)uv_timer_stop(&p->write_timer);
+    (void)uv_timer_stop(&p->chunk_timer);
     (void)uv_timer_stop(&p->timer);
 }
 /* ---- Losing the standby ---- */
@@ -236,7 +213,7 @@ static void fail_link(struct primary *p, const char *why)
     mem_replace(&p->sync_problem, why);
     p->has_connect_problem = p->phase == REPLICATION_CONNECTING;
     p->phase = REPLICATION_WAITING;
-    release_deferred(p->replication);
+    primary_report_committed(p->replication);
     uint32_t doublings = p->failures > 7 ? 7 : p->failures;
     uint64_t pause_ms = RETRY_FIRST_MS << doublings;
     p->failures++;
@@ -261,7 +238,7 @@ static uint64_t timeout_ms(const struct primary *p)
 static void on_silence_timer(uv_timer_t *timer);
 static void arm_timeout(struct primary *p)
 {
-    if (p->acked == p->sent || uv_is_active((uv_handle_t *)&p->timer)) return;
+    if (p->acked >= p->flushed || uv_is_active((uv_handle_t *)&p->timer)) return;
     p->acked_at_check = p->acked;
     (void)uv_timer_start(&p->timer, on_silence_timer, timeout_ms(p), 0);
 }
@@ -353,7 +330,7 @@ static void read_acks(struct primary *p, struct bytes bytes)
         metric_observe(p->replication->series.ack_seconds, (double)(clock_monotonic_ns() - p->timed_ns) / 1e9);
         p->timed = 0;
     }
-    release_deferred(p->replication);
+    primary_report_committed(p->replication);
     advance_phase(p);
     replication_notify(p->replication, PRIMARY_ACKED);
 }
@@ -366,16 +343,15 @@ static void write_out(struct primary *p)
         p->timed = p->sent;
         p->timed_ns = clock_monotonic_ns();
     }
-    p->is_urgent = false;
-    p->batched_acks = 0;
-    (void)uv_timer_stop(&p->write_timer);
+    p->flushed = p->sent;
+    (void)uv_timer_stop(&p->chunk_timer);
     tcp_link_flush(p->link);
     arm_timeout(p);
 }
 static void send_chunk(struct primary *p);
 static void on_chunk_timer(uv_timer_t *timer)
 {
-    send_chunk(container_of(timer, struct primary, write_timer));
+    send_chunk(container_of(timer, struct primary, chunk_timer));
 }
 /* Sends one chunk per loop iteration. If the socket buffer is full, on_drained sends the next chunk. */
 static void send_chunk(struct primary *p)
@@ -390,7 +366,7 @@ static void send_chunk(struct primary *p)
     (void)uv_timer_stop(&p->timer); /* The transfer has made progress, so write_out restarts the timeout. */
     write_out(p);
     if (chunk < left && tcp_link_unsent_bytes(p->link) == 0)
-        (void)uv_timer_start(&p->write_timer, on_chunk_timer, 1, 0);
+        (void)uv_timer_start(&p->chunk_timer, on_chunk_timer, 1, 0);
 }
 static void send_inline_snapshot(struct primary *p)
 {
@@ -400,7 +376,7 @@ static void send_inline_snapshot(struct primary *p)
     replication_write_snapshot(p->replication, tcp_link_out(p->link));
     thread_activity.is_writing_snapshot = false;
     p->snapshot_bytes = tcp_link_unsent_bytes(p->link);
-    primary_flush(p->replication);
+    write_out(p);
 }
 static void on_snapshot_done(void *self, struct bytes_buffer *bytes)
 {
@@ -420,7 +396,7 @@ static void start_snapshot(struct primary *p)
     primary_replicate_hash(p->replication); /* The new standby's first hash starts at its snapshot. */
     p->phase = REPLICATION_COPYING;
     p->sent = 1;
-    p->acked = 0;
+    p->acked = p->flushed = 0;
     p->snapshot_bytes = 0;
     p->round = (struct sync_round){0};
     if (p->has_connect_problem) mem_free_at(&p->sync_problem);
@@ -435,14 +411,14 @@ static void on_response_timer(uv_timer_t *timer)
 static void seed(struct primary *p);
 static void on_seed_timer(uv_timer_t *timer)
 {
-    seed(container_of(timer, struct primary, write_timer));
+    seed(container_of(timer, struct primary, chunk_timer));
 }
 /* Sends one segment file per loop iteration. The snapshot is taken when none is left, so it refers to no other file. */
 static void seed(struct primary *p)
 {
     const struct buffer *buffer = &p->replication->buffer;
     const struct segment *segment = buffer_next_file(buffer, p->seeded_serial);
-    (void)uv_timer_stop(&p->write_timer);
+    (void)uv_timer_stop(&p->chunk_timer);
     (void)uv_timer_stop(&p->timer);
     if (segment == NULL) {
         start_snapshot(p);
@@ -461,7 +437,7 @@ static void seed(struct primary *p)
         &(struct input_record){.kind = INPUT_SEGMENT, .number = segment->id, .payload = bytes_buffer_view(&content)});
     tcp_link_flush(p->link);
     (void)uv_timer_start(&p->timer, on_response_timer, SNAPSHOT_TIMEOUT_MS, 0);
-    if (tcp_link_unsent_bytes(p->link) == 0) (void)uv_timer_start(&p->write_timer, on_seed_timer, 1, 0);
+    if (tcp_link_unsent_bytes(p->link) == 0) (void)uv_timer_start(&p->chunk_timer, on_seed_timer, 1, 0);
 }
 static void on_drained(void *self)
 {
@@ -557,18 +533,6 @@ static void connect_to_standby(struct primary *p)
     p->link = tcp_link_open(&p->replication->thread->loop, &target, &link_events, p);
     (void)uv_timer_start(&p->timer, on_response_timer, HANDSHAKE_MS, 0);
 }
-static void on_batch_timer(uv_timer_t *timer)
-{
-    struct primary *p = container_of(timer, struct primary, write_timer);
-    if (p->batched_acks > 0) p->batch_from_ms = uv_now(timer->loop) + BATCH_PAUSE_MS;
-    write_out(p);
-}
-/* True if the write can be delayed for batching. A round trip to the standby costs as much as processing an input. */
-static bool may_batch(const struct primary *p)
-{
-    bool may_acks_wait = p->batched_acks < BATCH_ACKS && uv_now(&p->replication->thread->loop) >= p->batch_from_ms;
-    return p->phase == REPLICATION_IN_SYNC && !p->is_urgent && p->may_batch && (p->batched_acks == 0 || may_acks_wait);
-}
 static void flush_link(struct primary *p)
 {
     if (!is_replicating(p)) return;
@@ -576,11 +540,8 @@ static void flush_link(struct primary *p)
         fail_link(p, TOO_SLOW);
         return;
     }
-    if (tcp_link_out(p->link)->length == 0) return;
-    if (!may_batch(p))
-        write_out(p);
-    else if (!uv_is_active((uv_handle_t *)&p->write_timer))
-        (void)uv_timer_start(&p->write_timer, on_batch_timer, BATCH_MS, 0);
+    if (is_snapshot_pending(p) || p->flushed == p->sent) return;
+    write_out(p);
     if (p->phase == REPLICATION_COPYING && tcp_link_unsent_bytes(p->link) > LAG_BYTES_MAX + p->snapshot_bytes)
         fail_link(p, TOO_SLOW);
 }
@@ -591,19 +552,12 @@ void primary_flush(struct replication *replication)
 }
 
 /* ---- Lifecycle ---- */
-void primary_stop_batching(struct replication *replication)
-{
-    EACH_LINK (p, replication) p->may_batch = false;
-    primary_flush(replication);
-}
-
 static struct primary *link_new(struct replication *replication)
 {
     struct primary *p = mem_zalloc(sizeof *p);
     p->replication = replication;
-    p->may_batch = true;
     (void)uv_timer_init(&replication->thread->loop, &p->timer);
-    (void)uv_timer_init(&replication->thread->loop, &p->write_timer);
+    (void)uv_timer_init(&replication->thread->loop, &p->chunk_timer);
     return p;
 }
 
@@ -618,7 +572,7 @@ static void configure_link(struct primary *p, const struct run_standby *standby,
     p->is_refusal_logged = false;
     mem_free_at(&p->sync_problem);
     mem_replace(&p->url, standby->url);
-    release_deferred(p->replication);
+    primary_report_committed(p->replication);
     if (p->epoch != 0) connect_to_standby(p);
 }
 
@@ -638,15 +592,15 @@ static void on_closed(uv_handle_t *handle)
     free(p->sync_problem);
     free(p);
 }
-static void on_write_timer_closed(uv_handle_t *handle)
+static void on_chunk_timer_closed(uv_handle_t *handle)
 {
-    uv_close((uv_handle_t *)&container_of((uv_timer_t *)(void *)handle, struct primary, write_timer)->timer, on_closed);
+    uv_close((uv_handle_t *)&container_of((uv_timer_t *)(void *)handle, struct primary, chunk_timer)->timer, on_closed);
 }
 void primary_close(struct replication *replication)
 {
     EACH_LINK (p, replication) {
         drop_link(p);
-        uv_close((uv_handle_t *)&p->write_timer, on_write_timer_closed);
+        uv_close((uv_handle_t *)&p->chunk_timer, on_chunk_timer_closed);
     }
     replication->primary = replication->target = NULL;
 }

@@ -27,18 +27,10 @@ struct standby_config {
     uint32_t silence_ms;
 };
 
-/* How soon the records that an action waits for must be sent. */
-enum primary_urgency {
-    URGENCY_NONE,
-    URGENCY_ACK, /* A few input acknowledgements may share one round trip. */
-    URGENCY_NOW,
-};
-
 /* Replaces or removes the standby and the target if their epochs differ. Effects stop waiting for the previous ones. */
 void primary_configure(struct replication *replication, const struct standby_config *config);
 /* Disconnects the standby if replication_events.busy_reason now returns a reason. */
 void primary_interrupt(struct replication *replication);
-void primary_stop_batching(struct replication *replication);
 void primary_close(struct replication *replication);
 enum replication_phase primary_phase(const struct replication *replication); /* The later phase of the two links. */
 uint64_t primary_standby_epoch(const struct replication *replication); /* 0 without a standby. */
@@ -46,25 +38,22 @@ uint64_t primary_target_epoch(const struct replication *replication); /* 0 witho
 /* Why the assigned standby has not reached sync so far, or NULL if no reason is known. */
 const char *primary_sync_problem(const struct replication *replication);
 bool primary_has_unacked(const struct replication *replication); /* True if an acknowledgement is expected. */
-uint64_t primary_sent(const struct replication *replication); /* The number of records so far. */
 /* True if the primary should wait for its standby, which has applied fewer than `records` or has too much left to read.
  */
 bool primary_is_ahead(const struct replication *replication, uint64_t records);
 
-static inline bool primary_is_deferring(const struct replication *replication)
+/* True if a standby must acknowledge a record before it is committed. */
+static inline bool primary_awaits_standby(const struct replication *replication)
 {
     return replication->primary != NULL && primary_phase(replication) >= REPLICATION_JOINING;
 }
 
-/* ---- These functions require an earlier primary_configure ---- */
-
-/* Queues a record for the standby. Call before the engine processes the record. */
+/* Counts a record and queues it for the standby. Call before the engine processes the record. */
 void primary_replicate(struct replication *replication, const struct input_record *record);
 /* Queues the hash of the outputs since the previous hash, if there are any. Call between inputs. */
 void primary_replicate_hash(struct replication *replication);
-/* Sends the queued records immediately if an output depends on them, and otherwise within a few milliseconds. */
-void primary_flush(struct replication *replication);
-/* Returns the count that on_replicated must reach to cover all records so far. */
-uint64_t primary_await(struct replication *replication, enum primary_urgency urgency);
+void primary_flush(struct replication *replication); /* Sends the queued records. */
+/* Calls on_committed with the number of records that are written and that every required standby has acknowledged. */
+void primary_report_committed(const struct replication *replication);
 /* Queues a record that only requests an acknowledgement. */
 void primary_ping(struct replication *replication);

@@ -1,4 +1,4 @@
-/* Distributes records to the standby and the journal. */
+/* Distributes records to the standby and the journal, one group at a time. */
 #include "worker/replication/replication.h"
 
 #include "common/base/mem.h"
@@ -6,17 +6,68 @@
 #include "worker/replication/primary.h"
 #include "worker/replication/standby.h"
 
+void replication_open(struct replication *replication)
+{
+    (void)uv_timer_init(&replication->thread->loop, &replication->group_timer);
+    replication->group_timer.data = replication->self;
+    replication->grouping = GROUPING_ON;
+}
+
 void replication_append(struct replication *replication, const struct input_record *record)
 {
     state_version_apply(&replication->copy.version, record);
-    if (replication->primary != NULL) primary_replicate(replication, record);
+    if (!replication_is_logging(replication)) return;
+    replication->group.bytes += record->topic.length + record->payload.length;
+    primary_replicate(replication, record);
     if (replication->journal != NULL) journal_append(replication, record);
+}
+
+/* Sends first, so that the standby works while the journal is written. */
+static void write_group(struct replication *replication)
+{
+    commit_group_end(&replication->group);
+    primary_flush(replication);
+    if (replication->journal != NULL) journal_flush(replication);
+    replication->written = replication->records;
+    if (replication->grouping == GROUPING_CLOSED) return;
+    (void)uv_timer_stop(&replication->group_timer);
+    primary_report_committed(replication);
+}
+
+static void on_group_timer(uv_timer_t *timer)
+{
+    struct replication *replication = container_of(timer, struct replication, group_timer);
+    commit_group_on_timeout(&replication->group, uv_now(timer->loop));
+    write_group(replication);
 }
 
 void replication_flush(struct replication *replication)
 {
-    if (replication->primary != NULL) primary_flush(replication);
-    if (replication->journal != NULL) journal_flush(replication);
+    if (!replication_is_logging(replication)) return;
+    bool is_open = replication->records > replication->written || replication->group.inputs > 0;
+    if (replication->grouping != GROUPING_ON || commit_group_is_due(&replication->group))
+        write_group(replication);
+    else if (is_open && !uv_is_active((uv_handle_t *)&replication->group_timer))
+        (void)uv_timer_start(&replication->group_timer, on_group_timer, COMMIT_GROUP_MS, 0);
+}
+
+void replication_end_group(struct replication *replication)
+{
+    replication_expedite(replication);
+    replication_flush(replication);
+}
+
+void replication_stop_grouping(struct replication *replication)
+{
+    if (replication->grouping == GROUPING_ON) replication->grouping = GROUPING_OFF;
+    replication_flush(replication);
+}
+
+void replication_close(struct replication *replication, uv_close_cb on_closed)
+{
+    primary_close(replication);
+    replication->grouping = GROUPING_CLOSED;
+    uv_close((uv_handle_t *)&replication->group_timer, on_closed);
 }
 
 void replication_claim_state(struct replication *replication)

@@ -1,11 +1,15 @@
 /* The copies of one instance's state: its standby and its journal. Both consume the input log (input_log.h). This
- * folder reaches the instance only through struct replication_events. */
+ * folder reaches the instance only through struct replication_events.
+ *
+ * A record is committed once the journal has written it, including the sync in sync mode, and every standby that has
+ * caught up has acknowledged it. Records are committed in groups (commit_group.h). */
 #pragma once
 
 #include "common/base/err.h"
 #include "common/base/metrics.h"
 #include "worker/buffer/buffer.h"
 #include "worker/connectors/api/data_thread.h"
+#include "worker/replication/commit_group.h"
 #include "worker/replication/input_log.h"
 
 struct tls_files;
@@ -23,14 +27,20 @@ enum replication_status {
     STANDBY_BATCH_END, /* All received records were applied. */
 };
 
+enum grouping {
+    GROUPING_CLOSED, /* Before replication_open and after replication_close. No effect is deferred. */
+    GROUPING_ON,
+    GROUPING_OFF, /* Every flush ends a group. */
+};
+
 struct replication_events {
     /* Appends the records that start a log. May run on the thread pool or in a forked child. */
     void (*write_snapshot)(void *self, struct bytes_buffer *out);
     size_t (*state_bytes)(void *self); /* Estimates the size of a snapshot. */
     const char *(*busy_reason)(void *self); /* The reason that a standby cannot be initialized now, or NULL. */
     int (*apply)(void *self, const struct input_record *record, struct text_builder *why);
-    /* The effects of the first `count` records may leave. `count` is UINT64_MAX if no standby is required any more. */
-    void (*on_replicated)(void *self, uint64_t count);
+    /* The first `count` records are committed, so their effects may leave. May run inside replication_flush. */
+    void (*on_committed)(void *self, uint64_t count);
     void (*on_status)(void *self, enum replication_status status);
 };
 
@@ -58,7 +68,11 @@ struct replication {
     struct buffer buffer; /* The segments of the runtime's queues. Snapshots refer to its files. */
     struct primary *primary; /* NULL until a standby is first assigned. */
     struct primary *target; /* The link to the target of a move. NULL until a target is first assigned. */
-    uint64_t records; /* The number of records replicated so far. Each link numbers them from its own snapshot. */
+    uint64_t records; /* The number of records so far. Each link numbers them from its own snapshot. */
+    uint64_t written; /* The value of `records` at the end of the last group. */
+    struct commit_group group; /* The records after `written`. */
+    enum grouping grouping;
+    uv_timer_t group_timer; /* Active while a group is open. */
     struct standby_state *standby; /* Non-NULL while the instance is a standby or replays a journal. */
     struct journal *journal; /* NULL if the state is not stored on disk. */
     uint64_t outputs_hash; /* Hash of all outputs since the last INPUT_HASH or the snapshot. */
@@ -88,9 +102,27 @@ static inline bool replication_is_logging(const struct replication *replication)
     return replication->standby == NULL && (replication->primary != NULL || replication->journal != NULL);
 }
 
-/* Passes a record to the standby and the journal, if present. Call before the engine processes the record. */
+/* True if effects must wait for on_committed. These are outputs, acknowledgements and responses. */
+static inline bool replication_is_deferring(const struct replication *replication)
+{
+    return replication->grouping != GROUPING_CLOSED && replication_is_logging(replication);
+}
+
+/* Makes the next flush end the current group. */
+static inline void replication_expedite(struct replication *replication)
+{
+    replication->group.is_urgent = true;
+}
+
+void replication_open(struct replication *replication); /* Call when the instance becomes the primary. */
+/* Buffers a record for the standby and the journal, if present. Call before the engine processes the record. */
 void replication_append(struct replication *replication, const struct input_record *record);
+/* Ends the current group if it is due, and otherwise starts its timeout. Call after appending records or inputs. */
 void replication_flush(struct replication *replication);
+void replication_end_group(struct replication *replication); /* Expedites and flushes. */
+void replication_stop_grouping(struct replication *replication); /* Ends the current group and enters GROUPING_OFF. */
+/* Closes the links to the standbys. The journal stays open. `on_closed` receives a handle whose data is `self`. */
+void replication_close(struct replication *replication, uv_close_cb on_closed);
 /* Gives the state's version this instance's epoch. */
 void replication_claim_state(struct replication *replication);
-void replication_free(struct replication *replication); /* Call after primary_close. */
+void replication_free(struct replication *replication); /* Call after replication_close, if it was opened. */

@@ -93,7 +93,7 @@ static void start_slice(struct instance *instance)
 {
     instance->data->slice = (struct slice){.first_step = pipeline_steps(instance->pipeline),
                                            .loop_ms = uv_now(&instance->thread->loop),
-                                           .previous_records = primary_sent(instance->replication)};
+                                           .previous_records = instance->replication->records};
 }
 
 static void schedule_catch_up(struct instance *instance)
@@ -175,6 +175,7 @@ static bool has_retired_connection(const struct instance *instance)
 static void catch_up(struct instance *instance)
 {
     struct instance_data *data = instance->data;
+    replication_end_group(instance->replication);
     if (primary_is_ahead(instance->replication, data->slice.previous_records)) {
         instance_set_due(instance, 0);
         return;
@@ -198,7 +199,8 @@ static void on_due(uv_timer_t *timer)
     }
     bool was_yielding = instance->data->slice.is_yielding, is_injecting = instance->data->pending_injection != NULL;
     if (instance->data->is_paused && !is_injecting && !(was_yielding && has_retired_connection(instance))) return;
-    /* Stay at most two slices ahead of the standby, which applies each batch of records without yielding. */
+    /* Stay at most two slices ahead of the standby, which applies each group of records without yielding. */
+    if (was_yielding) replication_end_group(instance->replication);
     if (was_yielding && primary_is_ahead(instance->replication, instance->data->slice.previous_records)) {
         instance_set_due(instance, 0);
         return;
@@ -229,7 +231,7 @@ void instance_batch_end(struct instance *instance)
     pipeline_batch_end(instance->pipeline);
     instance_limit_queues(instance);
     if (instance->replication->primary != NULL) primary_replicate_hash(instance->replication);
-    replication_flush(instance->replication); /* Replicate and journal the inputs before sending their outputs. */
+    replication_flush(instance->replication);
     instance_flush(instance);
     instance_publish_counts(instance);
     if (instance->data->tracer != NULL) trace_flush(instance);

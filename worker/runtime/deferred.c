@@ -1,4 +1,4 @@
-/* Delays the effects of an input until the standby has acknowledged that input. */
+/* Delays the effects of an input until that input is committed. */
 #include "worker/runtime/runtime.h"
 
 #define DEFERRED_COUNT_MAX 20000u
@@ -13,7 +13,7 @@ enum deferred_kind {
 };
 
 struct deferred {
-    uint64_t after; /* The action runs when the standby has acknowledged this many records. */
+    uint64_t after; /* The action runs when this many records are committed. */
     enum deferred_kind kind;
     uint32_t channel;
     union {
@@ -32,10 +32,10 @@ bool deferred_has_capacity(struct deferred_queue *queue)
     return false;
 }
 
-static void defer(struct instance *instance, enum primary_urgency urgency, struct deferred action)
+static void defer(struct instance *instance, struct deferred action)
 {
     struct deferred_queue *queue = &instance->data->deferred;
-    action.after = primary_await(instance->replication, urgency);
+    action.after = instance->replication->records;
     bytes_buffer_append(&queue->actions, &action, sizeof action);
     queue->count++;
 }
@@ -43,44 +43,40 @@ static void defer(struct instance *instance, enum primary_urgency urgency, struc
 void defer_output(const struct channel *channel)
 {
     channel_queue(channel)->uncommitted++;
-    defer(channel->instance, URGENCY_NOW, (struct deferred){.kind = DEFERRED_OUTPUT, .channel = channel->index});
+    replication_expedite(channel->instance->replication);
+    defer(channel->instance, (struct deferred){.kind = DEFERRED_OUTPUT, .channel = channel->index});
 }
 
 void defer_commit(const struct channel *channel, uint64_t number)
 {
-    defer(channel->instance, channel->has_exactly_once_sink ? URGENCY_NOW : URGENCY_NONE,
-          (struct deferred){.kind = DEFERRED_COMMIT, .channel = channel->index, .number = number});
+    if (channel->has_exactly_once_sink) replication_expedite(channel->instance->replication);
+    defer(channel->instance, (struct deferred){.kind = DEFERRED_COMMIT, .channel = channel->index, .number = number});
 }
 
 void defer_ack(struct channel *channel, uint64_t ack, bool is_duplicate)
 {
     struct instance *instance = channel->instance;
-    /* A duplicate is not replicated, so no further acknowledgement would arrive from an idle standby. */
-    if (is_duplicate && !primary_has_unacked(instance->replication) &&
-        primary_phase(instance->replication) != REPLICATION_LOST) {
-        channel_acknowledge_duplicate(channel, ack);
-        return;
-    }
+    commit_group_add_input(&instance->replication->group, ack == ACK_NONE ? NULL : &channel->data->window,
+                           uv_now(&instance->thread->loop));
     enum deferred_kind kind = is_duplicate ? DEFERRED_DUPLICATE_ACK : DEFERRED_ACK;
-    defer(instance, is_duplicate ? URGENCY_NOW : URGENCY_ACK,
-          (struct deferred){.kind = kind, .channel = channel->index, .number = ack});
+    defer(instance, (struct deferred){.kind = kind, .channel = channel->index, .number = ack});
 }
 
 void defer_unmute(const struct channel *channel)
 {
-    defer(channel->instance, URGENCY_NOW,
+    defer(channel->instance,
           (struct deferred){.kind = DEFERRED_UNMUTE, .channel = channel->index, .number = channel->data->connections});
-    primary_flush(channel->instance->replication);
+    replication_end_group(channel->instance->replication);
 }
 
 void instance_respond(struct instance *instance, struct thread_task *response, int *result)
 {
-    if (!primary_is_deferring(instance->replication)) {
+    if (!replication_is_deferring(instance->replication)) {
         mailbox_post(instance->control, &response->item);
         return;
     }
-    defer(instance, URGENCY_NOW, (struct deferred){.kind = DEFERRED_RESPONSE, .response = response, .result = result});
-    primary_flush(instance->replication);
+    defer(instance, (struct deferred){.kind = DEFERRED_RESPONSE, .response = response, .result = result});
+    replication_end_group(instance->replication);
 }
 
 /* Reads the action at offset *at and advances *at. Returns false at the end of the queue. */
@@ -97,14 +93,24 @@ static void unmute(const struct channel *channel, uint64_t connections)
     if (channel->data->connections == connections) channel_unmute(channel);
 }
 
+static void release_ack(struct channel *channel, const struct deferred *action)
+{
+    channel->data->window.unacked -= action->number != ACK_NONE;
+    if (channel->data->connection == NULL) return; /* A retired channel can close first. */
+    if (action->kind == DEFERRED_DUPLICATE_ACK)
+        channel_acknowledge_duplicate(channel, action->number);
+    else
+        channel_acknowledge(channel, action->number);
+}
+
 static void run_action(struct instance *instance, const struct deferred *action)
 {
     struct channel *channel = &instance->channels[action->channel];
     switch (action->kind) {
     case DEFERRED_OUTPUT: channel_queue(channel)->uncommitted--; break;
     case DEFERRED_COMMIT: channel_commit(channel, action->number); break;
-    case DEFERRED_ACK: channel_acknowledge(channel, action->number); break;
-    case DEFERRED_DUPLICATE_ACK: channel_acknowledge_duplicate(channel, action->number); break;
+    case DEFERRED_ACK:
+    case DEFERRED_DUPLICATE_ACK: release_ack(channel, action); break;
     case DEFERRED_UNMUTE: unmute(channel, action->number); break;
     case DEFERRED_RESPONSE: mailbox_post(instance->control, &action->response->item); break;
     }

@@ -148,7 +148,7 @@ bool channel_process(struct channel *channel, const struct connection_message *m
 
 void channel_ack_when_safe(struct channel *channel, uint64_t ack, bool is_duplicate)
 {
-    if (primary_is_deferring(channel->instance->replication))
+    if (replication_is_deferring(channel->instance->replication))
         defer_ack(channel, ack, is_duplicate);
     else if (is_duplicate)
         channel_acknowledge_duplicate(channel, ack);

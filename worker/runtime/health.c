@@ -196,8 +196,9 @@ static void observe_bottleneck(struct instance *instance, enum condition_type ty
     else if (data->slice.is_yielding && flow->wait_checks == 0)
         cause = "evaluating the rules takes too long";
     else if (flow->slowest == NULL || (flow->wait_checks == 0 && !instance_has_waiting_acks(instance)))
-        cause =
-            data->deferred.count > 0 ? "outputs are waiting for the standby" : "the window of inputs in flight is full";
+        cause = data->deferred.count > 0 && primary_awaits_standby(instance->replication)
+                    ? "outputs are waiting for the standby"
+                    : "the window of inputs in flight is full";
     if (cause != NULL)
         condition_observe(instance, type, NULL, "%s", cause);
     else

@@ -65,8 +65,8 @@ bool instance_inject_slice(struct instance *instance, struct injection *injectio
     if (injection_processed(injection->counts) == 0) injection->result = resume(instance, injection, tag);
     uint64_t i = injection_processed(injection->counts);
     if (injection->result != 0 || i >= injection->events_count) {
-        /* The response waits for an acknowledgement, which an idle standby does not send by itself. */
-        if (primary_is_deferring(instance->replication)) primary_ping(instance->replication);
+        /* The standby may have taken over and know more, so the response waits for its acknowledgement. */
+        if (primary_awaits_standby(instance->replication)) primary_ping(instance->replication);
         return true;
     }
     for (; i < injection->events_count && pipeline_steps(instance->pipeline) - first_step < SLICE_STEPS; i++) {

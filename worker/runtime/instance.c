@@ -32,6 +32,7 @@ static void freeze(struct instance *instance)
         instance_finish_injection(instance);
         instance_finish_input(instance);
         timekeeping_stop(instance);
+        replication_stop_grouping(instance->replication);
         instance->data->is_frozen = true;
         instance_batch_end(instance);
     }
@@ -173,7 +174,7 @@ static void instance_end(struct instance *instance)
     instance_enter(instance, INSTANCE_CLOSED);
     deferred_close(instance);
     if (!has_other_copy(instance)) instance->data->outputs_undelivered += instance_queued_outputs(instance);
-    primary_close(instance->replication);
+    replication_close(instance->replication, on_timer_closed);
     instance_log_undelivered(instance);
     instance_batch_end(instance);
     health_stop(instance, on_timer_closed);
@@ -229,7 +230,7 @@ void instance_close(struct instance *instance, enum connection_close how)
     /* Release the deferred outputs, because no successor will publish them. */
     if (how == CONNECTION_DELETE_SESSION) instance_set_standby(instance, &(struct standby_config){0});
     instance->handoff.how = how;
-    primary_stop_batching(instance->replication);
+    replication_stop_grouping(instance->replication);
     start_settling(instance, INSTANCE_SETTLING);
     if (has_input_to_finish(instance)) (void)uv_timer_start(&instance->data->due, on_closing_slice, 1, 0);
     if (instance->handoff.is_handed_over)
@@ -340,6 +341,8 @@ void instance_open(struct instance *instance)
     open_timer(instance, &data->health.timer);
     open_timer(instance, &data->listening.timer);
     open_timer(instance, &data->loads.timer);
+    replication_open(instance->replication);
+    data->timers_open++;
     data->due_ms = UINT64_MAX;
     data->slice.first_step = pipeline_steps(instance->pipeline);
     data->channel_events = &channel_events;

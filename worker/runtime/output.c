@@ -38,7 +38,7 @@ void instance_publish(struct instance *instance, uint32_t channel_index, struct 
         return;
     }
     output_queue_append(channel_queue(channel), publication, data->logged_ms);
-    if (primary_is_deferring(instance->replication)) defer_output(channel);
+    if (replication_is_deferring(instance->replication)) defer_output(channel);
 }
 static void instance_log_line(const struct instance *instance, const struct pipeline_output *output)
 {

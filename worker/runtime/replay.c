@@ -185,7 +185,7 @@ static const char *busy_reason(void *self)
 
 /* ---- Notifications ---- */
 
-static void on_replicated(void *self, uint64_t count)
+static void on_committed(void *self, uint64_t count)
 {
     bool must_resume = deferred_release(self, count);
     if (instance_queues_regained_capacity(self) || must_resume) instance_resume_inputs(self);
@@ -218,6 +218,6 @@ const struct replication_events instance_replication_events = {
     .state_bytes = state_bytes,
     .busy_reason = busy_reason,
     .apply = apply_record,
-    .on_replicated = on_replicated,
+    .on_committed = on_committed,
     .on_status = on_status,
 };

@@ -197,6 +197,7 @@ struct channel_data {
     struct gap_watch sequence; /* Tracks sequence numbers per topic. */
     uint64_t received_ns; /* Monotonic time of the last message. */
     uint64_t received_wall_ms; /* Wall-clock time of the last message. */
+    struct source_window window;
     struct channel_listening listening;
     struct channel_health health;
     struct progress *progress; /* NULL unless the class is a source. */
@@ -407,7 +408,7 @@ void channel_commit(const struct channel *channel, uint64_t number); /* Calls si
 void channel_replicate_hint(const struct channel *channel);
 void channel_unmute(const struct channel *channel);
 
-/* These queue an action until the standby has acknowledged all records so far. They require primary_is_deferring. */
+/* These queue an action until all records so far are committed. They require replication_is_deferring. */
 void defer_output(const struct channel *channel); /* Applies to the newest output of the queue. */
 void defer_commit(const struct channel *channel, uint64_t number);
 void defer_ack(struct channel *channel, uint64_t ack, bool is_duplicate);
@@ -440,7 +441,7 @@ void instance_apply_input(struct instance *instance, const struct input_record *
 /* Stores a copy of the message as the suspended input. */
 void channel_suspend(struct channel *channel, const struct connection_message *message, uint64_t now_ms,
                      struct pipeline_bookmark bookmark);
-/* Acknowledges an input once it is replicated and its outputs are sent. */
+/* Acknowledges an input once it is committed and its outputs are sent. */
 void channel_ack_when_safe(struct channel *channel, uint64_t ack, bool is_duplicate);
 /* Runs one slice of the suspended input, or of the due timers if there is none. */
 void instance_advance(struct instance *instance, uint64_t now_ms);

@@ -135,7 +135,7 @@ void channel_replicate_hint(const struct channel *channel)
         return;
     struct input_record settled = settled_record(channel);
     primary_replicate(channel->instance->replication, &settled);
-    primary_flush(channel->instance->replication);
+    replication_end_group(channel->instance->replication);
 }
 
 /* The delivery is logged before it is committed at the sink. Otherwise the standby would publish these outputs again
@@ -157,7 +157,7 @@ void channel_settle_outputs(const struct channel *channel)
     channel->data->sink_state = connection->sink_state;
     struct input_record settled = settled_record(channel);
     replication_append(instance->replication, &settled);
-    bool is_deferred = primary_is_deferring(instance->replication);
+    bool is_deferred = replication_is_deferring(instance->replication);
     if (is_deferred) defer_commit(channel, queue->settled_number);
     replication_flush(instance->replication);
     if (!is_deferred) channel_commit(channel, queue->settled_number);

@@ -83,7 +83,8 @@ void takeover_on_connected(struct channel *channel)
     struct replication *replication = channel->instance->replication;
     channel->data->connections++;
     if (channel->class->source == NULL) return;
-    channel->data->connection->is_muted = primary_is_deferring(replication);
+    commit_group_on_connected(&replication->group, &channel->data->window);
+    channel->data->connection->is_muted = primary_awaits_standby(replication);
     if (!channel->data->connection->is_muted) return;
     primary_ping(replication);
     defer_unmute(channel);

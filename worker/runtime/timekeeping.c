@@ -189,5 +189,5 @@ void timekeeping_stop(struct instance *instance)
         instance->channels[i].data->listening.observed = PIPELINE_NOT_LISTENING;
         submit_listening(&instance->channels[i]);
     }
-    replication_flush(instance->replication);
+    replication_end_group(instance->replication);
 }

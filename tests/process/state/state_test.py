@@ -13,7 +13,7 @@ import pytest
 from tests.harness.cluster import Broker, Cluster, binary
 from tests.harness.http import Api
 from tests.harness.load import Sink, Source
-from tests.harness.preload import failing_sync
+from tests.harness.preload import failing_sync, slow_disk
 from tests.harness.process import Process, free_port, wait_until
 from tests.harness.stateful import (
     LONG,
@@ -71,8 +71,8 @@ def test_drains_migrations_and_updates_preserve_state():
 class Standalone:
     """A standalone worker with a state directory, and its broker."""
 
-    def __init__(self, folder, env=None):
-        self.folder, self.env = folder, env
+    def __init__(self, folder, env=None, flags=()):
+        self.folder, self.env, self.flags = folder, env, flags
         self.broker = Broker(folder).start()
         self.worker, self.api = self._process()
         wait_until(lambda: self.api.get("/health").status == 200, 20, "the worker to respond")
@@ -99,6 +99,7 @@ class Standalone:
             self.folder,
             "--state-dir",
             self.folder / "state",
+            *self.flags,
         ]
         worker = Process("alone", argv, self.folder, env=self.env)
         worker.start()
@@ -121,10 +122,9 @@ class Standalone:
             ]
 
         wait_until(lambda: inflight() == [0.0], 20, "the broker to acknowledge all results")
-        # The pipeline thread writes the acks to the journal later in the same loop iteration. A checkpoint request
-        # waits for that iteration to finish and does not modify the journal.
+        # The response to an injection follows the commit of all earlier records. No stream reads this event.
         pipeline_id = self.api.get("/api/v1/pipelines").json["pipelines"][0]["id"]
-        assert self.api.post(f"{pipeline_id}/checkpoint").status == 200
+        assert self.api.post(f"{pipeline_id}/events", {"event_type": "Unused", "fields": {}}).status == 200
 
     def stop_worker(self, is_killed=True):
         if is_killed:
@@ -149,6 +149,20 @@ def test_acknowledged_result_is_not_republished_after_a_crash(tmp_path):
             standalone.start()
         expected = finish(source, results)
         assert differences(results.results, expected) == []
+
+
+def test_result_is_published_only_after_its_input_is_synced(tmp_path):
+    sync_ms = 300
+    with Standalone(tmp_path, slow_disk(sync_ms), ["--state-sync"]) as standalone:
+        results, source = Results(standalone.broker.port), Source(standalone.broker.port, ["in/0"])
+        for number in range(1, 4):
+            source.publish(4).wait_acked()
+            standalone.wait_settled()  # Otherwise the sync of these inputs would delay the result.
+            source.publish(1)
+            assert results.wait_distinct(number)
+        finish(source, results)
+        delays = [times[0] - source.sent_at[seq] for seq, times in results.arrivals["out/fives"].items()]
+        assert len(delays) == 3 and min(delays) >= sync_ms / 1000
 
 
 def corrupt(journal):

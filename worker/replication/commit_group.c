@@ -1,0 +1,45 @@
+/* The rules that end a group of records. */
+#include "worker/replication/commit_group.h"
+
+#define LIMITED_FIRST_MS 1000u
+#define LIMITED_MAX_MS 60000u
+
+void commit_group_add_input(struct commit_group *group, struct source_window *window, uint64_t now_ms)
+{
+    group->inputs++;
+    if (window == NULL) return;
+    bool is_limited = now_ms < group->limited_until_ms;
+    /* Measure the peak again after each period. Mosquitto exceeds its window when it resumes a session. */
+    if (!is_limited && window->peak_since_ms < group->limited_until_ms) {
+        window->peak = 0;
+        window->peak_since_ms = now_ms;
+    }
+    if (++window->unacked > window->peak) window->peak = window->unacked;
+    group->is_probing |= !is_limited;
+    group->has_full_window |= is_limited && window->unacked == window->peak && window->peak < COMMIT_GROUP_INPUTS;
+}
+
+bool commit_group_is_due(const struct commit_group *group)
+{
+    return group->is_urgent || group->has_full_window || group->inputs >= COMMIT_GROUP_INPUTS ||
+           group->bytes >= COMMIT_GROUP_BYTES;
+}
+
+void commit_group_on_timeout(struct commit_group *group, uint64_t now_ms)
+{
+    if (!group->is_probing) return;
+    group->limited_ms = group->limited_ms == 0 ? LIMITED_FIRST_MS : 2 * group->limited_ms;
+    if (group->limited_ms > LIMITED_MAX_MS) group->limited_ms = LIMITED_MAX_MS;
+    group->limited_until_ms = now_ms + group->limited_ms;
+}
+
+void commit_group_end(struct commit_group *group)
+{
+    *group = (struct commit_group){.limited_until_ms = group->limited_until_ms, .limited_ms = group->limited_ms};
+}
+
+void commit_group_on_connected(struct commit_group *group, struct source_window *window)
+{
+    group->limited_until_ms = group->limited_ms = 0;
+    window->peak = 0;
+}

@@ -1,0 +1,48 @@
+/* Decides when the records of a primary are written to its journal and sent to its standby. A write and a round trip
+ * cost more than processing an input, so records are committed in groups.
+ *
+ * A group ends when an action is waiting for it, when it is full, or after COMMIT_GROUP_MS. The acknowledgements of its
+ * inputs wait until then.
+ *
+ * A broker stops sending when its window of unacknowledged inputs is full, and it does not announce that window. With a
+ * window below COMMIT_GROUP_INPUTS, every group would time out. A timeout therefore starts a limited period, in which a
+ * group also ends when a source reaches its peak of unacknowledged inputs. The first period lasts 1 s, and each further
+ * one is twice as long, up to a minute.
+ *
+ * This module does no I/O. All times must come from the same clock. */
+#pragma once
+
+#include <stdbool.h>
+#include <stddef.h>
+#include <stdint.h>
+
+#define COMMIT_GROUP_INPUTS 16u /* Below Mosquitto's default window of 20. */
+#define COMMIT_GROUP_BYTES (256u << 10) /* Bounds the memory of large inputs and of table loads. */
+#define COMMIT_GROUP_MS 50u
+
+struct source_window { /* The inputs of one source connection that wait for a commit. Initially zeroed. */
+    uint32_t unacked; /* The owner decrements this when it releases an acknowledgement. */
+    uint32_t peak; /* The highest value of `unacked` since peak_since_ms. */
+    uint64_t peak_since_ms;
+};
+
+struct commit_group { /* Initially zeroed. */
+    bool is_urgent; /* Set by the owner if an action other than an input acknowledgement waits for the group. */
+    size_t bytes; /* The owner adds the size of each record. */
+    uint32_t inputs;
+    bool is_probing; /* The group delays the acknowledgement of an input that arrived outside a limited period. */
+    bool has_full_window; /* A source may be waiting for its acknowledgements. */
+
+    /* These outlast a group. */
+    uint64_t limited_until_ms; /* End of the latest limited period, or 0. */
+    uint32_t limited_ms; /* Its length, or 0. */
+};
+
+/* Counts an input. `window` is NULL if the input needs no acknowledgement. */
+void commit_group_add_input(struct commit_group *group, struct source_window *window, uint64_t now_ms);
+/* True if the group must end now. Otherwise it ends COMMIT_GROUP_MS after its start, with commit_group_on_timeout. */
+bool commit_group_is_due(const struct commit_group *group);
+void commit_group_on_timeout(struct commit_group *group, uint64_t now_ms); /* Call before commit_group_end. */
+void commit_group_end(struct commit_group *group);
+/* Ends the limited period, because the window of the new connection may differ. */
+void commit_group_on_connected(struct commit_group *group, struct source_window *window);
