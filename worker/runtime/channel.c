@@ -485,6 +485,12 @@ void channel_on_subscribed(struct channel *channel, int result, const char *reas
     channel_on_ended(channel, result == ERR_BUSY ? CONNECTION_BUSY : CONNECTION_REFUSED, reason);
 }
 /* ---- Opening and closing ---- */
+static bool has_shared_filter(const struct source_session *session)
+{
+    for (uint32_t i = 0; i < session->filters_count; i++)
+        if (session->filters[i].topic_at > 0) return true;
+    return false;
+}
 static int channel_make_connection(struct channel *channel, struct text_builder *why)
 {
     struct instance *instance = channel->instance;
@@ -500,6 +506,7 @@ static int channel_make_connection(struct channel *channel, struct text_builder 
                                          .awaits_predecessors = instance->reshard.phase == RUN_RESHARD_WAITING,
                                          .epoch = instance->epoch,
                                          .is_stateful = instance->is_stateful,
+                                         .has_shared_filter = has_shared_filter(&channel->data->session),
                                          .saves_outputs = instance->is_stateful && !instance->is_local,
                                          .has_several_sinks = instance->has_several_sinks,
                                          .has_dead_letters = channel->outputs_dead_letter != NULL,

@@ -136,6 +136,25 @@ def test_loss_of_a_coordinator_moves_nothing_if_the_standby_cannot_reach_the_pri
         assert cluster.events_of("migration_started") == []
 
 
+def test_burst_is_counted_in_full_with_the_default_broker_limits():
+    """The standby is frozen, so no input is acknowledged during the burst."""
+    limits = "max_queued_messages 1000\nmax_inflight_messages 20"
+    with Cluster(coordinators=1, workers=2, broker_extra=limits) as cluster:
+        deploy(
+            cluster,
+            'stream Count = SensorReading.from(mq, topic: "in/0").emit(seq: (prev(seq) ?? 0) + 1)'
+            '.where(seq % 1000 == 0).to(mq, topic: "out/count")',
+        )
+        standby_process = cluster.worker(wait_in_sync(cluster)).process
+        sink, source = Sink(cluster.broker.port, ["out/count"]), Source(cluster.broker.port, ["in/0"])
+        standby_process.freeze()
+        source.publish(5000).close()
+        standby_process.thaw()
+        sink.wait_distinct(5)
+        sink.close()
+        assert list(sink.arrivals.get("out/count", {})) == [1000, 2000, 3000, 4000, 5000]
+
+
 def test_standby_takes_over_when_the_backlog_exceeds_the_input_queue():
     """The broker redelivers 45 MB as soon as the standby connects."""
     with Cluster(coordinators=1, workers=2) as cluster:

@@ -150,6 +150,7 @@ struct connection_options { /* All pointers must stay valid until on_closed. */
     bool awaits_predecessors; /* See RUN_RESHARD_WAITING. */
     uint64_t epoch;
     bool is_stateful; /* The pipeline skips redelivered inputs, so the connection must resend their outputs. */
+    bool has_shared_filter; /* The broker divides the messages of a filter among several clients. */
     bool saves_outputs; /* Undelivered outputs are part of a state that outlives the process. */
     /* The program publishes on several connections. While one is down, the others continue until the source's window
      * of unacknowledged inputs is full. */

@@ -1,10 +1,12 @@
 /* Implements TCP, TLS and WebSocket links on libuv, including the detection of dead peers. */
 #include "worker/connectors/api/tcp_link.h"
 
+#include <errno.h>
 #include <netinet/in.h>
 #include <netinet/tcp.h>
 #include <stdio.h>
 #include <sys/socket.h>
+#include <unistd.h>
 
 #include "common/base/mem.h"
 #include "common/base/url.h"
@@ -446,6 +448,15 @@ void tcp_link_resume(struct tcp_link *link)
 void tcp_link_set_read_threshold(const struct tcp_link *link, uint32_t bytes)
 {
     link_set(link, SOL_SOCKET, SO_RCVLOWAT, (int)bytes);
+}
+void tcp_link_poll(struct tcp_link *link)
+{
+    uv_os_fd_t fd;
+    if (!link->is_reading || uv_fileno((const uv_handle_t *)&link->tcp, &fd) != 0) return;
+    ssize_t count = read(fd, read_buffer, READ_BYTES);
+    if (count < 0 && (errno == EAGAIN || errno == EINTR)) return;
+    if (count <= 0) count = count == 0 ? UV_EOF : uv_translate_sys_error(errno);
+    on_read((uv_stream_t *)&link->tcp, count, &(uv_buf_t){.base = (char *)read_buffer, .len = READ_BYTES});
 }
 void tcp_link_drop(struct tcp_link *link)
 {

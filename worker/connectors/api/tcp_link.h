@@ -48,6 +48,8 @@ void tcp_link_resume(struct tcp_link *link);
 /* Delays on_bytes until `bytes` bytes have arrived or the receive buffer is full (SO_RCVLOWAT). `bytes` must be
  * positive. 1 restores immediate delivery. */
 void tcp_link_set_read_threshold(const struct tcp_link *link, uint32_t bytes);
+/* Reads the bytes that wait below the threshold. Calls on_bytes or on_end before it returns, if there are any. */
+void tcp_link_poll(struct tcp_link *link);
 /* Closes and frees the link without further callbacks. Unsent data is lost. Accepts NULL. */
 void tcp_link_drop(struct tcp_link *link);
 uint32_t tcp_link_rtt_us(const struct tcp_link *link); /* The network's round-trip time, or 0 if it is unknown. */

@@ -18,8 +18,11 @@
 #include "common/base/mem.h"
 #include "common/base/topic.h"
 
-/* The default `inflight` if acknowledgements wait for replication, for a batch or for the responses to outputs. */
+/* The default `inflight` if acknowledgements wait for a commit, for a batch or for the responses to outputs. */
 #define INFLIGHT_WIDE 1024u
+/* The default `inflight` of a stateful pipeline. A broker drops messages when its queue is full, and messages in flight
+ * do not count towards that queue. Half of the packet ids remain for queued messages. */
+#define INFLIGHT_BURST 32768u
 #define LIVENESS_TIMEOUT_MS 500u /* Response timeout after other connections to the same broker have timed out. */
 #define DELETE_SESSION_TIMEOUT_MS 2000u /* Timeout of the extra connection that deletes an MQTT 3.1.1 session. */
 /* A fixed delay, because the broker does not signal when the previous connection is closed. */
@@ -290,17 +293,19 @@ static void client_update_deadline(struct mqtt_client *c)
     if (c->phase == CLIENT_UP && c->liveness.timer_ms > c->liveness.awaiting_since_ms + c->mqtt.response_timeout_ms)
         client_arm_timer(c);
 }
+/* Inputs are acknowledged in order, so the unacknowledged ones are the newest in the dedup window. That does not hold
+ * for a redelivered input, which keeps its earlier position. */
 static void client_request_confirmation(struct mqtt_client *c)
 {
     struct client_confirmation *confirmation = &c->confirmation;
-    uint64_t now_ms = client_now_ms(c);
-    bool is_due = c->inputs.count - confirmation->inputs >= CONFIRM_INPUTS ||
-                  (c->inputs.count > confirmation->inputs && now_ms - confirmation->ping_ms >= CONFIRM_MS);
-    if (!is_due || confirmation->responses > 0 || c->acks.unacked > 0 || c->buffer.is_paused || c->phase != CLIENT_UP)
-        return;
+    uint64_t now_ms = client_now_ms(c), acked = c->inputs.count - c->acks.unacked;
+    bool is_due = acked >= confirmation->inputs + CONFIRM_INPUTS ||
+                  (acked > confirmation->inputs && now_ms - confirmation->ping_ms >= CONFIRM_MS);
+    bool may_confirm = c->acks.unacked <= c->inputs.consecutive_fresh && !c->buffer.is_paused && c->phase == CLIENT_UP;
+    if (!is_due || !may_confirm || confirmation->responses > 0) return;
     client_ping(c);
     *confirmation = (struct client_confirmation){.responses = c->liveness.pings,
-                                                 .inputs_at_ping = c->qos2.is_redelivery_done ? c->inputs.count : 0,
+                                                 .inputs_at_ping = c->qos2.is_redelivery_done ? acked : 0,
                                                  .inputs = confirmation->inputs,
                                                  .ping_ms = now_ms};
 }
@@ -348,7 +353,7 @@ static void client_drop_link(struct mqtt_client *c)
     c->quiet_check = (struct client_quiet_check){0};
     c->inputs.has_fresh = false;
     c->eviction.phase = EVICTION_NONE;
-    c->acks.unacked = c->acks.unsent = 0;
+    c->acks.unacked = c->acks.unacked_peak = c->acks.unsent = 0;
     c->liveness.awaiting_since_ms = c->liveness.check_since_ms = 0;
     c->buffer.used_bytes = c->buffer.waiting_bytes = 0;
     c->acks.waiting.length = 0;
@@ -575,6 +580,8 @@ void client_end_batch(struct mqtt_client *c)
 static void on_pace_timer(uv_timer_t *timer)
 {
     struct mqtt_client *c = container_of(timer, struct mqtt_client, pace_timer);
+    if (c->pace.is_timed) tcp_link_poll(c->link);
+    if (c->pace.gather_bytes == 0) return; /* The read has ended the coalescing or the connection. */
     pace_on_tick(&c->pace, clock_monotonic_ns());
     if (c->pace.gather_bytes == 0) client_set_pace(c);
 }
@@ -870,6 +877,16 @@ static int client_open_tls(struct mqtt_client *c, struct text_builder *why)
     mqtt_options_free(&c->mqtt);
     return ERR_INVALID;
 }
+/* A stateless pipeline repeats its unacknowledged inputs after a crash, so its window is as small as possible. With a
+ * shared subscription, a large window would assign messages to a slow replica that the others could process. */
+static uint32_t default_inflight(const struct connection_options *options, uint32_t lowest)
+{
+    if (options->is_stateful && !options->has_shared_filter) return INFLIGHT_BURST;
+    if (options->is_stateful || options->has_batching_sink || options->has_dead_letters) return INFLIGHT_WIDE;
+    if (options->has_several_sinks) return LIMIT_SINK_BACKLOG_MAX;
+    /* An input that waits for the responses to its outputs is in flight for two round trips. */
+    return options->has_at_least_once_sink ? 2 * lowest : lowest;
+}
 static int client_open(struct connection **out, const struct connection_options *options, struct text_builder *why)
 {
     struct mqtt_client *c = mem_zalloc(sizeof *c);
@@ -886,13 +903,9 @@ static int client_open(struct connection **out, const struct connection_options 
     c->outputs.positions = mem_zalloc_array(c->outputs.window, sizeof *c->outputs.positions);
     c->outputs.free_ids = mem_zalloc_array(c->outputs.window, sizeof *c->outputs.free_ids);
     if (options->has_exactly_once_sink) qos2_open(&c->qos2);
-    bool has_inflight = connector_param(options->params, "inflight", NULL) != NULL;
     c->base.awaits_responses = options->has_dead_letters && !options->saves_outputs;
-    bool delays_acks = options->is_stateful || options->has_batching_sink || options->has_dead_letters;
-    /* An input that waits for the responses to its outputs is in flight for two round trips. */
-    if (options->has_at_least_once_sink && !has_inflight) c->mqtt.inflight *= 2;
-    if (options->has_several_sinks && !has_inflight) c->mqtt.inflight = LIMIT_SINK_BACKLOG_MAX;
-    if (delays_acks && !has_inflight) c->mqtt.inflight = INFLIGHT_WIDE;
+    if (connector_param(options->params, "inflight", NULL) == NULL)
+        c->mqtt.inflight = default_inflight(options, c->mqtt.inflight);
     c->wake.run = on_wake;
     (void)uv_timer_init(&options->thread->loop, &c->liveness.timer);
     (void)uv_timer_init(&options->thread->loop, &c->pace_timer);

@@ -60,7 +60,7 @@ struct client_drain {
  * PINGRESP. Each later PINGRESP confirms the acknowledgements that were sent before its ping. */
 struct client_confirmation {
     uint32_t responses; /* PINGRESPs still expected, up to and including the confirming one. 0 if idle. */
-    uint64_t inputs_at_ping; /* Input count when the confirming ping was sent. */
+    uint64_t inputs_at_ping; /* Number of acknowledged inputs when the confirming ping was sent. */
     uint64_t inputs; /* Number of inputs whose acknowledgements are confirmed. */
     uint64_t ping_ms;
 };
@@ -120,6 +120,7 @@ struct client_inputs { /* The inputs that were passed to the owner. */
     uint16_t current_id; /* Packet id of the input being processed, or 0. */
     struct text_builder headers; /* The headers of the current input. */
     uint64_t sampled_ms, sampled_count; /* The last call of has_backlog, and the QoS 1 and 2 inputs since then. */
+    uint64_t consecutive_fresh; /* The QoS 1 and 2 inputs since the last one with the DUP flag. */
     bool has_fresh; /* A QoS 1 or 2 input without the DUP flag has arrived on this connection. */
     bool is_flow_controlled; /* A QoS 1 or 2 input has arrived, so the `inflight` window limits the broker. */
     bool has_new_ids; /* The broker appears to assign new packet ids on each connection, as RabbitMQ does. */
@@ -127,6 +128,7 @@ struct client_inputs { /* The inputs that were passed to the owner. */
 struct client_acks { /* Acknowledgements of inputs. */
     uint32_t generation; /* Incremented on disconnect to invalidate old acknowledgement tokens. */
     uint32_t unacked; /* Processed QoS 1 and 2 inputs that are not yet acknowledged. */
+    uint32_t unacked_peak; /* The highest value of `unacked` on this connection. */
     uint32_t unsent; /* Acknowledgements that are buffered but not yet flushed. */
     struct bytes_buffer waiting; /* Array of struct waiting_ack, oldest first. */
 };

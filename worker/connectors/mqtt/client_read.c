@@ -228,6 +228,7 @@ static void client_requeue_withheld(struct mqtt_client *c)
  * inputs have then been processed, and the dedup window may have been trimmed. */
 static void client_check_order(struct mqtt_client *c, const struct mqtt_publish *publish)
 {
+    c->inputs.consecutive_fresh = publish->is_duplicate ? 0 : c->inputs.consecutive_fresh + 1;
     if (!publish->is_duplicate)
         c->inputs.has_fresh = true;
     else if (c->inputs.has_fresh && c->base.options.is_stateful)
@@ -244,6 +245,7 @@ static int client_note_input(struct mqtt_client *c, const struct mqtt_publish *p
     c->inputs.sampled_count++;
     client_check_order(c, publish);
     if (++c->acks.unacked > UINT16_MAX) return ERR_PROTOCOL;
+    if (c->acks.unacked > c->acks.unacked_peak) c->acks.unacked_peak = c->acks.unacked;
     if (c->is_v5 && c->acks.unacked + c->acks.unsent > c->mqtt.inflight)
         atomic_fetch_add_explicit(&c->base.options.stats->window_exceeded, 1, memory_order_relaxed);
     return 0;
@@ -530,13 +532,15 @@ static void client_process_control_packets(struct mqtt_client *c)
     if (client_is_read_blocked(c)) tcp_link_pause(c->link);
 }
 /* Updates read coalescing. It is disabled while inputs are paused or unacknowledged, because the next packet may
- * unblock them. */
+ * unblock them. A stateful pipeline uses timed reads instead, because its inputs wait for a commit. */
 static void client_pace(struct mqtt_client *c, size_t bytes)
 {
     uint32_t before = c->pace.gather_bytes;
-    if (!c->buffer.is_paused && c->acks.unacked == 0)
-        pace_on_read(&c->pace, c->batch.start_ns, bytes, c->batch.messages,
-                     c->inputs.is_flow_controlled ? c->mqtt.inflight : UINT32_MAX);
+    uint32_t window = c->inputs.is_flow_controlled ? c->acks.unacked_peak : UINT32_MAX;
+    c->pace.is_timed = c->base.options.is_stateful && window >= PACE_TIMED_WINDOW_MIN;
+    if (!c->pace.is_timed && c->inputs.is_flow_controlled) window = c->mqtt.inflight;
+    if (!c->buffer.is_paused && (c->acks.unacked == 0 || c->pace.is_timed))
+        pace_on_read(&c->pace, c->batch.start_ns, bytes, c->batch.messages, window);
     else if (before > 0)
         pace_stop(&c->pace, c->batch.start_ns);
     if (c->pace.gather_bytes != before) client_set_pace(c);

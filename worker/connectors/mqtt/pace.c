@@ -20,8 +20,8 @@ static void pace_begin_sample(struct pace *pace, uint64_t now_ns)
 static bool pace_should_coalesce(const struct pace *pace, uint64_t now_ns)
 {
     uint64_t rate = pace->messages * SECOND_NS / (now_ns - pace->sample_start_ns);
-    if (pace->gather_bytes > 0) return rate >= PACE_END_RATE;
-    return rate >= PACE_BEGIN_RATE && now_ns >= pace->not_before_ns &&
+    if (pace->gather_bytes > 0) return rate >= (pace->is_timed ? PACE_TIMED_END_RATE : PACE_END_RATE);
+    return rate >= (pace->is_timed ? PACE_TIMED_BEGIN_RATE : PACE_BEGIN_RATE) && now_ns >= pace->not_before_ns &&
            pace->messages < pace->reads * MESSAGES_PER_READ_MAX;
 }
 static uint32_t pace_threshold_bytes(const struct pace *pace, uint64_t now_ns, uint32_t window)
@@ -29,11 +29,11 @@ static uint32_t pace_threshold_bytes(const struct pace *pace, uint64_t now_ns, u
     uint32_t messages_max = window / 2 < GATHERED_MESSAGES_MAX ? window / 2 : GATHERED_MESSAGES_MAX;
     uint64_t bytes = pace->bytes * PACE_GATHER_US * 1000u / (now_ns - pace->sample_start_ns),
              limit = messages_max * pace->bytes / pace->messages;
-    return (uint32_t)(bytes < limit ? bytes : limit);
+    return (uint32_t)(bytes < limit && !pace->is_timed ? bytes : limit);
 }
 void pace_on_read(struct pace *pace, uint64_t now_ns, size_t bytes, uint32_t messages, uint32_t window)
 {
-    pace->has_read = true;
+    pace->idle_ticks = 0;
     pace->bytes += bytes;
     pace->messages += messages;
     pace->reads++;
@@ -54,6 +54,5 @@ void pace_stop(struct pace *pace, uint64_t now_ns)
 }
 void pace_on_tick(struct pace *pace, uint64_t now_ns)
 {
-    if (!pace->has_read) pace_stop(pace, now_ns);
-    pace->has_read = false;
+    if (pace->idle_ticks++ >= (pace->is_timed ? PACE_TIMED_IDLE_TICKS : 1)) pace_stop(pace, now_ns);
 }

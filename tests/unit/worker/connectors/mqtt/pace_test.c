@@ -74,6 +74,17 @@ TEST(coalescing_stops_after_an_idle_tick)
     pace_on_tick(&pace, now_ns + 1000000);
     CHECK_INT(pace.gather_bytes, 0);
 }
+TEST(timed_reads_start_at_a_lower_rate_and_outlast_short_gaps)
+{
+    struct pace pace = {.is_timed = true};
+    uint64_t now_ns = flow_of_window(&pace, SECOND_NS, 1400, 1, SECOND_NS / 5, 20);
+    CHECK_INT(pace.gather_bytes, 0);
+    now_ns = flow_of_window(&pace, now_ns, 2000, 1, SECOND_NS / 5, 20);
+    for (uint32_t i = 0; i < PACE_TIMED_IDLE_TICKS; i++) pace_on_tick(&pace, now_ns);
+    CHECK_INT(pace.gather_bytes, 10 * MESSAGE_BYTES);
+    pace_on_tick(&pace, now_ns);
+    CHECK_INT(pace.gather_bytes, 0);
+}
 /* Returns the time from `from_ns` until coalescing resumes, in tenths of a second. */
 static uint32_t pause_of(struct pace *pace, uint64_t from_ns, uint64_t *now_ns)
 {
