@@ -3,8 +3,9 @@
  * effect on the measurement.
  *
  * usage: bench_load --port P --ledger FILE [--host A] [--topics N] [--rate R] [--in PREFIX] [--out PREFIX]
- *                   [--window W] [--qos Q] [--ahead N] [--payload BYTES]
+ *                   [--window W] [--qos Q] [--ahead N] [--payload BYTES] [--seed S]
  *
+ * Events are evenly spaced. With a nonzero --seed, they arrive randomly instead, as from independent devices.
  * --ahead limits the number of events sent but not yet received. Use it only with pipelines that forward every event.
  *
  * Commands on standard input: `rate N`, `stop` (stop publishing and wait for all acknowledgements), `quit`
@@ -12,6 +13,7 @@
 #include <arpa/inet.h>
 #include <errno.h>
 #include <fcntl.h>
+#include <math.h>
 #include <netinet/in.h>
 #include <netinet/tcp.h>
 #include <poll.h>
@@ -28,6 +30,7 @@
 #include "common/base/clock.h"
 #include "common/base/macros.h"
 #include "common/base/mem.h"
+#include "common/base/rng.h"
 #include "common/base/text.h"
 #include "worker/connectors/mqtt/codec.h"
 
@@ -55,14 +58,15 @@ struct link {
 };
 struct load {
     const char *host, *ledger_path, *in, *out;
-    uint32_t port, topics, rate, window, qos, ahead, payload_bytes;
+    uint32_t port, topics, rate, window, qos, ahead, payload_bytes, seed;
     struct link source, sink;
     uint32_t *unacked; /* Maps a packet id to its sequence number plus 1, or to 0 if the id is free. */
     uint32_t in_flight, next_id;
     uint32_t seq; /* Sequence number of the next event. */
     uint32_t received;
     uint64_t start_ns;
-    uint64_t due_base; /* Number of events sent before start_ns. */
+    double due_ns; /* Time of the next event, relative to start_ns. */
+    struct rng rng;
     bool is_stopping, has_reported_stopped, has_reported_ready, should_exit;
     struct bytes_buffer records, commands;
     int ledger;
@@ -170,32 +174,37 @@ static uint16_t allocate_packet_id(struct load *l)
     l->in_flight++;
     return (uint16_t)l->next_id;
 }
+static void schedule_next(struct load *l)
+{
+    double mean_gaps = l->seed == 0 ? 1 : -log(((double)rng_below(&l->rng, UINT32_MAX) + 1) / UINT32_MAX);
+    l->due_ns = l->rate == 0 ? INFINITY : l->due_ns + mean_gaps * 1e9 / l->rate;
+}
 static void restart_clock(struct load *l)
 {
     l->start_ns = clock_monotonic_ns();
-    l->due_base = l->seq;
+    l->due_ns = 0;
+    schedule_next(l);
 }
 static void publish_due(struct load *l)
 {
     if (!l->source.is_up || !l->sink.is_up || l->is_stopping) return;
-    uint64_t due = l->due_base + (clock_monotonic_ns() - l->start_ns) * l->rate / 1000000000u;
-    while (l->seq < due && (l->qos == 0 || l->in_flight < l->window) && l->source.out.length < UNSENT_BYTES_MAX &&
-           (l->ahead == 0 || l->seq - l->received < l->ahead)) {
+    double elapsed_ns = (double)(clock_monotonic_ns() - l->start_ns);
+    while (l->due_ns <= elapsed_ns && (l->qos == 0 || l->in_flight < l->window) &&
+           l->source.out.length < UNSENT_BYTES_MAX && (l->ahead == 0 || l->seq - l->received < l->ahead)) {
         uint16_t id = l->qos == 0 ? 0 : allocate_packet_id(l);
         if (id != 0) l->unacked[id] = l->seq + 1;
         publish_seq(l, l->seq++, id, false);
+        schedule_next(l);
     }
 }
-/* Returns the time until the next event is due, so that events are evenly spaced. Returns 1 ms if publishing is blocked
- * or paused. */
+/* Returns the time until the next event is due. Returns 1 ms if publishing is blocked or paused. */
 static struct timespec wait_time(const struct load *l)
 {
     uint64_t wait_ns = 1000000;
     if (l->is_stopping)
         wait_ns = 20000000;
     else if (l->rate > 0) {
-        uint64_t due_ns = l->start_ns + (uint64_t)(l->seq + 1 - l->due_base) * 1000000000u / l->rate + 1,
-                 now_ns = clock_monotonic_ns();
+        uint64_t due_ns = l->start_ns + (uint64_t)l->due_ns + 1, now_ns = clock_monotonic_ns();
         if (due_ns > now_ns && due_ns - now_ns < wait_ns) wait_ns = due_ns - now_ns;
     }
     return (struct timespec){.tv_nsec = (long)wait_ns};
@@ -402,6 +411,8 @@ static void read_options(struct load *l, int argc, char **argv)
             l->qos = parse_number(value);
         else if (strcmp(name, "--ahead") == 0)
             l->ahead = parse_number(value);
+        else if (strcmp(name, "--seed") == 0)
+            l->seed = parse_number(value);
         else if (strcmp(name, "--payload") == 0)
             l->payload_bytes = parse_number(value);
         else
@@ -425,6 +436,8 @@ int main(int argc, char **argv)
     (void)prctl(PR_SET_PDEATHSIG, SIGKILL);
     (void)prctl(PR_SET_TIMERSLACK, 20000UL);
     read_options(&l, argc, argv);
+    rng_init(&l.rng, l.seed);
+    restart_clock(&l);
     l.unacked = mem_zalloc_array(l.window + 1, sizeof *l.unacked);
     l.ledger = open(l.ledger_path, O_WRONLY | O_CREAT | O_TRUNC | O_CLOEXEC, 0600);
     if (l.ledger < 0) die(l.ledger_path);

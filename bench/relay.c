@@ -1,8 +1,8 @@
 /* Helper programs for the relay benchmark. Both use perun's MQTT codec.
  *
- * bench_relay relay PORT QOS IN OUT
+ * bench_relay relay PORT QOS IN [OUT]
  *   Republishes messages from topic IN to topic OUT until the broker disconnects. This shows the maximum throughput of
- *   one broker connection.
+ *   one broker connection. Without OUT, it only acknowledges the messages, which is the least that a subscriber can do.
  *
  * bench_relay stub QOS COUNT [each]
  *   Runs a minimal broker for one client, so that the client is the bottleneck. It prints `port=N`, sends COUNT
@@ -91,11 +91,11 @@ static bool peer_read(struct peer *p, packet_fn on_packet)
 /* ---- Relay ---- */
 static void relay_on_publish(struct peer *p, const struct mqtt_publish *publish)
 {
-    struct mqtt_publish out = {.topic = text_of(p->topic_out), .payload = publish->payload, .qos = publish->qos};
-    if (publish->qos > 0) {
-        out.id = p->next_id = (uint16_t)(p->next_id % 65000u + 1);
+    if (p->topic_out != NULL) {
+        struct mqtt_publish out = {.topic = text_of(p->topic_out), .payload = publish->payload, .qos = publish->qos};
+        if (publish->qos > 0) out.id = p->next_id = (uint16_t)(p->next_id % 65000u + 1);
+        mqtt_publish_write(&p->out, &out, false);
     }
-    mqtt_publish_write(&p->out, &out, false);
     if (publish->qos > 0) mqtt_ack_write(&p->out, MQTT_PUBACK, publish->id);
 }
 static void relay_on_packet(struct peer *p, const struct mqtt_frame *frame, struct bytes body)
@@ -246,9 +246,9 @@ static int stub(char **argv)
 int main(int argc, char **argv)
 {
     (void)prctl(PR_SET_PDEATHSIG, SIGKILL);
-    if (argc == 6 && strcmp(argv[1], "relay") == 0) return relay(argv + 2);
+    if ((argc == 5 || argc == 6) && strcmp(argv[1], "relay") == 0) return relay(argv + 2);
     if ((argc == 4 || (argc == 5 && strcmp(argv[4], "each") == 0)) && strcmp(argv[1], "stub") == 0)
         return stub(argv + 2);
-    (void)fprintf(stderr, "usage: bench_relay relay PORT QOS IN OUT | stub QOS COUNT [each]\n");
+    (void)fprintf(stderr, "usage: bench_relay relay PORT QOS IN [OUT] | stub QOS COUNT [each]\n");
     return 2;
 }
