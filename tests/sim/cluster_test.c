@@ -84,6 +84,7 @@ static uint64_t run_seed(uint64_t seed, struct text_builder *trace)
     bool is_deployed = cluster_deploy(cluster, "g", 6);
     for (uint32_t i = 0; i < FAULTS; i++) fault(cluster);
     cluster_repair(cluster);
+    cluster->fail_percent = 0; /* A failed start is a fault too, and its backoff can exceed the time to converge. */
     uint64_t start_ms = sim_now_ms(sim);
     bool is_converged = is_deployed && sim_run_until(sim, cluster_is_converged, cluster, CONVERGE_MS_MAX);
     uint64_t took_ms = is_converged ? sim_now_ms(sim) - start_ms : UINT64_MAX;
