@@ -522,7 +522,7 @@ worker:
     responses: {200: {properties: {pipeline_id: string, restored: {const: true}, events_restored: integer}}}
     errors: [pipeline_not_found, invalid_checkpoint, not_ready]
   worker_api_pipeline_state:
-    summary: Download the state of a stopped pipeline (used between workers)
+    summary: Download the state of a replaced shard (used between workers)
     responses: {200: application/octet-stream}
     errors: [invalid_api_key, pipeline_not_found, not_ready]
   worker_api_pipeline_standby:

@@ -205,7 +205,7 @@ void node_close(struct node *node, int exit_code)
     if (node->is_closing) return;
     node->is_closing = true;
     node->exit_code = exit_code;
-    node_cancel_fetches(node);
+    node_cancel_downloads(node);
     struct agent *agent = node->agent;
     node->agent = NULL;
     if (agent == NULL)
@@ -375,20 +375,21 @@ static void on_crash(void *self, const struct activity_owner *owner, const char 
 
 static int open_host(struct node *node)
 {
-    struct host_options options = {
-        .threads = (uint32_t)node->options->threads,
-        .worker_id = node->worker_id,
-        .workdir = node->options->workdir,
-        .secrets_dir = node->options->secrets_dir,
-        .state_dir = node->state_dir,
-        .watches_drops = !node->options->no_broker_stats,
-        .is_state_synced = node->options->state_sync,
-        .link = node->is_standalone ? HOST_LINK_STANDALONE : HOST_LINK_DOWN,
-        .silence_ms = (uint32_t)(node->options->ping_interval_ms * node->options->ping_misses),
-        .peers = &node->tls.client,
-        .metrics = node->metrics,
-        .events = {
-            .self = node, .on_state = node_on_state, .fetch_state = node->is_standalone ? NULL : node_fetch_state}};
+    struct host_options options = {.threads = (uint32_t)node->options->threads,
+                                   .worker_id = node->worker_id,
+                                   .workdir = node->options->workdir,
+                                   .secrets_dir = node->options->secrets_dir,
+                                   .state_dir = node->state_dir,
+                                   .watches_drops = !node->options->no_broker_stats,
+                                   .is_state_synced = node->options->state_sync,
+                                   .link = node->is_standalone ? HOST_LINK_STANDALONE : HOST_LINK_DOWN,
+                                   .silence_ms =
+                                       (uint32_t)(node->options->ping_interval_ms * node->options->ping_misses),
+                                   .peers = &node->tls.client,
+                                   .metrics = node->metrics,
+                                   .events = {.self = node,
+                                              .on_state = node_on_state,
+                                              .download_share = node->is_standalone ? NULL : node_download_share}};
     int rc = host_open(&node->host, net_loop_uv(node->loop), &options);
     if (rc != 0) return cannot_start("pipelines", err_text(rc));
     node->watchdog = watchdog_open(&(struct watchdog_options){.loop = node->loop,

@@ -43,7 +43,7 @@ struct node {
     struct http_server *server;
     struct http_server *metrics_server;
     struct agent *agent;
-    struct list fetches; /* State downloads in progress (node_state.c). */
+    struct list fetches; /* Downloads of shares in progress (node_shares.c). */
     struct map standalone; /* Maps a pipeline id to its struct standalone_pipeline. */
     bool is_stopping;
     bool is_closing;
@@ -59,9 +59,9 @@ void worker_node_free(struct node *node);
 /* node_work.c */
 struct agent_work node_work(struct node *node);
 void node_on_state(void *self, const struct run_report *report, bool needs_confirm);
-/* node_state.c */
-void node_fetch_state(void *self, const char *pipeline_id, const char *url);
-void node_cancel_fetches(struct node *node);
+/* node_shares.c */
+void node_download_share(void *self, const char *pipeline_id, const char *url);
+void node_cancel_downloads(struct node *node);
 struct worker_backend node_backend(struct node *node);
 /* standalone.c */
 /* Starts the pipelines saved in --state-dir. Returns ERR_CORRUPT or ERR_IO with the file name and the cause in *why. */

@@ -13,7 +13,7 @@ static void on_confirm(void *self, const struct run_assignment *assignment)
 {
     const struct node *node = self;
     if (assignment->is_paused) {
-        host_set_must_reach(node->host, assignment);
+        host_update_standby(node->host, assignment);
         return;
     }
     host_set_paused(node->host, assignment);

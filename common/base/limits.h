@@ -203,7 +203,7 @@
 #define LIMIT_STATE_SERIALIZED_BYTES_MAX (3u << 30)
 /* Operators listed in one API response for a pipeline, and in the metrics of one worker. */
 #define LIMIT_OPERATORS_SHOWN_MAX 1000u
-/* Chunk size of a state transfer. It bounds how long the transfer delays other work. */
+/* Chunk size for the state of a replaced shard. It bounds how long the download delays other work. */
 #define LIMIT_STATE_CHUNK_BYTES (8u << 20)
 #define LIMIT_WINDOW_EVENTS_MAX 100000u /* Maximum n in window(n). */
 /* Results that a single event may produce in a time window, which is the window length divided by its step. */

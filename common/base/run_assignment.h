@@ -21,9 +21,7 @@ struct run_origin {
     uint64_t epoch;
     /* The copy must be intact and of this generation. With 0, any copy is accepted and starts a new generation. */
     uint64_t generation;
-    /* The copy is on the assigned worker. Otherwise the worker must claim the state before it processes an input. */
-    bool is_local;
-    const char *url; /* Where to download a copy that is not local. NULL if its worker is unavailable. */
+    bool is_local; /* The copy is on the assigned worker. Otherwise that worker receives it as a standby. */
     uint64_t cleared_before; /* The operators start empty if a primary before this epoch wrote the copy. */
 };
 /* True if the Raft log names the assigned worker as the primary of the current generation. */
@@ -69,7 +67,7 @@ enum run_claim {
     /* The remaining values accompany RUN_STALE. */
     /* The copy comes from a standby, has never run, and may lack inputs of the previous primary. */
     RUN_CLAIM_NOT_IN_SYNC = 3,
-    RUN_CLAIM_NO_COPY = 4, /* The copy is missing or damaged, or could not be downloaded. */
+    RUN_CLAIM_NO_COPY = 4, /* The copy is missing or damaged. */
     /* The value 5 occurs only in logs of release 0.2. */
     RUN_CLAIM_NO_SHARE = 6, /* The state of a predecessor could not be downloaded. */
     RUN_CLAIM_UNREADABLE = 7, /* The copy may be intact, but cannot be read now. The error is run_copy.obstacle. */
@@ -151,6 +149,8 @@ struct run_assignment {
     bool blocks_when_full; /* A full buffer stops the sources instead of discarding the oldest records. */
     bool is_paused; /* Prepare the instance, but do not connect until the same epoch is assigned without this flag. */
     bool is_standby; /* With is_paused, act as the standby and wait for the primary to connect. */
+    /* With is_standby, continue like a primary if the journal cannot be written. */
+    bool may_lack_journal;
     /* With is_paused, report RUN_PREPARED only if the brokers are reachable. Otherwise report RUN_STARTING with the
      * error. */
     bool must_reach_brokers;
@@ -163,7 +163,9 @@ struct run_assignment {
     const char *sessions;
     struct run_origin origin;
     struct run_standby standby;
-    struct run_standby target; /* The target of a move, which replicates the state as a second standby. */
+    /* The target of a move, which replicates the state as a second standby. With is_paused, the worker only serves its
+     * stopped copy to that target. Both then have the same epoch and program. */
+    struct run_standby target;
 };
 
 /* A worker's status report for one instance. */

@@ -9,7 +9,7 @@
 
 #define TICKET_BYTES 65 /* HMAC-SHA256 in hexadecimal, plus the terminator. */
 
-/* Creates the ticket to fetch the state of `pipeline_id` at `epoch` and resume from it at `for_epoch`. A NULL key is
+/* Creates the ticket to pass the state of `pipeline_id` from `epoch` to `for_epoch`. A NULL key is
  * treated as "". */
 void ticket_for_state(char out[TICKET_BYTES], const char *key, const char *pipeline_id, uint64_t epoch,
                       uint64_t for_epoch);

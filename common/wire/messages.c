@@ -49,7 +49,6 @@ static const struct wire_field origin_rows[] = {
     {.key = "epoch", WIRE_U64, AT(run_origin, epoch), WIRE_REQUIRED, .min = 1},
     {.key = "generation", WIRE_U64, AT(run_origin, generation)},
     {.key = "local", WIRE_BOOL, AT(run_origin, is_local)},
-    {.key = "url", WIRE_STRING, AT(run_origin, url), .max = 2 * LIMIT_URL_BYTES_MAX},
     {.key = "cleared_before", WIRE_U64, AT(run_origin, cleared_before)},
 };
 static const struct wire_fields origin_fields = WIRE_FIELDS(run_origin, origin_rows);
@@ -151,6 +150,7 @@ static const struct wire_field assignment_rows[] = {
     {.key = "cluster_id", WIRE_STRING, AT(run_assignment, cluster_id), .max = LIMIT_NAME_BYTES_MAX},
     {.key = "hold", WIRE_BOOL, AT(run_assignment, is_paused)},
     {.key = "follow", WIRE_BOOL, AT(run_assignment, is_standby)},
+    {.key = "may_lack_journal", WIRE_BOOL, AT(run_assignment, may_lack_journal)},
     {.key = "must_reach", WIRE_BOOL, AT(run_assignment, must_reach_brokers)},
     {.key = "drain", WIRE_BOOL, AT(run_assignment, is_draining)},
     {.key = "paused", WIRE_BOOL, AT(run_assignment, is_group_paused)},

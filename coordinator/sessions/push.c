@@ -12,45 +12,63 @@
 #include "coordinator/control/state/instance_index.h"
 
 /* ---- Building assignments from the replicated state ---- */
-static bool is_standby(const struct instance *instance, uint64_t epoch)
+/* The fields of an assignment that can change within its epoch. */
+struct role {
+    uint64_t epoch;
+    uint64_t standby, target; /* The epochs in run_assignment.standby and run_assignment.target. */
+    uint64_t coverage_version; /* The version of the group that run_assignment.history describes, or 0. */
+    uint64_t sessions_hash;
+    bool has_standby_url, is_local, is_primary, is_standby, is_paused, is_draining, is_group_paused, must_reach;
+    bool may_lack_journal;
+};
+
+/* The first filter shard of the current spec checks the coverage. Returns its pipeline, or NULL for other instances. */
+static const struct spec_pipeline *pipeline_to_cover(const struct instance *instance)
 {
-    bool is_target = instance_is_target_paused(instance) && epoch == instance->target.epoch;
-    return epoch == instance->standby.epoch || (is_target && instance->target_sync != TARGET_SYNC_NONE);
+    const struct spec *spec = instance->group->spec;
+    if (shard_kind_of(instance->shard) != SHARD_FILTER || instance->pipeline >= spec->pipelines.count) return NULL;
+    const struct spec_pipeline *pipeline = &spec->pipelines.items[instance->pipeline];
+    return instance_position(instance, pipeline) == 0 ? pipeline : NULL;
 }
 
-/* Returns the origin of an assignment without its URL. A standby uses only the generation. */
-static struct run_origin origin_of(const struct instance *instance, uint64_t epoch)
+static struct role role_of(const struct instance *instance, const struct worker *worker, uint64_t epoch)
 {
-    const struct copies *copies = &instance->copies;
-    const struct worker *worker = epoch == instance->target.epoch ? instance->target.worker : instance->current.worker;
-    return (struct run_origin){.epoch = copies->primary.epoch,
-                               .generation = copies->generation,
-                               .cleared_before = instance->cleared_before,
-                               .is_local = !is_standby(instance, epoch) && copy_role_is(&copies->primary, worker->id)};
+    bool is_current = epoch == instance->current.epoch, is_target = epoch == instance->target.epoch;
+    bool is_local = copy_role_is(&instance->copies.primary, worker->id);
+    struct role role = {.epoch = epoch,
+                        .coverage_version = pipeline_to_cover(instance) == NULL ? 0 : instance->group->version,
+                        .sessions_hash = text_hash(0, text_of(instance->sessions)),
+                        .is_local = is_local,
+                        .is_primary = is_local && instance->copies.generation != 0};
+    if (instance_is_served_by(instance, worker)) {
+        role.is_paused = true;
+        role.target = epoch;
+        return role;
+    }
+    role.is_standby = epoch == instance->standby.epoch || instance_lacks_copy_on(instance, worker);
+    role.is_paused = role.is_standby || (is_target && instance_is_target_paused(instance));
+    role.is_draining = instance_program_at(instance, epoch).is_draining;
+    role.must_reach = is_target && instance_must_reach(instance);
+    role.has_standby_url = is_current && instance->standby.worker != NULL;
+    if (role.has_standby_url) role.standby = instance->standby.epoch;
+    /* A primary must not continue without a stopped standby either, until it has reported the loss. */
+    if (instance->standby.worker == NULL && is_local && !role.is_paused) role.standby = instance->copies.standby.epoch;
+    if (is_current && instance_is_target_copying(instance)) role.target = instance->target.epoch;
+    bool is_urgent = instance_is_move_urgent(instance);
+    role.is_group_paused = instance->group->paused_at_ms != 0 || (role.target != 0 && is_urgent);
+    role.may_lack_journal =
+        role.is_standby && epoch != instance->standby.epoch && (is_urgent || instance->target_sync == TARGET_SYNC_NONE);
+    return role;
 }
 
-/* Returns the epoch of the standby that an assignment must not continue without, or 0. */
-static uint64_t standby_epoch_of(const struct instance *instance, uint64_t epoch)
+static bool is_same(const struct role *a, const struct role *b)
 {
-    if (instance->standby.worker != NULL) return epoch == instance->current.epoch ? instance->standby.epoch : 0;
-    bool is_waiting_target = instance_is_target_paused(instance) && epoch == instance->target.epoch;
-    return origin_of(instance, epoch).is_local && !is_waiting_target ? instance->copies.standby.epoch : 0;
-}
-
-static bool is_paused(const struct instance *instance, uint64_t epoch)
-{
-    return is_standby(instance, epoch) || (instance_is_target_paused(instance) && epoch == instance->target.epoch);
-}
-
-static bool must_reach(const struct instance *instance, uint64_t epoch)
-{
-    return epoch == instance->target.epoch && instance_must_reach(instance);
-}
-
-/* Returns the epoch of the move's target if the assignment must replicate to it, or 0. */
-static uint64_t target_epoch_of(const struct instance *instance, uint64_t epoch)
-{
-    return epoch == instance->current.epoch && instance_is_target_copying(instance) ? instance->target.epoch : 0;
+    return a->epoch == b->epoch && a->standby == b->standby && a->target == b->target &&
+           a->coverage_version == b->coverage_version && a->has_standby_url == b->has_standby_url &&
+           a->is_primary == b->is_primary && a->is_standby == b->is_standby && a->is_paused == b->is_paused &&
+           a->is_draining == b->is_draining && a->is_group_paused == b->is_group_paused &&
+           a->must_reach == b->must_reach && a->may_lack_journal == b->may_lack_journal &&
+           a->sessions_hash == b->sessions_hash;
 }
 
 /* Appends the URL on `worker` for transferring the pipeline's state from epoch `from` to epoch `to`. */
@@ -65,35 +83,14 @@ static void append_url(const struct instance *instance, const struct worker *wor
                        TEXT_ARGS(address), instance->pipeline_id, endpoint, from, to, ticket);
 }
 
-/* Returns the URL from which `epoch` downloads the primary's copy, or NULL if the primary is unavailable. */
-static const char *state_url(const struct control *control, const struct instance *instance, uint64_t epoch,
-                             struct arena *arena)
+/* Describes the link from the primary at epoch `from` to the standby at epoch `to`. It has no URL without `worker`. */
+static struct run_standby link_to(const struct instance *instance, const struct worker *worker, uint64_t from,
+                                  uint64_t to, struct arena *arena)
 {
-    const struct worker *primary = control_connected_worker(control, instance->copies.primary.worker);
-    if (primary == NULL || primary->address == NULL) return NULL;
+    if (worker == NULL || to == 0) return (struct run_standby){.epoch = to};
     OWNED(text_builder) url = {0};
-    append_url(instance, primary, "state", instance->copies.primary.epoch, epoch, &url);
-    return arena_text(arena, text_builder_view(&url)).data;
-}
-
-/* Describes the standby to the primary. Returns a zeroed struct for any other assignment. */
-static struct run_standby standby_of(const struct instance *instance, uint64_t epoch, struct arena *arena)
-{
-    const struct standby *standby = &instance->standby;
-    if (standby->worker == NULL || epoch != instance->current.epoch)
-        return (struct run_standby){.epoch = standby_epoch_of(instance, epoch)};
-    OWNED(text_builder) url = {0};
-    append_url(instance, standby->worker, "standby", epoch, standby->epoch, &url);
-    return (struct run_standby){.epoch = standby->epoch, .url = arena_text(arena, text_builder_view(&url)).data};
-}
-
-static struct run_standby target_of(const struct instance *instance, uint64_t epoch, struct arena *arena)
-{
-    if (target_epoch_of(instance, epoch) == 0) return (struct run_standby){0};
-    OWNED(text_builder) url = {0};
-    append_url(instance, instance->target.worker, "standby", epoch, instance->target.epoch, &url);
-    return (struct run_standby){.epoch = instance->target.epoch,
-                                .url = arena_text(arena, text_builder_view(&url)).data};
+    append_url(instance, worker, "standby", from, to, &url);
+    return (struct run_standby){.epoch = to, .url = arena_text(arena, text_builder_view(&url)).data};
 }
 
 /* Returns the URL of a stopped predecessor's copy, or NULL if that copy is unavailable. */
@@ -152,15 +149,6 @@ static const char *name_of(const struct spec_pipeline *pipeline, uint32_t replic
     return arena_text(arena, text_builder_view(&name)).data;
 }
 
-/* The first filter shard of the current spec checks the coverage. Returns its pipeline, or NULL for other instances. */
-static const struct spec_pipeline *pipeline_to_cover(const struct instance *instance)
-{
-    const struct spec *spec = instance->group->spec;
-    if (shard_kind_of(instance->shard) != SHARD_FILTER || instance->pipeline >= spec->pipelines.count) return NULL;
-    const struct spec_pipeline *pipeline = &spec->pipelines.items[instance->pipeline];
-    return instance_position(instance, pipeline) == 0 ? pipeline : NULL;
-}
-
 static struct run_history history_of(const struct instance *instance, struct arena *arena)
 {
     OWNED(text_builder) shards = {0};
@@ -174,8 +162,9 @@ static struct run_history history_of(const struct instance *instance, struct are
 }
 
 static struct run_assignment assignment_of(const struct control *control, const struct instance *instance,
-                                           uint64_t epoch, struct arena *arena)
+                                           const struct role *role, struct arena *arena)
 {
+    uint64_t epoch = role->epoch;
     struct program_view program = instance_program_at(instance, epoch);
     const struct spec_pipeline *pipeline = program.pipeline;
     uint32_t count;
@@ -200,45 +189,53 @@ static struct run_assignment assignment_of(const struct control *control, const 
         .dead_letter = {program.dead_letter_connector, program.dead_letter_topic},
         .state_disk = pipeline->state_disk,
         .state_budget_bytes = pipeline->state_budget == NULL ? 0 : state_budget_parse(pipeline->state_budget),
-        .is_paused = is_paused(instance, epoch),
-        .must_reach_brokers = must_reach(instance, epoch),
-        .is_draining = program.is_draining,
-        .is_group_paused = instance->group->paused_at_ms != 0,
+        .is_paused = role->is_paused,
+        .must_reach_brokers = role->must_reach,
+        .is_draining = role->is_draining,
+        .is_group_paused = role->is_group_paused,
         .has_run = instance->has_run,
         .sessions = instance->sessions,
-        .origin = origin_of(instance, epoch),
-        .is_standby = is_standby(instance, epoch),
-        .standby = standby_of(instance, epoch, arena),
-        .target = target_of(instance, epoch, arena),
+        .origin = {.epoch = instance->copies.primary.epoch,
+                   .generation = instance->copies.generation,
+                   .is_local = role->is_local,
+                   .cleared_before = instance->cleared_before},
+        .is_standby = role->is_standby,
+        .may_lack_journal = role->may_lack_journal,
+        .standby = link_to(instance, instance->standby.worker, epoch, role->standby, arena),
+        .target = link_to(instance, instance_next(instance)->worker, epoch, role->target, arena),
     };
-    if (!assignment.origin.is_local && !assignment.is_standby)
-        assignment.origin.url = state_url(control, instance, epoch, arena);
     return assignment;
 }
 
 struct collect {
     const struct control *control;
+    const struct worker *worker;
     struct arena *arena;
     struct run_assignment *items;
     uint32_t count;
-    uint32_t capacity;
 };
+
+static void count_one(void *count, const struct instance *instance UNUSED, uint64_t epoch UNUSED)
+{
+    ++*(uint32_t *)count;
+}
 
 static void collect_one(void *arg, const struct instance *instance, uint64_t epoch)
 {
     struct collect *collect = arg;
-    INVARIANT(collect->count < collect->capacity);
-    collect->items[collect->count++] = assignment_of(collect->control, instance, epoch, collect->arena);
+    struct role role = role_of(instance, collect->worker, epoch);
+    collect->items[collect->count++] = assignment_of(collect->control, instance, &role, collect->arena);
 }
 
 static void desired_of(const struct control *control, const struct worker *worker, struct arena *arena,
                        struct wire_desired *out)
 {
-    uint32_t capacity = worker_load(worker);
+    uint32_t count = 0;
+    control_desired(control, worker, count_one, &count);
     struct collect collect = {.control = control,
+                              .worker = worker,
                               .arena = arena,
-                              .capacity = capacity,
-                              .items = arena_alloc(arena, (capacity + 1) * sizeof *collect.items)};
+                              .items = arena_alloc(arena, (count + 1) * sizeof *collect.items)};
     control_desired(control, worker, collect_one, &collect);
     *out = (struct wire_desired){
         .index = worker->desired_index, .assignments = collect.items, .assignments_count = collect.count};
@@ -266,37 +263,16 @@ void push_desired(const struct control *control, const struct worker *worker, co
 }
 
 /* ---- Sending the full set ---- */
-/* The epoch of a sent assignment, and the fields that can change within that epoch. */
 struct sent_assignment {
-    uint64_t epoch;
-    uint64_t standby; /* The standby's epoch, or 0 if there is no standby. */
-    bool is_paused, is_draining, is_primary, has_standby_url, is_group_paused;
+    struct role role;
     uint64_t index; /* The worker's desired_index when this pipeline was last seen among its assignments. */
-    uint64_t coverage_version; /* The version of the group that run_assignment.history describes, or 0. */
-    uint64_t target; /* The epoch in run_assignment.target. */
-    bool must_reach;
-    uint64_t sessions_hash;
 };
-
-static uint64_t coverage_version_of(const struct instance *instance)
-{
-    return pipeline_to_cover(instance) == NULL ? 0 : instance->group->version;
-}
 
 static void record_sent(struct map *records, const char *pipeline_id, struct sent_assignment sent_assignment)
 {
     struct sent_assignment *stored = mem_zalloc(sizeof *stored);
     *stored = sent_assignment;
     free(map_put_cstr(records, pipeline_id, stored));
-}
-
-static bool is_same(const struct sent_assignment *a, const struct sent_assignment *b)
-{
-    return a->epoch == b->epoch && a->standby == b->standby && a->is_paused == b->is_paused &&
-           a->is_draining == b->is_draining && a->is_primary == b->is_primary &&
-           a->has_standby_url == b->has_standby_url && a->is_group_paused == b->is_group_paused &&
-           a->coverage_version == b->coverage_version && a->target == b->target && a->must_reach == b->must_reach &&
-           a->sessions_hash == b->sessions_hash;
 }
 
 static void free_records(struct map *records)
@@ -318,12 +294,8 @@ static void send_full_set(struct push *push, const struct control *control, cons
     push->sent = (struct map){0};
     for (uint32_t i = 0; i < desired.assignments_count; i++) {
         const struct run_assignment *sent = &desired.assignments[i];
-        record_sent(&push->sent, sent->pipeline_id,
-                    (struct sent_assignment){
-                        sent->epoch, sent->standby.epoch, sent->is_paused, sent->is_draining,
-                        run_origin_is_primary(&sent->origin), sent->standby.url != NULL, sent->is_group_paused,
-                        worker->desired_index, coverage_version_of(control_instance(control, sent->pipeline_id)),
-                        sent->target.epoch, sent->must_reach_brokers, text_hash(0, text_of(sent->sessions))});
+        struct role role = role_of(control_instance(control, sent->pipeline_id), worker, sent->epoch);
+        record_sent(&push->sent, sent->pipeline_id, (struct sent_assignment){role, worker->desired_index});
     }
     ws_desired_send(&desired, sink);
     free_records(&before);
@@ -351,22 +323,10 @@ static void send_frame(const struct difference *difference, const struct ws_fram
 static void assign_if_new(void *arg, const struct instance *instance, uint64_t epoch)
 {
     struct difference *difference = arg;
-    uint64_t standby = standby_epoch_of(instance, epoch);
-    struct run_origin origin = origin_of(instance, epoch);
-    struct sent_assignment sent_assignment = {epoch,
-                                              standby,
-                                              is_paused(instance, epoch),
-                                              instance_program_at(instance, epoch).is_draining,
-                                              run_origin_is_primary(&origin),
-                                              standby != 0 && instance->standby.worker != NULL,
-                                              instance->group->paused_at_ms != 0,
-                                              difference->worker->desired_index,
-                                              coverage_version_of(instance),
-                                              target_epoch_of(instance, epoch),
-                                              must_reach(instance, epoch),
-                                              text_hash(0, text_of(instance->sessions))};
+    struct sent_assignment sent_assignment = {role_of(instance, difference->worker, epoch),
+                                              difference->worker->desired_index};
     struct sent_assignment *stored = map_get_cstr(&difference->push->sent, instance->pipeline_id);
-    if (stored != NULL && is_same(stored, &sent_assignment)) {
+    if (stored != NULL && is_same(&stored->role, &sent_assignment.role)) {
         stored->index = sent_assignment.index;
         return;
     }
@@ -374,7 +334,7 @@ static void assign_if_new(void *arg, const struct instance *instance, uint64_t e
     OWNED(arena) arena = {0};
     struct ws_frame frame = {.kind = WS_FRAME_ASSIGN};
     frame.assign.index = difference->worker->desired_index;
-    frame.assign.assignment = assignment_of(difference->control, instance, epoch, &arena);
+    frame.assign.assignment = assignment_of(difference->control, instance, &sent_assignment.role, &arena);
     send_frame(difference, &frame);
 }
 
@@ -386,7 +346,7 @@ static void revoke_removed(struct difference *difference)
         struct ws_frame frame = {.kind = WS_FRAME_REVOKE};
         frame.revoke = (struct ws_revoke){.index = difference->worker->desired_index,
                                           .pipeline_id = entry->key,
-                                          .epoch = sent_assignment->epoch,
+                                          .epoch = sent_assignment->role.epoch,
                                           .is_undeployed = control_instance(difference->control, entry->key) == NULL};
         send_frame(difference, &frame);
         free(map_remove_cstr(&difference->push->sent, entry->key));
@@ -415,7 +375,7 @@ void push_step(struct push *push, const struct control *control, const struct wo
 
 void push_claim(struct push *push, const char *pipeline_id, uint64_t epoch)
 {
-    if (!push->has_sent) record_sent(&push->sent, pipeline_id, (struct sent_assignment){.epoch = epoch});
+    if (!push->has_sent) record_sent(&push->sent, pipeline_id, (struct sent_assignment){.role.epoch = epoch});
 }
 
 void push_heartbeat(struct push *push, uint64_t acted_index)

@@ -151,10 +151,10 @@ def test_desired_replaces_all_assignments_unless_its_index_is_stale(fake_coordin
     [
         (b"", 100, "the previous worker sent an invalid response"),
         (b"x", 100, "the previous worker sent an invalid response"),
-        (b"x" * 100, 100, "not usable"),
+        (b"x" * 100, 100, "its copy is damaged"),
     ],
 )
-def test_invalid_state_from_the_previous_worker_is_fetched_only_once(fake_coordinator, worker, body, total, why):
+def test_invalid_state_of_a_replaced_shard_is_downloaded_only_once(fake_coordinator, worker, body, total, why):
     requests = []
 
     class PreviousWorker(http.server.BaseHTTPRequestHandler):
@@ -171,21 +171,13 @@ def test_invalid_state_from_the_previous_worker_is_fetched_only_once(fake_coordi
 
     with http.server.ThreadingHTTPServer(("127.0.0.1", 0), PreviousWorker) as previous:
         threading.Thread(target=previous.serve_forever, daemon=True).start()
-        one, origin = some_id(), {
-            "epoch": 1,
-            "url": f"http://127.0.0.1:{previous.server_address[1]}/state?epoch=1&for=2",
-            "generation": 1,
-        }
-        fake_coordinator.send(
-            {
-                "type": "Assign",
-                "index": 1,
-                "assignment": assignment(one, 2, source="stream A = B.limit(1)\n", origin=origin),
-            }
-        )
-        report = fake_coordinator.wait("Report", pipeline_id=one, epoch=2, state="stale")
+        one, url = some_id(), f"http://127.0.0.1:{previous.server_address[1]}/state?epoch=1&for=2"
+        reshard = {"phase": 2, "predecessors": [{"pipeline_id": some_id(), "has_state": True, "url": url}]}
+        successor = assignment(one, 2, source="stream A = B.limit(1)\n", reshard=reshard)
+        fake_coordinator.send({"type": "Assign", "index": 1, "assignment": successor})
+        report = fake_coordinator.wait("Report", pipeline_id=one, epoch=2, claim=1)
         previous.shutdown()
-    assert why in report["error"] and len(requests) == 1, (report, requests)
+    assert why in report["state_lost"] and len(requests) == 1, (report, requests)
 
 
 def test_pipeline_survives_a_disconnect_and_is_reported_on_reconnect(fake_coordinator, worker):

@@ -396,8 +396,8 @@ def test_standby_writes_a_large_snapshot_to_disk_before_acknowledging(rig, tmp_p
     traffic.check()
 
 
-@pytest.mark.parametrize("is_fetched", [False, True])
-def test_source_of_an_interrupted_migration_resumes_from_its_journal(rig, tmp_path, is_fetched):
+@pytest.mark.parametrize("is_promoted", [False, True])
+def test_stopped_copy_is_served_and_remains_usable(rig, tmp_path, is_promoted):
     broker, workers, traffic = rig
     pipeline, target, flags = str(uuid.uuid4()), workers[0], ["--state-dir", tmp_path / "state"]
     workers.append(source := ManagedWorker(tmp_path, "w-3", flags))
@@ -406,15 +406,18 @@ def test_source_of_an_interrupted_migration_resumes_from_its_journal(rig, tmp_pa
     traffic.check()
     source.coordinator.send({"type": "Revoke", "index": 9, "pipeline_id": pipeline, "epoch": 1})
     source.coordinator.wait("Report", pipeline_id=pipeline, epoch=1, state="stopped")
-    url = f"{source.url}/api/v1/pipelines/{pipeline}/state?epoch=1&for=2"
-    if not is_fetched:
-        source.process.terminate()
-    target.assign(pipeline, 2, broker, origin={"epoch": 1, "generation": 1, "url": url})
-    target.coordinator.wait("Report", pipeline_id=pipeline, epoch=2, claim=1 if is_fetched else 4)
-    target.process.kill()
-    source.process.stop()
-    workers.append(source := ManagedWorker(tmp_path, "w-3", flags))
-    source.assign(pipeline, 3, broker, origin=own_copy(1))
+    target.assign(pipeline, 2, broker, hold=True, follow=True, origin={"epoch": 1, "generation": 1})
+    url = f"{target.url}/api/v1/pipelines/{pipeline}/standby?epoch=2&for=2"
+    source.index = 9
+    source.assign(pipeline, 2, broker, hold=True, target={"epoch": 2, "url": url})
+    source.coordinator.wait("Report", pipeline_id=pipeline, epoch=2, standby=2)
+    source.process.kill()
+    if is_promoted:
+        target.assign(pipeline, 2, broker, origin=own_copy(2))
+    else:
+        target.process.kill()
+        workers.append(source := ManagedWorker(tmp_path, "w-3", flags))
+        source.assign(pipeline, 3, broker, origin=own_copy(1))
     traffic.publish(2)
     traffic.check()
 

@@ -93,12 +93,15 @@ static void *leader_app(struct cluster *cluster)
     return sim_app(cluster->sim, sim_leader(cluster->sim));
 }
 
-static struct spec *spec_of(const char *name, uint32_t pipelines, const char *source)
+static struct spec *spec_of(const char *name, uint32_t pipelines, const char *source, const char *affinity)
 {
     struct text_builder json = {0}, why = {0};
     text_append_format(&json, "{\"name\":\"%s\",\"pipelines\":[", name);
-    for (uint32_t i = 0; i < pipelines; i++)
-        text_append_format(&json, "%s{\"name\":\"p%u\",\"source\":\"%s\"}", i == 0 ? "" : ",", i, source);
+    for (uint32_t i = 0; i < pipelines; i++) {
+        text_append_format(&json, "%s{\"name\":\"p%u\",\"source\":\"%s\"", i == 0 ? "" : ",", i, source);
+        if (*affinity != '\0') text_append_format(&json, ",\"worker_affinity\":\"%s\"", affinity);
+        text_append_char(&json, '}');
+    }
     text_append_cstr(&json, "]}");
     struct json *body = NULL;
     struct json_error where;
@@ -146,7 +149,7 @@ bool cluster_put(struct cluster *cluster, const char *name, uint32_t pipelines, 
 {
     void *app = leader_app(cluster);
     if (app == NULL) return false;
-    struct spec *spec = spec_of(name, pipelines, source);
+    struct spec *spec = spec_of(name, pipelines, source, cluster->affinity);
     struct plan_input in = cluster_node_plan_input(app);
     const struct group *group = control_group(in.control, name);
     uint32_t unplaced;

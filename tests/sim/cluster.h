@@ -42,6 +42,7 @@ struct cluster {
     bool has_state; /* True if the pipelines are stateful. */
     /* Programs with this source text use a second broker that is unreachable. May be NULL. */
     const char *unreachable_source;
+    char affinity[4]; /* The worker_affinity of the pipelines that cluster_put deploys, or "". */
     struct cluster_pipeline pipelines[CLUSTER_PIPELINES_MAX];
     uint32_t pipelines_count;
 };

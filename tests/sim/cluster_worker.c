@@ -31,8 +31,7 @@ struct run {
     struct model *model;
     uint64_t last_input; /* Number of the last input included in the state. */
     bool is_standby, was_standby;
-    struct run_origin origin; /* The URL is not stored. */
-    char origin_on[8]; /* The worker in the origin's URL, or "". */
+    struct run_origin origin;
     struct run_copy copy; /* Describes last_input. Zeroed until the instance has a state. */
     enum run_claim claim;
     struct link standby, target;
@@ -106,22 +105,21 @@ static void report(struct run *run, enum run_state state, bool needs_confirm)
 }
 
 /* ---- Pipeline state ---- */
+static bool is_serving(const struct run *run)
+{
+    return run->is_paused && run->target.epoch != 0;
+}
 static void leave_savepoint(const struct run *run)
 {
-    if (run->copy.epoch == 0) return;
+    if (run->copy.epoch == 0 || is_serving(run)) return;
     struct savepoint *savepoint = mem_zalloc(sizeof *savepoint);
     *savepoint = (struct savepoint){.copy = run->copy, .last_input = run->last_input};
     free(map_put_cstr(&run->model->savepoints, run->pipeline_id, savepoint));
 }
 static bool load_state(struct run *run)
 {
-    struct sim *sim = run->model->cluster->sim;
-    const char *worker = run->origin.is_local ? run->model->name : run->origin_on;
     if (run->origin.epoch != 0) {
-        bool is_reachable =
-            run->origin.is_local || (*worker != '\0' && sim_can_communicate(sim, run->model->name, worker));
-        const struct model *model = is_reachable ? sim_model(sim, worker) : NULL;
-        const struct savepoint *savepoint = model == NULL ? NULL : map_get_cstr(&model->savepoints, run->pipeline_id);
+        const struct savepoint *savepoint = map_get_cstr(&run->model->savepoints, run->pipeline_id);
         if (savepoint == NULL || !run_copy_matches(&savepoint->copy, &run->origin)) return false;
         run->last_input = savepoint->last_input;
     }
@@ -159,10 +157,10 @@ static void restore_state(struct run *run)
     struct cluster_pipeline *pipeline = cluster_pipeline(run->model->cluster, run->pipeline_id);
     if (is_superseded(run)) return;
     pipeline->newest_epoch = run->epoch;
-    if (run->was_standby && run->last_input < pipeline->acknowledged)
+    bool is_reset = run->copy.generation > pipeline->generation;
+    if (run->was_standby && !is_reset && run->last_input < pipeline->acknowledged)
         cluster_violation(run->model->cluster, "a standby took over without all acknowledged inputs", run->pipeline_id,
                           run->epoch);
-    bool is_reset = run->copy.generation > pipeline->generation;
     pipeline->generation = run->copy.generation;
     if (run->last_input >= pipeline->acknowledged) return;
     pipeline->states_lost++;
@@ -194,6 +192,11 @@ static void on_built(void *arg)
 {
     struct run *run = arg;
     net_timer_stop(&run->timer);
+    if (is_serving(run)) {
+        if (!load_state(run)) run->claim = RUN_CLAIM_NO_COPY;
+        report(run, run->claim == RUN_CLAIM_NONE ? RUN_PREPARED : RUN_STALE, false);
+        return;
+    }
     if (run->uses_second_broker && run->model->cluster->unreachable_source != NULL &&
         (run->must_reach || !run->is_paused)) {
         if (!run->is_outage_reported) report(run, RUN_STARTING, false);
@@ -218,12 +221,6 @@ static void remove_run(struct run *run)
     net_timer_stop(&run->timer);
     map_remove_cstr(&run->model->runs, run->pipeline_id);
     free(run);
-}
-static void set_origin(struct run *run, const struct run_origin *origin)
-{
-    run->origin = *origin;
-    run->origin_on[0] = '\0';
-    if (origin->url != NULL) copy_host(run->origin_on, origin->url);
 }
 static void set_link(struct link *link, const struct run_standby *standby)
 {
@@ -252,7 +249,7 @@ static int on_run(void *self, const struct run_assignment *assignment)
                                               strcmp(assignment->source, m->cluster->unreachable_source) == 0};
     (void)snprintf(run->pipeline_id, sizeof run->pipeline_id, "%s", assignment->pipeline_id);
     run->is_standby = assignment->is_standby;
-    set_origin(run, &assignment->origin);
+    run->origin = assignment->origin;
     set_link(&run->standby, &assignment->standby);
     set_link(&run->target, &assignment->target);
     map_put_cstr(&m->runs, run->pipeline_id, run);
@@ -267,6 +264,7 @@ static void on_confirm(void *self, const struct run_assignment *assignment)
     if (assignment->is_paused) {
         bool must_report = run->must_reach != assignment->must_reach_brokers;
         run->must_reach = assignment->must_reach_brokers;
+        run->is_standby = assignment->is_standby;
         if (must_report && run->timer == NULL) run->timer = net_timer_start(m->loop, 1, 0, on_built, run);
         return;
     }
@@ -274,7 +272,7 @@ static void on_confirm(void *self, const struct run_assignment *assignment)
     run->is_paused = false;
     run->was_standby |= run->is_standby;
     run->is_standby = false;
-    set_origin(run, &assignment->origin);
+    run->origin = assignment->origin;
     set_link(&run->standby, &assignment->standby);
     bool has_hidden_loss = run->standby.phase == LINK_LOST && run->target.phase == LINK_LOST;
     set_link(&run->target, &assignment->target);
@@ -379,7 +377,7 @@ static void advance_sync(struct run *run, struct link *link, struct run *standby
         link->phase = LINK_NONE;
         if (link != &run->target || ++link->failures < TARGET_FAILURES_MAX) return;
         link->phase = LINK_LOST;
-        report(run, RUN_RUNNING, false);
+        report(run, run->state, false);
     } else if (link->phase == LINK_NONE) {
         link->phase = LINK_SYNCING;
         link->ticks = (uint32_t)random_ms(run->model, 1, 10);
@@ -388,7 +386,7 @@ static void advance_sync(struct run *run, struct link *link, struct run *standby
         standby->copy = run->copy;
         standby->copy.held_epoch = standby->epoch;
         link->phase = LINK_IN_SYNC;
-        report(run, RUN_RUNNING, false);
+        report(run, run->state, false);
     }
 }
 /* Advances one link by one tick. Returns true if it allows the last input to be acknowledged. */
@@ -406,7 +404,7 @@ static bool replicate(struct run *run, struct link *link)
     link->ticks = has_responded ? 0 : link->ticks + 1;
     if (standby == NULL || link->ticks > 2) {
         link->phase = LINK_LOST;
-        report(run, RUN_RUNNING, false);
+        report(run, run->state, false);
         return false;
     }
     bool was_replicated = standby->last_input >= run->last_input;
@@ -437,6 +435,7 @@ static void model_tick(void *self)
         if (m->cluster->has_state && run->state == RUN_RUNNING && !run->is_stopping && !run->is_waiting &&
             is_holder(run))
             read_input(run);
+        if (is_serving(run) && run->state == RUN_PREPARED && !run->is_stopping) (void)replicate(run, &run->target);
         if (run->state != RUN_RUNNING || run->is_stopping || run->is_waiting || is_holder(run)) continue;
         run->is_waiting = true;
         report(run, RUN_FENCED, true);

@@ -26,8 +26,8 @@ struct system_counts {
 
 /* ---- system_worker.c (the model's argument is the cluster) ---- */
 extern const struct sim_model system_model;
-/* Stores in `count` the number of results that the instance at `epoch` has produced. Returns false if the worker has no
- * such instance. */
+/* Stores in `count` the number of inputs that the instance at `epoch` has processed or queued. Returns false if the
+ * worker has no such instance. */
 bool system_worker_results(const void *worker, const char *pipeline_id, uint64_t epoch, uint64_t *count);
 
 /* ---- system_broker.c ---- */

@@ -295,6 +295,111 @@ TEST(standby_repeats_unacknowledged_releases)
     cluster_free(cluster);
 }
 
+/* ---- Moves whose source cannot replicate while it processes inputs ---- */
+struct move {
+    struct cluster *cluster;
+    char primary[4], standby[4], third[4];
+};
+static struct move start_move_test(uint64_t seed)
+{
+    struct cluster *cluster = cluster_new(&(struct cluster_options){
+        .coordinators = 3, .workers = SYSTEM_WORKERS + 1, .seed = seed, .model = &system_model});
+    struct move m = {.cluster = cluster, .third = "w1"};
+    INVARIANT(sim_run_until_leader(cluster->sim, 5000) != 0);
+    sim_run_ms(cluster->sim, 2000);
+    update(cluster, "");
+    INVARIANT(wait_until_settled(cluster));
+    (void)snprintf(m.primary, sizeof m.primary, "%s", pipeline_of(cluster)->current.worker->id);
+    (void)snprintf(m.standby, sizeof m.standby, "%s", pipeline_of(cluster)->standby.worker->id);
+    while (strcmp(m.third, m.primary) == 0 || strcmp(m.third, m.standby) == 0) m.third[1]++;
+    return m;
+}
+static bool is_served(void *cluster)
+{
+    return instance_awaits_copy(pipeline_of(cluster));
+}
+static bool is_source_stopping(void *cluster)
+{
+    return handover_is_stop_requested(pipeline_of(cluster));
+}
+static bool is_urgent(void *cluster)
+{
+    return instance_is_move_urgent(pipeline_of(cluster));
+}
+static bool is_running(void *cluster)
+{
+    return pipeline_of(cluster)->status == INSTANCE_RUNNING;
+}
+static void finish_move_test(const struct move *m, const char *worker)
+{
+    CHECK(sim_run_until(m->cluster->sim, is_running, m->cluster, 20000));
+    CHECK_STR(pipeline_of(m->cluster)->current.worker->id, worker);
+    sim_run_ms(m->cluster->sim, 500);
+    system_broker_set_load(broker_of(m->cluster), false);
+    CHECK(sim_run_until(m->cluster->sim, is_done, m->cluster, 90000));
+    CHECK_INT(pipeline_of(m->cluster)->states_lost, 0);
+    cluster_free(m->cluster);
+}
+static void update_on_third(struct move *m)
+{
+    memcpy(m->cluster->affinity, m->third, sizeof m->third);
+    update(m->cluster, "stream Added = Out.limit(1)\\n");
+    CHECK(sim_run_until(m->cluster->sim, is_served, m->cluster, 5000));
+}
+
+TEST(update_that_changes_the_worker_keeps_every_input)
+{
+    for (uint64_t seed = 1; seed <= TEST_MANY(10, 2); seed++) {
+        struct move m = start_move_test(seed);
+        update_on_third(&m);
+        finish_move_test(&m, m.third);
+    }
+}
+
+TEST(stopped_source_resumes_if_it_cannot_serve_the_target)
+{
+    for (uint64_t seed = 1; seed <= TEST_MANY(10, 2); seed++) {
+        struct move m = start_move_test(seed);
+        update_on_third(&m);
+        if (seed % 2 == 0)
+            sim_kill(m.cluster->sim, m.third);
+        else
+            sim_partition(m.cluster->sim, m.primary, m.third);
+        sim_run_ms(m.cluster->sim, 30000);
+        finish_move_test(&m, m.primary);
+    }
+}
+
+TEST(promoted_target_serves_the_state_back_if_it_cannot_connect)
+{
+    for (uint64_t seed = 1; seed <= TEST_MANY(10, 2); seed++) {
+        struct move m = start_move_test(seed);
+        migrate(m.cluster, m.third);
+        CHECK(sim_run_until(m.cluster->sim, is_source_stopping, m.cluster, 5000));
+        sim_partition(m.cluster->sim, m.third, SYSTEM_BROKER);
+        CHECK(sim_run_until(m.cluster->sim, is_served, m.cluster, 20000));
+        finish_move_test(&m, m.primary);
+    }
+}
+
+TEST(drain_pauses_the_input_after_a_failed_attempt)
+{
+    for (uint64_t seed = 1; seed <= TEST_MANY(10, 2); seed++) {
+        struct move m = start_move_test(seed);
+        struct sim *sim = m.cluster->sim;
+        sim_partition(sim, m.primary, m.third);
+        sim_kill(sim, m.standby);
+        sim_run_ms(sim, 2000);
+        CHECK(cluster_drain(m.cluster, m.primary) && sim_run_until(sim, is_urgent, m.cluster, 60000));
+        sim_run_ms(sim, 500);
+        uint64_t results = system_broker_counts(broker_of(m.cluster)).results;
+        sim_run_ms(sim, 500);
+        CHECK_INT(system_broker_counts(broker_of(m.cluster)).results, results);
+        sim_heal_all(sim);
+        finish_move_test(&m, m.third);
+    }
+}
+
 /* ---- Loss of a machine that runs a coordinator and a worker ---- */
 enum loss { LOSS_KILL, LOSS_FREEZE, LOSS_NETWORK, LOSSES };
 struct machine_case {

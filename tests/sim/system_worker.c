@@ -118,10 +118,11 @@ static struct node *worker_new(const char *name)
     list_init(&node->fetches);
     node->metrics = metrics_new();
     INVARIANT(net_loop_open(&node->loop, NULL) == 0);
-    struct host_options host = {.worker_id = name,
-                                .link = HOST_LINK_DOWN,
-                                .metrics = node->metrics,
-                                .events = {.self = node, .on_state = node_on_state, .fetch_state = node_fetch_state}};
+    struct host_options host = {
+        .worker_id = name,
+        .link = HOST_LINK_DOWN,
+        .metrics = node->metrics,
+        .events = {.self = node, .on_state = node_on_state, .download_share = node_download_share}};
     INVARIANT(host_open(&node->host, net_loop_uv(node->loop), &host) == 0);
     node->backend = node_backend(node);
     struct worker_api_options api = {
@@ -169,6 +170,6 @@ bool system_worker_results(const void *worker, const char *pipeline_id, uint64_t
                                       : entry->instance != NULL && entry->instance->epoch == epoch ? entry->instance
                                                                                                    : entry->next;
     if (instance == NULL || instance->epoch != epoch) return false;
-    *count = output_queue_last_number(channel_queue(&instance->channels[0]));
+    *count = output_queue_last_number(channel_queue(&instance->channels[0])) + instance->data->backlog.records.count;
     return true;
 }

@@ -24,7 +24,7 @@ struct agent_work { /* Callbacks that control pipelines. They must remain valid 
     void (*release_copy)(void *self, const struct run_copy *copy);
     void (*set_link)(void *self, bool is_up);
     void (*reset_epochs)(void *self);
-    /* Returns the size of the state of stopped instances that their new workers have not fetched yet. */
+    /* Returns the size of the state of stopped instances that another worker may still need. */
     uint64_t (*pending_state_bytes)(void *self);
     /* True if the standby of this pipeline runs here, and its primary's connection is open. */
     bool (*has_primary)(void *self, const char *pipeline_id);

@@ -1,4 +1,4 @@
-/* Handlers for state transfer, standby connections and checkpoints. */
+/* Handlers for the state of replaced shards, standby connections and checkpoints. */
 #include <inttypes.h>
 #include <stdio.h>
 
@@ -10,7 +10,7 @@
 #define CHECKPOINT_VERSION 2u
 
 /* ---- Requests from other workers, authorized by a ticket from a coordinator ---- */
-static bool has_ticket(const struct call *call, const struct host_state_request *request)
+static bool has_ticket(const struct call *call, const struct host_share_request *request)
 {
     char ticket[TICKET_BYTES];
     struct text presented = TEXT("");
@@ -18,7 +18,7 @@ static bool has_ticket(const struct call *call, const struct host_state_request 
     ticket_for_state(ticket, call->api->key.key, call->id, request->epoch, request->for_epoch);
     return http_request_query(call->http, "ticket", &presented) && ticket_matches(ticket, presented);
 }
-static void respond_chunk(struct call *call, const struct host_state_chunk *chunk)
+static void respond_chunk(struct call *call, const struct host_share_chunk *chunk)
 {
     char total[24];
     (void)snprintf(total, sizeof total, "%zu", chunk->total);
@@ -28,8 +28,8 @@ static void respond_chunk(struct call *call, const struct host_state_chunk *chun
 }
 void worker_api_pipeline_state(struct call *call)
 {
-    struct host_state_request request = {0};
-    struct host_state_chunk chunk;
+    struct host_share_request request = {0};
+    struct host_share_chunk chunk;
     if (!call_query_u64(call, "epoch", &request.epoch) || !call_query_u64(call, "for", &request.for_epoch) ||
         !call_query_u64(call, "from", &request.from)) {
         call_fail(call, 400, "invalid_parameter", "the query parameters `epoch`, `for` and `from` must be numbers");
@@ -39,7 +39,7 @@ void worker_api_pipeline_state(struct call *call)
         call_fail(call, 401, "invalid_api_key", "this request requires a valid ticket from a coordinator");
         return;
     }
-    switch (host_read_savepoint(call->api->backend.host, call->id, &request, &chunk)) {
+    switch (host_read_share(call->api->backend.host, call->id, &request, &chunk)) {
     case 0: respond_chunk(call, &chunk); return;
     case ERR_BUSY: call_fail(call, 503, "not_ready", "the pipeline is still running on this worker"); return;
     case ERR_TOO_BIG: call_fail(call, 413, "body_too_large", "the state is too large to transfer"); return;
@@ -52,7 +52,7 @@ void worker_api_pipeline_state(struct call *call)
 /* Accepts the replication connection from a pipeline's primary to its standby on this worker. */
 void worker_api_pipeline_standby(struct call *call)
 {
-    struct host_state_request request = {0};
+    struct host_share_request request = {0};
     if (!call_query_u64(call, "epoch", &request.epoch) || !call_query_u64(call, "for", &request.for_epoch)) {
         call_fail(call, 400, "invalid_parameter", "the query parameters `epoch` and `for` must be numbers");
     } else if (!has_ticket(call, &request)) {

@@ -8,7 +8,7 @@
 #include "worker/host/copy_program.h"
 #include "worker/replication/journal_file.h"
 
-#define CACHE_MS 60000u /* The next owner normally downloads a savepoint at once. */
+#define CACHE_MS 60000u /* The next assignment normally loads a savepoint at once. */
 
 struct stored_copy *copy_store_find(const struct copy_store *store, const char *pipeline_id)
 {

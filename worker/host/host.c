@@ -24,7 +24,6 @@ static void slot_free(struct pipeline_slot *slot)
     tail_free(slot->tail);
     free(slot->state_lost);
     arena_free(&slot->coverage_arena);
-    free(slot->origin_url);
     free(slot->cluster_id);
     free(slot->assigned_standby_url);
     free(slot->target.url);
@@ -221,13 +220,21 @@ static void slot_open_next(struct pipeline_slot *slot)
     if (slot->is_draining) slot_post_drain(slot);
     slot_refresh_state(slot);
 }
+static void slot_try_open(struct pipeline_slot *slot)
+{
+    if (slot->next == NULL || slot->instance != NULL) return;
+    if (slot->phase != SLOT_PAUSED)
+        slot_open_next(slot);
+    else if (slot_is_serving(slot) && !slot_awaits_state(slot))
+        slot_serve(slot);
+}
 /* Called when `next` is built and the slot has no open instance. */
 static void slot_next_is_ready(struct pipeline_slot *slot)
 {
-    if (slot->phase == SLOT_PAUSED)
+    if (slot->phase == SLOT_PAUSED && !slot_is_serving(slot))
         slot_prepare(slot);
     else
-        slot_open_next(slot);
+        slot_try_open(slot);
 }
 struct slot_task { /* Defers work, because on_state must not run inside a call to a host function. */
     struct thread_task task;
@@ -248,10 +255,6 @@ static struct pipeline_slot *slot_of_task(struct thread_task *task)
     slot->tasks--;
     free(slot_task);
     return slot;
-}
-static void slot_try_open(struct pipeline_slot *slot)
-{
-    if (slot->phase != SLOT_PAUSED && slot->next != NULL && slot->instance == NULL) slot_open_next(slot);
 }
 static void on_advance_task(struct thread_task *task)
 {
@@ -339,19 +342,13 @@ void slot_on_built(struct pipeline_slot *slot, const struct build_result *made)
 }
 
 /* ---- Starting and stopping ---- */
-static void slot_set_origin(struct pipeline_slot *slot, const struct run_origin *origin)
-{
-    mem_replace(&slot->origin_url, origin->url);
-    slot->origin = *origin;
-    slot->origin.url = slot->origin_url;
-}
 void host_set_origin(struct host *host, const char *pipeline_id, uint64_t epoch, const struct run_origin *origin)
 {
     struct pipeline_slot *slot = host_slot(host, pipeline_id);
     if (slot == NULL || slot->epoch != epoch || slot_is_stopped(slot)) return;
     bool is_granted =
         slot->phase != SLOT_PAUSED && run_origin_is_primary(origin) && !run_origin_is_primary(&slot->origin);
-    slot_set_origin(slot, origin);
+    slot->origin = *origin;
     if (!is_granted) return;
     slot_configure_replication(slot);
     slot_advance_later(slot);
@@ -390,10 +387,14 @@ static void on_prepare_task(struct thread_task *task)
     slot->needs_report = true;
     slot_prepare(slot);
 }
-void host_set_must_reach(struct host *host, const struct run_assignment *spec)
+void host_update_standby(struct host *host, const struct run_assignment *spec)
 {
     struct pipeline_slot *slot = host_slot(host, spec->pipeline_id);
-    if (slot == NULL || slot->epoch != spec->epoch || slot->must_reach == spec->must_reach_brokers) return;
+    if (slot == NULL || slot->epoch != spec->epoch || slot->phase != SLOT_PAUSED) return;
+    slot->is_standby = spec->is_standby;
+    slot->may_lack_journal = spec->may_lack_journal;
+    slot->origin = spec->origin;
+    if (slot->must_reach == spec->must_reach_brokers) return;
     slot->must_reach = spec->must_reach_brokers;
     slot_post(slot, on_prepare_task);
 }
@@ -427,6 +428,7 @@ static void slot_apply_assignment(struct pipeline_slot *slot, const struct run_a
     slot->epoch = spec->epoch;
     slot_enter(slot, spec->is_paused ? SLOT_PAUSED : SLOT_ACTIVE);
     slot->is_standby = spec->is_standby;
+    slot->may_lack_journal = spec->may_lack_journal;
     slot_assign_standby(slot, &spec->standby);
     slot_assign_target(slot, &spec->target);
     slot->must_reach = spec->must_reach_brokers;
@@ -436,7 +438,7 @@ static void slot_apply_assignment(struct pipeline_slot *slot, const struct run_a
     slot->sessions_lost = 0;
     slot->has_state = slot->needs_report = slot->is_previous_running = false;
     mem_free_at(&slot->state_lost);
-    slot_set_origin(slot, &spec->origin);
+    slot->origin = spec->origin;
     slot_reset_restore(slot);
     slot->state = RUN_STARTING;
     slot->started_wall_ms = clock_wall_ms();

@@ -40,9 +40,9 @@ struct host_events { /* Callbacks run on the control loop, never inside a call t
      * verify the assignment with a coordinator and call host_confirm, or host_start with the same epoch. The request is
      * repeated when the coordinator link comes up. */
     void (*on_state)(void *self, const struct run_report *report, bool needs_confirm);
-    /* Requests a pipeline's state from another worker. The receiver must call host_take_state asynchronously. May be
-     * NULL. */
-    void (*fetch_state)(void *self, const char *pipeline_id, const char *url);
+    /* Requests the state of a replaced shard for the new shard `pipeline_id`. The receiver must call host_take_share
+     * asynchronously. May be NULL. */
+    void (*download_share)(void *self, const char *pipeline_id, const char *url);
 };
 
 struct host_options {
@@ -96,31 +96,30 @@ void host_set_paused(struct host *host, const struct run_assignment *spec);
 /* Lets a new version subscribe if run_assignment.sessions now lists its record. */
 void host_set_sessions(struct host *host, const struct run_assignment *spec);
 void host_set_coverage(struct host *host, const char *pipeline_id, uint64_t epoch, struct run_history history);
-/* Returns the approximate number of savepoint bytes that other workers have yet to fetch, or 0 if no transfer is
- * pending. */
+/* Returns the approximate size of the state of stopped instances that another worker may still need. */
 uint64_t host_pending_state_bytes(const struct host *host);
-/* Updates the location of the pipeline's previous state. Call before host_confirm resumes a paused assignment. */
+/* Updates the role of this worker's copy of the state. Call before host_confirm resumes a paused assignment. */
 void host_set_origin(struct host *host, const char *pipeline_id, uint64_t epoch, const struct run_origin *origin);
 void host_set_link(struct host *host, enum host_link link);
 /* Resets the epochs of stopped pipelines after the worker joins a different cluster. Running instances are
  * unaffected. */
 void host_reset_epochs(struct host *host);
 
-/* ---- State transfer between workers ---- */
-/* Completes fetch_state and takes ownership of *state. Unless rc is 0, `error` describes the failure. ERR_BUSY means
+/* ---- Idle copies, and the transfer of state between shards ---- */
+/* Completes download_share and takes ownership of *state. Unless rc is 0, `error` describes the failure. ERR_BUSY means
  * that a later attempt may succeed. */
-void host_take_state(struct host *host, const char *pipeline_id, struct bytes_buffer *state, int rc, const char *error);
+void host_take_share(struct host *host, const char *pipeline_id, struct bytes_buffer *state, int rc, const char *error);
 /* Lists the copies that no instance is using, and returns their number. They are valid until the next host call. */
 uint32_t host_list_copies(struct host *host, struct arena *arena, const struct run_copy **out);
 /* Deletes a listed copy, unless it has changed or is in use again. */
 void host_release_copy(struct host *host, const struct run_copy *released);
-struct host_state_request {
+struct host_share_request {
     uint64_t epoch; /* The oldest epoch whose state is acceptable. */
     /* The epoch that resumes from the state. Earlier epochs can no longer start here. */
     uint64_t for_epoch;
     size_t from; /* Byte offset. */
 };
-struct host_state_chunk { /* Valid until the next call into the host. */
+struct host_share_chunk { /* Valid until the next call into the host. */
     struct bytes bytes; /* At most LIMIT_STATE_CHUNK_BYTES. */
     size_t total;
 };
@@ -129,8 +128,8 @@ struct host_state_chunk { /* Valid until the next call into the host. */
  * - ERR_NOT_FOUND: there is no matching savepoint.
  * - ERR_TOO_BIG: the state exceeded the size limit.
  * - ERR_INVALID: the offset is out of range. */
-MUST_CHECK int host_read_savepoint(struct host *host, const char *pipeline_id, const struct host_state_request *request,
-                                   struct host_state_chunk *out);
+MUST_CHECK int host_read_share(struct host *host, const char *pipeline_id, const struct host_share_request *request,
+                               struct host_share_chunk *out);
 
 /* ---- Standbys (docs/internals/adr/0013) ---- */
 /* Sets or removes the standby of a pipeline that runs here at this epoch. */
@@ -139,8 +138,8 @@ void host_set_standby(struct host *host, const char *pipeline_id, uint64_t epoch
 bool host_has_primary(const struct host *host, const char *pipeline_id);
 /* Applies a change of run_assignment.target. */
 void host_set_target(struct host *host, const char *pipeline_id, uint64_t epoch, const struct run_standby *target);
-/* Applies a change of must_reach_brokers to a paused assignment, which then reports its status again. */
-void host_set_must_reach(struct host *host, const struct run_assignment *spec);
+/* Applies a change to a paused standby assignment. It reports its status again if must_reach_brokers changed. */
+void host_update_standby(struct host *host, const struct run_assignment *spec);
 /* Accepts a primary's replication connection for the local standby at `epoch`. On success, the request becomes a tunnel
  * and must not be used again. Returns ERR_NOT_FOUND if there is no such standby and ERR_BUSY if it is not ready. */
 MUST_CHECK int host_accept_replication(struct host *host, const char *pipeline_id, uint64_t epoch,

@@ -83,11 +83,11 @@ static void on_build(uv_work_t *work)
 {
     struct build_job *job = container_of(work, struct build_job, work);
     struct instance_spec from = host_instance_spec(job->host, &job->spec);
+    from.is_replay = job->spec.is_paused && job->spec.target.epoch != 0; /* The instance only serves a stopped copy. */
     job->rc = instance_create_inheriting(&job->built, &from, &job->why);
     if (job->rc != 0) return;
     struct replication *replication = job->built->replication;
     replication->copy.generation = job->spec.origin.generation;
-    if (job->spec.is_standby) instance_make_stateful(job->built);
     if (replication->state_dir != NULL)
         copy_program_write(&replication->copy.program, &job->spec, job->built->sessions);
 }

@@ -1,4 +1,4 @@
-/* Lists, releases and serves the copies of pipeline state that no instance is using. */
+/* Lists and releases the copies of pipeline state that no instance is using, and lets new shards download them. */
 #include "common/base/limits.h"
 #include "worker/host/host_internal.h"
 
@@ -54,9 +54,9 @@ void host_release_copy(struct host *host, const struct run_copy *released)
         copy_store_delete(&host->copies, copy);
 }
 
-/* ---- Serving other workers ---- */
+/* ---- The state of replaced shards ---- */
 
-static int check_state_request(struct host *host, struct stored_copy *copy, const struct host_state_request *request)
+static int check_state_request(struct host *host, struct stored_copy *copy, const struct host_share_request *request)
 {
     if (copy == NULL || request->for_epoch == 0) return ERR_NOT_FOUND;
     const struct pipeline_slot *slot = host_slot(host, copy->pipeline_id);
@@ -67,8 +67,8 @@ static int check_state_request(struct host *host, struct stored_copy *copy, cons
     return run_copy_matches(&own, &(struct run_origin){.epoch = request->epoch}) ? 0 : ERR_NOT_FOUND;
 }
 
-int host_read_savepoint(struct host *host, const char *pipeline_id, const struct host_state_request *request,
-                        struct host_state_chunk *out)
+int host_read_share(struct host *host, const char *pipeline_id, const struct host_share_request *request,
+                    struct host_share_chunk *out)
 {
     struct stored_copy *copy = copy_store_find(&host->copies, pipeline_id);
     int rc = check_state_request(host, copy, request);
@@ -84,7 +84,7 @@ int host_read_savepoint(struct host *host, const char *pipeline_id, const struct
     if (request->from > savepoint->bytes.length) return ERR_INVALID;
     size_t left = savepoint->bytes.length - request->from;
     size_t length = left > LIMIT_STATE_CHUNK_BYTES ? LIMIT_STATE_CHUNK_BYTES : left;
-    *out = (struct host_state_chunk){bytes_of(savepoint->bytes.data + request->from, length), savepoint->bytes.length};
+    *out = (struct host_share_chunk){bytes_of(savepoint->bytes.data + request->from, length), savepoint->bytes.length};
     savepoint->sent_bytes = request->from + length;
     return 0;
 }

@@ -90,9 +90,9 @@ struct slot_metrics {
     uint32_t channels_count;
 };
 enum restore_phase { /* How far `next` is in getting its state. See host_restore.c. */
-                     RESTORE_LOCATING, /* Starts empty, or downloads the copy if it is on another worker. */
+                     RESTORE_LOCATING, /* Decides whether the state is empty, stored here or imported. */
                      RESTORE_READING, /* Checks this worker's copy, and replays it if it is a journal. */
-                     RESTORE_LOADING, /* Loads the savepoint. A worker that is not the primary also stores it. */
+                     RESTORE_LOADING, /* Loads the savepoint. After a reset, also stores it in its new generation. */
                      RESTORE_CLAIMING, /* Waits until the coordinators name this worker primary. */
                      RESTORE_GATHERING, /* A new shard imports its keys from its predecessors. */
                      RESTORE_DONE,
@@ -101,7 +101,7 @@ enum restore_phase { /* How far `next` is in getting its state. See host_restore
 struct restore {
     enum restore_phase phase;
     struct savepoint *savepoint; /* The copy being restored, or NULL. */
-    struct state_job *download; /* The job that awaits host_take_state, or NULL. */
+    struct state_job *download; /* The job that awaits host_take_share, or NULL. */
 };
 /* The control loop's record of one pipeline_id. It outlives a stop, so that stale epochs can be rejected. */
 /* The coordinators must store the session record of pipeline_slot.next before that instance subscribes. */
@@ -132,11 +132,11 @@ struct pipeline_slot {
     char *state_lost; /* The reason that this epoch started without its previous state, or NULL. */
     bool needs_report; /* Forces a report even if the run state is unchanged. */
     struct run_origin origin;
-    char *origin_url;
     struct restore restore;
     enum run_claim claim;
     uint32_t state_jobs; /* Jobs that use the pipeline's copies. No instance or standby starts until they end. */
     bool is_standby; /* The paused assignment may act as a standby. */
+    bool may_lack_journal; /* See run_assignment. */
     struct standby_session *standby_session; /* Non-NULL while `next` acts as a standby. See host_standby.c. */
     uint64_t assigned_standby; /* Epoch of the standby that the coordinators assigned, or 0. */
     char *assigned_standby_url;
@@ -191,6 +191,12 @@ static inline bool slot_has_exported(const struct pipeline_slot *slot)
 static inline bool slot_is_stopped(const struct pipeline_slot *slot)
 {
     return slot->phase == SLOT_STOPPED || slot_is_deleted(slot);
+}
+
+/* True if the assignment only replicates this worker's stopped copy to the worker that will run the pipeline. */
+static inline bool slot_is_serving(const struct pipeline_slot *slot)
+{
+    return slot->phase == SLOT_PAUSED && slot->target.epoch != 0;
 }
 
 static inline bool is_same_text(const char *a, const char *b)
@@ -259,7 +265,7 @@ struct stored_copy *slot_copy(const struct pipeline_slot *slot); /* NULL if ther
 struct stored_copy *slot_touch_copy(const struct pipeline_slot *slot);
 /* Saves the state of the closed instance if needed, then calls on_saved, possibly asynchronously. */
 void slot_save_state(struct pipeline_slot *slot, void (*on_saved)(struct pipeline_slot *slot));
-/* Keeps the state of a standby that will not take over, and frees the instance. */
+/* Frees an instance that has replicated but never opened. Keeps its state if it was a standby. */
 void slot_save_standby(struct pipeline_slot *slot, struct instance *instance);
 void slot_read_journal(struct pipeline_slot *slot); /* Turns a journal into a savepoint. */
 void slot_delete_if_undeployed(const struct pipeline_slot *slot);
@@ -281,6 +287,7 @@ void slot_assign_standby(struct pipeline_slot *slot, const struct run_standby *s
 void slot_assign_target(struct pipeline_slot *slot, const struct run_standby *target);
 void slot_configure_replication(
     struct pipeline_slot *slot); /* Sends the assigned standby to the instance's data thread. */
+void slot_serve(struct pipeline_slot *slot); /* Replicates the state in `next` to the target. Idempotent. */
 void slot_on_standby(struct pipeline_slot *slot, const struct instance_report *report);
 
 /* host_report.c */

@@ -94,69 +94,24 @@ static void return_next(struct state_job *job)
         instance_free(job->instance);
 }
 
-/* ---- Downloads ---- */
-
-static void download(struct pipeline_slot *slot, const char *url, state_job_fn done)
-{
-    const struct host_events *events = &slot->host->events;
-    slot->restore.download = state_job_new(slot, NULL, done);
-    events->fetch_state(events->self, slot->pipeline_id, url);
-}
-
-void host_take_state(struct host *host, const char *pipeline_id, struct bytes_buffer *state, int rc, const char *error)
-{
-    struct state_job *job = host_slot(host, pipeline_id)->restore.download;
-    job->slot->restore.download = NULL;
-    job->rc = rc;
-    if (rc == 0) job->savepoint = savepoint_adopt(state);
-    text_append_cstr(&job->why, rc != 0 ? error : "the previous worker's copy is not usable");
-    bytes_buffer_free(state);
-    state_job_end(job);
-}
-
 /* ---- Locating the copy ---- */
-
-/* The download may be a standby's copy that has never run. If this worker was that standby's primary, its own copy is
- * at least as new. */
-static bool has_original(const struct pipeline_slot *slot, const struct run_copy *downloaded)
-{
-    struct run_copy own = copy_store_describe(&slot->host->copies, slot_copy(slot));
-    return own.is_intact && own.generation == downloaded->generation && own.epoch == downloaded->epoch &&
-           own.held_epoch == own.epoch;
-}
-
-static void on_downloaded(struct state_job *job)
-{
-    struct pipeline_slot *slot = job->slot;
-    struct run_copy copy = job->savepoint == NULL ? (struct run_copy){0} : savepoint_describe(job->savepoint);
-    if (!is_current(job)) return;
-    if (!run_copy_matches(&copy, &slot->origin)) {
-        on_no_copy(slot, text_builder_cstr(&job->why));
-    } else if (has_original(slot, &copy)) {
-        slot->restore.phase = RESTORE_READING;
-    } else {
-        slot->restore.savepoint = savepoint_retain(job->savepoint);
-        slot->restore.phase = RESTORE_LOADING;
-    }
-}
 
 static void locate(struct pipeline_slot *slot)
 {
     const struct stored_copy *copy = slot_copy(slot);
     bool is_standalone_update = is_standalone(slot) && copy != NULL;
     bool was_stateful = is_standalone(slot) ? copy != NULL : slot->origin.epoch != 0;
-    if (!slot->next->is_stateful && !was_stateful)
+    bool is_elsewhere = !is_standalone(slot) && !slot->origin.is_local;
+    if (!slot->next->is_stateful && (!was_stateful || is_elsewhere))
         slot->restore.phase = RESTORE_DONE;
     else if (slot->origin.epoch == 0 && slot->next->reshard.shares_count > 0)
         slot->restore.phase = RESTORE_GATHERING;
     else if (slot->origin.epoch == 0 && !is_standalone_update)
         start_empty(slot);
-    else if (slot->origin.is_local || is_standalone(slot))
-        slot->restore.phase = RESTORE_READING;
-    else if (slot->origin.url != NULL)
-        download(slot, slot->origin.url, on_downloaded);
-    else
+    else if (is_elsewhere)
         on_no_copy(slot, "the worker that has the state is unavailable");
+    else
+        slot->restore.phase = RESTORE_READING;
 }
 
 /* Returns false if a standalone worker must wait until its journal is readable. */
@@ -164,8 +119,7 @@ static bool read_own(struct pipeline_slot *slot)
 {
     struct stored_copy *copy = slot_copy(slot);
     struct run_copy own = copy_store_describe(&slot->host->copies, copy);
-    struct run_origin wanted = {.epoch = slot->origin.is_local ? slot->origin.epoch : 0,
-                                .generation = slot->origin.generation};
+    struct run_origin wanted = is_standalone(slot) ? (struct run_origin){0} : slot->origin;
     if (own.obstacle != NULL && is_standalone(slot)) {
         slot_set_state(slot, RUN_FAILED, own.obstacle, NULL, false);
         return false;
@@ -188,14 +142,17 @@ static bool read_own(struct pipeline_slot *slot)
 
 /* ---- Loading and claiming ---- */
 
+/* True if the copy starts a generation on this worker. A served copy starts it on the target instead. */
+static bool must_claim(const struct pipeline_slot *slot)
+{
+    return !is_standalone(slot) && !slot_is_serving(slot) && !run_origin_is_primary(&slot->origin);
+}
+
 static void load_savepoint(struct state_job *job)
 {
     struct replication *replication = job->instance->replication;
     const struct savepoint_head *head = savepoint_head(job->savepoint);
-    if (job->is_claim && !savepoint_is_valid(job->savepoint))
-        job->rc = ERR_CORRUPT;
-    else
-        job->rc = instance_read_state(job->instance, savepoint_state(job->savepoint), &job->why);
+    job->rc = instance_read_state(job->instance, savepoint_state(job->savepoint), &job->why);
     if (job->rc != 0) return;
     replication->copy.generation = head->generation;
     replication->copy.version = head->version;
@@ -238,9 +195,9 @@ static void load(struct pipeline_slot *slot)
     struct savepoint_head *head = savepoint_head(slot->restore.savepoint);
     slot->next->handoff.skips_engine_state = head->version.epoch < slot->origin.cleared_before;
     struct state_job *job = lend_next(slot, slot->restore.savepoint, load_savepoint, on_loaded);
-    job->is_claim = !is_standalone(slot) && !run_origin_is_primary(&slot->origin);
+    job->is_claim = must_claim(slot);
     if (job->is_claim) head->held_epoch = slot->epoch;
-    if (is_standalone(slot) ? head->verdict != JOURNAL_INTACT : slot->origin.generation == 0) {
+    if (is_standalone(slot) ? head->verdict != JOURNAL_INTACT : job->is_claim) {
         head->generation = is_standalone(slot) ? head->generation + 1 : slot->epoch;
         head->verdict = JOURNAL_INTACT;
         head->is_reset = true;
@@ -252,7 +209,8 @@ static void on_claim_granted(struct pipeline_slot *slot)
 {
     static const char unverified[] = "the copy comes from a standby of perun 0.2.0 and may lack the latest inputs";
     const struct savepoint *savepoint = slot->restore.savepoint;
-    bool is_unverified = !savepoint_head(savepoint)->is_reset && snapshot_is_unverified(savepoint_state(savepoint));
+    bool is_reset = savepoint_head(savepoint)->is_reset || (slot_is_serving(slot) && slot->origin.generation == 0);
+    bool is_unverified = !is_reset && snapshot_is_unverified(savepoint_state(savepoint));
     if (is_unverified && is_standalone(slot)) record_loss(slot, unverified);
     if (is_unverified && !is_standalone(slot))
         slot_decline(slot, RUN_CLAIM_NOT_IN_SYNC, unverified);
@@ -280,6 +238,17 @@ static void on_share_downloaded(struct state_job *job)
         slot_decline(slot, RUN_CLAIM_NO_SHARE, text_builder_cstr(&job->why));
     else
         reshard_skip(slot->next, text_builder_cstr(&job->why));
+}
+
+void host_take_share(struct host *host, const char *pipeline_id, struct bytes_buffer *state, int rc, const char *error)
+{
+    struct state_job *job = host_slot(host, pipeline_id)->restore.download;
+    job->slot->restore.download = NULL;
+    job->rc = rc;
+    if (rc == 0) job->savepoint = savepoint_adopt(state);
+    text_append_cstr(&job->why, rc != 0 ? error : "the previous worker's copy is not usable");
+    bytes_buffer_free(state);
+    state_job_end(job);
 }
 
 /* The copy is on disk before it is claimed, because the coordinators then release the copies of the predecessors. */
@@ -312,7 +281,8 @@ static void gather(struct pipeline_slot *slot)
         job->is_claim = true;
         state_job_start(job);
     } else if (share->url != NULL) {
-        download(slot, share->url, on_share_downloaded);
+        slot->restore.download = state_job_new(slot, NULL, on_share_downloaded);
+        slot->host->events.download_share(slot->host->events.self, slot->pipeline_id, share->url);
     } else if (share->is_awaited) {
         slot_decline(slot, RUN_CLAIM_NO_SHARE, "the worker that has the state of a replaced shard is unavailable");
     } else {
@@ -332,7 +302,7 @@ bool slot_awaits_state(struct pipeline_slot *slot)
             break;
         case RESTORE_LOADING: load(slot); break;
         case RESTORE_CLAIMING:
-            if (!is_standalone(slot) && !run_origin_is_primary(&slot->origin)) return true;
+            if (must_claim(slot)) return true;
             on_claim_granted(slot);
             break;
         case RESTORE_GATHERING: gather(slot); break;

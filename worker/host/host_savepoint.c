@@ -7,6 +7,7 @@
 #include "common/base/mem.h"
 #include "worker/host/host_internal.h"
 #include "worker/replication/journal.h"
+#include "worker/replication/primary.h"
 #include "worker/replication/standby.h"
 
 #define RETRY_FACTOR 10u /* A failed replay is repeated after this multiple of its duration at the earliest. */
@@ -111,8 +112,8 @@ void slot_save_state(struct pipeline_slot *slot, void (*on_saved)(struct pipelin
 static void save_standby(struct state_job *job)
 {
     const struct replication *replication = job->instance->replication;
-    if (replication->state_dir == NULL && standby_unusable_reason(replication) == NULL)
-        job->savepoint = savepoint_take(job->instance);
+    bool has_journal = replication->state_dir != NULL && replication->journal_errno == 0;
+    if (!has_journal && standby_unusable_reason(replication) == NULL) job->savepoint = savepoint_take(job->instance);
 }
 
 static void on_standby_saved(struct state_job *job)
@@ -130,6 +131,7 @@ static void on_standby_detached(struct thread_task *task)
 static void detach_standby(struct thread_task *task) /* Runs on the data thread. */
 {
     struct instance *instance = container_of(task, struct state_job, task)->instance;
+    primary_close(instance->replication);
     journal_close(instance->replication);
     task->run = on_standby_detached;
     mailbox_post(instance->control, &task->item);

@@ -36,22 +36,36 @@ static bool should_run_alone(const struct pipeline_slot *slot)
     return slot->instance->epoch != slot->epoch && is_primary(slot) &&
            (slot->previous_standby == 0 || slot->assigned_standby == 0);
 }
-void slot_configure_replication(struct pipeline_slot *slot)
+static void post_links(const struct pipeline_slot *slot, struct instance *instance, bool has_standby)
 {
-    if (slot->instance == NULL || slot->is_instance_closing) return;
-    if (is_primary(slot)) instance_post(slot->instance, instance_open_gate);
-    bool is_alone = should_run_alone(slot);
-    if (!is_alone && slot->instance->epoch != slot->epoch) return;
     struct standby_task *task = mem_zalloc(sizeof *task);
-    *task = (struct standby_task){
-        .task.run = on_standby_task,
-        .instance = slot->instance,
-        .url = is_alone || slot->assigned_standby_url == NULL ? NULL : mem_strdup(slot->assigned_standby_url)};
+    *task = (struct standby_task){.task.run = on_standby_task, .instance = instance};
+    mem_replace(&task->url, has_standby ? slot->assigned_standby_url : NULL);
     mem_replace(&task->target_url, slot->target.url);
-    task->config = (struct standby_config){.standby = {is_alone ? 0 : slot->assigned_standby, task->url},
+    task->config = (struct standby_config){.standby = {has_standby ? slot->assigned_standby : 0, task->url},
                                            .target = {slot->target.epoch, task->target_url},
                                            .silence_ms = slot->host->silence_ms};
-    data_thread_post(slot->instance->thread, &task->task);
+    data_thread_post(instance->thread, &task->task);
+}
+void slot_configure_replication(struct pipeline_slot *slot)
+{
+    if (slot->instance == NULL || slot->is_instance_closing || slot_is_serving(slot)) return;
+    if (is_primary(slot)) instance_post(slot->instance, instance_open_gate);
+    bool is_alone = should_run_alone(slot);
+    if (is_alone || slot->instance->epoch == slot->epoch) post_links(slot, slot->instance, !is_alone);
+}
+/* The instance never opens, so it needs no connections and leaves the stored copy unchanged. */
+void slot_serve(struct pipeline_slot *slot)
+{
+    if (slot->next->thread != NULL) return;
+    savepoint_release(&slot->restore.savepoint);
+    if (!slot->next->is_stateful) { /* A stateless version needs nothing from the copy. */
+        slot->target.is_in_sync = true;
+        slot_set_state(slot, RUN_PREPARED, NULL, NULL, false);
+        return;
+    }
+    instance_attach(slot->next, slot->host->threads[slot->thread_index], slot->host->mailbox);
+    post_links(slot, slot->next, false);
 }
 static void note_standby(struct pipeline_slot *slot, const struct run_standby *standby)
 {
@@ -110,10 +124,14 @@ void host_set_target(struct host *host, const char *pipeline_id, uint64_t epoch,
     slot_configure_replication(slot);
     host->callbacks->advance_later(slot);
 }
+static void close_links(struct instance *instance)
+{
+    primary_close(instance->replication);
+}
 void slot_on_standby(struct pipeline_slot *slot, const struct instance_report *report)
 {
     bool is_in_sync = report->kind == REPORT_STANDBY_IN_SYNC;
-    if (slot->instance != report->instance) return;
+    if (report->instance != (slot_is_serving(slot) ? slot->next : slot->instance)) return;
     if (report->number == slot->target.epoch) {
         slot->target.is_in_sync = is_in_sync;
         slot->target.is_lost = !is_in_sync;
@@ -124,7 +142,12 @@ void slot_on_standby(struct pipeline_slot *slot, const struct instance_report *r
         return;
     }
     slot->needs_report = true;
-    slot_refresh_state(slot);
+    if (!slot_is_serving(slot)) {
+        slot_refresh_state(slot);
+        return;
+    }
+    instance_post(slot->next, close_links); /* A stopped copy has no further records. */
+    slot_set_state(slot, RUN_PREPARED, NULL, NULL, false);
 }
 
 /* ---- Standbys on this worker ---- */
@@ -229,6 +252,11 @@ static struct standby_session *standby_session_new(struct pipeline_slot *slot)
     *session = (struct standby_session){
         .slot = slot, .instance = slot->next, .link = standby_link_new(slot->next->replication)};
     instance_attach(session->instance, slot->host->threads[slot->thread_index], slot->host->mailbox);
+    instance_make_stateful(session->instance);
+    session->instance->replication->may_lack_journal = slot->may_lack_journal;
+    /* After a reset, the copy that this standby receives starts a generation. */
+    bool is_reset = session->instance->handoff.is_state_outdated = slot->origin.generation == 0;
+    session->instance->replication->copy.generation = is_reset ? slot->epoch : slot->origin.generation;
     (void)slot_touch_copy(slot);
     /* An update has turned the pipeline's disk off. */
     if (slot->next->replication->state_dir == NULL && slot->host->state_dir != NULL)

@@ -17,6 +17,7 @@ static bool has_current_instance(const struct pipeline_slot *slot)
 }
 static bool is_stateful(const struct pipeline_slot *slot)
 {
+    if (slot_is_serving(slot)) return slot->next != NULL && slot->next->is_stateful;
     return has_current_instance(slot) && slot->instance->is_stateful;
 }
 static const char *session_record(const struct pipeline_slot *slot)

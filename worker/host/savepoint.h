@@ -1,5 +1,5 @@
 /* A savepoint is a serialized copy of a pipeline's state, including its undelivered outputs. Unlike a journal, any
- * version of the program can load it. Workers transfer its bytes unchanged (docs/internals/adr/0011).
+ * version of the program can load it. A new shard downloads its bytes unchanged (docs/internals/adr/0014).
  *
  * The functions that serialize or access files block, so they run on the thread pool. */
 #pragma once
@@ -19,7 +19,7 @@ struct savepoint_head { /* The start of a savepoint's bytes. See struct run_copy
 struct savepoint {
     uint32_t references; /* Control loop only. */
     struct bytes_buffer bytes;
-    size_t sent_bytes; /* How far another worker has downloaded it. */
+    size_t sent_bytes; /* How far a new shard has downloaded it. */
 };
 
 /* Takes ownership of *bytes. Returns NULL if they are too short. */

@@ -301,9 +301,11 @@ int journal_open_standby(struct replication *replication, struct journal_file *f
         return 0;
     }
     record_failure(replication);
-    log_failure(replication, "this worker cannot be the standby until then");
-    text_append_cstr(why, "the snapshot cannot be written to disk");
+    log_failure(replication, replication->may_lack_journal ? "this copy is kept only in memory until then"
+                                                           : "this worker cannot be the standby until then");
     journal_file_free(file);
+    if (replication->may_lack_journal) return 0;
+    text_append_cstr(why, "the snapshot cannot be written to disk");
     return ERR_IO;
 }
 static void on_closed(uv_handle_t *handle)

@@ -463,6 +463,8 @@ static void read_handshake(struct primary *p, struct bytes bytes)
     if (head.status == 426 && !p->is_refusal_logged)
         log_standby_event(p, EVENT_STANDBY_REFUSED, "the workers run incompatible versions");
     p->is_refusal_logged = head.status == 426;
+    /* A target that is still preparing has not failed. The coordinators limit that wait. */
+    if (head.status == 503 && is_target(p) && p->failures == FAILURES_REPORTED) p->failures--;
     char why[64];
     (void)snprintf(why, sizeof why, "the standby returned HTTP status %u", head.status);
     fail_link(p, why);

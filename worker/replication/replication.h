@@ -57,6 +57,7 @@ struct replication {
     bool is_stateful;
     const char *state_dir; /* Directory of the journal, or NULL. */
     bool is_state_synced; /* Sync the journal after every write. */
+    bool may_lack_journal; /* A standby accepts a snapshot that it cannot write to disk. */
     const struct tls_files *peers; /* TLS files for connections to other workers, or NULL. */
     struct data_thread *thread;
     struct state_series series;

@@ -171,6 +171,8 @@ static void handle_target_waiting(struct change *change, struct instance *instan
 
 static void target_reported(struct change *change, struct instance *instance, const struct command_report *report)
 {
+    if (report->state == RUN_PREPARED && change->c->format >= CONTROL_FORMAT_MOVES_BY_STANDBY)
+        waiting_end(&instance->target.waiting);
     if (report->state == RUN_RUNNING)
         switch_over(change, instance);
     else if (report->state == RUN_PREPARED && instance->target_sync == TARGET_SYNC_CHECKING)
@@ -275,22 +277,51 @@ static void sessions_reported(struct change *change, struct instance *instance, 
         session_records_running(change, instance, report);
 }
 
-/* Records claims, and state that an update has discarded. */
+/* Records state that an update has discarded. */
+static void loss_reported(struct change *change, struct instance *instance, const struct command_report *report)
+{
+    if (report->state_lost == NULL || report->epoch <= instance->state_lost_epoch) return;
+    instance->state_lost_epoch = report->epoch;
+    instance->states_lost++;
+    instance->has_state = false;
+    bool is_expected = text_starts_with(text_of(report->state_lost), CONDITION_UPDATE_PREFIX);
+    health_count(instance, is_expected ? CONDITION_STATE_CHANGED : CONDITION_STATE_LOST, 1, report->state_lost,
+                 change->cmd->at_ms);
+    history_add_instance(change, HISTORY_STATE_LOST, instance, report->state_lost);
+}
+
 static void state_reported(struct change *change, struct instance *instance, const struct worker *worker,
                            const struct command_report *report)
 {
     if (instance_seq(instance, worker, report->epoch) == NULL) return;
-    if (report->state_lost != NULL && report->epoch > instance->state_lost_epoch) {
-        instance->state_lost_epoch = report->epoch;
-        instance->states_lost++;
-        instance->has_state = false;
-        bool is_expected = text_starts_with(text_of(report->state_lost), CONDITION_UPDATE_PREFIX);
-        health_count(instance, is_expected ? CONDITION_STATE_CHANGED : CONDITION_STATE_LOST, 1, report->state_lost,
-                     change->cmd->at_ms);
-        history_add_instance(change, HISTORY_STATE_LOST, instance, report->state_lost);
-    }
+    loss_reported(change, instance, report);
     instance->has_state |= report->has_state;
     copies_reported(change, instance, worker, report);
+}
+
+/* Handles a report from the worker that serves its stopped copy to the next assignment. */
+static void server_reported(struct change *change, struct instance *instance, const struct worker *worker,
+                            const struct command_report *report)
+{
+    bool has_ended = standby_has_ended(report->state);
+    if (!has_ended && report->standby != report->epoch && report->standby_lost != report->epoch) return;
+    holders_notify_primary(change, instance);
+    if (report->standby == report->epoch && !report->is_stateful) {
+        instance->copies.stateless_epoch = report->epoch;
+        worker_mark_desired_changed(change, instance_next(instance)->worker);
+    } else if (report->standby == report->epoch) {
+        loss_reported(change, instance, report);
+        standby_promote_served(change, instance);
+    } else if (instance->standby.is_in_sync) {
+        standby_force_takeover(change, instance, NULL);
+    } else if (report->state == RUN_STALE) {
+        copies_declined(change, instance, worker, report);
+    } else if (report->state == RUN_FAILED) {
+        handle_failure(change, instance, report);
+    } else {
+        if (!handover_can_reverse(instance)) holders_prefer_standby(change, instance);
+        instance_abort(change, instance, "the worker that has the state could not replicate it to the target", true);
+    }
 }
 
 /* Handles the status of the standby or of a move's target in a report from the primary. */
@@ -315,6 +346,10 @@ static void report_apply(struct change *change, const struct command_report *rep
     if (is_outdated(instance, worker, report)) return;
     if (instance_seq(instance, worker, report->epoch) == &instance->standby.seq) {
         standby_reported(change, instance, report);
+        return;
+    }
+    if (instance_is_served_by(instance, worker) && report->epoch == instance_next(instance)->epoch) {
+        server_reported(change, instance, worker, report);
         return;
     }
     replication_reported(change, instance, worker, report);

@@ -369,6 +369,8 @@ int apply_worker_draining(struct change *change, const struct command_worker_dra
     if (cmd->reason != WORKER_REASON_DRAIN && cmd->reason != WORKER_REASON_DELETE) return ERR_INVALID;
     bool was_draining = worker->drain != WORKER_REASON_NONE;
     worker->is_leaving |= cmd->is_leaving;
+    /* The sources of moves in progress may have to pause. */
+    if (change->c->format >= CONTROL_FORMAT_MOVES_BY_STANDBY) worker_mark_desired_changed(change, worker);
     if (worker->drain != WORKER_REASON_DELETE) worker->drain = cmd->reason;
     worker->drain_deadline_ms = worker->drain == WORKER_REASON_DELETE ? 0 : cmd->deadline_ms;
     if (!worker_is_lost(worker)) set_connected_status(change, worker);

@@ -23,6 +23,7 @@ void handover_step(struct change *change, struct instance *instance, enum handov
     instance->handover_at_ms = phase == HANDOVER_NONE || phase == HANDOVER_GONE ? 0 : change->cmd->at_ms;
     if (phase == HANDOVER_RELEASED && instance->target_was_standby) holders_promote_standby(instance);
     if (event >= HANDOVER_ABORTED) return; /* For these events, the caller notifies the workers. */
+    holders_notify_primary(change, instance);
     if (instance->current.worker != NULL) instance->current.worker->desired_index = change->index;
     if (instance->target.worker != NULL) instance->target.worker->desired_index = change->index;
     if (phase == HANDOVER_STOPPING && instance->migration != NULL) instance->migration->status = MIGRATION_SWITCHING;

@@ -96,11 +96,17 @@ void holders_continue_from(struct instance *instance, const struct holder *holde
 void holders_confirm_standby(struct change *change, struct instance *instance, const struct worker *worker,
                              uint64_t epoch)
 {
+    (void)holders_add(instance, worker);
+    set_role(&instance->copies.standby, worker->id, epoch);
+    set_role(&instance->copies.previous, NULL, 0);
+    holders_release_spares(change, instance, epoch);
+}
+
+void holders_release_spares(struct change *change, struct instance *instance, uint64_t epoch)
+{
     struct copies *copies = &instance->copies;
     bool wants_no_disk = text_is(text_of(instance_spec_for_move(instance)->state_disk), "off");
-    bool releases_disks = holders_add(instance, worker)->is_on_disk || wants_no_disk;
-    set_role(&copies->standby, worker->id, epoch);
-    set_role(&copies->previous, NULL, 0);
+    bool releases_disks = copies_holder(instance, copies->standby.worker)->is_on_disk || wants_no_disk;
     copies->released_in_memory = epoch;
     if (releases_disks) copies->released_on_disk = epoch;
     for (uint32_t i = copies->holders.count; i > 0; i--) {
@@ -109,6 +115,12 @@ void holders_confirm_standby(struct change *change, struct instance *instance, c
                         holder != copies_holder(instance, copies->standby.worker);
         if (is_spare && (releases_disks || !holder->is_on_disk)) holders_remove(change, instance, holder);
     }
+}
+
+void holders_notify_primary(struct change *change, const struct instance *instance)
+{
+    struct worker *primary = control_worker(change->c, instance->copies.primary.worker);
+    if (primary != NULL && change->c->format >= CONTROL_FORMAT_MOVES_BY_STANDBY) primary->desired_index = change->index;
 }
 
 void holders_drop_standby(struct change *change, struct instance *instance)
@@ -127,10 +139,19 @@ void holders_promote_standby(struct instance *instance)
     copies->standby = (struct copy_role){0};
 }
 
+void holders_prefer_standby(struct change *change, struct instance *instance)
+{
+    struct copies *copies = &instance->copies;
+    if (copies_reachable_worker(change->c, instance, copies->standby.worker) == NULL) return;
+    holders_promote_standby(instance);
+    set_role(&copies->standby, copies->previous.worker, copies->previous.epoch);
+}
+
 void holders_revert_promotion(struct instance *instance)
 {
     struct copies *copies = &instance->copies;
     mem_replace(&copies->primary.worker, copies->previous.worker);
+    if (copy_role_is(&copies->standby, copies->previous.worker)) set_role(&copies->standby, NULL, 0);
     if (copies->previous.worker != NULL) copies->primary.epoch = copies->previous.epoch;
     set_role(&copies->previous, NULL, 0);
 }

@@ -39,6 +39,7 @@ struct instance *instance_new(struct change *change, struct group *group, uint32
 void instance_remove(struct change *change, struct instance *instance, const char *why)
 {
     quarantine_reset(change, instance);
+    holders_notify_primary(change, instance);
     migration_end(change, instance, why);
     instance_set_target(change, instance, NULL, 0);
     instance_place(change, instance, NULL);
@@ -63,6 +64,7 @@ void instance_set_status(struct change *change, struct instance *instance, enum 
     bool has_attention = !list_is_empty(&instance->attention);
     if (needs_attention && !has_attention) list_append(&change->c->attention, &instance->attention);
     if (!needs_attention && has_attention) list_remove(&instance->attention);
+    holders_notify_primary(change, instance);
     standby_update_wanted(change->c, instance);
 }
 
@@ -110,9 +112,12 @@ void instance_place(struct change *change, struct instance *instance, struct wor
 void instance_set_target(struct change *change, struct instance *instance, struct worker *target, uint64_t epoch)
 {
     struct worker *old = instance->target.worker;
-    /* The source must close its replication link to the previous target. */
-    if (instance->target_sync == TARGET_SYNC_COPYING && instance->current.worker != NULL)
-        worker_mark_desired_changed(change, instance->current.worker);
+    if (instance->target_sync == TARGET_SYNC_COPYING) {
+        /* The source closes its link to the previous target, whose copy a standby makes unnecessary. */
+        if (instance->current.worker != NULL) worker_mark_desired_changed(change, instance->current.worker);
+        if (instance->standby.is_in_sync && instance->copies.standby.worker != NULL)
+            holders_release_spares(change, instance, instance->target.epoch + 1);
+    }
     instance->target_was_standby = false;
     instance->target_sync = TARGET_SYNC_NONE;
     instance->target.epoch = epoch;
@@ -171,11 +176,19 @@ static void assign_directly(struct change *change, struct instance *instance, st
     if (instance->failures == 0) history_add_instance(change, HISTORY_PLACEMENT_ASSIGNED, instance, "");
 }
 
+/* True if the current worker has yet to receive or claim the state, so it has nothing to hand over. */
+static bool is_source_waiting(const struct control *c, const struct instance *instance)
+{
+    bool is_reset = copies_are_needed(instance) && instance->copies.generation == 0;
+    return c->format >= CONTROL_FORMAT_MOVES_BY_STANDBY && !instance_is_source_gone(instance) &&
+           !instance->current.is_running && (is_reset || instance_lacks_copy_on(instance, instance->current.worker));
+}
+
 static void start_move(struct change *change, struct instance *instance, struct worker *target, uint64_t epoch,
                        enum move_reason reason, const char *migration_id)
 {
     if (instance->current.worker == NULL || worker_is_lost(instance->current.worker) ||
-        instance->status == INSTANCE_FAILED)
+        instance->status == INSTANCE_FAILED || is_source_waiting(change->c, instance))
         handover_step(change, instance, HANDOVER_SOURCE_GONE);
     if (reason == MOVE_CONNECTOR_FAILURE && instance->target.worker != NULL)
         waiting_record_unreachable(change, instance, instance->target.worker, &instance->target.waiting);

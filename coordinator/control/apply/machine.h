@@ -93,7 +93,7 @@ void standby_end_all(struct change *change, struct worker *worker, const char *w
 #define STANDBY_PAUSE_MS 20000u
 /* Drops the newest standbys of a worker until it is within max_pipelines. */
 void standby_evict_excess(struct change *change, struct worker *worker);
-/* True if the instance keeps its standby during a planned move in which `target` downloads the state. */
+/* True if the instance keeps its standby during a planned move whose source stops before it serves `target`. */
 bool standby_stays(const struct instance *instance, const struct worker *target, enum move_reason reason);
 /* An update drops the standby, like any new assignment. These two functions save the standby and restore it within the
  * same log entry if the previous program keeps running. The saved struct has no worker if there is nothing to
@@ -101,13 +101,15 @@ bool standby_stays(const struct instance *instance, const struct worker *target,
 struct standby standby_before_update(const struct instance *instance);
 void standby_after_update(struct change *change, struct instance *instance, const struct standby *before,
                           const struct worker *source);
-/* True if the target of this planned move becomes a standby before it takes over. */
+/* True if the source of this planned move keeps running while it replicates to the target. */
 bool standby_moves_state(const struct control *c, const struct instance *instance, enum move_reason reason);
 /* Handles RUN_PREPARED from a target in TARGET_SYNC_CHECKING. */
 void standby_target_prepared(struct change *change, struct instance *instance);
 void standby_target_in_sync(struct change *change, struct instance *instance);
 /* Makes a target that is in sync the confirmed standby, and drops the previous one. Does nothing for other targets. */
 void standby_replace_with_target(struct change *change, struct instance *instance);
+/* Makes the worker that has received a stopped copy the primary, which lets its assignment run. */
+void standby_promote_served(struct change *change, struct instance *instance);
 /* Handles a report from the standby's worker. */
 void standby_reported(struct change *change, struct instance *instance, const struct command_report *report);
 /* Handles the standby status in a report from the primary. */
@@ -184,6 +186,12 @@ void holders_name_primary(struct change *change, struct instance *instance, cons
 /* Records that the standby on `worker` is in sync, and releases the spares. */
 void holders_confirm_standby(struct change *change, struct instance *instance, const struct worker *worker,
                              uint64_t epoch);
+/* Releases the spares that were held before `epoch`. Requires a confirmed standby. */
+void holders_release_spares(struct change *change, struct instance *instance, uint64_t epoch);
+/* Call when the primary's worker may have to start or stop serving its copy. */
+void holders_notify_primary(struct change *change, const struct instance *instance);
+/* Exchanges the roles of the primary and of a stopped standby that is reachable, if there is one. */
+void holders_prefer_standby(struct change *change, struct instance *instance);
 /* Makes the standby's copy a spare, which allows the primary to continue without it. */
 void holders_drop_standby(struct change *change, struct instance *instance);
 void holders_promote_standby(struct instance *instance); /* Names the confirmed standby primary, if there is one. */

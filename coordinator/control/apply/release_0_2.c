@@ -269,7 +269,6 @@ static void upgrade_group(struct change *change, struct group *group)
         free(instance->rescale.predecessors);
         instance->rescale = (struct release_0_2_rescale){0};
     }
-    group_mark_desired_changed(change, group);
 }
 
 void release_0_2_note_predecessors(struct instance *instance)
@@ -285,4 +284,6 @@ void release_0_2_note_predecessors(struct instance *instance)
 void release_0_2_upgrade(struct change *change)
 {
     MAP_EACH (entry, &change->c->groups) upgrade_group(change, entry->value);
+    /* This includes the workers that must now serve a copy to complete a move. */
+    MAP_EACH (entry, &change->c->workers) worker_mark_desired_changed(change, entry->value);
 }

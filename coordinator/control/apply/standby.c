@@ -138,22 +138,21 @@ bool standby_stays(const struct instance *instance, const struct worker *target,
  *
  * The target checks its connectors and then replicates the state as a second standby. When it is in sync, the source
  * stops. The entry that records the stop replaces the standby with the target and promotes it. Until that entry, the
- * previous standby takes over if the source fails. A target that already is the standby only checks its connectors. */
+ * previous standby takes over if the source fails. A target that already is the standby only checks its connectors.
+ *
+ * A source that cannot replicate to the target, for example because it runs another program, stops first. The worker
+ * with a stopped copy serves it as a primary that takes no input. The entry that records the sync then replaces the
+ * standby with the target and promotes it. */
 
 bool standby_moves_state(const struct control *c, const struct instance *instance, enum move_reason reason)
 {
     bool is_planned =
         reason == MOVE_MANUAL || reason == MOVE_DRAIN || reason == MOVE_REBALANCE || reason == MOVE_CONNECTOR_FAILURE;
-    if (c->format < CONTROL_FORMAT_MOVES_BY_STANDBY || !is_planned || !instance_can_replicate(instance)) return false;
-    /* A drain must finish even if no worker can catch up with the running source. The target then downloads the state
-     * after the source has stopped. A worker that is shutting down has no time for a failed attempt. */
-    bool must_finish = reason == MOVE_DRAIN && (instance->failures > 0 || instance->current.worker->is_leaving);
-    return !must_finish || instance->standby.is_in_sync;
+    return c->format >= CONTROL_FORMAT_MOVES_BY_STANDBY && is_planned && instance_can_replicate(instance);
 }
 
 void standby_target_prepared(struct change *change, struct instance *instance)
 {
-    waiting_end(&instance->target.waiting);
     if (instance->standby.worker == instance->target.worker) {
         standby_release(change, instance);
         instance->target_sync = TARGET_SYNC_NONE;
@@ -178,6 +177,16 @@ void standby_replace_with_target(struct change *change, struct instance *instanc
     standby_end(change, instance, NULL, false);
     holders_confirm_standby(change, instance, instance->target.worker, instance->target.epoch);
     instance->target_was_standby = true;
+}
+
+void standby_promote_served(struct change *change, struct instance *instance)
+{
+    const struct assignment *next = instance_next(instance);
+    standby_end(change, instance, NULL, false);
+    if (instance->copies.generation == 0) instance->copies.generation = next->epoch;
+    holders_confirm_standby(change, instance, next->worker, next->epoch);
+    holders_promote_standby(instance);
+    worker_mark_desired_changed(change, next->worker);
 }
 
 /* ---- Updates ---- */

@@ -193,6 +193,16 @@ static void plan_unconnected(struct planner *p, const struct instance *instance,
     plan_unreachable(p, instance, is_due_now);
 }
 
+/* Declines an assignment whose state no worker can serve any more. Returns false for other assignments. */
+static bool plan_decline(struct planner *p, const struct instance *instance)
+{
+    const struct assignment *next = instance_next(instance);
+    const char *holder = instance->copies.primary.worker;
+    if (!instance_awaits_copy(instance) || control_connected_worker(p->in->control, holder) != NULL) return false;
+    planner_report(p, instance, next->worker, next->epoch, RUN_STALE, "the worker that has the state is unavailable");
+    return true;
+}
+
 static void plan_waiting(struct planner *p, const struct instance *instance)
 {
     if (instance_awaits_target(instance)) {
@@ -271,7 +281,7 @@ static void plan_attention(struct planner *p)
         if (p->has_placement &&
             (placement_is_excluded(&p->placement, worker) || placement_is_excluded(&p->placement, target)))
             continue;
-        if (plan_rollout(p, instance) || plan_state_wait(p, instance)) continue;
+        if (plan_rollout(p, instance) || plan_state_wait(p, instance) || plan_decline(p, instance)) continue;
         if (instance->status == INSTANCE_FAILED)
             plan_failed(p, instance);
         else

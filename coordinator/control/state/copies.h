@@ -1,8 +1,7 @@
 /* Queries on the copies of an instance's state. docs/internals/adr/0016-state-copies.md has the rules.
  *
- * Placement decides where an instance should run, and struct copies decides which state it may run with. The target
- * of a planned move gets the state as a standby. Any other assigned worker that is not the primary downloads the
- * primary's copy and claims it. It runs only after the claim is committed. */
+ * Placement decides where an instance should run, and struct copies decides which state it may run with. An assigned
+ * worker that does not have the primary copy gets the state as a standby, and runs only after its promotion. */
 #pragma once
 
 #include "coordinator/control/state/state.h"

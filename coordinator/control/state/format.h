@@ -16,7 +16,7 @@
 #define CONTROL_FORMAT_RESTORES_CONNECTORS 9u
 /* From this format on, apply sets standby.lost_at_ms, copies.promoted_epoch and worker.was_loss_planned. */
 #define CONTROL_FORMAT_TRACKS_STANDBYS 9u
-/* From this format on, the target of a planned move becomes a standby. */
+/* From this format on, a worker gets the state only as a standby. Before, it downloaded and claimed a copy. */
 #define CONTROL_FORMAT_MOVES_BY_STANDBY 9u
 /* From this format on, keyed replicas are hash shards, and reshard.c changes all shards. */
 #define CONTROL_FORMAT_RESHARDS 9u

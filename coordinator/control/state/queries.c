@@ -83,6 +83,37 @@ bool instance_is_target_copying(const struct instance *instance)
     return instance->target_sync == TARGET_SYNC_COPYING && instance_is_target_paused(instance);
 }
 
+/* A worker that is shutting down has no time for a failed attempt. With a standby, the next attempt switches to it. */
+bool instance_is_move_urgent(const struct instance *instance)
+{
+    const struct worker *source = instance->current.worker;
+    if (instance->target_sync == TARGET_SYNC_NONE || source == NULL || instance->standby.is_in_sync) return false;
+    return source->is_leaving || (source->drain != WORKER_REASON_NONE && instance->failures > 0);
+}
+
+bool instance_lacks_copy_on(const struct instance *instance, const struct worker *worker)
+{
+    const struct copy_role *primary = &instance->copies.primary;
+    if (worker == NULL || !copies_are_needed(instance) || copy_role_is(primary, worker->id)) return false;
+    uint64_t epoch = worker == instance->target.worker ? instance->target.epoch : instance->current.epoch;
+    if (epoch == instance->copies.stateless_epoch) return false;
+    /* A primary that was wrongly believed to have exited still runs, and its next report claims the state again. */
+    return primary->worker != NULL || worker != instance->current.worker || primary->epoch != epoch;
+}
+
+bool instance_awaits_copy(const struct instance *instance)
+{
+    const struct worker *worker = instance_next(instance)->worker;
+    bool is_starting = instance->status == INSTANCE_DEPLOYING || instance->status == INSTANCE_MIGRATING;
+    return is_starting && instance_lacks_copy_on(instance, worker) && !instance_is_target_paused(instance) &&
+           instance_desired_epoch(instance, worker) != 0;
+}
+
+bool instance_is_served_by(const struct instance *instance, const struct worker *worker)
+{
+    return instance_awaits_copy(instance) && copy_role_is(&instance->copies.primary, worker->id);
+}
+
 bool instance_target_report_is_new(const struct instance *instance, const struct worker *worker, uint64_t epoch,
                                    uint64_t standby, uint64_t standby_lost)
 {
@@ -123,6 +154,8 @@ bool worker_is_in_standby_pair(const struct worker *worker)
 bool instance_standby_report_is_new(const struct instance *instance, const struct worker *worker, uint64_t epoch,
                                     uint64_t standby, uint64_t standby_lost)
 {
+    if (instance_is_served_by(instance, worker))
+        return epoch == instance_next(instance)->epoch && (standby == epoch || standby_lost == epoch);
     if (instance_target_report_is_new(instance, worker, epoch, standby, standby_lost)) return true;
     if (instance->standby.worker == NULL)
         return standby_lost != 0 && standby_lost == instance->copies.standby.epoch &&

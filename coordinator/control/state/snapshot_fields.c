@@ -254,7 +254,7 @@ static const struct fields *condition_fields(void)
         U64_FIELD(copies.previous.epoch), LIST_FIELD(holder_fields, copies.holders), \
         U64_FIELD(copies.released_in_memory), U64_FIELD(copies.released_on_disk), TEXT_FIELD(copies.damage), \
         BOOL_FIELD(copies.lacks_share), TEXT_FIELD(copies.restored_from), BOOL_FIELD(copies.had_one_worker), \
-        U64_FIELD(copies.promoted_epoch)
+        U64_FIELD(copies.promoted_epoch), U64_FIELD(copies.stateless_epoch)
 
 #define TARGET_FIELDS ENUM_FIELD(target_sync, target_sync), BOOL_FIELD(target_was_standby)
 

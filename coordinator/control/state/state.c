@@ -312,7 +312,6 @@ bool migration_is_probe(const struct migration *migration)
 
 void control_desired(const struct control *c, const struct worker *worker, control_desired_fn visit, void *arg)
 {
-    (void)c;
     LIST_EACH (node, &worker->assigned) {
         const struct instance *instance = container_of(node, struct instance, current.node);
         uint64_t epoch = instance_desired_epoch(instance, worker);
@@ -325,6 +324,10 @@ void control_desired(const struct control *c, const struct worker *worker, contr
     LIST_EACH (node, &worker->standbys) {
         const struct instance *instance = container_of(node, struct instance, standby.node);
         if (instance->target.worker != worker) visit(arg, instance, instance->standby.epoch);
+    }
+    LIST_EACH (node, &c->attention) {
+        const struct instance *instance = container_of(node, struct instance, attention);
+        if (instance_is_served_by(instance, worker)) visit(arg, instance, instance_next(instance)->epoch);
     }
 }
 
@@ -373,6 +376,8 @@ const uint64_t *instance_seq(const struct instance *instance, const struct worke
 bool instance_report_changes_state(const struct instance *instance, const struct worker *worker,
                                    struct report_view report)
 {
+    if (instance_is_served_by(instance, worker) && report.epoch == instance_next(instance)->epoch)
+        return !worker_is_lost(worker) && standby_has_ended(report.state);
     const uint64_t *seq = instance_seq(instance, worker, report.epoch);
     if (seq == NULL || worker_is_lost(worker) || (report.seq != 0 && report.seq <= *seq)) return false;
     if (seq == &instance->target.seq) return target_report_changes_state(instance, report);

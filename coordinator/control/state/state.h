@@ -6,6 +6,7 @@
  * - A worker's desired set lists the instances that it should run. An instance leaves the set of a move's source when
  *   the source is asked to stop, or is lost, restarted or fenced. A returning worker thus never resumes an instance
  *   that is starting elsewhere.
+ * - The desired set also lists the stopped copies that the worker serves. They are derived from the other assignments.
  * - Until an update has run, the last working program is the first entry of instance.previous. Unrelated moves use that
  *   program, and the update is retried afterwards.
  * - worker.drain stores the request separately from the displayed status, so a drain survives a reconnect of the same
@@ -203,6 +204,7 @@ struct copies {
     struct copy_role standby; /* The confirmed standby, which may have stopped since. */
     struct copy_role previous; /* The primary before the latest promotion of a standby. */
     uint64_t promoted_epoch; /* The assignment for which a stopped standby was last promoted. */
+    uint64_t stateless_epoch; /* An assignment that needs nothing from the copy, which stays for a rollback. */
     struct {
         struct holder *items;
         uint32_t count;
@@ -504,10 +506,17 @@ struct program_view instance_program_at(const struct instance *instance, uint64_
 /* True if an update has no eligible worker yet. The current worker still runs the previous program, and its reports
  * refer to that program. */
 bool instance_awaits_target(const struct instance *instance);
+/* True if `worker` must get the state from another worker before it can run the instance. Accepts NULL. */
+bool instance_lacks_copy_on(const struct instance *instance, const struct worker *worker);
+/* True if the next assignment waits for the state, and no running source replicates it. */
+bool instance_awaits_copy(const struct instance *instance);
+/* True if `worker` has the stopped copy that the next assignment awaits. It serves the copy at that assignment's
+ * epoch. */
+bool instance_is_served_by(const struct instance *instance, const struct worker *worker);
 /* Visits each instance in the worker's desired set, with its epoch, in a stable order. */
 typedef void (*control_desired_fn)(void *arg, const struct instance *instance, uint64_t epoch);
 void control_desired(const struct control *c, const struct worker *worker, control_desired_fn visit, void *arg);
-/* Returns the epoch at which `worker` should run the instance, or 0 if it should not. */
+/* Returns the epoch at which `worker` should run the instance, or 0 if it should not. Serving does not count. */
 uint64_t instance_desired_epoch(const struct instance *instance, const struct worker *worker);
 /* Returns the given replica of the same pipeline, or NULL. */
 struct instance *instance_sibling(const struct instance *instance, uint32_t replica);
@@ -551,7 +560,10 @@ bool instance_report_changes_state(const struct instance *instance, const struct
 bool standby_has_ended(enum run_state state);
 /* True if the source of a move must replicate to the target. */
 bool instance_is_target_copying(const struct instance *instance);
-/* True if the status of the standby or of the target in the primary's report would change the state. */
+/* True if such a move must finish although the source is busy. The source then pauses while it replicates. */
+bool instance_is_move_urgent(const struct instance *instance);
+/* True if the status of the standby or of the target in the primary's report would change the state. The primary may be
+ * serving a stopped copy. */
 bool instance_standby_report_is_new(const struct instance *instance, const struct worker *worker, uint64_t epoch,
                                     uint64_t standby, uint64_t standby_lost);
 /* True if COMMAND_WORKER_SILENT would have an effect. This requires the worker to host a standby, or a primary with an

@@ -8,7 +8,7 @@ from tests.harness.broker import Bridge, Broker
 from tests.harness.cluster import Cluster
 from tests.harness.load import Sink, Source, new_client
 from tests.harness.process import wait_until
-from tests.harness.stateful import pair, wait_in_sync
+from tests.harness.stateful import pair, placement_of, wait_in_sync
 
 # The output's seq is a running count, so a duplicated input produces an extra number.
 COUNT = 'stream C = SensorReading.from(mq, topic: "in/+").emit(seq: (prev(n) ?? 0), n: (prev(n) ?? 0) + 1)'
@@ -153,6 +153,37 @@ def test_drain_of_a_removed_broker_continues_after_crashes():
         assert sink.seen("out") == set(range(200))
         for kind in "state_lost", "session_lost":
             assert cluster.api().get(f"events?kind={kind}").json["events"] == []
+
+
+def test_pipeline_moves_while_it_drains_a_removed_broker():
+    with Cluster(coordinators=1, workers=2) as cluster:
+        old = Broker(cluster.folder, name="old").start()
+        bridge = Bridge(old.port).open()
+        cluster.add_mqtt_connector()
+        cluster.add_mqtt_connector("old", port=str(bridge.port), inflight="5")
+        deploy(cluster, COUNT.replace("from(mq", "from(old") + relay("mq"))
+        sink = Sink(cluster.broker.port, ["out"])
+        bridge.cut()
+        Source(old.port, ["in/0"]).publish(200).close()
+        deploy(cluster, COUNT + relay("mq"))
+        primary, other = pair(cluster)
+        bridge.to_target = lambda data: b"" if data[0] == 0x40 else data  # Without PUBACKs, the drain cannot finish.
+        bridge.open()
+        assert sink.wait_distinct(5)
+        primary.process.wait_line("broker sessions of an earlier version are still draining")
+        wait_until(lambda: cluster.api().get("events?kind=standby_failed").json["events"])
+        assert cluster.api().post("pipelines/g/p/migrate", {"target_worker_id": other.id}).status == 202
+        wait_until(lambda: placement_of(cluster)[0] == other.id)
+        bridge.cut()
+        bridge.to_target = bytes
+        bridge.open()
+        assert sink.wait_distinct(200)
+        sink.wait_quiet()
+        sink.close()
+        bridge.cut()
+        old.stop()
+        assert sink.seen("out") == set(range(200))
+        assert cluster.api().get("events?kind=state_lost").json["events"] == []
 
 
 def test_drain_of_a_removed_broker_survives_many_updates_and_a_missing_secret(tmp_path):

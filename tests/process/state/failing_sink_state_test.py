@@ -47,8 +47,14 @@ def test_state_and_outputs_survive_kills_drains_and_updates(failure):
         wait_for_pair_without(cluster, drained)
         feed()
 
-        update(cluster, TWO_SINKS + '\nstream Copy = Sums.to(mq, topic: "out/copy")')
+        edited = TWO_SINKS + '\nstream Copy = Sums.to(mq, topic: "out/copy")'
+        update(cluster, edited)
         wait_until(lambda: placement_field(cluster, "version")["p"] == 2, what="the update")
+        wait_in_sync(cluster)
+        feed()
+        target = pair(cluster)[1]
+        update(cluster, edited, worker_affinity=target.id)
+        wait_until(lambda: placement_of(cluster)[0] == target.id, what="the update to move the pipeline")
         wait_in_sync(cluster)
         feed()
         primary = pair(cluster)[0]
@@ -57,7 +63,7 @@ def test_state_and_outputs_survive_kills_drains_and_updates(failure):
         primary.kill()
         assert results.wait_distinct(source.publish(2).sent)
         wait_until(lambda: set(server.accepted()) == set(range(source.sent)), 60, "all outputs")
-        assert results.results["out/fives"][-1] == {"seq": 11, "sum": sum(range(12))}
+        assert results.results["out/fives"][-1] == {"seq": 13, "sum": sum(range(14))}
         assert not cluster.events_of("state_lost")
         source.close()
         results.close()

@@ -5,6 +5,7 @@ import subprocess
 
 import pytest
 
+from tests.harness.broker import Broker
 from tests.harness.cluster import Cluster, binary
 from tests.harness.load import Source
 from tests.harness.process import Process, free_port, on_small_disk, wait_until
@@ -229,6 +230,37 @@ def test_standbys_journal_is_replayed_without_the_secrets_of_its_program(tmp_pat
         total.check()
 
 
+def test_update_moves_the_state_to_the_only_worker_that_has_its_secrets(tmp_path):
+    with Cluster(coordinators=1, workers=2) as cluster:
+        _, target = cluster.workers
+        target.process.terminate()
+        total = Sum(cluster, PROGRAM + 'stream Dropped = SensorReading.from(mq, topic: "in/+").limit(1)\n')
+        (tmp_path / "url").write_text(f"mqtt://127.0.0.1:{cluster.broker.port}")
+        target.flags += ["--label", "site=b", "--secrets-dir", tmp_path]
+        target.start()
+        pair(cluster)
+        program = 'connector own = mqtt(url: "file:url")\n' + PROGRAM.replace("(mq,", "(own,")
+        update(cluster, program, worker_selector={"site": "b"})
+        total.feed()
+        wait_until(lambda: placement_of(cluster)[:2] == (target.id, "Running"), what="the pipeline to move")
+        total.check()
+
+
+def test_rollback_finds_the_state_after_a_stateless_version_moved(tmp_path):
+    (tmp_path / "passwords").touch(0o600)
+    strict = Broker(tmp_path, extra=f"password_file {tmp_path}/passwords\n").start()
+    with Cluster(coordinators=1, workers=2) as cluster:
+        cluster.add_mqtt_connector("refusing", port=str(strict.port), username="u", password="wrong")
+        total, (_, standby) = Sum(cluster), pair(cluster)
+        relay = 'stream R = SensorReading.from({}, topic: "other").to({}, topic: "other/out")\n'
+        update(cluster, relay.format("refusing", "refusing"), worker_affinity=standby.id)
+        wait_until(lambda: cluster.api().get("pipeline-groups/g").json["rollout"]["state"] == "rolled_back", 60)
+        total.check()
+        update(cluster, relay.format("mq", "mq"), worker_affinity=pair(cluster)[1].id)
+        wait_until(lambda: journals(cluster) == [], what="all copies to be released")
+    strict.stop()
+
+
 def test_worker_does_not_start_without_its_default_state_directory():
     with Cluster(coordinators=1, workers=1) as cluster:
         (worker,), folder = cluster.workers, cluster.folder / "perun-state" / "w1"
@@ -252,6 +284,22 @@ def test_holder_that_may_not_run_the_pipeline_passes_on_its_journal():
         assert placement_of(cluster)[0] == other.id and journals(cluster) == ["w1", "w2"]
         assert cluster.api().delete("pipeline-groups/g").status < 300
         wait_until(lambda: journals(cluster) == [], what="all copies to be released")
+
+
+def test_reset_continues_from_a_spare_that_may_not_run_the_pipeline():
+    with Cluster(coordinators=1, workers=2, worker_flags=["--label", "site=a"]) as cluster:
+        total, (primary, standby) = Sum(cluster, worker_selector={"site": "a"}), pair(cluster)
+        standby.kill()
+        total.feed()
+        primary.process.terminate()
+        standby.flags[-1] = "site=b"
+        standby.start()
+        shutil.rmtree(cluster.folder / "perun-state" / primary.id)
+        primary.start()
+        total.feed()
+        primary.kill()  # The journal of the new generation must be accepted.
+        primary.start()
+        total.check(missing=range(10, 20))
 
 
 def test_source_keeps_its_journal_if_the_target_cannot_write_one(tmp_path):

@@ -586,13 +586,13 @@ def test_describe_shows_the_number_of_late_events():
         source.close()
 
 
-def test_large_state_is_transferred_in_several_chunks():
-    """The window holds 15 MB of events, and the previous worker sends at most 8 MiB per response."""
+@pytest.mark.parametrize("is_update", [False, True])
+def test_large_state_moves_to_another_worker(is_update):
+    """The window holds 15 MB of events. An update stops the source before the state is copied."""
+    program = 'stream Held = Big.from(mq, topic: "in/0").window(150).select(seq, size: len(pad))'
+    program += '.to(mq, topic: "out/fives")\n'
     with Cluster(coordinators=1, workers=2) as cluster:
-        deploy(
-            cluster,
-            'stream Held = Big.from(mq, topic: "in/0").window(150).select(seq, size: len(pad)).to(mq, topic: "out/fives")\n',
-        )
+        deploy(cluster, program)
         results = Results(cluster.broker.port)
         source = Source(cluster.broker.port, ["in/0"])
 
@@ -608,7 +608,14 @@ def test_large_state_is_transferred_in_several_chunks():
             30,
             "all events to be in the window",
         )
-        migrate(cluster)
+        if is_update:
+            source_id = placement_of(cluster)[0]
+            other = next(worker.id for worker in cluster.workers if worker.id != source_id)
+            spec = {"pipelines": [{"name": "p", "source": program, "worker_affinity": other}]}
+            cluster.api().put("pipeline-groups/g", spec).require_success()
+            wait_moved(cluster, source_id)
+        else:
+            migrate(cluster)
         publish([149])
         assert results.wait_distinct(150)
         results.wait_quiet()

@@ -1,4 +1,5 @@
 /* Tests which copy of a pipeline's state may start, how long it is awaited and when it is released. */
+#include "coordinator/control/state/copies.h"
 #include "coordinator/control/state/format.h"
 #include "tests/unit/coordinator/control/world.h"
 #include "tests/unit/test.h"
@@ -201,11 +202,56 @@ TEST(source_of_a_move_in_an_old_log_stays_primary_until_the_target_claims)
     w.control->format = CONTROL_FORMAT_MIN;
     CHECK(world_move(&w, instance, "w3") == 0 && world_report(&w, "w3", "g", "p0", 3, RUN_PREPARED) == 0);
     CHECK_INT(world_report(&w, "w1", "g", "p0", 1, RUN_STOPPED), 0);
-    CHECK_STR(instance->copies.primary.worker, "w1");
+    CHECK(instance_is_served_by(instance, control_worker(w.control, "w1"))); /* In case the log ends here. */
     CHECK_INT(world_claim(&w, RUN_CLAIM_READY), 0);
     CHECK_STR(instance->copies.primary.worker, "w3");
     CHECK(instance->copies.standby.worker == NULL && instance->copies.holders.count == 3);
     finish(&w, 0);
+}
+
+/* Both copies are stopped, and their workers may not run the pipeline. */
+static const struct instance *serve_from_drained_pair(struct world *w)
+{
+    const struct instance *instance = lose_pair(w, true);
+    INVARIANT(world_join(w, "w1", 2) == 0 && world_join(w, "w2", 2) == 0);
+    INVARIANT(world_drain(w, "w1", WORKER_REASON_DRAIN, 0) == 0 && world_drain(w, "w2", WORKER_REASON_DRAIN, 0) == 0);
+    INVARIANT(world_report(w, "w1", "g", "p0", instance->current.epoch, RUN_FAILED) == 0);
+    world_advance(w, 1000);
+    (void)world_run(w);
+    INVARIANT(instance_is_served_by(instance, control_worker(w->control, "w1")));
+    return instance;
+}
+
+TEST(drained_worker_serves_its_copy_until_one_entry_promotes_the_target)
+{
+    struct world w;
+    const struct instance *instance = serve_from_drained_pair(&w);
+    CHECK(world_survives_snapshot(&w));
+    CHECK_INT(world_report_server(&w, instance, RUN_PREPARED, instance->last_epoch, 0), 0);
+    CHECK_STR(instance->copies.primary.worker, "w3");
+    CHECK_STR(instance->copies.previous.worker, "w1");
+    CHECK(!instance_awaits_copy(instance));
+    finish(&w, 0);
+}
+
+TEST(stopped_standby_serves_if_the_primary_cannot)
+{
+    enum { LINK_FAILS, HAS_NO_COPY, IS_LOST, CASES };
+    for (int fault = 0; fault < CASES; fault++) {
+        struct world w;
+        const struct instance *instance = serve_from_drained_pair(&w);
+        CHECK_INT(fault == LINK_FAILS    ? world_report_server(&w, instance, RUN_PREPARED, 0, instance->last_epoch)
+                  : fault == HAS_NO_COPY ? world_report_server(&w, instance, RUN_STALE, 0, 0)
+                                         : world_lose(&w, "w1"),
+                  0);
+        (void)world_run(&w);
+        world_advance(&w, 2000);
+        (void)world_run(&w);
+        CHECK(instance_is_served_by(instance, control_worker(w.control, "w2")));
+        /* The other copy stays in sync, so the attempts alternate. */
+        CHECK(copy_role_is(&instance->copies.standby, "w1") == (fault == LINK_FAILS));
+        finish(&w, 0);
+    }
 }
 
 TEST(copy_on_disk_is_released_only_by_a_confirmed_standby_with_a_disk)

@@ -4,6 +4,8 @@
  * - An instance with status Running runs its desired program.
  * - The previous program keeps running until the update has reached its brokers, even across a failover.
  * - A standby takes over only if it was in sync. An in-sync standby takes over when its primary is lost.
+ * - The state passes only to a worker that was reported as in sync, whether its source was running or had stopped.
+ * - A worker is notified of every change to its desired set.
  * - Once all workers are healthy, every placeable pipeline runs, every stateful pipeline has a standby, and every
  *   rollout ends.
  * - A new cluster restored from a backup also converges, and uses epochs that the old cluster has not used.
@@ -14,6 +16,7 @@
 
 #include "common/base/mem.h"
 #include "coordinator/control/apply/new_cluster.h"
+#include "coordinator/control/state/copies.h"
 #include "tests/unit/coordinator/control/world.h"
 #include "tests/unit/test.h"
 
@@ -39,12 +42,20 @@ struct standby_model { /* The most recent standby of a pipeline. */
     uint64_t incarnation, source_incarnation;
     bool is_in_sync; /* True if the primary reported the standby as in sync and has not continued without it. */
 };
+struct copy_model {
+    const char *primary; /* The worker with the primary copy at the last check, or NULL. */
+    uint64_t complete_epoch; /* The highest epoch that has been the primary or was reported as in sync. */
+};
 struct history {
     struct world world;
     struct map standbys; /* Maps a pipeline id to its struct standby_model. */
+    struct map copies; /* Maps a pipeline id to its struct copy_model. */
     struct map last_run; /* Maps a pipeline id to its struct last_run. */
     /* Maps a pipeline id and epoch to the hash of the assigned program (a heap-allocated uint64_t). */
     struct map assigned;
+    struct {
+        uint64_t hash, index;
+    } desired[WORKERS]; /* Each worker's desired set and desired_index at the last check. */
     struct text_builder trace;
     bool has_failed;
 };
@@ -73,6 +84,8 @@ static void history_end(struct history *h)
     MAP_EACH (entry, &h->assigned) free(entry->value);
     MAP_EACH (entry, &h->last_run) free(entry->value);
     MAP_EACH (entry, &h->standbys) free(entry->value);
+    MAP_EACH (entry, &h->copies) free(entry->value);
+    map_free(&h->copies);
     map_free(&h->standbys);
     map_free(&h->assigned);
     map_free(&h->last_run);
@@ -227,6 +240,74 @@ static void check_previous_keeps_running(struct history *h, const struct instanc
     show(h, instance);
 }
 
+/* ---- Moves ---- */
+static struct copy_model *copy_model_of(struct history *h, const struct instance *instance)
+{
+    if (map_get_cstr(&h->copies, instance->pipeline_id) == NULL)
+        (void)map_put_cstr(&h->copies, instance->pipeline_id, mem_zalloc(sizeof(struct copy_model)));
+    return map_get_cstr(&h->copies, instance->pipeline_id);
+}
+static void note_complete(struct history *h, const struct instance *instance, uint64_t epoch)
+{
+    struct copy_model *model = copy_model_of(h, instance);
+    if (epoch > model->complete_epoch) model->complete_epoch = epoch;
+}
+static void check_primary(struct history *h, const struct instance *instance)
+{
+    struct copy_model *model = copy_model_of(h, instance);
+    const struct copy_role *primary = &instance->copies.primary;
+    bool has_moved = model->primary != NULL && primary->worker != NULL && !copy_role_is(primary, model->primary);
+    if (has_moved && primary->epoch > model->complete_epoch && !h->has_failed) {
+        h->has_failed = true;
+        text_append_format(&h->trace, "!! %s/%s moved to a worker that was not in sync\n", instance->group->name,
+                           instance->name);
+    }
+    model->primary = primary->worker == NULL ? NULL : worker_ids[primary->worker[1] - '1'];
+    note_complete(h, instance, primary->epoch);
+}
+/* Sends the report of the worker that replicates to the next assignment, if there is one. That worker either runs the
+ * instance or serves a stopped copy. */
+static void report_target_status(struct history *h, const struct instance *instance, bool is_lost)
+{
+    const struct worker *source = control_connected_worker(h->world.control, instance->copies.primary.worker);
+    uint64_t epoch = instance_next(instance)->epoch;
+    bool is_served = instance_awaits_copy(instance);
+    if (source == NULL || (!is_served && !instance_is_target_copying(instance))) return;
+    text_append_format(&h->trace, "%s reports that the target of %s/%s at epoch %u %s\n", source->id,
+                       instance->group->name, instance->name, (unsigned)epoch, is_lost ? "is lost" : "is in sync");
+    if (!is_lost) note_complete(h, instance, epoch);
+    if (is_served)
+        (void)!world_report_server(&h->world, instance, RUN_PREPARED, is_lost ? 0 : epoch, is_lost ? epoch : 0);
+    else
+        (void)!world_report_stateful(&h->world, source->id, instance, instance->current.epoch, is_lost ? 0 : epoch,
+                                     is_lost ? epoch : 0);
+}
+
+struct desired_hash {
+    const struct worker *worker;
+    uint64_t sum;
+};
+static void hash_desired(void *arg, const struct instance *instance, uint64_t epoch)
+{
+    struct desired_hash *desired = arg;
+    bool is_paused_target = epoch == instance->target.epoch && instance_is_target_paused(instance);
+    bool is_waiting = epoch == instance->standby.epoch || instance_lacks_copy_on(instance, desired->worker);
+    uint64_t fields[] = {epoch, is_paused_target || is_waiting, instance_is_served_by(instance, desired->worker)};
+    desired->sum += bytes_hash(text_hash(BYTES_HASH_SEED, text_of(instance->pipeline_id)), fields, sizeof fields);
+}
+static void check_notified(struct history *h, const struct worker *worker)
+{
+    struct desired_hash now = {.worker = worker};
+    uint32_t at = (uint32_t)(worker->id[1] - '1');
+    control_desired(h->world.control, worker, hash_desired, &now);
+    if (now.sum != h->desired[at].hash && worker->desired_index == h->desired[at].index && !h->has_failed) {
+        h->has_failed = true;
+        text_append_format(&h->trace, "!! %s was not notified of a change to its desired set\n", worker->id);
+    }
+    h->desired[at].hash = now.sum;
+    h->desired[at].index = worker->desired_index;
+}
+
 /* ---- Standbys ---- */
 static struct standby_model *standby_model_of(struct history *h, const struct instance *instance)
 {
@@ -247,7 +328,8 @@ static bool is_up(const struct history *h, const char *worker_id, uint64_t incar
 static bool missed_takeover(const struct history *h, const struct instance *instance,
                             const struct standby_model *standby_model)
 {
-    if (!standby_model->is_in_sync) return false;
+    /* A later command of the same plan may have given the promoted standby a new epoch. */
+    if (!standby_model->is_in_sync || instance->copies.primary.epoch == standby_model->epoch) return false;
     const struct worker *worker = control_worker(h->world.control, standby_model->worker),
                         *source = control_worker(h->world.control, standby_model->source);
     bool is_source_gone = worker_is_lost(source) || source->incarnation != standby_model->source_incarnation;
@@ -295,6 +377,7 @@ static void report_standby_status(struct history *h, const struct instance *inst
                        instance->group->name, instance->name, (unsigned)standby_model->epoch,
                        is_lost ? "is lost" : "is in sync");
     standby_model->is_in_sync = !is_lost;
+    if (!is_lost) note_complete(h, instance, standby_model->epoch);
     (void)!world_report_stateful(&h->world, standby_model->source, instance, instance->current.epoch,
                                  is_lost ? 0 : standby_model->epoch, is_lost ? standby_model->epoch : 0);
 }
@@ -306,6 +389,12 @@ static void check(struct history *h)
         if (!worker_is_lost(entry->value)) control_desired(c, entry->value, check_assignment, h);
     MAP_EACH (entry, &c->instances) check_previous_keeps_running(h, entry->value);
     MAP_EACH (entry, &c->instances) check_standby(h, entry->value);
+    MAP_EACH (entry, &c->instances) check_primary(h, entry->value);
+    MAP_EACH (entry, &c->workers)
+        if (worker_is_lost(entry->value))
+            h->desired[entry->key[1] - '1'].index = 0; /* Its next session gets the full set. */
+        else
+            check_notified(h, entry->value);
     MAP_EACH (entry, &c->instances) {
         const struct instance *instance = entry->value;
         if (instance->status != INSTANCE_RUNNING || instance->current.program == NULL || h->has_failed) continue;
@@ -316,9 +405,28 @@ static void check(struct history *h)
 }
 
 /* ---- Worker reports ---- */
+/* Takes the next step that brings the state to `worker`. */
+static void advance_move(struct history *h, const struct instance *instance, const struct worker *worker,
+                         uint64_t epoch)
+{
+    const struct worker *source = instance->current.worker;
+    if (instance->handover == HANDOVER_STOPPING) {
+        (void)!world_report(&h->world, source->id, instance->group->name, instance->pipeline_id,
+                            instance->current.epoch, RUN_STOPPED);
+    } else if (instance->handover == HANDOVER_PREPARING && !instance_is_target_copying(instance)) {
+        note_prepared(h, instance, worker, epoch);
+        (void)!world_report(&h->world, worker->id, instance->group->name, instance->pipeline_id, epoch, RUN_PREPARED);
+    } else {
+        report_target_status(h, instance, false);
+    }
+}
 static void report_running(struct history *h, const struct instance *instance, const struct worker *worker,
                            uint64_t epoch)
 {
+    if (instance_lacks_copy_on(instance, worker)) {
+        if (worker == instance_next(instance)->worker) advance_move(h, instance, worker, epoch);
+        return;
+    }
     if (instance_report_changes_state(instance, worker, (struct report_view){.epoch = epoch, .state = RUN_RUNNING}))
         note_running(h, instance, worker, epoch);
     if (strcmp(instance_program_at(instance, epoch).pipeline->source, "s0") == 0)
@@ -326,6 +434,8 @@ static void report_running(struct history *h, const struct instance *instance, c
     else
         (void)!world_report_stateful(&h->world, worker->id, instance, epoch, 0,
                                      instance->standby.worker == NULL ? instance->copies.standby.epoch : 0);
+    MAP_EACH (entry, &h->world.control->instances)
+        check_primary(h, entry->value); /* The state may have been released. */
 }
 static void report_waiting(struct history *h, const struct instance *instance, const struct worker *worker,
                            uint64_t epoch)
@@ -334,7 +444,9 @@ static void report_waiting(struct history *h, const struct instance *instance, c
     uint64_t program = hash_of(h, instance_program_at(instance, epoch));
     /* The last program has either lost its broker or been replaced by the prepared program. */
     if (program == last_run->program || program == last_run->prepared) last_run->program = 0;
-    if (last_run->program != 0 && is_process_of(last_run, worker))
+    /* A worker replaces the previous program only after that program's standby was removed. */
+    bool has_standby = instance_standby_has_previous(instance) && worker == instance->current.worker;
+    if (has_standby || (last_run->program != 0 && is_process_of(last_run, worker)))
         (void)!world_report_update_waiting(&h->world, worker->id, instance->group->name, instance->pipeline_id, epoch,
                                            "away");
     else
@@ -356,14 +468,13 @@ static void report_all_running(struct history *h)
 }
 
 /* ---- Random steps ---- */
-/* Clears the expected program of failed instances. If a program was not running before an update, it may stay
- * down while the update is in progress. */
+/* Clears the expected program of failed and unplaced instances. If a program was not running before an update, it may
+ * stay down while the update is in progress. */
 static void clear_failed_programs(struct history *h)
 {
     MAP_EACH (entry, &h->world.control->instances) {
         const struct instance *instance = entry->value;
-        if (instance->status == INSTANCE_FAILED || instance->status == INSTANCE_WAITING_FOR_STATE)
-            last_run_of(h, instance)->program = 0;
+        if (instance_needs_worker(instance)) last_run_of(h, instance)->program = 0;
     }
 }
 static void put_group(struct history *h, struct rng *r)
@@ -408,10 +519,10 @@ static void report(struct history *h, struct rng *r)
     if (was_standby && (state == RUN_FENCED || state == RUN_FAILED) &&
         (!is_target || instance_is_source_gone(instance)))
         state = RUN_STALE;
-    if (is_target && state == RUN_PREPARED && instance_is_source_gone(instance) && instance->standby.is_in_sync) {
-        text_append_format(&h->trace, "%s reports that it could not fetch the state of %s/%s\n", worker->id,
-                           instance->group->name, instance->name);
-        (void)!world_report_missing_state(&h->world, instance);
+    const struct worker *server = control_connected_worker(h->world.control, instance->copies.primary.worker);
+    if (instance_awaits_copy(instance) && server != NULL && state == RUN_PREPARED) {
+        text_append_format(&h->trace, "%s cannot serve %s/%s\n", server->id, instance->group->name, instance->name);
+        (void)!world_report_server(&h->world, instance, RUN_STALE, 0, 0);
         return;
     }
     text_append_format(&h->trace, "%s reports %s/%s at epoch %u: %s\n", worker->id, instance->group->name,
@@ -434,6 +545,10 @@ static void report_standby(struct history *h, struct rng *r)
 {
     const struct instance *instance = any_instance(h, r);
     if (instance == NULL) return;
+    if (instance_awaits_copy(instance) || instance_is_target_copying(instance)) {
+        report_target_status(h, instance, rng_below(r, 3) == 0);
+        return;
+    }
     if (rng_below(r, 2) == 0) {
         report_standby_status(h, instance, rng_below(r, 3) == 0);
         return;
@@ -592,6 +707,7 @@ static void restore_elsewhere(struct history *h)
     h->world.index = c->applied_index;
     MAP_EACH (entry, &h->last_run) *(struct last_run *)entry->value = (struct last_run){0};
     MAP_EACH (entry, &h->standbys) *(struct standby_model *)entry->value = (struct standby_model){0};
+    MAP_EACH (entry, &h->copies) *(struct copy_model *)entry->value = (struct copy_model){0};
     control_snapshot(c, &snapshot);
     h->has_failed |=
         c->workers.count != 0 || c->members_count != 0 || control_restore(c, bytes_buffer_view(&snapshot)) != 0;

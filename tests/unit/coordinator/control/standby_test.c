@@ -1,6 +1,7 @@
 /* Tests standby placement and takeover for stateful pipelines. */
 #include <stdio.h>
 
+#include "coordinator/control/state/copies.h"
 #include "tests/unit/coordinator/control/world.h"
 #include "tests/unit/test.h"
 
@@ -546,7 +547,7 @@ TEST(move_is_cancelled_if_the_source_cannot_replicate_to_the_target)
     teardown(&w);
 }
 
-TEST(drain_stops_the_source_if_the_target_cannot_synchronize)
+TEST(drain_pauses_the_source_if_the_target_cannot_synchronize)
 {
     struct world w;
     setup_in_sync(&w);
@@ -555,12 +556,27 @@ TEST(drain_stops_the_source_if_the_target_cannot_synchronize)
     CHECK_INT(world_drain(&w, "w1", WORKER_REASON_DRAIN, 0), 0);
     CHECK_INT(world_run(&w), 1);
     CHECK_INT(world_report(&w, "w3", "g", "p0", instance->target.epoch, RUN_PREPARED), 0);
+    CHECK(!instance_is_move_urgent(instance));
     CHECK_INT(world_report_primary(&w, "p0", 0, instance->target.epoch), 0);
     CHECK_STR(world_show(&w, "p0"), "p0 Running w1@1");
     w.wall_ms = instance->retry_at_ms;
     CHECK_INT(world_run(&w), 1);
     CHECK_INT(world_report(&w, "w3", "g", "p0", instance->target.epoch, RUN_PREPARED), 0);
-    CHECK_INT(instance_desired_epoch(instance, control_worker(w.control, "w1")), 0);
+    CHECK(instance_is_target_copying(instance) && instance_is_move_urgent(instance));
+    teardown(&w);
+}
+
+TEST(target_of_a_cancelled_move_releases_its_copy)
+{
+    struct world w;
+    setup_move_to_third(&w, false);
+    const struct instance *instance = world_instance(&w, "p0");
+    struct run_copy copy = {.pipeline_id = instance->pipeline_id, .held_epoch = 3};
+    CHECK(copies_holder(instance, "w3") != NULL);
+    CHECK_INT(world_report_primary(&w, "p0", 2, 3), 0);
+    CHECK(copies_holder(instance, "w3") == NULL && copy_is_released(w.control, control_worker(w.control, "w3"), &copy));
+    copy.held_epoch = 2;
+    CHECK(!copy_is_released(w.control, control_worker(w.control, "w2"), &copy));
     teardown(&w);
 }
 

@@ -263,13 +263,16 @@ int world_move(struct world *w, const struct instance *instance, const char *tar
     return rc != 0 ? rc : world_apply(w, cmd);
 }
 
-int world_report_missing_state(struct world *w, const struct instance *instance)
+int world_report_server(struct world *w, const struct instance *instance, enum run_state state, uint64_t standby,
+                        uint64_t standby_lost)
 {
     struct command *cmd = world_command(w, COMMAND_REPORTED);
     struct command_report *report =
-        one_report(cmd, instance->target.worker->id, instance->pipeline_id, instance->target.epoch, RUN_STALE);
-    report->claim = RUN_CLAIM_NO_COPY;
-    report->error = command_text(cmd, TEXT("the previous worker is unreachable"));
+        one_report(cmd, instance->copies.primary.worker, instance->pipeline_id, instance_next(instance)->epoch, state);
+    report->is_stateful = strcmp(instance_program_at(instance, report->epoch).pipeline->source, "s0") != 0;
+    report->claim = state == RUN_STALE ? RUN_CLAIM_NO_COPY : RUN_CLAIM_NONE;
+    report->standby = standby;
+    report->standby_lost = standby_lost;
     return world_apply(w, cmd);
 }
 

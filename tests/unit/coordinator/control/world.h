@@ -60,9 +60,10 @@ int world_report_update_waiting(struct world *w, const char *worker, const char 
                                 uint64_t epoch, const char *error);
 /* Starts a manual migration of the instance to the worker `target`. */
 int world_move(struct world *w, const struct instance *instance, const char *target);
-/* Reports that the target of the instance's move could not fetch the state from the source, so the standby should take
- * over. */
-int world_report_missing_state(struct world *w, const struct instance *instance);
+/* Reports for the worker that serves its stopped copy. RUN_STALE means that it has none. `standby` and `standby_lost`
+ * are the epoch of the receiver or 0. The program "s0" is stateless. */
+int world_report_server(struct world *w, const struct instance *instance, enum run_state state, uint64_t standby,
+                        uint64_t standby_lost);
 /* Reports a claim or, for any value other than RUN_CLAIM_READY, a decline from the worker that is starting p0. */
 int world_claim(struct world *w, enum run_claim claim);
 /* Lists a worker's copy of p0. A zeroed copy means that it has none. */

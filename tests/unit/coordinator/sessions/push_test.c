@@ -32,7 +32,7 @@ static void on_message(void *arg, struct text message)
             text_append_format(&world->received, " standby@%u", (unsigned)list[i].standby.epoch);
     }
     text_builder_clear(&world->urls);
-    if (count > 0 && list[count - 1].origin.url != NULL) text_append_cstr(&world->urls, list[count - 1].origin.url);
+    if (count > 0 && list[count - 1].target.url != NULL) text_append_cstr(&world->urls, list[count - 1].target.url);
     if (count > 0 && list[count - 1].standby.url != NULL) text_append_cstr(&world->urls, list[count - 1].standby.url);
     for (uint32_t i = 0; frame.kind == WS_FRAME_DESIRED && i < frame.desired.undeployed_count; i++)
         text_append_format(&world->received, " without %s", frame.desired.undeployed[i]);
@@ -140,6 +140,7 @@ static void report_with_state(struct world *world, const char *worker, const cha
         .worker_id = command_text(c, text_of(worker)),
         .epoch = epoch,
         .state = state,
+        .is_stateful = has_state,
         .has_state = has_state,
         .standby = standby,
         .pipeline_id =
@@ -210,8 +211,8 @@ static void assign(struct world *world, const char *group, const char *to, uint6
     state_apply(&world->state, c);
 }
 
-/* An earlier move target may have fetched the state, but its copy counts only after its claim. */
-TEST(assignment_names_the_primary_as_the_source_of_the_state)
+/* An earlier move target may have received the state, but its copy counts only after its promotion. */
+TEST(stopped_primary_serves_its_copy_to_the_latest_target)
 {
     struct world world;
     struct push source, target = {0};
@@ -226,17 +227,18 @@ TEST(assignment_names_the_primary_as_the_source_of_the_state)
     assign(&world, "a", "w-3", 2, MOVE_RETRY);
     source = world.push;
     world.push = target;
-    CHECK_STR(step(&world, "w-3"), "Desired a/p@3\n");
-    CHECK(text_starts_with(text_builder_view(&world.urls), "http://w-1/"));
-    report_with_state(&world, "w-3", "a", 3, RUN_RUNNING, true, 0);
-    migrate(&world, "a", "w-2");
+    CHECK_STR(step(&world, "w-3"), "Desired a/p@3 paused standby\n");
     target = world.push;
-    world.push = (struct push){0};
-    CHECK_STR(step(&world, "w-2"), "Desired a/p@4 paused\n");
-    CHECK(strncmp(text_builder_cstr(&world.urls), "http://w-3/", 11) == 0 &&
-          strchr(text_builder_cstr(&world.urls), ' ') == NULL);
+    world.push = source;
+    CHECK_STR(step(&world, "w-1"), "Desired a/p@3 paused\n");
+    CHECK(text_starts_with(text_builder_view(&world.urls), "http://w-3/"));
+    world.state.control->format = CONTROL_FORMAT; /* The move began in the log of release 0.2. */
+    report_with_state(&world, "w-1", "a", 3, RUN_PREPARED, true, 3);
+    CHECK_STR(step(&world, "w-1"), "Revoke @3\n");
+    source = world.push;
+    world.push = target;
+    CHECK_STR(step(&world, "w-3"), "Assign a/p@3\n");
     push_free(&source);
-    push_free(&target);
     world_free(&world);
 }
 

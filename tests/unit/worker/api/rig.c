@@ -154,8 +154,8 @@ int host_trace(struct host *host UNUSED, const char *pipeline_id UNUSED, struct 
 {
     return ERR_BUSY;
 }
-int host_read_savepoint(struct host *host, const char *id, const struct host_state_request *request,
-                        struct host_state_chunk *out)
+int host_read_share(struct host *host, const char *id, const struct host_share_request *request,
+                    struct host_share_chunk *out)
 {
     (void)host, (void)id, (void)request, (void)out;
     return ERR_NOT_FOUND;

@@ -14,10 +14,10 @@ static const char *inject(struct rig *rig, const char *fields)
 {
     return rig_inject(rig, "p1", "Ev", fields) ? text_builder_cstr(&rig->outputs) : "injection failed";
 }
-static int read_savepoint(struct rig *rig, uint64_t epoch, uint64_t for_epoch, struct host_state_chunk *chunk)
+static int read_savepoint(struct rig *rig, uint64_t epoch, uint64_t for_epoch, struct host_share_chunk *chunk)
 {
-    return host_read_savepoint(rig->host, "p1", &(struct host_state_request){.epoch = epoch, .for_epoch = for_epoch},
-                               chunk);
+    return host_read_share(rig->host, "p1", &(struct host_share_request){.epoch = epoch, .for_epoch = for_epoch},
+                           chunk);
 }
 
 TEST(next_epoch_keeps_the_state_of_unchanged_aggregates)
@@ -43,7 +43,7 @@ TEST(next_epoch_keeps_the_state_of_unchanged_aggregates)
 TEST(savepoint_is_available_after_stop_and_blocks_earlier_epochs)
 {
     struct rig rig;
-    struct host_state_chunk chunk;
+    struct host_share_chunk chunk;
     rig_open(&rig, HOST_LINK_STANDALONE);
     CHECK_INT(read_savepoint(&rig, 4, 5, &chunk), ERR_NOT_FOUND);
     start(&rig, 4, THREES);

@@ -1,4 +1,4 @@
-/* Downloads a pipeline's state from the worker that ran it before. The state is fetched over HTTP in chunks, so that a
+/* Downloads the state of a replaced shard for a new shard. The state is fetched over HTTP in chunks, so that a
  * large transfer does not delay other work. */
 
 #include "common/base/mem.h"
@@ -27,7 +27,7 @@ static void fetch_end(struct fetch *fetch, int rc, const char *error)
 {
     list_remove(&fetch->node);
     net_timer_stop(&fetch->timer);
-    host_take_state(fetch->owner->host, fetch->pipeline_id, &fetch->state, rc, error);
+    host_take_share(fetch->owner->host, fetch->pipeline_id, &fetch->state, rc, error);
     free(fetch->pipeline_id);
     free(fetch->url);
     free(fetch);
@@ -91,7 +91,7 @@ static void request_chunk(void *arg)
                                                                                .arg = fetch});
 }
 
-void node_fetch_state(void *self, const char *pipeline_id, const char *url)
+void node_download_share(void *self, const char *pipeline_id, const char *url)
 {
     struct node *node = self;
     struct fetch *fetch = mem_zalloc(sizeof *fetch);
@@ -103,7 +103,7 @@ void node_fetch_state(void *self, const char *pipeline_id, const char *url)
     request_chunk(fetch);
 }
 
-void node_cancel_fetches(struct node *node)
+void node_cancel_downloads(struct node *node)
 {
     LIST_EACH (at, &node->fetches) {
         struct fetch *fetch = container_of(at, struct fetch, node);
