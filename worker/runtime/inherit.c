@@ -40,20 +40,48 @@ static struct channel *channel_with_session(struct instance *instance, const str
     return channel;
 }
 
-/* Routes the messages that the session of `channel` queued for the filters of `from` to the identical current
- * subscriptions, even if those now use another channel. */
+static bool has_filter(const struct channel *channel, const struct connection_filter *filter)
+{
+    for (uint32_t i = 0; channel != NULL && i < channel->data->session.filters_count; i++)
+        if (strcmp(channel->data->session.filters[i].filter, filter->filter) == 0) return true;
+    return false;
+}
+
+static bool has_subscribed(const struct instance *instance, const struct connection_filter *filter)
+{
+    for (uint32_t i = 0; i < instance->channels_count; i++)
+        if (has_filter(&instance->channels[i], filter)) return true;
+    return false;
+}
+
+static struct text topic_of(const struct connection_filter *filter)
+{
+    return text_of(filter->filter + filter->topic_at);
+}
+
+/* True if the session of `from` queued the messages for `filter`. Without an identical subscription in that version,
+ * each overlapping one has some of them. */
+static bool has_queued_for(const struct channel *from, const struct connection_filter *filter)
+{
+    const struct source_session *session = &from->data->session;
+    bool is_new = !has_subscribed(from->instance, filter);
+    for (const struct connection_filter *old = session->filters; old < session->filters + session->filters_count; old++)
+        if (old->delivery > 0 &&
+            (is_new ? from->class->source->sessions->filters_conflict(topic_of(old), topic_of(filter))
+                    : strcmp(old->filter, filter->filter) == 0))
+            return true;
+    return false;
+}
+
+/* Routes the messages that the session of `channel` queued for the filters of `from` to the current subscriptions that
+ * continue them, even if those now use another channel. */
 static void inherit_queued(struct instance *next, const struct channel *channel, const struct channel *from)
 {
     for (uint32_t k = 0; k < next->channels_count; k++) {
-        const struct channel *successor = &next->channels[k];
-        for (uint32_t i = 0; i < successor->data->session.filters_count; i++)
-            for (uint32_t j = 0; j < from->data->session.filters_count; j++)
-                if (from->data->session.filters[j].delivery > 0 &&
-                    strcmp(successor->data->session.filters[i].filter, from->data->session.filters[j].filter) == 0)
-                    pipeline_set_previous_route(next->pipeline, k,
-                                                text_of(successor->data->session.filters[i].filter +
-                                                        successor->data->session.filters[i].topic_at),
-                                                channel->index);
+        const struct source_session *successor = &next->channels[k].data->session;
+        for (uint32_t i = 0; i < successor->filters_count; i++)
+            if (has_queued_for(from, &successor->filters[i]))
+                pipeline_set_previous_route(next->pipeline, k, topic_of(&successor->filters[i]), channel->index);
     }
 }
 
@@ -154,13 +182,6 @@ static void include_moved_sources(struct instance *next, const struct channel *f
     }
 }
 
-static bool has_filter(const struct channel *channel, const struct connection_filter *filter)
-{
-    for (uint32_t i = 0; channel != NULL && i < channel->data->session.filters_count; i++)
-        if (strcmp(channel->data->session.filters[i].filter, filter->filter) == 0) return true;
-    return false;
-}
-
 /* Marks the channels that add a filter which overlaps `removed`, a filter of `from`. The broker briefly has both
  * subscriptions, and its two copies of a message look like two messages. */
 static void mark_overlaps(struct instance *next, const struct channel *from, const struct connection_filter *removed)
@@ -174,8 +195,7 @@ static void mark_overlaps(struct instance *next, const struct channel *from, con
             const struct connection_filter *added = &data->session.filters[i];
             bool is_own = was == from && added->topic_at == 0 && removed->topic_at == 0;
             bool overlaps = !has_filter(was, added) &&
-                            from->class->source->sessions->filters_conflict(
-                                text_of(added->filter + added->topic_at), text_of(removed->filter + removed->topic_at));
+                            from->class->source->sessions->filters_conflict(topic_of(added), topic_of(removed));
             data->replaces_own_filter |= overlaps && is_own;
             data->replaces_other_filter |= overlaps && !is_own;
         }

@@ -172,6 +172,29 @@ TEST_EACH_CLIENT_ALWAYS(backlog_at_the_previous_broker_address_is_drained)
     broker_destroy(&first);
     broker_destroy(&second);
 }
+/* The retired first version had the new filter, but the second version's session has the queued events. */
+TEST(backlog_is_not_withheld_because_of_an_older_version)
+{
+    struct scene scene;
+    const char *wide = FROM("X", "mq", "in/#", "");
+    scene_open(&scene, NULL, "x");
+    scene.start.has_run = true;
+    CHECK(run(&scene, wide));
+    char *first = scene.rig.sessions;
+    scene.rig.sessions = NULL;
+    CHECK(host_stop(scene.rig.host, "p1", 1, true) && rig_until_state(&scene.rig, RUN_STOPPED));
+    CHECK(run(&scene, "stream Y = Ev.from(mq, topic: \"in/+/2\").to(mq, topic: \"y\")\n" OF_MQ));
+    CHECK(host_stop(scene.rig.host, "p1", 2, false) && rig_until_state(&scene.rig, RUN_STOPPED));
+    struct text_builder list = {0};
+    text_append_format(&list, "%s-%s", scene.rig.sessions, first);
+    free(first);
+    free(scene.rig.sessions);
+    scene.rig.sessions = text_builder_take(&list);
+    CHECK(peer_publish(&scene.in, "in/a/1", "{}"));
+    CHECK(run(&scene, FROM("Z", "mq", "in/#", "")));
+    CHECK_INT(count(&scene, "x", 1), 1);
+    scene_close(&scene);
+}
 TEST(version_subscribes_only_after_its_sessions_are_recorded)
 {
     struct scene scene;
