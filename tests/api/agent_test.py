@@ -189,7 +189,8 @@ def test_pipeline_survives_a_disconnect_and_is_reported_on_reconnect(fake_coordi
     fake_coordinator.wait_sessions(2)
     message = fake_coordinator.wait("Identify", since=since)
     reported = fake_coordinator.wait("Report", pipeline_id=one, state="running")
-    assert message["running"] == [{"pipeline_id": one, "epoch": 1, "state": "running", "seq": reported["seq"]}]
+    same = {field: reported[field] for field in ("seq", "sessions")}
+    assert message["running"] == [{"pipeline_id": one, "epoch": 1, "state": "running", **same}]
 
 
 def test_superseded_or_deleted_worker_exits(tmp_path):
