@@ -744,7 +744,8 @@ schemas:
       events_late: [integer, "null"]
       operators_total: [integer, "null"]
       operators: [{items: Operator}, "null"]
-    optional: [shard]
+      backlogs: {items: Backlog}
+    optional: [shard, backlogs]
   Operator:
     properties:
       stream: string
@@ -1026,7 +1027,19 @@ schemas:
       sessions_lost: integer
       state_rejected: integer
       connector_health: {items: ConnectorHealth}
-    optional: [state_rejected]
+      backlogs: {items: Backlog}
+    optional: [state_rejected, backlogs]
+  Backlog:
+    properties:
+      connector: [string, "null"]
+      records: integer
+      bytes: integer
+      age_ms: integer
+      peak_records: integer
+      buffer_percent: integer
+      full_in_ms: [integer, "null"]
+      caught_up_in_ms: [integer, "null"]
+      summary: string
   ConnectorHealth:
     properties:
       connector_name: string
@@ -1066,6 +1079,8 @@ schemas:
       group: [string, "null"]
       epoch: integer
       error: [string, "null"]
+      backlogs: {items: Backlog}
+    optional: [backlogs]
   StartedPipeline: {properties: {id: string, name: string, status: {enum: run_state}}}
   PipelineStatistics:
     properties:

@@ -33,6 +33,15 @@ const connectorLinks = p =>
     .filter(([name, { waiting }]) => waiting.includes(p.path) && state.connectors.some(c => c.name === name))
     .map(([name]) => html`<span><a href="${link('c', name)}">Connector ${name}</a> is not connected</span>`);
 
+// The bar shows the progress of a backlog that is catching up, and otherwise the use of the buffer.
+function backlogRow(b) {
+  const bar =
+    b.caught_up_in_ms === null
+      ? html`<meter max="100" high="79" optimum="0" value="${b.buffer_percent}" aria-label="Buffer in use"></meter>`
+      : html`<progress max="${b.peak_records}" value="${b.peak_records - b.records}" aria-label="Caught up"></progress>`;
+  return html`<p class="facts backlog"><b>Backlog of ${b.connector ?? 'inputs'}</b>${bar}<span>${b.summary}</span></p>`;
+}
+
 function siblings(p) {
   const all = replicas(p.group, p.base);
   const replicaLink = r => html`<a href="#/p/${encodeURIComponent(r.group)}/${encodeURIComponent(r.name)}" ${
@@ -71,7 +80,7 @@ function head(p, { base, version, refused }) {
           : ''
       }<span><a href="#/g/${encodeURIComponent(p.group)}">version ${version}</a>, epoch ${p.epoch}</span>
       ${connectorLinks(p)}</p>
-    ${siblings(p)}${
+    ${(p.backlogs || []).map(backlogRow)}${siblings(p)}${
       refused ? html`<p class="reason" role="alert">${icon('fail')} Could not move the pipeline: ${refused}</p>` : ''
     }
     ${conditionList({ group: p.group, pipeline: p.name })}`;

@@ -193,6 +193,7 @@ function updateCounters({ pipelines }) {
       rejected: m.rejected,
       pastDuplicates,
       duplicates: m.repeated || 0,
+      backlogs: m.backlogs || [],
     };
     counters.set(p.path, c);
     Object.assign(p, c);

@@ -113,6 +113,11 @@ static void add_pipeline_metrics(void *arg, const struct host_view *view)
     struct wire_connector_health *health = arena_zalloc(f->arena, (view->connections_count + 1) * sizeof *health);
     for (size_t i = 0; i < view->connections_count; i++)
         health[i] = health_of(f, &view->connections[i], view->started_wall_ms);
+    struct backlog *backlogs = arena_zalloc(f->arena, (view->backlogs_count + 1) * sizeof *backlogs);
+    for (uint32_t i = 0; i < view->backlogs_count; i++) {
+        backlogs[i] = view->backlogs[i];
+        backlogs[i].connector = copy(f->arena, backlogs[i].connector);
+    }
     f->pipelines[f->count++] = (struct wire_pipeline_metrics){
         .pipeline_name = copy(f->arena, view->name),
         .group = view->group == NULL || *view->group == '\0' ? NULL : copy(f->arena, view->group),
@@ -129,6 +134,8 @@ static void add_pipeline_metrics(void *arg, const struct host_view *view)
         .sessions_lost = view->sessions_lost,
         .health = health,
         .health_count = (uint32_t)view->connections_count,
+        .backlogs = backlogs,
+        .backlogs_count = view->backlogs_count,
     };
 }
 

@@ -202,6 +202,26 @@ static int get_pipelines(struct client *client, bool only_shards)
     return EXIT_OK;
 }
 
+static int get_backlogs(struct client *client)
+{
+    OWNED(client_response) response = {0};
+    OWNED(table) table = {0};
+    if (client_is_json_output(client)) return print_response(client, "/metrics");
+    int exit_code = client_call_checked(client, HTTP_GET, "/metrics", NULL, &response);
+    if (exit_code != EXIT_OK) return exit_code;
+    table_open(&table, "GROUP|PIPELINE|CONNECTOR|BACKLOG");
+    for (const struct json *p = json_first(json_get(response.json, "pipelines")); p != NULL; p = json_next(p)) {
+        for (const struct json *b = json_first(json_get(p, "backlogs")); b != NULL; b = json_next(b)) {
+            add_cell(&table, p, TEXT("group"));
+            add_cell(&table, p, TEXT("pipeline_name"));
+            add_cell(&table, b, TEXT("connector"));
+            add_cell(&table, b, TEXT("summary"));
+        }
+    }
+    table_print(&table, stdout);
+    return EXIT_OK;
+}
+
 /* Returns true if `name` is `kind` or its singular form, such as "worker" for "workers". */
 static bool is_kind(const char *kind, const char *name)
 {
@@ -214,12 +234,13 @@ static int get_kind(struct client *client, char *const *arguments)
 {
     const char *name = arguments[0];
     if (is_kind("pipelines", name) || is_kind("shards", name)) return get_pipelines(client, is_kind("shards", name));
+    if (is_kind("backlogs", name)) return get_backlogs(client);
     for (size_t i = 0; i < ARRAY_COUNT(kinds); i++)
         if (is_kind(kinds[i].name, name)) return get_list(client, &kinds[i]);
     return command_usage(
         "get",
-        "unknown kind '%s'; expected workers, groups, pipelines, shards, conditions, connectors, migrations, "
-        "members, events or scaling",
+        "unknown kind '%s'; expected workers, groups, pipelines, shards, conditions, backlogs, connectors, "
+        "migrations, members, events or scaling",
         name);
 }
 
@@ -228,7 +249,7 @@ int cmd_get(int argc, char **argv)
     static const struct client_command command = {
         .name = "get",
         .arguments_count = 1,
-        .usage = "expected one of: workers, groups, pipelines, shards, conditions, "
+        .usage = "expected one of: workers, groups, pipelines, shards, conditions, backlogs, "
                  "connectors, migrations, members, events or scaling",
         .execute = get_kind};
     return client_run(&command, &(struct client_options){0}, argc, argv);

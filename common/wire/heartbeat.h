@@ -2,6 +2,7 @@
  * assignment.h for ownership and error codes. */
 #pragma once
 
+#include "common/base/backlog.h"
 #include "common/base/condition.h"
 #include "common/wire/assignment.h"
 
@@ -30,6 +31,8 @@ struct wire_pipeline_metrics {
     uint64_t sessions_lost; /* See sessions_lost in struct run_report. */
     const struct wire_connector_health *health;
     uint32_t health_count;
+    const struct backlog *backlogs;
+    uint32_t backlogs_count;
 };
 
 /* Limit per heartbeat. A list of this length may be incomplete. */

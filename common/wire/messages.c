@@ -289,6 +289,18 @@ static const struct wire_field health_rows[] = {
 };
 static const struct wire_fields health_fields = WIRE_FIELDS(wire_connector_health, health_rows);
 
+static const struct wire_field backlog_rows[] = {
+    {.key = "connector", WIRE_STRING, AT(backlog, connector), .max = LIMIT_CONNECTOR_NAME_BYTES_MAX},
+    {.key = "records", WIRE_U64, AT(backlog, records), WIRE_REQUIRED},
+    {.key = "bytes", WIRE_U64, AT(backlog, bytes), WIRE_REQUIRED},
+    {.key = "age_ms", WIRE_U64, AT(backlog, age_ms)},
+    {.key = "peak_records", WIRE_U64, AT(backlog, peak_records)},
+    {.key = "buffer_percent", WIRE_U64, AT(backlog, buffer_percent), .max = 100},
+    {.key = "full_in_ms", WIRE_U64, AT(backlog, full_in_ms)},
+    {.key = "caught_up_in_ms", WIRE_U64, AT(backlog, caught_up_in_ms)},
+};
+static const struct wire_fields backlog_fields = WIRE_FIELDS(backlog, backlog_rows);
+
 static const struct wire_field pipeline_rows[] = {
     {.key = "pipeline_name",
      WIRE_STRING,
@@ -313,6 +325,11 @@ static const struct wire_field pipeline_rows[] = {
      WIRE_ALWAYS_WRITTEN,
      .max = LIMIT_CONNECTORS_MAX,
      .inner = &health_fields},
+    {.key = "backlogs",
+     WIRE_LIST,
+     ENTRIES(wire_pipeline_metrics, backlogs),
+     .max = BACKLOGS_MAX,
+     .inner = &backlog_fields},
 };
 static const struct wire_fields pipeline_fields = WIRE_FIELDS(wire_pipeline_metrics, pipeline_rows);
 

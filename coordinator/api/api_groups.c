@@ -249,8 +249,10 @@ static const char *drain_obstacle(const struct control *control, const struct gr
         /* A shard whose partitions no longer exist is down until the number of shards is lowered. */
         bool is_down = health.conditions[CONDITION_CONNECTOR_DOWN].is_present &&
                        shard_kind_of(instance->shard) != SHARD_PARTITIONS;
-        if (is_down || health.conditions[CONDITION_SINK_FAILING].is_present)
+        if (is_down || instance_is_sink_down(instance) || health.conditions[CONDITION_SINK_FAILING].is_present)
             return "one of its connectors is failing. Repair it first";
+        if (health.conditions[CONDITION_SINK_BACKLOG].is_present || health.conditions[CONDITION_BUFFER_FULL].is_present)
+            return "it has a backlog. Let it catch up first";
         /* A merged shard has the latest watermark, for which the backlog would be late. */
         if (health.conditions[CONDITION_CONSUMER_LAG].is_present &&
             pipeline->shards.count < instance_spec(instance)->shards.count)

@@ -37,6 +37,7 @@ static void respond_pipeline(void *arg, const struct http_response *response)
     json_begin_object(w);
     json_field_cstr(w, "group", instance->group->name);
     view_placement(w, backend_control(req->backend), instance);
+    telemetry_put_backlogs(w, req->backend->telemetry, instance);
     api_put_operators(w, response);
     json_end_object(w);
     request_respond_json(req, 200);

@@ -32,7 +32,7 @@ static uint32_t count_running(const struct worker *worker)
     uint32_t count = 0;
     LIST_EACH (node, &worker->assigned) {
         const struct instance *instance = container_of(node, struct instance, current.node);
-        if (instance_is_running(instance)) count++;
+        if (instance_is_running(instance) || instance_is_sink_down(instance)) count++;
     }
     return count;
 }
@@ -168,7 +168,7 @@ void view_placement(struct json_writer *w, const struct control *control, const 
     json_field_cstr(w, "worker_id", worker_id_of(instance));
     json_field_cstr(w, "worker_address", worker_address_of(instance));
     json_field_cstr(w, "pipeline_id", instance->pipeline_id);
-    json_field_cstr(w, "status", instance_status_name(instance->status));
+    json_field_cstr(w, "status", instance_status_name(instance_shown_status(instance)));
     json_field_u64(w, "epoch", instance->current.epoch);
     json_field_u64(w, "version", instance_running_version(instance));
     json_field_time(w, "since", instance->since_ms);
@@ -364,7 +364,7 @@ static void put_topology_group(struct json_writer *w, const struct control *cont
         json_field_cstr(w, "worker_id", worker_id_of(instance));
         json_field_cstr(w, "worker_address", worker_address_of(instance));
         json_field_cstr(w, "pipeline_id", instance->pipeline_id);
-        json_field_cstr(w, "status", instance_status_name(instance->status));
+        json_field_cstr(w, "status", instance_status_name(instance_shown_status(instance)));
         json_field_u64(w, "epoch", instance->current.epoch);
         json_field_cstr(w, "error", view_reason(instance));
         put_health(w, control, instance);

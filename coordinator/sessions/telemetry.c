@@ -103,6 +103,7 @@ static void row_write(struct text_builder *out, const char *worker_id, const str
     json_field_array(&w, "connector_health");
     for (uint32_t i = 0; i < pipeline->health_count; i++) health_write(&w, &pipeline->health[i]);
     json_end_array(&w);
+    json_field_backlogs(&w, pipeline->backlogs, pipeline->backlogs_count);
     json_end_object(&w);
 }
 
@@ -248,6 +249,36 @@ void telemetry_put_sums(struct json_writer *w, const struct telemetry *telemetry
         json_free(counts);
     }
     for (size_t i = 0; i < ARRAY_COUNT(keys); i++) json_field_u64(w, keys[i], sums[i]);
+}
+
+/* Returns the instance's row, or NULL if it has none. The caller frees it. */
+static struct json *parse_row(const struct telemetry *telemetry, const struct instance *instance)
+{
+    const struct telemetry_row *row = row_of(telemetry, instance);
+    struct json *parsed;
+    return row != NULL && json_parse_trusted(&parsed, text_of(row->json)) == 0 ? parsed : NULL;
+}
+
+void telemetry_put_backlogs(struct json_writer *w, const struct telemetry *telemetry, const struct instance *instance)
+{
+    struct json *row = parse_row(telemetry, instance);
+    if (json_get(row, "backlogs") != NULL) {
+        json_put_key(w, "backlogs");
+        json_put_value(w, json_get(row, "backlogs"));
+    }
+    json_free(row);
+}
+
+uint64_t telemetry_backlog_records(const struct telemetry *telemetry, const struct instance *instance,
+                                   const char *connector)
+{
+    struct json *row = parse_row(telemetry, instance);
+    uint64_t records = 0;
+    for (const struct json *item = json_first(json_get(row, "backlogs")); item != NULL; item = json_next(item))
+        if (connector == NULL || strcmp(json_text_or(item, "connector", ""), connector) == 0)
+            records += json_u64_or(item, "records", 0);
+    json_free(row);
+    return records;
 }
 
 void telemetry_sample(struct telemetry *telemetry, uint64_t now_ms)

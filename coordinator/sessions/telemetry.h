@@ -53,6 +53,12 @@ void telemetry_export(const struct telemetry *telemetry, uint32_t node, void (*s
 void telemetry_import(struct telemetry *telemetry, const struct json *message, uint64_t now_ms);
 /* Returns the counters from the instance's current worker, or NULL if that worker has not reported any yet. */
 const struct telemetry_row *telemetry_row(const struct telemetry *telemetry, const struct instance *instance);
+/* Writes the instance's "backlogs" field into an open JSON object, if it has any. */
+void telemetry_put_backlogs(struct json_writer *w, const struct telemetry *telemetry, const struct instance *instance);
+/* Returns the number of records in the instance's backlog for `connector`, or in all its backlogs if that is NULL. The
+ * result is a few seconds old, and excludes outputs that are merely in flight. */
+uint64_t telemetry_backlog_records(const struct telemetry *telemetry, const struct instance *instance,
+                                   const char *connector);
 /* Returns NULL for an unknown worker. */
 const struct telemetry_worker *telemetry_worker(const struct telemetry *telemetry, const char *worker_id);
 /* Removes deleted workers, and the rows of pipelines that are no longer assigned to the reporting worker. */

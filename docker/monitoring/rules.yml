@@ -125,6 +125,13 @@ groups:
         annotations:
           summary: "{{ $labels.group }}/{{ $labels.pipeline }}: a sink accepts no outputs."
           runbook: docs/operations/runbooks.md#perunsinkfailing
+      - alert: PerunBufferFull
+        expr: max by (group, pipeline) (perun_cluster_condition{type="buffer_full"}) > 0
+        for: 10s
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.group }}/{{ $labels.pipeline }}: pipeline's buffer is full or almost full."
+          runbook: docs/operations/runbooks.md#perunbufferfull
       - alert: PerunPipelineStalled
         expr: max by (group, pipeline) (perun_cluster_condition{type="stalled"}) > 0
         for: 10s
@@ -139,6 +146,13 @@ groups:
         annotations:
           summary: "{{ $labels.group }}/{{ $labels.pipeline }}: every input is rejected, unrouted or fails."
           runbook: docs/operations/runbooks.md#peruninputsunusable
+      - alert: PerunSinkBacklog
+        expr: max by (group, pipeline) (perun_cluster_condition{type="sink_backlog"}) > 0
+        for: 60s
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.group }}/{{ $labels.pipeline }}: a sink is down or behind, so its outputs are queued."
+          runbook: docs/operations/runbooks.md#perunsinkbacklog
       - alert: PerunFallingBehind
         expr: max by (group, pipeline) (perun_cluster_condition{type="falling_behind"}) > 0
         for: 60s

@@ -3,6 +3,7 @@
 
 #include <errno.h>
 
+#include "common/base/limits.h"
 #include "common/base/mem.h"
 #include "common/base/rng.h"
 #include "worker/buffer/segment_file.h"
@@ -25,6 +26,14 @@ void buffer_free(struct buffer *buffer)
     buffer_end_receiving(buffer);
     INVARIANT(list_is_empty(&buffer->files) && buffer->memory_bytes == 0);
     free(buffer->directory);
+}
+
+uint64_t buffer_capacity(const struct buffer *buffer, uint64_t limit_bytes)
+{
+    uint64_t capacity = buffer->disk_bytes + LIMIT_BUFFER_MEMORY_BYTES;
+    if (buffer->is_writable && buffer->error == 0)
+        capacity += buffer->disk_bytes == 0 ? limit_bytes : segment_files_available_bytes(buffer->directory);
+    return capacity < limit_bytes ? capacity : limit_bytes;
 }
 
 /* ---- Segments ---- */

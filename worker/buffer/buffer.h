@@ -36,6 +36,9 @@ void buffer_free(struct buffer *buffer); /* Free the queues first. Deletes no fi
 /* Appends the ids of the files that the queues no longer need, as an array of uint64_t. They may be deleted once a
  * snapshot of the current state is durable. */
 void buffer_list_obsolete(struct buffer *buffer, struct bytes_buffer *ids);
+/* Returns the size that the segments can reach, which is at most `limit_bytes`. It is less if the disk cannot take
+ * them. The disk is checked only once the buffer has files. */
+uint64_t buffer_capacity(const struct buffer *buffer, uint64_t limit_bytes);
 /* Reads all files. Returns 0 or the first error of segment_file_read. */
 MUST_CHECK int buffer_verify(const struct buffer *buffer);
 

@@ -129,6 +129,7 @@ void queue_remove(struct queue *queue, uint64_t index, uint64_t count)
         span->first += (uint32_t)skipped + removed;
         span->count -= (uint32_t)skipped + removed;
         queue->count -= removed;
+        queue->removed += removed;
         count -= removed;
         if (span->count == 0) on_span_emptied(queue, at);
     }
@@ -196,12 +197,19 @@ uint64_t queue_bytes(const struct queue *queue)
     for (uint32_t at = 0; at < queue->spans_count; at++)
         if (at == 0 || queue->spans[at].segment != queue->spans[at - 1].segment)
             bytes += queue->spans[at].segment->size;
-    return bytes;
+    if (queue->count == 0) return bytes;
+    const struct queue_span *oldest = &queue->spans[0];
+    return bytes - (uint64_t)oldest->segment->size * oldest->first / (oldest->first + oldest->count);
 }
 
 uint64_t queue_oldest_ms(const struct queue *queue)
 {
-    return queue->count == 0 ? 0 : queue->spans[0].time_ms;
+    if (queue->count == 0) return 0;
+    const struct queue_span *span = &queue->spans[0];
+    bool is_cached = span->segment->id != 0 && queue->reader.segment == span->segment;
+    struct bytes rest = bytes_buffer_view(is_cached ? &queue->reader.file : &span->segment->data);
+    struct queue_record record;
+    return skip_records(&rest, span->first) && take_record(&rest, &record) ? record.time_ms : span->time_ms;
 }
 
 /* ---- Snapshots ---- */

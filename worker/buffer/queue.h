@@ -13,6 +13,7 @@ struct queue_span { /* Consecutive records of one segment. */
 struct queue { /* Zero all fields except `buffer` to create an empty queue. */
     struct buffer *buffer;
     uint64_t count;
+    uint64_t removed; /* The number of records removed so far. It is not part of a snapshot. */
     /* The remaining fields are private. */
     struct queue_span *spans; /* Only the last span can be empty. */
     uint32_t spans_count;
@@ -49,8 +50,10 @@ struct queue_range queue_rest_of_span(const struct queue *queue, uint64_t index)
  * space. The count is 0 if there is none. */
 struct queue_range queue_find_evictable(const struct queue *queue, uint64_t index, bool must_free_memory);
 
-uint64_t queue_bytes(const struct queue *queue); /* The size of its segments. Linear in their number. */
-uint64_t queue_oldest_ms(const struct queue *queue); /* The time of the oldest span, or 0 if the queue is empty. */
+uint64_t queue_bytes(const struct queue *queue); /* The approximate size of its records. Linear in the segments. */
+/* Returns the time of the oldest record, or 0 if the queue is empty. It needs no I/O, so for a record on disk it may
+ * return the time of an earlier record of that segment. */
+uint64_t queue_oldest_ms(const struct queue *queue);
 
 /* Appends the records that are in memory, and references to the files. May run in a forked child. */
 void queue_write(const struct queue *queue, struct bytes_buffer *out);

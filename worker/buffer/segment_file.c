@@ -33,18 +33,20 @@ static const char *path_of(struct text_builder *out, const char *directory, uint
 
 /* ---- Single files ---- */
 
-static bool has_free_space(const char *directory, size_t bytes)
+uint64_t segment_files_available_bytes(const char *directory)
 {
     struct statvfs disk;
-    if (statvfs(directory, &disk) != 0) return false;
+    if (statvfs(directory, &disk) != 0) return 0;
+    uint64_t free_bytes = (uint64_t)disk.f_bavail * disk.f_frsize;
     errno = ENOSPC;
-    return (uint64_t)disk.f_bavail * disk.f_frsize >= LIMIT_BUFFER_FREE_DISK_BYTES + bytes;
+    return free_bytes > LIMIT_BUFFER_FREE_DISK_BYTES ? free_bytes - LIMIT_BUFFER_FREE_DISK_BYTES : 0;
 }
 
 bool segment_file_write(const char *directory, uint64_t id, struct bytes content)
 {
     OWNED(text_builder) path = {0};
-    if ((mkdir(directory, 0700) != 0 && errno != EEXIST) || !has_free_space(directory, content.length)) return false;
+    if (mkdir(directory, 0700) != 0 && errno != EEXIST) return false;
+    if (segment_files_available_bytes(directory) < content.length) return false;
     int fd = open(path_of(&path, directory, id, UNSYNCED), O_WRONLY | O_CREAT | O_EXCL | O_CLOEXEC, 0600);
     if (fd < 0) return false;
     bool is_written = file_write(fd, content.data, content.length);

@@ -10,6 +10,8 @@
 /* Returns the name of the directory, which is borrowed from *out. */
 const char *segment_directory(struct text_builder *out, const char *state_dir, const char *pipeline_id);
 
+/* Returns the free space of the disk beyond LIMIT_BUFFER_FREE_DISK_BYTES, or 0 after an error. Always sets errno. */
+uint64_t segment_files_available_bytes(const char *directory);
 /* Creates the directory if necessary. Fails with ENOSPC if less than LIMIT_BUFFER_FREE_DISK_BYTES would remain. */
 MUST_CHECK bool segment_file_write(const char *directory, uint64_t id, struct bytes content);
 /* Replaces the content of *out. Returns ERR_CORRUPT if the file is missing or does not have this size and CRC-32C.

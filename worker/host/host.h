@@ -9,6 +9,7 @@
 #include <stdint.h>
 #include <uv.h>
 
+#include "common/base/backlog.h"
 #include "common/base/condition.h"
 #include "common/base/arena.h"
 #include "common/base/bytes.h"
@@ -176,6 +177,8 @@ struct host_view { /* Valid during the host_each callback, or after host_get unt
     struct host_counts counts;
     const struct host_connection_view *connections;
     size_t connections_count;
+    const struct backlog *backlogs;
+    uint32_t backlogs_count;
     const struct pipeline *pipeline; /* For use with pipeline_operator. NULL until the instance is open. */
 };
 

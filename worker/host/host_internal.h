@@ -298,6 +298,8 @@ bool channel_may_be_taken_over(const struct host *host, const struct channel *ch
 /* Sets the run state and reports any change. `connector` names the connector that caused the error, or is NULL. */
 void slot_set_state(struct pipeline_slot *slot, enum run_state state, const char *error, const char *connector,
                     bool needs_confirm);
+/* True if the pipeline processes its inputs, although it is reported as starting because a sink is not connected. */
+bool slot_is_sink_down(const struct pipeline_slot *slot);
 void slot_refresh_state(struct pipeline_slot *slot);
 
 /* host_view.c */

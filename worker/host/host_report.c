@@ -181,6 +181,11 @@ static void on_retired_finished(struct pipeline_slot *slot, const struct instanc
     slot->needs_report = true;
     slot_refresh_state(slot);
 }
+static void on_backlogs(struct instance_report *report)
+{
+    backlog_list_free(&report->instance->status.backlogs);
+    report->instance->status.backlogs = report->backlogs;
+}
 void host_on_report(struct thread_task *task)
 {
     struct instance_report *report = container_of(task, struct instance_report, task);
@@ -206,6 +211,7 @@ void host_on_report(struct thread_task *task)
     case REPORT_RESUMED: on_pause_changed(slot, report); break;
     case REPORT_CONDITION:
     case REPORT_CONDITION_CLEARED: host_on_condition(slot->host, report); break;
+    case REPORT_BACKLOGS: on_backlogs(report); break;
     case REPORT_CLOSED: slot_save_state(slot, slot_on_instance_closed); break;
     }
     text_builder_free(&report->text);

@@ -20,6 +20,10 @@ static bool is_stateful(const struct pipeline_slot *slot)
     if (slot_is_serving(slot)) return slot->next != NULL && slot->next->is_stateful;
     return has_current_instance(slot) && slot->instance->is_stateful;
 }
+bool slot_is_sink_down(const struct pipeline_slot *slot)
+{
+    return slot->state == RUN_STARTING && has_current_instance(slot) && slot->instance->status.is_sink_down;
+}
 static const char *session_record(const struct pipeline_slot *slot)
 {
     if (slot->next != NULL && slot->record == RECORD_REPORTED) return slot->next->sessions;
@@ -65,7 +69,7 @@ void slot_set_state(struct pipeline_slot *slot, enum run_state state, const char
                                 .sessions = session_record(slot),
                                 .sessions_lost = sessions_lost,
                                 .is_stateful = is_stateful(slot) || slot->claim == RUN_CLAIM_READY,
-                                .claim = slot->claim,
+                                .claim = slot_is_sink_down(slot) ? RUN_CLAIM_PROCESSING : slot->claim,
                                 .has_state = slot->has_state,
                                 .state_lost = slot->state_lost,
                                 .is_previous_running = is_previous_running,
@@ -135,9 +139,8 @@ void slot_refresh_state(struct pipeline_slot *slot)
         error = channel_error(slot->host, channel, &why);
         connector = channel->status.last_error == NULL || channel->status.is_worker_independent ? NULL : channel->name;
     }
-    if (state == RUN_STARTING && error != NULL && is_stateful(slot) && are_sources_connected(instance)) {
-        slot->needs_report |= slot->claim != RUN_CLAIM_PROCESSING;
-        slot->claim = RUN_CLAIM_PROCESSING;
-    }
+    bool is_sink_down = state == RUN_STARTING && error != NULL && is_stateful(slot) && are_sources_connected(instance);
+    slot->needs_report |= is_sink_down != slot->instance->status.is_sink_down;
+    slot->instance->status.is_sink_down = is_sink_down;
     slot_set_state(slot, state, error, connector, is_waiting && slot->host->link == HOST_LINK_UP);
 }

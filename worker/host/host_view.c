@@ -40,6 +40,10 @@ static struct host_connection_view channel_view(const struct channel *channel)
         if (instance->channels[i].first == channel->index) channel_add_to(&instance->channels[i], &view);
     return view;
 }
+static enum run_state shown_state(const struct pipeline_slot *slot)
+{
+    return slot_is_sink_down(slot) ? RUN_RUNNING : slot->state;
+}
 static void slot_view(struct pipeline_slot *slot, struct host_view *out)
 {
     struct host *host = slot->host;
@@ -65,6 +69,8 @@ static void slot_view(struct pipeline_slot *slot, struct host_view *out)
     out->streams_count = instance->program->streams_count;
     out->sessions_lost = instance_sessions_lost(instance);
     out->connections = host->views;
+    out->backlogs = instance->status.backlogs.items;
+    out->backlogs_count = instance->status.backlogs.count;
     instance_counts(instance, &out->counts);
 }
 /* A stopped or stopping slot is hidden, because it exists only to record its epoch. */
@@ -93,7 +99,7 @@ uint32_t host_running_count(const struct host *host)
     uint32_t count = 0;
     MAP_EACH (at, &host->slots) {
         const struct pipeline_slot *slot = at->value;
-        if (!slot_is_stopped(slot) && slot->state == RUN_RUNNING) count++;
+        if (!slot_is_stopped(slot) && shown_state(slot) == RUN_RUNNING) count++;
     }
     return count;
 }
@@ -189,7 +195,7 @@ static void pipeline_series(struct series *s, struct slot_metrics *m)
     m->backpressure =
         gauge(s, "perun_pipeline_backpressure_ratio", "Share of the last 9 s in which inputs had to wait");
     m->lag = gauge(s, "perun_pipeline_lag_records", "Records in log sources that the pipeline has not processed");
-    m->output_age = gauge(s, "perun_pipeline_output_age_seconds", "Estimated age of the oldest unacknowledged output");
+    m->output_age = gauge(s, "perun_pipeline_output_age_seconds", "Estimated age of the oldest undelivered output");
     m->last_event = gauge(s, "perun_pipeline_last_event_timestamp_seconds", "Time of the last input");
     for (size_t i = 0; i < ARRAY_COUNT(error_reasons); i++)
         m->errors[i] = visit_metric(s, metrics_counter(s->metrics, "perun_pipeline_errors_total", "Errors by reason",
@@ -394,8 +400,64 @@ static void export_taps(struct host *host)
                omitted);
 }
 
+/* ---- Backlog metrics, whose series exist only as long as their backlog ---- */
+static const struct {
+    const char *name, *help;
+    size_t offset; /* Of a uint64_t in struct backlog. */
+    double scale;
+    bool is_estimate; /* 0 means that there is no estimate. */
+} backlog_series[] = {
+    {"perun_pipeline_backlog_records", "Records in the backlog", offsetof(struct backlog, records), 1, false},
+    {"perun_pipeline_backlog_bytes", "Size of the backlog in bytes", offsetof(struct backlog, bytes), 1, false},
+    {"perun_pipeline_backlog_age_seconds", "Age of the backlog's oldest record", offsetof(struct backlog, age_ms), 1e-3,
+     false},
+    {"perun_pipeline_backlog_buffer_ratio", "Share of the pipeline's buffer that is in use",
+     offsetof(struct backlog, buffer_percent), 1e-2, false},
+    {"perun_pipeline_backlog_full_in_seconds", "Estimated time until the buffer is full",
+     offsetof(struct backlog, full_in_ms), 1e-3, true},
+    {"perun_pipeline_backlog_caught_up_in_seconds", "Estimated time until the backlog is gone",
+     offsetof(struct backlog, caught_up_in_ms), 1e-3, true},
+};
+static void export_backlog(struct host *host, const struct instance *instance, const struct backlog *backlog)
+{
+    OWNED(text_builder) labels = {0};
+    metric_labels(&labels, "group", instance->group);
+    metric_labels(&labels, "pipeline", instance->name);
+    metric_labels(&labels, "connector", backlog->connector == NULL ? "" : backlog->connector);
+    for (size_t i = 0; i < ARRAY_COUNT(backlog_series); i++) {
+        uint64_t value;
+        memcpy(&value, (const char *)backlog + backlog_series[i].offset, sizeof value);
+        if (value == 0 && backlog_series[i].is_estimate) continue;
+        metric_set(
+            metrics_gauge(host->metrics, backlog_series[i].name, backlog_series[i].help, text_builder_cstr(&labels)),
+            (double)value * backlog_series[i].scale);
+    }
+}
+static void export_backlogs(struct host *host)
+{
+    if (host->metrics == NULL) return;
+    for (size_t i = 0; i < ARRAY_COUNT(backlog_series); i++)
+        metrics_remove_named(host->metrics, backlog_series[i].name);
+    MAP_EACH (at, &host->slots) {
+        const struct instance *instance = ((const struct pipeline_slot *)at->value)->instance;
+        for (uint32_t i = 0; instance != NULL && i < instance->status.backlogs.count; i++)
+            export_backlog(host, instance, &instance->status.backlogs.items[i]);
+    }
+}
+
+static uint64_t output_age_ms(const struct instance *instance)
+{
+    uint64_t age_ms = stat_read(&instance->shared.output_age_ms);
+    for (uint32_t i = 0; i < instance->status.backlogs.count; i++) {
+        const struct backlog *backlog = &instance->status.backlogs.items[i];
+        if (backlog->connector != NULL && backlog->age_ms > age_ms) age_ms = backlog->age_ms;
+    }
+    return age_ms;
+}
+
 void host_collect_metrics(struct host *host)
 {
+    export_backlogs(host);
     export_operators(host);
     export_taps(host);
     MAP_EACH (at, &host->slots) {
@@ -403,13 +465,13 @@ void host_collect_metrics(struct host *host)
         const struct slot_metrics *m = &slot->metrics;
         struct host_counts counts;
         if (m->up == NULL) continue;
-        metric_set(m->up, slot->state == RUN_RUNNING ? 1 : 0);
+        metric_set(m->up, shown_state(slot) == RUN_RUNNING ? 1 : 0);
         metric_set(m->epoch, (double)slot->epoch);
         instance_counts(slot->instance, &counts);
         export_counts(m, &counts);
         metric_set(m->backpressure, (double)stat_read(&slot->instance->shared.backpressure_percent) / 100);
         metric_set(m->lag, (double)stat_read(&slot->instance->shared.lag_records));
-        metric_set(m->output_age, (double)stat_read(&slot->instance->shared.output_age_ms) / 1e3);
+        metric_set(m->output_age, (double)output_age_ms(slot->instance) / 1e3);
         if (m->in_sync != NULL) export_state(slot);
         for (uint32_t i = 0; i < m->channels_count; i++) {
             if (m->channels[i].connected == NULL) continue;

@@ -45,6 +45,9 @@ static bool is_worker_independent(const struct channel *channel, enum connection
 
 static void channel_report(struct channel *channel, enum report_kind kind, enum connection_end end, const char *text)
 {
+    char **error = &channel->data->health.error;
+    if (kind == REPORT_READY || kind == REPORT_DOWN || (kind == REPORT_SLOW && *error == NULL))
+        mem_replace(error, kind == REPORT_READY ? NULL : text);
     struct instance_report *report = mem_zalloc(sizeof *report);
     report->is_worker_independent = is_worker_independent(channel, end);
     report->kind = kind;

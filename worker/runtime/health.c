@@ -12,6 +12,7 @@
 #define REFUSED_STREAK 3u
 #define THROTTLED_MS 2000u /* A sink counts as throttled for this long after a temporary refusal. */
 #define THROTTLED_CHECKS 5u
+#define THROTTLED_FIX "check the broker's log, and raise its rate limit or quota or publish fewer outputs"
 #define INVALID_STREAK 10u
 #define WATERMARK_INPUT_CHECKS 3u /* A single out-of-order event does not indicate a stalled watermark. */
 #define STATE_LIMIT_PERCENT 85u /* New keys are rejected at 90%. */
@@ -19,11 +20,13 @@
 
 struct flow { /* The sum over the channels in one check. */
     uint64_t lag_records;
-    bool has_full_sink;
     uint64_t settled; /* Outputs since the last check. */
+    bool has_waiting_inputs; /* At a source. */
+    bool is_buffer_full;
+    /* The remaining fields are set only for a direct pipeline, whose sinks can hold up its inputs. */
+    bool has_full_sink;
     const struct channel *slowest; /* The channel whose outputs wait longest, or NULL if none waits. */
     uint32_t wait_checks;
-    bool has_backlog;
 };
 
 /* Returns the growth of a counter since *last, and updates *last. */
@@ -97,30 +100,41 @@ static void check_refusals(const struct channel *channel, uint64_t settled)
                           channel->instance->data->health.conditions[CONDITION_OUTPUTS_REJECTED].cause);
 }
 
-static void check_throttling(const struct channel *channel, uint64_t settled)
+static void count_throttling(const struct channel *channel)
 {
     struct channel_health *health = &channel->data->health;
     const struct connection_refusal *refusal = &channel->data->connection->last_refusal;
     bool is_throttled =
         refusal->reason != NULL && uv_now(&channel->instance->thread->loop) - refusal->at_ms < THROTTLED_MS;
     health->throttled_checks = is_throttled ? health->throttled_checks + 1 : 0;
-    if (health->throttled_checks < THROTTLED_CHECKS) return;
-    condition_observe(channel->instance, settled == 0 ? CONDITION_SINK_FAILING : CONDITION_FALLING_BEHIND,
-                      "check the broker's log, and raise its rate limit or quota or publish fewer outputs",
-                      "connector %s: outputs are refused and retried: %s", channel->name, refusal->reason);
 }
 
-static void check_sink(const struct channel *channel, struct flow *flow)
+const char *health_sink_error(const struct channel *channel, const char **fix)
+{
+    const struct channel_health *health = &channel->data->health;
+    if (channel->data->connection == NULL) return NULL;
+    for (const struct channel_problem *p = health->problems; p != NULL; p = p->next) {
+        if (p->type != CONDITION_SINK_FAILING || p->cause == NULL) continue;
+        *fix = p->fix;
+        return p->cause;
+    }
+    /* The coordinators report a source that is down. */
+    if (health->error != NULL) return channel->has_inputs ? NULL : health->error;
+    if (health->throttled_checks < THROTTLED_CHECKS) return NULL;
+    *fix = THROTTLED_FIX;
+    return channel->data->connection->last_refusal.reason;
+}
+
+/* Without queues, a sink that is slow holds up the inputs. */
+static void check_direct_sink(const struct channel *channel, uint64_t settled, struct flow *flow)
 {
     struct channel_health *health = &channel->data->health;
     const struct outbox *outbox = channel->data->connection->outbox;
-    uint64_t settled = growth(&health->settled, outbox == NULL ? channel->data->published : outbox->settled);
-    flow->settled += settled;
-    check_refusals(channel, settled);
-    check_throttling(channel, settled);
-    if (health->unsupported_feature != NULL)
-        observe_channel(channel, CONDITION_GUARANTEE_WEAKENED, health->unsupported_feature,
-                        channel->class->sink->downgraded_fix);
+    flow->has_full_sink |= channel->class->sink->is_full(channel->data->connection);
+    if (health->throttled_checks >= THROTTLED_CHECKS)
+        condition_observe(channel->instance, settled == 0 ? CONDITION_SINK_FAILING : CONDITION_FALLING_BEHIND,
+                          THROTTLED_FIX, "connector %s: outputs are refused and retried: %s", channel->name,
+                          channel->data->connection->last_refusal.reason);
     if (outbox == NULL || outbox_is_empty(outbox)) {
         health->timed_output = health->timed_wait = health->previous_wait = 0;
         return;
@@ -137,6 +151,20 @@ static void check_sink(const struct channel *channel, struct flow *flow)
     if (wait < flow->wait_checks) return;
     flow->slowest = channel;
     flow->wait_checks = wait;
+}
+
+static void check_sink(const struct channel *channel, struct flow *flow)
+{
+    struct channel_health *health = &channel->data->health;
+    const struct outbox *outbox = channel->data->connection->outbox;
+    uint64_t settled = growth(&health->settled, outbox == NULL ? channel->data->published : outbox->settled);
+    flow->settled += settled;
+    check_refusals(channel, settled);
+    count_throttling(channel);
+    if (health->unsupported_feature != NULL)
+        observe_channel(channel, CONDITION_GUARANTEE_WEAKENED, health->unsupported_feature,
+                        channel->class->sink->downgraded_fix);
+    if (!instance_has_queues(channel->instance)) check_direct_sink(channel, settled, flow);
 }
 
 static void check_source(struct channel *channel, struct flow *flow)
@@ -158,7 +186,7 @@ static void check_source(struct channel *channel, struct flow *flow)
     struct connection_problem uncovered = coverage_check(channel);
     if (uncovered.cause != NULL) observe_channel(channel, uncovered.type, uncovered.cause, uncovered.fix);
     if (channel->instance->data->is_paused) return;
-    flow->has_backlog |= has_backlog;
+    flow->has_waiting_inputs |= has_backlog;
     if (data->listening.is_tracked && data->listening.applied == PIPELINE_NOT_LISTENING && !has_backlog)
         observe_channel(channel, CONDITION_LISTENING_PAUSED, NULL, NULL);
 }
@@ -170,14 +198,15 @@ static struct flow check_channels(struct instance *instance)
         struct channel *channel = &instance->channels[i];
         if (channel->data->connection == NULL || channel->is_retired) continue;
         for (const struct channel_problem *p = channel->data->health.problems; p != NULL; p = p->next)
-            if (p->cause != NULL) observe_channel(channel, p->type, p->cause, p->fix);
+            if (p->cause != NULL && (p->type != CONDITION_SINK_FAILING || !instance_has_queues(instance)))
+                observe_channel(channel, p->type, p->cause, p->fix);
         check_sink(channel, &flow);
-        flow.has_full_sink |= channel->class->sink->is_full(channel->data->connection);
         if (channel->has_inputs) check_source(channel, &flow);
         if (channel->targets.query != NULL && channel->data->load.error != NULL)
             observe_channel(channel, CONDITION_TABLE_INCOMPLETE, channel->data->load.error,
                             "check the database and the query");
     }
+    flow.is_buffer_full = instance_has_queues(instance) && backlogs_check(instance);
     return flow;
 }
 
@@ -210,17 +239,19 @@ static void check_progress(struct instance *instance, const struct flow *flow, u
     struct health *health = &instance->data->health;
     bool has_progress = growth(&health->steps, pipeline_steps(instance->pipeline)) + inputs + flow->settled > 0;
     bool is_deferring = instance->data->deferred.count > 0;
-    if ((!has_progress && (flow->has_backlog || is_deferring)) ||
+    bool is_blocked = flow->is_buffer_full && !instance_queues_have_capacity(instance); /* See buffer_full. */
+    if ((!has_progress && ((flow->has_waiting_inputs && !is_blocked) || is_deferring)) ||
         (is_deferring && primary_phase(instance->replication) == REPLICATION_LOST))
         observe_bottleneck(instance, CONDITION_STALLED, flow);
-    health->backlog_samples = (health->backlog_samples << 1 | flow->has_backlog) & ((1u << SUSTAINED_CHECKS) - 1);
+    health->backlog_samples = (health->backlog_samples << 1 | flow->has_waiting_inputs) & ((1u << SUSTAINED_CHECKS) - 1);
     uint32_t samples = (uint32_t)__builtin_popcount(health->backlog_samples);
     instance->shared.backpressure_percent = 100 * samples / SUSTAINED_CHECKS;
     instance->shared.lag_records = flow->lag_records;
     instance->shared.output_age_ms = (uint64_t)flow->wait_checks * CHECK_MS;
+    if (is_blocked) return;
     bool is_behind = health->conditions[CONDITION_FALLING_BEHIND].is_active
                          ? samples > CAUGHT_UP_SAMPLES
-                         : samples >= BEHIND_SAMPLES && flow->has_backlog && has_progress;
+                         : samples >= BEHIND_SAMPLES && flow->has_waiting_inputs && has_progress;
     if (is_behind && flow->lag_records > 0 && !flow->has_full_sink && flow->wait_checks == 0 &&
         !health->conditions[CONDITION_STALLED].is_active)
         condition_observe(instance, CONDITION_CONSUMER_LAG, NULL, "%" PRIu64 " records are unread", flow->lag_records);
@@ -352,18 +383,31 @@ static void check_mistyped(struct instance *instance)
     }
 }
 
+static void check_disk(struct instance *instance)
+{
+    const struct replication *replication = instance->replication;
+    if (replication->journal_errno != 0)
+        condition_observe(instance, CONDITION_JOURNAL_FAILED, NULL, "%s (worker %s)",
+                          strerror(replication->journal_errno), instance->worker_id);
+    if (replication->buffer.error != 0 && replication->buffer.memory_bytes > 3 * SEGMENT_BYTES)
+        condition_observe(instance, CONDITION_JOURNAL_FAILED,
+                          "repair the disk of the worker's state directory, or free space until more than 256 MiB are "
+                          "available; until then, the backlog can grow to 64 MiB in memory",
+                          "the backlog cannot be written: %s (worker %s)", strerror(replication->buffer.error),
+                          instance->worker_id);
+    for (uint32_t i = 0; i < instance->data->queues.count; i++) {
+        const struct output_queue *queue = &instance->data->queues.items[i];
+        if (queue->read_error != 0)
+            condition_observe(instance, CONDITION_JOURNAL_FAILED,
+                              "repair the disk of the worker's state directory; the read is retried every second",
+                              "the backlog of connector %s cannot be read: %s (worker %s)", queue->connector,
+                              strerror(queue->read_error), instance->worker_id);
+    }
+}
+
 static void check_state(struct instance *instance)
 {
     const struct pipeline *pipeline = instance->pipeline;
-    int error = instance->replication->journal_errno;
-    if (error == 0 && instance->replication->buffer.memory_bytes > 4 * SEGMENT_BYTES)
-        error = instance->replication->buffer.error;
-    if (error == 0) error = instance->data->backlog.read_error;
-    for (uint32_t i = 0; error == 0 && i < instance->data->queues.count; i++)
-        error = instance->data->queues.items[i].read_error;
-    if (error != 0)
-        condition_observe(instance, CONDITION_JOURNAL_FAILED, NULL, "%s (worker %s)", strerror(error),
-                          instance->worker_id);
     const char *sync_problem = primary_sync_problem(instance->replication);
     if (sync_problem != NULL)
         condition_observe(instance, CONDITION_STANDBY_MISSING, NULL, "the standby is not in sync: %s", sync_problem);
@@ -431,6 +475,7 @@ static void on_check(uv_timer_t *timer)
     check_fields(instance);
     check_mistyped(instance);
     (void)condition_count(instance, CONDITION_EVALUATION_FAILED, now->errors_eval - health->counters.errors_eval);
+    check_disk(instance);
     check_state(instance);
     count_losses(instance, now);
     health->counters = *now;
@@ -477,6 +522,7 @@ void health_stop(struct instance *instance, uv_close_cb on_closed)
         mem_free_at(&health->conditions[type].cause);
         mem_free_at(&health->conditions[type].fix);
     }
+    for (uint32_t i = 0; i < instance->channels_count; i++) mem_free_at(&instance->channels[i].data->health.error);
     for (uint32_t i = 0; i < instance->channels_count; i++)
         for (struct channel_problem *next, *p = instance->channels[i].data->health.problems; p != NULL; p = next) {
             next = p->next;

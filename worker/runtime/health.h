@@ -22,7 +22,18 @@ struct channel_drops { /* Decides whether the broker's drops can have affected a
     bool is_resumed; /* The broker had a session when the channel connected. */
 };
 
+struct backlog_watch { /* Decides whether one queue is a backlog. See backlogs.c. */
+    struct backlog_trend trend;
+    uint64_t peak_records;
+    uint64_t timed_record; /* The timed record has left the queue once queue.removed reaches this value. */
+    uint32_t wait_checks, previous_wait_checks; /* Of the timed record and of the one before it. */
+    bool is_down; /* The queue's sink was down at the last check. */
+    bool is_backlog;
+    bool is_sustained; /* The backlog or the outage deserves a condition. */
+};
+
 struct channel_health {
+    char *error; /* Why the channel is not connected. NULL if it is, or if its first attempt has not failed. Owned. */
     struct channel_problem *problems;
     const char *unsupported_feature; /* The last feature passed to on_downgraded on this connection, or NULL. */
     uint64_t dropped, late_redeliveries, settled; /* As of the last check. */
@@ -59,6 +70,7 @@ struct health {
     bool has_usable_input;
     uint64_t routed, unrouted; /* This replica's inputs, in the checks that saw only one of the two kinds. */
     bool has_mixed_types; /* Routed inputs have followed unrouted ones. */
+    bool has_backlogs; /* The last REPORT_BACKLOGS was not empty. */
     bool has_volatile_input; /* The instance has received an input that its source would not redeliver. */
 };
 
@@ -67,3 +79,5 @@ void health_start(struct instance *instance); /* The timer must be open. */
 void health_stop(struct instance *instance, uv_close_cb on_closed);
 void health_on_problem(void *self, const struct connection_problem *problem); /* See connection_events.on_problem. */
 void health_on_volatile_input(struct channel *channel, struct text topic);
+/* Returns why the channel's sink takes no outputs, or NULL. May set *fix. Both are borrowed until the check ends. */
+const char *health_sink_error(const struct channel *channel, const char **fix);

@@ -113,6 +113,8 @@ struct instance_shared { /* Any thread. */
 struct instance_status { /* Control loop only. */
     void *owner; /* The instance's pipeline slot. */
     bool is_paused; /* As last reported by the data thread. */
+    bool is_sink_down; /* See slot_is_sink_down. */
+    struct backlog_list backlogs; /* As of the last health check. */
 };
 
 /* An instance that starts with empty state takes no input until the coordinators have recorded its worker. */

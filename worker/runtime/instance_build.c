@@ -616,6 +616,7 @@ int instance_create(struct instance **out, const struct instance_spec *spec, str
 void instance_free(struct instance *instance)
 {
     if (instance == NULL) return;
+    backlog_list_free(&instance->status.backlogs);
     output_queues_free(instance);
     backlog_clear(instance);
     replication_free(instance->replication);

@@ -1,6 +1,7 @@
 /* Messages from an instance to the control loop. */
 #pragma once
 
+#include "common/base/backlog.h"
 #include "common/base/condition.h"
 #include "worker/connectors/api/connector.h"
 
@@ -31,8 +32,15 @@ enum report_kind {
     /* `condition` appeared or changed. `number` is its count. `text` has the cause and the fix, one per line. */
     REPORT_CONDITION,
     REPORT_CONDITION_CLEARED, /* Sets `condition` and `number`. */
+    REPORT_BACKLOGS, /* `backlogs` replaces the previous list. */
     REPORT_CLOSED, /* The data thread no longer uses the instance. */
 };
+
+struct backlog_list { /* Owns the array and the names of the connectors. */
+    struct backlog *items;
+    uint32_t count;
+};
+void backlog_list_free(struct backlog_list *list);
 
 struct instance_report {
     struct thread_task task;
@@ -47,6 +55,7 @@ struct instance_report {
     bool is_worker_independent;
     uint64_t number;
     struct text_builder text; /* Owned. */
+    struct backlog_list backlogs;
 };
 
 void instance_report(struct instance *instance, struct instance_report *report); /* Takes ownership of the report. */

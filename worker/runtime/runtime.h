@@ -68,6 +68,7 @@ struct output_queue { /* The undelivered outputs of one channel, in the format o
     uint64_t sent; /* How many of the oldest outputs were passed to the connection. */
     uint64_t uncommitted; /* How many of the newest outputs wait for their input to be committed. */
     int read_error; /* The errno of the last attempt to read a segment file, or 0. */
+    struct backlog_watch watch;
 };
 
 struct output_queues {
@@ -327,6 +328,9 @@ void drops_watch(struct channel *channel); /* Starts watching the channel's brok
 void drops_check(struct channel *channel, bool has_backlog); /* Observes CONDITION_BROKER_DROPS in a health check. */
 void drops_unwatch(const struct channel *channel); /* Call before breaker_leave. */
 uint64_t drops_total(const struct channel *channel);
+
+/* ---- backlogs.c ---- */
+bool backlogs_check(struct instance *instance); /* Part of a health check. Returns true if the buffer is full. */
 
 /* ---- coverage.c ---- */
 struct connection_problem coverage_check(const struct channel *channel); /* The cause is NULL if no shard is missing. */

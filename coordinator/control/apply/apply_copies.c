@@ -10,6 +10,7 @@ void copies_reported(struct change *change, struct instance *instance, const str
     bool is_processing = report->state == RUN_STARTING && report->claim == RUN_CLAIM_PROCESSING;
     bool is_running = report->state == RUN_RUNNING || is_processing;
     bool is_stateful = report->is_stateful || report->has_state;
+    if (report->epoch == instance->processing_epoch) instance->is_sink_down = is_processing;
     if (!is_running && report->claim != RUN_CLAIM_READY) return;
     if (is_stateful && copies_may_claim(instance, worker, report->epoch)) {
         standby_end(change, instance, NULL, false);
@@ -28,6 +29,7 @@ void copies_reported(struct change *change, struct instance *instance, const str
         (void)holders_add(instance, worker);
         instance->copies.primary.epoch = report->epoch;
         if (is_processing) instance->processing_epoch = report->epoch;
+        instance->is_sink_down = is_processing;
     }
     standby_update_wanted(change->c, instance);
 }

@@ -84,7 +84,7 @@ static enum condition_type placement_condition(const struct instance *instance, 
     if (instance_next(instance)->worker == NULL)
         return instance->roll == ROLL_WAITING && !instance->has_run ? CONDITION_STARTING : CONDITION_UNPLACED;
     if (instance_awaits_target(instance)) return CONDITION_UNPLACED;
-    if (has_reason) return CONDITION_CONNECTOR_DOWN;
+    if (has_reason) return instance_is_sink_down(instance) ? CONDITION_SINK_BACKLOG : CONDITION_CONNECTOR_DOWN;
     uint64_t down_ms = instance->handover_at_ms > instance->since_ms ? instance->handover_at_ms : instance->since_ms;
     bool is_overdue = instance->failures > 0 || wall_ms >= down_ms + START_GRACE_MS;
     return is_overdue ? CONDITION_NOT_RUNNING : CONDITION_STARTING;
@@ -154,8 +154,11 @@ void health_of_instance(const struct control *c, const struct instance *instance
     excuse_rare_type(out, instance);
     const char *reason = health_placement_reason(instance);
     enum condition_type placement = placement_condition(instance, reason != NULL, wall_ms);
-    if (placement != CONDITION_TYPES)
+    /* The worker's own report of a backlog takes a few seconds to arrive, but has the details. */
+    if (placement != CONDITION_TYPES && (placement != CONDITION_SINK_BACKLOG || !out->conditions[placement].is_present))
         add(out, placement, instance->since_ms, reason != NULL ? reason : instance->logged_error);
+    out->conditions[CONDITION_SINK_BACKLOG].is_present &=
+        placement != CONDITION_CONNECTOR_DOWN && !out->conditions[CONDITION_BUFFER_FULL].is_present;
     if (placement == CONDITION_TYPES && instance_awaits_predecessors(instance, epoch))
         add(out, wall_ms < instance->since_ms + START_GRACE_MS ? CONDITION_STARTING : CONDITION_STALLED,
             instance->since_ms, "waiting for the replaced shards to deliver their outputs and stop");

@@ -324,6 +324,7 @@ const struct fields *instance_fields(void)
         ENUM_FIELD(roll, roll),
         BOOL_FIELD(is_unsubscribed),
         U64_FIELD(processing_epoch),
+        BOOL_FIELD(is_sink_down),
         U64_FIELD(cleared_before),
         BOOL_FIELD(is_paused),
         BOOL_FIELD(was_down),

@@ -158,7 +158,8 @@ static bool is_pause_confirmed(const struct group *group)
 
 enum group_status group_status(const struct group *group)
 {
-    const uint32_t *counts = group->status_counts;
+    uint32_t counts[ARRAY_COUNT(group->status_counts)] = {0};
+    for (uint32_t i = 0; i < group->instances.count; i++) counts[instance_shown_status(group->instances.items[i])]++;
     if (group->paused_at_ms != 0 && is_pause_confirmed(group)) return GROUP_PAUSED;
     if (counts[INSTANCE_DEPLOYING] + counts[INSTANCE_MIGRATING] > 0) return GROUP_DEPLOYING;
     if (counts[INSTANCE_RUNNING] + counts[INSTANCE_STOPPED] == group->instances.count && group_is_resharding(group))
@@ -395,6 +396,20 @@ bool instance_is_processing(const struct instance *instance)
 {
     if (instance->status != INSTANCE_DEPLOYING) return instance->status == INSTANCE_RUNNING;
     return instance->current.worker != NULL && instance->processing_epoch == instance->current.epoch;
+}
+
+bool instance_is_sink_down(const struct instance *instance)
+{
+    const struct worker *worker = instance->current.worker;
+    bool is_unsettled = instance->status == INSTANCE_DEPLOYING || instance->status == INSTANCE_MIGRATING;
+    return is_unsettled && instance->is_sink_down && instance->has_run && instance->roll == ROLL_NONE &&
+           worker != NULL && !worker_is_lost(worker) && instance->processing_epoch >= instance->current.epoch;
+}
+
+enum instance_status instance_shown_status(const struct instance *instance)
+{
+    bool is_running = instance->status == INSTANCE_DEPLOYING && instance_is_sink_down(instance);
+    return is_running ? INSTANCE_RUNNING : instance->status;
 }
 
 bool instance_is_running(const struct instance *instance)

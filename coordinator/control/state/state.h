@@ -283,6 +283,7 @@ struct instance {
     enum roll roll;
     bool is_unsubscribed; /* The replica was asked to unsubscribe and has not been reactivated. */
     uint64_t processing_epoch; /* The last assignment that reported RUN_CLAIM_PROCESSING, or 0. */
+    bool is_sink_down; /* The latest report of that assignment had this claim. */
     bool was_down; /* The instance was already failing before its last update and has not run since. */
     uint64_t rolled_at_ms; /* Start of the instance's rollout step. */
     char *preferred_worker; /* The worker planned for a pending update, or NULL. */
@@ -598,6 +599,11 @@ bool handover_can_reverse(const struct instance *instance);
 bool instance_is_running(const struct instance *instance);
 /* True if the instance is running, or is stateful and consumes inputs while a sink fails. */
 bool instance_is_processing(const struct instance *instance);
+/* True if the instance would be running, except that a sink is not connected and its outputs are queued. False during
+ * the first deployment and during a rollout, where such a sink is probably misconfigured. */
+bool instance_is_sink_down(const struct instance *instance);
+/* Returns the status that users see, in which an instance runs although a sink is down. */
+enum instance_status instance_shown_status(const struct instance *instance);
 /* True if the instance is processing and is not being moved, updated or removed. */
 bool instance_runs_undisturbed(const struct instance *instance);
 /* Lists the groups that use a connector and returns their number. The caller frees the array *out, but not the

@@ -1,0 +1,167 @@
+/* Finds the backlogs among an instance's queues in each health check. It reports them to the control loop, and observes
+ * one condition for all of them: sink_backlog, or buffer_full once little space or time is left. */
+#include "common/base/clock.h"
+#include "common/base/mem.h"
+#include "worker/runtime/runtime.h"
+
+#define BACKLOG_CHECKS 3u /* Records that wait for fewer checks are merely in flight. */
+#define CAUGHT_UP_CHECKS 2u
+#define ALMOST_FULL_PERCENT 80u
+#define ALMOST_FULL_MS (15 * 60000u)
+#define RELIEVED_PERCENT 70u /* buffer_full clears only when both of these limits are met, so that it does not flap. */
+#define RELIEVED_MS (30 * 60000u)
+
+struct candidate { /* A queue that may be a backlog. */
+    const char *connector; /* NULL for inputs. */
+    const char *error, *fix; /* The error is NULL unless the sink is down. The fix may be NULL. */
+    const struct queue *queue;
+    struct backlog_watch *watch;
+    struct backlog backlog;
+};
+
+/* Every queue of the instance must be listed here. Returns the number of queues, and sets *out if `index` is lower. */
+static uint32_t get_candidate(struct instance *instance, uint32_t index, struct candidate *out)
+{
+    const struct output_queues *outputs = &instance->data->queues;
+    if (index < outputs->count) {
+        struct output_queue *queue = &outputs->items[index];
+        *out = (struct candidate){.connector = queue->connector, .queue = &queue->records, .watch = &queue->watch};
+        if (index < outputs->channels_count) out->error = health_sink_error(&instance->channels[index], &out->fix);
+    }
+    return outputs->count;
+}
+
+/* ---- Measuring ---- */
+
+/* Times one record at a time. Its age would not do, because a result of an old input is old when it is queued. */
+static uint32_t measure_wait(struct backlog_watch *watch, const struct queue *queue)
+{
+    if (queue->removed < watch->timed_record && queue->count > 0) {
+        watch->wait_checks++;
+    } else {
+        watch->timed_record = queue->removed + queue->count;
+        watch->previous_wait_checks = queue->count == 0 ? 0 : watch->wait_checks;
+        watch->wait_checks = 0;
+    }
+    return watch->wait_checks > watch->previous_wait_checks ? watch->wait_checks : watch->previous_wait_checks;
+}
+
+static void measure(const struct candidate *candidate, bool is_buffer_almost_full)
+{
+    struct backlog_watch *watch = candidate->watch;
+    const struct queue *queue = candidate->queue;
+    bool is_down = candidate->error != NULL;
+    uint32_t wait_checks = measure_wait(watch, queue);
+    bool is_urgent = is_down || (is_buffer_almost_full && queue->count > SEND_WINDOW);
+    /* The growth during an outage says nothing about the time after it, and the reverse. */
+    if (is_down != watch->is_down || !watch->is_backlog) watch->trend.samples = watch->trend.samples > 0;
+    watch->is_down = is_down;
+    watch->is_backlog =
+        queue->count > 0 && (is_urgent || wait_checks >= (watch->is_backlog ? CAUGHT_UP_CHECKS : BACKLOG_CHECKS));
+    watch->is_sustained = is_urgent || (watch->is_backlog && (watch->is_sustained || wait_checks >= SUSTAINED_CHECKS));
+    if (!watch->is_backlog || queue->count > watch->peak_records) watch->peak_records = queue->count;
+    backlog_trend_add(&watch->trend, queue_bytes(queue), CHECK_MS);
+}
+
+static struct backlog describe(const struct candidate *candidate, struct buffer_usage usage)
+{
+    uint64_t now_ms = clock_wall_ms(), oldest_ms = queue_oldest_ms(candidate->queue);
+    struct backlog backlog = {.connector = candidate->connector,
+                              .records = candidate->queue->count,
+                              .bytes = candidate->watch->trend.bytes,
+                              .age_ms = oldest_ms != 0 && now_ms > oldest_ms ? now_ms - oldest_ms : 0,
+                              .peak_records = candidate->watch->peak_records};
+    backlog_estimate(&backlog, &candidate->watch->trend, usage);
+    return backlog;
+}
+
+/* ---- Conditions ---- */
+
+static bool is_almost_full(const struct instance *instance, const struct candidate *candidate)
+{
+    const struct backlog *backlog = &candidate->backlog;
+    bool is_active = instance->data->health.conditions[CONDITION_BUFFER_FULL].is_active;
+    bool has_trend = candidate->watch->trend.samples >= SUSTAINED_CHECKS && backlog->full_in_ms > 0;
+    return backlog->buffer_percent >= (is_active ? RELIEVED_PERCENT : ALMOST_FULL_PERCENT) ||
+           (has_trend && backlog->full_in_ms < (is_active ? RELIEVED_MS : ALMOST_FULL_MS));
+}
+
+/* The error comes last, because a long cause is truncated. */
+static void observe(struct instance *instance, enum condition_type type, const struct candidate *candidate)
+{
+    OWNED(text_builder) cause = {0};
+    if (candidate->connector != NULL)
+        text_append_format(&cause, "connector %s is %s: ", candidate->connector,
+                           candidate->error != NULL ? "down" : "behind");
+    if (candidate->backlog.records == 0)
+        text_append_cstr(&cause, "no outputs are queued");
+    else
+        backlog_append_summary(&cause, &candidate->backlog);
+    if (candidate->error != NULL) text_append_format(&cause, "; %s", candidate->error);
+    condition_observe(instance, type, type == CONDITION_SINK_BACKLOG ? candidate->fix : NULL, "%s",
+                      text_builder_cstr(&cause));
+}
+
+/* True if `a` is a better explanation than `b`, which may be zeroed. */
+static bool is_worse(const struct candidate *a, const struct candidate *b)
+{
+    if (b->queue == NULL) return true;
+    return (a->error != NULL) != (b->error != NULL) ? a->error != NULL : a->backlog.bytes > b->backlog.bytes;
+}
+
+/* ---- The check ---- */
+
+static void add_to_report(struct backlog_list *list, struct backlog backlog)
+{
+    if (list->count == BACKLOGS_MAX) return;
+    if (backlog.connector != NULL) backlog.connector = mem_strdup(backlog.connector);
+    list->items = mem_realloc_array(list->items, list->count + 1, sizeof backlog);
+    list->items[list->count++] = backlog;
+}
+
+void backlog_list_free(struct backlog_list *list)
+{
+    for (uint32_t i = 0; i < list->count; i++) free((void *)(uintptr_t)list->items[i].connector);
+    free(list->items);
+    *list = (struct backlog_list){0};
+}
+
+static void report(struct instance *instance, struct backlog_list list)
+{
+    if (list.count == 0 && !instance->data->health.has_backlogs) return;
+    instance->data->health.has_backlogs = list.count > 0;
+    struct instance_report *message = mem_zalloc(sizeof *message);
+    message->kind = REPORT_BACKLOGS;
+    message->backlogs = list;
+    instance_report(instance, message);
+}
+
+bool backlogs_check(struct instance *instance)
+{
+    const struct buffer *buffer = &instance->replication->buffer;
+    struct buffer_usage usage = {buffer->memory_bytes + buffer->disk_bytes,
+                                 buffer_capacity(buffer, instance->buffer_bytes), 0};
+    struct candidate candidate, largest = {0}, worst_sink = {0};
+    struct backlog_list list = {0};
+    for (uint32_t i = 0; i < get_candidate(instance, i, &candidate); i++) {
+        measure(&candidate, usage.used_bytes >= usage.capacity_bytes / 100 * ALMOST_FULL_PERCENT);
+        if (candidate.watch->is_backlog) usage.bytes_per_ms += candidate.watch->trend.bytes_per_ms;
+    }
+    for (uint32_t i = 0; i < get_candidate(instance, i, &candidate); i++) {
+        const struct backlog_watch *watch = candidate.watch;
+        if (watch->is_backlog) {
+            candidate.backlog = describe(&candidate, usage);
+            add_to_report(&list, candidate.backlog);
+        }
+        if (candidate.backlog.bytes > largest.backlog.bytes) largest = candidate;
+        if (watch->is_sustained && candidate.connector != NULL && is_worse(&candidate, &worst_sink))
+            worst_sink = candidate;
+    }
+    report(instance, list);
+    bool is_full = largest.queue != NULL && largest.watch->is_sustained && is_almost_full(instance, &largest);
+    if (is_full)
+        observe(instance, CONDITION_BUFFER_FULL, &largest);
+    else if (worst_sink.queue != NULL)
+        observe(instance, CONDITION_SINK_BACKLOG, &worst_sink);
+    return is_full && largest.backlog.buffer_percent == 100;
+}
