@@ -16,6 +16,7 @@ DRILLS = {
     "unplaced": "`D-W12`",
     "not_running": "`D-B06`",
     "connector_down": "`D-B01`, `D-B02`, `D-B03`",
+    "sink_backlog": "`tests/process/health/backlog_test.py`",
     "inputs_rejected": "`D-B05`",
     "standby_missing": "`D-M01`, `D-M02`",
     "state_lost": "`D-M02`",

@@ -37,6 +37,12 @@ def failing_sync(folder):
     return {"LD_PRELOAD": _build_library("failing_sync.c"), "FAILING_SYNC": str(folder)}
 
 
+def full_disk():
+    """Returns an environment in which a directory has almost no free space while the file DIRECTORY.low exists, and
+    none while DIRECTORY.full exists."""
+    return {"LD_PRELOAD": _build_library("full_disk.c")}
+
+
 class PowerCut:
     """Simulates power failures for a worker that is started with the environment `env`."""
 

@@ -223,7 +223,8 @@ class Campaign:
 
     def run_undisturbed(self):
         """Allows no warning, except that the test's own webhook can be too slow on a busy machine."""
-        excused = [(pipeline.name, "falling_behind") for pipeline in self.pipelines if "webhook" in pipeline.servers]
+        slow = [pipeline.name for pipeline in self.pipelines if "webhook" in pipeline.servers]
+        excused = [(name, kind) for name in slow for kind in ("falling_behind", "sink_backlog")]
         for _ in range(UNDISTURBED_S):
             yield 1
             for condition in (self.get("conditions") or {"conditions": []})["conditions"]:

@@ -199,7 +199,7 @@ def test_replaced_shard_delivers_the_outputs_of_its_previous_version(scene, log)
     scene.deploy_program(keyed(scene, rule))
     log.api(f"STREAM.DELETE.{out}")
     scene.send(1)
-    scene.wait_condition("sink_failing")
+    scene.wait_condition("sink_backlog")
     for scene.settings in log.single_shard, split_of(scene):
         scene.update(keyed(scene, ".where(seq >= 0)" + rule))
     time.sleep(3)  # Outlasts the attempts of a closing sink.

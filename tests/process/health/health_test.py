@@ -320,6 +320,20 @@ def unavailable_sink(rule):
 
 
 @scenario
+def filling_buffer(rule):
+    """Without a disk, the buffer has 64 MiB. At this rate it lasts less than the 15 minutes that raise buffer_full."""
+    status = 503
+    rule.web_server(lambda: status)
+    rule.deploy(FROM + ".emit(pad, n: (prev(n) ?? 0) + 1).to(web)", state={"disk": "off"})
+    rule.publish({})
+    rule.expect("sink_backlog", "connector web is down: 1 output")
+    rule.expect("buffer_full", "no bucket", meanwhile=lambda: rule.publish(*[{"pad": "x" * 100000}] * 4))
+    assert "sink_backlog" not in [c["type"] for c in rule.placement()["conditions"]]
+    status = 200
+    rule.expect_cleared("sink_backlog", "buffer_full")
+
+
+@scenario
 def full_state(rule):
     source = FROM + ".partition_by(k).window(2).aggregate(pad: last(pad))" + TO
     rule.deploy(source, state={"budget": "1MiB"})

@@ -127,7 +127,7 @@ def test_takeover_during_lasting_throttling_loses_nothing(scene, qos):
         scene.wait_in_sync()
     scene.proxy.refuse = rate_limit(20)
     scene.send(600)
-    assert "quota exceeded" in scene.wait_condition("falling_behind")["cause"]
+    assert "quota exceeded" in scene.wait_condition("sink_backlog" if qos == 2 else "falling_behind")["cause"]
     scene.proxy.refuse = rate_limit(300)
     scene.kill_primary()
     duplicates = scene.wait_all()[qos]

@@ -5,7 +5,7 @@ from tests.harness.broker import Broker
 from tests.harness.cluster import Cluster
 from tests.harness.load import Source
 from tests.harness.process import free_port, wait_until
-from tests.harness.stateful import Results, pair, placement_field, placement_of, wait_in_sync
+from tests.harness.stateful import Results, pair, placement_field, wait_in_sync
 from tests.process.connectors.http_sink_test import Server
 from tests.process.state.state_copies_test import PROGRAM, Sum, update
 
@@ -33,7 +33,7 @@ def test_state_and_outputs_survive_kills_drains_and_updates(failure):
 
         def feed():
             assert results.wait_distinct(source.publish(2).sent)
-            wait_until(lambda: placement_of(cluster)[1] == "Deploying", what="the sink to fail")
+            wait_until(lambda: placement_field(cluster, "error")["p"], what="the sink to fail")
 
         feed()
         for role in (1, 0):

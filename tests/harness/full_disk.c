@@ -1,0 +1,39 @@
+/* LD_PRELOAD library that simulates a lack of disk space. While the file DIRECTORY.low exists, statvfs reports 1 MiB of
+ * free space for DIRECTORY and its subdirectories. While DIRECTORY.full exists, writes to their files also fail. */
+#include <dlfcn.h>
+#include <errno.h>
+#include <stdbool.h>
+#include <stdio.h>
+#include <sys/statvfs.h>
+#include <sys/syscall.h>
+#include <unistd.h>
+
+/* True if an ancestor of `path` has a trigger file with this suffix. */
+static bool has_trigger(const char *path, const char *suffix)
+{
+    char trigger[4200];
+    for (const char *end = path + 1;; end++) {
+        if (*end != '/' && *end != '\0') continue;
+        (void)snprintf(trigger, sizeof trigger, "%.*s%s", (int)(end - path), path, suffix);
+        if (access(trigger, F_OK) == 0) return true;
+        if (*end == '\0') return false;
+    }
+}
+
+ssize_t write(int fd, const void *data, size_t length)
+{
+    char link[32], path[4096] = "";
+    int error = errno;
+    (void)snprintf(link, sizeof link, "/proc/self/fd/%d", fd);
+    bool is_full = readlink(link, path, sizeof path - 1) > 0 && path[0] == '/' && has_trigger(path, ".full");
+    errno = is_full ? ENOSPC : error;
+    return is_full ? -1 : syscall(SYS_write, fd, data, length);
+}
+
+int statvfs(const char *path, struct statvfs *out)
+{
+    int (*real)(const char *, struct statvfs *) = dlsym(RTLD_NEXT, "statvfs");
+    int rc = real(path, out);
+    if (rc == 0 && (has_trigger(path, ".low") || has_trigger(path, ".full"))) out->f_bavail = (1 << 20) / out->f_frsize;
+    return rc;
+}
