@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
-# Installs missing packages, builds perun, and checks two stateful rules through two kills and a cluster restart.
+# Installs missing packages, builds perun, and checks two stateful rules through two kills and a cluster restart,
+# during which a webhook is down.
 # Flags are those of tests/demo.py: --stay, --rate N, --json FILE.
 set -euo pipefail
 cd "$(dirname "$0")"

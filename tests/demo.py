@@ -1,12 +1,13 @@
 #!/usr/bin/env python3
 """Runs a keyed window and a sequence rule on live MQTT traffic through a worker kill, a leader kill and a graceful
-restart of the whole cluster.
+restart of the whole cluster. A webhook is down during all of that, and afterwards receives its backlog.
 
 The expected results are computed in plain Python from the published readings, without any perun code. The exit status
 is 0 only if every result arrives exactly once, with the expected values, and in order for its machine.
 """
 import argparse
 import collections
+import contextlib
 import json
 import pathlib
 import random
@@ -20,6 +21,7 @@ sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[1]))
 from tests.harness.cluster import Cluster, binary  # noqa: E402
 from tests.harness.load import Sink, Source  # noqa: E402
 from tests.harness.process import WaitTimeout, wait_until  # noqa: E402
+from tests.harness.webhook import Webhook  # noqa: E402
 
 PROGRAM = """\
 stream Readings = Reading.from(mq, topic: "plant/readings", time: ts)
@@ -32,6 +34,7 @@ stream Alarms = Readings where temp > 90 as hot
     -> Readings where machine == hot.machine and vibration > 90 as shaking .within(2s)
     .emit(machine: hot.machine, hot: hot.id, shaking: shaking.id)
     .to(mq, topic: "plant/alarms", qos: 2)
+    .to(tickets)
 """
 INPUT_TOPIC, STATS_TOPIC, ALARMS_TOPIC = "plant/readings", "plant/stats", "plant/alarms"
 WINDOW_MS, SEQUENCE_MS, THRESHOLD = 1000, 2000, 90
@@ -100,7 +103,7 @@ def compare(expected, received):
     }
 
 
-# ---- MQTT clients ----
+# ---- The publisher and the receivers ----
 
 
 class Publisher(Source):
@@ -157,6 +160,17 @@ class Subscriber(Sink):
         self.close()
 
 
+class Tickets(Webhook):
+    """The webhook for the alarms. It responds with 503 while it is down."""
+
+    def __init__(self):
+        self.is_up = True
+        super().__init__(lambda _: 200 if self.is_up else 503)
+
+    def alarms(self):
+        return [Alarm(*map(event.get, Alarm._fields)) for event in self.events()]
+
+
 # ---- The scenario ----
 
 
@@ -177,15 +191,16 @@ def wait_replicated(cluster):
 
 
 class Demo:
-    def __init__(self, cluster, rate):
+    def __init__(self, cluster, tickets, rate):
         self.cluster = cluster
+        self.tickets = tickets
         self.subscriber = Subscriber(cluster.broker.port)
         self.publisher = Publisher(cluster.broker.port, rate)
         self.start = time.monotonic()
         self.recovery_ms = {}
 
     def log(self, message):
-        counts = f"{self.publisher.sent:>5} in {self.subscriber.count:>5} out"
+        counts = f"{self.publisher.sent:>5} in {self.subscriber.count:>4} MQTT {len(self.tickets.accepted):>3} HTTP"
         print(f"[{time.monotonic() - self.start:5.1f} s {counts}] {message}", flush=True)
 
     def log_recovery(self, fault, since, message):
@@ -202,12 +217,29 @@ class Demo:
 
     def deploy(self):
         self.cluster.add_mqtt_connector()
+        self.cluster.add_connector("tickets", "http", {"url": self.tickets.url})
         group = {"name": "plant", "pipelines": [{"name": "rules", "source": PROGRAM}]}
         response = self.cluster.api().post("pipeline-groups", group)
         assert response.status == 201, response
         primary, standby = wait_replicated(self.cluster)
         self.log(f"The rules run on worker {primary}, with a standby on {standby}")
         self.publisher.start(self.publisher.rate)
+
+    def backlog(self):
+        primary = self.cluster.worker(placement(self.cluster)["worker_id"])
+        return primary.api.get("/api/v1/pipelines").json["pipelines"][0].get("backlogs", [None])[0]
+
+    def stop_webhook(self):
+        self.tickets.is_up = False
+        self.log("The webhook goes down")
+
+    def start_webhook(self):
+        backlog = wait_until(self.backlog, TIMEOUT_S, "perun to report the backlog")
+        self.log(f"The webhook returns; {backlog['records']} alarms are queued for it")
+        since, alarm_count = time.monotonic(), len(self.subscriber.results[ALARMS_TOPIC])
+        self.tickets.is_up = True
+        wait_until(lambda: len(self.tickets.accepted) >= alarm_count, TIMEOUT_S, "the webhook to catch up")
+        self.log_recovery("webhook outage", since, "The webhook has caught up")
 
     def kill_worker(self):
         worker = self.cluster.worker(wait_replicated(self.cluster)[0])
@@ -245,16 +277,20 @@ class Demo:
         self.log_recovery("cluster restart", since, "The rules have caught up")
 
     def run(self):
-        """Returns the comparison for each rule."""
-        for step in (self.deploy, self.kill_worker, self.kill_leader, self.restart_cluster):
+        """Returns the comparison for each rule and for the webhook."""
+        faults = self.kill_worker, self.kill_leader, self.restart_cluster
+        for step in (self.deploy, self.stop_webhook, *faults, self.start_webhook):
             step()
             self.run_traffic()
         self.publisher.finish()
         stats, alarms = expected_stats(self.publisher.readings), expected_alarms(self.publisher.readings)
         self.subscriber.finish(len(stats) + len(alarms))
+        with contextlib.suppress(WaitTimeout):  # The report lists the missing results.
+            wait_until(lambda: len(self.tickets.accepted) >= len(alarms))
         return {
             "keyed window": compare(stats, self.subscriber.results[STATS_TOPIC]),
             "sequence": compare(alarms, self.subscriber.results[ALARMS_TOPIC]),
+            "webhook": compare(alarms, self.tickets.alarms()),
         }
 
 
@@ -316,8 +352,8 @@ def main():
     cluster = Cluster(coordinators=3, workers=3)
     for worker in cluster.workers:
         worker.flags += ["--state-dir", cluster.folder / f"{worker.id}-state"]
-    with cluster:
-        demo = Demo(cluster, options.rate)
+    with Tickets() as tickets, cluster:
+        demo = Demo(cluster, tickets, options.rate)
         comparisons = demo.run()
         is_exact = print_report(comparisons, demo.publisher.sent)
         if not is_exact:
