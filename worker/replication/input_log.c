@@ -4,7 +4,8 @@
 #include "common/base/clock.h"
 #include "common/base/limits.h"
 
-enum { FLAG_RETAINED = 1, FLAG_HEADERS = 2, QUEUING_SHIFT = 2 }; /* The remaining flags are enum input_queuing. */
+enum { FLAG_RETAINED = 1, FLAG_HEADERS = 2 };
+enum { QUEUING_SHIFT = 2 }; /* The remaining flags are enum input_queuing. */
 
 /* Followed by the topic, the payload and a checksum of all three. With FLAG_HEADERS, the payload starts with a 4-byte
  * length and the headers. */

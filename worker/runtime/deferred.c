@@ -88,9 +88,18 @@ static bool next_action(const struct deferred_queue *queue, size_t *at, struct d
     return true;
 }
 
+void channel_commit(const struct channel *channel, uint64_t number)
+{
+    if (channel->data->connection != NULL && channel->class->sink->commit != NULL)
+        channel->class->sink->commit(channel->data->connection, number);
+}
+
 static void unmute(const struct channel *channel, uint64_t connections)
 {
-    if (channel->data->connections == connections) channel_unmute(channel);
+    struct connection *connection = channel->data->connection;
+    if (channel->data->connections != connections || connection == NULL || !connection->is_muted) return;
+    connection->is_muted = false;
+    channel->class->source->resume(connection);
 }
 
 static void release_ack(struct channel *channel, const struct deferred *action)
@@ -130,7 +139,11 @@ bool deferred_release(struct instance *instance, uint64_t count)
         bytes_buffer_consume(&queue->actions, queue->from);
         queue->from = 0;
     }
-    instance_flush(instance);
+    return true;
+}
+
+bool deferred_regained_capacity(struct deferred_queue *queue)
+{
     if (!queue->was_full || !deferred_has_capacity(queue)) return false;
     queue->was_full = false;
     return true;

@@ -108,13 +108,6 @@ void instance_flush(struct instance *instance)
     } while (instance->data->has_dead_letters);
 }
 
-void channel_unmute(const struct channel *channel)
-{
-    if (channel->data->connection == NULL || !channel->data->connection->is_muted) return;
-    channel->data->connection->is_muted = false;
-    channel->class->source->resume(channel->data->connection);
-}
-
 void channel_on_settled(struct channel *channel, uint32_t failed)
 {
     struct instance *instance = channel->instance;

@@ -1,7 +1,7 @@
 /* The queues of a pipeline's undelivered outputs, as a primary, a standby and a replay all maintain them
  * (docs/internals/adr/0017-store-and-forward.md). send.c passes the outputs to the sinks.
  *
- * An output's number is its position in its queue, not counting discarded outputs. QoS 2 packet ids are derived from
+ * An output's number is its position in its queue, not counting discarded outputs. Exactly-once delivery relies on
  * it, so the numbers within the send window never change. */
 #include "common/base/mem.h"
 #include "worker/runtime/runtime.h"

@@ -1,9 +1,7 @@
-/* Converts the earlier programs and the undelivered outputs that release 0.2 stored. */
-#include "common/base/clock.h"
+/* Converts the earlier programs that release 0.2 stored. A session record has one only if that release stopped during
+ * an update or a drain. */
 #include "common/base/mem.h"
 #include "worker/runtime/runtime.h"
-
-/* ---- Earlier programs. A session record has one only if release 0.2 stopped during an update or a drain. ---- */
 
 static struct connector_def read_connector(const struct json *connector, struct arena *arena)
 {
@@ -40,28 +38,4 @@ struct instance *release_0_2_read_sessions(const struct json *description, struc
     from.spec = &spec;
     struct instance *instance;
     return instance_create(&instance, &from, &why) == 0 ? instance : NULL;
-}
-
-/* ---- Undelivered outputs ---- */
-
-#define NUMBER_GAP_MAX 100000u /* Far more than an outbox held. A larger gap means that the numbering has changed. */
-
-/* Release 0.2 stored each output with its number, and omitted those that were delivered out of order. */
-void release_0_2_queue_output(struct output_queue *queue, const struct connection_publication *output)
-{
-    if (queue->records.count == 0) queue->release_0_2_number = queue->settled_number;
-    bool is_numbered = output->number != 0 && output->number <= queue->release_0_2_number &&
-                       queue->release_0_2_number - output->number < NUMBER_GAP_MAX;
-    if (is_numbered && queue->records.count == 0) queue->settled_number = output->number - 1;
-    output_queue_pad(queue, is_numbered ? output->number - 1 : queue->release_0_2_number);
-    output_queue_append(queue, output, clock_wall_ms());
-}
-
-void release_0_2_finish_queues(struct instance *instance)
-{
-    for (uint32_t i = 0; i < instance->data->queues.count; i++) {
-        struct output_queue *queue = &instance->data->queues.items[i];
-        output_queue_pad(queue, queue->release_0_2_number);
-        queue->release_0_2_number = 0;
-    }
 }

@@ -187,7 +187,9 @@ static const char *busy_reason(void *self)
 
 static void on_committed(void *self, uint64_t count)
 {
-    bool must_resume = deferred_release(self, count);
+    bool is_released = deferred_release(self, count);
+    if (is_released) instance_flush(self);
+    bool must_resume = is_released && deferred_regained_capacity(&((struct instance *)self)->data->deferred);
     if (instance_queues_regained_capacity(self) || must_resume) instance_resume_inputs(self);
     if (((struct instance *)self)->data->is_frozen) instance_check_settled(self);
 }

@@ -55,7 +55,7 @@ struct deferred_queue { /* See deferred.c. */
 };
 
 /* The oldest outputs of a queue are never discarded, because this or an earlier primary may have sent them. A discard
- * would give their QoS 2 packet ids to other outputs, which the broker would drop as duplicates. */
+ * would give their numbers to other outputs, which an exactly-once sink would drop as duplicates. */
 #define SEND_WINDOW 1024u
 
 struct output_queue { /* The undelivered outputs of one channel, in the format of pending_output_write. */
@@ -95,6 +95,7 @@ struct input_backlog { /* See backlog.c. */
     struct bytes_buffer scratch;
     bool must_restart; /* The engine's state was replaced by an older one. */
     int read_error; /* The errno of the last attempt to read a segment file, or 0. */
+    struct backlog_watch watch;
 };
 
 /* Evaluation steps after which a pipeline yields to the others on its thread. This takes about 10 ms. */
@@ -329,7 +330,7 @@ void drops_check(struct channel *channel, bool has_backlog); /* Observes CONDITI
 void drops_unwatch(const struct channel *channel); /* Call before breaker_leave. */
 uint64_t drops_total(const struct channel *channel);
 
-/* ---- backlogs.c ---- */
+/* ---- backlog_watch.c ---- */
 bool backlogs_check(struct instance *instance); /* Part of a health check. Returns true if the buffer is full. */
 
 /* ---- coverage.c ---- */
@@ -410,7 +411,6 @@ void channel_on_settled(struct channel *channel, uint32_t failed);
 void channel_commit(const struct channel *channel, uint64_t number); /* Calls sink_ops.commit if available. */
 /* Sends connection.recovery_hint to the standby, even if no output has settled. */
 void channel_replicate_hint(const struct channel *channel);
-void channel_unmute(const struct channel *channel);
 
 /* These queue an action until all records so far are committed. They require replication_is_deferring. */
 void defer_output(const struct channel *channel); /* Applies to the newest output of the queue. */
@@ -418,8 +418,9 @@ void defer_commit(const struct channel *channel, uint64_t number);
 void defer_ack(struct channel *channel, uint64_t ack, bool is_duplicate);
 void defer_unmute(const struct channel *channel);
 bool deferred_has_capacity(struct deferred_queue *queue);
-/* Runs the actions that depend only on the first `count` records. Returns true if this ends backpressure. */
+/* Runs the actions that depend only on the first `count` records. Returns true if a flush is needed. */
 bool deferred_release(struct instance *instance, uint64_t count);
+bool deferred_regained_capacity(struct deferred_queue *queue); /* True once after the queue was full. */
 void deferred_close(struct instance *instance);
 
 /* Handles a rejected or late input. `connector` is the index of its source connector. */
@@ -533,7 +534,7 @@ void instance_add_input(struct instance *instance, struct text stream, uint32_t 
 /* True if the last version that ran had the same sessions as this one. */
 bool instance_ran_last(const struct instance *instance, const struct run_assignment *spec);
 
-/* ---- session_record.c and release_0_2.c ---- */
+/* ---- session_record.c, release_0_2.c and release_0_2_queues.c ---- */
 
 /* These return an instance that only instance_inherit may use, or NULL if this worker cannot read the description. */
 struct instance *session_record_read(const struct json *description, const struct instance_spec *from, bool has_run);

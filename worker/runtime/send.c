@@ -112,12 +112,6 @@ bool instance_queues_regained_capacity(struct instance *instance)
 
 /* ---- Deliveries ---- */
 
-void channel_commit(const struct channel *channel, uint64_t number)
-{
-    if (channel->data->connection != NULL && channel->class->sink->commit != NULL)
-        channel->class->sink->commit(channel->data->connection, number);
-}
-
 static struct input_record settled_record(const struct channel *channel)
 {
     const uint64_t *hint = &channel->data->connection->recovery_hint;
