@@ -49,6 +49,9 @@ def known():
     """Map each series name that a query may use to its labels."""
     # The certificate metric is checked in tests/process/cluster/tls_test.py.
     found = {"up": set(), "perun_certificate_expiry_timestamp_seconds": {"use"}}
+    # The backlog metrics exist only during a backlog, as in tests/process/health/backlog_test.py.
+    for name in "bytes", "age_seconds", "full_in_seconds", "caught_up_in_seconds":
+        found[f"perun_pipeline_backlog_{name}"] = {"group", "pipeline", "connector"}
     for name, (labels, buckets) in {**expected(COORDINATOR), **expected(WORKER)}.items():
         if buckets is None:
             found[name] = set(labels)

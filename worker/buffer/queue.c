@@ -197,9 +197,14 @@ uint64_t queue_bytes(const struct queue *queue)
     for (uint32_t at = 0; at < queue->spans_count; at++)
         if (at == 0 || queue->spans[at].segment != queue->spans[at - 1].segment)
             bytes += queue->spans[at].segment->size;
-    if (queue->count == 0) return bytes;
+    return bytes;
+}
+
+uint64_t queue_record_bytes(const struct queue *queue)
+{
+    if (queue->count == 0) return 0;
     const struct queue_span *oldest = &queue->spans[0];
-    return bytes - (uint64_t)oldest->segment->size * oldest->first / (oldest->first + oldest->count);
+    return queue_bytes(queue) - (uint64_t)oldest->segment->size * oldest->first / (oldest->first + oldest->count);
 }
 
 uint64_t queue_oldest_ms(const struct queue *queue)

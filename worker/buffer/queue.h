@@ -50,7 +50,9 @@ struct queue_range queue_rest_of_span(const struct queue *queue, uint64_t index)
  * space. The count is 0 if there is none. */
 struct queue_range queue_find_evictable(const struct queue *queue, uint64_t index, bool must_free_memory);
 
-uint64_t queue_bytes(const struct queue *queue); /* The approximate size of its records. Linear in the segments. */
+uint64_t queue_bytes(const struct queue *queue); /* The size of its segments. Linear in their number. */
+/* Like queue_bytes, but without the estimated size of the records that were removed from the oldest segment. */
+uint64_t queue_record_bytes(const struct queue *queue);
 /* Returns the time of the oldest record, or 0 if the queue is empty. It needs no I/O, so for a record on disk it may
  * return the time of an earlier record of that segment. */
 uint64_t queue_oldest_ms(const struct queue *queue);

@@ -243,7 +243,8 @@ static void check_progress(struct instance *instance, const struct flow *flow, u
     if ((!has_progress && ((flow->has_waiting_inputs && !is_blocked) || is_deferring)) ||
         (is_deferring && primary_phase(instance->replication) == REPLICATION_LOST))
         observe_bottleneck(instance, CONDITION_STALLED, flow);
-    health->backlog_samples = (health->backlog_samples << 1 | flow->has_waiting_inputs) & ((1u << SUSTAINED_CHECKS) - 1);
+    health->backlog_samples =
+        (health->backlog_samples << 1 | flow->has_waiting_inputs) & ((1u << SUSTAINED_CHECKS) - 1);
     uint32_t samples = (uint32_t)__builtin_popcount(health->backlog_samples);
     instance->shared.backpressure_percent = 100 * samples / SUSTAINED_CHECKS;
     instance->shared.lag_records = flow->lag_records;
@@ -395,14 +396,13 @@ static void check_disk(struct instance *instance)
                           "available; until then, the backlog can grow to 64 MiB in memory",
                           "the backlog cannot be written: %s (worker %s)", strerror(replication->buffer.error),
                           instance->worker_id);
-    for (uint32_t i = 0; i < instance->data->queues.count; i++) {
-        const struct output_queue *queue = &instance->data->queues.items[i];
-        if (queue->read_error != 0)
-            condition_observe(instance, CONDITION_JOURNAL_FAILED,
-                              "repair the disk of the worker's state directory; the read is retried every second",
-                              "the backlog of connector %s cannot be read: %s (worker %s)", queue->connector,
-                              strerror(queue->read_error), instance->worker_id);
-    }
+    int error = instance->data->backlog.read_error;
+    for (uint32_t i = 0; error == 0 && i < instance->data->queues.count; i++)
+        error = instance->data->queues.items[i].read_error;
+    if (error != 0)
+        condition_observe(instance, CONDITION_JOURNAL_FAILED,
+                          "repair the disk of the worker's state directory; the read is retried every second",
+                          "the backlog cannot be read: %s (worker %s)", strerror(error), instance->worker_id);
 }
 
 static void check_state(struct instance *instance)

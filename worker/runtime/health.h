@@ -22,12 +22,12 @@ struct channel_drops { /* Decides whether the broker's drops can have affected a
     bool is_resumed; /* The broker had a session when the channel connected. */
 };
 
-struct backlog_watch { /* Decides whether one queue is a backlog. See backlogs.c. */
+struct backlog_watch { /* Decides whether one queue is a backlog. See backlog_watch.c. */
     struct backlog_trend trend;
     uint64_t peak_records;
     uint64_t timed_record; /* The timed record has left the queue once queue.removed reaches this value. */
     uint32_t wait_checks, previous_wait_checks; /* Of the timed record and of the one before it. */
-    bool is_down; /* The queue's sink was down at the last check. */
+    bool is_stopped; /* At the last check, the queue's sink was down or its engine was paused. */
     bool is_backlog;
     bool is_sustained; /* The backlog or the outage deserves a condition. */
 };

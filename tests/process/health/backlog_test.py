@@ -15,8 +15,9 @@ from tests.harness.stateful import deploy, pair, wait_in_sync, with_state_dirs
 from tests.harness.webhook import Webhook
 
 PROGRAM = f"""
-stream Sums = SensorReading.from(mq, topic: "in/0").emit(seq, sum: (prev(sum) ?? 0) + seq).to(mq, topic: "out")
-stream Padded = Sums.emit(seq, pad: "{"x" * 2000}").to(hook)
+stream In = SensorReading.from(mq, topic: "in/0")
+stream Sums = In.emit(seq, sum: (prev(sum) ?? 0) + seq).to(mq, topic: "out")
+stream Padded = In.emit(seq, blob, pad: "{"x" * 2000}").to(hook)
 """
 ON_DISK = 1200  # This many outputs need about ten segments.
 
@@ -94,20 +95,24 @@ def test_outage_is_one_condition_and_is_visible_until_the_sink_has_caught_up(sce
     scene.feed(10)
     wait_until(lambda: len(scene.hook.accepted) == 10, what="the first outputs")
     assert "backlogs" not in scene.pipeline()
-    scene.fail_sink(300)
+    scene.fail_sink(200)
+    scene.wait_problem("sink_backlog", "200 outputs")
+    scene.feed(100)
     cause = scene.wait_problem("sink_backlog", "connector hook is down: 300 outputs")["cause"]
-    assert "under maintenance" in cause and "the oldest for" in cause and "the buffer is 0% full" in cause
+    assert "under maintenance" in cause and "the oldest for" in cause and "0% full and lasts about" in cause
     backlog = scene.wait_backlog(lambda b: b["age_ms"] > 10000)  # Outlasts the delays of the other conditions.
     assert (backlog["connector"], backlog["records"], backlog["caught_up_in_ms"]) == ("hook", 300, None)
     assert 300 * 2000 < backlog["bytes"] < 300 * 2300 and backlog["full_in_ms"] > 0
     assert (list(scene.problems()), scene.pipeline()["status"]) == (["sink_backlog"], "Running")
     assert scene.cluster.api().get("pipeline-groups/g").json["status"] == "running"
     assert scene.primary.metric("perun_pipeline_backlog_records", connector="hook") == 300
+    for name in "bytes", "age_seconds", "full_in_seconds":
+        assert scene.primary.metric(f"perun_pipeline_backlog_{name}", connector="hook") > 0
     assert scene.primary.api.get("/api/v1/pipelines").json["pipelines"][0]["backlogs"][0]["records"] == 300
     for command in "get backlogs", "get pipelines", "describe pipeline g/p", "doctor":
         assert "300 outputs" in perun(scene.cluster, *command.split()).stdout, command
     findings = json.loads(perun(scene.cluster, "doctor", "-o", "json").stdout)["findings"]
-    assert [finding["kind"] for finding in findings if "g/p" in finding["subjects"]] == ["sink_backlog"]
+    assert [f["kind"] for f in findings if "g/p" in f["subjects"] and f["level"] != "info"] == ["sink_backlog"]
 
     with Page(scene.folder) as page:
         page.open(f"{scene.cluster.peer_urls[0]}/ui#/p/g/p")
@@ -117,6 +122,7 @@ def test_outage_is_one_condition_and_is_visible_until_the_sink_has_caught_up(sce
         wait_until(lambda: len(scene.hook.accepted) == 60, 60, "the sink to return")
         scene.permits.release(100)
         page.wait_text("catching up, 50% done", ".backlog")
+        assert scene.primary.metric("perun_pipeline_backlog_caught_up_in_seconds", connector="hook") > 0
         assert page.problems == []
     scene.wait_problem("sink_backlog", "connector hook is behind: 150 outputs")
     assert list(scene.problems()) == ["sink_backlog"]
@@ -124,6 +130,20 @@ def test_outage_is_one_condition_and_is_visible_until_the_sink_has_caught_up(sce
     scene.recover()
     wait_until(lambda: scene.pipeline()["health"] == "healthy", 60, "the condition to clear")
     assert "perun_pipeline_backlog" not in scene.primary.api.get("/metrics").body.decode()
+
+
+def test_pipeline_takes_injections_and_shows_live_results_during_an_outage(scene):
+    scene.fail_sink(1)
+    scene.wait_problem("sink_backlog", "1 output")
+    event = {"event_type": "SensorReading", "fields": {"seq": 4711}}
+    with Page(scene.folder) as page:
+        page.open(f"{scene.cluster.peer_urls[0]}/ui#/p/g/p")
+
+        def is_shown():
+            assert scene.cluster.api().post("pipeline-groups/g/inject", event).status == 200
+            return "4711" in page.text("#tab").replace(",", "")
+
+        wait_until(is_shown, 30, "a live result", every=0.5)
 
 
 def test_sink_that_is_connected_but_slow_is_reported(scene):
@@ -144,17 +164,37 @@ def test_source_outage_during_a_sink_outage_is_not_shown_as_running(scene):
     assert "sink_backlog" not in scene.problems() and scene.pipeline()["status"] != "Running"
 
 
-@pytest.mark.parametrize("space", ["low", "full"])
-@pytest.mark.parametrize("role", ["primary", "standby"])
+def test_queued_inputs_of_a_paused_pipeline_are_a_backlog_but_no_problem(scene):
+    assert scene.cluster.api().post("pipeline-groups/g/pause", {}).status == 200
+    scene.source.publish(200)
+    backlog = scene.wait_backlog(lambda b: b["records"] >= 200 and b["age_ms"] > 10000)
+    assert backlog["connector"] is None and " inputs (" in backlog["summary"] and not scene.problems()
+    assert scene.cluster.api().post("pipeline-groups/g/resume", {}).status == 200
+    scene.recover()
+
+
+@pytest.mark.parametrize("role, space", [("primary", "low"), ("primary", "full"), ("standby", "full")])
 def test_full_disk_is_reported_and_loses_nothing(scene, role, space):
     worker = getattr(scene, role)
     trigger = scene.folder / f"{worker.id}.{space}"
     trigger.touch()
     scene.fail_sink(ON_DISK)
     problem = scene.wait_problem("journal_failed" if role == "primary" else "standby_missing", worker.id)
-    assert "space" in problem["cause"] and "space" in problem["cause"] + problem["fix"] and not scene.files(worker)
+    assert "No space left" in problem["cause"] and not scene.files(worker)
     scene.recover()
     assert not {"outputs_lost", "state_lost"} & set(scene.problems())
+
+
+def test_standby_that_cannot_hold_the_backlog_is_reported_and_causes_no_discard(scene):
+    (scene.folder / f"{scene.standby.id}.low").touch()
+    scene.is_up = False
+    for _ in range(700):  # These outputs exceed the 96 MiB that the standby may keep in memory.
+        event = {"event_type": "SensorReading", "seq": scene.source.sent, "blob": "x" * 160000}
+        scene.source.sent += 1
+        scene.source.client.publish("in/0", json.dumps(event), qos=1)
+    scene.wait_problem("standby_missing", f"worker {scene.standby.id} cannot hold the backlog")
+    scene.recover()
+    assert "outputs_lost" not in scene.problems()
 
 
 def damage(path, how):
@@ -187,3 +227,19 @@ def test_takeover_keeps_the_backlog_although_the_old_primary_lost_its_segments(s
     scene.wait_problem("sink_backlog", f"connector hook is down: {ON_DISK} outputs")
     assert scene.pipeline()["status"] == "Running"
     scene.recover()
+
+
+@pytest.mark.parametrize("how", ["missing", "damaged"])
+def test_restart_without_an_intact_copy_reports_a_bad_segment_and_delivers_the_rest(scene, how):
+    scene.standby.kill()
+    scene.fail_sink(2 * ON_DISK)
+    scene.primary.process.terminate()
+    path = scene.files(scene.primary)[0]
+    lost = path.read_bytes().count(b'"seq":')
+    damage(path, how)
+    scene.primary.start()
+    scene.wait_problem("waiting_for_state", scene.standby.id)
+    scene.standby.start()  # Its copy is older than the backlog.
+    scene.wait_problem("state_lost", "damaged")
+    scene.recover(lost)
+    assert scene.wait_problem("outputs_lost", "missing or damaged")["count"] == lost

@@ -449,12 +449,14 @@ def frozen_broker(rule):
 
 @scenario
 def small_queue(rule):
-    broker = rule.own_broker("max_queued_messages 10\nsys_interval 1\nlog_type all")
+    (worker,) = rule.own_cluster(workers=1, coordinator_flags=PATIENT).workers
+    broker = rule.own_broker("max_queued_messages 1000\nsys_interval 1\nlog_type all")
     rule.deploy(FROM + TO, ", inflight: 20")
     broker.process.wait_line("'$SYS/broker/publish/messages/dropped'")
-    assert rule.cluster.api().post(f"{rule.path}/pause?wait=9").status == 200
-    rule.publish(*[{}] * 100)
-    rule.expect("broker_drops", f":{broker.port}", 100 - 20 - 10)
+    worker.process.freeze()
+    rule.publish(*[{}] * 1100)
+    worker.process.thaw()
+    rule.expect("broker_drops", f":{broker.port}", 1100 - 20 - 1000)
     rule.acknowledge("broker_drops")
 
 
@@ -485,13 +487,13 @@ def slow_redelivery(rule):
     nats = Process("nats", ["nats-server", "-c", "nats.conf"], rule.folder, cwd=rule.folder).start()
     rule.callback(nats.stop)
     nats.wait_line("Server is ready")
-    may_respond = threading.Event()
-    rule.web_server(lambda: may_respond.wait() and 200)
-    rule.callback(may_respond.set)
-    rule.deploy(FROM + ".window(1).aggregate(n: count()).to(web)")
+    (worker,) = rule.own_cluster(workers=1, coordinator_flags=PATIENT).workers
+    rule.deploy(COUNTS)
+    worker.process.freeze()
     rule.publish({})
+    time.sleep(3)  # Outlasts ack_wait.
+    worker.process.thaw()
     rule.expect("late_redelivery")
-    may_respond.set()
     rule.acknowledge("late_redelivery")
 
 

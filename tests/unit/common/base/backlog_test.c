@@ -35,8 +35,8 @@ TEST(shrinking_backlog_has_a_time_until_it_has_caught_up)
     CHECK(backlog.full_in_ms == 0 && backlog.caught_up_in_ms == 30000);
     backlog.peak_records = 40 * 1024;
     backlog.age_ms = 3 * 3600000;
-    CHECK(is_described(backlog,
-                       "30720 outputs (30 MiB) are queued, the oldest for 3 h; catching up, 25% done, about 30 s left"));
+    CHECK(is_described(
+        backlog, "30720 outputs (30 MiB) are queued, the oldest for 3 h; catching up, 25% done, about 30 s left"));
 }
 
 TEST(estimate_follows_a_change_of_direction)

@@ -1,5 +1,5 @@
 /* Finds the backlogs among an instance's queues in each health check. It reports them to the control loop, and observes
- * one condition for all of them: sink_backlog, or buffer_full once little space or time is left. */
+ * one condition for all sinks: sink_backlog, or buffer_full once little space or time is left. */
 #include "common/base/clock.h"
 #include "common/base/mem.h"
 #include "worker/runtime/runtime.h"
@@ -8,27 +8,32 @@
 #define CAUGHT_UP_CHECKS 2u
 #define ALMOST_FULL_PERCENT 80u
 #define ALMOST_FULL_MS (15 * 60000u)
-#define RELIEVED_PERCENT 70u /* buffer_full clears only when both of these limits are met, so that it does not flap. */
+/* buffer_full clears only when both of these limits are met, so that it does not flap. */
+#define RELIEVED_PERCENT 70u
 #define RELIEVED_MS (30 * 60000u)
 
 struct candidate { /* A queue that may be a backlog. */
     const char *connector; /* NULL for inputs. */
     const char *error, *fix; /* The error is NULL unless the sink is down. The fix may be NULL. */
+    bool is_stopped; /* The sink is down, or the engine is paused. */
     const struct queue *queue;
     struct backlog_watch *watch;
     struct backlog backlog;
 };
 
-/* Every queue of the instance must be listed here. Returns the number of queues, and sets *out if `index` is lower. */
-static uint32_t get_candidate(struct instance *instance, uint32_t index, struct candidate *out)
+/* The input backlog follows the output queues. */
+static struct candidate candidate_at(struct instance *instance, uint32_t index)
 {
-    const struct output_queues *outputs = &instance->data->queues;
-    if (index < outputs->count) {
-        struct output_queue *queue = &outputs->items[index];
-        *out = (struct candidate){.connector = queue->connector, .queue = &queue->records, .watch = &queue->watch};
-        if (index < outputs->channels_count) out->error = health_sink_error(&instance->channels[index], &out->fix);
-    }
-    return outputs->count;
+    struct instance_data *data = instance->data;
+    if (index == data->queues.count)
+        return (struct candidate){
+            .queue = &data->backlog.records, .watch = &data->backlog.watch, .is_stopped = data->is_paused};
+    struct output_queue *queue = &data->queues.items[index];
+    struct candidate candidate = {.connector = queue->connector, .queue = &queue->records, .watch = &queue->watch};
+    if (index < data->queues.channels_count)
+        candidate.error = health_sink_error(&instance->channels[index], &candidate.fix);
+    candidate.is_stopped = candidate.error != NULL;
+    return candidate;
 }
 
 /* ---- Measuring ---- */
@@ -50,17 +55,17 @@ static void measure(const struct candidate *candidate, bool is_buffer_almost_ful
 {
     struct backlog_watch *watch = candidate->watch;
     const struct queue *queue = candidate->queue;
-    bool is_down = candidate->error != NULL;
     uint32_t wait_checks = measure_wait(watch, queue);
-    bool is_urgent = is_down || (is_buffer_almost_full && queue->count > SEND_WINDOW);
+    bool is_urgent = candidate->is_stopped || (is_buffer_almost_full && queue->count > SEND_WINDOW);
     /* The growth during an outage says nothing about the time after it, and the reverse. */
-    if (is_down != watch->is_down || !watch->is_backlog) watch->trend.samples = watch->trend.samples > 0;
-    watch->is_down = is_down;
+    if (candidate->is_stopped != watch->is_stopped || !watch->is_backlog)
+        watch->trend.samples = watch->trend.samples > 0;
+    watch->is_stopped = candidate->is_stopped;
     watch->is_backlog =
         queue->count > 0 && (is_urgent || wait_checks >= (watch->is_backlog ? CAUGHT_UP_CHECKS : BACKLOG_CHECKS));
     watch->is_sustained = is_urgent || (watch->is_backlog && (watch->is_sustained || wait_checks >= SUSTAINED_CHECKS));
     if (!watch->is_backlog || queue->count > watch->peak_records) watch->peak_records = queue->count;
-    backlog_trend_add(&watch->trend, queue_bytes(queue), CHECK_MS);
+    backlog_trend_add(&watch->trend, queue_record_bytes(queue), CHECK_MS);
 }
 
 static struct backlog describe(const struct candidate *candidate, struct buffer_usage usage)
@@ -84,6 +89,13 @@ static bool is_almost_full(const struct instance *instance, const struct candida
     bool has_trend = candidate->watch->trend.samples >= SUSTAINED_CHECKS && backlog->full_in_ms > 0;
     return backlog->buffer_percent >= (is_active ? RELIEVED_PERCENT : ALMOST_FULL_PERCENT) ||
            (has_trend && backlog->full_in_ms < (is_active ? RELIEVED_MS : ALMOST_FULL_MS));
+}
+
+/* A pause, and catching up after it, are no problem. */
+static bool is_engine_behind(const struct candidate *inputs)
+{
+    return !inputs->is_stopped && inputs->backlog.records > 0 && inputs->watch->trend.samples >= SUSTAINED_CHECKS &&
+           inputs->watch->is_sustained && inputs->backlog.caught_up_in_ms == 0;
 }
 
 /* The error comes last, because a long cause is truncated. */
@@ -141,20 +153,24 @@ bool backlogs_check(struct instance *instance)
     const struct buffer *buffer = &instance->replication->buffer;
     struct buffer_usage usage = {buffer->memory_bytes + buffer->disk_bytes,
                                  buffer_capacity(buffer, instance->buffer_bytes), 0};
-    struct candidate candidate, largest = {0}, worst_sink = {0};
+    struct candidate largest = {0}, worst_sink = {0}, inputs = {0};
     struct backlog_list list = {0};
-    for (uint32_t i = 0; i < get_candidate(instance, i, &candidate); i++) {
+    for (uint32_t i = 0; i <= instance->data->queues.count; i++) {
+        struct candidate candidate = candidate_at(instance, i);
         measure(&candidate, usage.used_bytes >= usage.capacity_bytes / 100 * ALMOST_FULL_PERCENT);
         if (candidate.watch->is_backlog) usage.bytes_per_ms += candidate.watch->trend.bytes_per_ms;
     }
-    for (uint32_t i = 0; i < get_candidate(instance, i, &candidate); i++) {
+    for (uint32_t i = 0; i <= instance->data->queues.count; i++) {
+        struct candidate candidate = candidate_at(instance, i);
         const struct backlog_watch *watch = candidate.watch;
         if (watch->is_backlog) {
             candidate.backlog = describe(&candidate, usage);
             add_to_report(&list, candidate.backlog);
         }
         if (candidate.backlog.bytes > largest.backlog.bytes) largest = candidate;
-        if (watch->is_sustained && candidate.connector != NULL && is_worse(&candidate, &worst_sink))
+        if (candidate.connector == NULL)
+            inputs = candidate;
+        else if (watch->is_sustained && is_worse(&candidate, &worst_sink))
             worst_sink = candidate;
     }
     report(instance, list);
@@ -163,5 +179,6 @@ bool backlogs_check(struct instance *instance)
         observe(instance, CONDITION_BUFFER_FULL, &largest);
     else if (worst_sink.queue != NULL)
         observe(instance, CONDITION_SINK_BACKLOG, &worst_sink);
+    if (!is_full && is_engine_behind(&inputs)) observe(instance, CONDITION_FALLING_BEHIND, &inputs);
     return is_full && largest.backlog.buffer_percent == 100;
 }
