@@ -121,3 +121,4 @@ nav:
           - internals/adr/0013-standby-replication.md
           - internals/adr/0014-changing-shards.md
           - internals/adr/0016-state-copies.md
+          - internals/adr/0017-store-and-forward.md

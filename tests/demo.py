@@ -278,8 +278,10 @@ class Demo:
 
     def run(self):
         """Returns the comparison for each rule and for the webhook."""
-        faults = self.kill_worker, self.kill_leader, self.restart_cluster
-        for step in (self.deploy, self.stop_webhook, *faults, self.start_webhook):
+        self.deploy()
+        self.run_traffic()
+        self.stop_webhook()
+        for step in (self.kill_worker, self.kill_leader, self.restart_cluster, self.start_webhook):
             step()
             self.run_traffic()
         self.publisher.finish()
