@@ -87,6 +87,7 @@ def trace_invalid_message(cluster, operator):
             tracing.kill()
             source.close()
     operator.wait_for_output("perun get conditions", r"hot +inputs_rejected")
+    operator.run("perun get backlogs")
     assert "g/hot: healthy" in operator.run("perun acknowledge GROUP PIPELINE", GROUP="g", PIPELINE="hot")
     assert "operators:" in operator.run("perun describe pipeline GROUP/NAME", **{"GROUP/NAME": "g/hot"})
     for command in "perun trace GROUP PIPELINE", "perun trace GROUP PIPELINE --outcome failed":
