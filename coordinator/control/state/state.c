@@ -493,7 +493,8 @@ void control_count(const struct control *c, struct control_counts *out)
     MAP_EACH (entry, &c->groups) {
         const struct group *group = entry->value;
         out->groups[group_status(group)]++;
-        for (size_t i = 0; i < ARRAY_COUNT(out->placements); i++) out->placements[i] += group->status_counts[i];
+        for (uint32_t i = 0; i < group->instances.count; i++)
+            out->placements[instance_shown_status(group->instances.items[i])]++;
     }
     LIST_EACH (node, &c->standbys_wanted) out->standbys_wanted++;
 }
