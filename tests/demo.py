@@ -40,6 +40,7 @@ INPUT_TOPIC, STATS_TOPIC, ALARMS_TOPIC = "plant/readings", "plant/stats", "plant
 WINDOW_MS, SEQUENCE_MS, THRESHOLD = 1000, 2000, 90
 MACHINE_COUNT = 50
 STEP_S = 1.5  # duration of the traffic between two faults
+QUIET_MS = 250  # longer than perun needs to log a delivery
 TIMEOUT_S = 60
 EXAMPLES_MAX = 3
 ERROR_KINDS = ["missing", "duplicated", "wrong", "out of order"]
@@ -230,8 +231,10 @@ class Demo:
         return primary.api.get("/api/v1/pipelines").json["pipelines"][0].get("backlogs", [None])[0]
 
     def stop_webhook(self):
+        """Waits for a backlog, because HTTP is at least once and an earlier kill could repeat a delivery."""
         self.tickets.is_up = False
         self.log("The webhook goes down")
+        wait_until(lambda: (self.backlog() or {}).get("age_ms", 0) >= QUIET_MS, TIMEOUT_S, "a backlog")
 
     def start_webhook(self):
         backlog = wait_until(self.backlog, TIMEOUT_S, "perun to report the backlog")
