@@ -5,7 +5,7 @@ from tests.harness.broker import Broker
 from tests.harness.cluster import Cluster
 from tests.harness.load import Source
 from tests.harness.process import free_port, wait_until
-from tests.harness.stateful import Results, pair, placement_field, wait_in_sync
+from tests.harness.stateful import Results, pair, placement_field, placement_of, wait_in_sync
 from tests.process.connectors.http_sink_test import Server
 from tests.process.state.state_copies_test import PROGRAM, Sum, update
 
