@@ -698,7 +698,10 @@ schemas:
       partition_key: [string, "null"]
       shards: [{items: string, minItems: 1}, {type: integer, minimum: 1, maximum: LIMIT_REPLICAS_MAX}, "null"]
       state: [{properties: {disk: [{enum: [lazy, sync, "off"]}, "null"], wait: [integer, string, "null"], budget: [{type: string, pattern: "^[0-9]+ ?[KMG]iB$"}, "null"]}, optional: [disk, wait, budget]}, "null"]
-    optional: [files, worker_affinity, worker_selector, replicas, partition_key, shards, state]
+      buffer: [{type: string, pattern: "^[0-9]+ ?[KMG]iB$"}, "null"]
+      on_full: [{enum: [discard, block]}, "null"]
+      feed: [{enum: [none]}, "null"]
+    optional: [files, worker_affinity, worker_selector, replicas, partition_key, shards, state, buffer, on_full, feed]
   Route: {properties: {from_pipeline: string, to_pipeline: string, event_types: {items: string, minItems: 1}}}
   Group:
     properties:

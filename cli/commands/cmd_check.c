@@ -131,11 +131,9 @@ static int check(const char *path, const struct vpl_options *vpl, bool is_json)
     OWNED(program_file) file = {0};
     struct pipeline_options options = {0};
     if (!program_file_load(&file, path, vpl, &options)) return EXIT_FAILED;
-    struct guarantee_paths *paths = NULL;
-    if (file.pipeline != NULL)
-        paths = guarantee_find_paths(file.program,
-                                     (struct guarantee_context){.is_stateful = pipeline_is_stateful(file.pipeline),
-                                                                .is_local = vpl->mode == VPL_RUN});
+    struct feed_context context = {.is_stateful = file.pipeline != NULL && pipeline_is_stateful(file.pipeline),
+                                   .is_local = vpl->mode == VPL_RUN};
+    struct guarantee_paths *paths = file.pipeline == NULL ? NULL : guarantee_find_paths(file.program, context);
     if (is_json)
         print_json(&file, paths);
     else

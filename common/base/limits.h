@@ -108,13 +108,12 @@
 #define LIMIT_VERSIONS_PER_GROUP_MAX 20u
 #define LIMIT_MIGRATIONS_MAX 10000u /* Finished migrations that are retained, regardless of age. */
 #define LIMIT_REMOVED_WORKERS_MAX 1000u /* Deleted worker incarnations that are retained. */
-/* Inputs that may wait for an unreachable sink while the other sinks continue. Matches Mosquitto's default queue
- * length. */
-#define LIMIT_SINK_BACKLOG_MAX 1000u
 /* The series of outputs whose rows a database sink checks for losses. Each start of a replica begins a series. */
 #define LIMIT_SINK_POSITIONS_MAX 1000u
 /* A pipeline's buffer holds its backlogs (worker/buffer/README.md). */
 #define LIMIT_BUFFER_DEFAULT_BYTES (UINT64_C(1) << 30)
+#define LIMIT_BUFFER_MIN_BYTES (UINT64_C(1) << 20) /* Four segments, which are the unit of a discard. */
+#define LIMIT_BUFFER_MAX_BYTES (UINT64_C(64) << 30) /* Each segment is a file, and is listed in every snapshot. */
 #define LIMIT_BUFFER_MEMORY_BYTES (UINT64_C(64) << 20) /* The part that may be in memory. */
 #define LIMIT_BUFFER_FREE_DISK_BYTES (UINT64_C(256) << 20) /* Backlogs leave this much for journals and the system. */
 /* Overlapping topic filters per pipeline and connector. Each needs its own connection. */

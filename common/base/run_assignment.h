@@ -147,6 +147,7 @@ struct run_assignment {
     uint64_t state_budget_bytes; /* 0 selects the default. */
     uint64_t buffer_bytes; /* The limit for the pipeline's backlogs. 0 selects the default. */
     bool blocks_when_full; /* A full buffer stops the sources instead of discarding the oldest records. */
+    bool declines_feed; /* See feed_context.is_declined. */
     bool is_paused; /* Prepare the instance, but do not connect until the same epoch is assigned without this flag. */
     bool is_standby; /* With is_paused, act as the standby and wait for the primary to connect. */
     /* With is_standby, continue like a primary if the journal cannot be written. */
@@ -178,7 +179,7 @@ struct run_report {
     uint64_t seq; /* Increases with every change that the worker process reports. 0 if unknown. */
     const char *sessions; /* The session record of this epoch, once its instance is ready to open. Optional. */
     uint64_t sessions_lost; /* Broker sessions lost during this epoch, together with their queued messages. */
-    bool is_stateful; /* The pipeline has stateful operators, so its state must be passed to the next worker. */
+    bool is_stateful; /* The pipeline has a feed, so its state and queues must be passed to the next worker. */
     bool has_state; /* The operators have held state at some point in this epoch. */
     const char *state_lost; /* Why an update discarded state at the start of this epoch. Optional. */
     uint32_t claim; /* enum run_claim */

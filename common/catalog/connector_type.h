@@ -24,8 +24,8 @@ enum connector_capability {
     CONNECTOR_SOURCE = 1 << 0, /* Allowed in .from. Every type is allowed in .to. */
     CONNECTOR_LOCAL = 1 << 1, /* Not available in a deployed pipeline. */
     CONNECTOR_ACKS_EARLY = 1 << 2, /* Acknowledges inputs on receipt, so a crash can lose them. */
-    CONNECTOR_NEEDS_IDS = 1 << 4, /* Its outputs need identities, so a .to makes the pipeline stateful. */
-    CONNECTOR_BATCHES = 1 << 5, /* Sends many outputs at once, so the sources need a wide in-flight window. */
+    CONNECTOR_NEEDS_IDS = 1 << 4, /* Its outputs need identities, so a .to requires a feed. */
+    CONNECTOR_BATCHES = 1 << 5, /* Sends many outputs at once, so a direct pipeline needs a wide window. */
     /* A database. It stores each output exactly once as a row, and its queries can fill lookup tables. */
     CONNECTOR_TABLES = 1 << 6,
     CONNECTOR_QOS = 1 << 7, /* The `qos` argument of a .to selects its guarantee. */

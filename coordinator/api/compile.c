@@ -4,6 +4,7 @@
 #include "common/base/clock.h"
 #include "common/base/mem.h"
 #include "common/catalog/connector_type.h"
+#include "common/vpl/program/guarantee.h"
 #include "common/vpl/program/feedback.h"
 #include "common/vpl/program/program_key.h"
 #include "coordinator/api/default_shards.h"
@@ -224,7 +225,7 @@ static void put_loop_note(const struct loss_report *report, const struct program
 struct division_change { /* The effect of an update on the shards of a pipeline. */
     bool any_remains; /* An instance continues with its own state. */
     bool is_replaced; /* A new instance takes over input of a removed one. */
-    bool is_stateful, has_state; /* These describe the replaced instances. */
+    bool has_feed, has_state; /* These describe the replaced instances. */
     enum shard_kind split_by; /* The kind of the new shards if one takes only some keys of an instance. */
     bool merges_filters; /* A new instance takes over several filter shards. */
 };
@@ -287,7 +288,7 @@ static bool add_replaced(struct division_change *division, const struct loss_rep
         is_replaced = is_taken[i] = true;
     }
     division->is_replaced |= is_replaced;
-    division->is_stateful |= is_replaced && instance_is_stateful(removed);
+    division->has_feed |= is_replaced && instance_is_stateful(removed);
     division->has_state |= is_replaced && removed->has_state;
     return is_replaced;
 }
@@ -298,7 +299,7 @@ static void put_removed_shard(const struct loss_report *report, const struct ins
     struct loss_report own = *report;
     if (!instance->has_state) own.losses = NULL;
     text_append_format(&message, "the shard \"%s\" is removed and no longer read%s", instance->shard,
-                       instance->is_stateful ? ", and its state is discarded" : "");
+                       instance->has_state ? ", and its state is discarded" : "");
     put_state_message(&own, DIAG_WARNING, TEXT(""), NULL, message.data);
 }
 
@@ -350,6 +351,31 @@ static bool has_source_that_acks_early(const struct program *program)
     return acks_early;
 }
 
+/* Misses only the clock of a line protocol sink with event time, for which a worker uses a feed in any case. */
+static bool declares_state(const struct program *program)
+{
+    bool has_state = program->manifest.count > 0;
+    for (uint32_t s = 0; s < program->streams_count; s++)
+        for (uint32_t i = 0; i < program->streams[s].inputs_count; i++) {
+            const struct program_input *input = &program->streams[s].inputs[i];
+            const struct codec_ops *codec = input->kind == PROGRAM_INPUT_FROM && input->from.format.type != NULL
+                                                ? input->from.format.type->ops
+                                                : NULL;
+            has_state |= input->kind == PROGRAM_INPUT_TIMER || (codec != NULL && codec->state != NULL);
+        }
+    return has_state;
+}
+
+/* True if a repeated input would change the state or break a promise of exactly once. Assumes a feed. */
+static bool excludes_duplicates(const struct program *program)
+{
+    struct guarantee_paths *paths = guarantee_find_paths(program, (struct feed_context){.is_stateful = true});
+    bool is_exact = declares_state(program) || paths->is_truncated;
+    for (uint32_t i = 0; i < paths->count; i++) is_exact |= paths->items[i].guarantee.level == GUARANTEE_EXACTLY_ONCE;
+    free(paths);
+    return is_exact;
+}
+
 /* Reports the state that is lost if pipeline `at` of `spec` replaces the deployed pipeline of the same name. */
 static enum shard_change put_state_losses(const struct loss_report *report, const struct control *control,
                                           const struct spec *spec, uint32_t at, const struct vpl_options *options)
@@ -380,7 +406,8 @@ static enum shard_change put_state_losses(const struct loss_report *report, cons
     put_state_message(&(struct loss_report){report->diagnostics, NULL, report->pipeline, report->program}, DIAG_WARNING,
                       TEXT(""), NULL, loses_messages ? COMPILE_LOSS_ERROR : COMPILE_DUPLICATES_WARNING);
     if (loses_messages) return SHARDS_REPLACED_WITH_LOSS;
-    return division.is_stateful ? SHARDS_REPLACED_WITH_DUPLICATES : SHARDS_REPLACED;
+    bool needs_consent = division.has_state || (division.has_feed && excludes_duplicates(report->program));
+    return needs_consent ? SHARDS_REPLACED_WITH_DUPLICATES : SHARDS_REPLACED;
 }
 
 /* ---- Compiler options ---- */
@@ -468,6 +495,38 @@ static const char *first_error(const struct diag_list *list)
     return "the program is too long";
 }
 
+/* ---- Feeds ---- */
+
+/* Returns why the pipeline needs a feed although it has `feed: none`, or NULL. */
+static const char *feed_conflict(const struct spec_pipeline *pipeline, const struct program *program)
+{
+    struct feed_context context = {.is_stateful = declares_state(program), .is_declined = true};
+    return pipeline->declines_feed ? feed_reason_text(feed_reason_of(program, context)) : NULL;
+}
+
+static bool runs_direct(const struct group *group, const char *name)
+{
+    for (uint32_t i = 0; group != NULL && i < group->instances.count; i++) {
+        const struct instance *instance = group->instances.items[i];
+        if (instance->has_run && strcmp(instance_spec(instance)->name, name) == 0)
+            return !instance_is_stateful(instance);
+    }
+    return false;
+}
+
+/* Reports that an update gives a direct pipeline a feed, unless the program shows that by its state or identities. */
+static void put_feed_note(const struct loss_report *report, const struct group *group, struct feed_context context)
+{
+    context.is_stateful = declares_state(report->program);
+    if (feed_reason_of(report->program, context) != FEED_FOR_SINKS || !runs_direct(group, report->pipeline)) return;
+    OWNED(text_builder) note = {0};
+    text_append_format(&note, "the pipeline gets a log and a standby, because %s; `feed: none` keeps it direct",
+                       feed_reason_text(FEED_FOR_SINKS));
+    put_state_message(report, DIAG_INFO, TEXT(""), NULL, note.data);
+}
+
+/* ---- Compiling a pipeline ---- */
+
 static int compile_pipeline(struct compiled *out, const struct control *control, uint32_t at, const struct spec *spec,
                             const struct vpl_options *options, struct json_writer *warnings,
                             struct compile_failure *why, struct program **out_program)
@@ -482,6 +541,7 @@ static int compile_pipeline(struct compiled *out, const struct control *control,
     own.shards_count = pipeline->shards.count;
     own.bundle = spec_bundle(&pipeline->files, &out->arena);
     int rc = compile_program(&program, text_of(pipeline->source), &own, &list);
+    const char *conflict = rc == 0 ? feed_conflict(pipeline, program) : NULL;
     if (rc != 0) {
         struct json_writer w = json_writer_of(&why->diagnostics);
         json_begin_array(&w);
@@ -491,6 +551,9 @@ static int compile_pipeline(struct compiled *out, const struct control *control,
         text_append_format(&why->message, "Pipeline '%s' does not compile: %s", pipeline->name, first_error(&list));
     } else if (consumes_dead_letters(program, spec)) {
         rc = fail_spec(why, "The dead letter topic is a source of pipeline '%s'", pipeline->name);
+    } else if (conflict != NULL) {
+        rc = fail_spec(why, "Pipeline '%s' needs a feed, because ", pipeline->name);
+        text_append_format(&why->message, "%s. Remove `feed: none`", conflict);
     } else {
         collect_connectors(out, &out->uses[at], program);
         out->zones[at] = zone_rules_list(&out->arena, program);
@@ -503,6 +566,9 @@ static int compile_pipeline(struct compiled *out, const struct control *control,
         json_end_array(&w);
         out->state_losses[at] = arena_strndup(&out->arena, losses.data, losses.length);
         const struct group *group = control_group(control, spec->name);
+        put_feed_note(&(struct loss_report){warnings, NULL, pipeline->name, program}, group,
+                      (struct feed_context){.is_declined = pipeline->declines_feed,
+                                            .dead_letters = feed_find_connector(options, spec->dead_letter_connector)});
         bool is_new = group == NULL || spec_pipeline_find(group->spec, text_of(pipeline->name)) == NULL;
         out->probes[at] = is_new ? default_shards_probe(&out->arena, pipeline, program, own) : "";
         if (out->probes[at][0] != '\0')

@@ -145,7 +145,7 @@ static void put_group_health(struct json_writer *w, const struct control *contro
     json_field_cstr(w, "health", severity_health(worst));
 }
 
-/* Writes the "standby" field, which is null for a stateless pipeline. */
+/* Writes the "standby" field, which is null for a direct pipeline. */
 static void put_standby(struct json_writer *w, const struct control *control, const struct instance *instance)
 {
     const struct standby *standby = &instance->standby;

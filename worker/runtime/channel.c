@@ -23,23 +23,12 @@
 #define RETIRED_SESSION_MS 3600000u /* The default of the session_expiry parameter. */
 
 /* ---- Reports ---- */
-/* True if the instance can publish to other sinks while this channel is down. Restarting the instance would repeat
- * those outputs, because their inputs are still unacknowledged. */
-static bool others_can_continue(const struct channel *channel)
-{
-    const struct instance *instance = channel->instance;
-    for (uint32_t i = 0; instance->has_several_sinks && i < instance->channels_count; i++)
-        if (instance->channels[i].first != channel->first && instance->channels[i].data->session.filters_count > 0)
-            return true;
-    return channel->data->session.filters_count == 0;
-}
-
 /* True if the channel should keep retrying on this worker, instead of causing a restart or a migration. */
 static bool is_worker_independent(const struct channel *channel, enum connection_end end)
 {
     if (channel->data->connection == NULL) return false;
     if (channel->data->connection->was_reached || end == CONNECTION_PUBLISH_REJECTED) return true;
-    if (end == CONNECTION_REFUSED || end == CONNECTION_BUSY) return others_can_continue(channel);
+    if (end == CONNECTION_REFUSED || end == CONNECTION_BUSY) return channel->data->session.filters_count == 0;
     return end == CONNECTION_CLOSED && channel->data->takeover.consecutive > 0;
 }
 
@@ -511,7 +500,6 @@ static int channel_make_connection(struct channel *channel, struct text_builder 
                                          .is_stateful = instance->is_stateful,
                                          .has_shared_filter = has_shared_filter(&channel->data->session),
                                          .saves_outputs = instance->is_stateful && !instance->is_local,
-                                         .has_several_sinks = instance->has_several_sinks,
                                          .has_dead_letters = channel->outputs_dead_letter != NULL,
                                          .has_batching_sink =
                                              program_has_sink_with(instance->program, CONNECTOR_BATCHES),

@@ -149,7 +149,6 @@ struct instance {
     bool is_retired; /* The instance only describes a retired version, whose sessions may already be deleted. */
     bool is_load_balanced; /* Replicas use a shared subscription, so gaps in sequence numbers are expected. */
     bool is_local; /* The instance belongs to `perun run`, which saves no state. */
-    bool has_several_sinks; /* The `.to` operators publish on more than one connection. */
     uint32_t terminal_channel; /* The channel that prints terminal streams in local runs, or PROGRAM_NONE. */
     struct channel *channels;
     uint32_t channels_count;
@@ -157,7 +156,7 @@ struct instance {
     struct mailbox *control;
     void (*on_report)(struct thread_task *task);
     struct metric *processing_seconds; /* NULL if metrics are disabled. */
-    bool is_stateful; /* The program has state or numbered outputs, or instance_make_stateful was called. */
+    bool is_stateful; /* The pipeline has a feed (vpl/program/feed.h), or instance_make_stateful was called. */
     uint64_t buffer_bytes; /* The limit for the queues. */
     bool blocks_when_full; /* A full buffer stops the inputs, and nothing is discarded. */
     bool reads_ahead; /* The instance has sources, and none of them is a log. */

@@ -5,6 +5,7 @@
 #include "common/base/mem.h"
 #include "common/catalog/connector_type.h"
 #include "common/catalog/shard.h"
+#include "common/vpl/program/feed.h"
 #include "worker/connectors/registry.h"
 #include "worker/runtime/runtime.h"
 #include "worker/runtime/session_layout.h"
@@ -87,8 +88,13 @@ static int make_program(struct build_context *build)
     if (rc == 0)
         rc = pipeline_create(&build->instance->pipeline, build->instance->program, &pipeline_options, &diagnostics);
     if (rc != 0) why_from_diagnostics(build->why, &diagnostics);
-    build->instance->is_stateful = rc == 0 && (pipeline_is_stateful(build->instance->pipeline) ||
-                                               program_numbers_outputs(build->instance->program));
+    if (rc == 0) {
+        struct feed_context context = {.is_stateful = pipeline_is_stateful(build->instance->pipeline),
+                                       .is_local = build->spec->is_local,
+                                       .is_declined = spec->declines_feed,
+                                       .dead_letters = feed_find_connector(&options, spec->dead_letter.connector)};
+        build->instance->is_stateful = feed_reason_of(build->instance->program, context) != FEED_NONE;
+    }
     vpl_connectors_free(connectors, spec->connectors_count);
     return rc;
 }
@@ -207,17 +213,14 @@ static void add_target(struct channel *channel, struct text table, const struct 
     if (channel->class->query != NULL) targets_add_table(&channel->targets, table, fields, fields_count);
 }
 
-static void count_sinks(struct instance *instance)
+static void mark_sinks(struct instance *instance)
 {
     const struct program *program = instance->program;
-    uint32_t before = PROGRAM_NONE;
     for (uint32_t i = 0; i < program->streams_count; i++)
         for (uint32_t k = 0; k < program->streams[i].operators_count; k++) {
             const struct program_operator *operator= & program->streams[i].operators[k];
             if (operator->kind != OPERATOR_TO) continue;
             uint32_t first = instance->channel_of_connector[operator->sink.connector];
-            instance->has_several_sinks |= before != PROGRAM_NONE && before != first;
-            before = first;
             add_target(&instance->channels[first], operator->sink.pieces[0].literal, operator->sink.fields,
                                                                                      operator->sink.fields_count);
             instance->channels[first].has_at_least_once_sink |= operator->sink.delivery == DELIVERY_AT_LEAST_ONCE;
@@ -602,7 +605,7 @@ int instance_create(struct instance **out, const struct instance_spec *spec, str
     if (rc == 0) rc = make_dead_letters(&build_context);
     if (rc == 0) rc = make_sessions(&build_context);
     text_builder_free(&build_context.record);
-    if (rc == 0) count_sinks(instance);
+    if (rc == 0) mark_sinks(instance);
     if (rc == 0) reshard_init(instance, spec->spec);
     if (rc == 0) configure_journal(instance, spec);
     if (rc == 0) make_queues(instance, spec->spec);

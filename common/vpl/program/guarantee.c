@@ -12,13 +12,13 @@ static const struct guarantee exact = {GUARANTEE_EXACTLY_ONCE, NULL},
 
 struct search {
     const struct program *program;
-    struct guarantee_context context;
+    struct feed_context context;
     struct guarantee_paths *paths;
     struct guarantee_path current; /* The sink whose sources are being collected. */
     const struct program_sink **visited_for; /* For each stream, the last sink whose search has reached it. */
     uint32_t *pending, pending_count; /* A stack of streams. */
     uint32_t steps;
-    bool numbers_outputs;
+    bool has_feed;
 };
 
 /* ---- Finding the paths ---- */
@@ -120,7 +120,7 @@ static struct guarantee guarantee_of_local(const struct search *s, const struct 
 static struct guarantee guarantee_of_program(const struct search *s, const struct program_connector *source)
 {
     if (s->context.is_local) return guarantee_of_local(s, source);
-    if (s->context.is_stateful || s->numbers_outputs || source == NULL) return exact;
+    if (s->has_feed || source == NULL) return exact;
     return program_connector_has(source, CONNECTOR_LOG)
                ? AT_LEAST_ONCE("the program is stateless and resumes at its last commit")
                : AT_LEAST_ONCE("the program is stateless and processes unacknowledged inputs again");
@@ -139,12 +139,12 @@ static struct guarantee guarantee_of_path(const struct search *s, const struct g
     return weakest;
 }
 
-struct guarantee_paths *guarantee_find_paths(const struct program *program, struct guarantee_context context)
+struct guarantee_paths *guarantee_find_paths(const struct program *program, struct feed_context context)
 {
     context.is_local |= program_has_sink_with(program, CONNECTOR_LOCAL);
     struct search s = {.program = program,
                        .context = context,
-                       .numbers_outputs = program_numbers_outputs(program),
+                       .has_feed = feed_reason_of(program, context) != FEED_NONE,
                        .paths = mem_zalloc(sizeof *s.paths),
                        .visited_for = mem_zalloc_array(program->streams_count + 1, sizeof *s.visited_for),
                        .pending = mem_zalloc_array(program->streams_count + 1, sizeof *s.pending)};

@@ -2,7 +2,7 @@
  * holds through a worker crash, under the assumptions in docs/concepts/guarantees.md. */
 #pragma once
 
-#include "common/vpl/program/program.h"
+#include "common/vpl/program/feed.h"
 
 enum guarantee_level { /* From weakest to strongest. */
                        GUARANTEE_UNKNOWN,
@@ -30,14 +30,9 @@ struct guarantee_paths {
     bool is_truncated;
 };
 
-struct guarantee_context {
-    bool is_stateful; /* The engine has state for this program. */
-    bool is_local; /* The program is meant for `perun run`. */
-};
-
 /* Lists the paths from each source to each .to, in the order of the sinks. Rows of lookup tables and injected events
  * start no path. The caller frees the result with free(). */
-struct guarantee_paths *guarantee_find_paths(const struct program *program, struct guarantee_context context);
+struct guarantee_paths *guarantee_find_paths(const struct program *program, struct feed_context context);
 /* Returns the best guarantee that a source allows. `delivery` is its `qos` argument. */
 struct guarantee guarantee_of_source(const struct program_connector *connector, uint8_t delivery);
 const char *guarantee_name(enum guarantee_level level);

@@ -92,27 +92,15 @@ bool program_connector_has(const struct program_connector *connector, enum conne
     return connector_has_capability(connector->kind, &params, capability);
 }
 
-/* True if a .to uses a connector with `capability`, or has a `qos` of at least `delivery`. */
-static bool has_sink(const struct program *program, enum connector_capability capability, uint8_t delivery)
+bool program_has_sink_with(const struct program *program, enum connector_capability capability)
 {
     for (uint32_t s = 0; s < program->streams_count; s++)
         for (uint32_t i = 0; i < program->streams[s].operators_count; i++) {
             const struct program_operator *op = &program->streams[s].operators[i];
-            if (op->kind != OPERATOR_TO) continue;
-            const struct program_connector *connector = &program->connectors[op->sink.connector];
-            if (op->sink.delivery >= delivery || program_connector_has(connector, capability)) return true;
+            if (op->kind == OPERATOR_TO && program_connector_has(&program->connectors[op->sink.connector], capability))
+                return true;
         }
     return false;
-}
-
-bool program_has_sink_with(const struct program *program, enum connector_capability capability)
-{
-    return has_sink(program, capability, UINT8_MAX);
-}
-
-bool program_numbers_outputs(const struct program *program)
-{
-    return has_sink(program, CONNECTOR_NEEDS_IDS, 2);
 }
 
 /* ---- Subscriptions ---- */

@@ -796,9 +796,6 @@ const struct program_stream *program_stream_find(const struct program *program, 
 bool program_stream_is_stateful(const struct program_stream *stream); /* True if the stream has a stateful operator. */
 /* True if a .to uses a connector that has this capability. */
 bool program_has_sink_with(const struct program *program, enum connector_capability capability);
-/* True if a .to needs numbered outputs, as `qos: 2` does. The numbers are state, so the pipeline is then stateful even
- * if its operators are not. */
-bool program_numbers_outputs(const struct program *program);
 bool program_connector_has(const struct program_connector *connector, enum connector_capability capability);
 /* Returns the parameter's value, or an empty string if it is not set. */
 struct text program_connector_param(const struct program_connector *connector, struct text name);

@@ -47,7 +47,9 @@ static bool pipelines_equal(const struct spec_pipeline *a, const struct spec_pip
     return strcmp(a->source, b->source) == 0 && labels_equal(&a->files, &b->files) && a->replicas == b->replicas &&
            optional_equal(a->worker_affinity, b->worker_affinity) &&
            optional_equal(a->partition_key, b->partition_key) && optional_equal(a->state_disk, b->state_disk) &&
-           optional_equal(a->state_budget, b->state_budget) && labels_equal(&a->worker_selector, &b->worker_selector);
+           optional_equal(a->state_budget, b->state_budget) && labels_equal(&a->worker_selector, &b->worker_selector) &&
+           optional_equal(a->buffer, b->buffer) && a->blocks_when_full == b->blocks_when_full &&
+           a->declines_feed == b->declines_feed;
 }
 
 bool program_views_equal(struct program_view a, struct program_view b)
@@ -107,6 +109,9 @@ const struct fields *program_copy_fields(void)
         {"shards", FIELD_TEXTS, offsetof(self, pipeline.shards), NULL, NULL},
         {"state_disk", FIELD_TEXT, offsetof(self, pipeline.state_disk), NULL, NULL},
         {"state_budget", FIELD_TEXT, offsetof(self, pipeline.state_budget), NULL, NULL},
+        {"buffer", FIELD_TEXT, offsetof(self, pipeline.buffer), NULL, NULL},
+        {"blocks_when_full", FIELD_BOOL, offsetof(self, pipeline.blocks_when_full), NULL, NULL},
+        {"declines_feed", FIELD_BOOL, offsetof(self, pipeline.declines_feed), NULL, NULL},
         {"connectors", FIELD_TEXTS, offsetof(self, connectors), NULL, NULL},
         {"dead_letter_connector", FIELD_TEXT, offsetof(self, dead_letter_connector), NULL, NULL},
         {"dead_letter_topic", FIELD_TEXT, offsetof(self, dead_letter_topic), NULL, NULL},

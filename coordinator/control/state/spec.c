@@ -200,6 +200,23 @@ static int read_state(struct reader *r, const struct json *item, struct spec_pip
     return 0;
 }
 
+static int read_feed(struct reader *r, const struct json *item, struct spec_pipeline *out)
+{
+    if (field_of(item, "buffer") != NULL) out->buffer = mem_strdup(json_text_or(item, "buffer", ""));
+    if (breaks_rule(r, buffer_size_parse(out->buffer) == 0))
+        return reject(r, ERR_INVALID, "buffer", BUFFER_SIZE_SYNTAX);
+    const char *on_full = field_of(item, "on_full") == NULL ? "discard" : json_text_or(item, "on_full", "");
+    out->blocks_when_full = strcmp(on_full, "block") == 0;
+    if (breaks_rule(r, !out->blocks_when_full && strcmp(on_full, "discard") != 0))
+        return reject(r, ERR_INVALID, "on_full", "must be discard or block");
+    out->declines_feed = strcmp(json_text_or(item, "feed", ""), "none") == 0;
+    if (breaks_rule(r, !out->declines_feed && field_of(item, "feed") != NULL))
+        return reject(r, ERR_INVALID, "feed", "must be none; omit it to get a feed whenever the pipeline needs one");
+    if (breaks_rule(r, out->declines_feed && (out->buffer != NULL || out->blocks_when_full)))
+        return reject(r, ERR_INVALID, "feed", "is none, so the pipeline has no buffer; remove buffer and on_full");
+    return 0;
+}
+
 static int read_partition_key(struct reader *r, const struct json *item, char **out)
 {
     int32_t level;
@@ -270,6 +287,7 @@ static int read_pipeline(struct reader *r, const struct json *item, struct spec_
     if (rc == 0) rc = read_partition_key(r, item, &out->partition_key);
     if (rc == 0) rc = read_shards(r, item, out);
     if (rc == 0) rc = read_state(r, item, out);
+    if (rc == 0) rc = read_feed(r, item, out);
     return rc;
 }
 
@@ -450,7 +468,8 @@ int spec_check_fields(const struct json *body, struct text_builder *why)
     if (rc == 0)
         rc = known_fields_check_list(
             json_get(body, "pipelines"),
-            "name source files worker_affinity worker_selector replicas partition_key shards state", "pipelines", why);
+            "name source files worker_affinity worker_selector replicas partition_key shards state buffer on_full feed",
+            "pipelines", why);
     if (rc == 0) rc = check_state_fields(json_get(body, "pipelines"), why);
     if (rc == 0)
         rc = known_fields_check_list(json_get(body, "routes"), "from_pipeline to_pipeline event_types", "routes", why);
@@ -528,6 +547,7 @@ static void free_pipeline(struct spec_pipeline *pipeline)
     text_list_free(&pipeline->shards);
     free(pipeline->state_disk);
     free(pipeline->state_budget);
+    free(pipeline->buffer);
 }
 
 static void free_route(struct spec_route *route)

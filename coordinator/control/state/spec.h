@@ -32,6 +32,9 @@ struct spec_pipeline {
     uint32_t partition_shards; /* The value of `shards` if it is a number, otherwise 0. With 1, the list is empty. */
     char *state_disk; /* "lazy", "sync", "off", or NULL for the worker's default. */
     char *state_budget; /* A size such as "512MiB", or NULL for the default. */
+    char *buffer; /* A size such as "4GiB", or NULL for the default. */
+    bool blocks_when_full; /* `on_full` is "block". */
+    bool declines_feed; /* `feed` is "none". */
     bool has_state_wait;
     uint64_t state_wait_ms; /* UINT64_MAX means forever. A change does not restart the pipeline. */
 };

@@ -47,6 +47,9 @@ static void write_pipeline(struct json_writer *w, const struct spec_pipeline *pi
             json_field_u64(w, "wait", pipeline->state_wait_ms / 1000);
         json_end_object(w);
     }
+    if (pipeline->buffer != NULL) json_field_cstr(w, "buffer", pipeline->buffer);
+    if (pipeline->blocks_when_full) json_field_cstr(w, "on_full", "block");
+    if (pipeline->declines_feed) json_field_cstr(w, "feed", "none");
     json_end_object(w);
 }
 

@@ -152,9 +152,6 @@ struct connection_options { /* All pointers must stay valid until on_closed. */
     bool is_stateful; /* The pipeline skips redelivered inputs, so the connection must resend their outputs. */
     bool has_shared_filter; /* The broker divides the messages of a filter among several clients. */
     bool saves_outputs; /* Undelivered outputs are part of a state that outlives the process. */
-    /* The program publishes on several connections. While one is down, the others continue until the source's window
-     * of unacknowledged inputs is full. */
-    bool has_several_sinks;
     bool has_dead_letters; /* An output that the peer refuses becomes a dead letter. */
     bool has_batching_sink; /* A sink of the program has CONNECTOR_BATCHES. */
     bool has_at_least_once_sink; /* An at-least-once `.to` publishes on this connection. */

@@ -3,8 +3,6 @@
 
 #include <stdlib.h>
 
-#include "common/base/limits.h"
-
 #define FULL_BYTES (1u << 20)
 
 static void on_wake(struct thread_task *task)
@@ -30,13 +28,10 @@ void sink_queue_append(struct sink_queue *queue, const struct connection_publica
     queue->was_full |= sink_queue_is_full(&queue->base);
 }
 
-/* A failing sink accepts a backlog, so that it does not block the pipeline's other sinks at once. */
 bool sink_queue_is_full(const struct connection *connection)
 {
     const struct sink_queue *queue = container_of(connection, const struct sink_queue, base);
-    bool has_many = queue->has_backlog ? queue->outbox.sent + queue->outbox.waiting > LIMIT_SINK_BACKLOG_MAX
-                                       : queue->outbox.waiting > queue->ops->waiting_max;
-    return has_many || queue->outbox.waiting_bytes >= FULL_BYTES;
+    return queue->outbox.waiting > queue->ops->waiting_max || queue->outbox.waiting_bytes >= FULL_BYTES;
 }
 
 /* ---- Results ---- */
@@ -45,7 +40,6 @@ void sink_queue_deliver(struct sink_queue *queue, uint64_t position)
 {
     outbox_done(&queue->outbox, position);
     queue->delivered++;
-    queue->has_backlog &= queue->outbox.waiting > queue->ops->waiting_max;
 }
 
 void sink_queue_reject(struct sink_queue *queue, uint64_t position, const char *reason)
@@ -61,13 +55,7 @@ void sink_queue_reject(struct sink_queue *queue, uint64_t position, const char *
 void sink_queue_retry(struct sink_queue *queue, enum connection_end end, const char *reason)
 {
     outbox_rewind(&queue->outbox);
-    sink_queue_fail(queue, end, reason);
-}
-
-void sink_queue_fail(struct sink_queue *queue, enum connection_end end, const char *reason)
-{
-    queue->has_backlog = true;
-    sink_queue_wake(queue); /* The limit has changed. */
+    queue->was_full |= sink_queue_is_full(&queue->base);
     queue->base.options.events->on_ended(queue->base.options.self, end, reason);
 }
 
@@ -87,7 +75,7 @@ void sink_queue_notify(struct sink_queue *queue)
 
 void sink_queue_wake(struct sink_queue *queue)
 {
-    /* A lower limit or a retry can fill the queue without an append, and the owner may see that before the wake-up. */
+    /* A lower limit can fill the queue without an append, and the owner may see that before the wake-up. */
     queue->was_full |= sink_queue_is_full(&queue->base);
     if (queue->is_awake) return;
     queue->is_awake = true;

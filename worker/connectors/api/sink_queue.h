@@ -13,7 +13,7 @@
 struct sink_queue;
 
 struct sink_queue_ops {
-    /* The number of unsent outputs above which a working sink applies backpressure. A close has to send these. */
+    /* The number of unsent outputs above which the sink applies backpressure. A close has to send these. */
     uint32_t waiting_max;
     /* Runs after sink_queue_wake, outside any call from the owner, so it may invoke connection_events. */
     void (*on_wake)(struct sink_queue *queue);
@@ -29,7 +29,6 @@ struct sink_queue {
     const struct sink_queue_ops *ops;
     uint32_t delivered, rejected; /* Not yet reported through on_settled. */
     bool was_full;
-    bool has_backlog; /* From a failure until the backlog is sent, the limit is LIMIT_SINK_BACKLOG_MAX. */
     bool is_awake, is_closed;
     struct thread_task wake;
 };
@@ -45,8 +44,6 @@ void sink_queue_deliver(struct sink_queue *queue, uint64_t position);
 void sink_queue_reject(struct sink_queue *queue, uint64_t position, const char *reason);
 /* Queues the unsettled outputs for resending and calls on_ended. Not allowed inside a call from the owner. */
 void sink_queue_retry(struct sink_queue *queue, enum connection_end end, const char *reason);
-/* Like sink_queue_retry, for a sink that resends its unsettled outputs itself. They still count as sent. */
-void sink_queue_fail(struct sink_queue *queue, enum connection_end end, const char *reason);
 
 void sink_queue_notify(struct sink_queue *queue); /* Calls on_settled and on_capacity if they are due. */
 void sink_queue_wake(struct sink_queue *queue); /* Schedules ops->on_wake and sink_queue_notify. */

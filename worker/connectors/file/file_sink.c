@@ -145,8 +145,7 @@ static void on_wake(struct sink_queue *queue)
     if (sink->phase == FILE_CONNECTING) sink_try_connect(sink);
     if (sink->phase == FILE_FAILED) sink_report_failure(sink);
 }
-static const struct sink_queue_ops queue_ops = {
-    .waiting_max = LIMIT_SINK_BACKLOG_MAX, .on_wake = on_wake, .on_close = on_close};
+static const struct sink_queue_ops queue_ops = {.waiting_max = 1000, .on_wake = on_wake, .on_close = on_close};
 
 static struct connection *sink_new(const struct connection_options *options, const char *path)
 {

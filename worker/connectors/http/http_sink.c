@@ -82,7 +82,7 @@ static void set_down(struct http_sink *sink, enum connection_end end, const char
         sink->drain_until_ms = 0;
     } else if (sink->phase != HTTP_DOWN) {
         sink->phase = HTTP_DOWN;
-        sink_queue_fail(&sink->queue, end, reason);
+        sink->queue.base.options.events->on_ended(sink->queue.base.options.self, end, reason);
     }
 }
 

@@ -64,7 +64,7 @@ static void fail(struct log *log, enum connection_end end, const char *error)
     log->phase = PHASE_DOWN;
     log->has_claimed &= end != CONNECTION_TAKEN_OVER;
     log->queue.base.was_reached = end != CONNECTION_UNREACHABLE;
-    sink_queue_fail(&log->queue, end, reason.data);
+    log->queue.base.options.events->on_ended(log->queue.base.options.self, end, reason.data);
 }
 
 static void on_connected(struct log *log)

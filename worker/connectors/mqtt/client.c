@@ -883,7 +883,6 @@ static uint32_t default_inflight(const struct connection_options *options, uint3
 {
     if (options->is_stateful && !options->has_shared_filter) return INFLIGHT_BURST;
     if (options->is_stateful || options->has_batching_sink || options->has_dead_letters) return INFLIGHT_WIDE;
-    if (options->has_several_sinks) return LIMIT_SINK_BACKLOG_MAX;
     /* An input that waits for the responses to its outputs is in flight for two round trips. */
     return options->has_at_least_once_sink ? 2 * lowest : lowest;
 }
