@@ -47,6 +47,7 @@ struct pipeline_output { /* Valid only during the callback. */
     int64_t time_ms; /* The event time. */
     struct output_traits traits;
     struct text headers; /* See struct metadata. Empty unless the sink is a log. */
+    uint64_t expires_ms; /* The `expires` argument, or 0. */
     uint8_t delivery; /* The `qos` argument. */
     bool retain;
     bool is_original; /* The event is an unmodified input. */

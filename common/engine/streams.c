@@ -18,6 +18,7 @@ static inline void begin_output(struct pipeline_output *output, enum pipeline_ou
     output->connector = connector;
     output->topic = output->headers = text_slice(NULL, 0);
     output->traits = (struct output_traits){0};
+    output->expires_ms = 0;
     output->delivery = 0;
     output->retain = false;
 }
@@ -288,6 +289,7 @@ __attribute__((noinline)) static void run_to(struct pipeline *p, const struct ev
     begin_output(&output, PIPELINE_OUTPUT_PUBLISH, sink->connector);
     output.delivery = sink->delivery;
     output.retain = sink->is_retained;
+    output.expires_ms = sink->expires_ms;
     if (!write_topic(p, event, sink, &output.topic) ||
         (UNLIKELY(sink->has_headers) && !write_headers(p, event, sink, &output.headers))) {
         p->counters.outputs_dropped_topic++;

@@ -78,7 +78,7 @@ struct host {
 };
 
 struct slot_metrics {
-    struct metric *up, *epoch, *in, *out, *refused, *tables_incomplete, *lost, *filtered, *late, *in_flight,
+    struct metric *up, *epoch, *in, *out, *expired, *refused, *tables_incomplete, *lost, *filtered, *late, *in_flight,
         *unaccounted, *last_event, *gaps, *restarts, *unnumbered, *processing;
     struct metric *backpressure, *output_age, *lag;
     struct metric *in_sync, *state_bytes, *state_budget, *state_lost; /* NULL for a stateless pipeline. */

@@ -167,6 +167,7 @@ static void pipeline_series(struct series *s, struct slot_metrics *m)
     m->epoch = gauge(s, "perun_pipeline_epoch", "Epoch of the assignment");
     m->in = counter(s, "perun_pipeline_events_in_total", "Inputs received and injected");
     m->out = counter(s, "perun_pipeline_events_out_total", "Outputs passed to sinks");
+    m->expired = counter(s, "perun_pipeline_outputs_expired_total", "Outputs that expired before they were sent");
     m->refused = counter(s, "perun_pipeline_outputs_refused_total", "Outputs that their sinks refused");
     m->tables_incomplete = counter(s, "perun_pipeline_tables_incomplete_total", "Lookup tables that failed to load");
     m->lost = counter(s, "perun_pipeline_lost_total",
@@ -277,6 +278,7 @@ static void export_counts(const struct slot_metrics *m, const struct host_counts
     uint64_t errors[] = {c->errors_eval, c->errors_publish, c->errors_state + c->state_rejected};
     metric_set(m->in, (double)c->events_in);
     metric_set(m->out, (double)c->events_out);
+    metric_set(m->expired, (double)c->outputs_expired);
     metric_set(m->refused, (double)c->outputs_refused);
     metric_set(m->tables_incomplete, (double)c->tables_incomplete);
     metric_set(m->lost, (double)c->lost);

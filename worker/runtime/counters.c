@@ -97,8 +97,11 @@ void instance_counts(struct instance *instance, struct host_counts *out)
     uint64_t consumed = counts_read(&instance->shared.counts, words);
     memcpy(out, words, sizeof words);
     uint64_t dropped = instance_inputs_dropped(instance);
-    for (uint32_t i = 0; i < instance->channels_count; i++)
-        received += atomic_load_explicit(&instance->channels[i].shared.stats.messages_received, memory_order_relaxed);
+    for (uint32_t i = 0; i < instance->channels_count; i++) {
+        const struct connection_stats *stats = &instance->channels[i].shared.stats;
+        received += atomic_load_explicit(&stats->messages_received, memory_order_relaxed);
+        out->outputs_expired += atomic_load_explicit(&stats->outputs_expired, memory_order_relaxed);
+    }
     out->events_in_flight = received > consumed + dropped ? received - consumed - dropped : 0;
     out->events_failed += dropped;
     out->errors_state += dropped;

@@ -81,6 +81,7 @@ void instance_on_output(void *self, const struct pipeline_output *output)
     if (output->kind == PIPELINE_OUTPUT_PUBLISH &&
         (instance->replication->primary != NULL || instance->replication->standby != NULL))
         hash_output(instance, output);
+    uint64_t expires_at_ms = output->expires_ms == 0 ? 0 : instance->data->logged_ms + output->expires_ms;
     if (output->kind == PIPELINE_OUTPUT_PUBLISH)
         instance_publish(instance, instance->channel_of_connector[output->connector],
                          &(struct connection_publication){.topic = output->topic,
@@ -88,6 +89,7 @@ void instance_on_output(void *self, const struct pipeline_output *output)
                                                           .delivery = output->delivery,
                                                           .traits = output->traits,
                                                           .headers = output->headers,
+                                                          .expires_at_ms = expires_at_ms,
                                                           .retain = output->retain});
     else if (instance->terminal_channel != PROGRAM_NONE)
         instance_publish(instance, instance->terminal_channel,

@@ -9,11 +9,12 @@
 /* ---- Serialized outputs ---- */
 
 struct pending_output { /* Followed by the connector's name, the topic, the payload and the headers. */
-    uint64_t number; /* Written only by release 0.2, like the name. */
+    /* With `expires`, the value of expires_at_ms. Otherwise written only by release 0.2, like the name. */
+    uint64_t number;
     struct output_id id;
     uint32_t connector_bytes, topic_bytes, payload_bytes;
     struct output_traits traits;
-    uint8_t delivery, retain, reason, padding;
+    uint8_t delivery, retain, reason, expires;
     uint32_t headers_bytes;
 };
 
@@ -30,7 +31,9 @@ static uint8_t *put(uint8_t *to, const void *data, size_t length)
 
 static void pending_output_put(uint8_t *to, const struct connection_publication *output)
 {
-    struct pending_output head = {.topic_bytes = (uint32_t)output->topic.length,
+    struct pending_output head = {.number = output->expires_at_ms,
+                                  .expires = output->expires_at_ms != 0,
+                                  .topic_bytes = (uint32_t)output->topic.length,
                                   .payload_bytes = (uint32_t)output->payload.length,
                                   .headers_bytes = (uint32_t)output->headers.length,
                                   .delivery = output->delivery,
@@ -63,11 +66,12 @@ bool pending_output_read(struct bytes *in, struct text *connector, struct connec
                                            payload,
                                            head.delivery,
                                            head.retain == 1,
-                                           head.number,
+                                           head.expires == 1 ? 0 : head.number,
                                            head.id,
                                            head.reason,
                                            head.traits,
-                                           text_slice((const char *)headers.data, headers.length)};
+                                           text_slice((const char *)headers.data, headers.length),
+                                           head.expires == 1 ? head.number : 0};
     return true;
 }
 

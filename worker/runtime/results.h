@@ -29,6 +29,7 @@ struct host_counts {
     uint64_t events_in_flight; /* Inputs received but not yet processed. */
     uint64_t events_out; /* Outputs passed to sinks. */
     uint64_t outputs_refused; /* Outputs that their sinks refused. Included in events_out. */
+    uint64_t outputs_expired; /* Outputs that were skipped because of `expires`. Included in events_out. */
     uint64_t tables_incomplete; /* Lookup tables that failed to load. */
     uint64_t lost; /* Dropped inputs, plus outputs and dead letters that were not delivered anywhere. */
     uint64_t dead_letters[HOST_DEAD_LETTERS];

@@ -765,8 +765,8 @@ void check_from(struct checker *c, struct stream_decl *stream)
 
 /* ---- .to ---- */
 
-static const char *const to_params[] = {"topic", "qos",     "retain", "payload",         "path",
-                                        "key",   "headers", "format", CHECK_POINT_PARAMS};
+static const char *const to_params[] = {"topic", "qos",     "retain", "payload", "path",
+                                        "key",   "headers", "format", "expires", CHECK_POINT_PARAMS};
 
 /* Validates a template with a letter in place of each placeholder. */
 static void check_to_topic(struct checker *c, struct stream_state *state, struct op *op, struct text topic,
@@ -807,6 +807,18 @@ static void check_to_param(struct checker *c, struct stream_state *state, struct
     }
 }
 
+/* Unlike other arguments, `expires` is never ignored, because the sink would then receive stale commands. */
+static void check_expires(struct checker *c, struct op *op, const struct arg *arg)
+{
+    if (connector_ignores_argument(kind_of(c, op->sink.connector), false, arg->name.text))
+        report(c->front, E033, arg->name.at, "remove `expires`", "only MQTT and HTTP sinks support `expires`");
+    else if (op->sink.delivery == 2)
+        report(c->front, E033, arg->name.at, "use `qos: 1`, or remove `expires`",
+               "an output with `qos: 2` cannot expire, because an earlier attempt may have arrived");
+    else
+        check_duration(c, arg->value, &op->sink.expires_ms);
+}
+
 void check_to(struct checker *c, struct stream_state *state, struct op *op)
 {
     bool has_topics, has_connector = op->args.count > 0 && op->args.items[0].name.text.length == 0 &&
@@ -825,14 +837,18 @@ void check_to(struct checker *c, struct stream_state *state, struct op *op)
         return;
     }
     bool has_unnamed = false;
+    const struct arg *expires = NULL;
     for (uint32_t i = 1; i < op->args.count; i++) {
         const struct arg *arg = &op->args.items[i];
         has_unnamed |= arg->name.text.length == 0;
         if (arg->name.text.length == 0 || is_repeated(&op->args, i))
             check_bad_args(c, op, arg->name.text.length == 0 ? arg->value->at : arg->name.at);
+        else if (text_is(arg->name.text, "expires"))
+            expires = arg;
         else if (!check_is_encoding_param(arg->name.text))
             check_to_param(c, state, op, arg);
     }
+    if (expires != NULL) check_expires(c, op, expires);
     check_encoding(c, state, op);
     struct text topic;
     const struct topic_syntax *syntax = syntax_of(c, op->sink.connector, &op->args);

@@ -332,6 +332,7 @@ static void emit_sink(struct emitter *e, const struct sink *sink, struct program
                                  .delivery = sink->delivery,
                                  .is_keyed = sink->is_keyed,
                                  .has_headers = sink->has_headers,
+                                 .expires_ms = (uint64_t)sink->expires_ms,
                                  .is_retained = sink->is_retained};
     if (sink->format != CODEC_JSON) emit_encoding(e, sink, out);
     if (sink->headers != NULL) out->headers = emit_argument(e, sink->headers);

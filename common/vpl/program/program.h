@@ -220,6 +220,7 @@ struct program_sink { /* The settings of a .to, with the connector's defaults ap
     bool has_headers; /* The connector type sends headers, and the key if it has one. */
     uint8_t delivery; /* The `qos` argument. */
     bool is_retained;
+    uint64_t expires_ms; /* The age at which an unsent output is skipped, or 0. */
     const struct text *fields; /* For a database, the fields that the events are known to have. */
     uint32_t fields_count;
     uint32_t line; /* Source line of the .to operator. */

@@ -354,6 +354,7 @@ struct sink { /* The checked arguments of .to. */
     bool is_keyed, has_headers;
     uint8_t delivery;
     bool is_retained;
+    int64_t expires_ms; /* 0 if omitted. */
 };
 
 /* How the key of an operator relates to the key that divides the input. Set by check_key_lineage(). */

@@ -131,6 +131,7 @@ struct connection_stats { /* Written by the connection. Any thread may read. */
     _Atomic uint64_t window_exceeded; /* Inputs that the broker sent in excess of the client's Receive Maximum. */
     /* Redeliveries to a stateful pipeline that arrived after newer inputs. */
     _Atomic uint64_t late_redeliveries;
+    _Atomic uint64_t outputs_expired; /* Outputs that were skipped at their expires_at_ms. They count as settled. */
     _Atomic uint64_t lag_records; /* Records of a log that the pipeline has not processed yet. */
 };
 struct connection_options { /* All pointers must stay valid until on_closed. */

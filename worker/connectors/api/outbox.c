@@ -3,6 +3,7 @@
  * cost per publication is constant. */
 #include "worker/connectors/api/outbox.h"
 
+#include "common/base/clock.h"
 #include "common/base/mem.h"
 #include "worker/connectors/api/outbox_record.h"
 
@@ -42,6 +43,7 @@ void outbox_append_tagged(struct outbox *outbox, const struct connection_publica
                                      .traits = publication->traits,
                                      .tag = tag,
                                      .number = publication->number,
+                                     .expires_at_ms = publication->expires_at_ms,
                                      .output_id = publication->id};
     char *topic = (char *)(record + 1);
     if (topic_length > 0) memcpy(topic, publication->topic.data, topic_length);
@@ -67,8 +69,20 @@ void outbox_get(const struct outbox *outbox, uint64_t position, struct outbox_it
         .traits = record->traits,
         .was_sent = record->was_sent,
         .number = record->number,
+        .expires_at_ms = record->expires_at_ms,
         .output_id = record->output_id,
         .tag = record->tag};
+}
+bool outbox_item_is_expired(const struct outbox_item *item)
+{
+    return UNLIKELY(item->expires_at_ms != 0) && clock_wall_ms() >= item->expires_at_ms;
+}
+uint32_t outbox_item_expiry_s(const struct outbox_item *item)
+{
+    if (LIKELY(item->expires_at_ms == 0)) return 0;
+    uint64_t now_ms = clock_wall_ms();
+    uint64_t left_s = now_ms >= item->expires_at_ms ? 1 : (item->expires_at_ms - now_ms + 999) / 1000;
+    return left_s > UINT32_MAX ? UINT32_MAX : (uint32_t)left_s;
 }
 bool outbox_peek(const struct outbox *outbox, struct outbox_item *out)
 {

@@ -32,6 +32,7 @@ struct outbox_item { /* Valid until the next call on the outbox. */
     bool retain;
     bool was_sent; /* Already sent on an earlier connection, so it may arrive twice. */
     uint64_t number; /* See connection_publication.number. */
+    uint64_t expires_at_ms; /* See connection_publication.expires_at_ms. */
     struct output_id output_id;
     struct output_traits traits;
     uint32_t tag;
@@ -57,8 +58,12 @@ static inline struct connection_publication outbox_publication(const struct outb
                                            .reason = item->reason,
                                            .traits = item->traits,
                                            .number = item->number,
+                                           .expires_at_ms = item->expires_at_ms,
                                            .id = item->output_id};
 }
+bool outbox_item_is_expired(const struct outbox_item *item); /* Reads the clock only if the item can expire. */
+/* Returns the MQTT 5 message expiry interval, which is at least 1 s, or 0 if the item does not expire. */
+uint32_t outbox_item_expiry_s(const struct outbox_item *item);
 void outbox_sent(struct outbox *outbox); /* Marks the publication from outbox_peek as sent. */
 static inline uint64_t outbox_end(const struct outbox *outbox) /* The position of the next publication. */
 {

@@ -5,6 +5,7 @@
 
 struct outbox_record {
     uint64_t number;
+    uint64_t expires_at_ms;
     struct output_id output_id;
     uint32_t length; /* Total size in bytes, rounded up to a multiple of 8. */
     uint32_t payload_bytes, headers_bytes;

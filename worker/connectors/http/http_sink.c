@@ -94,11 +94,57 @@ static bool may_start(const struct http_sink *sink)
     return sink->phase == HTTP_UP || (sink->phase == HTTP_DRAINING && now_ms(sink) < sink->drain_until_ms);
 }
 
+static bool has_expired_member(const struct http_sink *sink, const struct batch *batch)
+{
+    struct outbox_item item;
+    for (uint32_t i = batch->from; i < batch->to; i++) {
+        outbox_get(&sink->queue.outbox, batch->members[i].position, &item);
+        if (outbox_item_is_expired(&item)) return true;
+    }
+    return false;
+}
+
+/* Splits the batch until its next part has no expired output, or it is empty. */
+static void skip_expired(struct http_sink *sink, struct batch *batch)
+{
+    while (has_expired_member(sink, batch)) {
+        if (batch->to - batch->from > 1) {
+            batch_split_part(batch);
+            continue;
+        }
+        atomic_fetch_add_explicit(&sink->queue.base.options.stats->outputs_expired, 1, memory_order_relaxed);
+        sink_queue_deliver(&sink->queue, batch->members[batch->from].position);
+        batcher_finish_part(&sink->batcher, batch);
+    }
+}
+
 static void start(struct http_sink *sink, struct sink_request *request)
 {
+    skip_expired(sink, &request->batch);
+    if (request->batch.count == 0) return;
     request->started_ms = now_ms(sink);
     sink_request_prepare(request, &sink->context);
     transfers_start(&sink->transfers, &request->transfer);
+}
+
+static void on_probe_result(void *self, const char *error)
+{
+    struct http_sink *sink = self;
+    drop_probe(sink);
+    sink->queue.base.was_reached = error == NULL;
+    sink_queue_wake(&sink->queue);
+    if (error == NULL)
+        set_up(sink);
+    else
+        set_down(sink, CONNECTION_UNREACHABLE, error);
+}
+
+static void start_probe(struct http_sink *sink)
+{
+    sink->probe = http_probe_ops.open(&(struct probe_request){.loop = sink->drain_timer.loop,
+                                                              .params = &sink->context.settings.params,
+                                                              .on_result = on_probe_result,
+                                                              .self = sink});
 }
 
 /* Continues the unfinished batches before starting new ones. */
@@ -108,11 +154,10 @@ static void on_wake(struct sink_queue *queue)
     const struct sink_request *end = sink->requests + sink->batcher.parallel;
     for (struct sink_request *request = sink->requests; request < end && may_start(sink); request++)
         if (request->batch.count > 0 && !request->transfer.is_running) start(sink, request);
-    for (struct sink_request *request = sink->requests; request < end && may_start(sink); request++) {
-        if (request->batch.count > 0) continue;
-        if (!batcher_fill(&sink->batcher, &request->batch)) break;
-        start(sink, request);
-    }
+    for (struct sink_request *request = sink->requests; request < end && may_start(sink); request++)
+        while (request->batch.count == 0 && batcher_fill(&sink->batcher, &request->batch)) start(sink, request);
+    /* All outputs have expired, so no request will complete the attempt. */
+    if (sink->phase == HTTP_CONNECTING && may_start(sink)) start_probe(sink);
     if (sink->phase == HTTP_DRAINING && sink->transfers.running == 0) finish(sink);
 }
 
@@ -193,18 +238,6 @@ static void on_transfer_done(struct transfers *set, struct transfer *transfer, C
     set_up(sink);
 }
 
-static void on_probe_result(void *self, const char *error)
-{
-    struct http_sink *sink = self;
-    drop_probe(sink);
-    sink->queue.base.was_reached = error == NULL;
-    sink_queue_wake(&sink->queue);
-    if (error == NULL)
-        set_up(sink);
-    else
-        set_down(sink, CONNECTION_UNREACHABLE, error);
-}
-
 /* ---- Connection class operations ---- */
 
 static int sink_publish(struct connection *connection, const struct connection_publication *publication)
@@ -231,11 +264,7 @@ static void sink_connect(struct connection *connection)
         connection->was_reached = false;
     }
     sink->phase = HTTP_CONNECTING;
-    if (outbox_is_empty(&sink->queue.outbox))
-        sink->probe = http_probe_ops.open(&(struct probe_request){.loop = sink->drain_timer.loop,
-                                                                  .params = &sink->context.settings.params,
-                                                                  .on_result = on_probe_result,
-                                                                  .self = sink});
+    if (outbox_is_empty(&sink->queue.outbox)) start_probe(sink);
     sink_queue_wake(&sink->queue);
 }
 

@@ -72,6 +72,14 @@ static void client_discard(struct mqtt_client *c, const struct outbox_item *item
     c->outputs.written++;
     c->batch.failed++;
 }
+static void client_skip_expired(struct mqtt_client *c, uint64_t position)
+{
+    atomic_fetch_add_explicit(&c->base.options.stats->outputs_expired, 1, memory_order_relaxed);
+    outbox_sent(&c->outbox);
+    outbox_done(&c->outbox, position);
+    c->outputs.written++;
+    c->batch.settled++;
+}
 static void client_write_item(struct mqtt_client *c, const struct outbox_item *item, struct mqtt_publish *publish)
 {
     if (publish->qos == 1) {
@@ -120,6 +128,10 @@ static uint16_t client_qos2_id(const struct mqtt_client *c, const struct outbox_
 /* Writes or discards an output. Returns false if the output must wait. */
 static bool client_write_publication(struct mqtt_client *c, struct outbox_item *item)
 {
+    if (outbox_item_is_expired(item)) {
+        client_skip_expired(c, item->position);
+        return true;
+    }
     if (!client_admit_numbered(c, item)) return false;
     const char *unsupported = publish_limits_downgrade(&c->publish_limits, item);
     char id[OUTPUT_ID_BYTES_MAX];
@@ -127,6 +139,7 @@ static bool client_write_publication(struct mqtt_client *c, struct outbox_item *
                                    .output_id = output_id_format(item->output_id, id),
                                    .reason = dead_letter_reason_name(item->reason),
                                    .payload = item->payload,
+                                   .expiry_s = outbox_item_expiry_s(item),
                                    .qos = item->delivery,
                                    .is_duplicate = item->was_sent && item->delivery > 0,
                                    .is_retained = item->retain};

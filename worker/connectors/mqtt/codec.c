@@ -327,7 +327,7 @@ static uint8_t *put_user_property(uint8_t *at, struct text name, struct text val
 static size_t publish_properties_bytes(const struct mqtt_publish *p)
 {
     return user_property_bytes(TEXT(MQTT_OUTPUT_ID_PROPERTY), p->output_id) +
-           user_property_bytes(TEXT(MQTT_REASON_PROPERTY), p->reason);
+           user_property_bytes(TEXT(MQTT_REASON_PROPERTY), p->reason) + (p->expiry_s != 0 ? 5 : 0);
 }
 static size_t publish_body_bytes(const struct mqtt_publish *p, bool is_v5)
 {
@@ -348,6 +348,7 @@ void mqtt_publish_write(struct bytes_buffer *out, const struct mqtt_publish *p, 
     if (p->qos > 0) at = put_u16(at, p->id);
     if (is_v5) {
         at = put_varint(at, publish_properties_bytes(p));
+        if (p->expiry_s != 0) at = put_u32(put_u8(at, 0x02), p->expiry_s);
         at = put_user_property(at, TEXT(MQTT_OUTPUT_ID_PROPERTY), p->output_id);
         at = put_user_property(at, TEXT(MQTT_REASON_PROPERTY), p->reason);
     }

@@ -61,6 +61,7 @@ struct mqtt_publish {
     uint8_t qos;
     bool is_duplicate;
     bool is_retained;
+    uint32_t expiry_s; /* The MQTT 5 message expiry interval, or 0. Never set in a received message. */
     uint32_t subscription; /* Lowest subscription identifier of a received message, or 0. */
     struct bytes properties; /* The encoded MQTT 5 properties of a received message. */
     struct text output_id; /* Sent as MQTT_OUTPUT_ID_PROPERTY unless empty. Never set in a received message. */

@@ -58,7 +58,7 @@ struct paho {
     uint64_t drain_received; /* Message count at the last drain check. */
     bool is_pinging;
     uint64_t ping_received; /* Message count when the ping was sent. */
-    uint32_t failed; /* Discarded publications not yet reported through on_settled. */
+    uint32_t failed, expired; /* Discarded publications not yet reported through on_settled. */
     uint64_t progress; /* Number of processed inputs plus settled outputs. */
     uint64_t close_progress; /* Value of `progress` at the last close tick. */
     unsigned close_idle_ticks;
@@ -105,6 +105,7 @@ static enum paho_send paho_send_one(struct paho *paho, struct outbox_item *item)
                                    .output_id = output_id_format(item->output_id, id),
                                    .reason = dead_letter_reason_name(item->reason),
                                    .payload = item->payload,
+                                   .expiry_s = outbox_item_expiry_s(item),
                                    .qos = item->delivery};
     size_t bytes = mqtt_publish_bytes(&publish, paho->link.is_v5);
     if (unsupported != NULL)
@@ -139,16 +140,18 @@ static void paho_send_waiting(struct paho *paho)
     struct outbox_item item;
     while (paho_can_send(paho) && throttle_admits(&paho->throttle, &paho->outbox, paho_now_ms(paho)) &&
            paho->outbox.sent < paho->window && outbox_peek(&paho->outbox, &item)) {
-        enum paho_send sent = paho_send_one(paho, &item);
+        bool is_expired = outbox_item_is_expired(&item);
+        enum paho_send sent = is_expired ? PAHO_SEND_NEVER : paho_send_one(paho, &item);
         if (sent == PAHO_SEND_LATER) break;
         outbox_sent(&paho->outbox);
         if (sent == PAHO_SENT) continue;
         outbox_done(&paho->outbox, item.position);
-        paho->failed++;
+        paho->failed += !is_expired;
+        paho->expired += is_expired;
     }
     paho_await_resume(paho);
     paho_set_inflight(paho);
-    if (paho->failed > 0) paho_wake(paho);
+    if (paho->failed + paho->expired > 0) paho_wake(paho);
 }
 static bool paho_is_full(const struct connection *connection)
 {
@@ -427,8 +430,9 @@ static void paho_on_event(struct paho *paho, const struct paho_event *event, uin
 static void paho_drain_events(struct paho *paho)
 {
     struct bytes record;
-    uint32_t published = 0, failed = paho->failed;
-    paho->failed = 0;
+    uint32_t published = paho->expired, failed = paho->failed;
+    atomic_fetch_add_explicit(&paho->base.options.stats->outputs_expired, paho->expired, memory_order_relaxed);
+    paho->failed = paho->expired = 0;
     while (paho_queue_peek(&paho->link.events, &record)) {
         struct paho_event event;
         memcpy(&event, record.data, sizeof event);

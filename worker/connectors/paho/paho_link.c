@@ -431,6 +431,9 @@ enum paho_send paho_link_send(struct paho_link *link, const struct outbox_item *
     }
     (void)pthread_mutex_lock(&calls_lock);
     if (link->is_v5) add_user_properties(&options.properties, item);
+    MQTTProperty expiry = {.identifier = MQTTPROPERTY_CODE_MESSAGE_EXPIRY_INTERVAL,
+                           .value.integer4 = outbox_item_expiry_s(item)};
+    if (link->is_v5 && expiry.value.integer4 != 0) (void)MQTTProperties_add(&options.properties, &expiry);
     int rc = MQTTAsync_send(link->handle, item->topic, (int)item->payload.length, item->payload.data, item->delivery,
                             item->retain, &options);
     MQTTProperties_free(&options.properties);
