@@ -334,6 +334,11 @@ coordinator:
     summary: Take a checkpoint of a pipeline's state
     responses: {200: Checkpoint}
     errors: [group_not_found, pipeline_not_found, routing_failed]
+  pipeline_discard_queue:
+    summary: Discard the outputs that a pipeline has queued for a connector
+    request: {properties: {connector: string}}
+    responses: {200: DiscardedQueue}
+    errors: [group_not_found, pipeline_not_found, connector_not_found, routing_failed]
   migrate:
     summary: Migrate a pipeline to another worker
     request: {properties: {target_worker_id: string}, additionalProperties: true}
@@ -521,6 +526,11 @@ worker:
     request: {properties: {checkpoint: CheckpointState}, additionalProperties: true}
     responses: {200: {properties: {pipeline_id: string, restored: {const: true}, events_restored: integer}}}
     errors: [pipeline_not_found, invalid_checkpoint, not_ready]
+  worker_api_pipeline_discard_queue:
+    summary: Discard the outputs that a pipeline has queued for a connector
+    request: {properties: {connector: string}, additionalProperties: true}
+    responses: {200: DiscardedQueue}
+    errors: [pipeline_not_found, connector_not_found, not_ready]
   worker_api_pipeline_state:
     summary: Download the state of a replaced shard (used between workers)
     responses: {200: application/octet-stream}
@@ -1097,6 +1107,7 @@ schemas:
       operators_total: integer
       operators: {items: Operator}
   Checkpoint: {properties: {pipeline_id: string, checkpoint: CheckpointState, events_processed: integer}}
+  DiscardedQueue: {properties: {discarded: integer, remaining: integer}}
   CheckpointState: {properties: {version: integer, events_processed: integer, state: string}}
   Trace:
     properties:

@@ -1,4 +1,6 @@
-/* Implements `perun pause`, `perun resume` and `perun reset-state`. */
+/* Implements `perun pause`, `perun resume`, `perun reset-state` and `perun discard-queue`. */
+#include <inttypes.h>
+
 #include "cli/client/client.h"
 #include "cli/client/confirm.h"
 
@@ -68,6 +70,42 @@ static int reset_state(struct client *client, char *const *arguments)
                    (struct operation){.route = "reset-state", .done = "state reset", .pipeline = pipeline});
 }
 
+static int discard_queue(struct client *client, char *const *arguments)
+{
+    const char *group = arguments[0], *pipeline = arguments[1], *connector = arguments[2];
+    OWNED(text_builder) path = {0}, body = {0};
+    OWNED(client_response) response = {0};
+    if (!container_of(client->options, struct reset_options, client)->is_confirmed) {
+        fprintf(stderr, "perun: group %s: this discards the outputs that %s has queued for %s\n", group, pipeline,
+                connector);
+        if (!confirm_on_terminal()) {
+            fprintf(stderr, "perun: group %s was not changed; pass --yes to accept the loss\n", group);
+            return EXIT_FAILED;
+        }
+    }
+    text_append_cstr(&path, "/pipelines/");
+    client_append_segment(&path, group);
+    text_append_char(&path, '/');
+    client_append_segment(&path, pipeline);
+    text_append_cstr(&path, "/discard-queue");
+    struct json_writer w = json_writer_of(&body);
+    json_begin_object(&w);
+    json_field_cstr(&w, "connector", connector);
+    json_end_object(&w);
+    int exit_code =
+        client_call_checked(client, HTTP_POST, text_builder_cstr(&path), text_builder_cstr(&body), &response);
+    if (exit_code != EXIT_OK) return exit_code;
+    uint64_t remaining = json_u64_or(response.json, "remaining", 0);
+    if (client_is_json_output(client)) {
+        client_print_body(&response);
+        return EXIT_OK;
+    }
+    printf("connector %s: %" PRIu64 " outputs discarded\n", connector, json_u64_or(response.json, "discarded", 0));
+    if (remaining > 0)
+        printf("  %" PRIu64 " are being sent; remove the sink from the program to discard them too\n", remaining);
+    return EXIT_OK;
+}
+
 int cmd_pause(int argc, char **argv)
 {
     static const struct client_command command = {
@@ -91,5 +129,16 @@ int cmd_reset_state(int argc, char **argv)
                                                   .optional_count = 1,
                                                   .usage = "expected a group, and optionally one of its pipelines",
                                                   .execute = reset_state};
+    return client_run(&command, &(struct reset_options){0}, argc, argv);
+}
+
+int cmd_discard_queue(int argc, char **argv)
+{
+    static const struct client_command command = {.name = "discard-queue",
+                                                  .rows = reset_rows,
+                                                  .rows_count = ARRAY_COUNT(reset_rows),
+                                                  .arguments_count = 3,
+                                                  .usage = "expected a group, one of its pipelines and a connector",
+                                                  .execute = discard_queue};
     return client_run(&command, &(struct reset_options){0}, argc, argv);
 }

@@ -185,7 +185,7 @@ struct run_report {
     uint32_t claim; /* enum run_claim */
     bool is_previous_running; /* The previous version keeps running on this worker while this version is starting. */
     bool is_paused; /* The instance has applied run_assignment.is_group_paused. */
-    bool has_retired_sessions; /* A broker session of an earlier version has not been drained yet. */
+    bool has_retired_sessions; /* A broker session or a queue of an earlier version has not been drained yet. */
     /* Epoch of the fully synchronized standby, or 0. That standby has the state behind every published output.
      * This field and the next one refer to run_assignment.target if it has the epoch that they contain. */
     uint64_t standby;

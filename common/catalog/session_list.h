@@ -1,7 +1,8 @@
 /* The stored record of an instance's broker sessions (docs/internals/adr/0005-client-id-fencing.md).
  *
  * A worker describes the sessions of each version in a session record, and the coordinators store it before that
- * version subscribes. A later version uses the records to unsubscribe and to drain obsolete sessions.
+ * version subscribes. A later version uses the records to unsubscribe, and to drain obsolete sessions and the queues
+ * of removed sinks.
  *
  * A session list is a string with one record per line. The first record belongs to the last version that ran, if any
  * has. A line consists of:

@@ -147,3 +147,35 @@ void worker_api_pipeline_restore(struct call *call)
     else
         call_fail(call, 422, "invalid_checkpoint", "expected a valid checkpoint of version %u", CHECKPOINT_VERSION);
 }
+
+/* ---- Discarding a queue ---- */
+static void on_discarded(void *arg, int result, struct host_discard outcome)
+{
+    struct call *call = arg;
+    if (!call_resume(call)) return;
+    if (result == ERR_NOT_FOUND) {
+        call_fail(call, 404, "connector_not_found", "the pipeline has no queue for the connector %s",
+                  json_text_or(call->body, "connector", ""));
+        return;
+    }
+    if (result != 0) {
+        call_fail(call, 503, "not_ready", "the pipeline is stopping on this worker; repeat the request");
+        return;
+    }
+    struct json_writer *w = call_json(call);
+    json_begin_object(w);
+    json_field_u64(w, "discarded", outcome.discarded);
+    json_field_u64(w, "remaining", outcome.remaining);
+    json_end_object(w);
+    call_respond_json(call, 200);
+}
+void worker_api_pipeline_discard_queue(struct call *call)
+{
+    struct host_view pipeline;
+    const char *connector = json_text_or(call->body, "connector", NULL);
+    if (connector == NULL)
+        call_fail(call, 400, "invalid_request", "connector must be a string");
+    else if (call_pipeline(call, &pipeline))
+        call_wait(call, &pipeline,
+                  host_discard_queue(call->api->backend.host, call->id, connector, on_discarded, call));
+}

@@ -205,6 +205,12 @@ MUST_CHECK int host_inject(struct host *host, const char *pipeline_id, struct ho
 MUST_CHECK int host_take_checkpoint(struct host *host, const char *pipeline_id, const struct bytes *given,
                                     pipeline_checkpoint_fn done, void *arg);
 
+/* Discards the queue of a connector, even while a sink is down. `result` is that of instance_discard_queue, or ERR_BUSY
+ * if the pipeline stops before its standby has the discard. Errors and completion are the same as for host_inject. */
+typedef void (*host_discarded_fn)(void *arg, int result, struct host_discard outcome);
+MUST_CHECK int host_discard_queue(struct host *host, const char *pipeline_id, const char *connector,
+                                  host_discarded_fn done, void *arg);
+
 struct host_trace_cursor { /* The position from the previous trace response. Zeroed for the first request. */
     uint64_t epoch, count;
 };

@@ -145,3 +145,46 @@ int host_take_checkpoint(struct host *host, const char *pipeline_id, const struc
     data_thread_post(instance->thread, &checkpoint->task);
     return 0;
 }
+
+/* ---- Discarding a queue ---- */
+struct discard_task {
+    struct thread_task task; /* Posted to the data thread, then back to the control loop. */
+    struct instance *instance;
+    char *connector;
+    int result;
+    struct host_discard outcome;
+    host_discarded_fn done;
+    void *arg;
+};
+static void on_discarded(struct thread_task *task)
+{
+    struct discard_task *discard = container_of(task, struct discard_task, task);
+    discard->done(discard->arg, discard->result, discard->outcome);
+    free(discard->connector);
+    free(discard);
+}
+static void on_discard(struct thread_task *task) /* Runs on the data thread. */
+{
+    struct discard_task *discard = container_of(task, struct discard_task, task);
+    discard->result = instance_discard_queue(discard->instance, text_of(discard->connector), &discard->outcome);
+    discard->task.run = on_discarded;
+    if (discard->outcome.discarded > 0)
+        instance_respond(discard->instance, &discard->task, &discard->result);
+    else
+        mailbox_post(discard->instance->control, &discard->task.item);
+}
+int host_discard_queue(struct host *host, const char *pipeline_id, const char *connector, host_discarded_fn done,
+                       void *arg)
+{
+    const struct pipeline_slot *slot = host_slot(host, pipeline_id);
+    if (slot == NULL || slot_is_stopped(slot)) return ERR_NOT_FOUND;
+    if (slot->instance == NULL || slot->is_instance_closing) return ERR_BUSY;
+    struct discard_task *discard = mem_zalloc(sizeof *discard);
+    *discard = (struct discard_task){.task.run = on_discard,
+                                     .instance = slot->instance,
+                                     .connector = mem_strdup(connector),
+                                     .done = done,
+                                     .arg = arg};
+    data_thread_post(slot->instance->thread, &discard->task);
+    return 0;
+}

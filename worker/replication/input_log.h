@@ -53,7 +53,10 @@ enum input_kind {
     INPUT_STAGED = 22,
     /* `payload` is the segment file with the id `number`. These records precede the snapshot on a replication link. */
     INPUT_SEGMENT = 23,
-    INPUT_DISCARD = 24, /* Removes `number` records from the index `position.offset` of the queue `channel`. */
+    /* Removes `number` records from the index `position.offset` of the queue `channel`. Here and in INPUT_SETTLED and
+     * INPUT_SINK_POSITIONS, a
+     * `topic` selects the queue of the removed connector with that name instead. */
+    INPUT_DISCARD = 24,
     INPUT_SINK_POSITIONS = 25, /* `payload` replaces the channel's sink positions from byte `position.offset` on. */
     /* Like INPUT_RESTART, for inputs that are missing from the backlog up to the sequence number `position.offset`. */
     INPUT_GAP = 26,

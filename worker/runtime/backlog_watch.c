@@ -30,8 +30,9 @@ static struct candidate candidate_at(struct instance *instance, uint32_t index)
             .queue = &data->backlog.records, .watch = &data->backlog.watch, .is_stopped = data->is_paused};
     struct output_queue *queue = &data->queues.items[index];
     struct candidate candidate = {.connector = queue->connector, .queue = &queue->records, .watch = &queue->watch};
-    if (index < data->queues.channels_count)
-        candidate.error = health_sink_error(&instance->channels[index], &candidate.fix);
+    const struct channel *channel = output_queue_channel(instance, queue);
+    if (channel != NULL && (!channel->is_retired || queue->records.count > 0))
+        candidate.error = health_sink_error(channel, &candidate.fix);
     candidate.is_stopped = candidate.error != NULL;
     return candidate;
 }

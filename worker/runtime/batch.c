@@ -10,7 +10,7 @@ static void on_due(uv_timer_t *timer);
 /* A channel that failed to open has no capacity. Otherwise inputs would be acknowledged and their outputs lost. */
 static bool channel_has_capacity(const struct channel *channel)
 {
-    if (channel->is_retired) return true; /* A retired channel receives no outputs. */
+    if (channel->is_retired) return true; /* A retired channel receives no new outputs. */
     if (channel->data->connection == NULL) return instance_is_closing(channel->instance);
     return !channel->class->sink->is_full(channel->data->connection);
 }

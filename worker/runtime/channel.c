@@ -111,7 +111,8 @@ static void on_timer(uv_timer_t *timer)
     for (uint32_t i = 0; i < instance->channels_count; i++) {
         struct channel *channel = &instance->channels[i];
         bool is_due = channel->data->retry_at_ms != 0 && channel->data->retry_at_ms <= now_ms;
-        if (is_due && channel->is_retired && now_ms > channel->data->retired_until_ms)
+        bool has_expired = channel->is_retired && now_ms > channel->data->retired_until_ms;
+        if (is_due && has_expired && !channel_has_queued_outputs(channel))
             channel_close_retired(channel, CONNECTION_ABANDON);
         else if (is_due)
             channel_request_connect(channel);
@@ -222,7 +223,8 @@ static void channel_log_takeover(struct channel *channel)
 /* The session's record is needed to route its messages in the input backlog. */
 void channel_report_if_finished(struct channel *channel)
 {
-    if (channel->is_retired && channel->data->drain == DRAIN_DONE &&
+    bool is_open = channel->data->connection != NULL && channel->data->phase != CHANNEL_CLOSING;
+    if (channel->is_retired && channel->data->drain == DRAIN_DONE && !is_open && !channel_has_queued_outputs(channel) &&
         channel->instance->data->backlog.records.count == 0)
         channel_report(channel, REPORT_RETIRED_FINISHED, CONNECTION_LOST, "");
 }
@@ -296,6 +298,12 @@ static void channel_check_session(struct channel *channel, bool has_session)
               log_quote(channel->instance->label), channel->name, log_quote(channel->data->session.id), times,
               log_quote("enable session persistence at the broker, and set a session expiry longer than any outage"));
 }
+static void channel_skip_retired(struct channel *retired)
+{
+    retired->data->drain = DRAIN_DONE;
+    channel_report_if_finished(retired);
+    channel_report(retired, REPORT_READY, CONNECTION_LOST, "");
+}
 /* A new address may lead to the broker of a retired channel with the same session id. Draining that channel would then
  * delete the current session. Only the absence of a persistent session shows that the brokers differ. */
 static void channel_adopt_retired(struct channel *channel, bool has_session)
@@ -308,9 +316,7 @@ static void channel_adopt_retired(struct channel *channel, bool has_session)
         if (!has_session && session->is_persistent && old->is_persistent) continue;
         for (uint32_t k = 0; k < old->previous_filters_count; k++)
             source_session_add_previous_filter(session, old->previous_filters[k]);
-        retired->data->drain = DRAIN_DONE;
-        channel_report_if_finished(retired);
-        channel_report(retired, REPORT_READY, CONNECTION_LOST, "");
+        channel_skip_retired(retired);
     }
     channel->data->is_new_address = false;
 }
@@ -344,7 +350,7 @@ void channel_on_connected(void *self, bool has_session)
     channel->data->has_been_up = true;
     tables_on_connected(channel, has_session);
     channel_subscribe(channel);
-    if (channel->is_retired) primary_interrupt(channel->instance->replication);
+    if (channel_is_retired_source(channel)) primary_interrupt(channel->instance->replication);
 }
 /* Handles the end of an established connection and checks for a session takeover. */
 static void channel_on_disconnect(struct channel *channel, enum connection_end end, const char *reason)
@@ -530,6 +536,7 @@ void channel_open(struct channel *channel)
                                                          .on_probe = on_breaker_probe,
                                                          .on_check_liveness = on_breaker_check_liveness};
         breaker_join(&instance->thread->breakers, &channel->data->breaker, channel->data->connection->address);
+        if (channel->is_retired && channel->is_sink) takeover_resume_queue(channel);
         channel_request_connect(channel);
     } else {
         channel_enter(channel,
@@ -552,6 +559,35 @@ void channel_close(struct channel *channel, enum connection_close how)
 void channel_close_retired(struct channel *channel, enum connection_close how)
 {
     channel->data->drain = DRAIN_DONE;
-    channel_report_if_finished(channel);
     channel_close(channel, how);
+    channel_report_if_finished(channel);
+}
+/* The broker forwards a delivered exactly-once output only after a connection has released it. */
+static bool may_owe_releases(const struct channel *channel)
+{
+    return channel->has_exactly_once_sink && channel_queue(channel)->settled_number > 0;
+}
+void channel_open_retired_sink(struct channel *channel)
+{
+    channel->data->drain = DRAIN_DONE;
+    if (channel_has_queued_outputs(channel) || may_owe_releases(channel))
+        channel_open(channel);
+    else
+        channel_skip_retired(channel);
+}
+/* The last delivery must be committed, because the coordinators then forget the settings of the sink. */
+static bool has_delivered_all(const struct channel *channel)
+{
+    if (!channel->is_sink) return true;
+    return !channel_has_queued_outputs(channel) && channel->data->committed >= channel_queue(channel)->settled_number &&
+           (channel->data->phase == CHANNEL_READY || !may_owe_releases(channel));
+}
+void channel_finish_retired(struct channel *channel)
+{
+    if (!channel->is_retired || channel->data->drain != DRAIN_DONE || channel->data->connection == NULL ||
+        channel->data->phase == CHANNEL_CLOSING || !has_delivered_all(channel))
+        return;
+    /* If this channel evicted a current one, they share the session. Deleting it would lose inputs. */
+    channel_close_retired(channel,
+                          channel->data->has_lost_sibling ? CONNECTION_KEEP_SESSION : CONNECTION_DELETE_SESSION);
 }

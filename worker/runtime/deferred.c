@@ -90,6 +90,7 @@ static bool next_action(const struct deferred_queue *queue, size_t *at, struct d
 
 void channel_commit(const struct channel *channel, uint64_t number)
 {
+    channel->data->committed = number;
     if (channel->data->connection != NULL && channel->class->sink->commit != NULL)
         channel->class->sink->commit(channel->data->connection, number);
 }

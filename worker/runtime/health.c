@@ -196,7 +196,9 @@ static struct flow check_channels(struct instance *instance)
     struct flow flow = {0};
     for (uint32_t i = 0; i < instance->channels_count; i++) {
         struct channel *channel = &instance->channels[i];
-        if (channel->data->connection == NULL || channel->is_retired) continue;
+        if (!instance_is_closing(instance)) channel_finish_retired(channel);
+        if (channel->data->connection == NULL || (channel->is_retired && !channel_has_queued_outputs(channel)))
+            continue;
         for (const struct channel_problem *p = channel->data->health.problems; p != NULL; p = p->next)
             if (p->cause != NULL && (p->type != CONDITION_SINK_FAILING || !instance_has_queues(instance)))
                 observe_channel(channel, p->type, p->cause, p->fix);

@@ -1,5 +1,6 @@
-/* Passes the sessions of an earlier version of a pipeline to the next one, so that an update loses no queued input.
- * `before` is either the closed instance of that version or the result of session_record_read, which has no program. */
+/* Passes the sessions of an earlier version of a pipeline to the next one, so that an update loses no queued input
+ * or output. `before` is either the closed instance of that version or the result of session_record_read, which has no
+ * program. */
 #include "common/base/limits.h"
 #include "common/base/log.h"
 #include "common/base/mem.h"
@@ -21,15 +22,8 @@ static struct channel *channel_at_only_address(const struct instance *instance, 
     return found;
 }
 
-/* Returns the channel that continues the session of `before`, or adds a retired channel. If both versions read from
- * one address, a new address is assumed to lead to the same broker. */
-static struct channel *channel_with_session(struct instance *instance, const struct channel *before)
+static struct channel *add_retired(struct instance *instance, const struct channel *before)
 {
-    struct text id = text_of(before->data->session.id);
-    struct channel *found = instance_find_session(instance, id, before->data->session.address);
-    if (found == NULL && channel_at_only_address(before->instance, id) == before)
-        found = channel_at_only_address(instance, id);
-    if (found != NULL) return found;
     struct channel *channel =
         channel_add(instance, before->class, connector_params_copy(&before->params), text_of(before->name));
     channel->data->session.id = mem_strdup(before->data->session.id);
@@ -38,6 +32,17 @@ static struct channel *channel_with_session(struct instance *instance, const str
     channel->data->session.is_persistent = before->data->session.is_persistent;
     channel->is_retired = true;
     return channel;
+}
+
+/* Returns the channel that continues the session of `before`, or adds a retired channel. If both versions read from
+ * one address, a new address is assumed to lead to the same broker. */
+static struct channel *channel_with_session(struct instance *instance, const struct channel *before)
+{
+    struct text id = text_of(before->data->session.id);
+    struct channel *found = instance_find_session(instance, id, before->data->session.address);
+    if (found == NULL && channel_at_only_address(before->instance, id) == before)
+        found = channel_at_only_address(instance, id);
+    return found != NULL ? found : add_retired(instance, before);
 }
 
 static bool has_filter(const struct channel *channel, const struct connection_filter *filter)
@@ -225,6 +230,34 @@ static void mark_new_addresses(struct instance *next, const struct instance *bef
     }
 }
 
+/* Returns the channel that delivers the queue of a sink whose connector `next` does not have. A renamed connector keeps
+ * the order of its outputs, unless exactly-once delivery ties them to the session of the old name. */
+static struct channel *channel_for_queue(struct instance *next, const struct channel *sink)
+{
+    bool is_source = sink->data->session.filters_count + sink->data->session.previous_filters_count > 0;
+    struct channel *session = is_source ? channel_with_session(next, sink) : NULL;
+    if (session != NULL) return session;
+    uint32_t same = sink->has_exactly_once_sink ? PROGRAM_NONE : channel_find(next, sink->class, &sink->params);
+    return same != PROGRAM_NONE && !next->channels[same].is_retired ? &next->channels[same] : add_retired(next, sink);
+}
+
+/* The newest version with a sink provides its settings. A retired sink has a session record of its own. */
+static void inherit_sink(struct instance *next, const struct channel *sink)
+{
+    if (!sink->is_sink || sink->is_retired || output_queue_find(next, text_of(sink->name)) != NULL) return;
+    struct channel *channel = channel_for_queue(next, sink);
+    struct output_queue *queue = output_queue_named(next, text_of(sink->name));
+    if (channel_queue(channel) != NULL) {
+        queue->successor = (uint32_t)(channel_queue(channel) - next->data->queues.items);
+        return;
+    }
+    channel->is_sink = true;
+    channel->has_exactly_once_sink = sink->has_exactly_once_sink;
+    channel->targets = targets_copy(&sink->targets);
+    channel->outputs_dead_letter = next->channels[0].outputs_dead_letter;
+    channel->data->retired_queue = (uint32_t)(queue - next->data->queues.items);
+}
+
 void instance_inherit(struct instance *next, const struct instance *before, uint64_t sessions_reported)
 {
     uint64_t lost = instance_sessions_lost(before);
@@ -257,6 +290,7 @@ void instance_inherit(struct instance *next, const struct instance *before, uint
         for (uint32_t i = 0; i < from->data->session.previous_filters_count; i++)
             source_session_add_previous_filter(&channel->data->session, from->data->session.previous_filters[i]);
     }
+    for (uint32_t k = 0; k < before->channels_count; k++) inherit_sink(next, &before->channels[k]);
     mark_new_addresses(next, before);
     instance_set_origins(next);
 }
@@ -315,6 +349,8 @@ int instance_create_inheriting(struct instance **out, const struct instance_spec
 
 bool instance_is_recorded(const struct instance *instance, const struct run_assignment *spec)
 {
-    return instance->inputs_count == 0 || instance_ran_last(instance, spec) ||
+    bool has_sinks = false;
+    for (uint32_t i = 0; i < instance->channels_count; i++) has_sinks |= instance->channels[i].is_sink;
+    return (instance->inputs_count == 0 && !has_sinks) || instance_ran_last(instance, spec) ||
            session_list_contains(spec->sessions, instance->sessions);
 }

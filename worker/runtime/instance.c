@@ -15,8 +15,8 @@
 /* ---- Draining ---- */
 static bool is_busy(const struct channel *channel)
 {
-    const struct output_queue *queue = channel_queue(channel);
-    return channel->data->settled < channel->data->published || (queue != NULL && queue->records.count > 0);
+    bool is_abandoned = channel->is_retired && channel->data->phase >= CHANNEL_CLOSING;
+    return channel_has_queued_outputs(channel) || (!is_abandoned && channel->data->settled < channel->data->published);
 }
 /* Queued outputs and the results of timers have no unacknowledged input that would delay the drain. */
 static bool has_busy_sink(const struct instance *instance)
@@ -61,10 +61,7 @@ static void on_drained(void *self)
     struct channel *channel = self;
     if (channel->data->drain == DRAIN_DONE) return;
     channel->data->drain = DRAIN_DONE;
-    /* If this channel evicted a current one, they share the session. Deleting it would lose inputs. */
-    if (channel->is_retired)
-        channel_close_retired(channel,
-                              channel->data->has_lost_sibling ? CONNECTION_KEEP_SESSION : CONNECTION_DELETE_SESSION);
+    channel_finish_retired(channel);
     instance_check_drained(channel->instance);
 }
 void instance_drain(struct instance *instance)
@@ -347,14 +344,52 @@ void instance_open(struct instance *instance)
     data->slice.first_step = pipeline_steps(instance->pipeline);
     data->channel_events = &channel_events;
     data->on_caught_up = on_caught_up;
-    for (uint32_t i = 0; i < instance->channels_count; i++)
-        if (!instance->channels[i].is_retired) channel_open(&instance->channels[i]);
+    for (uint32_t i = 0; i < instance->channels_count; i++) {
+        struct channel *channel = &instance->channels[i];
+        if (!channel->is_retired)
+            channel_open(channel);
+        else if (channel->is_sink && !channel_is_retired_source(channel))
+            channel_open_retired_sink(channel);
+    }
     tables_start(instance, instance->handoff.is_state_outdated ? TABLES_LOADABLE : TABLES_UNLOADED);
     takeover_promote(instance);
     data->time_problems = (struct time_problems){0}; /* The previous primary has reported the replayed inputs. */
     timekeeping_start(instance);
     instance_batch_end(instance); /* Publish the counters of the restored state. */
     health_start(instance);
+}
+
+/* ---- Discarding a queue ---- */
+
+/* Returns how many of the oldest outputs a discard must leave. A removed sink is abandoned with all of them. */
+static uint64_t outputs_in_flight(struct channel *channel)
+{
+    if (channel == NULL) return 0;
+    const struct output_queue *queue = channel_queue(channel);
+    bool is_removed =
+        channel->is_retired && (!channel_is_retired_source(channel) || channel->data->phase != CHANNEL_READY);
+    if (is_removed) {
+        channel_close_retired(channel, CONNECTION_ABANDON);
+        return 0;
+    }
+    return channel->class->sink->commit != NULL && queue->sent < SEND_WINDOW ? SEND_WINDOW : queue->sent;
+}
+
+int instance_discard_queue(struct instance *instance, struct text connector, struct host_discard *out)
+{
+    if (instance_is_closing(instance)) return ERR_BUSY;
+    struct output_queue *queue = output_queue_find(instance, connector);
+    if (queue == NULL) return ERR_NOT_FOUND;
+    *out = (struct host_discard){0};
+    if (queue->records.count == 0) return 0;
+    struct channel *channel = output_queue_channel(instance, queue);
+    out->discarded = output_queue_discard(instance, queue, outputs_in_flight(channel));
+    if (channel != NULL) channel_report_if_finished(channel);
+    out->remaining = queue->records.count;
+    instance_batch_end(instance);
+    if (instance_queues_regained_capacity(instance)) instance_resume_inputs(instance);
+    instance_check_drained(instance);
+    return 0;
 }
 
 /* ---- Pausing ----

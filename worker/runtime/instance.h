@@ -44,7 +44,8 @@ struct channel { /* One connection of an instance. Connectors with the same conn
     uint32_t index;
     uint32_t first; /* Index of the first channel that differs from this one only in its filters. */
     bool has_inputs; /* False if the channel is only a sink. */
-    bool is_retired; /* The channel drains and then deletes a broker session of an earlier version. */
+    bool is_sink; /* The channel is the destination of a `.to` or of dead letters. */
+    bool is_retired; /* The channel drains a broker session or the queue of an earlier version, and then closes. */
     char *name; /* Name of the first connector that uses the channel. */
     const struct connection_class *class;
     struct connector_params params;
@@ -233,6 +234,9 @@ void instance_set_standby(struct instance *instance, const struct standby_config
 void instance_inject(struct instance *instance, struct injection *injection);
 /* Replaces the engine's state and replicates the result. Returns the errors of pipeline_replace_state. */
 MUST_CHECK int instance_restore_checkpoint(struct instance *instance, struct bytes state);
+/* Discards the queued outputs of a connector, except those that its current connection may have sent. Returns
+ * ERR_NOT_FOUND if the connector has no queue, and ERR_BUSY if the instance is closing. */
+MUST_CHECK int instance_discard_queue(struct instance *instance, struct text connector, struct host_discard *out);
 /* Posts `response` to the control loop once the standby, if any, has acknowledged all records so far. If the instance
  * closes first, sets *result to ERR_BUSY and then posts the response. */
 void instance_respond(struct instance *instance, struct thread_task *response, int *result);

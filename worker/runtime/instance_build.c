@@ -133,10 +133,10 @@ struct channel *channel_add(struct instance *instance, const struct connection_c
     instance->channels_count++;
     return channel;
 }
-/* Finds a channel to share. Connectors share a channel if they differ only in per-topic parameters. Databases
- * never do, because they record their progress under the name of the channel. */
-static uint32_t channel_find(const struct instance *instance, const struct connection_class *class,
-                             const struct connector_params *params)
+/* Connectors share a channel if they differ only in per-topic parameters. Databases never do, because they record
+ * their progress under the name of the channel. */
+uint32_t channel_find(const struct instance *instance, const struct connection_class *class,
+                      const struct connector_params *params)
 {
     static const char *const topic_params[] = {PROGRAM_TOPIC_PARAMS, NULL};
     for (uint32_t i = 0; class->query == NULL && i < instance->channels_count; i++)
@@ -223,6 +223,7 @@ static void mark_sinks(struct instance *instance)
             uint32_t first = instance->channel_of_connector[operator->sink.connector];
             add_target(&instance->channels[first], operator->sink.pieces[0].literal, operator->sink.fields,
                                                                                      operator->sink.fields_count);
+            instance->channels[first].is_sink = true;
             instance->channels[first].has_at_least_once_sink |= operator->sink.delivery == DELIVERY_AT_LEAST_ONCE;
             if (operator->sink.delivery != DELIVERY_EXACTLY_ONCE) continue;
             for (uint32_t j = first; j < instance->channels_count; j++)
@@ -423,7 +424,7 @@ static int make_sessions(struct build_context *build)
     const struct run_assignment *spec = build->spec->spec;
     instance_identify_sessions(instance, false);
     collect_inputs(instance);
-    session_record_describe(&build->record, instance);
+    session_record_describe(&build->record, instance, spec);
     if (build->record.length > LIMIT_SESSION_RECORD_BYTES_MAX && !build->spec->is_replay && !instance->is_local) {
         text_append_format(build->why,
                            "the program's %u sources are too many to record; replace some of them with one wider "
@@ -522,6 +523,7 @@ static int make_dead_letters(struct build_context *build)
             target->channel = instance->channel_of_connector[i];
             target->topic = mem_strndup(topic.data, topic.length);
         }
+        if (target->channel != PROGRAM_NONE) instance->channels[target->channel].is_sink = true;
     }
     for (uint32_t i = 0; i < instance->channels_count; i++)
         instance->channels[i].outputs_dead_letter = outputs_dead_letter(instance, i);
@@ -603,9 +605,9 @@ int instance_create(struct instance **out, const struct instance_spec *spec, str
     if (rc == 0) rc = make_channels(&build_context);
     if (rc == 0) rc = make_filters(&build_context);
     if (rc == 0) rc = make_dead_letters(&build_context);
+    if (rc == 0) mark_sinks(instance);
     if (rc == 0) rc = make_sessions(&build_context);
     text_builder_free(&build_context.record);
-    if (rc == 0) mark_sinks(instance);
     if (rc == 0) reshard_init(instance, spec->spec);
     if (rc == 0) configure_journal(instance, spec);
     if (rc == 0) make_queues(instance, spec->spec);

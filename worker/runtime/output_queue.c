@@ -82,6 +82,7 @@ static struct output_queue *add_queue(struct instance *instance, struct text con
     struct output_queues *all = &instance->data->queues;
     all->items = mem_realloc_array(all->items, all->count + 1, sizeof *all->items);
     all->items[all->count] = (struct output_queue){.connector = mem_strndup(connector.data, connector.length),
+                                                   .successor = PROGRAM_NONE,
                                                    .records.buffer = &instance->replication->buffer};
     return &all->items[all->count++];
 }
@@ -99,18 +100,60 @@ void output_queues_clear(struct instance *instance)
     for (uint32_t i = 0; i < all->count; i++) {
         struct output_queue *queue = &all->items[i];
         queue_free(&queue->records);
-        *queue = (struct output_queue){.connector = queue->connector, .records = queue->records};
-        if (i >= all->channels_count) free(queue->connector);
+        *queue = (struct output_queue){
+            .connector = queue->connector, .successor = queue->successor, .records = queue->records};
     }
-    all->count = all->channels_count;
 }
 
 void output_queues_free(struct instance *instance)
 {
     struct output_queues *all = &instance->data->queues;
-    all->channels_count = 0;
     output_queues_clear(instance);
+    for (uint32_t i = 0; i < all->count; i++) free(all->items[i].connector);
     free(all->items);
+}
+
+struct output_queue *output_queue_find(const struct instance *instance, struct text connector)
+{
+    const struct output_queues *all = &instance->data->queues;
+    for (uint32_t i = 0; i < instance->program->connectors_count; i++)
+        if (text_equal(instance->program->connectors[i].name, connector))
+            return &all->items[instance->channel_of_connector[i]];
+    /* The group's dead letter connector need not occur in the program. */
+    for (uint32_t i = 0; i < all->count; i++)
+        if (text_is(connector, all->items[i].connector)) return &all->items[i];
+    return NULL;
+}
+
+struct output_queue *output_queue_named(struct instance *instance, struct text connector)
+{
+    struct output_queue *queue = output_queue_find(instance, connector);
+    if (queue == NULL) return add_queue(instance, connector);
+    bool has_moved = queue->successor != PROGRAM_NONE && !instance->data->queues.follows_log;
+    return has_moved ? &instance->data->queues.items[queue->successor] : queue;
+}
+
+struct channel *output_queue_channel(const struct instance *instance, const struct output_queue *queue)
+{
+    for (uint32_t i = 0; i < instance->channels_count; i++)
+        if (channel_queue(&instance->channels[i]) == queue) return &instance->channels[i];
+    return NULL;
+}
+
+struct input_record output_queue_record(const struct instance *instance, const struct output_queue *queue,
+                                        enum input_kind kind)
+{
+    size_t index = (size_t)(queue - instance->data->queues.items);
+    if (index < instance->data->queues.channels_count)
+        return (struct input_record){.kind = kind, .channel = (uint16_t)index};
+    return (struct input_record){.kind = kind, .topic = text_of(queue->connector)};
+}
+
+struct output_queue *output_queue_of_record(const struct instance *instance, const struct input_record *record)
+{
+    const struct output_queues *all = &instance->data->queues;
+    if (record->topic.length > 0) return output_queue_find(instance, record->topic);
+    return record->channel < all->channels_count ? &all->items[record->channel] : NULL;
 }
 
 uint64_t instance_queued_outputs(const struct instance *instance)
@@ -144,10 +187,9 @@ void output_queue_settle(struct output_queue *queue, uint64_t number)
 
 bool instance_apply_discard(struct instance *instance, const struct input_record *record)
 {
-    struct instance_data *data = instance->data;
-    if (record->channel >= data->queues.count && record->channel != BACKLOG_QUEUE) return false;
-    struct queue *records =
-        record->channel == BACKLOG_QUEUE ? &data->backlog.records : &data->queues.items[record->channel].records;
+    struct output_queue *queue = output_queue_of_record(instance, record);
+    if (queue == NULL && record->channel != BACKLOG_QUEUE) return false;
+    struct queue *records = queue == NULL ? &instance->data->backlog.records : &queue->records;
     if (record->position.offset > records->count || record->number > records->count - record->position.offset)
         return false;
     queue_remove(records, record->position.offset, record->number);
@@ -165,18 +207,6 @@ void output_queue_write(const struct output_queue *queue, struct bytes_buffer *o
     queue_write(&queue->records, out);
 }
 
-struct output_queue *output_queue_named(struct instance *instance, struct text connector)
-{
-    struct output_queues *all = &instance->data->queues;
-    for (uint32_t i = 0; i < instance->program->connectors_count; i++)
-        if (text_equal(instance->program->connectors[i].name, connector))
-            return &all->items[instance->channel_of_connector[i]];
-    /* The group's dead letter connector need not occur in the program. */
-    for (uint32_t i = 0; i < all->count; i++)
-        if (text_is(connector, all->items[i].connector)) return &all->items[i];
-    return add_queue(instance, connector);
-}
-
 bool output_queue_read(struct instance *instance, struct bytes in)
 {
     uint32_t length;
@@ -189,7 +219,8 @@ bool output_queue_read(struct instance *instance, struct bytes in)
     struct queue loaded = {.buffer = queue->records.buffer};
     bool is_valid = queue_load(&loaded, in);
     /* The outputs that the channel's session has numbered keep their numbers. Those of another connector follow. */
-    if (settled_number + loaded.count == queue->settled_number) {
+    bool is_removed = queue >= instance->data->queues.items + instance->data->queues.channels_count;
+    if (is_removed || settled_number + loaded.count == queue->settled_number) {
         queue->settled_number = settled_number;
         queue_concatenate(&loaded, &queue->records);
     }

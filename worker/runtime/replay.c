@@ -22,6 +22,7 @@ static int apply_state(struct instance *instance, const struct input_record *rec
         text_append_cstr(why, "the state belongs to a different program");
         return ERR_CONFLICT;
     }
+    instance->data->queues.follows_log = true;
     instance->data->queues.is_replaying_release_0_2 = record->subscription == 0;
     int rc = instance_read_state(instance, record->payload, &reset_streams);
     if (rc != 0) text_append_cstr(why, "the state cannot be read");
@@ -40,14 +41,25 @@ static int apply_output(const struct channel *channel, const struct input_record
     return 0;
 }
 
-static void apply_settled(const struct channel *channel, const struct input_record *record)
+/* A worker that does not know a removed sink has no queue for it once that queue is empty. */
+static void apply_settled(struct instance *instance, const struct input_record *record)
 {
-    struct output_queue *queue = channel_queue(channel);
+    struct output_queue *queue = output_queue_of_record(instance, record);
     struct bytes hint = record->payload;
-    channel->data->sink_state = record->position.offset;
     if (queue == NULL) return;
+    const struct channel *channel = output_queue_channel(instance, queue);
+    if (channel != NULL) channel->data->sink_state = record->position.offset;
     if (!bytes_take(&hint, &queue->recovery_hint, sizeof queue->recovery_hint)) queue->recovery_hint = 0;
     output_queue_settle(queue, record->number);
+}
+
+static int apply_positions(const struct instance *instance, const struct input_record *record)
+{
+    const struct output_queue *queue = output_queue_of_record(instance, record);
+    const struct channel *channel = queue == NULL ? NULL : output_queue_channel(instance, queue);
+    return channel == NULL || channel_restore_positions(channel, record->position.offset, record->payload)
+               ? 0
+               : ERR_PROTOCOL;
 }
 
 static int apply_input(struct instance *instance, const struct input_record *record)
@@ -74,9 +86,9 @@ static int apply_record(void *self, const struct input_record *record, struct te
     uint64_t now_ms = record->number;
     bool has_source =
         record->kind == INPUT_MESSAGE || record->kind == INPUT_ACKS_CONFIRMED || record->kind == INPUT_PROGRESS;
-    bool has_channel = has_source || record->kind == INPUT_PENDING || record->kind == INPUT_SETTLED ||
-                       record->kind == INPUT_LETTER || record->kind == INPUT_STAGED ||
-                       record->kind == INPUT_SINK_POSITIONS;
+    bool has_sink = record->kind == INPUT_SETTLED || record->kind == INPUT_SINK_POSITIONS;
+    bool has_channel = has_source || (has_sink && record->topic.length == 0) || record->kind == INPUT_PENDING ||
+                       record->kind == INPUT_LETTER || record->kind == INPUT_STAGED;
     if (has_channel && record->channel >= instance->channels_count) return ERR_PROTOCOL;
     struct channel *channel = has_channel ? &instance->channels[record->channel] : NULL;
     if (has_source && channel->class->source == NULL) return ERR_PROTOCOL;
@@ -85,7 +97,7 @@ static int apply_record(void *self, const struct input_record *record, struct te
         release_0_2_finish_queues(instance);
     if (input_kind_has_time(record->kind)) instance->data->logged_ms = now_ms;
     switch (record->kind) {
-    case INPUT_SETTLED: apply_settled(channel, record); return 0;
+    case INPUT_SETTLED: apply_settled(instance, record); return 0;
     case INPUT_DISCARD: return instance_apply_discard(instance, record) ? 0 : ERR_PROTOCOL;
     case INPUT_SEGMENT: return ERR_PROTOCOL;
     case INPUT_ACKS_CONFIRMED:
@@ -111,8 +123,7 @@ static int apply_record(void *self, const struct input_record *record, struct te
     case INPUT_STAGED:
         return tables_restore_staged(channel, record->number, record->position.offset, record->payload) ? 0
                                                                                                         : ERR_PROTOCOL;
-    case INPUT_SINK_POSITIONS:
-        return channel_restore_positions(channel, record->position.offset, record->payload) ? 0 : ERR_PROTOCOL;
+    case INPUT_SINK_POSITIONS: return apply_positions(instance, record);
     case INPUT_ROWS:
     case INPUT_ROWS_END:
     case INPUT_TABLES_STALE:
@@ -172,13 +183,13 @@ static bool may_deliver_inputs(const struct channel *channel)
     return phase == CHANNEL_SUBSCRIBING || phase == CHANNEL_READY || phase == CHANNEL_CLOSING;
 }
 
-/* Replication waits while a retired channel is connected, because the standby has no matching channel. It does not wait
+/* Replication waits while a retired source is connected, because the standby has no matching channel. It does not wait
  * for a retired channel that is down, because a removed broker may never return. */
 static const char *busy_reason(void *self)
 {
     const struct instance *instance = self;
     for (uint32_t i = 0; i < instance->channels_count; i++)
-        if (instance->channels[i].is_retired && may_deliver_inputs(&instance->channels[i]))
+        if (channel_is_retired_source(&instance->channels[i]) && may_deliver_inputs(&instance->channels[i]))
             return "broker sessions of an earlier version are still draining";
     return NULL;
 }

@@ -52,6 +52,11 @@ struct host_counts {
     uint64_t last_event_wall_ms; /* 0 before the first event. */
 };
 
+struct host_discard { /* The outcome of discarding a queue, in outputs. */
+    uint64_t discarded;
+    uint64_t remaining;
+};
+
 /* Returns the difference between events_in and the sum of all outcomes. A nonzero result indicates a bug. */
 static inline uint64_t host_unaccounted(const struct host_counts *c)
 {

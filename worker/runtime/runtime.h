@@ -63,6 +63,8 @@ struct output_queue { /* The undelivered outputs of one channel, in the format o
     struct queue records;
     uint64_t settled_number; /* The number of the last output before the queue. It continues across instances. */
     uint64_t release_0_2_number; /* See release_0_2_queue_output. */
+    /* The index of the queue that takes the outputs of this renamed connector, or PROGRAM_NONE. */
+    uint32_t successor;
     uint64_t recovery_hint; /* Standby only. The last value received from the primary. */
     /* The remaining fields are used only by the primary. */
     uint64_t sent; /* How many of the oldest outputs were passed to the connection. */
@@ -73,9 +75,10 @@ struct output_queue { /* The undelivered outputs of one channel, in the format o
 
 struct output_queues {
     /* The first `channels_count` queues belong to the channels with the same index. The others hold the outputs for
-     * connectors that an update has removed. */
+     * connectors that an update has removed. They differ between workers, so log records identify them by name. */
     struct output_queue *items;
     uint32_t count, channels_count;
+    bool follows_log; /* The state comes from a primary or a journal, whose queues must not be merged. */
     bool was_full; /* The inputs were stopped for lack of space. */
     bool is_replaying_release_0_2; /* Outputs are numbered per source session. */
 };
@@ -191,6 +194,8 @@ struct channel_data {
     uint64_t recovered_ms; /* Loop time at which the broker responded again, or 0. */
     uint64_t retry_at_ms; /* Loop time of the next attempt, or 0. */
     uint64_t slow_at_ms; /* Loop time at which to report the current attempt as slow, or 0. */
+    uint32_t retired_queue; /* The index of the queue that a retired channel drains. Valid with channel.is_sink. */
+    uint64_t committed; /* The last number that was passed to channel_commit. */
     uint64_t published, settled; /* Publications passed to the connection, and those acknowledged or discarded. */
     uint64_t responded; /* The value of connection.responded for which all dead letters are published. */
     uint64_t published_for; /* Value of instance_data.cause at the last publication. */
@@ -296,10 +301,22 @@ static inline bool instance_is_behind(const struct instance *instance)
     return data->backlog.records.count > 0 || (data->loads.is_active && instance_can_queue_inputs(instance));
 }
 
-static inline struct output_queue *channel_queue(const struct channel *channel) /* NULL for a retired channel. */
+/* Returns NULL for a retired channel that is only a source. */
+static inline struct output_queue *channel_queue(const struct channel *channel)
 {
     const struct output_queues *all = &channel->instance->data->queues;
-    return channel->index < all->channels_count ? &all->items[channel->index] : NULL;
+    if (LIKELY(channel->index < all->channels_count)) return &all->items[channel->index];
+    return channel->is_retired && channel->is_sink ? &all->items[channel->data->retired_queue] : NULL;
+}
+
+static inline bool channel_has_queued_outputs(const struct channel *channel)
+{
+    return channel_queue(channel) != NULL && channel_queue(channel)->records.count > 0;
+}
+
+static inline bool channel_is_retired_source(const struct channel *channel)
+{
+    return channel->is_retired && channel->data->session.previous_filters_count > 0;
 }
 
 static inline uint64_t output_queue_last_number(const struct output_queue *queue)
@@ -367,8 +384,15 @@ void output_queues_create(struct instance *instance); /* Call before retired cha
 void output_queues_clear(struct instance *instance);
 void output_queues_free(struct instance *instance);
 uint64_t instance_queued_outputs(const struct instance *instance);
-/* Returns the queue for the outputs of a connector, and adds one if the program has no such connector. */
+struct output_queue *output_queue_find(const struct instance *instance, struct text connector); /* Or NULL. */
+/* Like output_queue_find, but adds a missing queue. This invalidates pointers to the other queues. */
 struct output_queue *output_queue_named(struct instance *instance, struct text connector);
+struct channel *output_queue_channel(const struct instance *instance, const struct output_queue *queue); /* Or NULL. */
+/* Returns a log record that refers to the queue. */
+struct input_record output_queue_record(const struct instance *instance, const struct output_queue *queue,
+                                        enum input_kind kind);
+/* Returns the queue that a result of output_queue_record refers to, or NULL. */
+struct output_queue *output_queue_of_record(const struct instance *instance, const struct input_record *record);
 void output_queue_append(struct output_queue *queue, const struct connection_publication *output, uint64_t time_ms);
 /* Appends empty records, which are never sent, until the last one has the number `number`. */
 void output_queue_pad(struct output_queue *queue, uint64_t number);
@@ -403,6 +427,8 @@ void channel_publish(struct channel *channel, const struct connection_publicatio
 void channel_send(struct channel *channel); /* Passes committed outputs from the queue until the connection is full. */
 void channel_settle_outputs(const struct channel *channel); /* Logs the deliveries, and removes them from the queue. */
 void instance_limit_queues(struct instance *instance); /* Discards outputs if the buffer is full. */
+/* Discards the committed outputs from the index `from` on, at the user's request. Returns their number. */
+uint64_t output_queue_discard(struct instance *instance, struct output_queue *queue, uint64_t from);
 bool instance_queues_have_capacity(const struct instance *instance);
 /* Call after outputs were committed or delivered. Returns true if the inputs must be resumed. */
 bool instance_queues_regained_capacity(struct instance *instance);
@@ -489,6 +515,8 @@ bool tables_restore_staged(const struct channel *channel, uint64_t staging, uint
 void takeover_on_in_sync(struct instance *instance, uint64_t epoch);
 void takeover_on_lost(struct instance *instance, uint64_t epoch);
 uint64_t takeover_recovery_hint(const struct channel *channel); /* For the channel's first connection. */
+/* Commits the outputs that the previous instance delivered. The queued ones that it sent are sent again. */
+void takeover_resume_queue(struct channel *channel);
 void takeover_promote(struct instance *instance); /* Call after opening the channels. */
 void takeover_on_connected(struct channel *channel); /* Call on every connect. */
 
@@ -502,6 +530,8 @@ void channel_on_subscribed(struct channel *channel, int result, const char *reas
 void channel_on_ended(void *self, enum connection_end end, const char *reason);
 void channel_close(struct channel *channel, enum connection_close how);
 void channel_close_retired(struct channel *channel, enum connection_close how);
+void channel_open_retired_sink(struct channel *channel); /* Finishes it at once if it has nothing to deliver. */
+void channel_finish_retired(struct channel *channel); /* Closes the channel if its session and its queue are drained. */
 
 /* ---- input.c and instance.c ---- */
 
@@ -517,7 +547,8 @@ extern const struct replication_events instance_replication_events;
 
 /* ---- session_record.c, writing ---- */
 
-void session_record_describe(struct text_builder *out, const struct instance *instance);
+void session_record_describe(struct text_builder *out, const struct instance *instance,
+                             const struct run_assignment *spec);
 
 /* ---- instance_build.c ---- */
 
@@ -526,6 +557,9 @@ instance_create_empty(const struct instance_spec *spec); /* Returns an instance 
 /* Appends a channel and takes ownership of `params`. This reallocates the array, so call it before instance_open. */
 struct channel *channel_add(struct instance *instance, const struct connection_class *class,
                             struct connector_params params, struct text name);
+/* Returns the index of a channel that a connector with these parameters would share, or PROGRAM_NONE. */
+uint32_t channel_find(const struct instance *instance, const struct connection_class *class,
+                      const struct connector_params *params);
 void instance_set_origins(struct instance *instance); /* Passes each channel's origin to the engine. */
 /* Derives the session ids and addresses. With `has_run`, the brokers are expected to have the sessions. */
 void instance_identify_sessions(struct instance *instance, bool has_run);

@@ -25,12 +25,12 @@ void channel_publish(struct channel *channel, const struct connection_publicatio
 
 /* ---- Discards ---- */
 
-static void discard(struct instance *instance, uint32_t index, struct queue_range range, const char *cause,
-                    const char *fix)
+static void discard(struct instance *instance, const struct output_queue *queue, struct queue_range range,
+                    const char *cause, const char *fix)
 {
-    struct output_queue *queue = &instance->data->queues.items[index];
-    struct input_record record = {
-        .kind = INPUT_DISCARD, .channel = (uint16_t)index, .position.offset = range.index, .number = range.count};
+    struct input_record record = output_queue_record(instance, queue, INPUT_DISCARD);
+    record.position.offset = range.index;
+    record.number = range.count;
     replication_append(instance->replication, &record);
     INVARIANT(instance_apply_discard(instance, &record));
     instance->data->outputs_discarded += range.count;
@@ -80,7 +80,8 @@ static bool evict(struct instance *instance)
         return true;
     }
     if (victim.count > 0)
-        discard(instance, victim_index, victim, "the buffer is full, so the oldest queued outputs were discarded",
+        discard(instance, &all->items[victim_index], victim,
+                "the buffer is full, so the oldest queued outputs were discarded",
                 "restore the sink, or raise the pipeline's buffer");
     return victim.count > 0;
 }
@@ -88,6 +89,15 @@ static bool evict(struct instance *instance)
 void instance_limit_queues(struct instance *instance)
 {
     while (UNLIKELY(is_buffer_full(instance)) && !instance->blocks_when_full && evict(instance)) continue;
+}
+
+uint64_t output_queue_discard(struct instance *instance, struct output_queue *queue, uint64_t from)
+{
+    if (from >= committed_count(queue)) return 0;
+    struct queue_range range = {from, committed_count(queue) - from};
+    discard(instance, queue, range, "its queue was discarded on request", "inform the consumers of the results");
+    if (queue->sent > from) queue->sent = from;
+    return range.count;
 }
 
 /* The send windows can exceed a small buffer. They stop the inputs only when they also exceed the memory limit. */
@@ -115,11 +125,11 @@ bool instance_queues_regained_capacity(struct instance *instance)
 static struct input_record settled_record(const struct channel *channel)
 {
     const uint64_t *hint = &channel->data->connection->recovery_hint;
-    return (struct input_record){.kind = INPUT_SETTLED,
-                                 .position.offset = channel->data->sink_state,
-                                 .channel = (uint16_t)channel->index,
-                                 .number = channel_queue(channel)->settled_number,
-                                 .payload = bytes_of(hint, *hint == 0 ? 0 : sizeof *hint)};
+    struct input_record record = output_queue_record(channel->instance, channel_queue(channel), INPUT_SETTLED);
+    record.position.offset = channel->data->sink_state;
+    record.number = channel_queue(channel)->settled_number;
+    record.payload = bytes_of(hint, *hint == 0 ? 0 : sizeof *hint);
+    return record;
 }
 
 void channel_replicate_hint(const struct channel *channel)
@@ -180,7 +190,7 @@ static bool send_next(struct channel *channel)
     if (rc != 0) {
         struct queue_range range = queue_rest_of_span(&queue->records, queue->sent);
         if (range.index + range.count > committed_count(queue)) return false;
-        discard(instance, channel->index, range, "a file of its queue is missing or damaged", DAMAGED_QUEUE_FIX);
+        discard(instance, queue, range, "a file of its queue is missing or damaged", DAMAGED_QUEUE_FIX);
         replication_flush(instance->replication);
         return true;
     }

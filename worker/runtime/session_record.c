@@ -2,9 +2,11 @@
  *
  *     {"connectors": [{"name": "mq", "type": TYPE, "params": {"host": "broker"}}],
  *      "sessions": [{"connector": "mq", "tag": 0, "filters": [{"filter": "a/#", "topic_at": 0, "delivery": 1}]}],
- *      "inputs": [{"stream": "Hot", "index": 0, "session": 0}]}
+ *      "inputs": [{"stream": "Hot", "index": 0, "session": 0}],
+ *      "sinks": [{"connector": "db", "exactly_once": false, "tables": ["hourly"]}]}
  *
- * Session ids and addresses are derived from the parameters, because each worker resolves references on its own. */
+ * The sinks let a later version drain their queues. Session ids and addresses are derived from the parameters, because
+ * each worker resolves references on its own. */
 #include "common/base/limits.h"
 #include "common/base/mem.h"
 #include "worker/connectors/registry.h"
@@ -12,10 +14,12 @@
 
 /* ---- Writing ---- */
 
-static bool has_session_named(const struct instance *instance, struct text connector)
+static bool has_channel_named(const struct instance *instance, struct text connector)
 {
     for (uint32_t i = 0; i < instance->channels_count; i++)
-        if (instance->channels[i].has_inputs && text_is(connector, instance->channels[i].name)) return true;
+        if ((instance->channels[i].has_inputs || instance->channels[i].is_sink) &&
+            text_is(connector, instance->channels[i].name))
+            return true;
     return false;
 }
 
@@ -60,14 +64,38 @@ static void put_input(struct json_writer *w, const struct instance *instance, co
     json_end_object(w);
 }
 
-void session_record_describe(struct text_builder *out, const struct instance *instance)
+static void put_sink(struct json_writer *w, const struct channel *channel)
+{
+    json_begin_object(w);
+    json_field_cstr(w, "connector", channel->name);
+    json_field_bool(w, "exactly_once", channel->has_exactly_once_sink);
+    json_field_array(w, "tables");
+    for (uint32_t i = 0; i < channel->targets.tables_count; i++) json_put_cstr(w, channel->targets.tables[i].topic);
+    json_end_array(w);
+    json_end_object(w);
+}
+
+/* The group's dead letter connector need not occur in the program. */
+static void put_dead_letter_connector(struct json_writer *w, const struct instance *instance,
+                                      const struct run_assignment *spec)
+{
+    const char *name = spec->dead_letter.connector;
+    for (uint32_t i = 0; name != NULL && i < instance->program->connectors_count; i++)
+        if (text_is(instance->program->connectors[i].name, name)) return;
+    for (uint32_t i = 0; name != NULL && i < spec->connectors_count; i++)
+        if (strcmp(spec->connectors[i].name, name) == 0) session_record_put_connector(w, &spec->connectors[i]);
+}
+
+void session_record_describe(struct text_builder *out, const struct instance *instance,
+                             const struct run_assignment *spec)
 {
     const struct program *program = instance->program;
     struct json_writer w = json_writer_of(out);
     json_begin_object(&w);
     json_field_array(&w, "connectors");
     for (uint32_t i = 0; i < program->connectors_count; i++)
-        if (has_session_named(instance, program->connectors[i].name)) put_connector(&w, &program->connectors[i]);
+        if (has_channel_named(instance, program->connectors[i].name)) put_connector(&w, &program->connectors[i]);
+    put_dead_letter_connector(&w, instance, spec);
     json_end_array(&w);
     json_field_array(&w, "sessions");
     for (uint32_t i = 0; i < instance->channels_count; i++)
@@ -75,6 +103,10 @@ void session_record_describe(struct text_builder *out, const struct instance *in
     json_end_array(&w);
     json_field_array(&w, "inputs");
     for (uint32_t i = 0; i < instance->inputs_count; i++) put_input(&w, instance, &instance->inputs[i]);
+    json_end_array(&w);
+    json_field_array(&w, "sinks");
+    for (uint32_t i = 0; i < instance->channels_count; i++)
+        if (instance->channels[i].is_sink) put_sink(&w, &instance->channels[i]);
     json_end_array(&w);
     json_end_object(&w);
 }
@@ -115,19 +147,26 @@ static bool read_filter(struct source_session *session, const struct json *filte
     return true;
 }
 
-static bool read_session(struct instance *instance, const struct json *description, const struct json *session,
-                         const char *secrets_dir)
+/* Returns NULL if this worker does not support the connector. */
+static struct channel *add_channel(struct instance *instance, const struct json *description, const char *name,
+                                   const char *secrets_dir)
 {
-    const char *name = json_text_or(session, "connector", "");
     const struct json *connector = find_connector(description, name);
     struct connector_params params = read_params(connector, secrets_dir);
     const struct connection_class *class =
         connector_class_find(text_of(json_text_or(connector, "type", "")), connector_param(&params, "client", NULL));
-    if (class == NULL || class->source == NULL) {
-        connector_params_free(&params);
-        return false;
-    }
-    struct source_session *read = &channel_add(instance, class, params, text_of(name))->data->session;
+    if (class != NULL) return channel_add(instance, class, params, text_of(name));
+    connector_params_free(&params);
+    return NULL;
+}
+
+static bool read_session(struct instance *instance, const struct json *description, const struct json *session,
+                         const char *secrets_dir)
+{
+    const struct channel *channel =
+        add_channel(instance, description, json_text_or(session, "connector", ""), secrets_dir);
+    if (channel == NULL || channel->class->source == NULL) return false;
+    struct source_session *read = &channel->data->session;
     read->tag = (uint32_t)json_u64_or(session, "tag", 0);
     for (const struct json *at = json_first(json_get(session, "filters")); at != NULL; at = json_next(at))
         if (!read_filter(read, at)) return false;
@@ -143,6 +182,23 @@ static bool read_input(struct instance *instance, const struct json *input)
     return true;
 }
 
+/* The queue of a sink that this worker does not support stays in the state without being drained. */
+static void read_sink(struct instance *instance, const struct json *description, const struct json *sink,
+                      const char *secrets_dir)
+{
+    const char *name = json_text_or(sink, "connector", "");
+    struct channel *channel = NULL;
+    struct text table;
+    for (uint32_t i = 0; channel == NULL && i < instance->channels_count; i++)
+        if (strcmp(instance->channels[i].name, name) == 0) channel = &instance->channels[i];
+    if (channel == NULL) channel = add_channel(instance, description, name, secrets_dir);
+    if (channel == NULL) return;
+    channel->is_sink = true;
+    channel->has_exactly_once_sink = json_bool_or(sink, "exactly_once", false);
+    for (const struct json *at = json_first(json_get(sink, "tables")); at != NULL; at = json_next(at))
+        if (json_as_text(at, &table) == 0) targets_add_table(&channel->targets, table, NULL, 0);
+}
+
 struct instance *session_record_read(const struct json *description, const struct instance_spec *from, bool has_run)
 {
     struct instance *instance = instance_create_empty(from);
@@ -155,6 +211,8 @@ struct instance *session_record_read(const struct json *description, const struc
         instance_free(instance);
         return NULL;
     }
+    for (const struct json *at = json_first(json_get(description, "sinks")); at != NULL; at = json_next(at))
+        read_sink(instance, description, at, from->secrets_dir);
     instance_identify_sessions(instance, has_run);
     return instance;
 }

@@ -22,10 +22,10 @@ static bool replicate_change(const struct channel *channel, struct bytes now)
     while (same < before.length && same < now.length && before.data[same] == now.data[same]) same++;
     if (same == before.length && same == now.length) return false;
     INVARIANT(bytes_cut(&now, same, &prefix) && channel_restore_positions(channel, same, now));
-    replication_append(channel->instance->replication, &(struct input_record){.kind = INPUT_SINK_POSITIONS,
-                                                                              .channel = (uint16_t)channel->index,
-                                                                              .position.offset = same,
-                                                                              .payload = now});
+    struct input_record record = output_queue_record(channel->instance, channel_queue(channel), INPUT_SINK_POSITIONS);
+    record.position.offset = same;
+    record.payload = now;
+    replication_append(channel->instance->replication, &record);
     return true;
 }
 

@@ -50,8 +50,7 @@ uint64_t takeover_recovery_hint(const struct channel *channel)
     return queue != NULL && standby_is_live(channel->instance->replication) ? queue->recovery_hint : 0;
 }
 
-/* Commits the outputs that the previous instance delivered. The queued ones that it sent are sent again. */
-static void resume_queue(struct channel *channel)
+void takeover_resume_queue(struct channel *channel)
 {
     const struct output_queue *queue = channel_queue(channel);
     struct replication *replication = channel->instance->replication;
@@ -65,7 +64,7 @@ static void resume_queue(struct channel *channel)
 /* Every instance starts here. */
 void takeover_promote(struct instance *instance)
 {
-    for (uint32_t i = 0; i < instance->data->queues.channels_count; i++) resume_queue(&instance->channels[i]);
+    for (uint32_t i = 0; i < instance->data->queues.channels_count; i++) takeover_resume_queue(&instance->channels[i]);
     if (instance->replication->standby != NULL) pipeline_reset_counters(instance->pipeline);
     standby_stop(instance->replication);
     instance_start_series(instance);

@@ -2,6 +2,8 @@
  * connection attempt sends a single request. Parallel requests resume after that request succeeds. */
 #include "worker/connectors/http/http_sink.h"
 
+#include <stdatomic.h>
+
 #include "common/base/limits.h"
 #include "common/base/mem.h"
 #include "worker/connectors/api/problem.h"

@@ -103,6 +103,11 @@ static void complete_checkpoint(void *arg)
     rig->checkpoint_done(rig->checkpoint_arg, &checkpoint);
     bytes_buffer_free(&rig->state);
 }
+int host_discard_queue(struct host *host UNUSED, const char *pipeline_id UNUSED, const char *connector UNUSED,
+                       host_discarded_fn done UNUSED, void *arg UNUSED)
+{
+    return ERR_BUSY;
+}
 int host_take_checkpoint(struct host *host, const char *id, const struct bytes *to_restore, pipeline_checkpoint_fn done,
                          void *arg)
 {
