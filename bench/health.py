@@ -4,7 +4,7 @@ import socket
 import time
 
 from bench.cluster import program
-from bench.sizing import deploy, row
+from bench.sizing import row
 from tests.harness.cluster import Cluster
 from tests.harness.load import Source
 from tests.harness.process import wait_until
@@ -48,7 +48,8 @@ def detection():
     with Cluster(coordinators=3, workers=1) as cluster, socket.create_server(("127.0.0.1", 0)) as silent:
         cluster.add_mqtt_connector()
         web = f'connector web = http(url: "http://127.0.0.1:{silent.getsockname()[1]}/", timeout_ms: 60000)\n'
-        deploy(cluster, web + 'stream S = SensorReading.from(mq, topic: "in").to(web)')
+        program = web + 'stream S = SensorReading.from(mq, topic: "in").to(web)'
+        cluster.deploy("g", {"p": {"source": program, "feed": "none"}})
         started = time.monotonic()
         source = Source(cluster.broker.port, ["in"]).publish(1)
         wait_until(lambda: cluster.api().get("conditions").json["health"] == "failing", what="the stall", every=0.1)

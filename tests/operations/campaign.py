@@ -2,7 +2,7 @@
 import collections
 from random import Random
 
-from tests.operations.oracle import Oracle, read_promises
+from tests.operations.oracle import Oracle, has_feed, read_promises
 from tests.operations.pipeline import HOT_KEYS, Pipeline
 from tests.operations.steps import COORDINATORS, EXCLUSIVE, FAULTS, NODES, WORKERS, eligible_pipelines
 
@@ -184,6 +184,7 @@ class Campaign:
         for pipeline, promised in zip(pipelines, promises):
             yield from self.wait(lambda p=pipeline: self.placement_problem(p))
             pipeline.is_stateful = pipeline.group["placements"][0]["standby"] is not None
+            assert pipeline.is_stateful == has_feed(pipeline.rule), f"wrong mode for {pipeline.rule}"
             pipeline.oracle = Oracle(pipeline.rule, promised, pipeline.is_stateful)
             self.note(f"{pipeline.name} is {'stateful' if pipeline.is_stateful else 'stateless'}, promised {promised}")
         for pipeline in pipelines:

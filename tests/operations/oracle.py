@@ -11,6 +11,13 @@ from tests.operations.rules import KINDS, LATENESS_MS, TICK, program, streams_of
 EXACTLY_ONCE, AT_LEAST_ONCE = "exactly once", "at least once"
 
 
+def has_feed(rule):
+    """True unless the rule must be direct."""
+    connectors = {SINKS[sink].connector for sink in rule.sinks}
+    needs_queues = len(connectors) > 1 or (rule.source == "mqtt" and connectors != {"mq"})
+    return needs_queues or KINDS[rule.kind].has_state or any(SINKS[sink].is_exact == ALWAYS for sink in rule.sinks)
+
+
 def read_promises(rule, connectors, folder):
     """Returns the guarantee that `perun check` prints for each sink. Fails if a guarantee is weaker than it must be,
     because that would also weaken the test."""
@@ -23,14 +30,13 @@ def read_promises(rule, connectors, folder):
     checked = subprocess.run(argv, capture_output=True, text=True, timeout=60, check=False)
     assert checked.returncode == 0, f"perun check rejects {source}: {checked.stdout}{checked.stderr}"
 
-    is_stateful = KINDS[rule.kind].has_state or any(SINKS[sink].is_exact == ALWAYS for sink in rule.sinks)
     promises = {}
     for sink in rule.sinks:
         connector, is_exact, _ = SINKS[sink]
         paths = [path for path in json.loads(checked.stdout)["paths"] if path["sink"].startswith(f"{connector}:")]
         paths = [path for path in paths if connector != "mq" or path["sink"].endswith(f"/{sink}")]
         assert len(paths) >= len(streams_of(rule)), f"perun check omits paths from {rule.name} to {sink}"
-        must_be_exact = is_exact == ALWAYS or (is_exact == IF_STATEFUL and is_stateful)
+        must_be_exact = is_exact == ALWAYS or (is_exact == IF_STATEFUL and has_feed(rule))
         for path in paths:
             allowed = [EXACTLY_ONCE] if must_be_exact else [EXACTLY_ONCE, AT_LEAST_ONCE]
             assert path["guarantee"] in allowed, f"perun check promises too little for {rule.name}: {path}"

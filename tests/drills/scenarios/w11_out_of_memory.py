@@ -168,7 +168,7 @@ def deploy_offender(rig):
     """Deploy the offending pipeline. It stays idle until feed() publishes the large events."""
     source = 'stream Fat = Fat.from(wide, topic: "fat").to(far, topic: "fat-out")\n'
     response = rig.cluster.api().post(
-        "pipeline-groups", {"name": "guilty", "pipelines": [{"name": "fat", "source": source}]}
+        "pipeline-groups", {"name": "guilty", "pipelines": [{"name": "fat", "source": source, "feed": "none"}]}
     )
     assert response.status == 201 and response.json["status"] == "running", response
 
@@ -253,7 +253,7 @@ def clean_up(drill, rig):
     drill.check_never("quarantine events for other pipelines", any(e["subject"]["id"] != "guilty/fat" for e in events))
     source = 'stream Fat = Fat.from(wide, topic: "fat").where(size > 1)\n'
     response = rig.cluster.api().put(
-        "pipeline-groups/guilty", {"name": "guilty", "pipelines": [{"name": "fat", "source": source}]}
+        "pipeline-groups/guilty", {"name": "guilty", "pipelines": [{"name": "fat", "source": source, "feed": "none"}]}
     )
     assert response.status == 200, response
     wait_until(lambda: placement(rig)["status"] == "Running", HANG_S, "the changed pipeline to run")

@@ -685,6 +685,7 @@ def test_every_client_command_explains_connection_and_authorization_errors(tmp_p
             "pause filters",
             "resume filters",
             "reset-state filters --yes",
+            "discard-queue filters p0 mq --yes",
             "delete group filters",
             "drain w1",
             "migrate filters p0 --to w2",

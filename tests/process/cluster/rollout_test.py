@@ -116,7 +116,9 @@ def test_replaced_connectors_keep_separate_backlogs_and_an_abandoned_session_is_
             for name, connector in streams.items()
         )
         assert (
-            api.put("pipeline-groups/g?wait=9", {"pipelines": [{"name": "p", "source": source}]}).json["status"]
+            api.put("pipeline-groups/g?wait=9", {"pipelines": [{"name": "p", "source": source, "feed": "none"}]}).json[
+                "status"
+            ]
             == "running"
         )
 
@@ -129,7 +131,10 @@ def test_replaced_connectors_keep_separate_backlogs_and_an_abandoned_session_is_
     for source, count in zip(sources, (30, 70)):
         source.publish(count).wait_acked()
     source = 'stream A = SensorReading.from(a2, topic: "in").to(a, topic: "A")\nstream B = SensorReading.from(b2, topic: "in").to(a, topic: "B")\n'
-    assert api.put("pipeline-groups/g?wait=0", {"pipelines": [{"name": "p", "source": source}]}).status == 200
+    assert (
+        api.put("pipeline-groups/g?wait=0", {"pipelines": [{"name": "p", "source": source, "feed": "none"}]}).status
+        == 200
+    )
     worker = cluster.workers[0]
     worker.start()
     sink.wait_distinct(70, topic="B")

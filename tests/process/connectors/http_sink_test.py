@@ -65,14 +65,14 @@ class Server:
         self.server.server_close()
 
 
-def deploy(cluster, server, program=PROGRAM, dead_letter=None, **params):
+def deploy(cluster, server, program=PROGRAM, dead_letter=None, feed=None, **params):
     cluster.add_mqtt_connector()
     params = {"url": f"http://127.0.0.1:{server.port}/hook?a=1", **params}
     response = cluster.api().post("connectors", {"name": "hook", "connector_type": "http", "params": params})
     assert response.status == 201, response
     response = cluster.api().post(
         "pipeline-groups?wait=5",
-        {"name": "g", "dead_letter": dead_letter, "pipelines": [{"name": "p", "source": program}]},
+        {"name": "g", "dead_letter": dead_letter, "pipelines": [{"name": "p", "source": program, "feed": feed}]},
     )
     assert response.status == 201, response
     return response.json
@@ -259,11 +259,11 @@ def test_inputs_without_http_outputs_are_not_blocked_by_an_unreachable_server():
         server.stop()
 
 
-def test_waiting_input_stalls_the_source_and_health_names_the_sink():
+def test_waiting_input_stalls_a_direct_pipeline_and_health_names_the_sink():
     """If later inputs were acknowledged, the broker would eventually reuse the packet id of the waiting one."""
     server = Server(respond=lambda seq, number: 503)
     with Cluster(coordinators=1, workers=1) as cluster:
-        deploy(cluster, server, PROGRAM.replace("temperature > 50.0", "seq == 0 or seq == 99"))
+        deploy(cluster, server, PROGRAM.replace("temperature > 50.0", "seq == 0 or seq == 99"), feed="none")
         source = Source(cluster.broker.port, ["in/0"]).publish(1)
         wait_until(lambda: len(server.bodies) >= 3, 30, "retries")
         source.publish(99).wait_acked()
@@ -280,8 +280,7 @@ def test_waiting_input_stalls_the_source_and_health_names_the_sink():
 
 
 @pytest.mark.parametrize("fault", ["unreachable", 500])
-def test_other_streams_continue_until_1000_inputs_are_pending(fault):
-    """Inputs beyond the first 1,000 pending ones queue at the broker."""
+def test_other_streams_continue_while_the_server_fails(fault):
     port = free_port()
     server = Server(port, respond=lambda seq, number: 500) if fault == 500 else type("Absent", (), {"port": port})
     with Cluster(coordinators=1, workers=1) as cluster:
@@ -289,14 +288,11 @@ def test_other_streams_continue_until_1000_inputs_are_pending(fault):
         cold = Sink(cluster.broker.port, ["out/0"])
         source = Source(cluster.broker.port, ["in/0"]).publish(2100)
         source.wait_acked()
-        cold.wait_distinct(500)
-        cold.wait_quiet()
-        assert cold.distinct() == 500  # Half of the pending inputs are cold.
+        assert cold.wait_distinct(1050)
         if fault == "unreachable":
             server = Server(port)
         server.respond = lambda seq, number: 200
         wait_until(lambda: len(server.accepted()) == 1050, 120, "the pending outputs")
-        cold.wait_distinct(1050)
         assert sorted(server.accepted()) == hot(source)
         for client in (cold, source):
             client.close()
@@ -395,7 +391,7 @@ def test_server_unreachable_from_all_workers_causes_no_migration_or_duplicates()
     absent = type("Absent", (), {"port": free_port()})
     with Cluster(coordinators=1, workers=2) as cluster:
         everything = 'stream All = SensorReading.from(mq, topic: "in/0").to(mq, topic: "out/0")\n'
-        home = deploy(cluster, absent, PROGRAM + everything)["placements"][0]["worker_id"]
+        home = deploy(cluster, absent, PROGRAM + everything, feed="none")["placements"][0]["worker_id"]
         other = next(worker for worker in cluster.workers if worker.id != home)
         copies = Sink(cluster.broker.port, ["out/0"])
         source = Source(cluster.broker.port, ["in/0"]).publish(20)
@@ -421,7 +417,7 @@ def test_refused_sink_retries_without_migration_or_duplicates(failing, tmp_path)
     with Cluster(coordinators=1, workers=2) as cluster:
         cluster.add_mqtt_connector("locked", port=str(locked.port))
         program = f'stream All = SensorReading.from(mq, topic: "in/0").to(mq, topic: "out/0").to({failing})'
-        deploy(cluster, server, program)
+        deploy(cluster, server, program, feed="none")
         copies = Sink(cluster.broker.port, ["out/0"])
         source = Source(cluster.broker.port, ["in/0"]).publish(1)
         copies.wait_distinct(1)

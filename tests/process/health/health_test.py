@@ -291,7 +291,7 @@ def delay_responses(rule, seconds, kind):
 
     rule.web_server(respond)
     rule.callback(is_fast.set)
-    rule.deploy(FROM + ".to(web)")
+    rule.deploy(FROM + ".to(web)", feed="none")
     rule.publish(*[{}] * 200)
     rule.expect(kind, "connector web")
     is_fast.set()
@@ -312,7 +312,7 @@ def hung_sink(rule):
 def unavailable_sink(rule):
     status = 503
     rule.web_server(lambda: status)
-    rule.deploy(FROM + ".to(web)")
+    rule.deploy(FROM + ".to(web)", feed="none")
     rule.publish({})
     rule.expect("sink_failing", "no bucket")
     status = 200

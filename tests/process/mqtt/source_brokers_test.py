@@ -19,8 +19,8 @@ def relay(connector, topic="x"):
     return f'stream R = SensorReading.from({connector}, topic: "{topic}").to(mq, topic: "y")\n'
 
 
-def deploy(cluster, program):
-    spec = {"pipelines": [{"name": "p", "source": program}]}
+def deploy(cluster, program, **fields):
+    spec = {"pipelines": [{"name": "p", "source": program, **fields}]}
     assert cluster.api().put("pipeline-groups/g?wait=9", spec).json["status"] == "running"
 
 
@@ -297,7 +297,7 @@ def test_backlog_of_one_connection_does_not_starve_another():
         cluster.add_mqtt_connector("alias", host="localhost")
         cluster.add_mqtt_connector("slow", window="1")
         stream = 'stream {0} = SensorReading.from({1}, topic: "{0}").to(slow, topic: "out/{0}")\n'
-        deploy(cluster, stream.format("A", "mq") + stream.format("B", "alias"))
+        deploy(cluster, stream.format("A", "mq") + stream.format("B", "alias"), feed="none")
         sink, topics = Sink(cluster.broker.port, ["out/+"]), []
         sink.client.on_message = lambda _client, _data, message: topics.append(message.topic)
         cluster.workers[0].process.freeze()

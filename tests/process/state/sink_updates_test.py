@@ -31,13 +31,14 @@ def outage():
     server.stop()
 
 
-def test_removing_one_of_two_sinks_keeps_the_state_and_logs_its_outputs(outage):
-    cluster, _, source, sink = outage
+def test_removing_one_of_two_sinks_keeps_the_state_and_delivers_its_outputs(outage):
+    cluster, server, source, sink = outage
     deploy(cluster, COUNT)
     source.publish(5)
     sink.wait_distinct(10)
-    lines = cluster.workers[0].process.lines
-    wait_until(lambda: any(" output_refused " in line and "connector=hook" in line for line in lines))
+    assert sink.seen("out") == set(range(10))
+    server.respond = lambda seq, number: 200
+    wait_until(lambda: server.accepted() == list(range(5)), timeout=20)
 
 
 def test_stateless_version_delivers_the_pending_outputs_after_a_crash(outage):
@@ -50,8 +51,6 @@ def test_stateless_version_delivers_the_pending_outputs_after_a_crash(outage):
     cluster.workers[0].start()
     server.respond = lambda seq, number: 200
     wait_until(lambda: server.accepted() == list(range(5)), timeout=20)
-    deploy(cluster, program + "\n")
-    assert cluster.api().get("pipeline-groups/g").json["placements"][0]["standby"] is None
 
 
 def test_stateless_version_delivers_the_outputs_of_a_crashed_predecessor(outage):

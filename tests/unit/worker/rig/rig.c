@@ -171,6 +171,7 @@ int rig_start(struct rig *rig, const struct rig_start *start)
         .replica = start->replica,
         .replicas = start->replicas,
         .partition_key = start->partition_key,
+        .declines_feed = true, /* Stateless programs test the direct path, whatever their sinks are. */
         .is_paused = start->is_paused,
         .must_reach_brokers = start->must_reach,
         .source = start->source,
