@@ -46,6 +46,7 @@ nav:
       - how-to/deploy-rules.md
       - how-to/inspect.md
       - how-to/pause-and-reset.md
+      - how-to/sink-outages.md
       - how-to/scale-out.md
   - Operations:
       - operations/cluster.md
