@@ -65,6 +65,9 @@ parameters:
   allow_duplicates:
     schema: boolean
     description: Accept that a change of the shards of a stateful MQTT pipeline may process messages twice.
+  discard_backlog:
+    schema: boolean
+    description: Accept that the backlogs of deleted pipelines are lost.
   dry_run:
     schema: boolean
     description: Report the changes without applying them.
@@ -229,7 +232,7 @@ coordinator:
     summary: Delete a pipeline group
     headers: [if-match]
     responses: {200: {properties: {torn_down: {const: true}}}}
-    errors: [group_not_found, version_mismatch]
+    errors: [group_not_found, confirmation_required, version_mismatch]
   group_history:
     summary: List the versions of a pipeline group
     responses: {200: [Versions, Version]}

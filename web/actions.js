@@ -60,7 +60,14 @@ const OPERATIONS = {
       and version history. It cannot be undone.</p>`;
     if (!(await confirm(`Delete ${group}?`, effect, 'Delete'))) return;
     const screen = location.hash;
-    await send('DELETE', path);
+    try {
+      await send('DELETE', path);
+    } catch (error) {
+      if (error.body?.code !== 'confirmation_required') throw error;
+      const loss = html`<p class="why">${error.message.split('. ')[0]}.</p>`;
+      if (!(await confirm(`Discard the backlog of ${group}?`, loss, 'Discard and delete'))) return;
+      await send('DELETE', `${path}?discard_backlog=true`);
+    }
     if (location.hash === screen) location.hash = '#/pipelines';
   },
 };

@@ -57,5 +57,6 @@ bool confirm_plan(const char *group, const struct json *plan, struct confirmatio
 
 const char *confirm_query(struct confirmations accepted)
 {
-    return accepted.allows_duplicates ? "&allow_duplicates=true" : "";
+    if (!accepted.discards_backlog) return accepted.allows_duplicates ? "&allow_duplicates=true" : "";
+    return accepted.allows_duplicates ? "&allow_duplicates=true&discard_backlog=true" : "&discard_backlog=true";
 }

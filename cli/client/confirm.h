@@ -5,9 +5,10 @@
 
 #define CONFIRM_RESET_HELP "do not ask for confirmation if operator state would be reset"
 #define CONFIRM_DUPLICATES_HELP "do not ask for confirmation if a change of shards may process messages twice"
+#define CONFIRM_BACKLOG_HELP "delete pipelines even if they have a backlog, which is then lost"
 
 struct confirmations { /* The consequences that the user has accepted. */
-    bool allows_state_reset, allows_duplicates;
+    bool allows_state_reset, allows_duplicates, discards_backlog;
 };
 
 /* `plan` is the response to a dry run for `group`. Returns true if *accepted covers its consequences, or if the user

@@ -28,7 +28,9 @@ static const struct option rows[] = {
         OPTION_ROW(struct apply_options, is_dry_run, "dry-run", BOOL, "false", "show the changes without applying them")
             OPTION_ROW(struct apply_options, accepted.allows_state_reset, "allow-state-reset", BOOL, "false",
                        CONFIRM_RESET_HELP) OPTION_ROW(struct apply_options, accepted.allows_duplicates,
-                                                      "allow-duplicates", BOOL, "false", CONFIRM_DUPLICATES_HELP)};
+                                                      "allow-duplicates", BOOL, "false", CONFIRM_DUPLICATES_HELP)
+                OPTION_ROW(struct apply_options, accepted.discards_backlog, "discard-backlog", BOOL, "false",
+                           CONFIRM_BACKLOG_HELP)};
 
 static void report(const struct client *client, const char *kind, const char *name, const char *change,
                    const struct client_response *response)

@@ -1,14 +1,15 @@
 /* Implements `perun delete`, which deletes a group, connector or worker. */
 
-#include "cli/client/client.h"
+#include "cli/client/confirm.h"
 
 struct delete_options {
     struct client_options client;
-    bool force;
+    bool force, discards_backlog;
 };
 static const struct option option_rows[] = {
     OPTION_ROW(struct delete_options, force, "force", BOOL, "false",
-               "delete a worker without draining it; its pipelines are reassigned afterwards")};
+               "delete a worker without draining it; its pipelines are reassigned afterwards")
+        OPTION_ROW(struct delete_options, discards_backlog, "discard-backlog", BOOL, "false", CONFIRM_BACKLOG_HELP)};
 
 static int delete_object(struct client *client, char *const *arguments)
 {
@@ -25,6 +26,7 @@ static int delete_object(struct client *client, char *const *arguments)
     client_append_segment(&path, name);
     if (strcmp(kind, "worker") == 0)
         text_append_format(&path, "?wait=%g%s", client_begin_wait(client), options->force ? "&force=true" : "");
+    if (strcmp(kind, "group") == 0 && options->discards_backlog) text_append_cstr(&path, "?discard_backlog=true");
     int exit_code = client_call_checked(client, HTTP_DELETE, text_builder_cstr(&path), NULL, &response);
     unsigned remaining = (unsigned)json_u64_or(response.json, "pipelines_left", 0);
     bool is_pending = response.status == 202 && !client_may_wait(client);

@@ -14,7 +14,9 @@ static const struct option option_rows[] = {
                "version to roll back to; 0 selects the previous version")
         OPTION_ROW(struct rollback_options, accepted.allows_state_reset, "allow-state-reset", BOOL, "false",
                    CONFIRM_RESET_HELP) OPTION_ROW(struct rollback_options, accepted.allows_duplicates,
-                                                  "allow-duplicates", BOOL, "false", CONFIRM_DUPLICATES_HELP)};
+                                                  "allow-duplicates", BOOL, "false", CONFIRM_DUPLICATES_HELP)
+            OPTION_ROW(struct rollback_options, accepted.discards_backlog, "discard-backlog", BOOL, "false",
+                       CONFIRM_BACKLOG_HELP)};
 
 static int get_versions(struct client *client, const char *group, struct client_response *response)
 {

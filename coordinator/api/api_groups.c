@@ -1,6 +1,8 @@
 /* Handlers for /pipeline-groups. A deployment compiles the programs, plans their placement, commits the group and waits
  * until its pipelines run. */
 
+#include <inttypes.h>
+
 #include "common/base/clock.h"
 #include "common/base/mem.h"
 #include "common/catalog/connector_params.h"
@@ -12,6 +14,7 @@
 #include "coordinator/api/default_shards.h"
 #include "coordinator/api/zone_rules.h"
 #include "coordinator/control/state/health.h"
+#include "coordinator/sessions/telemetry.h"
 
 #define ATTEMPTS_MAX 5u /* Limit on attempts when concurrent writes invalidate the plan. */
 #define MASK_SLICE_BYTES (256u << 10) /* Source text that a list request masks in one loop iteration. */
@@ -291,6 +294,26 @@ static bool check_shard_changes(struct request *req, const struct put *put, cons
     return true;
 }
 
+/* Responds with an error and returns false if a pipeline that `next` does not have would lose its backlog without the
+ * client's consent. `next` is NULL if the group is deleted. */
+static bool check_backlogs(struct request *req, const struct group *group, const struct spec *next)
+{
+    bool may_discard = false;
+    if (!api_query_bool(req, "discard_backlog", &may_discard)) return false;
+    for (uint32_t i = 0; group != NULL && !may_discard && i < group->instances.count; i++) {
+        const struct instance *instance = group->instances.items[i];
+        if (next != NULL && spec_pipeline_find(next, text_of(instance_spec(instance)->name)) != NULL) continue;
+        uint64_t records = telemetry_backlog_records(req->backend->telemetry, instance, NULL);
+        if (records == 0) continue;
+        request_fail(req, 409, "confirmation_required",
+                     "Pipeline '%s' has a backlog of %" PRIu64 " records, which would be lost. Let it catch up, or "
+                     "accept the loss with discard_backlog=true (--discard-backlog in the CLI)",
+                     instance->name, records);
+        return false;
+    }
+    return true;
+}
+
 static void propose_put(struct request *req, const struct put *put)
 {
     struct plan_policy policy = PLAN_POLICY_DEFAULT;
@@ -300,6 +323,7 @@ static void propose_put(struct request *req, const struct put *put)
     if (!api_query_wait(req, &wait_ms)) return;
     const struct api_compiled *compiled = api_compile(req, put->spec);
     if (compiled == NULL || !check_shard_changes(req, put, compiled->shard_changes)) return;
+    if (!check_backlogs(req, put->group, put->spec)) return;
     for (uint32_t i = 0; i < put->spec->pipelines.count; i++)
         zone_rules_attach(&put->spec->pipelines.items[i], compiled->zones[i]);
     struct command *command =
@@ -442,7 +466,7 @@ void api_group_delete(struct request *req)
 {
     struct text ignored;
     const struct group *group = api_group(req);
-    if (group == NULL || !api_check_if_match(req, group)) return;
+    if (group == NULL || !api_check_if_match(req, group) || !check_backlogs(req, group, NULL)) return;
     bool has_match = http_request_header(req->received, "if-match", &ignored) && !text_is(ignored, "*");
     struct command *command = request_command(req, COMMAND_GROUP_DELETED);
     command->group_deleted.id = command_text(command, text_of(group->id));

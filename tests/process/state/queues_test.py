@@ -365,6 +365,22 @@ def test_pipeline_is_direct_again_once_its_removed_sink_has_drained(scene):
     assert standby(scene.cluster) is None
 
 
+def test_deleting_a_backlog_needs_confirmation(scene):
+    hook, api = Hook(scene), scene.cluster.api()
+    quiet = {"name": "quiet", "source": 'stream Q = B.from(mq, topic: "b")'}
+    scene.cluster.deploy("g", {"p": READ + ECHO + hook.to, "quiet": quiet["source"]})
+    scene.cluster.deploy("h", {"p": READ + hook.to})
+    scene.publish(100)
+    wait_until(lambda: api.get("metrics").body.count(b'"records":100,') == 2, 30, "both backlogs")
+    refused = api.put("pipeline-groups/g", {"pipelines": [quiet]})
+    assert refused.status == 409 and "Pipeline 'p' has a backlog of 100 records" in refused.json["error"]
+    assert scene.put(READ + ECHO + hook.to).status == 200
+    assert api.put("pipeline-groups/g?discard_backlog=true", {"pipelines": [quiet]}).status == 200
+    assert "--discard-backlog" in perun(scene.cluster, "delete", "group", "h").stderr
+    assert api.get("pipeline-groups/h").status == 200
+    assert perun(scene.cluster, "delete", "group", "h", "--discard-backlog").returncode == 0
+
+
 # ---- Expiry ----
 
 
