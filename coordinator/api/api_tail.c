@@ -98,7 +98,7 @@ static void emit_status(struct tail *tail, const struct instance *instance, cons
 {
     struct replica_status *status = &tail->replicas[instance->replica];
     const char *error = feed != NULL && feed->error.length > 0 ? feed->error.data : NULL;
-    bool is_running = feed != NULL && feed->polls > 0 && error == NULL && instance_is_serving(instance);
+    bool is_running = feed != NULL && feed->polls > 0 && error == NULL && instance_accepts_requests(instance);
     if (is_running || status->down_ms == 0) status->down_ms = is_running ? 0 : now_ms;
     if (is_running ? status->epoch == instance->current.epoch : status->down_ms > now_ms - QUIET_MS) return;
 
@@ -111,7 +111,7 @@ static void emit_status(struct tail *tail, const struct instance *instance, cons
     } else {
         *status = (struct replica_status){.down_ms = UINT64_MAX};
         if (error == NULL)
-            error = instance_is_serving(instance) ? "the worker has not responded" : view_reason(instance);
+            error = instance_accepts_requests(instance) ? "the worker has not responded" : view_reason(instance);
         json_field_cstr(&w, "text", error != NULL ? error : "not running");
     }
     end_event(tail);

@@ -161,7 +161,7 @@ static void process_response(struct trace *trace, const struct instance *instanc
     const char *worker = json_text_or(body, "worker_id", "");
     uint64_t epoch = json_u64_or(body, "epoch", 0);
     bool is_first = trace->worker == NULL, is_new_epoch = epoch != trace->epoch;
-    bool is_running = is_new_epoch || instance_is_serving(instance);
+    bool is_running = is_new_epoch || instance_accepts_requests(instance);
     if (is_running) trace->responded_ms = clock_monotonic_ms();
     if (is_new_epoch && !is_first && !trace->has_polled_previous) {
         poll_previous_worker(trace, instance);

@@ -74,7 +74,7 @@ const struct worker *inject_runner(const struct instance *instance)
 {
     const struct worker *worker = instance == NULL ? NULL : instance->current.worker;
     if (worker == NULL || worker->address == NULL || worker_is_lost(worker)) return NULL;
-    return instance_is_serving(instance) ? worker : NULL;
+    return instance_accepts_requests(instance) ? worker : NULL;
 }
 
 struct call_context {

@@ -32,7 +32,7 @@ static uint32_t count_running(const struct worker *worker)
     uint32_t count = 0;
     LIST_EACH (node, &worker->assigned) {
         const struct instance *instance = container_of(node, struct instance, current.node);
-        if (instance_is_serving(instance)) count++;
+        if (instance_accepts_requests(instance)) count++;
     }
     return count;
 }

@@ -602,7 +602,8 @@ bool instance_is_processing(const struct instance *instance);
 /* True if the instance would be running, except that a sink is not connected and its outputs are queued. False during
  * the first deployment and during a rollout, where such a sink is probably misconfigured. */
 bool instance_is_sink_down(const struct instance *instance);
-static inline bool instance_is_serving(const struct instance *instance) /* It can be traced and take injections. */
+static inline bool
+instance_accepts_requests(const struct instance *instance) /* It can be traced and take injections. */
 {
     return instance_is_running(instance) || instance_is_sink_down(instance);
 }
