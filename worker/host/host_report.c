@@ -110,6 +110,8 @@ static void on_channel_report(struct pipeline_slot *slot, struct instance_report
         }
         slot_try_reconnect(slot);
     }
+    /* The claim of a first deployment may have been waiting for this database. */
+    slot->needs_report |= slot->claim == RUN_CLAIM_READY && slot->origin.epoch == 0 && channel->status.is_connected;
     slot_refresh_state(slot);
 }
 static void on_broker_status(struct pipeline_slot *slot, const struct instance_report *report)

@@ -24,6 +24,26 @@ bool slot_is_sink_down(const struct pipeline_slot *slot)
 {
     return slot->state == RUN_STARTING && has_current_instance(slot) && slot->instance->status.is_sink_down;
 }
+/* A first deployment has no preflight check. It takes no input until each database has accepted its tables or proved
+ * unreachable, because a corrected program could not store rows that were queued for a mistyped table. */
+static bool awaits_tables(const struct pipeline_slot *slot)
+{
+    if (slot->host->link == HOST_LINK_STANDALONE || slot->origin.epoch != 0 || !has_current_instance(slot))
+        return false;
+    for (uint32_t i = 0; i < slot->instance->channels_count; i++) {
+        const struct channel *channel = &slot->instance->channels[i];
+        bool is_unreachable = channel->status.last_error != NULL && channel->status.end == CONNECTION_UNREACHABLE;
+        if (channel->targets.tables_count > 0 && !channel->is_retired && !channel->status.is_connected &&
+            !is_unreachable)
+            return true;
+    }
+    return false;
+}
+static enum run_claim reported_claim(const struct pipeline_slot *slot)
+{
+    if (slot_is_sink_down(slot)) return RUN_CLAIM_PROCESSING;
+    return slot->claim == RUN_CLAIM_READY && awaits_tables(slot) ? RUN_CLAIM_NONE : slot->claim;
+}
 static const char *session_record(const struct pipeline_slot *slot)
 {
     if (slot->next != NULL && slot->record == RECORD_REPORTED) return slot->next->sessions;
@@ -69,7 +89,7 @@ void slot_set_state(struct pipeline_slot *slot, enum run_state state, const char
                                 .sessions = session_record(slot),
                                 .sessions_lost = sessions_lost,
                                 .is_stateful = is_stateful(slot) || slot->claim == RUN_CLAIM_READY,
-                                .claim = slot_is_sink_down(slot) ? RUN_CLAIM_PROCESSING : slot->claim,
+                                .claim = reported_claim(slot),
                                 .has_state = slot->has_state,
                                 .state_lost = slot->state_lost,
                                 .is_previous_running = is_previous_running,
@@ -139,7 +159,8 @@ void slot_refresh_state(struct pipeline_slot *slot)
         error = channel_error(slot->host, channel, &why);
         connector = channel->status.last_error == NULL || channel->status.is_worker_independent ? NULL : channel->name;
     }
-    bool is_sink_down = state == RUN_STARTING && error != NULL && is_stateful(slot) && are_sources_connected(instance);
+    bool is_sink_down = state == RUN_STARTING && error != NULL && is_stateful(slot) &&
+                        are_sources_connected(instance) && !awaits_tables(slot);
     slot->needs_report |= is_sink_down != slot->instance->status.is_sink_down;
     slot->instance->status.is_sink_down = is_sink_down;
     slot_set_state(slot, state, error, connector, is_waiting && slot->host->link == HOST_LINK_UP);
