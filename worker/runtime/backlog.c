@@ -1,4 +1,4 @@
-/* The input backlog holds the inputs that arrive while the engine is paused, loads a table or is still catching up
+/* The input backlog holds the inputs that arrive while the engine is paused, loads a table or cannot keep up
  * (docs/internals/adr/0017-store-and-forward.md). A primary, a standby and a replay all maintain it. cursor.c reads it.
  *
  * An input is logged twice, when it is queued and when it is processed. A standby therefore never reads its backlog. */

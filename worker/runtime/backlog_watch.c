@@ -106,6 +106,9 @@ static void observe(struct instance *instance, enum condition_type type, const s
     if (candidate->connector != NULL)
         text_append_format(&cause, "connector %s is %s: ", candidate->connector,
                            candidate->error != NULL ? "down" : "behind");
+    if (type == CONDITION_FALLING_BEHIND)
+        text_append_cstr(&cause, instance->data->loads.is_active ? "lookup tables are loading: "
+                                                                 : "evaluating the rules takes too long: ");
     if (candidate->backlog.records == 0)
         text_append_cstr(&cause, "no outputs are queued");
     else

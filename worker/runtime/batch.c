@@ -1,9 +1,11 @@
 /* Applies backpressure, runs time-driven work and finishes each batch of inputs. An instance that has used up its slice
- * yields: it pauses its inputs and continues from a timer, after the other pipelines of the thread have run. */
+ * yields: it pauses its inputs and continues from a timer, after the other pipelines of the thread have run. If it
+ * keeps yielding, its engine falls behind and the inputs go to the input backlog. */
 #include "worker/runtime/trace.h"
 #include "worker/runtime/runtime.h"
 
 #define DUE_RETRY_MS 10u /* Retry interval for time-driven work under backpressure. */
+#define OVERLOAD_YIELDS 10u /* Consecutive yields after which the inputs no longer wait at the broker. */
 
 static void on_due(uv_timer_t *timer);
 
@@ -91,9 +93,11 @@ void instance_advance_soon(struct instance *instance)
 
 static void start_slice(struct instance *instance)
 {
-    instance->data->slice = (struct slice){.first_step = pipeline_steps(instance->pipeline),
-                                           .loop_ms = uv_now(&instance->thread->loop),
-                                           .previous_records = instance->replication->records};
+    struct slice *slice = &instance->data->slice;
+    *slice = (struct slice){.first_step = pipeline_steps(instance->pipeline),
+                            .loop_ms = uv_now(&instance->thread->loop),
+                            .previous_records = instance->replication->records,
+                            .yields = slice->is_yielding ? slice->yields + 1 : 0};
 }
 
 static void schedule_catch_up(struct instance *instance)
@@ -188,6 +192,13 @@ static void catch_up(struct instance *instance)
     if (!instance_is_behind(instance)) data->on_caught_up(instance);
 }
 
+static bool is_overloaded(const struct instance *instance)
+{
+    const struct instance_data *data = instance->data;
+    return data->slice.yields >= OVERLOAD_YIELDS && data->phase == INSTANCE_RUNNING && !data->is_paused &&
+           instance_can_queue_inputs(instance);
+}
+
 static void on_due(uv_timer_t *timer)
 {
     struct instance *instance = timer->data;
@@ -214,6 +225,7 @@ static void on_due(uv_timer_t *timer)
         continue_injection(instance);
     } else {
         instance_advance(instance, timekeeping_read(instance));
+        if (is_overloaded(instance)) timekeeping_queue_clock(instance);
         instance_batch_end(instance);
     }
     if (was_yielding) instance_resume_inputs(instance);

@@ -109,6 +109,7 @@ struct slice { /* The work of an instance between two yields. See batch.c. */
     uint64_t loop_ms; /* Loop time at the start. */
     uint64_t previous_records; /* Number of records that were replicated before the start. */
     bool is_yielding; /* Inputs are paused until the `due` timer starts the next slice. */
+    uint32_t yields; /* Number of consecutive slices before this one that ended with a yield. */
 };
 
 struct suspended_input { /* A message that needs another slice. It is part of the state. */

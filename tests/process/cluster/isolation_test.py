@@ -126,6 +126,22 @@ def test_an_expensive_rule_lets_its_neighbor_run(operators, messages):
         results.close()
 
 
+def test_an_overloaded_rule_keeps_reading_until_it_is_fixed(tmp_path):
+    count = 10_000
+    with with_state_dirs(Cluster(coordinators=1, workers=2), tmp_path) as cluster:
+        results = deploy(cluster, p=program(EXPENSIVE))
+        wait_in_sync(cluster)
+        publish(cluster, "in", *({"seq": n} for n in range(count)))
+        wait_until(lambda: cluster.api().get("pipelines/g/p").json.get("backlogs"), what="the input backlog")
+        primary = cluster.worker(cluster.placements()["g/p"][0])
+        primary.kill()
+        primary.start()
+        wait_in_sync(cluster)
+        cluster.api().put("pipeline-groups/g", {"pipelines": [{"name": "p", "source": program("")}]}).require_success()
+        assert received(results, count) == list(range(count))
+        results.close()
+
+
 def test_an_expensive_injection_returns_all_outputs():
     with Cluster(coordinators=1, workers=1) as cluster:
         results = deploy(cluster, p=program(EXPENSIVE))
