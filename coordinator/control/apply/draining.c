@@ -5,9 +5,6 @@
  *
  * A replica that drains during a rollout stays in its group, stopped and unassigned, because a rollback would need
  * it. So does a predecessor, whose state its successors need (reshard.c). */
-#include <stdlib.h>
-
-#include "common/base/mem.h"
 #include "coordinator/control/apply/machine.h"
 
 #define FAILURES_MAX 5u /* The broker session is abandoned after this many consecutive failures. */
@@ -55,18 +52,6 @@ static void abandon_inputs(struct change *change, struct instance *instance)
                  change->cmd->at_ms);
 }
 
-/* The update may correct a selector that matches no worker, and the successors must not wait for such a worker. */
-static void adopt_selector(struct instance *instance)
-{
-    struct spec_pipeline *own = &instance->program->pipeline;
-    const struct label_list *next = &spec_pipeline_find(instance->group->spec, text_of(own->name))->worker_selector;
-    labels_free(&own->worker_selector);
-    own->worker_selector = (struct label_list){mem_zalloc_array(next->count + 1, sizeof *next->items), next->count};
-    for (uint32_t i = 0; i < next->count; i++)
-        own->worker_selector.items[i] =
-            (struct label){mem_strdup(next->items[i].key), mem_strdup(next->items[i].value)};
-}
-
 void draining_begin(struct change *change, struct instance *instance)
 {
     instance->reshard = has_successors(instance) ? RESHARD_PREDECESSOR : RESHARD_NONE;
@@ -78,7 +63,6 @@ void draining_begin(struct change *change, struct instance *instance)
     if (instance->current.worker != NULL) instance->current.worker->desired_index = change->index;
     if (instance->target.worker != NULL) instance->target.worker->desired_index = change->index;
     if (instance->reshard != RESHARD_PREDECESSOR) return;
-    if (instance->current.worker == NULL || instance_awaits_target(instance)) adopt_selector(instance);
     if (instance->last_epoch == 0)
         retire(change, instance, "never started");
     else if (instance->status == INSTANCE_QUARANTINED)

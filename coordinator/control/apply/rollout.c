@@ -135,7 +135,8 @@ static void remove_leaving(struct change *change, struct group *group)
         bool is_leaving = instance->roll == ROLL_LEAVING,
              is_replica = map_get_cstr(&at, instance_spec(instance)->name) != NULL;
         bool has_stopped = instance->status == INSTANCE_STOPPED && instance->reshard != RESHARD_PREDECESSOR;
-        if ((is_leaving && (!is_replica || instance_awaits_predecessors(instance, UINT64_MAX))) || has_stopped) {
+        bool is_deleted = !is_replica && (is_leaving || change->c->format >= CONTROL_FORMAT_RESHARDS);
+        if (is_deleted || (is_leaving && instance_awaits_predecessors(instance, UINT64_MAX)) || has_stopped) {
             instance_remove(change, instance, "no longer part of its group");
             continue;
         }

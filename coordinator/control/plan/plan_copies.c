@@ -54,10 +54,12 @@ static bool is_expired(const struct planner *p, const struct instance *instance,
     if (instance->status != INSTANCE_WAITING_FOR_STATE || !has_lasted(p, instance->since_ms, limit_ms)) return false;
     if (copies_await_first_replica(instance) || is_upgrade_unfinished(p)) return false;
     if (p->in->now_ms - p->in->liveness->leader_since_ms < limit_ms || expects_listing(p, instance)) return false;
+    const struct spec_pipeline *fallback = instance_fallback_spec(instance);
     MAP_EACH (entry, &p->in->control->workers) {
         const struct worker *worker = entry->value;
-        bool could_run = worker_is_ready(worker) && worker_has_capacity(worker) &&
-                         labels_match(&worker->labels, &instance_spec_for_move(instance)->worker_selector);
+        bool is_selected = labels_match(&worker->labels, &instance_spec_for_move(instance)->worker_selector) ||
+                           (fallback != NULL && labels_match(&worker->labels, &fallback->worker_selector));
+        bool could_run = is_selected && worker_is_ready(worker) && worker_has_capacity(worker);
         if (could_run && has_lasted(p, worker->joined_at_ms, limit_ms)) return true;
     }
     return false;

@@ -138,6 +138,8 @@ static bool place_and_move(struct planner *p, struct command *cmd, const struct 
     request.is_prime_suspect = instance_is_prime_suspect(instance, p->pending_ooms, p->in->wall_ms);
     if (spec_pipeline_instances(request.pipeline) > 1) find_siblings(&request, instance);
     int at = placement_choose(&p->placement, &request);
+    request.pipeline = instance_fallback_spec(instance);
+    if (at < 0 && request.pipeline != NULL) at = placement_choose(&p->placement, &request);
     if (at >= 0)
         planner_move_to(p, cmd, instance, p->placement.candidates[at].worker, reason);
     else if (previous != NULL && (reason == MOVE_FAILOVER || reason == MOVE_RETRY))

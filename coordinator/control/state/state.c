@@ -219,6 +219,12 @@ const struct spec_pipeline *instance_spec_for_move(const struct instance *instan
     return previous != NULL ? &previous->pipeline : instance_spec(instance);
 }
 
+const struct spec_pipeline *instance_fallback_spec(const struct instance *instance)
+{
+    if (!instance_is_draining(instance)) return NULL;
+    return spec_pipeline_find(instance->group->spec, text_of(instance_spec(instance)->name));
+}
+
 /* True if the current worker was assigned a new program but has not reported it as running yet. */
 static bool is_replacing(const struct instance *instance)
 {

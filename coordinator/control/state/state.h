@@ -502,6 +502,9 @@ bool instance_is_update_preparing(const struct instance *instance);
 /* Returns the spec to use for a move that is unrelated to an update. This is the previous spec while an update is
  * pending. */
 const struct spec_pipeline *instance_spec_for_move(const struct instance *instance);
+/* Returns the active version of a draining instance's pipeline, or NULL. Its selector applies if no worker is available
+ * under the instance's own selector, which no update can correct. */
+const struct spec_pipeline *instance_fallback_spec(const struct instance *instance);
 /* Returns the program assigned at `epoch`. */
 struct program_view instance_program_at(const struct instance *instance, uint64_t epoch);
 /* True if an update has no eligible worker yet. The current worker still runs the previous program, and its reports

@@ -622,10 +622,17 @@ static void take_step(struct history *h, const struct step *step)
 }
 
 /* ---- Convergence after the last fault ---- */
+static bool matches_a_worker(const struct spec_pipeline *pipeline)
+{
+    return pipeline == NULL || !text_is(text_of(label_get(&pipeline->worker_selector, "zone")), "c");
+}
+/* A removed instance may stay blocked only if an update of the active version could unblock it. */
 static bool may_run(const struct instance *instance)
 {
-    const char *zone = label_get(&instance_spec(instance)->worker_selector, "zone");
-    return instance->status != INSTANCE_QUARANTINED && (zone == NULL || strcmp(zone, "c") != 0);
+    const struct spec_pipeline *own = instance_spec(instance);
+    const struct spec_pipeline *active = spec_pipeline_find(instance->group->spec, text_of(own->name));
+    return instance->status != INSTANCE_QUARANTINED &&
+           (matches_a_worker(own) || (instance_is_draining(instance) && matches_a_worker(active)));
 }
 /* A change of shards waits for every instance that takes part in it. */
 static bool is_blocked(const struct instance *instance)
