@@ -10,6 +10,7 @@ from tests.harness.cluster import Cluster, binary
 from tests.harness.load import Source
 from tests.harness.process import Process, free_port, on_small_disk, wait_until
 from tests.harness.stateful import SUMS, Results, deploy, pair, placement_field, placement_of, wait_in_sync
+from tests.harness.webhook import Webhook
 from tests.process.scaling import rescale_state_test as rescaling
 
 PROGRAM = SUMS.replace('fives")', 'fives", qos: 2)')
@@ -211,6 +212,16 @@ def test_other_copy_replaces_an_unreadable_journal(blocked):
         assert f"{journal}.aside-1" in workers[blocked].process.wait_line(" journal_set_aside ")
 
 
+def test_journal_has_no_secrets_of_an_earlier_versions_sessions():
+    with Cluster(coordinators=1, workers=1) as cluster:
+        cluster.add_mqtt_connector("old", username="u", password="swordfish")
+        total = Sum(cluster, PROGRAM + 'stream Old = Other.from(old, topic: "earlier").to(mq, topic: "other")\n')
+        cluster.api().put("pipeline-groups/g?wait=9", {"pipelines": [{"name": "p", "source": PROGRAM}]})
+        total.check()
+        journal = next(cluster.folder.glob("perun-state/w1/*.journal")).read_bytes()
+        assert b'"filter":"earlier"' in journal and b"swordfish" not in journal
+
+
 def test_standbys_journal_is_replayed_without_the_secrets_of_its_program(tmp_path):
     with Cluster(coordinators=1, workers=2, worker_flags=["--secrets-dir", tmp_path]) as cluster:
         url = f"mqtt://127.0.0.1:{cluster.broker.port}"
@@ -284,6 +295,32 @@ def test_holder_that_may_not_run_the_pipeline_passes_on_its_journal():
         assert placement_of(cluster)[0] == other.id and journals(cluster) == ["w1", "w2"]
         assert cluster.api().delete("pipeline-groups/g").status < 300
         wait_until(lambda: journals(cluster) == [], what="all copies to be released")
+
+
+@pytest.mark.parametrize("is_paused", [False, True], ids=["outputs", "inputs"])
+def test_stopped_copy_is_served_with_its_queue_files(is_paused):
+    program = SUMS.replace(').to(mq, topic: "out/fives")', f', pad: "{"x" * 1000}").to(hook)')
+    flags = ["--label", "site=a"]
+    with Webhook(lambda _: 503) as hook, Cluster(coordinators=1, workers=2, worker_flags=flags) as cluster:
+        holder, target = cluster.workers
+        target.process.terminate()
+        cluster.add_connector("hook", "http", {"url": hook.url, "batch": "200"})
+        deploy(cluster, program, worker_selector={"site": "a"})
+        if is_paused:
+            cli(cluster, "pause", "g")
+        source = Source(cluster.broker.port, ["in/0"]).publish(15000 if is_paused else 3000)
+        wait_until(lambda: len(list(cluster.folder.glob("perun-state/w1/*.queue/*"))) >= 2, what="segment files")
+        holder.kill()
+        holder.flags[-1] = "site=b"
+        holder.start()
+        target.start()
+        hook.respond = lambda _: 200
+        wait_until(lambda: list(cluster.folder.glob("perun-state/w2/*.journal")), what="the target's copy")
+        cli(cluster, "resume", "g")
+        source.close()
+        wait_until(lambda: len({e["seq"] for e in hook.events()}) == source.sent, 60, "all outputs", every=0.2)
+        assert {(e["seq"], e["sum"]) for e in hook.events()} == {(n, n * (n + 1) // 2) for n in range(source.sent)}
+        assert placement_of(cluster)[0] == target.id
 
 
 def test_reset_continues_from_a_spare_that_may_not_run_the_pipeline():

@@ -227,6 +227,8 @@ TEST(drained_worker_serves_its_copy_until_one_entry_promotes_the_target)
     struct world w;
     const struct instance *instance = serve_from_drained_pair(&w);
     CHECK(world_survives_snapshot(&w));
+    CHECK_INT(world_report(&w, "w1", "g", "p0", 1, RUN_STALE), 0); /* A report from an earlier epoch is ignored. */
+    CHECK(instance_is_served_by(instance, control_worker(w.control, "w1")));
     CHECK_INT(world_report_server(&w, instance, RUN_PREPARED, instance->last_epoch, 0), 0);
     CHECK_STR(instance->copies.primary.worker, "w3");
     CHECK_STR(instance->copies.previous.worker, "w1");

@@ -580,6 +580,18 @@ TEST(target_of_a_cancelled_move_releases_its_copy)
     teardown(&w);
 }
 
+TEST(target_of_a_cancelled_move_keeps_its_copy_if_the_standby_is_lost)
+{
+    struct world w;
+    setup_in_sync_with(&w, true);
+    CHECK(world_move(&w, world_instance(&w, "p0"), "w3") == 0 &&
+          world_report(&w, "w3", "g", "p0", 3, RUN_PREPARED) == 0);
+    CHECK(world_lose(&w, "w2") == 0 && world_lose(&w, "w3") == 0);
+    CHECK_STR(world_show(&w, "p0"), "p0 Running w1@1");
+    CHECK(copies_holder(world_instance(&w, "p0"), "w3") != NULL);
+    teardown(&w);
+}
+
 /* A source that kept the link would defer its outputs for a target that has stopped. */
 TEST(source_is_notified_of_a_cancelled_move)
 {
