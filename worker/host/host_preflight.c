@@ -138,10 +138,10 @@ void slot_prepare(struct pipeline_slot *slot)
         finish_preflight(slot);
 }
 
-/* True if all current channels are connected. Otherwise there is no working instance to protect, and the check is
- * skipped. */
-static bool is_fully_connected(const struct instance *instance)
+/* True if the instance processes its inputs. Otherwise there is nothing to protect, and the check is skipped. */
+static bool is_working(const struct instance *instance)
 {
+    if (instance->status.is_sink_down) return true;
     for (uint32_t i = 0; i < instance->channels_count; i++)
         if (!instance->channels[i].status.is_connected && !instance->channels[i].is_retired) return false;
     return true;
@@ -151,5 +151,5 @@ void slot_replace(struct pipeline_slot *slot)
     if (slot->next == NULL || slot->is_instance_closing || slot->phase == SLOT_PAUSED)
         slot->host->callbacks->replace(slot);
     else
-        begin(slot, is_fully_connected(slot->instance) ? 0 : slot->next->channels_count);
+        begin(slot, is_working(slot->instance) ? 0 : slot->next->channels_count);
 }

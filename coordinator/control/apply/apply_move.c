@@ -87,7 +87,7 @@ int apply_migration_finished(struct change *change, const struct command_migrati
  * rollout step is complete. */
 static void mark_subscribed(struct change *change, struct instance *instance)
 {
-    instance->was_down = false;
+    instance->was_down = instance->was_buffering = false;
     if (instance_standby_has_previous(instance)) standby_end(change, instance, NULL, false);
     program_list_free(&instance->previous);
     instance->has_run = true;
@@ -101,7 +101,7 @@ static void mark_source_subscribed(struct instance *instance)
     program_list_free(&instance->previous);
     program_list_add(&instance->previous, program_copy_of(program_view_of(instance->current.program)), UINT32_MAX);
     instance->has_run = true;
-    instance->was_down = false;
+    instance->was_down = instance->was_buffering = false;
 }
 
 static void mark_running(struct change *change, struct instance *instance)

@@ -516,7 +516,7 @@ bool rollout_failed(struct change *change, struct instance *instance, const char
 {
     struct group *group = instance->group;
     if (instance->roll != ROLL_STARTED) return false;
-    if (instance->was_down) {
+    if (instance_was_as_down(instance)) {
         if (update_is_postponed(instance)) update_assign(change, instance);
         /* The previous program was down too, so a rollback would not help. Continue the rollout. */
         rollout_running(change, instance);

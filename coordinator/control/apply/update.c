@@ -1,6 +1,7 @@
 /* Replaces the program of one instance. rollout.c decides when each instance of a group is updated. */
 #include "common/base/mem.h"
 #include "coordinator/control/apply/machine.h"
+#include "coordinator/control/state/format.h"
 
 void update_pin_program(struct instance *instance)
 {
@@ -40,6 +41,7 @@ void update_assign(struct change *change, struct instance *instance)
     struct standby standby = standby_before_update(instance);
     if (instance->program != NULL) {
         instance->was_down |= instance->previous.count == 0 && is_failing(instance);
+        instance->was_buffering |= change->c->format >= CONTROL_FORMAT_QUEUES_INPUTS && instance_is_buffering(instance);
         update_add_previous(change->c, instance);
     }
     update_pin_current_program(change, instance);

@@ -245,7 +245,7 @@ static bool is_outage(const struct planner *p, const struct instance *instance)
 {
     const struct waiting *waiting = &instance_next(instance)->waiting;
     const struct program_copy *previous = instance->previous.count == 0 ? NULL : &instance->previous.items[0];
-    if (previous == NULL || !instance->has_run || instance->was_down || waiting->error == NULL ||
+    if (previous == NULL || !instance->has_run || instance_was_as_down(instance) || waiting->error == NULL ||
         instance_is_running(instance))
         return false;
     bool is_same_connector = waiting->connector != NULL &&
@@ -262,7 +262,7 @@ static bool plan_rollout(struct planner *p, const struct instance *instance)
     if (instance->roll != ROLL_STARTED) return false;
     const char *error = instance_error(instance);
     /* The instance was already down before the update, so the rollout need not wait for it. */
-    bool is_still_down = instance->was_down && instance->current.waiting.error != NULL;
+    bool is_still_down = instance_was_as_down(instance) && instance->current.waiting.error != NULL;
     if (!is_still_down && !is_outage(p, instance) && !is_due(p, instance->rolled_at_ms, start_timeout_ms(p, instance)))
         return false;
     struct command *cmd = planner_command(p, COMMAND_ROLLOUT_FAILED);

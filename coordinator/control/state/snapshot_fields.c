@@ -328,6 +328,7 @@ const struct fields *instance_fields(void)
         U64_FIELD(cleared_before),
         BOOL_FIELD(is_paused),
         BOOL_FIELD(was_down),
+        BOOL_FIELD(was_buffering),
         U64_FIELD(rolled_at_ms),
         TEXT_FIELD(preferred_worker),
         {"previous", FIELD_LIST, offsetof(self, previous), NULL, program_copy_fields},

@@ -412,6 +412,16 @@ bool instance_is_sink_down(const struct instance *instance)
            worker != NULL && !worker_is_lost(worker) && instance->processing_epoch >= instance->current.epoch;
 }
 
+bool instance_is_buffering(const struct instance *instance)
+{
+    return instance->status == INSTANCE_DEPLOYING && instance->is_sink_down && instance_is_processing(instance);
+}
+
+bool instance_was_as_down(const struct instance *instance)
+{
+    return instance->was_down && (!instance->was_buffering || instance_is_buffering(instance));
+}
+
 enum instance_status instance_shown_status(const struct instance *instance)
 {
     bool is_running = instance->status == INSTANCE_DEPLOYING && instance_is_sink_down(instance);

@@ -285,6 +285,7 @@ struct instance {
     uint64_t processing_epoch; /* The last assignment that reported RUN_CLAIM_PROCESSING, or 0. */
     bool is_sink_down; /* The latest report of that assignment had this claim. */
     bool was_down; /* The instance was already failing before its last update and has not run since. */
+    bool was_buffering; /* Only a sink was failing, so the previous program still processed its inputs. */
     uint64_t rolled_at_ms; /* Start of the instance's rollout step. */
     char *preferred_worker; /* The worker planned for a pending update, or NULL. */
     /* The desired program if it differs from the group's active version, otherwise NULL. */
@@ -605,8 +606,12 @@ bool instance_is_processing(const struct instance *instance);
 /* True if the instance would be running, except that a sink is not connected and its outputs are queued. False during
  * the first deployment and during a rollout, where such a sink is probably misconfigured. */
 bool instance_is_sink_down(const struct instance *instance);
-static inline bool
-instance_accepts_requests(const struct instance *instance) /* It can be traced and take injections. */
+/* True if the current assignment processes its inputs while a sink is down, even during a rollout. */
+bool instance_is_buffering(const struct instance *instance);
+/* True if a rollback would not help, because the instance worked no better before its last update. */
+bool instance_was_as_down(const struct instance *instance);
+/* True if the instance can be traced and takes injections. */
+static inline bool instance_accepts_requests(const struct instance *instance)
 {
     return instance_is_running(instance) || instance_is_sink_down(instance);
 }

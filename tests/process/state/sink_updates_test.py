@@ -3,7 +3,7 @@ import pytest
 
 from tests.harness.cluster import Cluster
 from tests.harness.load import Sink, Source
-from tests.harness.process import wait_until
+from tests.harness.process import free_port, wait_until
 from tests.harness.stateful import placement_of
 from tests.process.connectors.http_sink_test import Server
 from tests.process.mqtt.source_brokers_test import deploy
@@ -39,6 +39,30 @@ def test_removing_one_of_two_sinks_keeps_the_state_and_delivers_its_outputs(outa
     assert sink.seen("out") == set(range(10))
     server.respond = lambda seq, number: 200
     wait_until(lambda: server.accepted() == list(range(5)), timeout=20)
+
+
+def rollout_result(cluster):
+    def state():
+        return cluster.api().get("pipeline-groups/g").json["rollout"]["state"]
+
+    wait_until(lambda: state() != "rolling", 60, "the end of the rollout")
+    return state()
+
+
+def test_only_a_broken_update_is_rolled_back(outage):
+    cluster, server, source, sink = outage
+    wait_until(lambda: cluster.api().get("pipelines/g/p").json.get("backlogs"), what="the backlog")
+    cluster.add_mqtt_connector("broken", password="env:PERUN_SECRET_NOT_SET", username="u")
+    cluster.add_mqtt_connector("absent", port=str(free_port()))
+    versions = [("mq", "done"), ("broken", "rolled_back"), ("mq", "done"), ("absent", "rolled_back")]
+    for step, (connector, expected) in enumerate(versions, 1):
+        extra = f'\nstream X = SensorReading.from({connector}, topic: "other").to(mq, topic: "x/{step}")'
+        update(cluster, COUNT + ".to(hook)" + extra)
+        assert rollout_result(cluster) == expected
+        source.publish(5)
+        sink.wait_distinct(5 + 5 * step)
+    server.respond = lambda seq, number: 200
+    wait_until(lambda: sorted(set(server.accepted())) == list(range(25)), timeout=30)
 
 
 def test_stateless_version_delivers_the_pending_outputs_after_a_crash(outage):
