@@ -16,6 +16,7 @@
 #include "common/base/mem.h"
 
 #define ID_DIGITS 16
+#define PARTIAL ".part"
 #define UNSYNCED ".new"
 
 const char *segment_directory(struct text_builder *out, const char *state_dir, const char *pipeline_id)
@@ -42,14 +43,16 @@ uint64_t segment_files_available_bytes(const char *directory)
     return free_bytes > LIMIT_BUFFER_FREE_DISK_BYTES ? free_bytes - LIMIT_BUFFER_FREE_DISK_BYTES : 0;
 }
 
+/* The file is renamed once it is complete. A concurrent sync could otherwise mark an incomplete file as durable. */
 bool segment_file_write(const char *directory, uint64_t id, struct bytes content)
 {
-    OWNED(text_builder) path = {0};
+    OWNED(text_builder) path = {0}, complete = {0};
     if (mkdir(directory, 0700) != 0 && errno != EEXIST) return false;
     if (segment_files_available_bytes(directory) < content.length) return false;
-    int fd = open(path_of(&path, directory, id, UNSYNCED), O_WRONLY | O_CREAT | O_EXCL | O_CLOEXEC, 0600);
+    int fd = open(path_of(&path, directory, id, PARTIAL), O_WRONLY | O_CREAT | O_EXCL | O_CLOEXEC, 0600);
     if (fd < 0) return false;
-    bool is_written = file_write(fd, content.data, content.length);
+    bool is_written = file_write(fd, content.data, content.length) &&
+                      rename(path.data, path_of(&complete, directory, id, UNSYNCED)) == 0;
     int error = errno;
     if (is_written)
         (void)sync_file_range(fd, 0, 0, SYNC_FILE_RANGE_WRITE); /* Shortens the sync before the next snapshot. */
@@ -93,8 +96,8 @@ static const char *next_file(DIR *directory, uint64_t *id)
     for (const struct dirent *entry; errno = 0, (entry = readdir(directory)) != NULL;) {
         char *suffix;
         *id = strtoull(entry->d_name, &suffix, 16);
-        if (suffix == entry->d_name + ID_DIGITS && (*suffix == '\0' || strcmp(suffix, UNSYNCED) == 0))
-            return entry->d_name;
+        bool is_known = *suffix == '\0' || strcmp(suffix, UNSYNCED) == 0 || strcmp(suffix, PARTIAL) == 0;
+        if (suffix == entry->d_name + ID_DIGITS && is_known) return entry->d_name;
     }
     return NULL;
 }
@@ -127,7 +130,7 @@ bool segment_files_sync(const char *path)
     uint64_t id;
     bool is_synced = true;
     for (const char *name; is_synced && (name = next_file(directory, &id)) != NULL;)
-        if (name[ID_DIGITS] != '\0') is_synced = sync_file(dirfd(directory), name);
+        if (strcmp(name + ID_DIGITS, UNSYNCED) == 0) is_synced = sync_file(dirfd(directory), name);
     is_synced = is_synced && errno == 0 && fsync(dirfd(directory)) == 0 && file_sync_parent_directory(path);
     close_directory(directory);
     return is_synced;
@@ -145,7 +148,8 @@ void segment_files_remove(const char *directory, struct bytes ids)
 {
     OWNED(text_builder) path = {0};
     for (uint64_t id; bytes_take(&ids, &id, sizeof id);)
-        if (unlink(path_of(&path, directory, id, UNSYNCED)) != 0) (void)unlink(path_of(&path, directory, id, ""));
+        if (unlink(path_of(&path, directory, id, UNSYNCED)) != 0 && unlink(path_of(&path, directory, id, "")) != 0)
+            (void)unlink(path_of(&path, directory, id, PARTIAL));
 }
 
 void segment_files_remove_all(const char *directory)

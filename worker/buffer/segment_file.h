@@ -1,6 +1,6 @@
 /* The segment files of a pipeline, which are in the directory STATE_DIR/PIPELINE_ID.queue. A file is named after the
- * segment's id, with the suffix ".new" until it is synced. The functions block and may run on any thread. Those that
- * return false set errno. */
+ * segment's id, with the suffix ".part" while it is written, and ".new" until it is synced. The functions block and may
+ * run on any thread. Those that return false set errno. */
 #pragma once
 
 #include "common/base/bytes.h"

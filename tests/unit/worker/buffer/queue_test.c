@@ -174,3 +174,18 @@ TEST(damaged_file_affects_only_its_records_on_both_workers)
         worker_close(&w[i]);
     }
 }
+
+TEST(incomplete_file_is_never_marked_as_synced_and_is_deleted)
+{
+    struct worker w;
+    OWNED(text_builder) path = {0};
+    worker_open(&w, true);
+    fill(&w, 3000);
+    text_append_format(&path, "%s/0000000000000002.part", w.buffer.directory);
+    FILE *file = fopen(text_builder_cstr(&path), "w");
+    CHECK(file != NULL && fclose(file) == 0);
+    CHECK(segment_files_sync(w.buffer.directory) && access(path.data, F_OK) == 0);
+    reload(&w);
+    CHECK(access(path.data, F_OK) != 0);
+    worker_close(&w);
+}
