@@ -25,6 +25,7 @@ void buffer_free(struct buffer *buffer)
 {
     buffer_end_receiving(buffer);
     INVARIANT(list_is_empty(&buffer->files) && buffer->memory_bytes == 0);
+    bytes_buffer_free(&buffer->unused_ids);
     free(buffer->directory);
 }
 
@@ -180,8 +181,18 @@ const struct segment *buffer_next_file(const struct buffer *buffer, uint64_t ser
     return NULL;
 }
 
+/* Repeated attempts to copy a backlog would otherwise fill the disk. Deleting all files at once would block. */
+static void delete_unused_file(struct buffer *buffer)
+{
+    struct bytes_buffer *ids = &buffer->unused_ids;
+    if (ids->length == 0) return;
+    ids->length -= sizeof(uint64_t);
+    segment_files_remove(buffer->directory, bytes_of(ids->data + ids->length, sizeof(uint64_t)));
+}
+
 void buffer_receive(struct buffer *buffer, uint64_t id, struct bytes content)
 {
+    delete_unused_file(buffer);
     struct segment *segment = content.length == 0 ? NULL : segment_copy_of(buffer, content);
     if (segment != NULL) (void)segment_store(buffer, segment);
     buffer->received = mem_realloc_array(buffer->received, buffer->received_count + 1, sizeof *buffer->received);
@@ -190,8 +201,13 @@ void buffer_receive(struct buffer *buffer, uint64_t id, struct bytes content)
 
 void buffer_end_receiving(struct buffer *buffer)
 {
-    for (uint32_t i = 0; i < buffer->received_count; i++)
-        if (buffer->received[i].segment != NULL) segment_release(buffer, buffer->received[i].segment);
+    for (uint32_t i = 0; i < buffer->received_count; i++) {
+        struct segment *segment = buffer->received[i].segment;
+        if (segment == NULL) continue;
+        if (segment->references == 1 && segment->id != 0)
+            bytes_buffer_append(&buffer->unused_ids, &segment->id, sizeof segment->id);
+        segment_release(buffer, segment);
+    }
     free(buffer->received);
     buffer->received = NULL;
     buffer->received_count = 0;

@@ -27,6 +27,7 @@ struct buffer {
     int error; /* The errno of the last attempt to write a file, or 0. */
     struct received_segment *received; /* See buffer_receive. */
     uint32_t received_count;
+    struct bytes_buffer unused_ids; /* Received files that no snapshot ever referred to, as an array of uint64_t. */
 };
 
 /* `state_dir` may be NULL. Unless `is_writable`, the directory is only read, when a snapshot refers to it. */

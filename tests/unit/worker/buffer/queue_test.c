@@ -189,3 +189,17 @@ TEST(incomplete_file_is_never_marked_as_synced_and_is_deleted)
     CHECK(access(path.data, F_OK) != 0);
     worker_close(&w);
 }
+
+TEST(interrupted_copies_do_not_accumulate_files)
+{
+    struct worker w;
+    OWNED(bytes_buffer) ids = {0};
+    worker_open(&w, true);
+    for (int attempt = 0; attempt < 3; attempt++) {
+        for (uint64_t id = 1; id <= 5; id++) buffer_receive(&w.buffer, id, bytes_of("records", 7));
+        buffer_end_receiving(&w.buffer);
+    }
+    segment_files_list(w.buffer.directory, &ids);
+    CHECK_INT(ids.length / sizeof(uint64_t), 5);
+    worker_close(&w);
+}
