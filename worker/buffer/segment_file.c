@@ -21,7 +21,7 @@
 
 const char *segment_directory(struct text_builder *out, const char *state_dir, const char *pipeline_id)
 {
-    text_append_format(out, "%s/%s.queue", state_dir, pipeline_id);
+    text_append_format(out, "%s/%s" SEGMENT_DIRECTORY_SUFFIX, state_dir, pipeline_id);
     return text_builder_cstr(out);
 }
 

@@ -7,6 +7,8 @@
 #include "common/base/err.h"
 #include "common/base/text.h"
 
+#define SEGMENT_DIRECTORY_SUFFIX ".queue"
+
 /* Returns the name of the directory, which is borrowed from *out. */
 const char *segment_directory(struct text_builder *out, const char *state_dir, const char *pipeline_id);
 

@@ -355,7 +355,7 @@ bool journal_set_aside(const char *state_dir, const char *pipeline_id, const cha
         (void)!file_sync_parent_directory(from);
         log_set_aside(text_builder_cstr(&aside), cause);
         text_builder_clear(&path);
-        text_append_cstr(&aside, ".queue");
+        text_append_cstr(&aside, SEGMENT_DIRECTORY_SUFFIX);
         segment_files_link(segment_directory(&path, state_dir, pipeline_id), text_builder_cstr(&aside));
         return true;
     }
@@ -365,11 +365,25 @@ bool journal_set_aside(const char *state_dir, const char *pipeline_id, const cha
     errno = error;
     return error == ENOENT;
 }
+/* A standby stores segment files before its first journal, and a journal is removed before its segment files. */
+static void remove_if_orphaned(const char *state_dir, const char *name)
+{
+    OWNED(text_builder) id = {0}, path = {0};
+    struct stat journal;
+    const char *suffix = strrchr(name, '.');
+    if (suffix == NULL || strcmp(suffix, SEGMENT_DIRECTORY_SUFFIX) != 0 || strstr(name, SUFFIX ASIDE_SUFFIX) != NULL)
+        return;
+    text_append(&id, text_slice(name, (size_t)(suffix - name)));
+    if (lstat(journal_path(&path, state_dir, text_builder_cstr(&id)), &journal) != 0 && errno == ENOENT)
+        journal_remove(state_dir, text_builder_cstr(&id));
+}
 void journal_remove_unfinished(const char *state_dir)
 {
     DIR *directory = opendir(state_dir);
     if (directory == NULL) return;
-    for (const struct dirent *entry; (entry = readdir(directory)) != NULL;)
+    for (const struct dirent *entry; (entry = readdir(directory)) != NULL;) {
         if (strstr(entry->d_name, SUFFIX TEMP_SUFFIX) != NULL) (void)unlinkat(dirfd(directory), entry->d_name, 0);
+        remove_if_orphaned(state_dir, entry->d_name);
+    }
     (void)closedir(directory);
 }

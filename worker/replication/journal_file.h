@@ -67,7 +67,8 @@ void journal_remove(const char *state_dir, const char *pipeline_id); /* Also rem
  * never changes or deletes such a file. Its segment files are linked into ID.journal.aside-N.queue.
  * Succeeds if there is no journal. Sets errno on failure. */
 MUST_CHECK bool journal_set_aside(const char *state_dir, const char *pipeline_id, const char *cause);
-void journal_remove_unfinished(const char *state_dir); /* Removes the temporary files that a crash left behind. */
+/* Removes the temporary files that a crash left behind, and the segment files that belong to no journal. */
+void journal_remove_unfinished(const char *state_dir);
 
 /* ---- Writing. The functions return false and set errno on failure. ---- */
 struct journal_file {

@@ -1,9 +1,11 @@
 /* Tests when a journal file counts as intact, and when it is replaced or deleted. */
 #include <fcntl.h>
 #include <stdlib.h>
+#include <sys/stat.h>
 #include <unistd.h>
 
 #include "tests/unit/test.h"
+#include "worker/buffer/segment_file.h"
 #include "worker/host/copy_store.h"
 #include "worker/replication/journal_file.h"
 
@@ -104,6 +106,23 @@ TEST(journal_is_replaced_only_when_the_new_file_is_installed)
     destroy(file, directory);
     journal_file_free(next);
     journal_file_free(unfinished);
+}
+
+TEST(only_segment_files_without_a_journal_are_removed_at_the_start)
+{
+    static const char *const names[] = {"orphan", "p", "q.journal.aside-1"};
+    char directory[] = "/tmp/perun-journal-XXXXXX";
+    struct journal_file *file = create(directory);
+    for (size_t i = 0; i < ARRAY_COUNT(names); i++) {
+        OWNED(text_builder) segments = {0}, path = {0};
+        CHECK_INT(mkdir(segment_directory(&segments, directory, names[i]), 0700), 0);
+        text_append_format(&path, "%s/0000000000000001", segments.data);
+        CHECK_INT(close(open(text_builder_cstr(&path), O_WRONLY | O_CREAT, 0600)), 0);
+        journal_remove_unfinished(directory);
+        CHECK((access(path.data, F_OK) == 0) == (i > 0));
+        segment_files_remove_all(segments.data);
+    }
+    destroy(file, directory);
 }
 
 TEST(deleting_a_copy_sets_a_damaged_journal_aside)
