@@ -103,7 +103,8 @@ static void start_slice(struct instance *instance)
 static void schedule_catch_up(struct instance *instance)
 {
     struct instance_data *data = instance->data;
-    data->slice.is_yielding = primary_is_ahead(instance->replication, 0);
+    /* Only the timer may end a yield, because it also resumes the inputs. */
+    data->slice.is_yielding |= primary_is_ahead(instance->replication, 0);
     if (data->slice.is_yielding || (data->is_paused ? data->pending_injection != NULL
                                                     : cursor_can_advance(instance) && data->backlog.read_error == 0))
         instance_set_due(instance, 0);

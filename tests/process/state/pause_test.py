@@ -11,6 +11,7 @@ from tests.harness.process import free_port, wait_until
 from tests.harness.stateful import Results, placement_of, wait_in_sync, with_state_dirs
 
 INPUT = 'stream In = SensorReading.from(mq, topic: "in/0")\n'
+FIB = "fn fib(n): if n < 2 then n else fib(n - 1) + fib(n - 2)\n"
 SUMS = INPUT + 'stream Sums = In.emit(seq, sum: (prev(sum) ?? 0) + seq).to(mq, topic: "out/fives", qos: 2)\n'
 
 
@@ -27,7 +28,7 @@ def rig(shared):
     yield shared, source, results
     source.close()
     results.close()
-    assert shared.api().delete("pipeline-groups/g").status == 200
+    assert shared.api().delete("pipeline-groups/g?discard_backlog=true").status == 200
     assert shared.events_of("state_lost") == []
 
 
@@ -148,6 +149,20 @@ stream Ticks = timer(1ms).window(1s).aggregate(sum: count()).to(mq, topic: "out/
     ticks = [result["sum"] for result in results.results["out/fives"] if "sum" in result]
     assert len(ticks) >= 3 and set(ticks[1:]) == {1000}
     cluster.api().delete("pipeline-groups/reference").require_success()
+
+
+def test_a_busy_pipeline_keeps_reading_when_it_is_paused(rig):
+    """Only the first input has a result, because the sink's responses would also resume the source."""
+    cluster, source, results = rig
+    busy = SUMS.replace("In.emit", "In.where(fib(20 + seq % 2) > 0).where(seq == 0).emit")
+    assert deploy(cluster, p=FIB + busy) == "running"
+    wait_in_sync(cluster)
+    source.publish(450)
+    assert results.wait_distinct(1)
+    run(cluster, "pause", "g")
+    source.publish(450)
+    backlogs = lambda: cluster.api().get("pipelines/g/p").json.get("backlogs", [])
+    wait_until(lambda: any(backlog["records"] >= 450 for backlog in backlogs()), what="the queued inputs")
 
 
 def test_a_pause_does_not_count_as_silence(rig):
