@@ -250,6 +250,7 @@ void instance_batch_end(struct instance *instance)
     if (instance->data->tracer != NULL) trace_flush(instance);
     instance_log_counts(instance);
     instance_schedule_due(instance);
+    if (instance_queues_regained_capacity(instance)) instance_resume_inputs(instance);
     if (!instance->handoff.has_reported_state && pipeline_has_state(instance->pipeline)) report_has_state(instance);
 }
 

@@ -197,6 +197,26 @@ def test_standby_that_cannot_hold_the_backlog_is_reported_and_causes_no_discard(
     assert "outputs_lost" not in scene.problems()
 
 
+def test_full_buffer_without_a_journal_or_standby_does_not_stop_the_inputs():
+    """The alarms are rare, because each delivery would also resume the source."""
+    program = f"""
+stream In = SensorReading.from(mq, topic: "in/0")
+stream Alarms = In.window(400).aggregate(seq: last(seq)).to(mq, topic: "out")
+stream Padded = In.emit(pad: "{"x" * 7500}").emit(a: pad, b: pad, c: pad, d: pad).to(hook)
+"""
+    with contextlib.ExitStack() as stack:
+        hook = stack.enter_context(Webhook(lambda _request: 503))
+        cluster = stack.enter_context(Cluster(coordinators=1, workers=1))
+        cluster.add_connector("hook", "http", {"url": hook.url})
+        deploy(cluster, program, state={"disk": "off"})
+        alarms = stack.enter_context(contextlib.closing(Sink(cluster.broker.port, ["out"])))
+        source = stack.enter_context(contextlib.closing(Source(cluster.broker.port, ["in/0"])))
+        for count in range(1, 9):  # About 2,200 outputs fill the 64 MiB of memory.
+            source.publish(400)
+            assert alarms.wait_distinct(count)
+        assert cluster.api().get("pipelines/g/p").json["status"] == "Running"
+
+
 def damage(path, how):
     if how == "missing":
         path.unlink()
