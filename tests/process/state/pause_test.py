@@ -165,6 +165,20 @@ def test_a_busy_pipeline_keeps_reading_when_it_is_paused(rig):
     wait_until(lambda: any(backlog["records"] >= 450 for backlog in backlogs()), what="the queued inputs")
 
 
+def test_an_oversized_input_from_paho_can_be_queued_and_replicated(rig):
+    cluster, source, results = rig
+    program = f'connector mq = mqtt(host: "127.0.0.1", port: {cluster.broker.port}, client: "paho")\n{SUMS}'
+    assert deploy(cluster, p=program) == "running"
+    standby = cluster.worker(wait_in_sync(cluster)).process
+    first_line = len(standby.lines)
+    run(cluster, "pause", "g")
+    source.client.publish("in/0", b"x" * (17 << 20), qos=1)
+    source.publish(10)
+    run(cluster, "resume", "g")
+    assert results.wait_distinct(10)
+    assert not [line for line in standby.lines[first_line:] if "standby_refused" in line]
+
+
 def test_a_pause_does_not_count_as_silence(rig):
     cluster, source, results = rig
     absences = """

@@ -50,6 +50,8 @@ static int on_message(void *context, char *topic, int topic_length, MQTTAsync_me
     struct paho_link *link = context;
     size_t topic_bytes = topic_length > 0 ? (size_t)topic_length : strlen(topic),
            payload_bytes = (size_t)message->payloadlen;
+    /* The engine rejects the payload at this length too, and the input log allows no longer one. */
+    if (payload_bytes > LIMIT_BODY_BATCH_BYTES_MAX) payload_bytes = LIMIT_BODY_BATCH_BYTES_MAX;
     OWNED(text_builder) headers = {0};
     if (link->needs_headers && link->is_v5) read_headers(&message->properties, &headers);
     struct paho_message head = {.received_ns = clock_monotonic_ns(),
