@@ -73,6 +73,9 @@ static int apply_input(struct instance *instance, const struct input_record *rec
         if (!channel->class->source->progress->advance(channel->data->progress, &message)) return 0;
     }
     if (record->queuing == INPUT_DEQUEUED && !backlog_remove_first(instance, record->number)) return ERR_PROTOCOL;
+    /* A timer between two queued inputs moves the cursor's time, as it does on the primary. */
+    if (record->queuing == INPUT_IMMEDIATE && record->kind == INPUT_CLOCK)
+        instance->data->backlog.position.cursor_ms = record->number;
     if (record->queuing == INPUT_QUEUED)
         backlog_append(instance, record);
     else

@@ -179,6 +179,25 @@ def test_an_oversized_input_from_paho_can_be_queued_and_replicated(rig):
     assert not [line for line in standby.lines[first_line:] if "standby_refused" in line]
 
 
+def test_a_takeover_while_timers_catch_up_skips_no_period(rig):
+    """A tick takes longer than its period, so the pipeline never catches up."""
+    cluster, _, results = rig
+    ticks = 'stream T = timer(1ms).where(fib(22) > 0).window(20ms).aggregate(sum: count()).to(mq, topic: "out/long", qos: 2)'
+    assert deploy(cluster, p=FIB + SUMS + ticks) == "running"
+    wait_in_sync(cluster)
+    run(cluster, "pause", "g")
+    time.sleep(1)
+    run(cluster, "resume", "g")
+    windows = results.results["out/long"]
+    wait_until(lambda: {"sum": 20} in windows, what="the first window of the pause")
+    run(cluster, "pause", "g")
+    restart(cluster, [cluster.worker(placement_of(cluster)[0])], lambda process: process.kill())
+    end = len(windows) + 3
+    run(cluster, "resume", "g")
+    wait_until(lambda: len(windows) >= end, 60, "further windows")
+    assert all(window == {"sum": 20} for window in windows[windows.index({"sum": 20}) : end])
+
+
 def test_a_pause_does_not_count_as_silence(rig):
     cluster, source, results = rig
     absences = """
