@@ -368,8 +368,27 @@ static void send_chunk(struct primary *p)
     if (chunk < left && tcp_link_unsent_bytes(p->link) == 0)
         (void)uv_timer_start(&p->chunk_timer, on_chunk_timer, 1, 0);
 }
+/* Returns false after failing the link. A damaged file is sent without content. */
+static bool send_file(struct primary *p, const struct segment *segment)
+{
+    OWNED(bytes_buffer) content = {0};
+    int rc = segment_read(&p->replication->buffer, segment, &content);
+    if (rc == ERR_IO) {
+        fail_link(p, "the primary cannot read a file of its queues");
+        return false;
+    }
+    if (rc != 0) content.length = 0;
+    p->seeded_serial = segment->serial;
+    input_record_write(
+        tcp_link_out(p->link),
+        &(struct input_record){.kind = INPUT_SEGMENT, .number = segment->id, .payload = bytes_buffer_view(&content)});
+    return true;
+}
 static void send_inline_snapshot(struct primary *p)
 {
+    /* After a failed child process, the snapshot also refers to the files that were written since the fork. */
+    for (const struct segment *file; (file = buffer_next_file(&p->replication->buffer, p->seeded_serial)) != NULL;)
+        if (!send_file(p, file)) return;
     drop_snapshot(p);
     p->sent = 1;
     thread_activity.is_writing_snapshot = true;
@@ -416,25 +435,14 @@ static void on_seed_timer(uv_timer_t *timer)
 /* Sends one segment file per loop iteration. The snapshot is taken when none is left, so it refers to no other file. */
 static void seed(struct primary *p)
 {
-    const struct buffer *buffer = &p->replication->buffer;
-    const struct segment *segment = buffer_next_file(buffer, p->seeded_serial);
+    const struct segment *segment = buffer_next_file(&p->replication->buffer, p->seeded_serial);
     (void)uv_timer_stop(&p->chunk_timer);
     (void)uv_timer_stop(&p->timer);
     if (segment == NULL) {
         start_snapshot(p);
         return;
     }
-    OWNED(bytes_buffer) content = {0};
-    int rc = segment_read(buffer, segment, &content);
-    if (rc == ERR_IO) {
-        fail_link(p, "the primary cannot read a file of its queues");
-        return;
-    }
-    if (rc != 0) content.length = 0;
-    p->seeded_serial = segment->serial;
-    input_record_write(
-        tcp_link_out(p->link),
-        &(struct input_record){.kind = INPUT_SEGMENT, .number = segment->id, .payload = bytes_buffer_view(&content)});
+    if (!send_file(p, segment)) return;
     tcp_link_flush(p->link);
     (void)uv_timer_start(&p->timer, on_response_timer, SNAPSHOT_TIMEOUT_MS, 0);
     if (tcp_link_unsent_bytes(p->link) == 0) (void)uv_timer_start(&p->chunk_timer, on_seed_timer, 1, 0);
