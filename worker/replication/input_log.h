@@ -67,11 +67,11 @@ static inline bool input_kind_has_time(enum input_kind kind) /* True for the rec
            kind == INPUT_RESTART || kind == INPUT_CLOCK_STEP || kind == INPUT_ROWS || kind == INPUT_TABLE_LOADED ||
            kind == INPUT_ROWS_END || kind == INPUT_TABLES_STALE || kind == INPUT_GAP;
 }
-enum input_queuing { /* Applies to messages, clock readings, listening states, restarts and clock steps. */
-                     INPUT_IMMEDIATE = 0,
-                     INPUT_QUEUED =
-                         1, /* The input is added to the input backlog, and the engine does not see it yet. */
-                     INPUT_DEQUEUED = 2, /* The input is the oldest one of the backlog, and is now processed. */
+/* Applies to messages, clock readings, listening states, restarts and clock steps. */
+enum input_queuing {
+    INPUT_IMMEDIATE = 0,
+    INPUT_QUEUED = 1, /* The input is added to the input backlog, and the engine does not see it yet. */
+    INPUT_DEQUEUED = 2, /* The input is the oldest one of the backlog, and is now processed. */
 };
 #define INPUT_DIVERGED UINT64_MAX /* A standby sends this instead of a count if its output hash differs. */
 struct input_record { /* A decoded record borrows from the input buffer. */

@@ -17,9 +17,7 @@
 #define RETRY_MAX_MS 2000u
 #define HANDSHAKE_MS 2000u
 #define LAST_CHECK_MS 50u
-#define SNAPSHOT_TIMEOUT_MS \
-    30000u /* Timeout for sending one chunk of a snapshot, and for loading a small snapshot. \
-            */
+#define SNAPSHOT_TIMEOUT_MS 30000u /* For sending a segment file or snapshot chunk, and loading a small snapshot. */
 #define LOAD_BYTES_PER_MS 2000u /* The slowest rate at which a standby is expected to load and store a snapshot. */
 #define FAILURES_REPORTED 8u /* After this many retries, a failing link is logged and a move is cancelled. */
 #define CAUGHT_UP_RECORDS 256u /* A standby that lags by fewer records is considered caught up. */

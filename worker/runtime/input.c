@@ -1,6 +1,5 @@
-/* The data path from source connections to the engine. An input is acknowledged only after its
- * outputs have been passed to their connections. Once buffers have grown, this code makes no allocation, lock or system
- * call per event. */
+/* The data path from source connections to the engine. acks.c decides when an input is acknowledged. Once
+ * buffers have grown, this code makes no allocation, lock or system call per event. */
 #include "common/base/clock.h"
 #include "worker/runtime/runtime.h"
 

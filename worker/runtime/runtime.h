@@ -458,9 +458,9 @@ void channel_on_undelivered(void *self, const struct connection_publication *pub
 void channel_on_downgraded(void *self, struct text topic, const char *feature);
 /* Logs a refused output, with a rate limit. */
 void instance_log_refused(struct instance *instance, struct text connector, struct text topic, const char *reason);
-/* Publishes the dead letters that channel_on_refused queued. */
 void instance_on_invalid_output(void *self, uint32_t connector, struct text topic, struct bytes payload,
                                 const char *cause);
+/* Publishes the dead letters that channel_on_refused queued. */
 void instance_send_dead_letters(struct instance *instance);
 
 /* ---- evaluate.c ---- */
@@ -473,7 +473,7 @@ void instance_apply_input(struct instance *instance, const struct input_record *
 /* Stores a copy of the message as the suspended input. */
 void channel_suspend(struct channel *channel, const struct connection_message *message, uint64_t now_ms,
                      struct pipeline_bookmark bookmark);
-/* Acknowledges an input once it is committed and its outputs are sent. */
+/* Acknowledges an input once it is committed. Without queues, it also waits for its outputs (acks.c). */
 void channel_ack_when_safe(struct channel *channel, uint64_t ack, bool is_duplicate);
 /* Runs one slice of the suspended input, or of the due timers if there is none. */
 void instance_advance(struct instance *instance, uint64_t now_ms);

@@ -4,7 +4,7 @@
  * 1. The standby catches up. From then on, the effects of each input wait for its acknowledgement (deferred.c).
  * 2. The primary loses the standby. The effects stay deferred until the coordinators have removed the standby.
  * 3. If the coordinators promote the standby instead, the host stops its acknowledgements. The instance opens and
- *    queues the outputs whose delivery the primary did not report.
+ *    sends the queued outputs whose delivery the primary did not report.
  * 4. The instance connects, which takes the sessions from the previous primary. */
 #include "common/base/mem.h"
 #include "worker/replication/journal.h"
