@@ -135,3 +135,7 @@ class Api:
 
     def delete(self, path, **kw):
         return self.request("DELETE", path, **kw)
+
+    def discard_group(self, name):
+        """Deletes a pipeline group, even if it has a backlog."""
+        return self.delete(f"pipeline-groups/{name}?discard_backlog=true")

@@ -41,7 +41,7 @@ class SinkScene(contextlib.ExitStack):
         pipelines = [{"name": "p", "source": source, **self.settings}]
         spec = {"name": self.name, "pipelines": pipelines, "dead_letter": {"connector": "letters"}}
         self.api.post("pipeline-groups?wait=0", spec).require_success()
-        self.callback(self.api.delete, f"pipeline-groups/{self.name}")
+        self.callback(self.api.discard_group, self.name)
         wait_until(lambda: self.placement()["status"] == "Running", 30, "the pipeline to run")
 
     def publish(self, payload, topic=None):

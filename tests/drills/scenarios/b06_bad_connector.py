@@ -98,7 +98,7 @@ def run(drill):
         # Delete the failing groups, because their retries would keep changing the cluster views that are compared
         # below.
         for name in names:
-            response = rig.cluster.api().delete(f"pipeline-groups/{name}")
+            response = rig.cluster.api().discard_group(name)
             assert response.status == 200, response
         guarded.stop()
         rig.settle(duplicates_max=0, duplicates_mean_max=0)

@@ -97,7 +97,7 @@ def zero_window(drill, rig, number):
         "all groups to be stored",
     )
     for group in range(GROUPS):
-        assert rig.cluster.api().delete(f"pipeline-groups/{label}-{group}").status == 200
+        assert rig.cluster.api().discard_group(f"{label}-{group}").status == 200
     assert rig.cluster.api().delete(f"workers/{label}?force=true").status == 200
 
 

@@ -258,7 +258,7 @@ def clean_up(drill, rig):
     assert response.status == 200, response
     wait_until(lambda: placement(rig)["status"] == "Running", HANG_S, "the changed pipeline to run")
     rig.load.run_for(2)
-    assert rig.cluster.api().delete("pipeline-groups/guilty").status == 200
+    assert rig.cluster.api().discard_group("guilty").status == 200
 
 
 def run(drill):

@@ -33,7 +33,7 @@ def cluster():
 @pytest.fixture(autouse=True)
 def delete_group(cluster):
     yield
-    cluster.api().delete("pipeline-groups/g")
+    cluster.api().discard_group("g")
 
 
 def deploy(cluster, source, **fields):

@@ -61,7 +61,7 @@ def deployed(cluster, spec):
     source = f"connector c = {kind}({params})\nstream S = E.emit(v: 1).to(c{CONNECTORS[kind][1]})\n"
     api.put("pipeline-groups/g?wait=0", {"pipelines": [{"name": "p", "source": source}]}).require_success()
     yield lambda text: wait_until(lambda: (error := api.get("pipelines/g/p").json["error"]) and text in error, 60, text)
-    api.delete("pipeline-groups/g")
+    api.discard_group("g")
 
 
 @pytest.mark.parametrize("kind, name", FILE_PARAMS)

@@ -53,7 +53,7 @@ def scene(shared, influx):
 def run_example(scene, name):
     result = perun(scene.cluster, "apply", "-f", str(ROOT / "examples" / name / "group.yaml"))
     assert (result.stdout, result.stderr) == (f"group {name}: created, running\n", "")
-    scene.callback(scene.api.delete, f"pipeline-groups/{name}")
+    scene.callback(scene.api.discard_group, name)
     for line in (ROOT / "examples" / name / "rule.evt").read_text().splitlines():
         topic, payload = line.split(">", 1)[1].split(" ", 1)
         scene.publish(payload, topic)

@@ -163,7 +163,7 @@ def test_fixes_for_a_topic_with_fewer_partitions_skip_no_record(scene):
 
     scene.settings, source = {"shards": 3}, scene.source() + ".to(web)"
     scene.update(source)
-    scene.callback(scene.api.delete, f"pipeline-groups/{scene.name}")
+    scene.callback(scene.api.discard_group, scene.name)
     wait_until(lambda: scene.api.get(f"pipeline-groups/{scene.name}").json["status"] == "running", 60, "the shards")
     scene.send(3)
     scene.expect(range(3))
@@ -201,7 +201,7 @@ def test_a_pipeline_that_cannot_be_sharded_runs_as_one_instance(scene):
     )
     pipelines = [{"name": "unkeyed", "source": scene.source() + COUNTER}, {"name": "unreachable", "source": missing}]
     group = scene.api.put(f"pipeline-groups/{scene.name}?wait=0", {"pipelines": pipelines}).json
-    scene.callback(scene.api.delete, f"pipeline-groups/{scene.name}")
+    scene.callback(scene.api.discard_group, scene.name)
     assert [placement["pipeline_name"] for placement in group["placements"]] == ["unkeyed", "unreachable"]
     assert "partitions could not be counted" in group["diagnostics"][-1]["message"]
 

@@ -146,7 +146,7 @@ def test_shards_replace_an_instance_that_reads_but_is_not_yet_running(scene):
     relay = scene.source(', start: "earliest"') + RELAY
     pipeline = {"name": "p", "source": relay + "\nstream Never = Out.where(seq < 0).to(down)", **scene.settings}
     scene.api.post("pipeline-groups?wait=0", {"name": scene.name, "pipelines": [pipeline]}).require_success()
-    scene.callback(scene.api.delete, f"pipeline-groups/{scene.name}")
+    scene.callback(scene.api.discard_group, scene.name)
     scene.send(9)
     scene.expect(range(9))
     scene.settings = split_of(scene)
@@ -402,7 +402,7 @@ def test_new_topic_and_recreated_group_begin_at_start(scene, log):
     scene.update(scene.source() + RELAY)
     scene.send(3)
     scene.expect(range(3, 6))
-    scene.api.delete(f"pipeline-groups/{scene.name}").require_success()
+    scene.api.discard_group(scene.name).require_success()
     scene.deploy_program(scene.source(', start: "earliest"') + ".where(seq < 3)" + RELAY)
     scene.expect(range(6))
 

@@ -76,7 +76,7 @@ def test_misconfiguration_is_a_condition_with_its_fix(scene, params, config, mes
     scene.configure(**params)
     pipelines = [{"name": "p", "source": scene.source() + ".to(web)"}]
     scene.api.post("pipeline-groups?wait=0", {"name": scene.name, "pipelines": pipelines}).require_success()
-    scene.callback(scene.api.delete, f"pipeline-groups/{scene.name}")
+    scene.callback(scene.api.discard_group, scene.name)
     wait_until(lambda: any(message in (c["cause"] or "") for c in scene.conditions().values()), 30, message)
 
 

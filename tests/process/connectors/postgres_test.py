@@ -32,7 +32,7 @@ class Scene(SinkScene):
         super().__init__(cluster)
         self.db, self.bridge = db, Bridge(db.port).open()
         self.callback(lambda: self.bridge.cut())
-        self.callback(self.api.delete, f"pipeline-groups/{self.name}")
+        self.callback(self.api.discard_group, self.name)
         db.admin("DROP OWNED BY perun CASCADE; GRANT CREATE ON SCHEMA public TO perun")
         self.connect()
 
@@ -340,7 +340,7 @@ def test_rows_stay_exact_through_edits_rescales_resets_and_redeployment(scene, d
     source.stop()
     source.close()
     scene.check(source.sent)
-    scene.api.delete(f"pipeline-groups/{scene.name}").require_success()
+    scene.api.discard_group(scene.name).require_success()
     scene.put(counts)
     scene.send([source.sent])
     scene.check(source.sent + 1)
@@ -623,7 +623,7 @@ def test_grafana_guide_stores_rows_that_its_dashboard_can_read(scene, db, tmp_pa
     assert schema in guide and connectors in guide and query in guide
     db.admin(schema)
     scene.callback(db.admin, "DROP OWNED BY rules")
-    scene.callback(scene.api.delete, "pipeline-groups/postgres-grafana")
+    scene.callback(scene.api.discard_group, "postgres-grafana")
     for host, port in {"mosquitto": scene.cluster.broker.port, "postgres": db.port}.items():
         connectors = connectors.replace(f"host: {host}", f'host: localhost, port: "{port}"')
     (tmp_path / "connectors.yaml").write_text(connectors)

@@ -50,7 +50,7 @@ def page(site, browser):
     yield browser
     browser.run("sessionStorage.clear()")  # Discard drafts.
     for group in site.api().get("topology").json["groups"]:
-        site.api().delete(f"pipeline-groups/{group['group_name']}")
+        site.api().discard_group(group["group_name"])
     for connector in site.api().get("connectors").json["connectors"]:
         site.api().delete(f"connectors/{connector['name']}")
     assert [url for url in browser.requests if not url.startswith(site.coordinators[0].url + "/")] == []

@@ -29,7 +29,7 @@ class Scene(SinkScene):
         self.levels = levels
         self.put_connector(self.name, "mqtt", {"host": "127.0.0.1", "port": self.proxy.port, **params})
         self.api.post("pipeline-groups?wait=0", self.spec()).require_success()
-        self.callback(self.api.delete, f"pipeline-groups/{self.name}")
+        self.callback(self.api.discard_group, self.name)
         wait_until(lambda: self.placement()["status"] == "Running", 30, "the pipeline to run")
 
     def spec(self):

@@ -39,7 +39,7 @@ def deploy(plant):
         plant.deploy("g", {"p": program})
 
     yield create
-    plant.api().delete("pipeline-groups/g").require_success()
+    plant.api().discard_group("g").require_success()
     plant.api().delete("connectors/mq").require_success()
 
 

@@ -46,7 +46,7 @@ def shared(tmp_path_factory):
 def scene(shared):
     with Scene(*shared) as started:
         yield started
-        started.api.delete(f"pipeline-groups/{started.name}")
+        started.api.discard_group(started.name)
 
 
 def test_added_shards_read_the_records_since_the_deployment(scene):

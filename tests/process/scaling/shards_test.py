@@ -122,7 +122,7 @@ def plant(cluster):
     yield made
     made.client.disconnect()
     made.client.loop_stop()
-    made.api.delete("pipeline-groups/g")
+    made.api.discard_group("g")
     assert cluster.events_of("state_lost") == []
 
 
@@ -212,7 +212,7 @@ def test_the_example_runs_as_the_guide_describes(cluster, plant):
     assert "W047" in plant.run("apply", "-f", str(ROOT / "examples/scale-out"))
     row = plant.run("get", "shards").splitlines()[2].split()
     assert row[:3] == ["scale-out", "meters#1", "plant/oslo/#"] and "Running" in row
-    plant.api.delete("pipeline-groups/scale-out").require_success()
+    plant.api.discard_group("scale-out").require_success()
 
 
 COUNT = ".window(5).aggregate(n: count())"

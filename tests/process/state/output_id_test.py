@@ -33,7 +33,7 @@ def test_identity_survives_a_takeover_and_an_update_and_is_not_reused_after_recr
         server.respond = lambda seq, number: 200
         source.publish(1)
         wait_until(lambda: 2 in server.accepted(), 30, "the next output")
-        assert cluster.api().delete("pipeline-groups/g").status < 300
+        assert cluster.api().discard_group("g").status < 300
         group = {"name": "g", "pipelines": [{"name": "p", "source": COUNTER + ".to(hook)"}]}
         assert cluster.api().post("pipeline-groups?wait=9", group).status == 201
         source.publish(1)

@@ -28,7 +28,7 @@ def rig(shared):
     yield shared, source, results
     source.close()
     results.close()
-    assert shared.api().delete("pipeline-groups/g?discard_backlog=true").status == 200
+    assert shared.api().discard_group("g").status == 200
     assert shared.events_of("state_lost") == []
 
 
@@ -148,7 +148,7 @@ stream Ticks = timer(1ms).window(1s).aggregate(sum: count()).to(mq, topic: "out/
     assert sessions("out/fives") == sessions("out/long") == [{"first": n, "seq": n + 99} for n in (0, 100, 200)]
     ticks = [result["sum"] for result in results.results["out/fives"] if "sum" in result]
     assert len(ticks) >= 3 and set(ticks[1:]) == {1000}
-    cluster.api().delete("pipeline-groups/reference").require_success()
+    cluster.api().discard_group("reference").require_success()
 
 
 def test_a_busy_pipeline_keeps_reading_when_it_is_paused(rig):

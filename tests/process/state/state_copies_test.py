@@ -293,7 +293,7 @@ def test_holder_that_may_not_run_the_pipeline_passes_on_its_journal():
         holder.start()
         total.check()
         assert placement_of(cluster)[0] == other.id and journals(cluster) == ["w1", "w2"]
-        assert cluster.api().delete("pipeline-groups/g").status < 300
+        assert cluster.api().discard_group("g").status < 300
         wait_until(lambda: journals(cluster) == [], what="all copies to be released")
 
 
