@@ -118,6 +118,8 @@ void channel_on_settled(struct channel *channel, uint32_t failed)
     channel->data->responded = channel->data->connection->responded;
     if (UNLIKELY(instance->data->deliveries != NULL)) trace_delivery_on_settled(channel);
     channel_settle_outputs(channel);
+    /* The dead letters may already be committed. A successor would repeat them until the refusals are too. */
+    if (failed > 0) replication_end_group(instance->replication);
     instance_release_acks(instance);
     if (instance_has_queues(instance)) instance_flush(instance);
     if (failed > 0) {
