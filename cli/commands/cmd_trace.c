@@ -244,6 +244,7 @@ static void add_delivery(const struct traced *traced, const struct json *deliver
         text_append_format(&verdict, "refused: %s", response != NULL ? response : "an operator key shows the response");
     else
         text_append_format(&verdict, "%s after %" PRIu64 " ms", status.data, after_ms);
+    if (text_is(status, "pending") && response != NULL) text_append_format(&verdict, ": %s", response);
     inspect_view_append_output(&output, delivery);
     screen_sanitize(&verdict);
     screen_sanitize(&output);

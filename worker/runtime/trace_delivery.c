@@ -65,7 +65,8 @@ void trace_delivery_poll(struct instance *instance)
     for (struct followed *output = d->followed; output < d->followed + d->count; output++) {
         if (output->is_overdue || uv_now(&instance->thread->loop) < output->since_ms + OVERDUE_MS) continue;
         output->is_overdue = true;
-        report(instance, output, "pending", NULL);
+        const char *fix;
+        report(instance, output, "pending", health_sink_error(&instance->channels[output->channel], &fix));
     }
 }
 

@@ -194,10 +194,7 @@ def test_trace_follows_window_results_to_the_response(cluster):
             trace("running on")
             tail("running on")
             publish(cluster, [{"k": "good"}])
-            lines = trace("pending after")
-            assert "W[good] -> hook" in lines[-1]
-            if "503 Service" not in "".join(lines):
-                trace("503 Service")
+            assert re.search(r"503 Service.* W\[good\] -> hook", trace("pending after")[-1])
             is_up.set()
             assert "W[good] -> hook" in trace("delivered after")[-1]
             publish(cluster, [{"k": "bad"}])
