@@ -3,10 +3,9 @@ import collections
 from random import Random
 
 from tests.operations.oracle import Oracle, has_feed, read_promises
-from tests.operations.pipeline import HOT_KEYS, Pipeline
-from tests.operations.steps import COORDINATORS, EXCLUSIVE, FAULTS, NODES, WORKERS, eligible_pipelines
+from tests.operations.pipeline import Pipeline
+from tests.operations.steps import BURST, COORDINATORS, EXCLUSIVE, FAULTS, NODES, WORKERS, eligible_pipelines
 
-BURST = 2500  # Exceeds the in-flight windows of the broker and the workers.
 BURST_PIPELINES = 2
 RATE_MIN = 20  # Inputs per second. Each input advances event time by 1 ms, and less would raise watermark_stalled.
 TICK_S = 0.05
@@ -67,9 +66,7 @@ class Campaign:
 
     def quiesce(self, pipeline):
         """Stops the load and waits for all results. The state then equals the oracle's, with its windows still open."""
-        pipeline.is_idle = True
-        for tick in pipeline.oracle.add_ticks(range(HOT_KEYS)):
-            pipeline.send([tick])  # A batch would be sorted by time.
+        pipeline.stop_load()
         yield from self.wait(lambda: self.result_problem(pipeline, pipeline.oracle.inputs))
         yield from self.wait(self.cluster_problem)
 
@@ -114,6 +111,10 @@ class Campaign:
         if server in self.stopped_servers:
             self.stopped_servers.remove(server)
             self._apply(self.cluster.start_server, [server])
+
+    def set_slow(self, server, is_slow):
+        self.note(f"{server} is {'slow' if is_slow else 'fast again'}")
+        self.cluster.set_slow(server, is_slow)
 
     @property
     def isolated(self):
@@ -212,15 +213,18 @@ class Campaign:
         self.stalls_checked_at_s = self.cluster.now()
 
     def condition_problem(self, pipeline):
-        """Every reset must have a condition. The results are exact, so any other reported loss is a false alarm."""
+        """Every reset must have a condition, and delivered + discarded = produced. Any other loss is a false alarm."""
         group = self.get(f"{pipeline.path}?consistency=strong")
         if not group:
             return f"{pipeline.name} cannot be read"
         counted = [c for placement in group["placements"] for c in placement["conditions"] if c["count"]]
         resets = sum(c["count"] for c in counted if c["type"] in RESETS)
         assert resets >= pipeline.resets, f"{pipeline.name} has conditions for {resets} of {pipeline.resets} resets"
-        assert all(c["type"] in RESETS for c in counted), f"false alarm: {counted}"
-        return None
+        assert all(c["type"] in (*RESETS, "outputs_lost") for c in counted), f"false alarm: {counted}"
+        lost = sum(c["count"] for c in counted if c["type"] == "outputs_lost")
+        undelivered = pipeline.oracle.count_undelivered() if pipeline.oracle.may_discard else pipeline.discarded
+        assert lost <= undelivered, f"{pipeline.name} reports {lost} lost outputs, but only {undelivered} are missing"
+        return lost < undelivered and f"{pipeline.name} reports {lost} lost outputs, but {undelivered} are missing"
 
     def run_undisturbed(self):
         """Allows no warning, except that the test's own webhook can be too slow on a busy machine."""
@@ -248,6 +252,8 @@ class Campaign:
         group = pipeline.group = self.get(f"{pipeline.path}?consistency=strong")
         if not group:
             return f"{pipeline.name} cannot be read"
+        if not pipeline.is_stateful and pipeline.servers & self.stopped_servers:
+            return None  # A direct pipeline waits for its sink.
         for placement in group["placements"]:
             if placement["status"] != "Running":
                 return f"{pipeline.name} is not running: {placement}"
@@ -283,7 +289,7 @@ class Campaign:
 
     def result_problem(self, pipeline, last_input):
         oracle = pipeline.oracle
-        problem = not oracle.error and oracle.missing(last_input)
+        problem = not oracle.error and oracle.missing(last_input, self.stopped_servers)
         return problem and f"{pipeline.name}: {problem}"
 
     def verify(self):
@@ -367,5 +373,6 @@ class Campaign:
         ledgers = [ledger for oracle in oracles for ledger in oracle.ledgers.values()]
         return (
             f"{self.step} steps in {self.cluster.now():.0f} s, {sum(o.inputs for o in oracles)} inputs, "
-            f"{sum(each.results for each in ledgers)} exact results, {sum(each.duplicates for each in ledgers)} duplicates; "
+            f"{sum(each.results for each in ledgers)} exact results, {sum(each.duplicates for each in ledgers)} duplicates, "
+            f"{sum(pipeline.discarded for pipeline in self.pipelines)} counted discards; "
         ) + ", ".join(f"{count} {name}" for name, count in sorted(self.counts.items()))

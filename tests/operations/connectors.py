@@ -2,7 +2,7 @@
 import collections
 
 # The server behind each connector.
-SERVER_OF = {"mq": "broker", "js": "jetstream", "db": "postgres", "web": "webhook", "bulk": "webhook"}
+SERVER_OF = {"mq": "broker", "far": "remote", "js": "jetstream", "db": "postgres", "web": "webhook", "bulk": "webhook"}
 
 # `topic` has the placeholders {rule} and {shard}. `wildcard` matches any shard.
 Source = collections.namedtuple("Source", "connector topic wildcard")
@@ -18,6 +18,8 @@ Sink = collections.namedtuple("Sink", "connector is_exact operators")
 SINKS = {
     "qos1": Sink("mq", NEVER, '.to(mq, topic: "out/{rule}/{sink}", qos: 1, payload: {payload})'),
     "qos2": Sink("mq", ALWAYS, '.to(mq, topic: "out/{rule}/{sink}", qos: 2, payload: {payload})'),
+    "remote_qos1": Sink("far", NEVER, '.to(far, topic: "out/{rule}/{sink}", qos: 1, payload: {payload})'),
+    "remote_qos2": Sink("far", ALWAYS, '.to(far, topic: "out/{rule}/{sink}", qos: 2, payload: {payload})'),
     "jetstream": Sink("js", IF_STATEFUL, '.to(js, topic: "out.{rule}.{sink}", payload: {payload})'),
     "http": Sink("web", NEVER, '.to(web, path: "/out/{rule}/{sink}", key: k, payload: {payload})'),
     "http_batch": Sink("bulk", NEVER, '.to(bulk, path: "/out/{rule}/{sink}", payload: {payload})'),
@@ -26,8 +28,12 @@ SINKS = {
 }
 
 
+def server_of(sink):
+    return SERVER_OF[SINKS[sink].connector]
+
+
 def servers_of(rule):
-    return {SERVER_OF[end.connector] for end in [SOURCES[rule.source], *(SINKS[sink] for sink in rule.sinks)]}
+    return {SERVER_OF[SOURCES[rule.source].connector], *map(server_of, rule.sinks)}
 
 
 def input_topic(rule, shard=None):

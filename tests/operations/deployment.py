@@ -17,8 +17,8 @@ DIMENSIONS = {
     "shards": [1, 1, 1, 2, 4],
     "keys": [100, 100, 500, 500, 2000, 10000],
 }
-# The simulator has neither TLS nor any server besides the model broker.
-SIMULATED = {"tls": ["off"], "sources": ["mqtt"], "sinks": ["qos1", "qos2"]}
+# The simulator has neither TLS nor any server besides two model brokers.
+SIMULATED = {"tls": ["off"], "sources": ["mqtt"], "sinks": ["qos1", "qos2", "remote_qos1", "remote_qos2"]}
 
 
 @dataclasses.dataclass

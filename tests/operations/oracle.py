@@ -5,7 +5,7 @@ import json
 import subprocess
 
 from tests.harness.cluster import binary
-from tests.operations.connectors import ALWAYS, IF_STATEFUL, SINKS, shard_filters
+from tests.operations.connectors import ALWAYS, IF_STATEFUL, SINKS, server_of, shard_filters
 from tests.operations.rules import KINDS, LATENESS_MS, TICK, program, streams_of
 
 EXACTLY_ONCE, AT_LEAST_ONCE = "exactly once", "at least once"
@@ -34,7 +34,7 @@ def read_promises(rule, connectors, folder):
     for sink in rule.sinks:
         connector, is_exact, _ = SINKS[sink]
         paths = [path for path in json.loads(checked.stdout)["paths"] if path["sink"].startswith(f"{connector}:")]
-        paths = [path for path in paths if connector != "mq" or path["sink"].endswith(f"/{sink}")]
+        paths = [path for path in paths if connector not in ("mq", "far") or path["sink"].endswith(f"/{sink}")]
         assert len(paths) >= len(streams_of(rule)), f"perun check omits paths from {rule.name} to {sink}"
         must_be_exact = is_exact == ALWAYS or (is_exact == IF_STATEFUL and has_feed(rule))
         for path in paths:
@@ -49,7 +49,7 @@ class Ledger:
 
     def __init__(self, promise):
         self.promise = promise
-        self.results = self.duplicates = 0
+        self.results = self.duplicates = self.skipped = 0
         self.revision = None
         self.pending = {}  # (stream, key) -> [(number of the input that caused the result, result)]
         self.payload_hashes = {}  # identity -> hash of the payload
@@ -60,7 +60,10 @@ class Ledger:
                 return f"{stream} of key {key} lacks the result {results[0][1]} of input {results[0][0]}"
         return None
 
-    def add(self, payload, identity, paused_after):
+    def count_pending(self):
+        return sum(map(len, self.pending.values()))
+
+    def add(self, payload, identity, paused_after, may_skip):
         """Returns a violation or None. An output without an identity is identified by its content."""
         name, key, result = json.loads(payload)
         stream, _, revision = name.partition("_")
@@ -74,6 +77,10 @@ class Ledger:
         self.payload_hashes[identity] = hash(payload)
         self.revision = revision or self.revision
         expected = self.pending.get((stream, key))
+        if expected and may_skip:
+            skipped = next((at for at, (_, wanted) in enumerate(expected) if wanted == result), 0)
+            self.skipped += skipped
+            del expected[:skipped]
         if not expected or expected[0][1] != result:
             wanted = f"{expected[0][1]} for input {expected[0][0]}" if expected else "no result"
             return f"{stream} of key {key} is {result} (identity {identity}), expected {wanted}"
@@ -94,6 +101,7 @@ class Oracle:
         self.ledgers = {sink: Ledger(promise) for sink, promise in promises.items()}
         self.inputs, self.error = 0, None
         self.paused_after = None  # During a pause, the number of the last input that may have been processed.
+        self.may_discard = False  # True while the buffer can overflow.
         self.models, self.timers = {}, collections.defaultdict(list)
 
     def add_input(self, key, kind):
@@ -129,17 +137,27 @@ class Oracle:
             for ledger in self.ledgers.values():
                 ledger.pending.setdefault((stream, key), []).append((self.inputs, result))
 
-    def missing(self, last_input):
+    def missing(self, last_input, stopped_servers=()):
         """Describes a missing result of the inputs up to `last_input`. Returns None if all have arrived."""
         for sink, ledger in self.ledgers.items():
-            if problem := ledger.missing(last_input):
+            if problem := server_of(sink) not in stopped_servers and ledger.missing(last_input):
                 return f"sink {sink} ({ledger.promise}): {problem}"
         return None
+
+    def count_undelivered(self):
+        return sum(ledger.skipped + ledger.count_pending() for ledger in self.ledgers.values())
+
+    def end_discards(self):
+        """Treats the pending results as discarded. All later results must arrive."""
+        self.may_discard = False
+        for ledger in self.ledgers.values():
+            ledger.skipped += ledger.count_pending()
+            ledger.pending.clear()
 
     def add_output(self, sink, message):
         ledger = self.ledgers[sink]
         if self.is_stateful and message.identity is None:
             violation = f"{message.payload} has no identity"
         else:
-            violation = ledger.add(message.payload, message.identity, self.paused_after)
+            violation = ledger.add(message.payload, message.identity, self.paused_after, self.may_discard)
         self.error = self.error or (violation and f"sink {sink} ({ledger.promise}): {violation}")

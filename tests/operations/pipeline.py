@@ -15,18 +15,19 @@ class Pipeline:
         self.source, self.servers = SERVER_OF[SOURCES[rule.source].connector], servers_of(rule)
         self.oracle = None  # Set when the pipeline runs.
         self.is_stateful = None  # As the API reports it. Some sinks make a rule without state stateful.
-        self.revision, self.generation = 0, 0
+        self.revision, self.generation, self.settings = 0, 0, {}
         self.has_filters = rule.shards > 1  # Otherwise the instances are hash shards, or there is only one.
         self.instances = rule.shards
         self.random, self.last_key, self.loaded_until_s = Random(f"{seed}/{rule.name}"), 0, cluster.now()
         self.is_idle = False  # True while the pipeline receives no load.
         self.expected_resets = 0
         self.resets = 0  # All reported resets.
+        self.discarded = 0  # The results that a full buffer has discarded.
         self.explained_at_s = {}  # sink -> when it last had an output, or a reason to have none
         self.group = None  # The API object, as of the last check.
 
     def spec(self):
-        spec = {"name": "p", "source": program(self.rule, self.revision, self.generation)}
+        spec = {"name": "p", "source": program(self.rule, self.revision, self.generation), **self.settings}
         if self.has_filters:
             return {**spec, "shards": shard_filters(self.rule)}
         return {**spec, "replicas": self.instances, **({"partition_key": "k"} if self.source == "broker" else {})}
@@ -59,6 +60,12 @@ class Pipeline:
                 key = self.last_key = (self.last_key + 1) % self.rule.keys
             events.append(self.oracle.add_input(key, self.random.randrange(INPUT_KINDS)))
         self.send(events)
+
+    def stop_load(self):
+        """Ends with ticks, after which every result of the inputs is due."""
+        self.is_idle = True
+        for tick in self.oracle.add_ticks(range(HOT_KEYS)):
+            self.send([tick])  # A batch would be sorted by time.
 
     def publish_due(self, rate):
         """Publishes the whole batches that are due at `rate` inputs per second."""

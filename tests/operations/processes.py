@@ -96,3 +96,6 @@ class ProcessCluster(contextlib.ExitStack):
 
     def start_server(self, server):
         self.servers[server].start()
+
+    def set_slow(self, server, is_slow):
+        self.servers[server].is_slow = is_slow

@@ -5,7 +5,9 @@ A server that can be a source also has publish(), which queues inputs while the 
 import contextlib
 import json
 import select
+import signal
 import socket
+import time
 
 from tests.harness import nats
 from tests.harness.broker import Broker
@@ -19,16 +21,16 @@ from tests.operations.mqtt import Message
 class MqttServer(contextlib.ExitStack):
     """Mosquitto with the shipped configuration. With `certificates`, the workers use a second listener with TLS."""
 
-    def __init__(self, folder, certificates):
+    def __init__(self, folder, certificates, name="broker", connector="mq"):
         super().__init__()
         params, listener = {}, ""
         if certificates:
             params = {"port": free_port(), "ca_file": str(certificates / "ca.crt")}
             listener = f"listener {params['port']} 127.0.0.1\n"
             listener += f"certfile {certificates}/server.crt\nkeyfile {certificates}/server.key"
-        self.broker = Broker(folder, extra=listener)
+        self.broker = Broker(folder, extra=listener, name=name)
         self.callback(self.broker.stop)
-        self.connectors = {"mq": ("mqtt", {"host": self.broker.host, "port": self.broker.port, **params})}
+        self.connectors = {connector: ("mqtt", {"host": self.broker.host, "port": self.broker.port, **params})}
         self.received = []
         self.session = mqtt.Session(lambda message: self.received.append(message))
         self.publish = self.session.publish
@@ -76,6 +78,21 @@ class MqttServer(contextlib.ExitStack):
     def poll(self):
         messages, self.received = self.received, []
         return messages
+
+
+class RemoteBroker(MqttServer):
+    """A second Mosquitto, which is only a sink. While it is slow, it runs for one poll in ten."""
+
+    def __init__(self, folder):
+        super().__init__(folder, None, "remote", "far")
+        self.is_slow, self.polls = False, 0
+
+    def poll(self):
+        self.polls += 1
+        if self.socket:
+            self.broker.process.signal(signal.SIGSTOP if self.is_slow and self.polls % 10 else signal.SIGCONT)
+        self.exchange(0)
+        return super().poll()
 
 
 class JetStreamServer(contextlib.ExitStack):
@@ -143,13 +160,15 @@ class WebServer(contextlib.ExitStack):
 
     def __init__(self, _folder):
         super().__init__()
-        self.is_up, self.webhook = True, self.enter_context(Webhook(self._respond))
+        self.is_up, self.is_slow, self.webhook = True, False, self.enter_context(Webhook(self._respond))
         url = self.webhook.url
         self.connectors = {"web": ("http", {"url": url, "parallel": 8}), "bulk": ("http", {"url": url, "batch": 100})}
 
     def _respond(self, _request):
         if not self.is_up:
             raise ConnectionAbortedError
+        if self.is_slow:
+            time.sleep(0.2)
         return 200
 
     def start(self):
@@ -181,4 +200,4 @@ def parse_identities(header):
 
 
 # The servers that run only if a deployment uses them.
-SERVERS = {"jetstream": JetStreamServer, "postgres": PostgresServer, "webhook": WebServer}
+SERVERS = {"remote": RemoteBroker, "jetstream": JetStreamServer, "postgres": PostgresServer, "webhook": WebServer}

@@ -3,11 +3,12 @@
  *
  * Commands on standard input, one per line:
  *   start|kill|terminate|pause|resume NODE, partition NODE NODE, heal
- *   send STREAM HEX, close STREAM    Act as the broker.
+ *   send STREAM HEX, close STREAM    Act as a broker.
  *   GET|PUT|POST|DELETE URL [BODY]   Start an HTTP request.
  *   run MS                           Advance the time by MS, or until shortly after the first event.
  * Events on standard output:
- *   data STREAM HEX, closed STREAM, response STATUS HEX, exited NODE, and `now MS` at the end of each run. */
+ *   accepted STREAM HEX (the name of the broker's node), data STREAM HEX, closed STREAM, response STATUS HEX,
+ *   exited NODE, and `now MS` at the end of each run. */
 #include <inttypes.h>
 #include <signal.h>
 #include <stdio.h>
@@ -84,6 +85,7 @@ static bool is_reading(const void *stream UNUSED)
 static void on_accept(void *self UNUSED, struct wire_stream *stream)
 {
     static const struct wire_events events = {.on_data = on_data, .on_end = on_end, .is_reading = is_reading};
+    print_event("accepted", stream->index, bytes_of(stream->actor->name, strlen(stream->actor->name)));
     wire_attach(stream, &events, stream);
 }
 static void on_response(void *arg UNUSED, const struct http_response *response)

@@ -1,4 +1,5 @@
-"""The cluster in the deterministic simulator (sim_server.c), with a model broker."""
+"""The cluster in the deterministic simulator (sim_server.c), with two model brokers."""
+import collections
 import contextlib
 import json
 import pathlib
@@ -10,21 +11,45 @@ from tests.harness.process import DIES_WITH_PARENT
 from tests.operations import mqtt
 from tests.operations.steps import NODES, WORKERS
 
-BROKER, OPERATOR = "w4", "w5"
+BROKER, OPERATOR = "w4", "w5"  # The remote broker runs on the operator's node.
+SLOW_BYTES_S = 50000
+
+
+class RemoteBroker(mqtt.Broker):
+    """Closes every connection while it is down, and reads at a limited rate while it is slow."""
+
+    def __init__(self, *callbacks):
+        super().__init__(*callbacks)
+        self.is_up, self.is_slow, self.busy_until_s = True, False, 0
+        self.unread = collections.deque()
+
+    def receive(self, stream, data):
+        self.unread.extend((stream, data[at : at + 1000]) for at in range(0, len(data), 1000))
+
+    def read(self, now_s):
+        while self.unread and not (self.is_slow and self.busy_until_s > now_s):
+            stream, data = self.unread.popleft()
+            self.busy_until_s = max(self.busy_until_s, now_s - 0.05) + self.is_slow * len(data) / SLOW_BYTES_S
+            if self.is_up and stream not in self.closed:
+                super().receive(stream, data)
+            else:
+                self.disconnect(stream)
 
 
 class SimulatedCluster(contextlib.ExitStack):
-    connectors = {"mq": ("mqtt", {"host": BROKER, "port": 1883})}
+    connectors = {"mq": ("mqtt", {"host": BROKER, "port": 1883}), "far": ("mqtt", {"host": OPERATOR, "port": 1883})}
 
     def __init__(self, folder, deployment):
         super().__init__()
         self.folder, self.seed, self.on_output = folder, deployment.seed, None
         self.time_s, self.response, self.alive = 0, None, set(NODES)
-        self.broker = mqtt.Broker(
+        callbacks = (
             lambda stream, data: self._command("send", stream, data.hex()),
             lambda stream: self._command("close", stream),
             lambda message: self.on_output(message),
         )
+        self.broker, self.remote = mqtt.Broker(*callbacks), RemoteBroker(*callbacks)
+        self.broker_of = {}  # stream -> broker
 
     def open(self):
         with open(self.folder / "cluster.log", "wb") as log:
@@ -39,6 +64,8 @@ class SimulatedCluster(contextlib.ExitStack):
 
     def _run(self, ms):
         self.broker.flush()
+        self.remote.read(self.time_s)
+        self.remote.flush()
         self._command("run", str(ms))
         self.server.stdin.flush()
         for line in self.server.stdout:
@@ -46,10 +73,12 @@ class SimulatedCluster(contextlib.ExitStack):
             if event == "now":
                 self.time_s = int(subject) / 1000
                 return
-            if event == "data":
-                self.broker.receive(subject, bytes.fromhex(data))
+            if event == "accepted":
+                self.broker_of[subject] = self.broker if bytes.fromhex(data).decode() == BROKER else self.remote
+            elif event == "data":
+                self.broker_of[subject].receive(subject, bytes.fromhex(data))
             elif event == "closed":
-                self.broker.disconnect(subject)
+                self.broker_of[subject].disconnect(subject)
             elif event == "exited":
                 self.alive.discard(subject)
             else:
@@ -111,10 +140,20 @@ class SimulatedCluster(contextlib.ExitStack):
                 if other != node and (node, other) not in links and (other, node) not in links:
                     self._command("partition", node, other)
 
-    def stop_server(self, _server):
-        for stream in list(self.broker.connected):
-            self.broker.disconnect(stream)
-        self._command("kill", BROKER)
+    def stop_server(self, server):
+        broker = getattr(self, server)
+        for stream in list(broker.connected):
+            broker.disconnect(stream)
+        if broker is self.remote:
+            broker.is_up = False
+        else:
+            self._command("kill", BROKER)
 
-    def start_server(self, _server):
-        self._command("start", BROKER)
+    def start_server(self, server):
+        if server == "remote":
+            self.remote.is_up = True
+        else:
+            self._command("start", BROKER)
+
+    def set_slow(self, _server, is_slow):
+        self.remote.is_slow = is_slow

@@ -9,6 +9,10 @@ from tests.operations.rules import KINDS
 COORDINATORS, WORKERS = ["c1", "c2", "c3"], ["w1", "w2", "w3"]
 NODES = COORDINATORS + WORKERS
 MACHINES = list(zip(COORDINATORS, WORKERS))
+BURST = 2500  # Exceeds the in-flight windows of the broker and the workers.
+BACKLOG = 15000  # This many records need several segment files, and more than the smallest buffer.
+SINK_SERVERS = {"remote", "postgres", "webhook"}  # These are never sources.
+SLOW_SERVERS = {"remote", "webhook"}
 
 
 def outage_s(random):
@@ -124,7 +128,7 @@ def restart_broker(test, random):
 
 @requires(lambda pipeline: pipeline.servers != {"broker"})
 def server_outage(test, random):
-    """Stops JetStream, PostgreSQL or the webhook."""
+    """Stops JetStream, PostgreSQL, the remote broker or the webhook."""
     pipeline = random.choice(eligible_pipelines(test, server_outage))
     yield from interrupt_server(test, random, random.choice(sorted(pipeline.servers - {"broker"})))
 
@@ -287,8 +291,106 @@ def pause_group(test, random):
     yield from test.call("POST", f"{pipeline.path}/resume?wait=0")
 
 
+def disturb_backlog(test, random, find_problem, counts=(1, 2, 3)):
+    """Performs a few actions in turn, and waits for the recovery from each."""
+    actions = [kill, kill, pause, isolate, kill_machine, restart, staggered_boot, edit, rollback, drain, migrate]
+    for action in random.choices(actions, k=random.choice(counts)):
+        yield from action(test, random)
+        yield from test.wait(find_problem)
+
+
+def disturb_catching_up(test, random):
+    yield random.uniform(0, random.choice([0.05, 1.5]))
+    yield from disturb_backlog(test, random, test.cluster_problem, counts=(0, 1))
+
+
+def publish_backlog(test, pipeline):
+    """Publishes bursts until a sink of each instance lacks about BACKLOG results."""
+    test.note(f"publish a backlog to {pipeline.name}")
+    for _ in range(2 * pipeline.instances * BACKLOG // BURST):
+        if max(ledger.count_pending() for ledger in pipeline.oracle.ledgers.values()) < pipeline.instances * BACKLOG:
+            pipeline.publish(BURST)
+            yield 0.2
+
+
+def choose_sink_server(test, random, step, servers):
+    pipeline = random.choice(eligible_pipelines(test, step))
+    return pipeline, random.choice(sorted(pipeline.servers & servers))
+
+
+def can_queue_outputs(pipeline):
+    return pipeline.is_stateful and pipeline.servers & SINK_SERVERS
+
+
+@requires(can_queue_outputs)
+def long_outage(test, random):
+    """Keeps a sink down, with a backlog on disk, during other actions. The other sinks must continue."""
+    pipeline, server = choose_sink_server(test, random, long_outage, SINK_SERVERS)
+    test.stop_server(server)
+    yield from publish_backlog(test, pipeline)
+    yield from disturb_backlog(test, random, test.cluster_problem)
+    last_input = pipeline.oracle.inputs
+    yield from test.wait(lambda: test.result_problem(pipeline, last_input))
+    test.start_server(server)
+    yield from disturb_catching_up(test, random)
+
+
+@requires(lambda pipeline: pipeline.servers & SLOW_SERVERS)
+def slow_sink(test, random):
+    """Lets a sink fall behind while it stays connected, so that its send window is full during other actions."""
+    pipeline, server = choose_sink_server(test, random, slow_sink, SLOW_SERVERS)
+    test.set_slow(server, True)
+    yield from publish_backlog(test, pipeline)
+    yield from disturb_backlog(test, random, test.node_problem)
+    test.set_slow(server, False)
+
+
+def long_pause(test, random):
+    """Keeps a pipeline paused, with its inputs on disk, during other actions."""
+    pipeline = random.choice(test.pipelines)
+    test.note(f"pause the group {pipeline.name}")
+    yield from test.call("POST", f"{pipeline.path}/pause?wait=0")
+    yield from test.wait(lambda: test.pause_problem(pipeline))
+    pipeline.oracle.paused_after = pipeline.oracle.inputs
+    pipeline.publish(BACKLOG)
+    yield random.uniform(0, 2)
+    yield from disturb_backlog(test, random, test.node_problem)
+    test.note(f"resume the group {pipeline.name}")
+    pipeline.oracle.paused_after = None
+    yield from test.call("POST", f"{pipeline.path}/resume?wait=0")
+    yield from disturb_catching_up(test, random)
+
+
+def deploy_settings(test, pipeline, **settings):
+    test.note(f"change the settings of {pipeline.name} to {settings}")
+    pipeline.settings = settings
+    yield from test.deploy(pipeline)
+    yield from test.wait(test.cluster_problem)
+
+
+@requires(can_queue_outputs)
+def full_buffer(test, random):
+    """Overflows the smallest buffer during an outage. The results that never arrive must be counted exactly."""
+    pipeline, server = choose_sink_server(test, random, full_buffer, SINK_SERVERS)
+    oracle, on_full = pipeline.oracle, random.choice(["discard", "discard", "block"])
+    yield from deploy_settings(test, pipeline, buffer="1MiB", on_full=on_full)
+    oracle.may_discard = on_full == "discard" and pipeline.source == "broker"
+    test.stop_server(server)
+    yield from publish_backlog(test, pipeline)
+    yield from disturb_backlog(test, random, test.cluster_problem)
+    test.start_server(server)
+    yield from disturb_catching_up(test, random)
+    if oracle.may_discard:
+        pipeline.stop_load()
+        yield from test.wait(lambda: not oracle.error and test.condition_problem(pipeline))
+        pipeline.discarded, pipeline.is_idle = oracle.count_undelivered(), False
+        oracle.end_discards()
+    yield from deploy_settings(test, pipeline)
+
+
 FAULTS = [kill, pause, isolate, server_outage]  # These are drawn twice as often, and can overlap with themselves.
-EXCLUSIVE = [resetting_edit, restore, reshard, interrupted_reshard]  # These never overlap with another action.
+# These never overlap with another action.
+EXCLUSIVE = [resetting_edit, restore, reshard, interrupted_reshard, long_outage, slow_sink, long_pause, full_buffer]
 STEPS = [
     *FAULTS,
     kill_machine,
