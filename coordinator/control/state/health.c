@@ -9,6 +9,7 @@
 #define START_GRACE_MS 10000u
 #define STANDBY_GRACE_MS 3000u
 #define SYNC_GRACE_MS 15000u /* Time without an in-sync standby, over all attempts, that degrades a pipeline. */
+#define FAILURE_FIX "correct that problem, for example by freeing disk space, or start another worker"
 #define SYNC_FIX "check the network between the workers, and the load and the log of the standby's worker"
 
 /* ---- Records ---- */
@@ -102,8 +103,10 @@ static void add_standby(struct instance_health *health, const struct control *c,
     uint64_t alone_ms = standby->lost_at_ms > instance->since_ms ? standby->lost_at_ms : instance->since_ms;
     if (standby->worker == NULL && (c->workers.count < 2 || wall_ms >= since_ms + STANDBY_GRACE_MS)) {
         add(health, CONDITION_STANDBY_MISSING, since_ms, instance_standby_obstacle(c, instance));
+        if (standby->error != NULL && missing->cause == standby->error) missing->fix = FAILURE_FIX;
     } else if (standby->failures > 2 && reported == NULL) {
         add(health, CONDITION_STANDBY_MISSING, since_ms, standby->error);
+        missing->fix = FAILURE_FIX;
     } else if (reported != NULL || wall_ms >= alone_ms + SYNC_GRACE_MS) {
         const char *cause = reported != NULL ? reported : standby->error;
         add(health, CONDITION_STANDBY_MISSING, alone_ms, cause != NULL ? cause : "the standby is not in sync yet");

@@ -181,6 +181,7 @@ def test_full_disk_is_reported_and_loses_nothing(scene, role, space):
     scene.fail_sink(ON_DISK)
     problem = scene.wait_problem("journal_failed" if role == "primary" else "standby_missing", worker.id)
     assert "No space left" in problem["cause"] and not scene.files(worker)
+    assert "space" in problem["fix"]
     scene.recover()
     assert not {"outputs_lost", "state_lost"} & set(scene.problems())
 
