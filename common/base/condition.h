@@ -32,8 +32,9 @@ struct condition_def { /* A row of conditions.def. */
 };
 extern const struct condition_def condition_defs[CONDITION_TYPES];
 
-/* Readings of a broker's count of dropped messages. The coordinators store the latest one, and compare it with the
- * first one of the next epoch to find the drops that no worker observed. */
+/* Readings of a counter that outlasts an epoch, which is a broker's count of dropped messages or a pipeline's count of
+ * discarded records. The coordinators store the latest reading, and compare it with the first one of the next epoch to
+ * find the drops that no worker reported. */
 struct drop_readings {
     uint64_t first; /* 0 if the pipeline cannot have been affected before this epoch. */
     uint64_t latest;
@@ -46,7 +47,7 @@ struct condition_report {
     uint64_t epoch;
     uint64_t seq; /* Increases with each change within the epoch. */
     uint64_t count; /* Occurrences in this epoch. */
-    struct drop_readings drops; /* Only for CONDITION_BROKER_DROPS. */
+    struct drop_readings drops; /* Only for broker drops, lost outputs and lost inputs. */
     bool is_active;
     const char *cause; /* May be NULL. */
     const char *fix; /* NULL selects the fix in the table. */

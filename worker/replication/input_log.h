@@ -53,8 +53,8 @@ enum input_kind {
     INPUT_STAGED = 22,
     /* `payload` is the segment file with the id `number`. These records precede the snapshot on a replication link. */
     INPUT_SEGMENT = 23,
-    /* Removes `number` records from the index `position.offset` of the queue `channel`. Here and in INPUT_SETTLED and
-     * INPUT_SINK_POSITIONS, a
+    /* Removes `number` records from the index `position.offset` of the queue `channel`. For the input backlog,
+     * `payload` is the uint64_t number of messages among them. Here and in INPUT_SETTLED and INPUT_SINK_POSITIONS, a
      * `topic` selects the queue of the removed connector with that name instead. */
     INPUT_DISCARD = 24,
     INPUT_SINK_POSITIONS = 25, /* `payload` replaces the channel's sink positions from byte `position.offset` on. */

@@ -120,11 +120,10 @@ void backlog_discard(struct instance *instance, struct queue_range range, const 
     uint64_t messages = count_messages(instance, range);
     struct input_record record = {
         .kind = INPUT_DISCARD, .channel = BACKLOG_QUEUE, .position.offset = range.index, .number = range.count};
-    replication_append(instance->replication, &record);
-    INVARIANT(instance_apply_discard(instance, &record));
+    record.payload = bytes_of(&messages, sizeof messages);
+    instance_log_discard(instance, &record);
     instance->data->inputs_discarded += messages;
-    if (condition_count(instance, CONDITION_INPUTS_LOST, messages))
-        condition_observe(instance, CONDITION_INPUTS_LOST, fix, "%s", cause);
+    if (messages > 0) condition_observe(instance, CONDITION_INPUTS_LOST, fix, "%s", cause);
     /* The engine stops listening at the gap. The next clock reading queues the current states again. */
     for (uint32_t i = 0; i < instance->channels_count; i++)
         instance->channels[i].data->listening.applied = PIPELINE_NOT_LISTENING;

@@ -103,16 +103,16 @@ static void log_change(const struct instance *instance, enum condition_type type
         log_event(EVENT_CONDITION_CLEARED, "pipeline=%s type=%s", log_quote(instance->label), def->name);
 }
 
-/* The coordinators need the broker's counter even if this instance has counted no drops. */
+/* The coordinators need the readings even if this instance has counted no drops. */
 static bool is_reported(enum condition_type type, const struct condition *condition)
 {
-    return condition->is_active || type == CONDITION_BROKER_DROPS;
+    return condition->is_active || condition->drops.first > 0 || type == CONDITION_BROKER_DROPS;
 }
 
 static void send_change(struct instance *instance, enum condition_type type, const struct condition *condition)
 {
     struct instance_report *report = mem_zalloc(sizeof *report);
-    if (type == CONDITION_BROKER_DROPS) report->drops = instance->data->health.drops;
+    report->drops = condition->drops;
     report->kind = is_reported(type, condition) ? REPORT_CONDITION : REPORT_CONDITION_CLEARED;
     report->condition = type;
     report->number = condition->count;

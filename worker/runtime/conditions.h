@@ -13,6 +13,7 @@ struct instance;
 struct condition {
     char *cause, *fix; /* Owned. May be NULL. */
     uint64_t count, new_count; /* Occurrences before and since the last check. */
+    struct drop_readings drops;
     /* Consecutive checks with an observation of an ongoing condition, or without one of a recurring condition. */
     uint32_t streak;
     uint32_t hold; /* The streak after which a recurring condition may clear. */

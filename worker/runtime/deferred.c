@@ -131,6 +131,7 @@ bool deferred_release(struct instance *instance, uint64_t count)
     struct deferred_queue *queue = &instance->data->deferred;
     struct deferred action;
     bool is_too_late = instance_is_closing(instance) && instance->data->channels_open == 0;
+    queue->committed = count;
     if (queue->count == 0 || is_too_late) return false;
     for (size_t at = queue->from; next_action(queue, &at, &action) && action.after <= count; queue->from = at) {
         run_action(instance, &action);

@@ -106,11 +106,11 @@ static void describe(const struct channel *channel)
 
 static void report_reading(const struct channel *channel, uint64_t reading)
 {
-    struct health *health = &channel->instance->data->health;
-    if (health->drops.latest == reading || !is_first_source(channel)) return;
-    health->drops.latest = reading;
+    struct condition *condition = &channel->instance->data->health.conditions[CONDITION_BROKER_DROPS];
+    if (condition->drops.latest == reading || !is_first_source(channel)) return;
+    condition->drops.latest = reading;
     describe(channel);
-    health->conditions[CONDITION_BROKER_DROPS].is_changed = true;
+    condition->is_changed = true;
 }
 
 void drops_check(struct channel *channel, bool has_backlog)
@@ -125,7 +125,8 @@ void drops_check(struct channel *channel, bool has_backlog)
     if (seen->is_resumed && seen->ready_checks < EVIDENCE_CHECKS) {
         if (!is_busy && ++seen->ready_checks < EVIDENCE_CHECKS) return;
         if (is_busy && is_first_source(channel) && drops->reading > seen->undecided)
-            channel->instance->data->health.drops.first = drops->reading - seen->undecided;
+            channel->instance->data->health.conditions[CONDITION_BROKER_DROPS].drops.first =
+                drops->reading - seen->undecided;
     }
     seen->ready_checks = EVIDENCE_CHECKS;
     if (!is_busy && seen->undecided > 0 && ++seen->undecided_checks < EVIDENCE_CHECKS) return;

@@ -424,10 +424,41 @@ static void check_state(struct instance *instance)
     }
 }
 
+static void count_discards(struct instance *instance, enum condition_type type, uint64_t total)
+{
+    (void)condition_count(instance, type, growth(&instance->data->health.conditions[type].drops.latest, total));
+}
+
+/* A discard counts only once it is committed. Otherwise a successor could still deliver those records. */
+static void count_committed_discards(struct instance *instance)
+{
+    const struct output_queues *queues = &instance->data->queues;
+    if (replication_is_logging(instance->replication) && instance->data->deferred.committed < queues->last_discard)
+        return;
+    count_discards(instance, CONDITION_OUTPUTS_LOST, queues->discards.outputs);
+    count_discards(instance, CONDITION_INPUTS_LOST, queues->discards.inputs);
+}
+
+static void inherit_discards(struct instance *instance, enum condition_type type, uint64_t total)
+{
+    if (total == 0) return;
+    instance->data->health.conditions[type].drops = (struct drop_readings){total, total};
+    condition_observe(instance, type, "look for the cause in the log of the previous worker",
+                      "queued records were discarded shortly before a restart or failover");
+    instance->data->health.conditions[type].is_observed = false; /* A new loss replaces this description. */
+}
+
+void health_inherit_discards(struct instance *instance)
+{
+    inherit_discards(instance, CONDITION_OUTPUTS_LOST, instance->data->queues.discards.outputs);
+    inherit_discards(instance, CONDITION_INPUTS_LOST, instance->data->queues.discards.inputs);
+}
+
 static void count_losses(struct instance *instance, const struct pipeline_counters *now)
 {
     struct health *health = &instance->data->health;
     const struct pipeline_counters *last = &health->counters;
+    count_committed_discards(instance);
     (void)condition_count(instance, CONDITION_STATE_OVERFLOW,
                           growth(&health->rejected, instance->data->rejected + now->watermark_forced));
     count_with_cause(instance, CONDITION_OUTPUTS_LOST, now->outputs_dropped_size - last->outputs_dropped_size,

@@ -54,7 +54,6 @@ struct health {
     uv_timer_t timer;
     uint32_t drops_watches;
     struct coverage *coverage; /* See coverage.c. May be NULL. */
-    struct drop_readings drops; /* Of the broker of the first source. */
     uv_close_cb on_closed; /* Set while the timer waits for the watches before it is closed. */
     struct condition conditions[CONDITION_TYPES];
     uint64_t seen_types; /* One bit for each condition that was ever observed. */
@@ -74,6 +73,8 @@ struct health {
     bool has_volatile_input; /* The instance has received an input that its source would not redeliver. */
 };
 
+/* Reports the discard totals of the restored state. Must precede the first discard of this instance. */
+void health_inherit_discards(struct instance *instance);
 void health_start(struct instance *instance); /* The timer must be open. */
 /* Reports the last losses, frees the data of the checks and closes the timer. The channels must be closed. */
 void health_stop(struct instance *instance, uv_close_cb on_closed);

@@ -353,6 +353,7 @@ void instance_open(struct instance *instance)
     }
     tables_start(instance, instance->handoff.is_state_outdated ? TABLES_LOADABLE : TABLES_UNLOADED);
     takeover_promote(instance);
+    health_inherit_discards(instance);
     data->time_problems = (struct time_problems){0}; /* The previous primary has reported the replayed inputs. */
     timekeeping_start(instance);
     instance_batch_end(instance); /* Publish the counters of the restored state. */

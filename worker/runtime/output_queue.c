@@ -97,6 +97,7 @@ void output_queues_create(struct instance *instance)
 void output_queues_clear(struct instance *instance)
 {
     struct output_queues *all = &instance->data->queues;
+    all->discards = (struct discard_totals){0};
     for (uint32_t i = 0; i < all->count; i++) {
         struct output_queue *queue = &all->items[i];
         queue_free(&queue->records);
@@ -193,7 +194,19 @@ bool instance_apply_discard(struct instance *instance, const struct input_record
     if (record->position.offset > records->count || record->number > records->count - record->position.offset)
         return false;
     queue_remove(records, record->position.offset, record->number);
+    struct discard_totals *totals = &instance->data->queues.discards;
+    struct bytes payload = record->payload;
+    uint64_t messages;
+    if (queue != NULL) totals->outputs += record->number;
+    if (bytes_take(&payload, &messages, sizeof messages)) totals->inputs += messages;
     return true;
+}
+
+void instance_log_discard(struct instance *instance, const struct input_record *record)
+{
+    replication_append(instance->replication, record);
+    INVARIANT(instance_apply_discard(instance, record));
+    instance->data->queues.last_discard = instance->replication->records;
 }
 
 /* ---- Snapshots. A queue belongs to the name of its connector, so it follows that connector through updates. ---- */

@@ -51,6 +51,7 @@ struct deferred_queue { /* See deferred.c. */
     struct bytes_buffer actions;
     size_t from;
     uint32_t count;
+    uint64_t committed; /* The number of committed records. */
     bool was_full;
 };
 
@@ -73,11 +74,17 @@ struct output_queue { /* The undelivered outputs of one channel, in the format o
     struct backlog_watch watch;
 };
 
+struct discard_totals { /* Part of the state, so that a successor reports the discards that its predecessor did not. */
+    uint64_t outputs, inputs;
+};
+
 struct output_queues {
     /* The first `channels_count` queues belong to the channels with the same index. The others hold the outputs for
      * connectors that an update has removed. They differ between workers, so log records identify them by name. */
     struct output_queue *items;
     uint32_t count, channels_count;
+    struct discard_totals discards; /* Of all queues and the input backlog. */
+    uint64_t last_discard; /* Primary only. The value of replication.records after the newest discard. */
     bool follows_log; /* The state comes from a primary or a journal, whose queues must not be merged. */
     bool was_full; /* The inputs were stopped for lack of space. */
     bool is_replaying_release_0_2; /* Outputs are numbered per source session. */
@@ -400,6 +407,7 @@ void output_queue_pad(struct output_queue *queue, uint64_t number);
 void output_queue_settle(struct output_queue *queue, uint64_t number); /* Removes the outputs up to `number`. */
 /* Applies an INPUT_DISCARD record. Returns false if the records do not exist. */
 bool instance_apply_discard(struct instance *instance, const struct input_record *record);
+void instance_log_discard(struct instance *instance, const struct input_record *record); /* Also applies the record. */
 void output_queue_write(const struct output_queue *queue, struct bytes_buffer *out);
 /* Adds a result of output_queue_write, after the channels were restored. Returns false if it is malformed. */
 bool output_queue_read(struct instance *instance, struct bytes in);

@@ -31,11 +31,9 @@ static void discard(struct instance *instance, const struct output_queue *queue,
     struct input_record record = output_queue_record(instance, queue, INPUT_DISCARD);
     record.position.offset = range.index;
     record.number = range.count;
-    replication_append(instance->replication, &record);
-    INVARIANT(instance_apply_discard(instance, &record));
+    instance_log_discard(instance, &record);
     instance->data->outputs_discarded += range.count;
-    if (condition_count(instance, CONDITION_OUTPUTS_LOST, range.count))
-        condition_observe(instance, CONDITION_OUTPUTS_LOST, fix, "connector %s: %s", queue->connector, cause);
+    condition_observe(instance, CONDITION_OUTPUTS_LOST, fix, "connector %s: %s", queue->connector, cause);
 }
 
 static uint64_t committed_count(const struct output_queue *queue)

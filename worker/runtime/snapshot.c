@@ -21,6 +21,7 @@ enum section_kind {
     SECTION_BACKLOG = 11, /* The input backlog, unless it is empty. */
     SECTION_SINK_POSITIONS = 12, /* See channel_write_positions. */
     SECTION_INJECTION_KEYS = 13, /* See injection_keys_write. */
+    SECTION_DISCARDS = 14, /* A struct discard_totals, unless both are 0. */
 };
 
 /* Increment a section's version when its layout changes. */
@@ -28,7 +29,7 @@ static const uint32_t versions[] = {
     [SECTION_ENGINE] = 1,         [SECTION_PENDING_OUTPUTS] = 1, [SECTION_OUTPUT_ID] = 1, [SECTION_CHANNEL] = 2,
     [SECTION_UNVERIFIED] = 1,     [SECTION_UNUSED_5] = 2,        [SECTION_UNUSED_6] = 1,  [SECTION_SUSPENDED] = 2,
     [SECTION_UNUSED_8] = 1,       [SECTION_STAGED] = 1,          [SECTION_QUEUE] = 1,     [SECTION_SINK_POSITIONS] = 1,
-    [SECTION_INJECTION_KEYS] = 1, [SECTION_BACKLOG] = 1,
+    [SECTION_INJECTION_KEYS] = 1, [SECTION_BACKLOG] = 1,         [SECTION_DISCARDS] = 1,
 };
 
 struct section_head {
@@ -145,6 +146,8 @@ static void write_keys(struct bytes_buffer *out, const struct injection_keys *ke
 static void write_queues(struct bytes_buffer *out, const struct instance *instance)
 {
     const struct output_queues *queues = &instance->data->queues;
+    if (queues->discards.outputs + queues->discards.inputs > 0)
+        write_section(out, SECTION_DISCARDS, bytes_of(&queues->discards, sizeof queues->discards));
     for (uint32_t i = 0; i < queues->count; i++) {
         if (queues->items[i].records.count == 0) continue;
         size_t body_at = begin_section(out, SECTION_QUEUE);
@@ -273,6 +276,7 @@ static bool read_section(struct instance *instance, enum section_kind kind, stru
     case SECTION_OUTPUT_ID: return bytes_take(&body, &instance->data->last_output_id, sizeof(struct output_id));
     case SECTION_QUEUE: return output_queue_read(instance, body);
     case SECTION_BACKLOG: return backlog_load(instance, body);
+    case SECTION_DISCARDS: return bytes_take(&body, &instance->data->queues.discards, sizeof(struct discard_totals));
     case SECTION_CHANNEL: return read_channel(instance, body);
     case SECTION_SUSPENDED: return read_suspended(instance, body);
     case SECTION_STAGED: return instance->handoff.skips_engine_state || read_staged(instance, body);

@@ -63,7 +63,7 @@ void health_keep_losses(const struct instance *leaving)
 
 /* ---- Reports and acknowledgements ---- */
 
-/* Returns the messages that the broker dropped between two epochs. A counter that went down has restarted at 0. */
+/* Returns the drops that the previous epochs did not report. A counter that went down has restarted at 0. */
 static uint64_t unobserved_drops(const struct condition_record *record, const struct command_condition *report)
 {
     uint64_t known = report->drops_latest < record->drops_latest ? 0 : record->drops_latest;
@@ -81,10 +81,13 @@ static void apply_condition(struct change *change, const struct command_conditio
         since_ms = change->cmd->at_ms;
     }
     uint64_t count = (report->count > known ? report->count - known : 0) + unobserved_drops(record, report);
-    health_count(instance, report->type, count, report->cause, since_ms);
+    /* The worker that discarded the records had the better description. */
+    bool is_discard = report->type == CONDITION_OUTPUTS_LOST || report->type == CONDITION_INPUTS_LOST;
+    bool keeps_text = is_discard && report->count == 0 && record->count > 0;
+    health_count(instance, report->type, count, keeps_text ? record->cause : report->cause, since_ms);
     if (report->epoch >= instance_next(instance)->epoch) record->retained_until_ms = 0;
     record->drops_latest = report->drops_latest;
-    mem_replace(&record->fix, report->fix);
+    if (!keeps_text) mem_replace(&record->fix, report->fix);
     record->is_active = report->is_active;
     record->has_cleared |= !report->is_active;
     record->epoch = report->epoch;

@@ -104,9 +104,9 @@ class Scene:
         primary.kill()
         wait_until(lambda: placement_of(self.cluster)[0] not in (None, primary.id), 30, "a takeover")
 
-    def lost(self):
+    def lost(self, kind="outputs_lost"):
         conditions = self.cluster.api().get("conditions").json["conditions"]
-        return sum(c["count"] for c in conditions if c["type"] == "outputs_lost")
+        return sum(c["count"] for c in conditions if c["type"] == kind)
 
     def metric(self, name):
         return sum(worker.metric(name) for worker in self.cluster.workers if worker.is_alive())
@@ -214,14 +214,26 @@ def test_full_buffer_counts_every_discarded_output_across_a_takeover(scene, kind
     wait_in_sync(scene.cluster)
     slow.fail()
     scene.publish(4000)
-    wait_until(lambda: 0 < scene.metric("perun_pipeline_lost_total") == scene.lost(), 30, "the count of discards")
-    scene.kill_primary()
+    assert scene.metric("perun_pipeline_lost_total") > 0
+    scene.kill_primary()  # It has not reported its last discards yet.
     scene.publish(2000)
     slow.recover()
     wait_until(lambda: 5999 in slow.received(), 60, "the newest output", every=0.1)
     wait_until(lambda: len(slow.received()) + scene.lost() == 6000, 30, "delivered + discarded = produced", every=0.1)
     assert slow.received() == sorted(set(slow.received()))
     assert slow.received()[:1024] == list(range(1024))
+
+
+def test_full_buffer_counts_every_discarded_input_across_a_takeover(scene):
+    scene.deploy(READ + ".emit(seq, previous: prev(seq))" + ECHO, buffer="1MiB")
+    assert scene.cluster.api().post("pipeline-groups/g/pause?wait=9", {}).json["status"] == "paused"
+    scene.source.publish(12000).wait_acked()
+    wait_until(lambda: scene.metric("perun_pipeline_lost_total"), 30, "a discard")
+    scene.kill_primary()
+    assert scene.cluster.api().post("pipeline-groups/g/resume", {}).status == 200
+    wait_until(lambda: 11999 in scene.echo.seen("out"), 60, "the newest input", every=0.1)
+    wait_until(lambda: scene.echo.distinct() + scene.lost("inputs_lost") == 12000, 30, "the count", every=0.1)
+    assert scene.lost() == 0
 
 
 def test_lower_buffer_applies_to_an_existing_backlog(scene):
