@@ -227,7 +227,7 @@ def suite_jobs(suite, build):
             run = TESTS / "operations/run"
             simulated = [run, "sim", "--seed", "4", "--deployments", "3", "--steps", "20", "--keys", "100", "500"]
             # The deployment of this seed has every source and sink.
-            real = [run, "processes", "--seed", "6", "--tls", "on", "--duration", "30", "--keys", "500"]
+            real = [run, "processes", *"--seed 531 --fanout 3 --tls on --duration 30 --keys 500".split()]
             return [
                 cpu_job("operations, simulated", simulated, "perun", "sim_server"),
                 Job(suite, build, {"operations, processes": real}, ["perun"]),

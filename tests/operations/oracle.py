@@ -159,5 +159,7 @@ class Oracle:
         if self.is_stateful and message.identity is None:
             violation = f"{message.payload} has no identity"
         else:
-            violation = ledger.add(message.payload, message.identity, self.paused_after, self.may_discard)
+            # A pause gives a direct MQTT pipeline a feed for a while, so only one copy of a result may have an identity.
+            identity = message.identity if self.is_stateful or self.rule.source != "mqtt" else None
+            violation = ledger.add(message.payload, identity, self.paused_after, self.may_discard)
         self.error = self.error or (violation and f"sink {sink} ({ledger.promise}): {violation}")

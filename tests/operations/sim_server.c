@@ -21,7 +21,7 @@
 #include "tests/sim/cluster.h"
 #include "tests/sim/sim_wire.h"
 
-#define BROKER "w4"
+#define WORKERS 3u /* The nodes w4 and w6 are brokers. */
 #define OPERATOR "w5"
 #define BATCH_MS 3u /* Events are collected for this long, which saves round trips to the driver. */
 #define SNAPSHOT_ENTRIES 150u /* The simulated disk of a coordinator has room for only a few small log files. */
@@ -96,18 +96,19 @@ static void on_response(void *arg UNUSED, const struct http_response *response)
 
 /* ---- Processes ---- */
 struct process {
-    struct sim_worker *worker; /* NULL for the broker and the operator. */
+    struct sim_worker *worker; /* NULL for the brokers and the operator. */
     struct wire_port port;
 };
 static void *create(struct sim *sim UNUSED, const char *name, void *cluster UNUSED)
 {
     struct process *process = mem_zalloc(sizeof *process);
     struct net_loop *loop;
-    if (strcmp(name, BROKER) == 0 || strcmp(name, OPERATOR) == 0) {
+    unsigned number = (unsigned)(name[1] - '0');
+    if (number > WORKERS) {
         INVARIANT(net_loop_open(&loop, NULL) == 0);
         wire_listen(&process->port, wire_newest_loop(), 1883, on_accept, NULL);
     } else {
-        process->worker = sim_worker_new((unsigned)(name[1] - '0'));
+        process->worker = sim_worker_new(number);
     }
     return process;
 }
@@ -216,7 +217,7 @@ int main(int argc, char **argv)
     static const struct sim_model model = {.create = create, .destroy = destroy};
     INVARIANT(argc == 2);
     struct cluster *cluster = cluster_new(&(struct cluster_options){.coordinators = 3,
-                                                                    .workers = 5,
+                                                                    .workers = WORKERS + 3,
                                                                     .seed = strtoull(argv[1], NULL, 10),
                                                                     .model = &model,
                                                                     .snapshot_threshold = SNAPSHOT_ENTRIES});

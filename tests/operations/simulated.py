@@ -9,18 +9,19 @@ import subprocess
 from tests.harness.cluster import binary
 from tests.harness.process import DIES_WITH_PARENT
 from tests.operations import mqtt
+from tests.operations.connectors import SERVER_OF
 from tests.operations.steps import NODES, WORKERS
 
-BROKER, OPERATOR = "w4", "w5"  # The remote broker runs on the operator's node.
+OPERATOR, HOSTS = "w5", {"broker": "w4", "remote": "w6"}
 SLOW_BYTES_S = 50000
 
 
 class RemoteBroker(mqtt.Broker):
-    """Closes every connection while it is down, and reads at a limited rate while it is slow."""
+    """Reads at a limited rate while it is slow."""
 
     def __init__(self, *callbacks):
         super().__init__(*callbacks)
-        self.is_up, self.is_slow, self.busy_until_s = True, False, 0
+        self.is_slow, self.busy_until_s = False, 0
         self.unread = collections.deque()
 
     def receive(self, stream, data):
@@ -30,14 +31,11 @@ class RemoteBroker(mqtt.Broker):
         while self.unread and not (self.is_slow and self.busy_until_s > now_s):
             stream, data = self.unread.popleft()
             self.busy_until_s = max(self.busy_until_s, now_s - 0.05) + self.is_slow * len(data) / SLOW_BYTES_S
-            if self.is_up and stream not in self.closed:
-                super().receive(stream, data)
-            else:
-                self.disconnect(stream)
+            super().receive(stream, data)
 
 
 class SimulatedCluster(contextlib.ExitStack):
-    connectors = {"mq": ("mqtt", {"host": BROKER, "port": 1883}), "far": ("mqtt", {"host": OPERATOR, "port": 1883})}
+    connectors = {name: ("mqtt", {"host": HOSTS[SERVER_OF[name]], "port": 1883}) for name in ("mq", "far")}
 
     def __init__(self, folder, deployment):
         super().__init__()
@@ -49,6 +47,7 @@ class SimulatedCluster(contextlib.ExitStack):
             lambda message: self.on_output(message),
         )
         self.broker, self.remote = mqtt.Broker(*callbacks), RemoteBroker(*callbacks)
+        self.broker_on = {HOSTS["broker"]: self.broker, HOSTS["remote"]: self.remote}
         self.broker_of = {}  # stream -> broker
 
     def open(self):
@@ -74,7 +73,7 @@ class SimulatedCluster(contextlib.ExitStack):
                 self.time_s = int(subject) / 1000
                 return
             if event == "accepted":
-                self.broker_of[subject] = self.broker if bytes.fromhex(data).decode() == BROKER else self.remote
+                self.broker_of[subject] = self.broker_on[bytes.fromhex(data).decode()]
             elif event == "data":
                 self.broker_of[subject].receive(subject, bytes.fromhex(data))
             elif event == "closed":
@@ -136,24 +135,19 @@ class SimulatedCluster(contextlib.ExitStack):
     def set_isolated(self, nodes, links):
         self._command("heal")
         for node in nodes:
-            for other in [*NODES, BROKER, OPERATOR]:
+            for other in [*NODES, *HOSTS.values(), OPERATOR]:
                 if other != node and (node, other) not in links and (other, node) not in links:
                     self._command("partition", node, other)
 
     def stop_server(self, server):
-        broker = getattr(self, server)
+        self.remote.read(self.time_s)
+        broker = self.broker_on[HOSTS[server]]
         for stream in list(broker.connected):
             broker.disconnect(stream)
-        if broker is self.remote:
-            broker.is_up = False
-        else:
-            self._command("kill", BROKER)
+        self._command("kill", HOSTS[server])
 
     def start_server(self, server):
-        if server == "remote":
-            self.remote.is_up = True
-        else:
-            self._command("start", BROKER)
+        self._command("start", HOSTS[server])
 
     def set_slow(self, _server, is_slow):
         self.remote.is_slow = is_slow

@@ -291,9 +291,10 @@ def pause_group(test, random):
     yield from test.call("POST", f"{pipeline.path}/resume?wait=0")
 
 
-def disturb_backlog(test, random, find_problem, counts=(1, 2, 3)):
+def disturb_backlog(test, random, find_problem, counts=(1, 2, 3), extra=()):
     """Performs a few actions in turn, and waits for the recovery from each."""
     actions = [kill, kill, pause, isolate, kill_machine, restart, staggered_boot, edit, rollback, drain, migrate]
+    actions += [action for action in extra if eligible_pipelines(test, action)]
     for action in random.choices(actions, k=random.choice(counts)):
         yield from action(test, random)
         yield from test.wait(find_problem)
@@ -328,7 +329,7 @@ def long_outage(test, random):
     pipeline, server = choose_sink_server(test, random, long_outage, SINK_SERVERS)
     test.stop_server(server)
     yield from publish_backlog(test, pipeline)
-    yield from disturb_backlog(test, random, test.cluster_problem)
+    yield from disturb_backlog(test, random, test.cluster_problem, extra=[resetting_edit, restore, pause_group])
     last_input = pipeline.oracle.inputs
     yield from test.wait(lambda: test.result_problem(pipeline, last_input))
     test.start_server(server)
