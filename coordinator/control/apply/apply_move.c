@@ -337,6 +337,17 @@ static void replication_reported(struct change *change, struct instance *instanc
     standby_primary_reported(change, instance, worker, report);
 }
 
+/* A target that is only probing a connector has no engine that it could pause. */
+static void pause_reported(const struct change *change, struct instance *instance, const struct worker *worker,
+                           const struct command_report *report)
+{
+    if (instance_seq(instance, worker, report->epoch) == NULL) return;
+    bool is_preparing = change->c->format >= CONTROL_FORMAT_QUEUES_INPUTS && worker != instance->current.worker &&
+                        !instance_is_source_gone(instance);
+    if (report->state == RUN_RUNNING || (report->state == RUN_STARTING && !is_preparing))
+        instance->is_paused = report->is_paused;
+}
+
 static void report_apply(struct change *change, const struct command_report *report)
 {
     struct instance *instance = control_instance(change->c, report->pipeline_id);
@@ -355,9 +366,7 @@ static void report_apply(struct change *change, const struct command_report *rep
     replication_reported(change, instance, worker, report);
     session_reported(change, instance, report);
     sessions_reported(change, instance, worker, report);
-    if ((report->state == RUN_RUNNING || report->state == RUN_STARTING) &&
-        instance_seq(instance, worker, report->epoch) != NULL)
-        instance->is_paused = report->is_paused;
+    pause_reported(change, instance, worker, report);
     state_reported(change, instance, worker, report);
     struct report_view view = {.epoch = report->epoch,
                                .state = report->state,

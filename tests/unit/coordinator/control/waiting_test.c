@@ -256,6 +256,18 @@ TEST(failed_probe_leaves_the_source_assigned_and_is_retried_with_backoff)
     world_free(&w);
 }
 
+TEST(probe_does_not_undo_the_confirmation_of_a_pause)
+{
+    struct world w;
+    setup_w1_disconnected(&w);
+    world_instance(&w, "p0")->is_paused = true;
+    world_advance(&w, 1);
+    CHECK_INT(world_run(&w), 1);
+    CHECK_INT(world_report_waiting(&w, "w2", "g", "p0", 2, "refused", 1), 0);
+    CHECK(world_instance(&w, "p0")->is_paused);
+    world_free(&w);
+}
+
 /* The target reports that it is prepared once TCP connects. The TLS handshake or the MQTT connection can still fail
  * after that. */
 TEST(probe_that_fails_after_tcp_connect_returns_to_the_source)
