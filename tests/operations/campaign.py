@@ -27,6 +27,7 @@ class Campaign:
         self.step, self.actions, self.leader, self.last_event = 0, [], None, 0
         self.history, self.counts = [], collections.Counter()
         self.stalls_checked_at_s = 0
+        self.is_draining = False  # The results of a backlog can delay the test's reader for all pipelines.
 
     def note(self, text):
         self.history.append(f"{self.cluster.now():9.3f} s  step {self.step}: {text}")
@@ -63,6 +64,11 @@ class Campaign:
         while problem := find_problem():
             assert self.cluster.now() < deadline, f"no progress for {TIMEOUT_S} s: {problem}"
             yield 0.25
+
+    def wait_results(self, pipeline, last_input):
+        """A backlog may take long to drain, so each change of the first missing result restarts the timeout."""
+        while problem := self.result_problem(pipeline, last_input):
+            yield from self.wait(lambda p=problem: self.result_problem(pipeline, last_input) == p and p)
 
     def quiesce(self, pipeline):
         """Stops the load and waits for all results. The state then equals the oracle's, with its windows still open."""
@@ -200,7 +206,7 @@ class Campaign:
         if now < self.stalls_checked_at_s + 1:
             return
         for pipeline in self.pipelines:
-            if pipeline.is_idle:
+            if pipeline.is_idle or self.is_draining:
                 pipeline.explain_silence()
             silence_s = now - min(pipeline.explained_at_s.values())
             if silence_s < 3:
@@ -299,7 +305,7 @@ class Campaign:
         for pipeline in self.pipelines:
             pipeline.publish(200)
         for pipeline, last_input in zip(self.pipelines, last_inputs):
-            yield from self.wait(lambda p=pipeline, n=last_input: self.result_problem(p, n))
+            yield from self.wait_results(pipeline, last_input)
         yield from self.wait(self.cluster_problem)
         for pipeline in self.pipelines:
             assert not pipeline.oracle.error, f"{pipeline.name}: {pipeline.oracle.error}"
@@ -351,6 +357,7 @@ class Campaign:
         self.note(f"== {' and '.join(names)} (leader {self.leader}; primary+standby: {', '.join(pairs)})")
         self.interleave(*[self.perform(action, Random(random.random())) for action in self.actions])
         self.interleave(self.verify())
+        self.is_draining = False
 
     def run(self):
         self.interleave(self.set_up())

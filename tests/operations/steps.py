@@ -301,6 +301,7 @@ def disturb_backlog(test, random, find_problem, counts=(1, 2, 3), extra=()):
 
 
 def disturb_catching_up(test, random):
+    test.is_draining = True
     yield random.uniform(0, random.choice([0.05, 1.5]))
     yield from disturb_backlog(test, random, test.cluster_problem, counts=(0, 1))
 
@@ -330,8 +331,7 @@ def long_outage(test, random):
     test.stop_server(server)
     yield from publish_backlog(test, pipeline)
     yield from disturb_backlog(test, random, test.cluster_problem, extra=[resetting_edit, restore, pause_group])
-    last_input = pipeline.oracle.inputs
-    yield from test.wait(lambda: test.result_problem(pipeline, last_input))
+    yield from test.wait_results(pipeline, pipeline.oracle.inputs)
     test.start_server(server)
     yield from disturb_catching_up(test, random)
 
@@ -341,6 +341,7 @@ def slow_sink(test, random):
     """Lets a sink fall behind while it stays connected, so that its send window is full during other actions."""
     pipeline, server = choose_sink_server(test, random, slow_sink, SLOW_SERVERS)
     test.set_slow(server, True)
+    test.is_draining = True
     yield from publish_backlog(test, pipeline)
     yield from disturb_backlog(test, random, test.node_problem)
     test.set_slow(server, False)
