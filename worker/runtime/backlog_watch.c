@@ -21,6 +21,22 @@ struct candidate { /* A queue that may be a backlog. */
     struct backlog backlog;
 };
 
+const char *channel_sink_error(const struct channel *channel, const char **fix)
+{
+    const struct channel_health *health = &channel->data->health;
+    if (channel->data->connection == NULL) return NULL;
+    for (const struct channel_problem *p = health->problems; p != NULL; p = p->next) {
+        if (p->type != CONDITION_SINK_FAILING || p->cause == NULL) continue;
+        *fix = p->fix;
+        return p->cause;
+    }
+    /* The coordinators report a source that is down. */
+    if (health->error != NULL) return channel->has_inputs ? NULL : health->error;
+    if (health->throttled_checks < THROTTLED_CHECKS) return NULL;
+    *fix = THROTTLED_FIX;
+    return channel->data->connection->last_refusal.reason;
+}
+
 /* The input backlog follows the output queues. */
 static struct candidate candidate_at(struct instance *instance, uint32_t index)
 {
@@ -32,7 +48,7 @@ static struct candidate candidate_at(struct instance *instance, uint32_t index)
     struct candidate candidate = {.connector = queue->connector, .queue = &queue->records, .watch = &queue->watch};
     const struct channel *channel = output_queue_channel(instance, queue);
     if (channel != NULL && (!channel->is_retired || queue->records.count > 0))
-        candidate.error = health_sink_error(channel, &candidate.fix);
+        candidate.error = channel_sink_error(channel, &candidate.fix);
     candidate.is_stopped = candidate.error != NULL;
     return candidate;
 }

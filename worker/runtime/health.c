@@ -11,8 +11,6 @@
 #define CAUGHT_UP_SAMPLES 6u
 #define REFUSED_STREAK 3u
 #define THROTTLED_MS 2000u /* A sink counts as throttled for this long after a temporary refusal. */
-#define THROTTLED_CHECKS 5u
-#define THROTTLED_FIX "check the broker's log, and raise its rate limit or quota or publish fewer outputs"
 #define INVALID_STREAK 10u
 #define WATERMARK_INPUT_CHECKS 3u /* A single out-of-order event does not indicate a stalled watermark. */
 #define STATE_LIMIT_PERCENT 85u /* New keys are rejected at 90%. */
@@ -107,22 +105,6 @@ static void count_throttling(const struct channel *channel)
     bool is_throttled =
         refusal->reason != NULL && uv_now(&channel->instance->thread->loop) - refusal->at_ms < THROTTLED_MS;
     health->throttled_checks = is_throttled ? health->throttled_checks + 1 : 0;
-}
-
-const char *health_sink_error(const struct channel *channel, const char **fix)
-{
-    const struct channel_health *health = &channel->data->health;
-    if (channel->data->connection == NULL) return NULL;
-    for (const struct channel_problem *p = health->problems; p != NULL; p = p->next) {
-        if (p->type != CONDITION_SINK_FAILING || p->cause == NULL) continue;
-        *fix = p->fix;
-        return p->cause;
-    }
-    /* The coordinators report a source that is down. */
-    if (health->error != NULL) return channel->has_inputs ? NULL : health->error;
-    if (health->throttled_checks < THROTTLED_CHECKS) return NULL;
-    *fix = THROTTLED_FIX;
-    return channel->data->connection->last_refusal.reason;
 }
 
 /* Without queues, a sink that is slow holds up the inputs. */

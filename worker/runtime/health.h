@@ -80,5 +80,3 @@ void health_start(struct instance *instance); /* The timer must be open. */
 void health_stop(struct instance *instance, uv_close_cb on_closed);
 void health_on_problem(void *self, const struct connection_problem *problem); /* See connection_events.on_problem. */
 void health_on_volatile_input(struct channel *channel, struct text topic);
-/* Returns why the channel's sink takes no outputs, or NULL. May set *fix. Both are borrowed until the check ends. */
-const char *health_sink_error(const struct channel *channel, const char **fix);

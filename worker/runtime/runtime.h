@@ -356,6 +356,10 @@ void drops_unwatch(const struct channel *channel); /* Call before breaker_leave.
 uint64_t drops_total(const struct channel *channel);
 
 /* ---- backlog_watch.c ---- */
+#define THROTTLED_CHECKS 5u /* Consecutive health checks after which a throttled sink is reported. */
+#define THROTTLED_FIX "check the broker's log, and raise its rate limit or quota or publish fewer outputs"
+/* Returns why the channel's sink takes no outputs, or NULL. May set *fix. The channel owns both strings. */
+const char *channel_sink_error(const struct channel *channel, const char **fix);
 bool backlogs_check(struct instance *instance); /* Part of a health check. Returns true if the buffer is full. */
 
 /* ---- coverage.c ---- */
