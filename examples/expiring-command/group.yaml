@@ -1,0 +1,4 @@
+name: expiring-command
+pipelines:
+  - name: rule
+    source_file: rule.vpl
