@@ -1,6 +1,7 @@
 """Error messages can quote event data, which only operators may see."""
 import json
 import re
+import time
 import urllib.request
 
 from tests.harness.cli import perun
@@ -17,18 +18,22 @@ FROM = 'stream S = E.from(mq, topic: "in")'
 RULES = {
     "rejected": FROM + '.to(web, path: "/400")',
     "retried": FROM + '.to(web, path: "/503")',
+    "direct": FROM + '.to(web, path: "/503")',
     "row": FROM + '.emit(n: name).to(db, table: "numbers")',
     "query": f'stream T = Row.from(db, query: "SELECT name::int FROM names")\n{FROM}.lookup(T, name)',
     "subject": FROM + '.to(log, topic: "nowhere.${name}")',
     "point": FROM + '.to(mq, topic: "out", format: "influx", measurement: "#" + name)',
     "codec": 'stream S = E.from(mq, topic: "spBv1.0/#", format: "sparkplug")',
 }
+SETTINGS = {"direct": {"feed": "none"}}
 
 
 def read_stream(api, path, until):
     request, text = urllib.request.Request(api.url + api.prefix + path, headers={"x-api-key": api.key}), ""
+    deadline = time.monotonic() + 60
     with urllib.request.urlopen(request, timeout=60) as stream:
         while until not in text or not text.endswith("\n\n"):
+            assert time.monotonic() < deadline, f"{path} has not sent {until}"
             text += next(stream).decode()
     return text
 
@@ -46,7 +51,7 @@ def test_only_operators_see_the_event_data_in_errors(tmp_path):
         scene.put_connector("web", "http", {"url": web.url})
         scene.put_connector("db", "postgres", db.params(sslmode="disable"))
         scene.put_connector("log", "nats", log.params())
-        pipelines = [{"name": name, "source": source} for name, source in RULES.items()]
+        pipelines = [{"name": name, "source": source, **SETTINGS.get(name, {})} for name, source in RULES.items()]
         operator.put("pipeline-groups/g?wait=0", {"pipelines": pipelines}).require_success()
 
         def pipelines_with(api, text):
@@ -67,7 +72,7 @@ def test_only_operators_see_the_event_data_in_errors(tmp_path):
         paths = {route.format(id=i, pipeline=p, **names) for route in routes for i in ("g", "w1") for p in RULES}
         seen = {path: str(viewer.get(path).json) for path in paths}
         seen["stream"] = read_stream(viewer, "events/stream?since=0&counters=true", "event: counters")
-        seen["trace"] = read_stream(viewer, "pipelines/g/retried/trace", "event: waiting")
+        seen["trace"] = read_stream(viewer, "pipelines/g/direct/trace", "event: waiting")
         seen["doctor"] = perun(cluster, "doctor", "--api-key", "viewer").stdout
         for url in viewer.url, cluster.workers[0].api.url:
             seen.update({url + path: Api(url).get(path).body.decode() for path in ("/metrics", "/health", "/readyz")})

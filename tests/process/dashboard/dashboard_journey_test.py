@@ -122,7 +122,7 @@ def test_first_rule_from_an_empty_cluster_to_its_deletion(site, page, publish):
 
     page.click("[data-operation=pause]")
     page.wait_text("paused", ".state")
-    page.wait_text("queue", "#toast")
+    page.wait_text("buffer", "#toast")
     page.review("paused")
     publish("kilns/b", {"kiln": "b", "celsius": 123.5})
     assert site.api().get("pipeline-groups/first-rule").json["status"] == "paused"
@@ -130,6 +130,7 @@ def test_first_rule_from_an_empty_cluster_to_its_deletion(site, page, publish):
     page.wait_text("123.5", "#outputs")
     assert [json.loads(text)["celsius"] for text in page.texts("#outputs code")] == [123.5, 86.5, 99.25, 85.5]
 
+    wait_until(lambda: "backlogs" not in site.api().get("pipelines/first-rule/rule").json, 60, "the end of the backlog")
     page.click("[data-operation=delete]")
     page.review("delete")
     page.click("#stay")
