@@ -275,8 +275,8 @@ static void start_joining(struct primary *p, uint64_t now_ms)
  * are in flight on the network. */
 static void end_round(struct primary *p, uint64_t now_ms)
 {
-    uint64_t lag = p->sent - p->acked, applied = p->acked - p->round.from;
-    bool may_shrink = p->round.to == 0 || lag < applied - applied / 4;
+    uint64_t lag = p->sent - p->acked, applied = p->acked - p->round.from, previous_lag = p->round.to - p->round.from;
+    bool may_shrink = p->round.to == 0 || lag < previous_lag - previous_lag / 4;
     uint64_t expected_wait_ms = (now_ms - p->round.started_ms) * lag / applied;
     if (!may_shrink && expected_wait_ms <= JOIN_WAIT_MS + p->silence_ms)
         start_joining(p, now_ms);
