@@ -78,6 +78,9 @@ void instance_drain(struct instance *instance)
 }
 void instance_drain_and_freeze(struct instance *instance)
 {
+    /* A promoted standby was built before the drain, which its primary may have finished. See reshard_init. */
+    for (uint32_t i = 0; i < instance->channels_count; i++)
+        if (!instance->channels[i].data->has_been_up) instance->channels[i].data->has_session = false;
     instance->data->must_freeze = true;
     instance_drain(instance);
 }
