@@ -146,8 +146,9 @@ stream Ticks = timer(1ms).window(1s).aggregate(sum: count()).to(mq, topic: "out/
     run(cluster, "resume", "g")
     wait_until(lambda: len(sessions("out/fives")) == 3, what="the backlog")
     assert sessions("out/fives") == sessions("out/long") == [{"first": n, "seq": n + 99} for n in (0, 100, 200)]
-    ticks = [result["sum"] for result in results.results["out/fives"] if "sum" in result]
-    assert len(ticks) >= 3 and set(ticks[1:]) == {1000}
+    ticks = lambda: [result["sum"] for result in results.results["out/fives"] if "sum" in result]
+    wait_until(lambda: len(ticks()) >= 3, what="the timer's windows")
+    assert set(ticks()[1:]) == {1000}
     cluster.api().discard_group("reference").require_success()
 
 
