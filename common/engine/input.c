@@ -857,7 +857,7 @@ static bool feeds_table_in(const struct pipeline *p, uint32_t format)
 }
 
 const char *pipeline_load_rows(struct pipeline *p, enum table_scope scope, uint32_t route, struct text topic,
-                               struct bytes payload, uint64_t now_ms)
+                               struct bytes payload, uint64_t now_ms, uint64_t load_ms)
 {
     struct text source = text_slice((const char *)payload.data, payload.length);
     enum codec_status status = CODEC_OK;
@@ -866,7 +866,7 @@ const char *pipeline_load_rows(struct pipeline *p, enum table_scope scope, uint3
         tables_load_deletion(p, scope);
         return NULL;
     }
-    p->input.load_ms = (int64_t)now_ms;
+    p->input.load_ms = (int64_t)load_ms;
     for (p->input.format = 0; p->input.format < p->formats.count; p->input.format++)
         if (feeds_table_in(p, p->input.format)) status = load_objects(p, scope, source, now_ms);
     p->input.format = FORMAT_NATIVE;

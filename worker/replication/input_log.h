@@ -29,7 +29,9 @@ enum input_kind {
     /* An injected event. `topic` is its type, `payload` contains its fields, and `position.offset` is its index in the
      * request. `headers` is empty or identifies the request (worker/runtime/injection_keys.h). */
     INPUT_EVENT = 4,
-    INPUT_ROWS = 5, /* A stored message for lookup tables. `position.offset` is the engine's enum table_scope. */
+    /* A stored message for lookup tables. The low byte of `position.offset` is the engine's enum table_scope. The other
+     * bytes are the wall-clock time that identifies the load. In release 0.2 they are 0, and `number` is that time. */
+    INPUT_ROWS = 5,
     INPUT_TABLE_LOADED = 6, /* `position.offset` is the index of a lookup table that is now complete. */
     /* The channel's outputs up to `number` are delivered. `payload` is connection.recovery_hint or empty, and
      * `position.offset` is connection.sink_state. */
@@ -44,7 +46,7 @@ enum input_kind {
     INPUT_RESTART = 15, /* The pipeline was down since the previous record. */
     INPUT_CLOCK_STEP = 16, /* The wall clock jumped from `position.offset` to `number`. */
     INPUT_RETIRED_17 = 17, /* Occurs only in journals of release 0.2, and has no effect. */
-    INPUT_ROWS_END = 18, /* Follows the INPUT_ROWS records of a complete load, with the same time and scope. */
+    INPUT_ROWS_END = 18, /* Follows the INPUT_ROWS records of a complete load, with the same time and offset. */
     INPUT_TABLES_STALE = 19, /* The channel's lookup tables may have missed updates. */
     INPUT_LETTER = 20, /* `payload` is the dead letter of a refused output. It becomes the channel's next output. */
     INPUT_PROGRESS = 21, /* `payload` replaces the progress of the channel's source. */

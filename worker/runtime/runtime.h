@@ -153,7 +153,8 @@ struct table_load { /* The loading of table rows from one channel. See tables.c.
     uint64_t retry_at_ms; /* Loop time. */
     uint64_t backoff_ms; /* The minimum time between the end of this load and the next load. */
     uint64_t ended_ms; /* Loop time at which the last load ended, or 0. */
-    uint64_t rows_ms; /* The wall-clock time of all rows of this attempt. */
+    uint64_t rows_ms; /* The time of all rows of this attempt. During an input backlog, it is the cursor's time. */
+    uint64_t load_ms; /* The wall-clock time that identifies this attempt. Several attempts can share rows_ms. */
     struct bytes_buffer records; /* The messages as INPUT_ROWS records. */
     size_t applied_bytes;
     enum staging staging;

@@ -27,6 +27,7 @@
 #define BACKOFF_MS_MAX 640000u
 #define SLICE_BYTES (128u << 10)
 #define REJECTIONS_LOGGED_MAX 5u
+#define SCOPE_BITS 8u /* See INPUT_ROWS. */
 
 /* ---- Staging a refresh ---- */
 
@@ -87,13 +88,36 @@ static void drop_staged(const struct channel *channel)
 
 /* ---- Applying records ---- */
 
+static enum table_scope scope_of(const struct input_record *record)
+{
+    return (enum table_scope)(record->position.offset & ((1u << SCOPE_BITS) - 1));
+}
+
+static uint64_t load_ms_of(const struct input_record *record)
+{
+    uint64_t load_ms = record->position.offset >> SCOPE_BITS;
+    return load_ms != 0 ? load_ms : record->number;
+}
+
+static uint64_t offset_of(const struct table_load *load)
+{
+    return load->load_ms << SCOPE_BITS | load->scope;
+}
+
+/* A row must not be newer than the queued inputs that look it up. */
+static uint64_t engine_time_ms(const struct instance *instance)
+{
+    const struct input_backlog *backlog = &instance->data->backlog;
+    return backlog->records.count > 0 ? backlog->position.cursor_ms : timekeeping_peek(instance);
+}
+
 static const char *load_rows(struct instance *instance, const struct input_record *record)
 {
     activity_begin(&instance->data->owner);
     struct metadata metadata = {record->headers, .is_retained = true};
     pipeline_set_metadata(instance->pipeline, &metadata);
-    const char *rejection = pipeline_load_rows(instance->pipeline, (enum table_scope)record->position.offset,
-                                               record->channel, record->topic, record->payload, record->number);
+    const char *rejection = pipeline_load_rows(instance->pipeline, scope_of(record), record->channel, record->topic,
+                                               record->payload, record->number, load_ms_of(record));
     pipeline_set_metadata(instance->pipeline, NULL);
     activity_end();
     return rejection;
@@ -101,15 +125,15 @@ static const char *load_rows(struct instance *instance, const struct input_recor
 
 int tables_replay(struct instance *instance, const struct input_record *record)
 {
-    uint64_t argument = record->position.offset;
+    enum table_scope scope = scope_of(record);
     if (record->kind == INPUT_TABLE_LOADED)
-        return pipeline_mark_loaded(instance->pipeline, (uint32_t)argument) ? 0 : ERR_PROTOCOL;
-    if (record->channel >= instance->channels_count || argument == TABLES_NONE || argument > TABLES_LOADABLE)
+        return pipeline_mark_loaded(instance->pipeline, (uint32_t)record->position.offset) ? 0 : ERR_PROTOCOL;
+    if (record->channel >= instance->channels_count || scope == TABLES_NONE || scope > TABLES_LOADABLE)
         return ERR_PROTOCOL;
     if (record->kind == INPUT_TABLES_STALE)
         (void)pipeline_mark_stale(instance->pipeline, record->channel);
     else if (record->kind == INPUT_ROWS_END)
-        (void)pipeline_sweep_rows(instance->pipeline, (enum table_scope)argument, record->channel, record->number);
+        (void)pipeline_sweep_rows(instance->pipeline, scope, record->channel, load_ms_of(record));
     else
         (void)load_rows(instance, record);
     return 0;
@@ -130,7 +154,7 @@ static void append_record(const struct channel *channel, enum input_kind kind, u
     replication_append(channel->instance->replication,
                        &(struct input_record){.kind = kind,
                                               .channel = (uint16_t)channel->index,
-                                              .position.offset = channel->data->load.scope,
+                                              .position.offset = offset_of(&channel->data->load),
                                               .number = time_ms});
 }
 
@@ -140,7 +164,7 @@ static bool mark_stale(const struct channel *channel)
     if (channel->data->load.scope != TABLES_LOADABLE ||
         !pipeline_mark_stale(channel->instance->pipeline, channel->index))
         return false;
-    append_record(channel, INPUT_TABLES_STALE, timekeeping_peek(channel->instance));
+    append_record(channel, INPUT_TABLES_STALE, engine_time_ms(channel->instance));
     return true;
 }
 
@@ -149,7 +173,10 @@ static void apply_slice(struct channel *channel)
     struct instance *instance = channel->instance;
     struct table_load *load = &channel->data->load;
     uint64_t first_step = pipeline_steps(instance->pipeline);
-    if (load->applied_bytes == 0) load->rows_ms = timekeeping_peek(instance);
+    if (load->applied_bytes == 0) {
+        load->rows_ms = engine_time_ms(instance);
+        load->load_ms = timekeeping_peek(instance);
+    }
     for (size_t end = load->applied_bytes + SLICE_BYTES; load->applied_bytes < load->records.length;) {
         if (load->applied_bytes >= end || pipeline_steps(instance->pipeline) - first_step >= SLICE_STEPS) return;
         struct bytes rest =
@@ -160,7 +187,7 @@ static void apply_slice(struct channel *channel)
         load->applied_bytes = load->records.length - rest.length;
         record.channel = (uint16_t)channel->index;
         record.number = load->rows_ms;
-        record.position.offset = load->scope;
+        record.position.offset = offset_of(load);
         replication_append(instance->replication, &record);
         const char *rejection = load_rows(instance, &record);
         if (rejection != NULL) log_rejection(instance, record.topic, rejection);
@@ -168,7 +195,7 @@ static void apply_slice(struct channel *channel)
     if (load->error == NULL) {
         append_record(channel, INPUT_ROWS_END, load->rows_ms);
         instance->data->loads.deleted +=
-            pipeline_sweep_rows(instance->pipeline, load->scope, channel->index, load->rows_ms);
+            pipeline_sweep_rows(instance->pipeline, load->scope, channel->index, load->load_ms);
     }
     if (load->staging == STAGED_NONE) bytes_buffer_free(&load->records);
     load->applied_bytes = 0;
@@ -281,7 +308,7 @@ static void finish_table(struct instance *instance, uint32_t index)
     } else if (was_loading && pipeline_mark_loaded(instance->pipeline, index)) {
         replication_append(instance->replication, &(struct input_record){.kind = INPUT_TABLE_LOADED,
                                                                          .position.offset = index,
-                                                                         .number = timekeeping_peek(instance)});
+                                                                         .number = engine_time_ms(instance)});
         log_event(EVENT_TABLE_LOADED, "pipeline=%s table=%.*s rows=%u rejected=%" PRIu64 " deleted=%" PRIu64,
                   log_quote(instance->label), TEXT_ARGS(table.name), table.rows, instance->data->loads.rejected,
                   instance->data->loads.deleted);

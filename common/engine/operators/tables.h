@@ -21,10 +21,11 @@ bool pipeline_table_reads(const struct pipeline *pipeline, uint32_t table, enum 
 struct text *pipeline_table_filters(const struct pipeline *pipeline, enum table_scope scope, uint32_t route,
                                     uint32_t *count);
 /* Writes the rows of one message to the tables within `scope`. This produces no output, does not advance the clock and
- * does not count as an input. Returns NULL, or one of pipeline_reject_reasons if the payload is invalid. */
+ * does not count as an input. The rows get the time `now_ms`. The wall-clock time `load_ms` identifies the load.
+ * Returns NULL, or one of pipeline_reject_reasons if the payload is invalid. */
 const char *pipeline_load_rows(struct pipeline *pipeline, enum table_scope scope, uint32_t route, struct text topic,
-                               struct bytes payload, uint64_t now_ms);
-/* Call after pipeline_load_rows() has received all stored messages of `route` with the time `load_ms`. Deletes the rows
+                               struct bytes payload, uint64_t now_ms, uint64_t load_ms);
+/* Call after pipeline_load_rows() has received all stored messages of `route` with the same `load_ms`. Deletes the rows
  * whose stored message no longer exists, and returns their number. A topic that supplied no rows keeps all of its
  * rows, because its broker has probably restarted without persistence. */
 uint64_t pipeline_sweep_rows(struct pipeline *pipeline, enum table_scope scope, uint32_t route, uint64_t load_ms);

@@ -117,6 +117,17 @@ def test_a_refresh_deletes_only_rows_that_lost_their_retained_message(plant, cli
     assert devices.look_up(0, 1, 2, 3) == [1, None, None, 4]
 
 
+def test_rows_that_load_during_a_backlog_are_not_newer_than_the_queued_inputs(plant):
+    cluster, devices = plant
+    devices.retain_rows(1)
+    deploy(cluster, RETAINED + RULE % "high")
+    cluster.api().post("pipeline-groups/g/pause").require_success()
+    deploy(cluster, RETAINED + "    .emit(tank, loaded_at: now())\n" + RULE % "loaded_at <= now()")
+    devices.publish("level/d0", {"tank": 0})
+    cluster.api().post("pipeline-groups/g/resume").require_success()
+    assert devices.take(1) == [[0, True]]
+
+
 def test_a_dry_run_reports_reloads_reorder_buffers_and_repeated_steps(plant):
     cluster, devices = plant
     program = (
