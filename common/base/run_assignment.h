@@ -157,7 +157,8 @@ struct run_assignment {
     bool must_reach_brokers;
     /* Unsubscribe, process the queued messages, delete the broker sessions and report RUN_DRAINED. */
     bool is_draining;
-    bool is_group_paused; /* Connect and replicate as usual, but take no input and fire no timer. */
+    /* Connect and replicate as usual, but process no input and fire no timer. A quarantine also sets this. */
+    bool is_group_paused;
     bool has_run; /* A version has run, so the sessions of the first record in `sessions` exist. */
     /* The session list (common/catalog/session_list.h). A version that is not listed must report its record and wait
      * for it to be listed before it subscribes. Optional. */

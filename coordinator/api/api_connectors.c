@@ -236,11 +236,11 @@ static void put_if_not_running(struct json_writer *w, const char *name, const st
     const struct rollout *rollout = &instance->group->rollout;
     bool is_rolled_back =
         rollout->state == ROLLOUT_ROLLED_BACK && strcmp(rollout->failed_pipeline, instance->name) == 0;
-    if (!is_rolled_back && instance->status == INSTANCE_RUNNING) return;
+    enum instance_status status = instance_is_quarantined(instance) ? INSTANCE_QUARANTINED : instance->status;
+    if (!is_rolled_back && status == INSTANCE_RUNNING) return;
     json_begin_object(w);
     json_field_cstr(w, "pipeline", name);
-    json_field_cstr(w, "status",
-                    is_rolled_back ? rollout_state_name(rollout->state) : instance_status_name(instance->status));
+    json_field_cstr(w, "status", is_rolled_back ? rollout_state_name(rollout->state) : instance_status_name(status));
     json_field_cstr(w, "error", is_rolled_back ? rollout->error : view_reason(instance));
     json_end_object(w);
 }

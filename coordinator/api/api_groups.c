@@ -102,6 +102,11 @@ struct deploy {
 static bool is_settled(const struct group *group)
 {
     bool is_rolling = group->rollout.state == ROLLOUT_ROLLING;
+    /* An update that ends a quarantine starts paused, and then resumes. */
+    for (uint32_t i = 0; i < group->instances.count; i++) {
+        const struct instance *instance = group->instances.items[i];
+        if (instance->status == INSTANCE_RUNNING && instance->is_paused && !instance_must_pause(instance)) return false;
+    }
     return !is_rolling && !group_is_resharding(group) && group->status_counts[INSTANCE_DEPLOYING] == 0 &&
            group->status_counts[INSTANCE_MIGRATING] == 0;
 }
@@ -245,8 +250,9 @@ static const char *drain_obstacle(const struct control *control, const struct gr
     for (uint32_t i = 0; i < group->instances.count; i++) {
         const struct instance *instance = group->instances.items[i];
         struct instance_health health;
-        if (strcmp(instance_spec(instance)->name, pipeline->name) != 0 || !instance->has_run ||
-            instance_is_draining(instance) || instance_awaits_predecessors(instance, UINT64_MAX))
+        if (strcmp(instance_spec(instance)->name, pipeline->name) != 0) continue;
+        if (instance->quarantine.reason != NULL) return "it is quarantined. Update its program or release it first";
+        if (!instance->has_run || instance_is_draining(instance) || instance_awaits_predecessors(instance, UINT64_MAX))
             continue;
         health_of_instance(control, instance, clock_wall_ms(), &health);
         /* A shard whose partitions no longer exist is down until the number of shards is lowered. */
@@ -304,11 +310,17 @@ static bool check_backlogs(struct request *req, const struct group *group, const
         const struct instance *instance = group->instances.items[i];
         if (next != NULL && spec_pipeline_find(next, text_of(instance_spec(instance)->name)) != NULL) continue;
         uint64_t records = telemetry_backlog_records(req->backend->telemetry, instance, NULL);
-        if (records == 0) continue;
+        /* A quarantined instance may have no worker that reports its backlog. */
+        if (records == 0 && !(instance_is_quarantined(instance) && instance_is_stateful(instance))) continue;
+        OWNED(text_builder) backlog = {0};
+        if (records > 0)
+            text_append_format(&backlog, "has a backlog of %" PRIu64 " records", records);
+        else
+            text_append_cstr(&backlog, "is quarantined and may have a backlog");
         request_fail(req, 409, "confirmation_required",
-                     "Pipeline '%s' has a backlog of %" PRIu64 " records, which would be lost. Let it catch up, or "
-                     "accept the loss with discard_backlog=true (--discard-backlog in the CLI)",
-                     instance->name, records);
+                     "Pipeline '%s' %s, which would be lost. Let it catch up, or accept the loss with "
+                     "discard_backlog=true (--discard-backlog in the CLI)",
+                     instance->name, text_builder_cstr(&backlog));
         return false;
     }
     return true;

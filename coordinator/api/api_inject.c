@@ -85,17 +85,18 @@ static void on_looked_up(struct request *req)
 static bool poll_runner(struct request *req, bool is_late)
 {
     struct injection *injection = req->state;
-    const struct worker *worker =
-        inject_runner(control_instance(backend_control(req->backend), injection->pipeline_id));
-    if (worker == NULL && !is_late) return false;
+    const struct instance *instance = control_instance(backend_control(req->backend), injection->pipeline_id);
+    const char *obstacle = inject_obstacle(instance);
+    if (obstacle != NULL && !is_late) return false;
     if (!injection->lookup.is_started) {
         inject_lookup_start(req, &injection->lookup, on_looked_up);
         return true;
     }
-    if (worker == NULL) {
-        fail_routing(req, "no running instance");
+    if (obstacle != NULL) {
+        fail_routing(req, obstacle);
         return true;
     }
+    const struct worker *worker = inject_runner(instance);
     injection->worker_id = request_copy(req, worker->id);
     inject_send(req, worker, injection->pipeline_id, "events", injection->body, (uint32_t)request_left_ms(req) + 1,
                 on_response, req);

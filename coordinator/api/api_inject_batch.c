@@ -143,7 +143,8 @@ static bool are_targets_running(const struct request *req)
     const struct batch *batch = req->state;
     const struct control *control = backend_control(req->backend);
     for (uint32_t i = 0; i < batch->count; i++)
-        if (batch->parts[i].count > 0 && inject_runner(control_instance(control, batch->parts[i].pipeline_id)) == NULL)
+        if (batch->parts[i].count > 0 &&
+            inject_obstacle(control_instance(control, batch->parts[i].pipeline_id)) != NULL)
             return false;
     return true;
 }
@@ -159,13 +160,14 @@ static bool poll_runners(struct request *req, bool is_late)
     for (uint32_t i = 0; i < batch->count; i++) {
         struct part *part = &batch->parts[i];
         if (part->count == 0) continue;
-        const struct worker *worker = inject_runner(control_instance(control, part->pipeline_id));
-        if (worker == NULL) {
-            part_fail(batch, part, part->count, "no running instance");
+        const struct instance *instance = control_instance(control, part->pipeline_id);
+        const char *obstacle = inject_obstacle(instance);
+        if (obstacle != NULL) {
+            part_fail(batch, part, part->count, obstacle);
             continue;
         }
         batch->pending++;
-        inject_send(req, worker, part->pipeline_id, "events-batch", text_builder_view(&part->events),
+        inject_send(req, inject_runner(instance), part->pipeline_id, "events-batch", text_builder_view(&part->events),
                     (uint32_t)request_left_ms(req) + 1, on_response, part);
     }
     if (--batch->pending == 0) respond_batch(req, batch);

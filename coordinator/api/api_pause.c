@@ -70,7 +70,7 @@ static bool is_settled(const struct group *group)
 {
     for (uint32_t i = 0; i < group->instances.count; i++) {
         const struct instance *instance = group->instances.items[i];
-        if (instance->status == INSTANCE_RUNNING && instance->is_paused != (group->paused_at_ms != 0)) return false;
+        if (instance->status == INSTANCE_RUNNING && instance->is_paused != instance_must_pause(instance)) return false;
     }
     return group_status(group) != GROUP_DEPLOYING;
 }

@@ -196,7 +196,7 @@ static void respond_released(struct request *req, const struct instance *instanc
     json_begin_object(w);
     json_field_cstr(w, "pipeline", instance->name);
     json_field_cstr(w, "group_id", instance->group->id);
-    json_field_cstr(w, "status", instance_status_name(instance->status));
+    json_field_cstr(w, "status", instance_status_name(instance_shown_status(instance)));
     json_end_object(w);
     request_respond_json(req, 200);
 }
@@ -217,7 +217,7 @@ void api_release(struct request *req)
 {
     const struct instance *instance = api_find_instance(req);
     if (instance == NULL) return;
-    if (instance->status != INSTANCE_QUARANTINED && instance->status != INSTANCE_WAITING_FOR_STATE) {
+    if (!instance_is_quarantined(instance) && instance->status != INSTANCE_WAITING_FOR_STATE) {
         respond_released(req, instance);
         return;
     }

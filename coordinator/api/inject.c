@@ -77,6 +77,12 @@ const struct worker *inject_runner(const struct instance *instance)
     return instance_accepts_requests(instance) ? worker : NULL;
 }
 
+const char *inject_obstacle(const struct instance *instance)
+{
+    if (instance != NULL && instance_is_quarantined(instance)) return "it is quarantined; update it, or release it";
+    return inject_runner(instance) == NULL ? "no running instance" : NULL;
+}
+
 struct call_context {
     char *worker_id;
     http_done_fn done;

@@ -19,6 +19,8 @@ uint64_t inject_round_robin(struct request *req, uint64_t index);
 const struct instance *inject_instance(const struct group *group, uint32_t pipeline, uint32_t replica);
 /* Returns the worker that runs the instance, or NULL if no reachable worker does. `instance` may be NULL. */
 const struct worker *inject_runner(const struct instance *instance);
+/* Returns why the instance cannot take injected events now, or NULL if it can. `instance` may be NULL. */
+const char *inject_obstacle(const struct instance *instance);
 /* Returns the error message for a failed call. */
 const char *inject_error(const struct http_response *response);
 /* Calls {address}/api/v1/pipelines/{pipeline_id}/{verb} with the worker's API key. The method is POST, or GET if the

@@ -95,7 +95,7 @@ static const char *worker_address_of(const struct instance *instance)
 
 const char *view_reason(const struct instance *instance)
 {
-    return health_placement_reason(instance);
+    return instance->quarantine.reason != NULL ? instance->quarantine.reason : health_placement_reason(instance);
 }
 
 void view_conditions(struct json_writer *w, const struct instance *instance, const struct instance_health *health)

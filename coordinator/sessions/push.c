@@ -55,7 +55,7 @@ static struct role role_of(const struct instance *instance, const struct worker 
     if (instance->standby.worker == NULL && is_local && !role.is_paused) role.standby = instance->copies.standby.epoch;
     if (is_current && instance_is_target_copying(instance)) role.target = instance->target.epoch;
     bool is_urgent = instance_is_move_urgent(instance);
-    role.is_group_paused = instance->group->paused_at_ms != 0 || (role.target != 0 && is_urgent);
+    role.is_group_paused = instance_must_pause(instance) || (role.target != 0 && is_urgent);
     role.may_lack_journal =
         role.is_standby && epoch != instance->standby.epoch && (is_urgent || instance->target_sync == TARGET_SYNC_NONE);
     return role;

@@ -326,7 +326,7 @@ static int refuse_retired_sessions(struct instance **instance, struct text_build
         if (!channel->is_retired || !channel->data->has_session) continue;
         text_append_format(why,
                            "connector %s: the update closes a broker session that queues messages for the paused "
-                           "group; resume the group first",
+                           "pipeline; resume the group or end the quarantine first",
                            channel->name);
         instance_free(*instance);
         *instance = NULL;

@@ -12,11 +12,11 @@ void channel_on_message(void *self, const struct connection_message *message)
         channel->data->received_ns = message->received_ns;
         channel->data->received_wall_ms = listening_on_input(channel);
     }
-    /* A closing source delivers its last inputs without waiting for the next slice. */
-    bool is_closing = instance_is_closing(instance);
-    if (is_closing) instance_finish_input(instance);
+    /* A closing source delivers its last inputs without waiting for the next slice. A queued input need not wait for
+     * an acknowledged one, which may be the cause of a quarantine. */
+    bool is_closing = instance_is_closing(instance), is_queued = instance_is_behind(instance);
+    if (is_closing && (!is_queued || instance->data->suspended.needs_ack)) instance_finish_input(instance);
     instance->data->cause = ++instance->data->consumed;
-    bool is_queued = instance_is_behind(instance);
     bool is_new = channel_process(channel, message, channel->data->received_wall_ms);
     if (is_new && !message->is_durable) health_on_volatile_input(channel, message->topic);
     if (is_new && instance->processing_seconds != NULL)

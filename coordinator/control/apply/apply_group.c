@@ -341,6 +341,7 @@ static void reset_state(struct change *change, struct instance *instance)
 {
     instance->cleared_before = instance->last_epoch + 1;
     instance->has_state = false;
+    program_list_free(&instance->quarantine.programs);
     history_add_instance(change, HISTORY_STATE_RESET, instance, "");
     if (instance->status == INSTANCE_WAITING_FOR_STATE)
         copies_end_wait(change, instance);

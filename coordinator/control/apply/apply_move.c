@@ -401,6 +401,7 @@ int apply_reported(struct change *change, const struct command_reported *cmd)
         instance = control_instance(change->c, cmd->reports.items[i].pipeline_id);
         if (instance != NULL) rescale_repeat_switch(change, instance);
         if (instance != NULL) rollout_resume(change, instance);
+        if (instance != NULL) quarantine_end_if_replaced(change, instance);
         if (may_reshard) reshard_advance(change, group);
     }
     return 0;

@@ -65,7 +65,7 @@ void draining_begin(struct change *change, struct instance *instance)
     if (instance->reshard != RESHARD_PREDECESSOR) return;
     if (instance->last_epoch == 0)
         retire(change, instance, "never started");
-    else if (instance->status == INSTANCE_QUARANTINED)
+    else if (instance_is_quarantined(instance))
         draining_quarantined(change, instance);
 }
 

@@ -56,6 +56,7 @@ void instance_set_status(struct change *change, struct instance *instance, enum 
     mem_replace(&instance->error, error);
     if (status == INSTANCE_RUNNING || status == INSTANCE_FAILED || status == INSTANCE_QUARANTINED)
         waiting_end(&instance->current.waiting);
+    if (status == INSTANCE_QUARANTINED || status == INSTANCE_STOPPED) quarantine_clear(&instance->quarantine);
     if (instance->status != status) instance->since_ms = change->cmd->at_ms;
     instance->group->status_counts[instance->status]--;
     instance->group->status_counts[status]++;
@@ -308,7 +309,7 @@ void instance_unplace(struct change *change, struct instance *instance, enum ins
     instance_set_status(change, instance, status, NULL);
 }
 
-/* ---- out-of-memory counts ---- */
+/* ---- Quarantine ---- */
 
 void instance_set_oom_count(struct change *change, struct instance *instance, uint32_t count)
 {
@@ -322,4 +323,11 @@ void quarantine_reset(struct change *change, struct instance *instance)
     instance_set_oom_count(change, instance, 0);
     instance->crashed_epoch = 0;
     instance->cleared_epoch = instance->last_epoch;
+}
+
+void quarantine_clear(struct quarantine *quarantine)
+{
+    mem_free_at(&quarantine->reason);
+    program_list_free(&quarantine->programs);
+    quarantine->since_ms = 0;
 }

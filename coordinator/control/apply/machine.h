@@ -76,6 +76,7 @@ void instance_switch(struct change *change, struct instance *instance, struct wo
 void instance_set_oom_count(struct change *change, struct instance *instance, uint32_t count);
 /* Resets the instance's out-of-memory count. */
 void quarantine_reset(struct change *change, struct instance *instance);
+void quarantine_clear(struct quarantine *quarantine);
 
 /* ---- standby.c ---- */
 /* Detaches the standby from its worker, either to drop it or to promote it. */
@@ -246,6 +247,8 @@ void handover_step(struct change *change, struct instance *instance, enum handov
 void quarantine_record_oom(struct change *change, struct worker *worker);
 /* Applies a RUN_CRASHED report. May free the instance. */
 void quarantine_record_crash(struct change *change, const struct command_report *report);
+/* Resumes a paused instance once the program or the state that crashed has been replaced on its worker. */
+void quarantine_end_if_replaced(struct change *change, struct instance *instance);
 
 /* ---- rollout.c ---- */
 /* Pins the current program of each instance that the new spec changes. Call before replacing the group's spec. */

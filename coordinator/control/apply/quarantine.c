@@ -1,8 +1,10 @@
-/* Stops pipelines that take down workers. A worker that crashes or hangs in a pipeline's code reports that pipeline
- * before it exits. The second such report quarantines the instance.
+/* Suspends pipelines that take down workers. A worker that crashes or hangs in a pipeline's code reports that pipeline
+ * before it exits. The second such report quarantines the instance. It stays placed with a paused engine, so its inputs
+ * go to the input backlog. If it crashes even then, it is stopped.
  *
- * An out-of-memory crash does not reveal the cause, so all instances
- * on the worker become suspects. Placement spreads them over different workers until one stands out.
+ * An out-of-memory crash does not reveal the cause, so all instances on the worker become suspects. Placement spreads
+ * them over different workers until one stands out. That instance is stopped, because a pause would not free its
+ * memory.
  *
  * - Each out-of-memory crash increments the count of every instance on the worker. The count resets after an instance
  *   has run for QUARANTINE_CLEAR_MS.
@@ -15,6 +17,7 @@
  * changes. */
 #include "common/base/mem.h"
 #include "coordinator/control/apply/machine.h"
+#include "coordinator/control/state/format.h"
 
 struct verdict {
     struct instance *only; /* The last instance found that reached QUARANTINE_OOM_COUNT. */
@@ -42,7 +45,7 @@ static bool ran_here(const struct instance *instance)
            !instance_is_source_gone(instance);
 }
 
-static void quarantine(struct change *change, struct instance *instance, const char *why)
+static void stop(struct change *change, struct instance *instance, const char *why)
 {
     handover_step(change, instance, HANDOVER_ABORTED);
     instance_end_move(change, instance, why);
@@ -53,11 +56,56 @@ static void quarantine(struct change *change, struct instance *instance, const c
     draining_quarantined(change, instance);
 }
 
-/* May free the instance. */
-static void isolate(struct change *change, struct instance *instance, const char *why)
+/* A draining instance could never finish during a pause, and no update can fix its program. */
+static bool may_pause(const struct control *c, const struct instance *instance)
+{
+    return c->format >= CONTROL_FORMAT_PAUSES_IN_QUARANTINE && instance->quarantine.reason == NULL &&
+           !instance_is_draining(instance);
+}
+
+static void notify_workers(struct change *change, const struct instance *instance)
+{
+    if (instance->current.worker != NULL) worker_mark_desired_changed(change, instance->current.worker);
+    if (instance->target.worker != NULL) worker_mark_desired_changed(change, instance->target.worker);
+    if (instance->standby.worker != NULL) worker_mark_desired_changed(change, instance->standby.worker);
+}
+
+static void pause_engine(struct change *change, struct instance *instance, uint64_t crashed_epoch, const char *why)
+{
+    struct quarantine *quarantine = &instance->quarantine;
+    const struct assignment *next = instance_next(instance);
+    quarantine->reason = mem_strdup(why);
+    quarantine->since_ms = change->cmd->at_ms;
+    program_list_add(&quarantine->programs, program_copy_of(instance_program_at(instance, crashed_epoch)), 1);
+    history_add_instance(change, HISTORY_PLACEMENT_QUARANTINED, instance, why);
+    notify_workers(change, instance);
+    /* The report may be later than the failover. The next assignment can then crash before it receives the pause. */
+    const uint64_t epochs[] = {instance->crashed_epoch, crashed_epoch, next->epoch};
+    for (size_t i = 0; i < ARRAY_COUNT(epochs); i++)
+        if (epochs[i] > instance->cleared_epoch) instance->cleared_epoch = epochs[i];
+    instance->crashed_epoch = 0;
+    /* A direct pipeline gets an input backlog only if it starts paused. */
+    if (!instance_is_stateful(instance) && next->worker != NULL && next->epoch != crashed_epoch)
+        instance_reassign(change, instance, NULL);
+}
+
+static void resume_engine(struct change *change, struct instance *instance)
+{
+    quarantine_clear(&instance->quarantine);
+    history_add_instance(change, HISTORY_PLACEMENT_RELEASED, instance, "");
+    notify_workers(change, instance);
+}
+
+/* `crashed_epoch` is 0 for a lack of memory. May free the instance. */
+static void isolate(struct change *change, struct instance *instance, uint64_t crashed_epoch, const char *why)
 {
     struct group *group = instance->group;
-    if (!rollout_failed(change, instance, why)) quarantine(change, instance, why);
+    if (!rollout_failed(change, instance, why)) {
+        if (crashed_epoch != 0 && may_pause(change->c, instance))
+            pause_engine(change, instance, crashed_epoch, why);
+        else
+            stop(change, instance, why);
+    }
     reshard_advance(change, group);
 }
 
@@ -78,7 +126,7 @@ void quarantine_record_oom(struct change *change, struct worker *worker)
     if (culprit == NULL) return;
     MAP_EACH (entry, &change->c->instances) instance_set_oom_count(change, entry->value, 0);
     isolate(
-        change, culprit,
+        change, culprit, 0,
         "workers repeatedly ran out of memory while running this pipeline; update it, or release it from quarantine");
 }
 
@@ -86,20 +134,38 @@ void quarantine_record_crash(struct change *change, const struct command_report 
 {
     struct instance *instance = control_instance(change->c, report->pipeline_id);
     if (instance == NULL || !instance_crash_is_new(instance, report->epoch)) return;
-    if (instance->crashed_epoch == 0) {
+    bool is_paused = instance->quarantine.reason != NULL;
+    if (!is_paused && instance->crashed_epoch == 0) {
         instance->crashed_epoch = report->epoch;
         return;
     }
     OWNED(text_builder) why = {0};
-    text_append_format(&why, "this pipeline crashed a worker twice (%s: %s); update it, or release it from quarantine",
+    text_append_format(&why, "this pipeline %s (%s: %s); update it, or release it from quarantine",
+                       is_paused ? "crashed a worker in quarantine and no longer reads its inputs"
+                                 : "crashed a worker twice",
                        report->worker_id, report->error == NULL ? "unknown cause" : report->error);
-    isolate(change, instance, text_builder_cstr(&why));
+    isolate(change, instance, report->epoch, text_builder_cstr(&why));
+}
+
+/* An update starts paused, because the program that crashed stays on the worker until its successor is ready. */
+void quarantine_end_if_replaced(struct change *change, struct instance *instance)
+{
+    const struct program_list *crashed = &instance->quarantine.programs;
+    if (instance->quarantine.reason == NULL || !instance_is_processing(instance)) return;
+    if (crashed->count == 0 ||
+        !program_views_equal(instance_running_program(instance), program_view_of(&crashed->items[0])))
+        resume_engine(change, instance);
 }
 
 int apply_placement_released(struct change *change, const struct command_placement_released *cmd)
 {
     struct instance *instance = control_instance(change->c, cmd->pipeline_id);
     if (instance == NULL) return ERR_NOT_FOUND;
+    /* Ending a quarantine must not also end a wait for state, which would reset the state. */
+    if (instance->quarantine.reason != NULL) {
+        resume_engine(change, instance);
+        return 0;
+    }
     if (instance->status == INSTANCE_WAITING_FOR_STATE) {
         copies_end_wait(change, instance);
         return 0;

@@ -24,6 +24,8 @@
 #define CONTROL_FORMAT_RECORDS_SESSIONS 9u
 /* From this format on, a pause restarts the pipelines that have no state. */
 #define CONTROL_FORMAT_QUEUES_INPUTS 9u
+/* From this format on, a quarantine for crashes pauses the instance instead of stopping it. */
+#define CONTROL_FORMAT_PAUSES_IN_QUARANTINE 9u
 
 static inline bool control_format_is_obsolete(uint32_t format)
 {

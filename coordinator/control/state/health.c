@@ -165,6 +165,8 @@ void health_of_instance(const struct control *c, const struct instance *instance
     if (placement == CONDITION_TYPES && instance_awaits_predecessors(instance, epoch))
         add(out, wall_ms < instance->since_ms + START_GRACE_MS ? CONDITION_STARTING : CONDITION_STALLED,
             instance->since_ms, "waiting for the replaced shards to deliver their outputs and stop");
+    if (instance->quarantine.reason != NULL)
+        add(out, CONDITION_QUARANTINED, instance->quarantine.since_ms, instance->quarantine.reason);
     add_standby(out, c, instance, wall_ms);
     add_outdated_connector(out, c, instance);
     for (enum condition_type type = 0; type < CONDITION_TYPES; type++)

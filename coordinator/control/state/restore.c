@@ -208,6 +208,8 @@ static int read_instance(struct control *c, const struct json *line)
     int rc = fields_read(line, instance_fields(), instance, NULL);
     for (uint32_t i = 0; rc == 0 && i < instance->previous.count; i++) rc = check_program(&instance->previous.items[i]);
     for (uint32_t i = 0; rc == 0 && i < instance->retired.count; i++) rc = check_program(&instance->retired.items[i]);
+    const struct program_list *crashed = &instance->quarantine.programs;
+    for (uint32_t i = 0; rc == 0 && i < crashed->count; i++) rc = check_program(&crashed->items[i]);
     if (rc == 0) rc = read_program(&instance->program, json_get(line, "program"));
     if (rc == 0) rc = read_program(&instance->current.program, json_get(line, "source_program"));
     if (rc == 0) rc = link_instance(c, instance, line);

@@ -268,6 +268,13 @@ static const struct fields *condition_fields(void)
         NAMED_FIELD("removed_shards", FIELD_TEXT, history.readers), ENUM_FIELD(reshard_role, reshard), \
         U64_FIELD(first_epoch)
 
+#define QUARANTINE_FIELDS \
+    NAMED_FIELD("quarantine_reason", FIELD_TEXT, quarantine.reason), \
+        NAMED_FIELD("quarantine_since_ms", FIELD_U64, quarantine.since_ms), \
+    { \
+        "quarantine_programs", FIELD_LIST, offsetof(self, quarantine.programs), NULL, program_copy_fields \
+    }
+
 #define RELEASE_0_2_FIELDS \
     NAMED_FIELD("rescale_phase", FIELD_U32, rescale.phase), NAMED_FIELD("rescale_from", FIELD_U32, rescale.from), \
         NAMED_FIELD("rescale_to", FIELD_U32, rescale.to), \
@@ -321,6 +328,7 @@ const struct fields *instance_fields(void)
         U32_FIELD(oom_count),
         U64_FIELD(crashed_epoch),
         U64_FIELD(cleared_epoch),
+        QUARANTINE_FIELDS,
         ENUM_FIELD(roll, roll),
         BOOL_FIELD(is_unsubscribed),
         U64_FIELD(processing_epoch),

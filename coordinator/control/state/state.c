@@ -424,6 +424,7 @@ bool instance_was_as_down(const struct instance *instance)
 
 enum instance_status instance_shown_status(const struct instance *instance)
 {
+    if (instance_is_quarantined(instance)) return INSTANCE_QUARANTINED;
     bool is_running = instance->status == INSTANCE_DEPLOYING && instance_is_sink_down(instance);
     return is_running ? INSTANCE_RUNNING : instance->status;
 }

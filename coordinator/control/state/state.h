@@ -229,6 +229,14 @@ struct condition_record { /* A stored health condition. See health.h. */
     bool is_active;
 };
 
+/* A quarantine in which the instance stays placed and its engine is paused (see quarantine.c). An instance that is
+ * stopped instead has the status INSTANCE_QUARANTINED. */
+struct quarantine {
+    char *reason; /* NULL if there is no such quarantine. */
+    uint64_t since_ms;
+    struct program_list programs; /* The program that crashed. It is empty after a reset of the state. */
+};
+
 /* One replica or shard of one pipeline. */
 struct instance {
     char *pipeline_id; /* UUID that stays the same across moves and versions. */
@@ -278,7 +286,8 @@ struct instance {
     uint64_t retry_at_ms; /* Earliest time for the next attempt, or 0. */
     uint32_t oom_count; /* Consecutive out-of-memory crashes of workers that ran this instance. */
     uint64_t crashed_epoch; /* The epoch that first crashed a worker, or 0. */
-    uint64_t cleared_epoch; /* Crashes up to this epoch precede the last update or release and do not count. */
+    uint64_t cleared_epoch; /* Crashes up to this epoch precede the last update, quarantine or release. */
+    struct quarantine quarantine;
     struct release_0_2_rescale rescale;
     enum roll roll;
     bool is_unsubscribed; /* The replica was asked to unsubscribe and has not been reactivated. */
@@ -480,6 +489,16 @@ static inline bool instance_crash_is_new(const struct instance *instance, uint64
     return epoch > instance->cleared_epoch && epoch <= instance->last_epoch && epoch != instance->crashed_epoch &&
            instance->status != INSTANCE_QUARANTINED && instance->status != INSTANCE_STOPPED;
 }
+/* True if the instance is in quarantine, either paused or stopped. */
+static inline bool instance_is_quarantined(const struct instance *instance)
+{
+    return instance->quarantine.reason != NULL || instance->status == INSTANCE_QUARANTINED;
+}
+/* True if the instance's engine must not run, because of a pause of its group or a quarantine. */
+static inline bool instance_must_pause(const struct instance *instance)
+{
+    return instance->group->paused_at_ms != 0 || instance->quarantine.reason != NULL;
+}
 /* True if the instance's worker ran out of memory and the instance has not run for QUARANTINE_CLEAR_MS since. */
 bool instance_is_suspect(const struct instance *instance, uint64_t now_ms);
 /* True if a suspect's crash count plus `pending_ooms` reaches QUARANTINE_OOM_COUNT. Two such instances must not share a
@@ -615,7 +634,8 @@ static inline bool instance_accepts_requests(const struct instance *instance)
 {
     return instance_is_running(instance) || instance_is_sink_down(instance);
 }
-/* Returns the status that users see, in which an instance runs although a sink is down. */
+/* Returns the status that users see, in which an instance runs although a sink is down, and is
+ * quarantined although it is placed. */
 enum instance_status instance_shown_status(const struct instance *instance);
 /* True if the instance is processing and is not being moved, updated or removed. */
 bool instance_runs_undisturbed(const struct instance *instance);

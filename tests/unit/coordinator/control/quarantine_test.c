@@ -1,4 +1,4 @@
-/* Tests how pipelines that make workers run out of memory are identified, quarantined and released. */
+/* Tests how pipelines that crash workers or exhaust their memory are identified, quarantined and released. */
 #include "tests/unit/coordinator/control/world.h"
 #include "tests/unit/test.h"
 
@@ -231,5 +231,205 @@ TEST(quarantine_and_suspicion_survive_a_snapshot)
     CHECK_INT(control_hash(copy) == control_hash(w.control), 1);
     control_free(copy);
     bytes_buffer_free(&snapshot);
+    world_free(&w);
+}
+
+/* ---- Crashes ---- */
+
+#define FAULTY "{'name':'g','pipelines':[{'name':'p0','source':'stream S = Faulty'}]}"
+#define FIXED "{'name':'g','pipelines':[{'name':'p0','source':'stream S = Fixed'}]}"
+
+static void deploy_faulty(struct world *w)
+{
+    world_init(w);
+    join_all(w, 3);
+    CHECK_INT(world_put(w, FAULTY, NULL), 0);
+    world_settle(w);
+}
+
+static void report(struct world *w, enum run_state state)
+{
+    const struct assignment *next = instance_next(world_instance(w, "p0"));
+    CHECK_INT(world_report(w, next->worker->id, "g", "p0", next->epoch, state), 0);
+}
+
+static void restart_worker(struct world *w, const char *id)
+{
+    CHECK_INT(world_join(w, id, control_worker(w->control, id)->incarnation + 1), 0);
+    world_run(w);
+    world_settle(w);
+}
+
+static void crash(struct world *w)
+{
+    const char *id = worker_of(w, "p0");
+    report(w, RUN_CRASHED);
+    restart_worker(w, id);
+}
+
+static const struct instance *start_quarantined(struct world *w)
+{
+    deploy_faulty(w);
+    crash(w);
+    crash(w);
+    return world_instance(w, "p0");
+}
+
+static bool is_paused_in_quarantine(const struct instance *instance)
+{
+    return instance_shown_status(instance) == INSTANCE_QUARANTINED && instance->current.worker != NULL &&
+           instance_must_pause(instance);
+}
+
+static int release(struct world *w)
+{
+    struct command *cmd = world_command(w, COMMAND_PLACEMENT_RELEASED);
+    cmd->placement_released.pipeline_id = command_text(cmd, text_of(world_instance(w, "p0")->pipeline_id));
+    return world_apply(w, cmd);
+}
+
+static void set_paused(struct world *w, bool is_paused)
+{
+    struct command *cmd = world_command(w, COMMAND_GROUP_PAUSED);
+    cmd->group_paused.id = command_text(cmd, text_of(control_group(w->control, "g")->id));
+    cmd->group_paused.is_paused = is_paused;
+    CHECK_INT(world_apply(w, cmd), 0);
+    world_settle(w);
+}
+
+TEST(the_second_crash_pauses_a_pipeline_and_the_third_stops_it)
+{
+    struct world w;
+    const struct instance *p0 = start_quarantined(&w);
+    CHECK(is_paused_in_quarantine(p0));
+    CHECK_STR(group_status_name(group_status(p0->group)), "failed");
+    CHECK(world_survives_snapshot(&w));
+    crash(&w);
+    CHECK_STR(world_show(&w, "p0"), "p0 Quarantined -@3");
+    CHECK(world_survives_snapshot(&w));
+    CHECK_INT(release(&w), 0);
+    world_run(&w);
+    world_settle(&w);
+    CHECK(instance_shown_status(p0) == INSTANCE_RUNNING && !instance_must_pause(p0));
+    world_free(&w);
+}
+
+TEST(the_second_crash_stops_a_pipeline_in_a_log_of_format_8)
+{
+    struct world w;
+    deploy_faulty(&w);
+    w.control->format = 8;
+    report(&w, RUN_CRASHED);
+    CHECK_INT(world_join(&w, "w1", 2), 0);
+    report(&w, RUN_CRASHED);
+    CHECK_STR(world_show(&w, "p0"), "p0 Quarantined -@2");
+    world_free(&w);
+}
+
+TEST(an_assignment_that_started_before_the_quarantine_restarts_paused_and_its_crash_is_ignored)
+{
+    struct world w;
+    deploy_faulty(&w);
+    const struct instance *p0 = world_instance(&w, "p0");
+    crash(&w);
+    restart_worker(&w, "w1");
+    CHECK_INT(world_report(&w, "w1", "g", "p0", 2, RUN_CRASHED), 0);
+    CHECK_STR(world_show(&w, "p0"), "p0 Deploying w1@4");
+    CHECK_INT(world_report(&w, "w1", "g", "p0", 3, RUN_CRASHED), 0);
+    CHECK(is_paused_in_quarantine(p0));
+    world_free(&w);
+}
+
+TEST(a_release_resumes_the_same_epoch_whose_next_crash_counts)
+{
+    struct world w;
+    const struct instance *p0 = start_quarantined(&w);
+    CHECK_INT(release(&w), 0);
+    CHECK_STR(world_show(&w, "p0"), "p0 Running w1@3");
+    CHECK(!instance_must_pause(p0) && p0->current.worker->desired_index == w.index);
+    CHECK_INT(release(&w), ERR_STALE);
+    crash(&w);
+    CHECK(!instance_is_quarantined(p0));
+    crash(&w);
+    CHECK(is_paused_in_quarantine(p0));
+    world_free(&w);
+}
+
+TEST(a_quarantine_ends_only_when_the_new_program_runs)
+{
+    struct world w;
+    const struct instance *p0 = start_quarantined(&w);
+    CHECK_INT(world_put(&w, FIXED, NULL), 0);
+    CHECK_INT(world_report_update_waiting(&w, "w1", "g", "p0", p0->current.epoch, "refused"), 0);
+    CHECK(is_paused_in_quarantine(p0));
+    restart_worker(&w, "w1"); /* The previous program runs first. */
+    CHECK(is_paused_in_quarantine(p0));
+    report(&w, RUN_RUNNING);
+    CHECK(instance_shown_status(p0) == INSTANCE_RUNNING && !instance_must_pause(p0));
+    world_free(&w);
+}
+
+TEST(a_rollback_keeps_the_quarantine)
+{
+    static const enum run_state failures[] = {RUN_FAILED, RUN_CRASHED};
+    for (size_t i = 0; i < ARRAY_COUNT(failures); i++) {
+        struct world w;
+        const struct instance *p0 = start_quarantined(&w);
+        CHECK_INT(world_put(&w, FIXED, NULL), 0);
+        report(&w, failures[i]);
+        CHECK_STR(rollout_state_name(p0->group->rollout.state), "rolled_back");
+        world_settle(&w);
+        CHECK(is_paused_in_quarantine(p0));
+        world_free(&w);
+    }
+}
+
+TEST(a_quarantine_and_a_pause_of_the_group_end_independently)
+{
+    struct world w;
+    const struct instance *p0 = start_quarantined(&w);
+    set_paused(&w, true);
+    set_paused(&w, false);
+    CHECK(is_paused_in_quarantine(p0));
+    set_paused(&w, true);
+    CHECK_INT(release(&w), 0);
+    CHECK(!instance_is_quarantined(p0) && instance_must_pause(p0));
+    world_free(&w);
+}
+
+TEST(a_reset_ends_the_quarantine_when_the_new_state_runs)
+{
+    struct world w;
+    const struct instance *p0 = start_quarantined(&w);
+    struct command *cmd = world_command(&w, COMMAND_STATE_RESET);
+    cmd->state_reset.id = command_text(cmd, text_of(p0->group->id));
+    CHECK_INT(world_apply(&w, cmd), 0);
+    CHECK(is_paused_in_quarantine(p0));
+    world_settle(&w);
+    CHECK(!instance_is_quarantined(p0));
+    world_free(&w);
+}
+
+TEST(a_lack_of_memory_stops_a_paused_pipeline)
+{
+    struct world w;
+    const struct instance *p0 = start_quarantined(&w);
+    for (uint32_t i = 0; i < QUARANTINE_OOM_COUNT; i++) crash_oom_and_restart(&w, worker_of(&w, "p0"));
+    CHECK(p0->status == INSTANCE_QUARANTINED && p0->current.worker == NULL && !instance_must_pause(p0));
+    world_free(&w);
+}
+
+TEST(new_shards_do_not_wait_for_an_instance_that_is_paused_in_quarantine)
+{
+    struct world w;
+    start_quarantined(&w);
+    CHECK_INT(world_put(&w,
+                        "{'name':'g','pipelines':[{'name':'p0','source':'stream S = Fixed','replicas':2,"
+                        "'partition_key':'k'}]}",
+                        NULL),
+              0);
+    for (uint32_t i = 0; i < 4; i++) world_settle(&w);
+    CHECK(world_instance(&w, "p0") == NULL);
+    CHECK_STR(group_status_name(group_status(control_group(w.control, "g"))), "running");
     world_free(&w);
 }
