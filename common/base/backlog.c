@@ -4,12 +4,18 @@
 #include <inttypes.h>
 
 #define TREND_MS 30000u
+#define STALL_MS 5000u
 #define ESTIMATE_MAX_MS (365 * 86400000.0) /* A slower change counts as none. */
 
 /* ---- Estimates ---- */
 
 void backlog_trend_add(struct backlog_trend *trend, uint64_t bytes, uint32_t interval_ms)
 {
+    trend->stalled_ms = trend->bytes_per_ms < 0 && bytes >= trend->bytes ? trend->stalled_ms + interval_ms : 0;
+    if (trend->stalled_ms >= STALL_MS) {
+        trend->bytes_per_ms = 0;
+        trend->samples = 1;
+    }
     if (trend->samples > 0) {
         uint64_t measured_ms = trend->samples * interval_ms;
         double change = (double)bytes - (double)trend->bytes, expected = trend->bytes_per_ms * interval_ms;

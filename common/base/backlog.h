@@ -20,9 +20,11 @@ struct backlog_trend { /* The recent growth of one queue. A zeroed struct has no
     double bytes_per_ms; /* Negative while the queue shrinks. */
     uint64_t bytes; /* At the last sample. */
     uint64_t samples;
+    uint32_t stalled_ms; /* How long the queue has not shrunk although the rate is negative. */
 };
 
-/* Adds a sample of the queue's size, `interval_ms` after the previous one. The rate is an average over about 30 s. */
+/* Adds a sample of the queue's size, `interval_ms` after the previous one. The rate is an average over about 30 s.
+ * That average restarts if a shrinking queue stops shrinking for 5 s. */
 void backlog_trend_add(struct backlog_trend *trend, uint64_t bytes, uint32_t interval_ms);
 
 struct buffer_usage {

@@ -46,6 +46,18 @@ TEST(estimate_follows_a_change_of_direction)
     CHECK(after(&trend, 50 * MIB, -(int64_t)MIB / 64, 30).caught_up_in_ms > 0);
 }
 
+TEST(estimate_ends_soon_after_a_drain_stalls)
+{
+    for (int64_t growth = 0; growth <= 1024; growth += 1024) {
+        struct backlog_trend trend = {0};
+        CHECK(after(&trend, 90 * MIB, -(int64_t)MIB, 60).caught_up_in_ms > 0);
+        CHECK(after(&trend, trend.bytes, growth, 3).caught_up_in_ms > 0);
+        struct backlog stalled = after(&trend, trend.bytes, growth, 2);
+        CHECK(stalled.caught_up_in_ms == 0 && (stalled.full_in_ms > 0) == (growth > 0));
+        CHECK(after(&trend, trend.bytes, -(int64_t)MIB, 1).caught_up_in_ms > 0);
+    }
+}
+
 TEST(constant_or_full_backlog_has_no_estimate)
 {
     struct backlog constant = after(&(struct backlog_trend){0}, 1024, 0, 5);
