@@ -156,6 +156,7 @@ int net_loop_open(struct net_loop **out, const struct net_loop_options *options)
     loop->accepted_max =
         library_descriptors_reserve(options->connections_max == 0 ? LIMIT_CONNECTIONS_MAX : options->connections_max);
     signal(SIGPIPE, SIG_IGN);
+    signal(SIGXFSZ, SIG_IGN); /* Report a limit on the file size as a write error. */
     INVARIANT(uv_loop_init(&loop->uv) == 0);
     rc = library_open(loop);
     uv_idle_init(&loop->uv, &loop->task_runner);

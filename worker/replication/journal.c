@@ -15,6 +15,7 @@
 
 #define TICK_MS 1000u /* Delay from a write to the next sync and size check. */
 #define RETRY_MS 60000u /* Retry interval after a write error, such as a full disk. */
+#define STALLED_RETRY_MS 1000u /* The first retry interval of a stalled pipeline. It doubles up to RETRY_MS. */
 /* A journal is compacted once it is COMPACT_FACTOR times as large as its snapshot and has a minimum size. The size
  * includes the obsolete segment files. The minimum is higher between ticks, which limits how often a busy pipeline
  * compacts. */
@@ -27,6 +28,8 @@ struct journal {
     struct journal_file *file; /* NULL after a write error. */
     struct bytes_buffer block; /* The block being assembled. */
     uv_timer_t timer; /* The next tick, or the next retry after a write error. */
+    uint32_t retry_ms; /* The last retry interval, or 0 if the last write succeeded. */
+    bool is_marked; /* The file on disk is durably marked as incomplete. */
     struct sync_job *sync; /* The periodic sync in progress, or NULL. */
     bool is_rename_unsynced; /* The directory has not been synced since the last compaction. */
     struct compaction *compaction; /* The compaction in progress, or NULL. */
@@ -115,28 +118,34 @@ static void set_file(struct journal *j, struct journal_file *file)
 {
     journal_file_free(j->file);
     j->file = file;
-    if (file != NULL) j->replication->journal_errno = 0;
-    if (file != NULL && file->obsolete.length > 0) schedule_tick(j);
+    if (file == NULL) return;
+    j->replication->journal_errno = 0;
+    j->replication->is_journal_stalled = j->is_marked = false;
+    if (file->obsolete.length > 0) schedule_tick(j);
 }
-/* Marks the file on disk as incomplete before the caller can send another output or acknowledgement. */
+static bool mark_incomplete(const struct journal *j)
+{
+    if (j->file == NULL) return journal_mark(j->replication->state_dir, j->replication->pipeline_id, JOURNAL_ABANDONED);
+    j->file->status.verdict = JOURNAL_ABANDONED;
+    return journal_file_sync(j->file);
+}
+/* Marks the file on disk as incomplete or stalls the pipeline, before the caller can commit another record. */
 static void abandon(struct journal *j)
 {
-    const struct replication *replication = j->replication;
-    record_failure(j->replication);
-    log_failure(replication, "the write is retried every minute");
+    struct replication *replication = j->replication;
+    record_failure(replication);
     cancel_background_work(j);
-    if (j->file != NULL) j->file->status.verdict = JOURNAL_ABANDONED;
-    bool is_marked = j->file != NULL
-                         ? journal_file_sync(j->file)
-                         : journal_mark(replication->state_dir, replication->pipeline_id, JOURNAL_ABANDONED);
-    if (!is_marked) {
-        log_failure(replication, "the worker exits because it cannot mark the journal as incomplete");
-        _exit(EXIT_FAILURE);
-    }
+    j->is_marked = j->is_marked || mark_incomplete(j);
+    replication->is_journal_stalled = !j->is_marked;
+    errno = replication->journal_errno;
+    log_failure(replication, j->is_marked ? "the write is retried every minute"
+                                          : "the pipeline stalls until the journal is written or marked as incomplete");
     set_file(j, NULL);
     bytes_buffer_free(&j->block);
-    (void)uv_timer_start(&j->timer, on_timer, RETRY_MS, 0);
-    if (replication->standby != NULL) replication_notify(j->replication, STANDBY_DISK_FAILED);
+    j->retry_ms = j->retry_ms == 0 ? STALLED_RETRY_MS : 2 * j->retry_ms;
+    if (j->is_marked || j->retry_ms > RETRY_MS) j->retry_ms = RETRY_MS;
+    (void)uv_timer_start(&j->timer, on_timer, j->retry_ms, 0);
+    if (replication->standby != NULL) replication_notify(replication, STANDBY_DISK_FAILED);
 }
 /* Replaces the journal with a snapshot, and blocks until that is durable. */
 static void rewrite(struct journal *j)
@@ -151,7 +160,10 @@ static void rewrite(struct journal *j)
         return;
     }
     set_file(j, file);
-    if (!file_sync_parent_directory(file->path.data)) abandon(j);
+    if (file_sync_parent_directory(file->path.data))
+        j->retry_ms = 0;
+    else
+        abandon(j);
 }
 
 /* ---- Compaction. Inputs are appended to the old file until the new one is ready. ---- */
@@ -241,6 +253,7 @@ static void on_timer(uv_timer_t *timer)
     struct journal *j = container_of(timer, struct journal, timer);
     if (j->file == NULL) {
         rewrite(j);
+        replication_end_group(j->replication); /* Commits the records of a stall that has ended. */
         return;
     }
     journal_flush(j->replication); /* An open group would prevent the compaction. */

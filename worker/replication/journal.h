@@ -3,7 +3,8 @@
  * --state-sync. A new file replaces the previous journal only after its snapshot is synced.
  *
  * After a failed write or sync, the journal is marked as abandoned and the pipeline continues in memory. If that mark
- * cannot be written either, the process exits, because the outdated journal would later pass for intact.
+ * cannot be written either, the journal would later pass for intact, so it must not become outdated. The pipeline then
+ * stalls (replication.is_journal_stalled) until a retry writes the mark or a new journal.
  *
  * Recovery replays the records like a standby (see standby.h). A standby journals records before it acknowledges them,
  * so the state survives a simultaneous crash of both workers. */

@@ -327,8 +327,8 @@ bool journal_mark(const char *state_dir, const char *pipeline_id, enum journal_v
     OWNED(reader) reader = {0};
     OWNED(journal_info) info = {0};
     int rc = reader_open(&reader, state_dir, pipeline_id, &info);
-    if (rc != 0 || info.status.verdict == verdict) return rc != ERR_IO;
-    info.status.verdict = verdict;
+    if (rc != 0) return rc != ERR_IO;
+    info.status.verdict = verdict; /* The same mark is written again, because its sync may have failed. */
     if (journal_set_status(state_dir, pipeline_id, &info.status)) return true;
     reader.error = errno;
     return false;

@@ -28,7 +28,7 @@ static void write_group(struct replication *replication)
     commit_group_end(&replication->group);
     primary_flush(replication);
     if (replication->journal != NULL) journal_flush(replication);
-    replication->written = replication->records;
+    if (!replication->is_journal_stalled) replication->written = replication->records;
     if (replication->grouping == GROUPING_CLOSED) return;
     (void)uv_timer_stop(&replication->group_timer);
     primary_report_committed(replication);

@@ -76,6 +76,7 @@ struct replication {
     uv_timer_t group_timer; /* Active while a group is open. */
     struct standby_state *standby; /* Non-NULL while the instance is a standby or replays a journal. */
     struct journal *journal; /* NULL if the state is not stored on disk. */
+    bool is_journal_stalled; /* Nothing may be committed or sent. See journal.h. */
     uint64_t outputs_hash; /* Hash of all outputs since the last INPUT_HASH or the snapshot. */
     /* The state comes from a standby of release 0.2.0 that never ran. A primary of that release could continue without
      * its standby before the coordinators recorded it, so the state may lack inputs. Included in snapshots. */

@@ -59,6 +59,7 @@ static bool refuse_if_full(struct standby_link *link)
 }
 static void send_ack(struct standby_link *link)
 {
+    if (link->rc == 0 && link->replication->is_journal_stalled) link->rc = ERR_IO;
     if (link->rc == 0 && refuse_if_full(link)) return;
     if (link->rc == 0) {
         send_number(link, link->applied);

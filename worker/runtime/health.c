@@ -200,7 +200,9 @@ static void observe_bottleneck(struct instance *instance, enum condition_type ty
 {
     const struct instance_data *data = instance->data;
     const char *cause = NULL;
-    if (data->loads.is_active)
+    if (instance->replication->is_journal_stalled)
+        cause = "the journal can be neither written nor marked as incomplete; repair the disk or drain the worker";
+    else if (data->loads.is_active)
         cause = "lookup tables are loading";
     else if (data->is_frozen)
         cause = "waiting for the replaced shards to deliver their outputs and stop";

@@ -172,6 +172,7 @@ static bool can_send(const struct channel *channel)
     const struct output_queue *queue = channel_queue(channel);
     return queue->sent < committed_count(queue) && channel->data->connection != NULL &&
            channel->data->phase < CHANNEL_CLOSING && !channel->instance->data->leaves_backlog &&
+           !channel->instance->replication->is_journal_stalled &&
            !channel->class->sink->is_full(channel->data->connection);
 }
 

@@ -4,6 +4,7 @@ All results are compared exactly, because one lost or duplicated input would shi
 the number of migrations (default 12)."""
 import json
 import os
+import resource
 import signal
 import subprocess
 import time
@@ -25,6 +26,7 @@ from tests.harness.stateful import (
     deploy,
     differences,
     finish,
+    pair,
     placement_field,
     placement_of,
     wait_moved,
@@ -255,24 +257,78 @@ def test_journal_size_follows_the_state_size(tmp_path):
 
 
 @pytest.mark.parametrize("can_mark", [True, False])
-def test_failed_background_sync_marks_the_journal_or_stops_the_worker(tmp_path, can_mark):
+def test_failed_background_sync_marks_the_journal_or_stalls_the_pipeline(tmp_path, can_mark):
     with Standalone(tmp_path, failing_sync(tmp_path)) as standalone:
         results, source = Results(standalone.broker.port), Source(standalone.broker.port, ["in/0"])
         for call in ["fdatasync"] if can_mark else ["fsync", "fdatasync"]:
             (tmp_path / call).touch()
         source.publish(3)
         assert "Input/output error" in standalone.worker.wait_line(" journal_failed ")
-        if can_mark:
-            source.publish(2)
-            assert results.wait_distinct(1)
-            standalone.stop_worker()
-            standalone.start()
-            assert "the journal could not be written" in standalone.worker.wait_line(" state_lost ")
-        else:
-            standalone.worker.wait_line("cannot mark the journal")
-            assert standalone.worker.wait() == 1
+        source.publish(2)
+        if not can_mark:
+            standalone.worker.wait_line("the pipeline stalls", since=len(standalone.worker.lines))  # A retry.
+            assert results.distinct() == 0
+            (tmp_path / "fsync").unlink()
+        assert results.wait_distinct(1)
+        standalone.stop_worker()
+        standalone.start()
+        assert "the journal could not be written" in standalone.worker.wait_line(" state_lost ")
         source.close()
         results.close()
+
+
+def limit_file_size(worker, limit):
+    """With a limit of 0, the kernel refuses every write of the worker to a file."""
+    resource.prlimit(worker.process.pid, resource.RLIMIT_FSIZE, (limit, resource.RLIM_INFINITY))
+
+
+@pytest.mark.parametrize("remedy", ["repair", "restart", "update", "drain"])
+def test_unwritable_journal_stalls_only_its_pipeline_and_loses_nothing(remedy):
+    exact = PROGRAM.replace(")\n", ", qos: 2)\n")
+    with Cluster(coordinators=1, workers=2 if remedy == "drain" else 1) as cluster:
+        deploy(cluster, exact)
+        worker = pair(cluster)[0] if remedy == "drain" else cluster.workers[0]
+        direct = 'stream S = SensorReading.from(mq, topic: "in/0").emit(seq).to(mq, topic: "direct")'
+        cluster.deploy("other", {"p": {"source": direct, "worker_affinity": worker.id}})
+        results = Results(cluster.broker.port, qos=2)
+        neighbor = Sink(cluster.broker.port, ["direct"], client_id="neighbor")
+        source = Source(cluster.broker.port, ["in/0"]).publish(13)
+        assert results.wait_distinct(2)
+        limit_file_size(worker, 0)
+        source.publish(20)
+        assert "File too large" in worker.process.wait_line("the pipeline stalls")
+        if remedy == "update":  # The next instance inherits outputs that were never committed.
+            spec = {"name": "g", "pipelines": [{"name": "p", "source": exact + "# edited\n"}]}
+            assert cluster.api().put("pipeline-groups/g?wait=9", spec).json["status"] == "running"
+        assert neighbor.wait_distinct(source.publish(20).sent)
+        neighbor.close()
+
+        def causes():
+            return {c["type"]: c["cause"] for c in cluster.api().get("pipelines/g/p").json["conditions"]}
+
+        wait_until(lambda: "journal" in causes()["stalled"] and causes()["journal_failed"], 60, "the conditions")
+        assert results.distinct() == 2
+        if remedy in ("repair", "update"):
+            limit_file_size(worker, resource.RLIM_INFINITY)
+        elif remedy == "drain":
+            drain(cluster)
+        else:
+            worker.kill()
+            worker.start()
+        assert results.wait_distinct(10, 90)
+        expected = finish(source.publish(7), results)
+        assert differences(results.results, expected) == [] and cluster.events_of("state_lost") == []
+
+
+def test_standby_with_an_unwritable_journal_is_dropped_and_keeps_running():
+    with Cluster(coordinators=1, workers=2) as cluster:
+        deploy(cluster)
+        primary, standby = pair(cluster)
+        limit_file_size(standby, 0)
+        results, source = Results(cluster.broker.port), Source(cluster.broker.port, ["in/0"]).publish(20)
+        assert differences(results.results, finish(source, results)) == []
+        primary.process.wait_line(" standby_lost ")
+        assert standby.api.get("/livez").status == 200
 
 
 def test_state_directory_cannot_be_shared(tmp_path):
