@@ -51,6 +51,8 @@ static int check_options(const struct worker_options *o)
     if (o->ping_interval_ms == 0 || o->ping_interval_ms > 60000)
         return usage("--ping-interval-ms must be from 1 to 60000", NULL);
     if (o->ping_misses == 0 || o->ping_misses > 1000) return usage("--ping-misses must be from 1 to 1000", NULL);
+    if (o->state_sync_interval_ms == 0 || o->state_sync_interval_ms > 60000)
+        return usage("--state-sync-interval-ms must be from 1 to 60000", NULL);
     if (o->max_pipelines == 0 || o->max_pipelines > UINT32_MAX)
         return usage("--max-pipelines must be from 1 to 4294967295", NULL);
     if (o->rate_limit > LIMIT_RATE_LIMIT_MAX) return usage("--rate-limit must be at most 1000000", NULL);
@@ -382,6 +384,7 @@ static int open_host(struct node *node)
                                    .state_dir = node->state_dir,
                                    .watches_drops = !node->options->no_broker_stats,
                                    .is_state_synced = node->options->state_sync,
+                                   .sync_interval_ms = (uint32_t)node->options->state_sync_interval_ms,
                                    .link = node->is_standalone ? HOST_LINK_STANDALONE : HOST_LINK_DOWN,
                                    .silence_ms =
                                        (uint32_t)(node->options->ping_interval_ms * node->options->ping_misses),

@@ -61,18 +61,20 @@ class PowerCut:
         self.boots += 1
         (self.folder / "boot").write_text(f"{self.boots:08d}-0000-4000-8000-000000000000\n")
 
-    def _synced_size(self, path):
+    def _synced_sizes(self, path):
+        """Returns the end of the data and the size of the padded file at the last sync."""
         record = self.folder / "synced" / str(path.stat().st_ino)
-        return int(record.read_text()) if record.exists() else 0
+        return [int(size) for size in record.read_text().split()] if record.exists() else [0, 0]
 
     def has_synced(self, state_dir):
-        return any(self._synced_size(path) > 0 for path in state_dir.glob("*.journal"))
+        return any(self._synced_sizes(path)[0] > 0 for path in state_dir.glob("*.journal"))
 
     def cut(self, state_dir):
         """Discards unsynced journal data and changes the boot id. The worker must already have been killed."""
         for path in state_dir.glob("*.journal"):
             with open(path, "r+b") as file:
-                file.truncate(self._synced_size(path))
+                for size in self._synced_sizes(path):
+                    file.truncate(size)
         self._boot()
 
 

@@ -96,11 +96,10 @@ def wait_moved(cluster, old):
 
 
 def cut_power(journal):
-    """Simulates a power failure by changing the boot id in the journal header and appending zeros for the unsynced
-    data."""
+    """Simulates a power failure by changing the boot id in the journal's preamble."""
     content = bytearray(journal.read_bytes())
     content[16:52] = b"0" * 36
-    journal.write_bytes(content + bytes(4096))
+    journal.write_bytes(content)
 
 
 def standby(cluster, name="p"):

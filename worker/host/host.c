@@ -104,7 +104,10 @@ int host_open(struct host **out, uv_loop_t *control_loop, const struct host_opti
     list_init(&host->conditions_queue);
     int rc = host_find_copies(host);
     if (rc == 0) rc = host_start_threads(host, options->threads == 0 ? 1 : options->threads);
-    for (uint32_t i = 0; i < host->threads_count; i++) host->threads[i]->watches_drops = options->watches_drops;
+    for (uint32_t i = 0; i < host->threads_count; i++) {
+        host->threads[i]->watches_drops = options->watches_drops;
+        host->threads[i]->sync_interval_ms = options->sync_interval_ms == 0 ? 1000 : options->sync_interval_ms;
+    }
     if (rc == 0) rc = mailbox_open(&host->mailbox, control_loop, thread_task_run, host);
     if (rc != 0) {
         host_free(host);

@@ -53,6 +53,7 @@ struct host_options {
     const char *secrets_dir; /* Directory for "file:NAME" parameters. NULL or "" disables them. Copied. */
     const char *state_dir; /* Directory for journals. NULL disables them. Copied. */
     bool is_state_synced; /* Sync the journal before sending outputs, so that a power failure loses no state. */
+    uint32_t sync_interval_ms; /* The delay from a journal write to its sync otherwise. 0 means 1000. */
     enum host_link link; /* Initial value. */
     uint32_t silence_ms; /* A standby is considered lost after this long without a response. 0 means 1000. */
     /* Files that programs may import, or NULL. Borrowed, and used on the thread pool. */

@@ -13,7 +13,6 @@
 #include "worker/replication/fork_snapshot.h"
 #include "worker/replication/standby.h"
 
-#define TICK_MS 1000u /* Delay from a write to the next sync and size check. */
 #define RETRY_MS 60000u /* Retry interval after a write error, such as a full disk. */
 #define STALLED_RETRY_MS 1000u /* The first retry interval of a stalled pipeline. It doubles up to RETRY_MS. */
 /* A journal is compacted once it is COMPACT_FACTOR times as large as its snapshot and has a minimum size. The size
@@ -37,7 +36,7 @@ struct journal {
 struct compaction { /* Freed by its fork_snapshot. */
     struct fork_snapshot *snapshot;
     struct journal_file *file;
-    uint64_t tail_offset; /* Size of the old file when the snapshot was taken. */
+    uint64_t tail_offset; /* The old file's committed_bytes when the snapshot was taken. */
 };
 struct sync_job {
     uv_work_t work;
@@ -51,9 +50,11 @@ struct sync_job {
 
 static void on_timer(uv_timer_t *timer);
 
+/* A tick syncs the file and checks its size. */
 static void schedule_tick(struct journal *j)
 {
-    if (!uv_is_active((uv_handle_t *)&j->timer)) (void)uv_timer_start(&j->timer, on_timer, TICK_MS, 0);
+    if (!uv_is_active((uv_handle_t *)&j->timer))
+        (void)uv_timer_start(&j->timer, on_timer, j->replication->thread->sync_interval_ms, 0);
 }
 
 /* ---- Snapshot files ---- */
@@ -125,9 +126,8 @@ static void set_file(struct journal *j, struct journal_file *file)
 }
 static bool mark_incomplete(const struct journal *j)
 {
-    if (j->file == NULL) return journal_mark(j->replication->state_dir, j->replication->pipeline_id, JOURNAL_ABANDONED);
-    j->file->status.verdict = JOURNAL_ABANDONED;
-    return journal_file_sync(j->file);
+    return j->file != NULL ? journal_file_abandon(j->file)
+                           : journal_abandon(j->replication->state_dir, j->replication->pipeline_id);
 }
 /* Marks the file on disk as incomplete or stalls the pipeline, before the caller can commit another record. */
 static void abandon(struct journal *j)
@@ -231,7 +231,7 @@ static void on_synced(uv_work_t *work, int status UNUSED)
     bytes_buffer_free(&job->obsolete);
     free(job);
 }
-/* In sync mode, only the status of the last block remains to be synced. */
+/* In sync mode, only the trailer of the last block remains to be synced. */
 static void start_sync(struct journal *j)
 {
     int fd = j->sync != NULL ? -1 : fcntl(j->file->fd, F_DUPFD_CLOEXEC, 0);

@@ -1,6 +1,6 @@
 /* The journal stores a pipeline's state on disk as a snapshot followed by the later inputs. An input is written before
- * its outputs are sent, so a process crash loses nothing. A power failure loses up to 1 s of inputs, or none with
- * --state-sync. A new file replaces the previous journal only after its snapshot is synced.
+ * its outputs are sent, so a process crash loses nothing. A power failure loses the inputs of one sync interval, or
+ * none with --state-sync. A new file replaces the previous journal only after its snapshot is synced.
  *
  * After a failed write or sync, the journal is marked as abandoned and the pipeline continues in memory. If that mark
  * cannot be written either, the journal would later pass for intact, so it must not become outdated. The pipeline then

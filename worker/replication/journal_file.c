@@ -15,11 +15,14 @@
 #include "worker/buffer/segment_file.h"
 
 #define MAGIC UINT64_C(0x4c4e4a4e55524550) /* "PERUNJNL" */
-#define FORMAT 1u
+#define FORMAT 2u
+#define FORMAT_0_2 1u /* Has no trailers and no padding. Every append rewrote the header. */
 #define SUFFIX ".journal"
 #define TEMP_SUFFIX ".new-"
 #define ASIDE_SUFFIX ".aside-"
 #define BOOT_BYTES 48u
+#define EXTENT_BYTES (64u << 10) /* A file grows in steps of this size. */
+#define MARK_BYTES 4096u /* Extra padding that marks a file as abandoned. One file system block. */
 
 struct preamble {
     uint64_t magic, format;
@@ -40,7 +43,7 @@ const char *journal_verdict_text(enum journal_verdict verdict)
 {
     switch (verdict) {
     case JOURNAL_INTACT: return "";
-    case JOURNAL_UNSYNCED: return "the machine restarted; up to 1 s of inputs may be missing";
+    case JOURNAL_UNSYNCED: return "the machine restarted; the inputs since the last sync may be missing";
     case JOURNAL_ABANDONED: return "the journal could not be written; the inputs after the failure are missing";
     case JOURNAL_DIVERGED: return "the standby had diverged from the primary";
     case JOURNAL_SALVAGED:
@@ -89,11 +92,33 @@ static struct block_head head_of(struct bytes content)
     return (struct block_head){length, bytes_crc32c(bytes_crc32c(0, &length, sizeof length), content.data, length)};
 }
 
+/* The salt is the checksum of the program, which includes random ids. An input therefore cannot imitate a trailer. */
+static struct status_block trailer_of(const struct journal_status *status, uint32_t salt)
+{
+    struct status_block trailer = {head_of(bytes_of(status, sizeof *status)), *status};
+    trailer.head.crc ^= salt;
+    return trailer;
+}
+/* Returns the size of a file whose last trailer starts at this offset. */
+static uint64_t padded_size(uint64_t committed_bytes)
+{
+    return (committed_bytes + sizeof(struct status_block) + EXTENT_BYTES - 1) / EXTENT_BYTES * EXTENT_BYTES;
+}
+
 /* ---- Writing ---- */
-static bool write_status(int fd, const struct journal_status *status)
+static bool write_header(int fd, const struct journal_status *status)
 {
     struct status_block block = {head_of(bytes_of(status, sizeof *status)), *status};
     return pwrite(fd, &block, sizeof block, sizeof(struct preamble)) == sizeof block;
+}
+static bool write_trailer(const struct journal_file *file)
+{
+    struct status_block trailer = trailer_of(&file->status, file->salt);
+    return file_write(file->fd, &trailer, sizeof trailer);
+}
+static bool pad(int fd, uint64_t committed_bytes)
+{
+    return ftruncate(fd, (off_t)padded_size(committed_bytes)) == 0;
 }
 static bool write_block(int fd, struct bytes content)
 {
@@ -108,6 +133,7 @@ struct journal_file *journal_file_new(const char *state_dir, const char *pipelin
     (void)journal_path(&file->path, state_dir, pipeline_id);
     (void)segment_directory(&file->segments, state_dir, pipeline_id);
     bytes_buffer_append(&file->program, program.data, program.length);
+    file->salt = head_of(program).crc;
     return file;
 }
 void journal_file_store(struct journal_file *file, struct bytes snapshot)
@@ -125,33 +151,36 @@ void journal_file_store(struct journal_file *file, struct bytes snapshot)
     bool is_stored = fd >= 0 && file_write(fd, &preamble, sizeof preamble) &&
                      write_block(fd, bytes_of(&file->status, sizeof file->status)) &&
                      write_block(fd, bytes_buffer_view(&file->program)) && write_block(fd, snapshot) &&
-                     fdatasync(fd) == 0;
+                     write_trailer(file) && pad(fd, file->snapshot_bytes) && fdatasync(fd) == 0;
     if (!is_stored) file->error = errno != 0 ? errno : EIO;
     if (fd < 0) text_builder_clear(&file->temp_path);
     bytes_buffer_free(&file->program);
 }
-/* The status follows the data, so that it never covers a block that a crash can still tear. */
-static bool commit(struct journal_file *file, uint64_t appended_bytes)
-{
-    if (file->status.is_synced && fdatasync(file->fd) != 0) return false;
-    file->status.committed_bytes += appended_bytes;
-    return write_status(file->fd, &file->status);
-}
+/* The status follows the data, so that it never covers a block that a crash can still tear. In the same way, the header
+ * requires a larger file only after the file has grown. */
 bool journal_file_append(struct journal_file *file, struct bytes_buffer *block)
 {
     struct block_head head = head_of(bytes_of(block->data + sizeof head, block->length - sizeof head));
     memcpy(block->data, &head, sizeof head);
-    return file_write(file->fd, block->data, block->length) && commit(file, block->length);
+    uint64_t end = file->status.committed_bytes + sizeof(struct status_block) + block->length;
+    bool must_grow = padded_size(end) > padded_size(file->status.committed_bytes);
+    if ((must_grow && !pad(file->fd, end)) || !file_write(file->fd, block->data, block->length)) return false;
+    if (file->status.is_synced && fdatasync(file->fd) != 0) return false;
+    file->status.committed_bytes = end;
+    return write_trailer(file) && (!must_grow || write_header(file->fd, &file->status));
 }
+/* The copied trailers no longer name their own offsets, so readers ignore them. The header covers their blocks. */
 bool journal_file_copy_tail(struct journal_file *file, const struct journal_file *from, uint64_t offset)
 {
-    uint64_t end = from->status.committed_bytes;
-    for (off_t at = (off_t)offset; (uint64_t)at < end;)
+    uint64_t end = from->status.committed_bytes + sizeof(struct status_block);
+    for (off_t at = (off_t)(offset + sizeof(struct status_block)); (uint64_t)at < end;)
         if (sendfile(file->fd, from->fd, &at, end - (uint64_t)at) <= 0) return false;
     file->status.version = from->status.version;
     file->status.generation = from->status.generation;
-    file->status.committed_bytes += end - offset;
-    return file->status.is_synced ? journal_file_sync(file) : write_status(file->fd, &file->status);
+    file->status.held_epoch = from->status.held_epoch;
+    file->status.committed_bytes += from->status.committed_bytes - offset;
+    if (!pad(file->fd, file->status.committed_bytes)) return false;
+    return file->status.is_synced ? journal_file_sync(file) : write_header(file->fd, &file->status);
 }
 bool journal_file_install(struct journal_file *file, bool should_sync_directory)
 {
@@ -163,7 +192,17 @@ bool journal_file_install(struct journal_file *file, bool should_sync_directory)
 }
 bool journal_file_sync(const struct journal_file *file)
 {
-    return write_status(file->fd, &file->status) && fsync(file->fd) == 0;
+    return write_header(file->fd, &file->status) && fsync(file->fd) == 0;
+}
+/* A full copy-on-write file system refuses to overwrite the header, but a longer padding needs no data block. */
+bool journal_file_abandon(struct journal_file *file)
+{
+    struct stat file_info;
+    file->status.verdict = JOURNAL_ABANDONED;
+    if (journal_file_sync(file)) return true;
+    if (fstat(file->fd, &file_info) != 0) return false;
+    off_t size = file_info.st_size + (file_info.st_size % EXTENT_BYTES == 0 ? MARK_BYTES : 0);
+    return ftruncate(file->fd, size) == 0 && fsync(file->fd) == 0;
 }
 void journal_file_free(struct journal_file *file)
 {
@@ -184,6 +223,7 @@ void journal_file_free(struct journal_file *file)
 struct reader {
     FILE *file;
     uint64_t offset, size;
+    bool has_trailers;
     int error; /* The errno of a failed system call, or 0. */
 };
 static void reader_free(struct reader *reader)
@@ -209,13 +249,46 @@ static bool read_block(struct reader *reader, struct bytes_buffer *content)
     reader->offset += sizeof head + head.length;
     return true;
 }
+/* Skips the trailer of a block, whose checksum shows by itself whether the block is complete. */
+static bool skip_trailer(struct reader *reader)
+{
+    struct status_block trailer;
+    if (!reader->has_trailers) return true;
+    if (!read_exactly(reader, &trailer, sizeof trailer)) return false;
+    reader->offset += sizeof trailer;
+    return true;
+}
+/* Replaces the header's status with that of the last trailer, which is in the same extent. The search does not follow
+ * the block lengths, so that a damaged block cannot hide the later ones. */
+static bool read_last_trailer(struct reader *reader, uint32_t salt, struct journal_status *status)
+{
+    OWNED(bytes_buffer) tail = {0};
+    struct status_block found;
+    uint64_t start = status->committed_bytes + sizeof found;
+    size_t length = padded_size(status->committed_bytes) - start;
+    if (length == 0 || start > reader->size) return true;
+    ssize_t count = pread(fileno(reader->file), bytes_buffer_reserve(&tail, length), length, (off_t)start);
+    for (ssize_t at = count - (ssize_t)sizeof found; at >= 0; at--) {
+        memcpy(&found, tail.data + at, sizeof found);
+        if (found.status.committed_bytes != start + (uint64_t)at) continue;
+        struct status_block expected = trailer_of(&found.status, salt);
+        if (found.head.length != expected.head.length || found.head.crc != expected.head.crc) continue;
+        found.status.verdict = status->verdict;
+        found.status.is_synced = status->is_synced;
+        *status = found.status;
+        break;
+    }
+    return count >= 0;
+}
 static enum journal_verdict judge(const struct preamble *preamble, const struct preamble *now,
                                   const struct journal_status *status, uint64_t size)
 {
     bool is_same_boot = now->boot[0] != '\0' && memcmp(now->boot, preamble->boot, BOOT_BYTES) == 0;
     if (status->verdict != JOURNAL_INTACT) return status->verdict;
     if (!status->is_synced && !is_same_boot) return JOURNAL_UNSYNCED;
-    return size < status->committed_bytes ? JOURNAL_DAMAGED : JOURNAL_INTACT;
+    if (preamble->format == FORMAT_0_2) return size < status->committed_bytes ? JOURNAL_DAMAGED : JOURNAL_INTACT;
+    if (size < status->committed_bytes || size < padded_size(status->committed_bytes)) return JOURNAL_DAMAGED;
+    return size % EXTENT_BYTES == 0 ? JOURNAL_INTACT : JOURNAL_ABANDONED;
 }
 static int fail_with(struct reader *reader, int error, struct journal_info *out)
 {
@@ -244,9 +317,10 @@ static int reader_open(struct reader *reader, const char *state_dir, const char 
     reader->size = (uint64_t)file_info.st_size;
     reader->offset = sizeof preamble + sizeof block;
     bool is_journal = read_exactly(reader, &preamble, sizeof preamble) && preamble.magic == MAGIC;
-    if (is_journal && preamble.format != FORMAT) out->status.verdict = JOURNAL_OTHER_FORMAT;
-    if (!is_journal || preamble.format != FORMAT || !read_exactly(reader, &block, sizeof block) ||
-        !read_block(reader, &out->program))
+    reader->has_trailers = is_journal && preamble.format == FORMAT;
+    bool is_known = reader->has_trailers || (is_journal && preamble.format == FORMAT_0_2);
+    if (is_journal && !is_known) out->status.verdict = JOURNAL_OTHER_FORMAT;
+    if (!is_known || !read_exactly(reader, &block, sizeof block) || !read_block(reader, &out->program))
         return reader->error != 0 ? fail_with(reader, reader->error, out) : ERR_CORRUPT;
     struct block_head expected = head_of(bytes_of(&block.status, sizeof block.status));
     if (block.head.length != expected.length || block.head.crc != expected.crc) {
@@ -254,6 +328,8 @@ static int reader_open(struct reader *reader, const char *state_dir, const char 
         out->status = (struct journal_status){.held_epoch = 1, .version.epoch = 1, .verdict = JOURNAL_DAMAGED};
         return 0;
     }
+    uint32_t salt = head_of(bytes_buffer_view(&out->program)).crc;
+    if (reader->has_trailers && !read_last_trailer(reader, salt, &block.status)) return fail_with(reader, errno, out);
     out->status = block.status;
     out->status.verdict = judge(&preamble, &now, &block.status, reader->size);
     return 0;
@@ -277,7 +353,8 @@ bool journal_scan(const char *state_dir, const char *pipeline_id, bool (*apply)(
     *out = info.status;
     if (rc != 0) return rc != ERR_NOT_FOUND;
     bool is_applied = true;
-    while (is_applied && read_block(&reader, &content)) is_applied = apply(arg, bytes_buffer_view(&content));
+    while (is_applied && read_block(&reader, &content))
+        is_applied = apply(arg, bytes_buffer_view(&content)) && skip_trailer(&reader);
     bool is_complete = is_applied && reader.offset >= out->committed_bytes;
     if (!is_complete && out->verdict == JOURNAL_INTACT) out->verdict = JOURNAL_DAMAGED;
     if (reader.error != 0) out->verdict = JOURNAL_IO_ERROR;
@@ -322,16 +399,19 @@ bool journal_set_status(const char *state_dir, const char *pipeline_id, const st
     journal_file_free(file);
     return is_written;
 }
-bool journal_mark(const char *state_dir, const char *pipeline_id, enum journal_verdict verdict)
+bool journal_abandon(const char *state_dir, const char *pipeline_id)
 {
     OWNED(reader) reader = {0};
     OWNED(journal_info) info = {0};
     int rc = reader_open(&reader, state_dir, pipeline_id, &info);
     if (rc != 0) return rc != ERR_IO;
-    info.status.verdict = verdict; /* The same mark is written again, because its sync may have failed. */
-    if (journal_set_status(state_dir, pipeline_id, &info.status)) return true;
-    reader.error = errno;
-    return false;
+    struct journal_file *file = journal_file_new(state_dir, pipeline_id, &info.status, (struct bytes){0});
+    file->fd = open(text_builder_cstr(&file->path), O_WRONLY | O_CLOEXEC);
+    /* A mark that is already there is written again, because its sync may have failed. */
+    file->status.verdict = JOURNAL_ABANDONED;
+    bool is_marked = file->fd >= 0 && (reader.has_trailers ? journal_file_abandon(file) : journal_file_sync(file));
+    journal_file_free(file);
+    return is_marked;
 }
 void journal_remove(const char *state_dir, const char *pipeline_id)
 {

@@ -1,9 +1,15 @@
 /* The journal's file format, and blocking access to journal files from any thread.
  *
  * A file starts with a 64-byte preamble, which holds the format version and the kernel's boot id. The rest is a series
- * of blocks, each with a length and a CRC-32C: the status, the program, a snapshot, and then one block per batch of
- * records. Only the status is ever overwritten. It lies within the first sector, so that write is atomic. All numbers
- * are little-endian. */
+ * of blocks, each with a length and a CRC-32C: the header, the program, a snapshot, and then one block per batch of
+ * records. The snapshot and each batch are followed by a trailer. The header and the trailers contain the status at the
+ * time of their write. All numbers are little-endian.
+ *
+ * The file is padded with zeros to a multiple of 64 KiB, and the header implies that size. A shorter file was therefore
+ * truncated. An invalid block is damaged if a trailer follows it, and is otherwise a torn write.
+ *
+ * Only the header is ever overwritten: when the file grows, is sealed or is marked. It lies within the first sector, so
+ * that write is atomic. Other appends and syncs write only the end of the data. */
 #pragma once
 
 #include "common/base/err.h"
@@ -32,7 +38,7 @@ struct journal_status {
     uint64_t generation;
     uint64_t held_epoch; /* The assignment under which this worker wrote the file. */
     struct state_version version; /* Zero if the file is unreadable. */
-    /* File size after the last completed append. Only a block beyond it may be torn by a crash. */
+    /* The end of the last completed block, without its trailer. Only a later block may be torn by a crash. */
     uint64_t committed_bytes;
     uint32_t is_synced; /* Every acknowledged block is on disk, because of sync mode or a seal. */
     uint32_t verdict; /* enum journal_verdict */
@@ -61,7 +67,7 @@ bool journal_scan(const char *state_dir, const char *pipeline_id, bool (*apply)(
 /* Durably replaces the status. Returns false and sets errno on failure. */
 bool journal_set_status(const char *state_dir, const char *pipeline_id, const struct journal_status *status);
 /* Durably ends a journal's claim to be intact. Succeeds if there is no journal. */
-MUST_CHECK bool journal_mark(const char *state_dir, const char *pipeline_id, enum journal_verdict verdict);
+MUST_CHECK bool journal_abandon(const char *state_dir, const char *pipeline_id);
 void journal_remove(const char *state_dir, const char *pipeline_id); /* Also removes the segment files. */
 /* Durably renames the journal to the first unused name ID.journal.aside-N, and logs the outcome with `cause`. perun
  * never changes or deletes such a file. Its segment files are linked into ID.journal.aside-N.queue.
@@ -75,7 +81,8 @@ struct journal_file {
     struct journal_status status; /* The owner may change it. It is written with the next block. */
     int fd;
     int error; /* The errno of a failed journal_file_store, or 0. */
-    uint64_t snapshot_bytes; /* File size up to the end of the snapshot. */
+    uint64_t snapshot_bytes; /* The end of the snapshot. */
+    uint32_t salt; /* For the checksums of the trailers. */
     struct bytes_buffer program;
     struct text_builder segments; /* The directory of the segment files. */
     struct bytes_buffer obsolete; /* The owner's result of buffer_list_obsolete at the time of the snapshot. */
@@ -88,11 +95,12 @@ struct journal_file *journal_file_new(const char *state_dir, const char *pipelin
 /* Syncs the segment files, and writes and syncs the snapshot under a temporary name.
  * journal_file_install reports a failure. */
 void journal_file_store(struct journal_file *file, struct bytes snapshot);
-/* Copies the blocks of `from` that start at `offset` or later. */
+/* Copies the blocks that were appended to `from` since its committed_bytes was `offset`. */
 MUST_CHECK bool journal_file_copy_tail(struct journal_file *file, const struct journal_file *from, uint64_t offset);
 /* Atomically replaces the previous journal. */
 MUST_CHECK bool journal_file_install(struct journal_file *file, bool should_sync_directory);
 /* Appends a block. Its first JOURNAL_BLOCK_HEAD_BYTES bytes are reserved for this function. */
 MUST_CHECK bool journal_file_append(struct journal_file *file, struct bytes_buffer *block);
-MUST_CHECK bool journal_file_sync(const struct journal_file *file); /* Writes the status and syncs the whole file. */
+MUST_CHECK bool journal_file_sync(const struct journal_file *file); /* Writes the header and syncs the whole file. */
+MUST_CHECK bool journal_file_abandon(struct journal_file *file); /* Durably ends the file's claim to be intact. */
 void journal_file_free(struct journal_file *file); /* Deletes a file that was never installed. Accepts NULL. */

@@ -450,7 +450,7 @@ def test_power_failure_loses_state_only_without_sync(tmp_path, flags, disk, cuts
             assert differences(deduplicated(results.results), expected) == [] and lost == []
         else:
             assert [why.split("; the pipeline continues")[0] for why in lost] == [
-                "the machine restarted; up to 1 s of inputs may be missing"
+                "the machine restarted; the inputs since the last sync may be missing"
             ] * cuts
 
 

@@ -2,6 +2,7 @@
 
 All results are compared exactly, because one lost or duplicated input would shift every later window. PERUN_MOVES sets
 the number of migrations (default 12)."""
+import datetime
 import json
 import os
 import resource
@@ -167,10 +168,19 @@ def test_result_is_published_only_after_its_input_is_synced(tmp_path):
         assert len(delays) == 3 and min(delays) >= sync_ms / 1000
 
 
+def test_journal_is_synced_at_the_configured_interval(tmp_path):
+    with Standalone(tmp_path, failing_sync(tmp_path), ["--state-sync-interval-ms", 4000]) as standalone:
+        (tmp_path / "fdatasync").touch()
+        Source(standalone.broker.port, ["in/0"]).publish(1).close()
+        lines = [standalone.worker.wait_line(event) for event in (" started ", " journal_failed ")]
+        started, synced = (datetime.datetime.fromisoformat(line.split()[0]) for line in lines)
+        assert (synced - started).total_seconds() >= 3.9
+
+
 def corrupt(journal):
     """Flips a bit in a journal record after the snapshot."""
     content = bytearray(journal.read_bytes())
-    content[-300] ^= 1
+    content[content.index(b'"seq": 7')] ^= 1
     journal.write_bytes(content)
 
 
@@ -178,7 +188,7 @@ def corrupt(journal):
     "damage, why",
     [
         (corrupt, "the journal or a file of its queues is damaged, so some inputs or outputs are missing"),
-        (cut_power, "the machine restarted; up to 1 s of inputs may be missing"),
+        (cut_power, "the machine restarted; the inputs since the last sync may be missing"),
     ],
 )
 def test_journal_damage_is_logged(tmp_path, damage, why):
@@ -248,7 +258,7 @@ def test_journal_size_follows_the_state_size(tmp_path):
             source.sent += 1
         assert results.wait_distinct(40)
         journal = next((tmp_path / "state").glob("*.journal"))
-        wait_until(lambda: journal.stat().st_size < 256 << 10, 30, "the journal to be compacted")
+        wait_until(lambda: journal.stat().st_size <= 320 << 10, 30, "the journal to be compacted")
         standalone.wait_settled()
         standalone.stop_worker()
         standalone.start()

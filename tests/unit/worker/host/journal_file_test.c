@@ -11,6 +11,9 @@
 
 #define BOOT_ID_AT 16
 #define STATUS_AT 64
+#define STATUS_BYTES 56
+#define BLOCK_BYTES 15
+#define EXTENT_BYTES 65536
 
 static struct journal_file *store(const char *directory, uint64_t held_epoch)
 {
@@ -19,15 +22,21 @@ static struct journal_file *store(const char *directory, uint64_t held_epoch)
     journal_file_store(file, bytes_of("snapshot", 8));
     return file;
 }
+static bool append(struct journal_file *file, size_t length)
+{
+    OWNED(bytes_buffer) block = {0};
+    memset(bytes_buffer_reserve(&block, length), 'r', length);
+    block.length = length;
+    file->status.version.index++;
+    return journal_file_append(file, &block);
+}
 /* Creates a directory from the template, and in it a journal with two blocks after the snapshot. */
 static struct journal_file *create(char *directory)
 {
-    OWNED(bytes_buffer) block = {0};
     INVARIANT(mkdtemp(directory) != NULL);
     struct journal_file *file = store(directory, 5);
-    bytes_buffer_append(&block, "........records", 15);
     INVARIANT(journal_file_install(file, false));
-    for (int i = 0; i < 2; i++) INVARIANT(journal_file_append(file, &block));
+    for (int i = 0; i < 2; i++) INVARIANT(append(file, BLOCK_BYTES));
     return file;
 }
 static void destroy(struct journal_file *file, const char *directory)
@@ -54,19 +63,79 @@ static void flip_bit(const struct journal_file *file, off_t at)
     INVARIANT(pwrite(file->fd, &byte, 1, at) == 1);
 }
 
-TEST(journal_survives_a_torn_append_but_no_flipped_bit_or_truncation)
+static struct journal_status stat_of(const char *directory)
+{
+    OWNED(journal_info) info = {0};
+    INVARIANT(journal_stat(directory, "p", &info));
+    return info.status;
+}
+static bool count_block(void *count, struct bytes records UNUSED)
+{
+    ++*(int *)count;
+    return true;
+}
+static int intact_blocks(const char *directory)
+{
+    int count = 0;
+    struct journal_status status;
+    INVARIANT(journal_scan(directory, "p", count_block, &count, &status));
+    return status.verdict == JOURNAL_INTACT ? count : -1;
+}
+
+TEST(journal_survives_a_torn_append_but_no_flipped_bit_in_a_block)
 {
     char directory[] = "/tmp/perun-journal-XXXXXX";
     struct journal_file *file = create(directory);
-    off_t size = (off_t)file->status.committed_bytes;
+    off_t snapshot_end = (off_t)file->snapshot_bytes;
     CHECK(write(file->fd, "\x20\0\0\0crc.torn", 12) == 12);
-    for (off_t at = 0; at < size; at++) {
-        CHECK_INT(verdict_of(directory), JOURNAL_INTACT);
+    for (off_t at = 0; at < (off_t)file->status.committed_bytes + STATUS_BYTES; at++) {
+        bool is_trailer = at >= snapshot_end && (at - snapshot_end) % (STATUS_BYTES + BLOCK_BYTES) < STATUS_BYTES;
+        CHECK_INT(intact_blocks(directory), 3);
         flip_bit(file, at);
-        CHECK(verdict_of(directory) != JOURNAL_INTACT);
+        CHECK_INT(intact_blocks(directory), is_trailer ? 3 : -1);
         flip_bit(file, at);
     }
-    while (size-- > 0) CHECK(ftruncate(file->fd, size) == 0 && verdict_of(directory) != JOURNAL_INTACT);
+    destroy(file, directory);
+}
+
+TEST(truncated_journal_is_not_intact)
+{
+    char directory[] = "/tmp/perun-journal-XXXXXX";
+    struct journal_file *file = create(directory);
+    CHECK(append(file, EXTENT_BYTES) && append(file, BLOCK_BYTES));
+    CHECK_INT(intact_blocks(directory), 5);
+    for (off_t size = 2 * EXTENT_BYTES - 1; size >= 0; size -= size % EXTENT_BYTES > 1023 ? 1024 : 1)
+        CHECK(ftruncate(file->fd, size) == 0 && stat_of(directory).verdict != JOURNAL_INTACT);
+    destroy(file, directory);
+}
+
+TEST(append_updates_the_status_but_rewrites_the_header_only_when_the_file_grows)
+{
+    char directory[] = "/tmp/perun-journal-XXXXXX", before[STATUS_BYTES], after[STATUS_BYTES];
+    struct journal_file *file = create(directory);
+    /* The second trailer ends exactly with the first extent. */
+    size_t lengths[] = {100, EXTENT_BYTES - file->status.committed_bytes - 100 - 3 * STATUS_BYTES, 9, 100, 200000, 9};
+    for (size_t i = 0; i < ARRAY_COUNT(lengths); i++) {
+        file->status.held_epoch++;
+        CHECK(pread(file->fd, before, sizeof before, STATUS_AT) == sizeof before && append(file, lengths[i]));
+        CHECK(pread(file->fd, after, sizeof after, STATUS_AT) == sizeof after);
+        CHECK((memcmp(before, after, sizeof before) != 0) == (i == 2 || i == 4));
+        struct journal_status status = stat_of(directory);
+        CHECK(memcmp(&status, &file->status, sizeof status) == 0);
+        CHECK_INT(intact_blocks(directory), 4 + (int)i);
+    }
+    destroy(file, directory);
+}
+
+TEST(journal_is_abandoned_even_if_its_header_cannot_be_overwritten)
+{
+    char directory[] = "/tmp/perun-journal-XXXXXX";
+    struct journal_file *file = create(directory);
+    /* Direct I/O refuses the unaligned write. Where it is unsupported or buffered, the header is marked as usual. */
+    (void)fcntl(file->fd, F_SETFL, O_DIRECT);
+    CHECK(journal_file_abandon(file));
+    CHECK_INT(verdict_of(directory), JOURNAL_ABANDONED);
+    CHECK_INT(stat_of(directory).version.index, 6);
     destroy(file, directory);
 }
 
@@ -79,7 +148,7 @@ TEST(journal_of_an_earlier_boot_is_intact_only_if_sealed_and_unmarked)
     file->status.is_synced = true;
     CHECK(journal_file_sync(file));
     CHECK_INT(verdict_of(directory), JOURNAL_INTACT);
-    CHECK(journal_mark(directory, "p", JOURNAL_ABANDONED));
+    CHECK(journal_abandon(directory, "p"));
     CHECK_INT(verdict_of(directory), JOURNAL_ABANDONED);
     flip_bit(file, STATUS_AT + JOURNAL_BLOCK_HEAD_BYTES);
     CHECK_INT(verdict_of(directory), JOURNAL_DAMAGED);
@@ -95,11 +164,13 @@ TEST(journal_is_replaced_only_when_the_new_file_is_installed)
 {
     char directory[] = "/tmp/perun-journal-XXXXXX";
     OWNED(text_builder) listed = {0};
-    struct journal_file *file = create(directory), *next = store(directory, 6), *unfinished = store(directory, 7);
+    struct journal_file *file = create(directory), *next = store(directory, 5), *unfinished = store(directory, 7);
     CHECK(journal_list(directory, describe, &listed));
+    file->status.held_epoch = 6;
     CHECK(journal_file_copy_tail(next, file, file->snapshot_bytes) && journal_file_install(next, false));
     CHECK_INT(next->status.committed_bytes, file->status.committed_bytes);
-    CHECK_INT(verdict_of(directory), JOURNAL_INTACT);
+    CHECK(append(next, BLOCK_BYTES));
+    CHECK_INT(intact_blocks(directory), 4);
     journal_remove_unfinished(directory);
     CHECK(journal_list(directory, describe, &listed));
     CHECK_STR(text_builder_cstr(&listed), "p 5 program;p 6 program;");
