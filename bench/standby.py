@@ -6,6 +6,7 @@ import contextlib
 import ctypes
 import json
 import os
+import pathlib
 import time
 
 from bench.cluster import quantile
@@ -14,6 +15,7 @@ from tests.harness.ledger import Load
 from tests.harness.cluster import Cluster
 from tests.harness.load import Source
 from tests.harness.process import wait_until
+from tests.harness.webhook import Webhook
 
 FULL = {
     "kills": 300,
@@ -22,6 +24,7 @@ FULL = {
     "rounds": 5,
     "snapshots": 10,
     "state_mb": 100,
+    "backlog_kills": 15,
     "pipelines": 1000,
     "mass_failover_rounds": 5,
 }
@@ -32,11 +35,13 @@ QUICK = {
     "rounds": 3,
     "snapshots": 3,
     "state_mb": 100,
+    "backlog_kills": 7,
     "pipelines": 1000,
     "mass_failover_rounds": 2,
 }
 RATE, LATENCY_RATE, CPU_RATE = 2000, 5000, 10000
 PAD_BYTES = 100000
+BACKLOG_MB = 500
 TIMEOUT_S = 120
 RELAXED_TIMEOUTS = False  # Use the default failure detection timeouts where they affect the measurement.
 FAULTS = [
@@ -50,6 +55,7 @@ TOTAL = (
     '.where(temperature > 50.0).to(mq, topic: "out/{number}")\n'
 )
 LARGE_WINDOW = 'stream Held = Big.from(mq, topic: "big").window(100000).select(size: len(pad)).to(mq, topic: "never")\n'
+LARGE_OUTPUTS = 'connector hook = http(url: "{url}")\nstream Queued = Big.from(mq, topic: "big").to(hook)\n'
 
 
 def row(name, value, unit, n, gate=None):
@@ -119,6 +125,27 @@ class Bench:
         effect."""
         return (self.load.wait_after([0], time.monotonic_ns())[0] - fault_time) / 1e6
 
+    def fail(self, role, is_killed, new_id):
+        """Kills or freezes the primary (role 0) or the standby (role 1), and replaces it. Returns the output pause in
+        ms, starting just before the signal."""
+        self.load.run_for(0.05)
+        victim, start_time = self.pair()[role], time.monotonic_ns()
+        (victim.process.kill if is_killed else victim.process.freeze)()
+        pause_ms = self.results_after_ms(start_time)
+        victim.process.kill()
+        victim.process.is_frozen = False
+        self.wait_in_sync()
+        victim.id = new_id  # A worker that crashes repeatedly receives no pipelines for several seconds.
+        victim.start()
+        return pause_ms
+
+    def publish_large(self, count):
+        source = Source(self.cluster.broker.port, [])
+        event = json.dumps({"event_type": "Big", "pad": "x" * PAD_BYTES})
+        for _ in range(count):
+            source.client.publish("big", event, qos=1).wait_for_publish(TIMEOUT_S)
+        source.close()
+
     def counts(self, name):
         result = self.load.finish()
         lost = sum(placement["states_lost"] for placement in self.placements())
@@ -141,23 +168,12 @@ def running(sources, workers, relaxed_timeouts=True, worker_flags=(), **fields):
 
 
 def faults(sizes):
-    """Measures the output pause when the primary or standby is killed or frozen. Timing starts just before the
-    signal."""
+    """Measures the output pause when the primary or standby is killed or frozen."""
     samples = {}
     with running([TOTAL.format(number=0)], 3, relaxed_timeouts=RELAXED_TIMEOUTS) as bench:
         bench.load.rate(RATE)
         for name, role, count in FAULTS:
-            for _ in range(sizes[count]):
-                bench.load.run_for(0.05)
-                victim, start_time = bench.pair()[role], time.monotonic_ns()
-                (victim.process.kill if count == "kills" else victim.process.freeze)()
-                samples.setdefault(name, []).append(bench.results_after_ms(start_time))
-                victim.process.kill()
-                victim.process.is_frozen = False
-                bench.wait_in_sync()
-                # Use a new id, because a worker that crashes repeatedly receives no pipelines for several seconds.
-                victim.id = f"{name}-{len(samples[name])}"
-                victim.start()
+            samples[name] = [bench.fail(role, count == "kills", f"{name}-{n}") for n in range(sizes[count])]
         counts = bench.counts("faults")
     gates = {
         "kill_primary": {"p50": 5, "p99": 25},
@@ -235,12 +251,7 @@ def snapshots(sizes):
     """Measures the highest output latency while a new standby starts and receives its initial snapshot."""
     pauses, sync_times, count = [], [], sizes["state_mb"] * 1000000 // PAD_BYTES
     with running([TOTAL.format(number=0) + LARGE_WINDOW], 2, relaxed_timeouts=RELAXED_TIMEOUTS) as bench:
-        source = Source(bench.cluster.broker.port, [])
-        for _ in range(count):
-            source.client.publish(
-                "big", json.dumps({"event_type": "Big", "pad": "x" * PAD_BYTES}), qos=1
-            ).wait_for_publish(TIMEOUT_S)
-        source.close()
+        bench.publish_large(count)
         wait_until(
             lambda: any(
                 o["stream"] == "Held" and o["state_bytes"] >= count * PAD_BYTES
@@ -269,6 +280,45 @@ def snapshots(sizes):
         + quantiles(f"{name}.in_sync_after_ms", sync_times, "ms")
         + counts
     )
+
+
+def peak_memory_mb(worker):
+    status = pathlib.Path(f"/proc/{worker.process.pid}/status").read_text(encoding="ascii")
+    return int(status.split("VmHWM:")[1].split()[0]) * 1024 / 1e6
+
+
+def queued_mb(bench):
+    return sum(queue["bytes"] for queue in bench.cluster.api().get("pipelines/g/p0").json.get("backlogs", [])) / 1e6
+
+
+def backlog(sizes):
+    """Compares takeover time and peak memory with and without a large backlog for a sink that is down. Two clusters
+    alternate, so that other load affects both equally."""
+    pauses, memory, kills = {}, {}, sizes["backlog_kills"]
+    with Webhook(lambda _: 503) as hook:
+        sources = [LARGE_OUTPUTS.format(url=hook.url) + TOTAL.format(number=0)]
+        with running(sources, 3) as empty, running(sources, 3) as full:
+            for filled_mb in range(50, BACKLOG_MB + 1, 50):  # The steps limit the broker's memory.
+                full.publish_large(50 * 1000000 // PAD_BYTES)
+                wait_until(lambda: queued_mb(full) >= filled_mb, TIMEOUT_S, "the outputs to be queued")
+            for n in range(kills):
+                for size_mb, bench in ((0, empty), (BACKLOG_MB, full)):
+                    os.sync()  # The coordinators share the disk with the standby that has just copied the backlog.
+                    bench.load.rate(RATE)
+                    memory.setdefault(size_mb, []).append(max(map(peak_memory_mb, bench.pair())))
+                    pauses.setdefault(size_mb, []).append(bench.fail(0, True, f"backlog-{size_mb}-{n}"))
+                    bench.load.rate(0)
+                    bench.wait_in_sync()
+            wait_until(lambda: queued_mb(full) >= BACKLOG_MB, TIMEOUT_S, "the last primary to report the backlog")
+            counts = full.counts("backlog")
+    pause = {size_mb: quantile(values, 0.5) for size_mb, values in pauses.items()}
+    rows = [row(f"backlog_{size_mb}_mb.results_after_ms.p50", ms, "ms", kills) for size_mb, ms in pause.items()]
+    added_mb = [mb - quantile(memory[0], 0.5) for mb in memory[BACKLOG_MB]]
+    return rows + [
+        row("backlog.takeover_ratio", pause[BACKLOG_MB] / pause[0], "", kills, 2),
+        *quantiles("backlog.added_memory_mb", added_mb, "MB", p99=64),
+        *counts,
+    ]
 
 
 def mass_failover(sizes, qos=1):
@@ -315,7 +365,9 @@ def mass_failover_qos_2(sizes):
 
 
 def run(quick, only=None):
-    rows, parts = [], {part.__name__: part for part in (faults, costs, snapshots, mass_failover, mass_failover_qos_2)}
+    rows, parts = [], {
+        part.__name__: part for part in (faults, costs, snapshots, backlog, mass_failover, mass_failover_qos_2)
+    }
     if unknown := set(only or ()) - set(parts):
         raise SystemExit(f"standby: unknown part {', '.join(sorted(unknown))}; choose from {', '.join(parts)}")
     for name in only or parts:
