@@ -163,6 +163,9 @@ parameters:
   if-match:
     schema: {pattern: '^("[0-9]+"|\*)$'}
     description: Expected version of the group, in quotes as in the `etag` header.
+  if-none-match:
+    schema: {const: "*"}
+    description: Fail if the group or pipeline already exists.
   last-event-id:
     schema: Count
     description: Resume the stream after this index. Equivalent to `since`.
@@ -224,7 +227,7 @@ coordinator:
   group_get: {summary: Get a pipeline group, responses: {200: Group}, errors: [group_not_found]}
   group_put:
     summary: Create or update a pipeline group
-    headers: [if-match]
+    headers: [if-match, if-none-match]
     request: SpecUpdate
     responses: {200: [Group, Plan], 201: Group}
     errors: [superseded, confirmation_required, shards_busy, version_mismatch, invalid_spec, invalid_vpl]
@@ -317,6 +320,17 @@ coordinator:
     summary: Get a pipeline and its operator statistics
     responses: {200: Pipeline}
     errors: [group_not_found, pipeline_not_found]
+  pipeline_put:
+    summary: Add or replace one pipeline of a group
+    headers: [if-match, if-none-match]
+    request: SpecPipelineUpdate
+    responses: {200: [Group, Plan], 201: Group}
+    errors: [superseded, confirmation_required, shards_busy, version_mismatch, invalid_spec, invalid_vpl]
+  pipeline_delete:
+    summary: Delete one pipeline of a group
+    headers: [if-match]
+    responses: {200: [Group, Plan]}
+    errors: [group_not_found, pipeline_not_found, superseded, confirmation_required, shards_busy, version_mismatch, invalid_spec, invalid_vpl]
   pipeline_trace:
     summary: Stream the inputs of a pipeline and their outcomes
     responses: {200: text/event-stream}
@@ -701,7 +715,7 @@ schemas:
     optional: [routes, dead_letter]
   SpecUpdate: {properties: *spec_properties, optional: [name, routes, dead_letter]}
   SpecPipeline:
-    properties:
+    properties: &pipeline_properties
       name: *name
       source: string
       files: [{additionalProperties: string}, "null"]
@@ -715,6 +729,9 @@ schemas:
       on_full: [{enum: [discard, block]}, "null"]
       feed: [{enum: [none]}, "null"]
     optional: [files, worker_affinity, worker_selector, replicas, partition_key, shards, state, buffer, on_full, feed]
+  SpecPipelineUpdate:
+    properties: *pipeline_properties
+    optional: [name, files, worker_affinity, worker_selector, replicas, partition_key, shards, state, buffer, on_full, feed]
   Route: {properties: {from_pipeline: string, to_pipeline: string, event_types: {items: string, minItems: 1}}}
   Group:
     properties:

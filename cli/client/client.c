@@ -11,7 +11,7 @@
 #include "common/net/tls_options.h"
 
 #define API_PREFIX "/api/v1/cluster"
-#define HEADERS_MAX 3
+#define HEADERS_MAX 4
 #define SECONDS_MAX 86400 /* Upper limit for --timeout and --wait. */
 #define ELECTION_MS 2000u /* How long a read waits for a leader. Most elections finish sooner. */
 #define POLL_MS 100u
@@ -112,6 +112,7 @@ struct http_client_request *client_start(struct client *client, size_t server, c
         headers[call.headers_count++] = (struct http_header){"idempotency-key", idempotency_key};
     if (client->passphrase != NULL)
         headers[call.headers_count++] = (struct http_header){"x-perun-passphrase", client->passphrase};
+    if (client->precondition.name != NULL) headers[call.headers_count++] = client->precondition;
     return http_client_start(client->loop, &call);
 }
 

@@ -19,13 +19,32 @@ bool confirm_on_terminal(void)
     return prompt("A rollback cannot restore this state. Continue?");
 }
 
-static bool confirm_state_reset(const char *group, const struct json *plan)
+static bool is_removed(const struct json *pipeline)
+{
+    return strcmp(json_text_or(pipeline, "change", ""), "gone") == 0;
+}
+
+bool confirm_prune(const char *group, const struct json *plan, struct confirmations *accepted)
+{
+    OWNED(text_builder) list = {0};
+    for (const struct json *p = json_first(json_get(plan, "pipelines")); p != NULL; p = json_next(p))
+        if (is_removed(p))
+            text_append_format(&list, "  pipeline %s%s\n", json_text_or(p, "name", "?"),
+                               json_get(p, "state_losses") != NULL ? ", with its state" : "");
+    if (list.length == 0 || accepted->allows_removal) return true;
+    fprintf(stderr, "perun: group %s: --prune deletes:\n%s", group, text_builder_cstr(&list));
+    accepted->allows_removal = prompt("Continue?");
+    if (!accepted->allows_removal) fprintf(stderr, "perun: group %s was not changed; pass --yes to confirm\n", group);
+    return accepted->allows_removal;
+}
+
+static bool confirm_state_reset(const char *group, const struct json *plan, bool allows_removal)
 {
     OWNED(text_builder) losses = {0};
     struct text text;
     for (const struct json *p = json_first(json_get(plan, "pipelines")); p != NULL; p = json_next(p))
         for (const struct json *loss = json_first(json_get(p, "state_losses")); loss != NULL; loss = json_next(loss))
-            if (json_as_text(loss, &text) == 0)
+            if (json_as_text(loss, &text) == 0 && !(allows_removal && is_removed(p)))
                 text_append_format(&losses, "  pipeline %s: %.*s\n", json_text_or(p, "name", "?"), TEXT_ARGS(text));
     if (losses.length == 0) return true;
     fprintf(stderr, "perun: group %s: this change discards state:\n%s", group, text_builder_cstr(&losses));
@@ -51,7 +70,7 @@ static bool confirm_duplicates(const char *group, const struct json *plan, bool 
 
 bool confirm_plan(const char *group, const struct json *plan, struct confirmations *accepted)
 {
-    return (accepted->allows_state_reset || confirm_state_reset(group, plan)) &&
+    return (accepted->allows_state_reset || confirm_state_reset(group, plan, accepted->allows_removal)) &&
            (accepted->allows_duplicates || confirm_duplicates(group, plan, &accepted->allows_duplicates));
 }
 

@@ -9,11 +9,14 @@
 
 struct confirmations { /* The consequences that the user has accepted. */
     bool allows_state_reset, allows_duplicates, discards_backlog;
+    bool allows_removal; /* Pipelines may be removed with their state. */
 };
 
 /* `plan` is the response to a dry run for `group`. Returns true if *accepted covers its consequences, or if the user
  * accepts them on the terminal, which updates *accepted. Otherwise prints how to proceed. */
 bool confirm_plan(const char *group, const struct json *plan, struct confirmations *accepted);
+/* Like confirm_plan, for the pipelines that the plan removes. */
+bool confirm_prune(const char *group, const struct json *plan, struct confirmations *accepted);
 /* Returns the query parameters that pass the confirmations on. Each starts with "&". */
 const char *confirm_query(struct confirmations accepted);
 /* Asks whether to discard state. Returns false if the user declines or there is no terminal. */

@@ -87,6 +87,24 @@ int imports_read(const char *path, struct text_builder *out, struct source_map *
     return append_file(&(struct combiner){path, out, map}, path, "");
 }
 
+void imports_collect(const char *path, struct map *set)
+{
+    OWNED(text_builder) source = {0}, ignored = {0};
+    if (file_load(path, INPUT_BYTES_MAX, &source, &ignored) != 0) return;
+    struct front front = {.source = text_slice(text_builder_cstr(&source), source.length),
+                          .options = &(struct vpl_options){0}};
+    struct tokens tokens = lexer_run(&front);
+    for (uint32_t i = 1; i < tokens.count; i++) {
+        const struct token *t = &tokens.items[i];
+        bool is_import = is_word(t - 1, "import");
+        if (t->kind != TOKEN_STRING || !(is_import || (i >= 2 && is_data_file(t)))) continue;
+        char *target = input_resolve_path(path, arena_strndup(&front.arena, t->text.data, t->text.length));
+        if (!input_is_same_file(path, target) && input_set_add(set, target) && is_import) imports_collect(target, set);
+        free(target);
+    }
+    arena_free(&front.arena);
+}
+
 const char *source_map_locate(const struct source_map *map, unsigned *line)
 {
     const struct source_part *part = &map->parts[map->count - 1];

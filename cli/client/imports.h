@@ -3,7 +3,7 @@
 #pragma once
 
 #include "common/base/err.h"
-#include "common/base/text.h"
+#include "common/base/map.h"
 
 struct source_map { /* Maps the lines of the combined program to their files. */
     struct source_part {
@@ -17,6 +17,9 @@ struct source_map { /* Maps the lines of the combined program to their files. */
 /* Appends the program in `path` to the empty builder *out. Only imports that start in column 1 are replaced. Prints an
  * error and fails if a file cannot be read. The caller frees *map in either case. */
 MUST_CHECK int imports_read(const char *path, struct text_builder *out, struct source_map *map);
+/* Adds the data files and the imports of a program to a file set (input.h), recursively. Ignores all errors, so that
+ * the result is complete even for a program that does not compile. */
+void imports_collect(const char *path, struct map *set);
 /* Returns the file that contains *line of the combined program, and converts *line. The map must not be empty. */
 const char *source_map_locate(const struct source_map *map, unsigned *line);
 void source_map_free(struct source_map *map);

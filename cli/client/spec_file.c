@@ -1,19 +1,14 @@
 /* Converts spec files to API request bodies, and maps diagnostics back to the files. */
 #include "cli/client/spec_file.h"
 
-#include <dirent.h>
-#include <errno.h>
 #include <stdlib.h>
-#include <sys/stat.h>
 
 #include "cli/client/table_files.h"
 #include "cli/core/input.h"
 #include "cli/core/yaml.h"
 #include "common/base/mem.h"
-#include "common/wire/program_spec.h"
 
-static struct spec_item *add_item(struct spec_items *items, bool is_connector, const struct json *object, char *body,
-                                  const char *path)
+struct spec_item *spec_items_add(struct spec_items *items, bool is_connector, const char *name, const char *path)
 {
     items->items = mem_realloc_array(items->items, items->count + 1, sizeof *items->items);
     size_t at = items->count++;
@@ -23,10 +18,8 @@ static struct spec_item *add_item(struct spec_items *items, bool is_connector, c
             at--;
         }
     }
-    items->items[at] = (struct spec_item){.is_connector = is_connector,
-                                          .name = mem_strdup(json_text_or(object, "name", "")),
-                                          .body = body,
-                                          .path = mem_strdup(path)};
+    items->items[at] =
+        (struct spec_item){.is_connector = is_connector, .name = mem_strdup(name), .path = mem_strdup(path)};
     return &items->items[at];
 }
 
@@ -35,6 +28,17 @@ static struct source_map *add_source(struct spec_item *item, const char *pipelin
     item->sources.items = mem_realloc_array(item->sources.items, item->sources.count + 1, sizeof *item->sources.items);
     item->sources.items[item->sources.count] = (struct spec_source){.pipeline = mem_strdup(pipeline)};
     return &item->sources.items[item->sources.count++].map;
+}
+
+/* Writes the fields `source` and `files` for the program in `path`. `files` are those of a spec file, or NULL. */
+static int put_program(struct json_writer *w, const char *path, const struct json *files, struct source_map *map)
+{
+    OWNED(text_builder) source = {0};
+    int rc = input_check_regular(path);
+    if (rc == 0) rc = imports_read(path, &source, map);
+    if (rc != 0) return rc;
+    json_field_text(w, "source", text_builder_view(&source));
+    return table_files_write(w, text_builder_view(&source), path, files);
 }
 
 /* Writes a pipeline spec, replacing `source_file` with a `source` field that holds the file's contents. The file name
@@ -50,14 +54,11 @@ static int put_pipeline(struct json_writer *w, const struct json *pipeline, stru
     int rc = 0;
     if (file != NULL) {
         char *resolved = input_resolve_path(path, file);
-        OWNED(text_builder) source = {0};
-        rc = input_check_regular(resolved);
-        if (rc == 0) rc = imports_read(resolved, &source, add_source(item, json_text_or(pipeline, "name", "")));
-        if (rc != 0 && strcmp(resolved, path) != 0)
+        rc =
+            put_program(w, resolved, json_get(pipeline, "files"), add_source(item, json_text_or(pipeline, "name", "")));
+        if (rc != 0)
             fprintf(stderr, "perun: %s: cannot read the source_file of pipeline %s\n", path,
                     json_text_or(pipeline, "name", "?"));
-        if (rc == 0) json_field_text(w, "source", text_builder_view(&source));
-        if (rc == 0) rc = table_files_write(w, text_builder_view(&source), resolved, json_get(pipeline, "files"));
         free(resolved);
     } else {
         rc = table_files_write(w, text_of(json_text_or(pipeline, "source", "")), path, json_get(pipeline, "files"));
@@ -70,7 +71,7 @@ static int add_group(struct spec_items *items, const struct json *group, const c
 {
     OWNED(text_builder) body = {0};
     struct json_writer w = json_writer_of(&body);
-    struct spec_item *item = add_item(items, false, group, NULL, path);
+    struct spec_item *item = spec_items_add(items, false, json_text_or(group, "name", ""), path);
     int rc = 0;
     json_begin_object(&w);
     for (const struct json *field = json_first(group); field != NULL && rc == 0; field = json_next(field)) {
@@ -88,6 +89,7 @@ static int add_group(struct spec_items *items, const struct json *group, const c
         json_end_array(&w);
     }
     json_end_object(&w);
+    if (rc == 0) rc = json_parse_trusted(&item->spec, text_builder_view(&body));
     item->body = text_builder_take(&body);
     return rc;
 }
@@ -97,7 +99,7 @@ static void add_connector(struct spec_items *items, const struct json *connector
     struct text_builder body = {0};
     struct json_writer w = json_writer_of(&body);
     json_put_value(&w, connector);
-    (void)add_item(items, true, connector, text_builder_take(&body), path);
+    spec_items_add(items, true, json_text_or(connector, "name", ""), path)->body = text_builder_take(&body);
 }
 
 #define EXPECTED_FORMAT \
@@ -138,7 +140,7 @@ static int add_document(void *arg, const struct json *root)
     return ERR_TYPE;
 }
 
-static int read_file(struct spec_items *items, const char *path)
+int spec_file_read(struct spec_items *items, const char *path)
 {
     OWNED(text_builder) source = {0};
     struct json_error why = {0};
@@ -150,99 +152,90 @@ static int read_file(struct spec_items *items, const char *path)
     return rc;
 }
 
-static int read_program(struct spec_items *items, const char *path)
-{
-    OWNED(text_builder) spec = {0};
-    struct json_writer w = json_writer_of(&spec);
-    const char *slash = strrchr(path, '/'), *file = slash == NULL ? path : slash + 1;
-    struct text name = text_slice(file, strlen(file) - strlen(".vpl"));
-    json_begin_object(&w);
-    json_field_text(&w, "name", name);
-    json_field_array(&w, "pipelines");
-    json_begin_object(&w);
-    json_field_text(&w, "name", name);
-    json_field_cstr(&w, "source_file", file);
-    json_end_object(&w);
-    json_end_array(&w);
-    json_end_object(&w);
-    int rc =
-        documents_each(text_builder_view(&spec), add_document, &(struct file){items, path}, &(struct json_error){0});
-    if (rc == 0) items->items[items->count - 1].is_program = true;
-    return rc;
-}
-
-int spec_item_keep_settings(struct spec_item *item, struct client *client)
-{
-    OWNED(client_response) group = {0}, version = {0};
-    OWNED(text_builder) body = {0};
-    struct json *wanted = NULL;
-    int exit_code = client_get_group(client, item->name, &group, &version);
-    if (exit_code != EXIT_OK || version.status != 200) return exit_code;
-    if (json_parse(&wanted, text_of(item->body), &(struct json_error){0}) != 0)
-        return EXIT_OK; /* The API rejects it. */
-    const struct json *pipeline = json_first(json_get(wanted, "pipelines")), *stored = json_get(version.json, "spec");
-    int rc = program_spec_write(&body, &(struct program_spec){.name = item->name,
-                                                              .source = text_of(json_text_or(pipeline, "source", "")),
-                                                              .stored = stored,
-                                                              .replaces_files = true,
-                                                              .files = json_get(pipeline, "files")});
-    json_free(wanted);
-    if (rc != 0) {
-        fprintf(stderr, "perun: %s: group %s " PROGRAM_SPEC_AMBIGUOUS "\n", item->path, item->name);
-        return EXIT_FAILED;
-    }
-    mem_replace(&item->body, text_builder_cstr(&body));
-    mem_replace(&item->sources.items[0].pipeline, json_text_or(json_first(json_get(stored, "pipelines")), "name", ""));
-    return EXIT_OK;
-}
-
-static bool is_spec(const char *path)
+bool spec_file_has_suffix(const char *path)
 {
     const char *end = strrchr(path, '.');
     return end != NULL && (strcmp(end, ".json") == 0 || strcmp(end, ".yaml") == 0 || strcmp(end, ".yml") == 0);
 }
 
-static int is_visible(const struct dirent *entry)
-{
-    return entry->d_name[0] != '.';
-}
+struct use_search {
+    const char *path, *program;
+    void (*visit)(void *arg, const char *group, const char *pipeline);
+    void *arg;
+};
 
-/* Reads the spec files in a directory and its subdirectories, and counts them in *files. */
-static int read_directory(struct spec_items *items, const char *path, size_t *files)
+/* Searches a group, or a document with a list of groups. */
+static int search_uses(void *arg, const struct json *object)
 {
-    struct dirent **names;
-    int count = scandir(path, &names, is_visible, alphasort), rc = 0;
-    if (count < 0) fprintf(stderr, "perun: %s: %s\n", path, strerror(errno));
-    for (int i = 0; i < count; i++) {
-        OWNED(text_builder) full_path = {0};
-        struct stat info;
-        text_append_format(&full_path, "%s/%s", path, names[i]->d_name);
-        const char *entry = text_builder_cstr(&full_path);
-        /* Do not follow symbolic links, which could form a cycle. */
-        bool is_directory = lstat(entry, &info) == 0 && S_ISDIR(info.st_mode);
-        if (rc == 0 && is_directory)
-            rc = read_directory(items, entry, files);
-        else if (rc == 0 && is_spec(entry) && ++*files > 0)
-            rc = read_file(items, entry);
-        free(names[i]);
+    const struct use_search *search = arg;
+    for (const struct json *g = json_first(json_get(object, "groups")); g != NULL; g = json_next(g))
+        (void)search_uses(arg, g);
+    for (const struct json *p = json_first(json_get(object, "pipelines")); p != NULL; p = json_next(p)) {
+        char *resolved = input_resolve_path(search->path, json_text_or(p, "source_file", ""));
+        if (input_is_same_file(resolved, search->program))
+            search->visit(search->arg, json_text_or(object, "name", ""), json_text_or(p, "name", ""));
+        free(resolved);
     }
-    if (count >= 0) free(names);
-    return count < 0 ? ERR_IO : rc;
+    return 0;
 }
 
-int spec_file_read(struct spec_items *items, const char *path)
+void spec_file_each_use(const char *path, const char *program,
+                        void (*visit)(void *arg, const char *group, const char *pipeline), void *arg)
 {
-    struct stat info;
-    size_t files = 0;
-    if (text_ends_with(text_of(path), ".vpl")) return read_program(items, path);
-    if (stat(path, &info) != 0 || !S_ISDIR(info.st_mode)) return read_file(items, path);
-    int rc = read_directory(items, path, &files);
-    if (rc == 0 && files == 0)
-        fprintf(
-            stderr,
-            "perun: %s: the directory contains no .json, .yaml or .yml files; pass each .vpl file with its own -f\n",
-            path);
-    return rc == 0 && files == 0 ? ERR_NOT_FOUND : rc;
+    OWNED(text_builder) source = {0}, why = {0};
+    struct use_search search = {path, program, visit, arg};
+    int rc = file_load(path, INPUT_BYTES_MAX, &source, &why);
+    if (rc == 0) rc = documents_each(text_builder_view(&source), search_uses, &search, &(struct json_error){0});
+    (void)rc;
+}
+
+/* ---- Rules ---- */
+
+char *spec_rule_name(const char *path)
+{
+    const char *slash = strrchr(path, '/'), *file = slash == NULL ? path : slash + 1;
+    return mem_strndup(file, strlen(file) - strlen(".vpl"));
+}
+
+void spec_rule_read(struct spec_rule *out, const char *path)
+{
+    OWNED(text_builder) program = {0};
+    struct json_writer w = json_writer_of(&program);
+    struct json_error why = {0};
+    *out = (struct spec_rule){.name = spec_rule_name(path), .path = mem_strdup(path)};
+    json_begin_object(&w);
+    if (put_program(&w, path, NULL, &out->map) != 0) return;
+    json_end_object(&w);
+    if (json_parse(&out->program, text_builder_view(&program), &why) != 0)
+        fprintf(stderr, "perun: %s: the program must be UTF-8 text: %s\n", path, why.message);
+}
+
+void spec_rule_fail(struct spec_rule *rule)
+{
+    json_free(rule->program);
+    rule->program = NULL;
+}
+
+void spec_rule_free(struct spec_rule *rule)
+{
+    json_free(rule->program);
+    source_map_free(&rule->map);
+    free(rule->name);
+    free(rule->path);
+}
+
+/* ---- Items ---- */
+
+struct spec_rule *spec_item_rule(const struct spec_item *item, const char *pipeline)
+{
+    for (size_t i = 0; i < item->rules.count; i++)
+        if (text_is(text_of(pipeline), item->rules.items[i].name)) return &item->rules.items[i];
+    return NULL;
+}
+
+bool spec_item_defines(const struct spec_item *item, const char *pipeline)
+{
+    return spec_item_rule(item, pipeline) != NULL || spec_find_pipeline(item->spec, text_of(pipeline)) != NULL;
 }
 
 bool spec_items_are_unique(const struct spec_items *items)
@@ -265,17 +258,11 @@ bool spec_items_are_unique(const struct spec_items *items)
 
 static const char *source_path(const struct spec_item *item, const char *pipeline, unsigned *line)
 {
+    const struct spec_rule *rule = spec_item_rule(item, pipeline);
+    if (rule != NULL && rule->program != NULL) return source_map_locate(&rule->map, line);
     for (size_t i = 0; pipeline != NULL && i < item->sources.count; i++)
         if (strcmp(item->sources.items[i].pipeline, pipeline) == 0)
             return source_map_locate(&item->sources.items[i].map, line);
-    return NULL;
-}
-
-const struct json *spec_find_pipeline(const struct json *spec, struct text name)
-{
-    for (const struct json *pipeline = json_first(json_get(spec, "pipelines")); pipeline != NULL;
-         pipeline = json_next(pipeline))
-        if (text_is(name, json_text_or(pipeline, "name", ""))) return pipeline;
     return NULL;
 }
 
@@ -285,6 +272,9 @@ void spec_item_print_diagnostics(const struct spec_item *item, const struct json
         const char *pipeline_name = json_text_or(d, "pipeline", pipeline);
         unsigned line = (unsigned)json_u64_or(d, "line", 0), column = (unsigned)json_u64_or(d, "column", 0);
         const char *path = source_path(item, pipeline_name, &line);
+        bool is_error = strcmp(json_text_or(d, "severity", ""), "error") == 0;
+        /* The warnings of a rule's neighbours do not concern the user's files. */
+        if (path == NULL && !is_error && item->spec == NULL && item->rules.count > 0) continue;
         if (path != NULL)
             fprintf(stderr, "%s:%u:%u: ", path, line, column);
         else if (pipeline_name != NULL)
@@ -328,6 +318,9 @@ void spec_items_free(struct spec_items *items)
             source_map_free(&items->items[i].sources.items[k].map);
         }
         free(items->items[i].sources.items);
+        for (size_t k = 0; k < items->items[i].rules.count; k++) spec_rule_free(&items->items[i].rules.items[k]);
+        free(items->items[i].rules.items);
+        json_free(items->items[i].spec);
     }
     free(items->items);
     *items = (struct spec_items){0};

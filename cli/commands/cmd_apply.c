@@ -1,4 +1,4 @@
-/* Commands that read spec files. All of them process connectors before groups.
+/* Commands that read spec files and rules. All of them process connectors before groups.
  * - `perun apply` creates or updates the objects in the files.
  * - `perun deploy` creates objects but never updates them.
  * - `perun diff` and `perun apply --dry-run` print the changes that apply would make.
@@ -7,30 +7,46 @@
 #include "cli/client/client.h"
 #include "cli/client/confirm.h"
 #include "cli/client/diff.h"
+#include "cli/client/folders.h"
+#include "cli/client/rules.h"
 #include "cli/ui/table.h"
 
-#define NO_FILES "specify the spec files with -f FILE"
-#define FILES_HELP \
-    "a .vpl program, a JSON or YAML spec file, a directory of spec files, or - for standard input (repeatable)"
+#define NO_FILES "specify the rules or spec files with -f FILE"
+#define FILES_HELP "a .vpl rule, a JSON or YAML spec file, a folder of these, or - for standard input (repeatable)"
 
 enum action { ACTION_APPLY, ACTION_DEPLOY, ACTION_EXPLAIN, ACTION_DRY_RUN, ACTION_DIFF };
 
 struct apply_options {
     struct client_options client;
     struct option_list files;
+    char *group;
+    bool prunes;
     bool is_dry_run;
     struct confirmations accepted;
     const char *command;
     enum action action;
 };
+
+/* Each command accepts a prefix of these flags. */
+enum { ROWS_OF_ALL = 2, ROWS_OF_DIFF = 3 };
+#define ROW(field, names, kind, fallback, help) OPTION_ROW(struct apply_options, field, names, kind, fallback, help)
+/* clang-format off */
 static const struct option rows[] = {
-    OPTION_ROW(struct apply_options, files, "file|f", LIST, NULL, FILES_HELP)
-        OPTION_ROW(struct apply_options, is_dry_run, "dry-run", BOOL, "false", "show the changes without applying them")
-            OPTION_ROW(struct apply_options, accepted.allows_state_reset, "allow-state-reset", BOOL, "false",
-                       CONFIRM_RESET_HELP) OPTION_ROW(struct apply_options, accepted.allows_duplicates,
-                                                      "allow-duplicates", BOOL, "false", CONFIRM_DUPLICATES_HELP)
-                OPTION_ROW(struct apply_options, accepted.discards_backlog, "discard-backlog", BOOL, "false",
-                           CONFIRM_BACKLOG_HELP)};
+    ROW(files, "file|f", LIST, NULL, FILES_HELP)
+    ROW(group, "group", TEXT, NULL, "the group for all rules (default: the name of their folder)")
+    ROW(prunes, "prune", BOOL, "false", "delete the pipelines of a folder's group whose files are gone")
+    ROW(accepted.allows_removal, "yes|y", BOOL, "false", "do not ask for confirmation of --prune")
+    ROW(is_dry_run, "dry-run", BOOL, "false", "show the changes without applying them")
+    ROW(accepted.allows_state_reset, "allow-state-reset", BOOL, "false", CONFIRM_RESET_HELP)
+    ROW(accepted.allows_duplicates, "allow-duplicates", BOOL, "false", CONFIRM_DUPLICATES_HELP)
+    ROW(accepted.discards_backlog, "discard-backlog", BOOL, "false", CONFIRM_BACKLOG_HELP)
+};
+/* clang-format on */
+
+static const struct apply_options *options_of(const struct client *client)
+{
+    return container_of(client->options, struct apply_options, client);
+}
 
 static void report(const struct client *client, const char *kind, const char *name, const char *change,
                    const struct client_response *response)
@@ -158,6 +174,11 @@ struct before { /* Values of an existing group before it is updated. */
     uint64_t states_lost;
 };
 
+static struct before before_of(const struct client_response *group)
+{
+    return (struct before){.update = rollout_version(group), .states_lost = states_lost(group->json)};
+}
+
 /* Previews the update of an existing group, and returns EXIT_OK if it may proceed. */
 static int confirm_update(struct client *client, const struct spec_item *item, struct confirmations *accepted)
 {
@@ -173,11 +194,12 @@ static int confirm_update(struct client *client, const struct spec_item *item, s
 static int put_group(struct client *client, const struct spec_item *item, struct client_response *response,
                      struct before *before)
 {
-    struct confirmations accepted = container_of(client->options, struct apply_options, client)->accepted;
+    struct confirmations accepted = options_of(client)->accepted;
+    accepted.allows_removal = false; /* --yes does not cover the pipelines that a spec file removes. */
     int exit_code = send_item(client, HTTP_GET, "/pipeline-groups/", item, response);
     if (exit_code == EXIT_OK && response->status != 404) exit_code = confirm_update(client, item, &accepted);
     if (exit_code != EXIT_OK) return exit_code;
-    *before = (struct before){.update = rollout_version(response), .states_lost = states_lost(response->json)};
+    *before = before_of(response);
     client_response_free(response);
     return send_with_query(client, HTTP_PUT, "/pipeline-groups/", item, confirm_query(accepted), response);
 }
@@ -190,6 +212,62 @@ static void print_current_warnings(struct client *client, const struct spec_item
     spec_item_print_diagnostics(item, json_get(is_checked ? plan.json : group, "diagnostics"), NULL);
 }
 
+/* True if all pipelines of the item are running, whatever the other pipelines of its group do. */
+static bool runs_own_pipelines(const struct spec_item *item, const struct json *group)
+{
+    for (const struct json *p = json_first(json_get(group, "placements")); p != NULL; p = json_next(p)) {
+        OWNED(text_builder) pipeline = {0};
+        const char *instance = json_text_or(p, "pipeline_name", "");
+        text_append(&pipeline, text_slice(instance, strcspn(instance, "#")));
+        if (spec_item_defines(item, text_builder_cstr(&pipeline)) &&
+            strcmp(json_text_or(p, "status", ""), "Running") != 0)
+            return false;
+    }
+    return strcmp(json_text_or(json_get(group, "rollout"), "state", ""), "rolling") != 0;
+}
+
+/* Lists the pipelines that an applied plan has changed, unless the only pipeline has the name of the group. */
+static void print_changes(const struct spec_item *item, const struct json *plan)
+{
+    const struct json *pipelines = json_get(plan, "pipelines");
+    if (json_count(pipelines) == 1 && spec_find_pipeline(plan, text_of(item->name)) != NULL) return;
+    for (const struct json *p = json_first(pipelines); p != NULL; p = json_next(p)) {
+        struct text change = text_of(json_text_or(p, "change", ""));
+        if (change.length > 0)
+            printf("  pipeline %s: %s\n", json_text_or(p, "name", "?"),
+                   text_is(change, "new")    ? "created"
+                   : text_is(change, "gone") ? "deleted"
+                                             : "updated");
+    }
+    fflush(stdout);
+}
+
+/* Waits for the write that returned *response, and reports its outcome. `plan` is its dry run, or NULL. */
+static int finish_group(struct client *client, const struct spec_item *item, struct client_response *response,
+                        struct before before, const struct json *plan)
+{
+    int exit_code = client_wait_for_group(client, item->name, response);
+    if (exit_code != EXIT_OK) return exit_code;
+    if (client_exit_code(response) != EXIT_OK) return report_rejection(client, item, response);
+    bool is_updated = rollout_version(response) > before.update;
+    bool is_rolled_back = is_updated && has_rolled_back(response);
+    report(client, "group", item->name,
+           is_rolled_back ? "rolled back"
+           : is_updated   ? "updated"
+                          : "up to date",
+           response);
+    if (!is_rolled_back && !client_is_json_output(client)) print_changes(item, plan);
+    if (response->status == 200 && !is_updated)
+        print_current_warnings(client, item, response->json);
+    else
+        spec_item_print_diagnostics(item, json_get(response->json, "diagnostics"), NULL);
+    if (is_updated && states_lost(response->json) > before.states_lost)
+        fprintf(stderr, "perun: group %s: the update reset some operator state; run 'perun events' for details\n",
+                item->name);
+    if (item->rules.count > 0 && !is_rolled_back && runs_own_pipelines(item, response->json)) return EXIT_OK;
+    return client->options->wait > 0 ? group_exit_code(item->name, response, is_rolled_back) : EXIT_OK;
+}
+
 static int apply_group(struct client *client, const struct spec_item *item, bool may_update)
 {
     OWNED(client_response) response = {0};
@@ -197,25 +275,88 @@ static int apply_group(struct client *client, const struct spec_item *item, bool
     bool is_put = may_update && item->name[0] != '\0';
     int exit_code = is_put ? put_group(client, item, &response, &before)
                            : send_item(client, HTTP_POST, "/pipeline-groups", item, &response);
-    if (exit_code == EXIT_OK) exit_code = client_wait_for_group(client, item->name, &response);
-    if (exit_code != EXIT_OK) return exit_code;
-    if (client_exit_code(&response) != EXIT_OK) return report_rejection(client, item, &response);
-    bool is_updated = rollout_version(&response) > before.update;
-    bool is_rolled_back = is_updated && has_rolled_back(&response);
-    report(client, "group", item->name,
-           is_rolled_back ? "rolled back"
-           : is_updated   ? "updated"
-                          : "up to date",
-           &response);
-    if (response.status == 200 && !is_updated)
-        print_current_warnings(client, item, response.json);
-    else
-        spec_item_print_diagnostics(item, json_get(response.json, "diagnostics"), NULL);
-    if (is_updated && states_lost(response.json) > before.states_lost)
-        fprintf(stderr, "perun: group %s: the update reset some operator state; run 'perun events' for details\n",
-                item->name);
-    return client->options->wait > 0 ? group_exit_code(item->name, &response, is_rolled_back) : EXIT_OK;
+    return exit_code != EXIT_OK ? exit_code : finish_group(client, item, &response, before, NULL);
 }
+
+/* ---- Applying rules ---- */
+
+/* Writes a group's only rule. The coordinator merges it, so it cannot undo a concurrent change of another pipeline. */
+static int put_rule(struct client *client, const struct spec_item *item, const struct rules_merge *merge,
+                    struct confirmations accepted, struct client_response *response)
+{
+    OWNED(text_builder) path = {0}, body = {0};
+    accepted.discards_backlog = false; /* The route removes no pipeline, so it rejects this parameter. */
+    client_append_pipeline(&path, item->name, item->rules.items[0].name);
+    text_append_format(&path, "?wait=%g%s", client_begin_wait(client), confirm_query(accepted));
+    rules_write_pipeline(&body, merge, &item->rules.items[0]);
+    return client_call(client, HTTP_PUT, text_builder_cstr(&path), text_builder_cstr(&body), response);
+}
+
+/* Writes all rules as one version. The response is 412 if the group has changed since the merge. */
+static int put_rules(struct client *client, const struct spec_item *item, const struct rules_merge *merge,
+                     struct confirmations accepted, struct client_response *response)
+{
+    OWNED(text_builder) etag = {0};
+    if (item->rules.count == 1 && !item->is_folder && item->spec == NULL)
+        return put_rule(client, item, merge, accepted, response);
+    text_append_format(&etag, "\"%u\"", (unsigned)json_u64_or(merge->group.json, "version", 0));
+    client->precondition = merge->group.status == 404 ? (struct http_header){"if-none-match", "*"}
+                                                      : (struct http_header){"if-match", text_builder_cstr(&etag)};
+    int exit_code = send_with_query(client, HTTP_PUT, "/pipeline-groups/", item, confirm_query(accepted), response);
+    client->precondition = (struct http_header){0};
+    return exit_code;
+}
+
+/* A rollback also reverts the neighbours of the rule that could not start. Leaves that rule out, and returns true if
+ * the plan has other changes to apply again. */
+static bool drop_rolled_back_rule(struct spec_item *item, const struct json *group, const struct json *plan)
+{
+    OWNED(text_builder) name = {0};
+    const char *instance = json_text_or(json_get(group, "rollout"), "failed_pipeline", "");
+    text_append(&name, text_slice(instance, strcspn(instance, "#")));
+    struct spec_rule *rule = spec_item_rule(item, text_builder_cstr(&name));
+    if (rule == NULL || rule->program == NULL) return false;
+    spec_rule_fail(rule);
+    item->has_failed_rules = true;
+    for (const struct json *p = json_first(json_get(plan, "pipelines")); p != NULL; p = json_next(p))
+        if (json_text_or(p, "change", NULL) != NULL && strcmp(json_text_or(p, "name", ""), rule->name) != 0)
+            return true;
+    return false;
+}
+
+/* Sets *must_repeat if the rules must be merged and written again. */
+static int try_rules(struct client *client, struct spec_item *item, bool may_conflict, bool *must_repeat)
+{
+    OWNED(rules_merge) merge = {0};
+    OWNED(client_response) response = {0};
+    bool prunes = options_of(client)->prunes;
+    struct confirmations accepted = options_of(client)->accepted;
+    int exit_code = rules_merge(&merge, client, item, (struct rules_options){.prunes = prunes});
+    if (exit_code != EXIT_OK || merge.is_empty) return exit_code;
+    if (client_exit_code(&merge.plan) != EXIT_OK) return report_rejection(client, item, &merge.plan);
+    if (!confirm_prune(item->name, merge.plan.json, &accepted) || !confirm_plan(item->name, merge.plan.json, &accepted))
+        return EXIT_FAILED;
+    exit_code = put_rules(client, item, &merge, accepted, &response);
+    *must_repeat = may_conflict && response.status == 412;
+    if (exit_code != EXIT_OK || *must_repeat) return exit_code;
+    struct before before = before_of(&merge.group);
+    exit_code = finish_group(client, item, &response, before, merge.plan.json);
+    if (rollout_version(&response) > before.update && has_rolled_back(&response))
+        *must_repeat = drop_rolled_back_rule(item, response.json, merge.plan.json);
+    if (!*must_repeat && !prunes) rules_print_orphans(&merge, item);
+    return exit_code;
+}
+
+static int apply_rules(struct client *client, struct spec_item *item)
+{
+    for (unsigned attempt = 1;; attempt++) {
+        bool must_repeat = false;
+        int exit_code = try_rules(client, item, attempt < RULES_ATTEMPTS_MAX, &must_repeat);
+        if (!must_repeat) return exit_code;
+    }
+}
+
+/* ---- Explaining placements ---- */
 
 static void print_placement(const struct spec_item *item, const struct json *placement)
 {
@@ -256,50 +397,86 @@ static int explain_group(struct client *client, const struct spec_item *item, bo
     return json_bool_or(response.json, "feasible", false) ? EXIT_OK : EXIT_FAILED;
 }
 
+/* ---- Commands ---- */
+
+static int process_spec(struct client *client, const struct spec_items *items, const struct spec_item *item,
+                        enum action action, struct diff_summary *summary)
+{
+    if (action >= ACTION_DRY_RUN) return diff_item(client, item, summary);
+    if (action == ACTION_EXPLAIN) return explain_group(client, item, items->items[0].is_connector);
+    return item->is_connector ? apply_connector(client, item, action == ACTION_APPLY)
+                              : apply_group(client, item, action == ACTION_APPLY);
+}
+
+static int process_item(struct client *client, const struct spec_items *items, struct spec_item *item,
+                        enum action action, struct diff_summary *summary)
+{
+    OWNED(rules_merge) merge = {0};
+    if (item->rules.count == 0) return process_spec(client, items, item, action, summary);
+    if (action == ACTION_APPLY) return apply_rules(client, item);
+    struct rules_options options = {.prunes = options_of(client)->prunes,
+                                    .expects_connectors = summary->new_connectors > 0 ||
+                                                          (action == ACTION_EXPLAIN && items->items[0].is_connector)};
+    int exit_code = rules_merge(&merge, client, item, options);
+    if (exit_code != EXIT_OK || merge.is_empty) return exit_code;
+    exit_code = process_spec(client, items, item, action, summary);
+    if (action >= ACTION_DRY_RUN && !options.prunes) rules_print_orphans(&merge, item);
+    return exit_code;
+}
+
 /* Processes all items, continuing after an item is rejected or times out. Returns the exit code of the first
  * failure. */
-static int apply_items(struct client *client, const struct spec_items *items, enum action action)
+static int process_items(struct client *client, struct spec_items *items, enum action action)
 {
-    int result = EXIT_OK;
+    int result = items->has_failed_rules ? EXIT_FAILED : EXIT_OK;
     struct diff_summary summary = {0};
     for (size_t i = 0; i < items->count; i++) {
-        const struct spec_item *item = &items->items[i];
-        int exit_code = action >= ACTION_DRY_RUN   ? diff_item(client, item, &summary)
-                        : action == ACTION_EXPLAIN ? explain_group(client, item, items->items[0].is_connector)
-                        : item->is_connector       ? apply_connector(client, item, action == ACTION_APPLY)
-                                                   : apply_group(client, item, action == ACTION_APPLY);
+        int exit_code = process_item(client, items, &items->items[i], action, &summary);
         if (exit_code == EXIT_NO_COORDINATOR) return exit_code;
-        if (result == EXIT_OK) result = exit_code;
+        if (result == EXIT_OK) result = items->items[i].has_failed_rules ? EXIT_FAILED : exit_code;
     }
     return result == EXIT_OK && action == ACTION_DIFF && summary.changes > 0 ? EXIT_DIFFERENT : result;
 }
 
-static int execute(struct client *client, char *const *arguments)
+/* Rejects flags that would have no effect on these items. */
+static int check_flags(const struct apply_options *options, const struct spec_items *items)
 {
-    const struct apply_options *options = container_of(client->options, struct apply_options, client);
-    enum action action = options->is_dry_run ? ACTION_DRY_RUN : options->action;
-    struct spec_items items = {0};
-    bool is_json_diff = action >= ACTION_DRY_RUN && client_is_json_output(client);
-    (void)arguments;
-    int exit_code = options->files.count == 0 ? command_usage(options->command, NO_FILES)
-                    : is_json_diff ? command_usage(options->command, "-o json is not supported when showing a diff")
-                                   : EXIT_OK;
-    for (size_t i = 0; i < options->files.count && exit_code == EXIT_OK; i++)
-        if (spec_file_read(&items, options->files.items[i]) != 0) exit_code = EXIT_FAILED;
-    if (exit_code == EXIT_OK && !spec_items_are_unique(&items)) exit_code = EXIT_FAILED;
-    for (size_t i = 0; i < items.count && exit_code == EXIT_OK; i++)
-        if (items.items[i].is_program) exit_code = spec_item_keep_settings(&items.items[i], client);
-    if (exit_code == EXIT_OK) exit_code = apply_items(client, &items, action);
-    spec_items_free(&items);
-    return exit_code;
+    bool has_rules = false, has_whole_group = false;
+    for (size_t i = 0; i < items->count; i++) {
+        has_rules |= items->items[i].rules.count > 0;
+        has_whole_group |= items->items[i].is_folder || items->items[i].spec != NULL;
+    }
+    if (items->has_failed_rules) return EXIT_OK;
+    if (options->group != NULL && !has_rules)
+        return command_usage(options->command, "--group applies only to .vpl files that no spec file lists");
+    if (options->prunes && !has_whole_group)
+        return command_usage(options->command,
+                             "--prune needs a folder with rules; to delete all of them, run 'perun delete group NAME'");
+    return EXIT_OK;
 }
 
-/* Runs apply, deploy, explain or diff. Only apply accepts the entries of `rows` after the first. */
+static int execute(struct client *client, char *const *arguments)
+{
+    const struct apply_options *options = options_of(client);
+    enum action action = options->is_dry_run ? ACTION_DRY_RUN : options->action;
+    OWNED(spec_items) items = {0};
+    (void)arguments;
+    if (options->files.count == 0) return command_usage(options->command, NO_FILES);
+    if (action >= ACTION_DRY_RUN && client_is_json_output(client))
+        return command_usage(options->command, "-o json is not supported when showing a diff");
+    int exit_code =
+        folders_read(&items, client, (struct folders_options){&options->files, options->group, options->prunes});
+    if (exit_code == EXIT_OK) exit_code = check_flags(options, &items);
+    return exit_code != EXIT_OK ? exit_code : process_items(client, &items, action);
+}
+
 static int run(const char *name, enum action action, int argc, char **argv)
 {
     const struct client_command command = {.name = name,
                                            .rows = rows,
-                                           .rows_count = action == ACTION_APPLY ? ARRAY_COUNT(rows) : 1,
+                                           .rows_count = action == ACTION_APPLY  ? ARRAY_COUNT(rows)
+                                                         : action == ACTION_DIFF ? ROWS_OF_DIFF
+                                                                                 : ROWS_OF_ALL,
                                            .usage = NO_FILES,
                                            .execute = execute};
     return client_run(&command, &(struct apply_options){.command = name, .action = action}, argc, argv);

@@ -1,4 +1,4 @@
-/* Implements `perun delete`, which deletes a group, connector or worker. */
+/* Implements `perun delete`, which deletes a group, pipeline, connector or worker. */
 
 #include "cli/client/confirm.h"
 
@@ -11,15 +11,44 @@ static const struct option option_rows[] = {
                "delete a worker without draining it; its pipelines are reassigned afterwards")
         OPTION_ROW(struct delete_options, discards_backlog, "discard-backlog", BOOL, "false", CONFIRM_BACKLOG_HELP)};
 
+static int delete_pipeline(struct client *client, char *name, bool discards_backlog)
+{
+    OWNED(text_builder) path = {0};
+    OWNED(client_response) response = {0};
+    char *slash = strchr(name, '/');
+    if (slash == NULL)
+        return command_usage("delete", "expected GROUP/PIPELINE, for example: perun delete pipeline g1/p1");
+    *slash = '\0';
+    client_append_pipeline(&path, name, slash + 1);
+    text_append_format(&path, "?wait=%g%s", client_begin_wait(client), discards_backlog ? "&discard_backlog=true" : "");
+    int exit_code = client_call_checked(client, HTTP_DELETE, text_builder_cstr(&path), NULL, &response);
+    if (exit_code == EXIT_OK) exit_code = client_wait_for_group(client, name, &response);
+    if (exit_code != EXIT_OK) return exit_code;
+    /* A pipeline stops at the end of the rollout, which may include an earlier update of another pipeline. */
+    const char *state = json_text_or(json_get(response.json, "rollout"), "state", "");
+    bool is_pending = strcmp(state, "rolling") == 0,
+         is_kept = json_get(json_get(response.json, "sources"), slash + 1) != NULL;
+    if (client_is_json_output(client))
+        client_print_body(&response);
+    else
+        printf("pipeline %s/%s: %s\n", name, slash + 1,
+               is_kept      ? "not deleted, because another change restored it; run the command again"
+               : is_pending ? "will be deleted when the update of its group has finished"
+                            : "deleted");
+    return is_kept ? EXIT_FAILED : is_pending && client->options->wait > 0 ? EXIT_TIMEOUT : EXIT_OK;
+}
+
 static int delete_object(struct client *client, char *const *arguments)
 {
     const struct delete_options *options = container_of(client->options, struct delete_options, client);
     static const char *const paths[][2] = {
         {"group", "/pipeline-groups/"}, {"connector", "/connectors/"}, {"worker", "/workers/"}};
     const char *kind = arguments[0], *name = arguments[1], *prefix = NULL;
+    if (strcmp(kind, "pipeline") == 0) return delete_pipeline(client, arguments[1], options->discards_backlog);
     for (size_t i = 0; i < ARRAY_COUNT(paths); i++)
         if (strcmp(paths[i][0], kind) == 0) prefix = paths[i][1];
-    if (prefix == NULL) return command_usage("delete", "unknown kind '%s'; expected group, connector or worker", kind);
+    if (prefix == NULL)
+        return command_usage("delete", "unknown kind '%s'; expected group, pipeline, connector or worker", kind);
     OWNED(text_builder) path = {0};
     OWNED(client_response) response = {0};
     text_append_cstr(&path, prefix);

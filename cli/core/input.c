@@ -6,6 +6,8 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
+#include "common/base/mem.h"
+
 int input_read(const char *path, size_t bytes_max, struct text_builder *out)
 {
     OWNED(text_builder) why = {0};
@@ -40,4 +42,51 @@ bool input_is_same_file(const char *a, const char *b)
     struct stat first, second;
     return strcmp(a, b) == 0 || (stat(a, &first) == 0 && stat(b, &second) == 0 && first.st_dev == second.st_dev &&
                                  first.st_ino == second.st_ino);
+}
+
+char *input_folder_of(const char *path)
+{
+    const char *end = strrchr(path, '/');
+    if (end == NULL) return mem_strdup(".");
+    while (end > path && end[-1] == '/') end--;
+    return mem_strndup(path, end == path ? 1 : (size_t)(end - path));
+}
+
+static const char *last_component(const char *path)
+{
+    const char *slash = strrchr(path, '/');
+    return slash == NULL ? path : slash + 1;
+}
+
+char *input_folder_name(const char *path)
+{
+    char *folder = input_folder_of(path);
+    const char *given = last_component(folder);
+    /* Other paths are not resolved, so that a link such as "current" keeps its name when its target changes. */
+    char *resolved = strcmp(given, ".") == 0 || strcmp(given, "..") == 0 ? realpath(folder, NULL) : NULL;
+    char *name = mem_strdup(resolved == NULL ? given : last_component(resolved));
+    free(resolved);
+    free(folder);
+    return name;
+}
+
+static bool read_identity(const char *path, uint64_t identity[2])
+{
+    struct stat status;
+    if (stat(path, &status) != 0) return false;
+    identity[0] = status.st_dev;
+    identity[1] = status.st_ino;
+    return true;
+}
+
+bool input_set_add(struct map *set, const char *path)
+{
+    uint64_t identity[2];
+    return read_identity(path, identity) && map_put(set, text_slice((char *)identity, sizeof identity), set) == NULL;
+}
+
+bool input_set_has(const struct map *set, const char *path)
+{
+    uint64_t identity[2];
+    return read_identity(path, identity) && map_get(set, text_slice((char *)identity, sizeof identity)) != NULL;
 }

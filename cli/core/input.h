@@ -2,6 +2,7 @@
 #pragma once
 
 #include "common/base/file.h"
+#include "common/base/map.h"
 
 #define INPUT_BYTES_MAX (64u << 20) /* Maximum size of an input file that is read into memory. */
 
@@ -16,3 +17,12 @@ MUST_CHECK int input_check_regular(const char *path);
 char *input_resolve_path(const char *sibling, const char *name);
 /* Also compares device and inode, because different paths can refer to the same file. */
 bool input_is_same_file(const char *a, const char *b);
+/* Returns the path of the folder that contains a file. The caller frees the result. */
+char *input_folder_of(const char *path);
+/* Returns the name of the folder that contains a file, also if the path refers to it as "." or "..". The caller frees
+ * the result. */
+char *input_folder_name(const char *path);
+
+/* A file set is a map that identifies files by device and inode. It never contains a file that does not exist. */
+bool input_set_add(struct map *set, const char *path); /* Returns true if the set has grown. */
+bool input_set_has(const struct map *set, const char *path);

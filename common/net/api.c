@@ -274,7 +274,8 @@ void api_respond_preflight(struct http_request *request, struct api_headers *hea
     if (cors_origin != NULL) {
         api_headers_add(headers, "access-control-allow-methods", "GET, POST, PUT, DELETE, OPTIONS");
         api_headers_add(headers, "access-control-allow-headers",
-                        "content-type, x-api-key, authorization, x-request-id, traceparent, if-match, idempotency-key");
+                        "content-type, x-api-key, authorization, x-request-id, traceparent, if-match, if-none-match, "
+                        "idempotency-key");
         api_headers_add(headers, "access-control-max-age", "600");
     }
     http_respond(request, 204, headers->items, headers->count, NULL, TEXT(""));

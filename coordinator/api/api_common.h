@@ -49,8 +49,8 @@ bool api_check_if_match(struct request *req, const struct group *group);
 bool api_body_fields(struct request *req, const char *known);
 /* Reads a required string field of the body. On error, responds with 400 and returns false. */
 bool api_body_text(struct request *req, const char *key, struct text *out);
-/* Parses the body as a group spec, which the caller owns. On error, responds with 400 or 422 and returns NULL. */
-struct spec *api_read_spec(struct request *req, const char *path_name);
+/* Parses `body` as a group spec, which the caller owns. On error, responds with 400 or 422 and returns NULL. */
+struct spec *api_read_spec(struct request *req, const struct json *body, const char *path_name);
 /* Replaces "***" in the spec's programs with the passwords stored in `group`, so that a client can send back a program
  * that it read from the API. Does nothing if `group` is NULL. */
 void api_restore_secrets(struct spec *spec, const struct group *group);

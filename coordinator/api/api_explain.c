@@ -273,7 +273,7 @@ static void neutralize_secrets(struct spec *spec, const struct group *group)
 
 void api_explain(struct request *req)
 {
-    struct spec *spec = api_read_spec(req, NULL);
+    struct spec *spec = api_read_spec(req, req->body, NULL);
     if (spec == NULL) return;
     const struct group *group = control_group(backend_control(req->backend), spec->name);
     if (req->role < API_ROLE_OPERATOR)

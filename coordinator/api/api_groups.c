@@ -1,5 +1,5 @@
-/* Handlers for /pipeline-groups. A deployment compiles the programs, plans their placement, commits the group and waits
- * until its pipelines run. */
+/* Handlers that read and write the specs of groups and of single pipelines. A deployment compiles the programs, plans
+ * their placement, commits the group and waits until its pipelines run. */
 
 #include <inttypes.h>
 
@@ -16,7 +16,7 @@
 #include "coordinator/control/state/health.h"
 #include "coordinator/sessions/telemetry.h"
 
-#define ATTEMPTS_MAX 5u /* Limit on attempts when concurrent writes invalidate the plan. */
+#define ATTEMPTS_MAX 50u /* Limit on attempts when concurrent writes invalidate the plan. */
 #define MASK_SLICE_BYTES (256u << 10) /* Source text that a list request masks in one loop iteration. */
 
 /* ---- Reading groups ---- */
@@ -91,9 +91,16 @@ void api_group_history(struct request *req)
 }
 
 /* ---- Waiting for a deployment ---- */
+struct spec_change {
+    const char *pipeline; /* NULL for the settings of the group. */
+    uint64_t hash; /* The result of hash_part. */
+};
+
 struct deploy {
     const char *group_id;
-    uint32_t version; /* The version being deployed, or 0 if unknown. */
+    uint32_t version; /* The latest version that contains the changes, or 0 if unknown. */
+    struct spec_change *changes;
+    uint32_t changes_count;
     uint64_t wait_ms;
     unsigned status; /* HTTP status to send on success. */
     uint64_t committed_ms; /* Monotonic time. */
@@ -111,21 +118,64 @@ static bool is_settled(const struct group *group)
            group->status_counts[INSTANCE_MIGRATING] == 0;
 }
 
-static bool is_superseded(const struct deploy *deploy, const struct group *group)
+/* Hashes the normal form of one pipeline, or of the group's own settings if `pipeline` is NULL. Returns 0 if the spec
+ * has no such pipeline. */
+static uint64_t hash_part(const struct spec *spec, const char *pipeline)
 {
-    return deploy->version != 0 && group->last_version > deploy->version;
+    OWNED(text_builder) normal = {0};
+    struct spec part = pipeline == NULL ? *spec : (struct spec){.name = spec->name};
+    const struct spec_pipeline *found = pipeline == NULL ? NULL : spec_pipeline_find(spec, text_of(pipeline));
+    if (pipeline != NULL && found == NULL) return 0;
+    part.pipelines.items = found == NULL ? NULL : &spec->pipelines.items[found - spec->pipelines.items];
+    part.pipelines.count = found != NULL;
+    spec_write(&normal, &part);
+    return bytes_hash(BYTES_HASH_SEED, normal.data, normal.length);
+}
+
+static void record_change(struct request *req, const struct spec *before, const struct spec *after,
+                          const char *pipeline)
+{
+    struct deploy *deploy = req->state;
+    uint64_t hash = hash_part(after, pipeline);
+    if (hash != hash_part(before, pipeline))
+        deploy->changes[deploy->changes_count++] = (struct spec_change){request_copy(req, pipeline), hash};
+}
+
+static void record_changes(struct request *req, const struct group *group, const struct spec *after)
+{
+    struct deploy *deploy = req->state;
+    const struct spec none = {.name = after->name}, *before = group == NULL ? &none : group->spec;
+    deploy->changes =
+        arena_alloc(&req->arena, (before->pipelines.count + after->pipelines.count + 1) * sizeof *deploy->changes);
+    record_change(req, before, after, NULL);
+    for (uint32_t i = 0; i < after->pipelines.count; i++)
+        record_change(req, before, after, after->pipelines.items[i].name);
+    for (uint32_t i = 0; i < before->pipelines.count; i++)
+        if (spec_pipeline_find(after, text_of(before->pipelines.items[i].name)) == NULL)
+            record_change(req, before, after, before->pipelines.items[i].name);
+}
+
+/* Follows a newer version of the group if it contains all changes of the deployment. Returns false otherwise. */
+static bool follow_version(struct deploy *deploy, const struct group *group)
+{
+    if (deploy->version == 0 || group->last_version <= deploy->version) return true;
+    if (deploy->changes_count == 0) return false; /* Only the order of the pipelines changed. */
+    for (uint32_t i = 0; i < deploy->changes_count; i++)
+        if (hash_part(group->spec, deploy->changes[i].pipeline) != deploy->changes[i].hash) return false;
+    deploy->version = group->last_version;
+    return true;
 }
 
 static bool poll_deployed(struct request *req, bool is_late)
 {
-    const struct deploy *deploy = req->state;
+    struct deploy *deploy = req->state;
     const struct group *group = control_group(backend_control(req->backend), deploy->group_id);
     if (group == NULL) {
         /* Not 404, which would suggest that the write had failed. */
         request_fail(req, 409, "superseded", "The group was saved, but another request then deleted it");
         return true;
     }
-    if (is_superseded(deploy, group)) {
+    if (!follow_version(deploy, group)) {
         request_fail(req, 409, "superseded", "Version %u of '%s' was superseded by version %u before it was rolled out",
                      deploy->version, group->name, group->last_version);
         return true;
@@ -187,12 +237,12 @@ static void on_put(struct request *req, uint64_t index, int result)
 }
 
 /* ---- Creating and updating groups ---- */
-struct spec *api_read_spec(struct request *req, const char *path_name)
+struct spec *api_read_spec(struct request *req, const struct json *body, const char *path_name)
 {
     struct spec *spec = NULL;
     OWNED(text_builder) why = {0};
-    int rc = spec_check_fields(req->body, &why);
-    if (rc == 0) rc = spec_parse(&spec, req->body, path_name, &why);
+    int rc = spec_check_fields(body, &why);
+    if (rc == 0) rc = spec_parse(&spec, body, path_name, &why);
     if (rc == ERR_TYPE)
         request_fail(req, 400, "invalid_request", "%s", text_builder_cstr(&why));
     else if (rc != 0)
@@ -349,13 +399,14 @@ static void propose_put(struct request *req, const struct put *put)
     add_outlines(command, compiled->outlines, put->spec->pipelines.count);
     request_claim(req, command, command->group_put.id);
     begin_deploy(req, command->group_put.id, command->group_put.version, wait_ms, put->status);
+    record_changes(req, put->group, put->spec);
     request_propose(req, command, on_put);
 }
 
 void api_group_create(struct request *req)
 {
     if (resume_deploy(req, 201)) return;
-    struct spec *spec = api_read_spec(req, NULL);
+    struct spec *spec = api_read_spec(req, req->body, NULL);
     if (spec != NULL) {
         const struct group *group = control_group(backend_control(req->backend), spec->name);
         complete_spec(spec, group);
@@ -371,37 +422,15 @@ void api_group_create(struct request *req)
     spec_free(spec);
 }
 
-/* Builds req->body from the program that the client sent. On error, responds with 422 and returns false. */
-static bool wrap_program(struct request *req, const struct group *group)
+static const char *group_name(const struct request *req, const struct group *group)
 {
-    OWNED(text_builder) body = {0};
-    struct json *stored = NULL;
-    struct text source = http_request_body(req->received);
-    if (group != NULL) {
-        spec_write(&body, group->spec);
-        int rc = json_parse_trusted(&stored, text_builder_view(&body));
-        INVARIANT(rc == 0);
-        text_builder_clear(&body);
-    }
-    struct program_spec spec = {.name = group == NULL ? req->args[0] : group->name, .source = source, .stored = stored};
-    int rc = program_spec_write(&body, &spec);
-    json_free(stored);
-    json_free(req->body);
-    req->body = NULL;
-    if (rc != 0)
-        request_fail(req, 422, "invalid_spec", "Group '%s' " PROGRAM_SPEC_AMBIGUOUS, spec.name);
-    else if (!text_is_utf8(source) || json_parse(&req->body, text_builder_view(&body), &(struct json_error){0}) != 0)
-        request_fail(req, 422, "invalid_spec", "The program must be UTF-8 text");
-    else
-        return true;
-    return false;
+    return group == NULL ? req->args[0] : group->name;
 }
 
-static void create_or_update(struct request *req)
+/* Stores `body` as the spec of the group in the path. `group` is NULL if that group does not exist. */
+static void put_spec(struct request *req, const struct group *group, const struct json *body)
 {
-    const struct group *group = control_group(backend_control(req->backend), req->args[0]);
-    if (req->has_program && !wrap_program(req, group)) return;
-    struct spec *spec = api_read_spec(req, group == NULL ? req->args[0] : group->name);
+    struct spec *spec = api_read_spec(req, body, group_name(req, group));
     if (spec != NULL && api_check_if_match(req, group)) {
         struct put put = {.spec = spec,
                           .group = group,
@@ -418,12 +447,156 @@ static void create_or_update(struct request *req)
     spec_free(spec);
 }
 
-void api_group_put(struct request *req)
+/* Responds with 412 and returns false if the client only wants to create `existing`, the group or its pipeline. */
+static bool check_if_none_match(struct request *req, const struct group *group, const char *existing)
+{
+    struct text value;
+    char extra[64];
+    if (!http_request_header(req->received, "if-none-match", &value) || !text_is(value, "*")) return true;
+    (void)snprintf(extra, sizeof extra, ",\"current_version\":%u", group->version);
+    request_fail_extra(req, 412, "version_mismatch", extra, "'%s' already exists", existing);
+    return false;
+}
+
+static void run_put(struct request *req, job_run_fn put)
 {
     if (req->is_dry_run)
-        job_start(req, JOB_COMPILE, create_or_update, NULL);
+        job_start(req, JOB_COMPILE, put, NULL);
     else
-        create_or_update(req);
+        put(req);
+}
+
+/* ---- Changing one pipeline ----
+ * The handler runs again after a conflicting write, so it always merges the pipeline into the latest spec. */
+
+/* Returns the group's spec as JSON, which the caller owns. Returns NULL if `group` is NULL. */
+static struct json *stored_spec(const struct group *group)
+{
+    OWNED(text_builder) normal = {0};
+    struct json *stored = NULL;
+    if (group == NULL) return NULL;
+    spec_write(&normal, group->spec);
+    int rc = json_parse_trusted(&stored, text_builder_view(&normal));
+    INVARIANT(rc == 0);
+    return stored;
+}
+
+/* Stores the group with `pipeline` as the spec of the pipeline `name`. An empty `pipeline` removes it. */
+static void put_merged(struct request *req, const struct group *group, const struct json *stored, const char *name,
+                       char *pipeline)
+{
+    OWNED(map) changes = {0};
+    OWNED(text_builder) merged = {0};
+    struct json *body = NULL;
+    map_put_cstr(&changes, name, pipeline);
+    program_spec_write(&merged, &(struct program_spec){group_name(req, group), stored, stored, &changes});
+    /* The limit of a request body applies, so that an export of the group can be applied again. */
+    if (*pipeline != '\0' && merged.length > LIMIT_BODY_BYTES_MAX)
+        request_fail(req, 422, "invalid_spec", "With pipeline '%s', the spec of '%s' exceeds 1 MiB. Use another group",
+                     name, group_name(req, group));
+    else if (json_parse(&body, text_builder_view(&merged), &(struct json_error){0}) != 0)
+        request_fail(req, 422, "invalid_spec", "With pipeline '%s', the spec of '%s' has too many values", name,
+                     group_name(req, group));
+    else
+        put_spec(req, group, body);
+    json_free(body);
+}
+
+/* Stores the program in the request's body as the pipeline `name`, which keeps its settings and data files. */
+static void put_program(struct request *req, const struct group *group, const char *name)
+{
+    OWNED(text_builder) pipeline = {0};
+    struct text source = http_request_body(req->received);
+    if (!text_is_utf8_without_nul(source)) {
+        request_fail(req, 422, "invalid_spec", "The program must be UTF-8 text");
+        return;
+    }
+    struct json *stored = stored_spec(group);
+    const struct json *before = spec_find_pipeline(stored, text_of(name));
+    program_spec_write_pipeline(&pipeline, name, source, json_get(before, "files"), before);
+    put_merged(req, group, stored, name, pipeline.data);
+    json_free(stored);
+}
+
+static void put_pipeline_spec(struct request *req, const struct group *group, const char *name)
+{
+    OWNED(text_builder) pipeline = {0};
+    struct json_writer w = json_writer_of(&pipeline);
+    if (json_get(req->body, "name") != NULL && strcmp(json_text_or(req->body, "name", ""), name) != 0) {
+        request_fail(req, 422, "invalid_spec", "name differs from the name in the path");
+        return;
+    }
+    json_begin_object(&w);
+    json_field_cstr(&w, "name", name);
+    for (const struct json *field = json_first(req->body); field != NULL; field = json_next(field))
+        if (strcmp(json_key(field), "name") != 0) json_field_value(&w, json_key(field), field);
+    json_end_object(&w);
+    struct json *stored = stored_spec(group);
+    put_merged(req, group, stored, name, pipeline.data);
+    json_free(stored);
+}
+
+static bool has_pipeline(const struct group *group, const char *name)
+{
+    return group != NULL && spec_pipeline_find(group->spec, text_of(name)) != NULL;
+}
+
+static void put_pipeline(struct request *req)
+{
+    const struct group *group = control_group(backend_control(req->backend), req->args[0]);
+    if (has_pipeline(group, req->args[1]) && !check_if_none_match(req, group, req->args[1])) return;
+    if (req->has_program)
+        put_program(req, group, req->args[1]);
+    else
+        put_pipeline_spec(req, group, req->args[1]);
+}
+
+void api_pipeline_put(struct request *req)
+{
+    run_put(req, put_pipeline);
+}
+
+static void delete_pipeline(struct request *req)
+{
+    const struct group *group = api_group(req);
+    const char *name = req->args[1];
+    if (group == NULL) return;
+    if (!has_pipeline(group, name)) {
+        request_fail(req, 404, "pipeline_not_found", "There is no pipeline '%s' in '%s'", name, group->name);
+    } else if (group->spec->pipelines.count == 1) {
+        request_fail(req, 422, "invalid_spec", "'%s' is the only pipeline of '%s'. Delete the group instead", name,
+                     group->name);
+    } else {
+        struct json *stored = stored_spec(group);
+        put_merged(req, group, stored, name, (char[]){""});
+        json_free(stored);
+    }
+}
+
+void api_pipeline_delete(struct request *req)
+{
+    run_put(req, delete_pipeline);
+}
+
+/* ---- Replacing a group ---- */
+static void create_or_update(struct request *req)
+{
+    const struct group *group = control_group(backend_control(req->backend), req->args[0]);
+    if (group != NULL && !check_if_none_match(req, group, group->name)) return;
+    if (!req->has_program)
+        put_spec(req, group, req->body);
+    else if (group == NULL || group->spec->pipelines.count == 1)
+        put_program(req, group, group == NULL ? req->args[0] : group->spec->pipelines.items[0].name);
+    else
+        request_fail(req, 422, "invalid_spec",
+                     "Group '%s' has several pipelines, so a single program cannot replace it. Send the program to "
+                     "/pipelines/%s/PIPELINE",
+                     group->name, group->name);
+}
+
+void api_group_put(struct request *req)
+{
+    run_put(req, create_or_update);
 }
 
 /* ---- Rolling back a group ---- */
@@ -454,10 +627,7 @@ static void roll_back(struct request *req)
 
 void api_group_rollback(struct request *req)
 {
-    if (req->is_dry_run)
-        job_start(req, JOB_COMPILE, roll_back, NULL);
-    else
-        roll_back(req);
+    run_put(req, roll_back);
 }
 
 /* ---- Deleting a group ---- */

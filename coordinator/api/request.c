@@ -581,8 +581,8 @@ static void on_leader_response(void *arg, const struct http_response *response)
 
 static void forward_request(struct request *req, const struct replog_status *status, const char *address)
 {
-    static const char *const names[] = {"x-api-key", "authorization",   "traceparent",
-                                        "if-match",  "idempotency-key", "x-perun-passphrase"};
+    static const char *const names[] = {"x-api-key",     "authorization",   "traceparent",       "if-match",
+                                        "if-none-match", "idempotency-key", "x-perun-passphrase"};
     OWNED(text_builder) url = {0};
     char node[12], left[24];
     struct text target = http_request_target(req->received), body = http_request_body(req->received), value;

@@ -389,3 +389,53 @@ def test_cycles_across_groups_produce_a_warning(api):
         ("p1", "feedback loop: the output of `S` returns to its input through pipeline p0"),
     ]
     assert warnings("three", ("z/#", "z/1")) == [("p0", "feedback loop: `S` receives its own output")]
+
+
+def stored_spec(api, group):
+    return api.get(
+        f"pipeline-groups/{group}/history?version={api.get(f'pipeline-groups/{group}').json['version']}"
+    ).json["spec"]
+
+
+def test_one_pipeline_is_added_replaced_and_deleted(cluster):
+    api = api_of(cluster)
+    assert api.put("pipelines/new/px", {"source": SOURCE}).status == 201
+    routes = [{"from_pipeline": "_external", "to_pipeline": name, "event_types": [name]} for name in ("px", "py")]
+    api.post("pipeline-groups", spec("grp", ("px", "py"), replicas=2) | {"routes": routes}).require_success()
+    before = stored_spec(api, "grp")
+
+    plan = api.put("pipelines/grp/pz?dry_run=true", {"source": OTHER}).json
+    assert [p["change"] for p in plan["pipelines"]] == [None, None, "new"]
+    plan = api.delete("pipelines/grp/py?dry_run=true").json
+    assert [p["change"] for p in plan["pipelines"]] == [None, "gone"] and stored_spec(api, "grp") == before
+    for _ in range(2):
+        response = api.put("pipelines/grp/pz", {"name": "pz", "source": OTHER})
+        assert (response.status, response.json["version"]) == (200, 2)
+    assert api.put("pipelines/grp/py", {"source": OTHER}).json["sources"] == {"px": SOURCE, "py": OTHER, "pz": OTHER}
+    assert [p["replicas"] for p in stored_spec(api, "grp")["pipelines"]] == [2, 1, 1]
+
+    for name in "py", "pz":
+        assert api.delete(f"pipelines/grp/{name}").status == 200
+    assert stored_spec(api, "grp") == before | {"pipelines": before["pipelines"][:1], "routes": routes[:1]}
+
+
+def test_a_rejected_pipeline_changes_nothing(cluster):
+    api = api_of(cluster)
+    api.post("pipeline-groups", spec("grp")).require_success()
+    assert assert_error(api.put("pipelines/grp/py", {"source": "stream ("}), 422, "invalid_vpl")["pipeline"] == "py"
+    assert_error(api.put("pipelines/grp/py", {"name": "px", "source": OTHER}), 422, "invalid_spec")
+    assert_error(api.put("pipelines/grp/px%230", {"source": OTHER}), 422, "invalid_spec")
+    assert_error(api.put("pipelines/grp/py", {"source": OTHER, "replica": 2}), 422, "invalid_spec")
+    for headers in {"if-match": '"7"'}, {"if-none-match": "*"}:
+        assert_error(api.put("pipelines/grp/px", {"source": OTHER}, headers=headers), 412, "version_mismatch")
+        assert_error(api.put("pipeline-groups/grp", spec("grp", ("py",)), headers=headers), 412, "version_mismatch")
+    assert_error(api.delete("pipelines/grp/py"), 404, "pipeline_not_found")
+    assert "Delete the group instead" in assert_error(api.delete("pipelines/grp/px"), 422, "invalid_spec")["error"]
+    assert api.get("pipeline-groups/grp").json["version"] == 1
+
+
+def test_pipelines_cannot_grow_a_group_beyond_the_size_of_a_request(cluster):
+    api = api_of(cluster)
+    large = {"source": SOURCE, "files": {"padding": "x" * 600000}}
+    api.put("pipelines/grp/px", large).require_success()
+    assert "exceeds 1 MiB" in assert_error(api.put("pipelines/grp/py", large), 422, "invalid_spec")["error"]

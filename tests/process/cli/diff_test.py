@@ -303,7 +303,8 @@ def test_directory_of_yaml_and_json_files_is_applied(single, tmp_path):
     result = perun(single, "diff", "-f", tmp_path)
     assert (result.returncode, result.stdout.count("up to date")) == (0, 4), result
     assert (
-        "the directory contains no .json, .yaml or .yml files" in perun(single, "apply", "-f", "/proc/self/fd").stderr
+        "the directory contains no .vpl, .json, .yaml or .yml files"
+        in perun(single, "apply", "-f", "/proc/self/fd").stderr
     )
     assert "rule.vpl: No such file" in perun(single, "apply", "-f", "rule.vpl").stderr
 

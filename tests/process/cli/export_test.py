@@ -107,4 +107,9 @@ def test_a_program_replaces_only_the_program_of_its_group(cluster, tmp_path, cli
     assert "did you mean `where`" in deploy(RULE.replace("where", "wher"))
     cluster.api().put("pipeline-groups/rule", {"pipelines": [pipeline, pipeline | {"name": "q"}]}).require_success()
     assert "has several pipelines" in deploy(RULE)
+    if client == "curl":
+        curl = curl.replace("pipeline-groups/rule", "pipelines/rule/q")
+        deploy(RULE + "# Alone")
+        edited = pipeline | {"name": "q", "source": RULE + "# Alone"}
+        assert exported(cluster, "rule")["groups"][0]["pipelines"] == [pipeline, edited]
     assert cluster.api().delete("pipeline-groups/rule").status == 200

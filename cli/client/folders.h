@@ -1,0 +1,18 @@
+/* Reads the files and folders that -f names. A .vpl file is a rule, unless a spec file lists it or a program imports
+ * it. Each rule becomes a pipeline with the name of its file. The rules of a folder form one group. */
+#pragma once
+
+#include "cli/client/spec_file.h"
+
+struct folders_options {
+    const struct option_list *paths;
+    const char *group; /* The group for all rules, or NULL. */
+    bool prunes;
+};
+
+/* Adds the connectors, groups and rules in the paths to *items. The cluster is consulted for the group of a rule that
+ * is given without its folder, and for pipelines of files that are no longer rules.
+ *
+ * Returns an exit code. Nothing may be applied after an error. A rule that cannot be used is not such an error. It is
+ * reported, and sets items->has_failed_rules. */
+int folders_read(struct spec_items *items, struct client *client, struct folders_options options);
