@@ -1,5 +1,5 @@
-// Confirmation dialogs, result messages, and the operations on a group that several screens offer.
-import { html, icon, render, plural, segments, capitalized, $ } from './dom.js';
+// Confirmation dialogs, result messages, and the operations on groups and pipelines that several screens offer.
+import { html, icon, render, link, plural, segments, capitalized, $ } from './dom.js';
 import { send } from './api.js';
 import { refresh, state } from './store.js';
 
@@ -48,6 +48,20 @@ export async function attempt(description, work) {
 const pipelinesOf = group => state.pipelines.filter(p => p.group === group);
 const countPipelines = group => new Set(pipelinesOf(group).map(p => p.base)).size;
 
+// Sends a DELETE, and asks again if it would discard a backlog. Leaves the screen unless the user cancels.
+async function remove(path, name, destination) {
+  const screen = location.hash;
+  try {
+    await send('DELETE', path);
+  } catch (error) {
+    if (error.body?.code !== 'confirmation_required') throw error;
+    const loss = html`<p class="why">${error.message.split('. ')[0]}.</p>`;
+    if (!(await confirm(`Discard the backlog of ${name}?`, loss, 'Discard and delete'))) return;
+    await send('DELETE', `${path}?discard_backlog=true`);
+  }
+  if (location.hash === screen) location.hash = destination;
+}
+
 const OPERATIONS = {
   async pause(path, group) {
     const { status, notes = [] } = await send('POST', `${path}/pause`);
@@ -58,19 +72,24 @@ const OPERATIONS = {
   async delete(path, group) {
     const effect = html`<p class="why">This stops ${plural(countPipelines(group), 'pipeline')}, and discards the state
       and version history. It cannot be undone.</p>`;
-    if (!(await confirm(`Delete ${group}?`, effect, 'Delete'))) return;
-    const screen = location.hash;
-    try {
-      await send('DELETE', path);
-    } catch (error) {
-      if (error.body?.code !== 'confirmation_required') throw error;
-      const loss = html`<p class="why">${error.message.split('. ')[0]}.</p>`;
-      if (!(await confirm(`Discard the backlog of ${group}?`, loss, 'Discard and delete'))) return;
-      await send('DELETE', `${path}?discard_backlog=true`);
-    }
-    if (location.hash === screen) location.hash = '#/pipelines';
+    if (await confirm(`Delete ${group}?`, effect, 'Delete')) await remove(path, group, '#/pipelines');
   },
 };
+
+async function deletePipeline(group, pipeline) {
+  const name = `${group}/${pipeline}`,
+    effect = html`<p class="why">This stops the pipeline and discards its state. The other pipelines of ${group} keep
+      running.</p>`;
+  if (await confirm(`Delete ${name}?`, effect, 'Delete'))
+    await remove(`/pipelines/${segments(group, pipeline)}`, name, link('g', group));
+}
+
+// The only pipeline of a group is deleted with its group.
+export const deleteButton = (group, pipeline) =>
+  countPipelines(group) > 1
+    ? html`<button type="button" class="button" data-operation="delete" data-group="${group}"
+      data-pipeline="${pipeline}">Delete</button>`
+    : '';
 
 export function groupButtons(group) {
   const [first] = pipelinesOf(group),
@@ -80,10 +99,11 @@ export function groupButtons(group) {
   return first ? [first.isPaused ? 'resume' : 'pause', 'delete'].map(button) : '';
 }
 
-// Handles a click on a button from groupButtons().
-export function operate({ dataset: { operation, group } }) {
-  attempt(`${operation} ${group}`, async () => {
-    await OPERATIONS[operation](`/pipeline-groups/${segments(group)}`, group);
+// Handles a click on a button from groupButtons() or deleteButton().
+export function operate({ dataset: { operation, group, pipeline } }) {
+  attempt(`${operation} ${pipeline || group}`, async () => {
+    if (pipeline) await deletePipeline(group, pipeline);
+    else await OPERATIONS[operation](`/pipeline-groups/${segments(group)}`, group);
     await refresh();
   });
 }

@@ -14,12 +14,13 @@ const SAMPLE_S = 3,
   SAMPLED_MAX = 30, // Messages per source.
   SAMPLED_SOURCES_MAX = 3;
 const CHECK_AFTER_MS = 180,
-  RETRY_MS = 1000;
+  RETRY_MS = 1000,
+  GRAPH_TIMEOUT_MS = 10000;
 // In groups with more pipelines than this, the dry run covers only the edited pipeline. Otherwise every edit would
 // recompile the whole group.
 const PLANNED_MAX = 50;
 
-export const title = ([group, name]) => (group ? `Edit ${group}/${name}` : 'Deploy');
+export const title = ([group, name]) => (name ? `Edit ${group}/${name}` : 'Deploy');
 
 // Returns the samples that the topics screen has passed on, or else only a connector. See examples.js.
 function takeOrigin() {
@@ -34,6 +35,37 @@ function takeOrigin() {
 function unusedGroup(name, n = 1) {
   const candidate = n > 1 ? `${name}-${n}` : name;
   return state.pipelines.some(p => p.group === candidate) ? unusedGroup(name, n + 1) : candidate;
+}
+
+// Returns a default pipeline name that cannot replace a pipeline of the group.
+function unusedName(group, name, n = 1) {
+  const candidate = n > 1 ? `${name}-${n}` : name;
+  const isUsed = state.pipelines.some(p => p.group === group && p.base === candidate);
+  return isUsed ? unusedName(group, name, n + 1) : candidate;
+}
+
+// True if some topic matches both filters. NATS subjects have the same wildcards in another spelling.
+function overlap(connector, a, b) {
+  const isNats = state.connectors.find(c => c.name === connector)?.connector_type === 'nats',
+    [separator, one, rest] = isNats ? '.*>' : '/+#',
+    [x, y] = [a, b].map(filter => filter.split(separator));
+  for (let i = 0; i < Math.max(x.length, y.length); i++) {
+    if (x[i] === rest || y[i] === rest) return true;
+    if (i >= x.length || i >= y.length || (x[i] !== y[i] && x[i] !== one && y[i] !== one)) return false;
+  }
+  return true;
+}
+
+// Returns the group with the most pipelines that read a topic of the program, or ''. `pipelines` is from GET /graph.
+function groupReading(program, pipelines) {
+  const sources = sourcesOf(program),
+    counts = new Map(),
+    isShared = s =>
+      !s.inline &&
+      !s.table_only &&
+      sources.some(own => own.connector === s.connector && overlap(s.connector, own.topic, s.topic));
+  for (const p of pipelines) if (p.sources.some(isShared)) counts.set(p.group, (counts.get(p.group) || 0) + 1);
+  return [...counts].sort((a, b) => b[1] - a[1])[0]?.[0] ?? '';
 }
 
 // Samples the topics of a program that is not deployed yet.
@@ -160,18 +192,20 @@ export function mount(root, [group = '', name = '']) {
   const origin = takeOrigin();
   let examples = [],
     files = JSON.parse(sessionStorage.getItem(`${draft} files`)) ?? undefined; // The data files of a guide rule.
-  const names = group
+  // The defaults of a new pipeline. They do not replace a name that the user has typed.
+  const defaults = { group: 'alerts', name: 'hot', graph: [], proposed: '', isNameTyped: false, areFinal: Boolean(name) };
+  const names = name
     ? html`<h2>Program</h2><input id="group" type="hidden" value="${group}"><input id="name" type="hidden"
       value="${name}">`
-    : html`<div class="fields"><label>Group<input id="group" value="${unusedGroup('alerts')}"></label>
-      <label>Pipeline<input id="name" value="hot"></label>
+    : html`<div class="fields"><label>Group<input id="group"></label>
+      <label>Pipeline<input id="name"></label>
       <label class="grow">Start from a guide rule<select id="example"></select></label></div>`;
   render(
     root,
     html`<p class="crumb"><a href="#/pipelines">Pipelines</a> / ${
       group ? html`<a href="#/g/${encodeURIComponent(group)}">${group}</a>` : 'new'
     }</p>
-    <div class="titled"><h1>${group ? `Edit ${name}` : 'New pipeline'}</h1><span class="end" id="go"></span></div>
+    <div class="titled"><h1>${name ? `Edit ${name}` : 'New pipeline'}</h1><span class="end" id="go"></span></div>
     <div class="two"><section class="panel"><header>${names}</header>
       <div class="editor"><pre aria-hidden="true" id="paint"></pre>
         <textarea id="source" spellcheck="false" autocomplete="off" autocapitalize="off"
@@ -212,7 +246,10 @@ export function mount(root, [group = '', name = '']) {
     if (!checked?.valid || isSame) return '';
     if (running !== null)
       return html`<span class="why">The new version subscribes before the old version stops.</span>`;
-    return spec ? '' : html`<span class="why">This creates a new group.</span>`;
+    if (!spec) return html`<span class="why">This creates a new group.</span>`;
+    return defaults.proposed === value('#group')
+      ? html`<span class="why">This joins the group ${defaults.proposed}, which already reads these topics.</span>`
+      : '';
   };
   const steps = () => {
     if (!isMounted()) return;
@@ -288,8 +325,21 @@ export function mount(root, [group = '', name = '']) {
     if (trial.problem) steps();
     else runTest();
   };
+  // Proposes the group that already reads the program's topics. Returns true if the group or the name has changed.
+  const updateDefaults = () => {
+    if (defaults.areFinal) return false;
+    const target = () => `${value('#group')}/${value('#name')}`,
+      before = target();
+    defaults.proposed = groupReading(source.value, defaults.graph);
+    // A typed name may exist in the proposed group, and a proposal must not lead to replacing that pipeline.
+    if (defaults.isNameTyped && unusedName(defaults.proposed, value('#name')) !== value('#name')) defaults.proposed = '';
+    $('#group').defaultValue = group || defaults.proposed || unusedGroup(defaults.group);
+    $('#name').defaultValue = unusedName(value('#group'), defaults.name);
+    return target() !== before;
+  };
   const check = async () => {
     if (!isMounted()) return;
+    if (updateDefaults()) return load();
     const requestId = ++checks;
     try {
       const response = await send('POST', '/validate', program());
@@ -313,6 +363,8 @@ export function mount(root, [group = '', name = '']) {
   const load = async () => {
     if (!isMounted()) return;
     const requestId = ++loads;
+    checks++;
+    checked = null; // Disables deploying until the group is known.
     spec = running = plan = null;
     version = 0;
     loadError = '';
@@ -363,6 +415,7 @@ export function mount(root, [group = '', name = '']) {
               text: `${g.status.replace('_', ' ')}: ${g.placements.find(p => p.error)?.error || ''}`,
               bad: g.status === 'failed',
             };
+      defaults.areFinal = true; // Further edits update the pipeline that was just deployed.
       const placement = g.placements.find(p => baseOf(p.pipeline_name) === pipeline);
       if (placement) result.href = link('p', desired.name, placement.pipeline_name);
       sessionStorage.removeItem(draft);
@@ -416,10 +469,9 @@ export function mount(root, [group = '', name = '']) {
     files = Object.keys(example.files).length ? example.files : undefined;
     sessionStorage[`${draft} files`] = JSON.stringify(files ?? null);
     $('#events').value = adapted.usesSamples ? formatEvents(origin.events) : example.events;
-    // A default value does not replace a name that the user has typed.
-    $('#group').defaultValue = unusedGroup(example.name);
-    $('#name').defaultValue = 'rule';
+    Object.assign(defaults, { group: example.name, name: 'rule', areFinal: false });
     replaceProgram(adapted.source);
+    updateDefaults();
     debounce(load, 0);
   };
   const offerExamples = list => {
@@ -451,6 +503,7 @@ export function mount(root, [group = '', name = '']) {
   };
   root.oninput = e => {
     if (e.target.id === 'name' || e.target.id === 'group') {
+      defaults.isNameTyped ||= e.target.id === 'name';
       result = null;
       debounce(load, 300);
     } else if (e.target.id === 'events') debounce(runTest, 300);
@@ -463,9 +516,18 @@ export function mount(root, [group = '', name = '']) {
     else if (e.target.id === 'deploy') deploy();
     else if (e.target.id === 'take') capture();
   };
+  updateDefaults();
   load();
   steps();
-  if (!group) loadExamples().then(offerExamples, () => notify('fail', 'The guide rules could not be loaded.'));
+  if (!group)
+    get('/graph', GRAPH_TIMEOUT_MS).then(
+      ({ pipelines }) => {
+        defaults.graph = pipelines;
+        if (isMounted() && !busy && updateDefaults()) load();
+      },
+      () => {}, // Without a proposal, the pipeline gets a new group.
+    );
+  if (!name) loadExamples().then(offerExamples, () => notify('fail', 'The guide rules could not be loaded.'));
   if (!group && origin.topic) {
     $('#events').value = formatEvents(origin.events);
     source.value = sessionStorage[draft] || '';

@@ -1,5 +1,5 @@
 // Group screen. Shows the version history of a pipeline group, compares versions and offers rollback.
-import { html, icon, render, ago, $ } from './dom.js';
+import { html, icon, render, ago, link, $ } from './dom.js';
 import { workersInGroup, state, watch, worstFirst, STATE_LABELS } from './store.js';
 import { get, send } from './api.js';
 import { confirm, groupButtons } from './actions.js';
@@ -69,7 +69,8 @@ export function mount(root, [group]) {
       version ${history.current}, ${pipelines.filter(p => p.state === worst).length} of ${pipelines.length}
       ${STATE_LABELS[worst]}`
           : ''
-      }</span><span class="end">${groupButtons(group)}</span></div>
+      }</span><span class="end"><a class="button" id="add"
+        href="${link('deploy', group)}">Add a pipeline</a>${groupButtons(group)}</span></div>
       <p class="facts">${truncatedList(
         pipelines,
         p =>

@@ -298,6 +298,35 @@ def test_guide_rules_come_from_the_examples_and_run_on_their_events(site, page):
     page.wait_text("This creates a new group", "#go")
 
 
+def test_a_new_rule_joins_the_group_that_reads_its_topics_and_is_deleted_alone(site, page):
+    def sources():
+        return site.api().get("pipeline-groups/g").json["sources"]
+
+    first, second = (f'stream S = R.from(mq, topic: "{topic}")' for topic in ("plant/#", "plant/+/power"))
+    deploy(site, hot=first)
+    page.run("location.hash = '#/g/g'")
+    page.wait_text("1 of 1", ".state")
+    page.click("#add")
+    page.wait_text("1 other pipeline is not affected", "#change")
+    page.run("location.hash = '#/deploy'")
+    page.wait_text("This creates a new group", "#go")
+    page.fill("#source", second)
+    page.wait_text("This joins the group g, which already reads these topics", "#go")
+    page.fill("#name", "hot")  # The proposal must not replace the pipeline with this name.
+    page.wait_text("This creates a new group", "#go")
+    page.fill("#name", "power")
+    page.wait_text("This joins the group g", "#go")
+    page.click("#deploy")
+    page.click("#go a")
+    assert sources() == {"hot": first, "power": second}
+
+    page.click("[data-pipeline=power]")
+    page.wait_text("The other pipelines of g keep running", "dialog[open]")
+    page.click("#sure")
+    page.wait_text("1 of 1", ".state")
+    assert sources() == {"hot": first}
+
+
 def test_connector_form_follows_the_catalog_and_keeps_secrets(site, page):
     catalog = re.findall(r'^X\("(\w+)", "(\w+)"', (ROOT / "common/catalog/connector_params.def").read_text(), re.M)
     page.run("location.hash = '#/c'")
